@@ -55,6 +55,10 @@ pub(crate) struct Arguments {
     /// Measure raftkv as etcd's clients use it as well
     #[arg(long)]
     pub(crate) raftkv_etcd: bool,
+    /// Measure the memory of both stores under 10,000 watches, 10,000 leases and a list of 100 MiB,
+    /// and nothing else
+    #[arg(long)]
+    pub(crate) memory: bool,
     /// Which members etcd's clients connect to
     #[arg(long, default_value = "leader")]
     pub(crate) etcd_endpoints: Endpoints,
@@ -90,6 +94,12 @@ impl Arguments {
     /// Returns the stores of one round, in the order in which they run.
     pub(crate) fn stores(&self) -> Vec<Store> {
         let mut stores = Vec::new();
+        if self.memory {
+            // The same calls, secured in the same way.
+            stores.extend((self.only != Some(Only::Raftkv)).then_some(Store::EtcdTls));
+            stores.extend((self.only != Some(Only::Etcd)).then_some(Store::RaftkvEtcd));
+            return stores;
+        }
         if self.only != Some(Only::Raftkv) {
             stores.push(Store::Etcd);
             if self.etcd_tls {

@@ -5,7 +5,6 @@
 //! raised, because a long run would exceed the default of 2 GiB.
 
 mod connection;
-mod messages;
 mod tls;
 
 use crate::ports;

@@ -14,6 +14,7 @@ mod etcd;
 mod generator;
 mod machine;
 mod measurement;
+mod memory;
 mod ports;
 mod raftkv;
 mod raftkv_etcd;
@@ -28,7 +29,7 @@ mod workload;
 use anyhow::{Context, bail};
 use arguments::Arguments;
 use clap::Parser;
-use etcd::{Etcd, EtcdSettings};
+use etcd::{Etcd, EtcdConnection, EtcdSettings};
 use generator::Plan;
 use machine::Machine;
 use raftkv::Raftkv;
@@ -73,10 +74,9 @@ fn measure(arguments: &Arguments) -> anyhow::Result<()> {
             _ = terminate.recv() => bail!("terminated; nothing was measured to the end"),
         }
     })?;
+    let table = if arguments.memory { report::memory(&results) } else { report::markdown(&results) };
     let mut out = std::io::stdout().lock();
-    out.write_all(report::markdown(&results).as_bytes())
-        .and_then(|()| out.flush())
-        .context("cannot write the table")?;
+    out.write_all(table.as_bytes()).and_then(|()| out.flush()).context("cannot write the table")?;
     if let Some(path) = &arguments.json {
         let json = serde_json::to_vec_pretty(&results).context("cannot write the results as JSON")?;
         std::fs::write(path, json).with_context(|| format!("cannot write {}", path.display()))?;
@@ -111,13 +111,13 @@ async fn run(arguments: &Arguments) -> anyhow::Result<Results> {
         etcd_endpoints: arguments.etcd_endpoints,
         raftkv_endpoints: arguments.raftkv_endpoints,
     };
-    let mut results = Results { machine, versions, settings, cells: Vec::new() };
+    let mut results = Results { machine, versions, settings, cells: Vec::new(), memory: Vec::new() };
     let workload = Arc::new(Workload::new(arguments.keys, arguments.value_bytes));
     for round in 1..=arguments.rounds {
         for store in &stores {
             let data = folder.path().join(format!("{round}-{}", store.name().replace(' ', "-")));
             let turn = Turn { arguments, round, store: *store, workload: &workload };
-            turn.run(&data, &programs, &mut results.cells).await?;
+            turn.run(&data, &programs, &mut results).await?;
             std::fs::remove_dir_all(&data).with_context(|| format!("cannot remove {}", data.display()))?;
             // The kernel writes the rest of this store's data now, so that this does not slow the
             // next store.
@@ -153,7 +153,8 @@ struct Turn<'a> {
 }
 
 impl Turn<'_> {
-    async fn run(&self, data: &Path, programs: &Programs, cells: &mut Vec<Cell>) -> anyhow::Result<()> {
+    async fn run(&self, data: &Path, programs: &Programs, results: &mut Results) -> anyhow::Result<()> {
+        let cells = &mut results.cells;
         match (self.store, &programs.etcd, &programs.raftkv) {
             (Store::Raftkv, _, Some(program)) => {
                 self.measure(Raftkv::start(data, program, self.arguments.raftkv_endpoints).await?, cells).await
@@ -164,6 +165,9 @@ impl Turn<'_> {
             }
             (Store::RaftkvEtcd, _, Some(program)) => {
                 let nodes = Raftkv::start(data, program, self.arguments.raftkv_endpoints).await?;
+                if self.arguments.memory {
+                    return self.measure_memory(RaftkvEtcd(nodes), results).await;
+                }
                 self.measure(RaftkvEtcd(nodes), cells).await
             }
             (Store::Etcd | Store::EtcdTls, Some(program), _) => {
@@ -172,11 +176,27 @@ impl Turn<'_> {
                     endpoints: self.arguments.etcd_endpoints,
                     tls: self.store == Store::EtcdTls,
                 };
-                self.measure(Etcd::start(data, &settings).await?, cells).await
+                let nodes = Etcd::start(data, &settings).await?;
+                if self.arguments.memory {
+                    return self.measure_memory(nodes, results).await;
+                }
+                self.measure(nodes, cells).await
             }
             (store, _, _) => bail!("{} was to be measured and was not looked for", store.name()),
         }
         .with_context(|| format!("round {} of {}", self.round, self.store.name()))
+    }
+
+    async fn measure_memory<C: Cluster<Target = EtcdConnection>>(
+        &self,
+        mut cluster: C,
+        results: &mut Results,
+    ) -> anyhow::Result<()> {
+        say(&format!("round {} of {}: {}\n", self.round, self.arguments.rounds, self.store.name()));
+        let measured = memory::measure(&cluster).await;
+        cluster.check_running()?;
+        results.memory.push((self.store, measured?));
+        cluster.stop().await
     }
 
     async fn measure<C: Cluster>(&self, mut cluster: C, cells: &mut Vec<Cell>) -> anyhow::Result<()> {

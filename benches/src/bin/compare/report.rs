@@ -1,5 +1,6 @@
 //! The results as Markdown.
 
+use crate::memory::Memory;
 use crate::results::{Cell, Results, Store};
 use crate::statistics::{Ratio, median};
 use crate::target::Endpoints;
@@ -23,6 +24,28 @@ pub(crate) fn markdown(results: &Results) -> String {
     text.push_str(&cpu(results));
     text.push_str(&remarks(results));
     text
+}
+
+/// Returns the report of `--memory`.
+pub(crate) fn memory(results: &Results) -> String {
+    let stores: Vec<Store> = results.versions.iter().map(|(store, _)| *store).collect();
+    let mut columns = vec!["MiB, all nodes".to_owned()];
+    columns.extend(stores.iter().map(|store| store.name().to_owned()));
+    type Peak = fn(&Memory) -> u64;
+    let loads: [(&str, Peak); 4] = [
+        ("idle", |memory| memory.idle),
+        ("10,000 watches on 100 streams", |memory| memory.watches),
+        ("10,000 leases kept alive", |memory| memory.leases),
+        ("10,000 objects of 10 KiB, written and listed", |memory| memory.list),
+    ];
+    let rows = loads.into_iter().map(|(load, of)| {
+        let peaks = stores.iter().map(|store| {
+            let rounds = results.memory.iter().filter(|(of, _)| of == store);
+            median(rounds.map(|(_, memory)| of(memory) as f64 / 1024.0)).map_or("–".to_owned(), grouped)
+        });
+        std::iter::once(load.to_owned()).chain(peaks).collect()
+    });
+    table(&columns, rows)
 }
 
 fn header(results: &Results) -> String {
@@ -243,6 +266,7 @@ mod tests {
                 raftkv_endpoints: Endpoints::Leader,
             },
             cells,
+            memory: Vec::new(),
         }
     }
 

@@ -2,6 +2,7 @@
 
 use crate::machine::Machine;
 use crate::measurement::Measurement;
+use crate::memory::Memory;
 use crate::target::Endpoints;
 use crate::workload::Operation;
 use serde::Serialize;
@@ -126,6 +127,8 @@ pub(crate) struct Results {
     pub(crate) versions: Vec<(Store, String)>,
     pub(crate) settings: Settings,
     pub(crate) cells: Vec<Cell>,
+    /// With `--memory`: of each store in each round.
+    pub(crate) memory: Vec<(Store, Memory)>,
 }
 
 impl Results {

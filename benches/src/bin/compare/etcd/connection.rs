@@ -1,16 +1,14 @@
 //! A gRPC connection to one member of etcd.
 
-use super::messages::{
-    PUT, PutRequest, PutResponse, RANGE, RangeRequest, RangeResponse, STATUS, StatusRequest, StatusResponse,
-};
 use super::tls::TlsFiles;
 use crate::target::Target;
 use anyhow::Context;
 use bytes::Bytes;
+use etcd_api::etcdserverpb::kv_client::KvClient;
+use etcd_api::etcdserverpb::maintenance_client::MaintenanceClient;
+use etcd_api::etcdserverpb::{PutRequest, RangeRequest, StatusRequest, StatusResponse};
 use std::time::Duration;
-use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint, Uri};
-use tonic_prost::ProstCodec;
 
 /// The timeout for connecting.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,32 +37,27 @@ impl EtcdConnection {
         Ok(EtcdConnection { channel: channel.with_context(|| format!("cannot connect to {origin}"))? })
     }
 
-    async fn call<Q, A>(&self, method: &'static str, request: Q) -> anyhow::Result<A>
-    where
-        Q: prost::Message + Send + Sync + 'static,
-        A: prost::Message + Default + Send + Sync + 'static,
-    {
-        let path = Uri::from_static(method).into_parts().path_and_query.expect("a method's name is a path");
-        let mut grpc = Grpc::new(self.channel.clone());
-        grpc.ready().await.with_context(|| format!("no connection for {method}"))?;
-        let answer = grpc.unary(tonic::Request::new(request), path, ProstCodec::<Q, A>::default()).await;
-        Ok(answer.with_context(|| format!("{method} failed"))?.into_inner())
+    /// The HTTP/2 connection.
+    pub(crate) fn channel(&self) -> Channel {
+        self.channel.clone()
     }
 
     pub(super) async fn status(&self) -> anyhow::Result<StatusResponse> {
-        self.call(STATUS, StatusRequest {}).await
+        Ok(MaintenanceClient::new(self.channel()).status(StatusRequest::default()).await?.into_inner())
     }
 }
 
 impl Target for EtcdConnection {
     async fn put(&self, key: Bytes, value: Bytes) -> anyhow::Result<()> {
-        let answer: PutResponse = self.call(PUT, PutRequest { key, value }).await?;
-        answer.header.context("etcd answered a put without a header")?;
+        let request = PutRequest { key, value, ..PutRequest::default() };
+        let answer = KvClient::new(self.channel()).put(request).await?.into_inner();
+        answer.header.context("a put was answered without a header")?;
         Ok(())
     }
 
     async fn get(&self, key: Bytes) -> anyhow::Result<Option<Bytes>> {
-        let answer: RangeResponse = self.call(RANGE, RangeRequest { key, serializable: false }).await?;
+        let request = RangeRequest { key, ..RangeRequest::default() };
+        let answer = KvClient::new(self.channel()).range(request).await?.into_inner();
         Ok(answer.kvs.into_iter().next().map(|pair| pair.value))
     }
 }
