@@ -124,7 +124,7 @@ fn requests(lease: u64) -> Vec<(Request, &'static str)> {
         ),
         (Request::LeaseShow(wire::LeaseShowRequest { id: lease, keys: false }), "rwbR--"),
         (Request::LeaseShow(wire::LeaseShowRequest { id: lease, keys: true }), "---R--"),
-        (Request::LeaseList(wire::LeaseListRequest::default()), "rwbR--"),
+        (Request::LeaseList(wire::LeaseListRequest::default()), "---R--"),
         (Request::LeaseKeepAlive(wire::LeaseKeepAliveRequest { id: lease }), "---R--"),
         (Request::LeaseRevoke(wire::LeaseRevokeRequest { id: lease, session: None }), "---R--"),
         (Request::SessionOpen(wire::SessionOpenRequest::default()), "rwbR--"),

@@ -7,6 +7,7 @@
 use super::writes::{Asked, Write, lease_unknown, session_call};
 use super::{QueryError, Refused, RequestLimits, error};
 use crate::access::Permissions;
+use bytes::Bytes;
 use storage::command::{Command, EncodedCommand, LeaseLimits};
 use storage::state::{Access, Engine, LeaseStatus, Right, StateReader};
 use transport::Response;
@@ -88,7 +89,7 @@ pub(super) fn show<E: Engine>(
     let (revision, status, keys) = if request.keys {
         let found = reader.lease_with_keys(id, LEASE_KEYS_BYTES_MAX)?.ok_or_else(|| lease_unknown(id))?;
         let keys = found.keys.ok_or_else(|| keys_too_large(id))?;
-        sender.check(reader, |access, user| keys.iter().try_for_each(|key| access.may_use(user, Right::Read, key)))?;
+        check_readable(reader, sender, &keys)?;
         (found.revision, found.status, keys)
     } else {
         let revision = reader.revision();
@@ -96,6 +97,10 @@ pub(super) fn show<E: Engine>(
     };
     let header = Some(wire::Header { revision, index: 0 });
     Ok(Response::LeaseShow(wire::LeaseShowReply { header, lease: Some(lease(&status, time_ms)), keys }))
+}
+
+fn check_readable<E: Engine>(reader: &StateReader<E>, sender: &Permissions, keys: &[Bytes]) -> Result<(), Refused> {
+    sender.check(reader, |access, user| keys.iter().try_for_each(|key| access.may_use(user, Right::Read, key)))
 }
 
 fn keys_too_large(id: u64) -> Refused {
@@ -107,7 +112,7 @@ fn keys_too_large(id: u64) -> Refused {
     refused
 }
 
-/// Answers a query for all leases.
+/// Answers a query for all leases. As in etcd, the sender must be allowed to read their keys.
 pub(super) fn list<E: Engine>(
     reader: &StateReader<E>,
     sender: &Permissions,
@@ -122,6 +127,12 @@ pub(super) fn list<E: Engine>(
     let mut found = reader.leases(request.after, limit + 1)?;
     let more = found.len() > limit;
     found.truncate(limit);
+    if sender.check(reader, Access::may_govern).is_err() {
+        for status in found.iter().filter(|status| status.keys > 0) {
+            let Some(lease) = reader.lease_with_keys(status.id, LEASE_KEYS_BYTES_MAX)? else { continue };
+            check_readable(reader, sender, &lease.keys.ok_or_else(|| keys_too_large(status.id))?)?;
+        }
+    }
     let leases = found.iter().map(|status| lease(status, time_ms)).collect();
     Ok(Response::LeaseList(wire::LeaseListReply { header, leases, more }))
 }
@@ -156,7 +167,7 @@ mod tests {
     /// The most keys that the highest setting allows, with the most bytes that are shown.
     #[test]
     fn the_keys_of_the_largest_lease_fit_a_reply() {
-        let keys = vec![bytes::Bytes::from(vec![b'k'; LEASE_KEYS_BYTES_MAX / 100_000]); 100_000];
+        let keys = vec![Bytes::from(vec![b'k'; LEASE_KEYS_BYTES_MAX / 100_000]); 100_000];
         let length = wire::LeaseShowReply { header: None, lease: None, keys }.encoded_len();
         assert!(length <= REPLY_BYTES_MAX && length <= ClientLimits::default().reply_bytes_max, "{length} bytes");
     }

@@ -14,8 +14,8 @@
 //!
 //! The role [`ROOT`] allows everything, whatever its row says, and exists without one. Other roles
 //! allow to read or write ranges of keys. A range is allowed if the user's roles cover it
-//! together. Keys under [`OWN_KEYS`] are only for `root`: the tokens of the HTTP API lie there, and
-//! whoever writes one becomes any user.
+//! together. Only `root` may write keys under [`OWN_KEYS`]: the hashes of the HTTP API's tokens lie
+//! there, and whoever writes one becomes any user.
 //!
 //! The rules are those of etcd: compares, conditions and previous values are reads, a transaction
 //! needs what its parts need, on both branches, and whoever can end a lease must be able to write
@@ -193,8 +193,9 @@ impl Access {
 
     /// The first key of a range that none of the user's roles allows.
     fn first_forbidden<'k>(&'k self, user: &User, right: Right, range: KeyRange<'k>) -> Option<&'k [u8]> {
-        let is_own =
-            range.end.is_none_or(|end| end > OWN_KEYS.start) && OWN_KEYS.end.is_some_and(|end| range.start < end);
+        let is_own = right == Right::Write
+            && range.end.is_none_or(|end| end > OWN_KEYS.start)
+            && OWN_KEYS.end.is_some_and(|end| range.start < end);
         let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
         let allowed: Vec<&Ranges> = roles
             .map(|granted| match right {

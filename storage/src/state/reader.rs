@@ -211,6 +211,9 @@ impl<E: Engine> StateReader<E> {
         let (mut keys, mut bytes) = (Vec::new(), 0);
         cursor.seek_first();
         while let Some((row_key, _)) = cursor.item() {
+            if self.budget.as_ref().is_some_and(|budget| !budget.goes_on(1)) {
+                return Err(ReadError::GivenUp);
+            }
             let key = Bytes::copy_from_slice(&row_key[prefix.len()..]);
             bytes += key.len();
             if bytes > bytes_max {

@@ -53,7 +53,7 @@ impl Access {
         let allowed = |key: &&&[u8]| permissions.iter().any(|it| it.range().contains(key));
         let forbidden = looked_at.iter().find(|key| !allowed(key)).copied();
         let own = range.start.max(b".raftkv/");
-        let own = (range.contains(own) && own < &b".raftkv0"[..]).then_some(own);
+        let own = (!reads && range.contains(own) && own < &b".raftkv0"[..]).then_some(own);
         let Some(key) = forbidden.or(own) else { return Ok(()) };
         let (user, key) = (user.to_owned(), Bytes::copy_from_slice(key));
         Err(CommandOutcome::Denied(if reads { Denied::Read { user, key } } else { Denied::Write { user, key } }))

@@ -53,12 +53,13 @@ fn roles_allow_together_what_they_cover_without_a_gap() {
 }
 
 #[test]
-fn the_stores_own_keys_are_for_root_alone() {
+fn only_root_writes_the_stores_own_keys() {
     let access = access(&[("all", vec![permission("", None, "rw")])], &[("ann", &["all"]), ("root", &[ROOT])]);
     let own = Err(Denied::Write { user: "ann".into(), key: ".raftkv/".into() });
     assert_eq!(access.may("ann", Right::Write, KeyRange::ALL), own);
     let token = range(".raftkv/tokens/1", Some(".raftkv/tokens/1\0"));
-    assert!(access.may("ann", Right::Read, token).is_err() && access.may("root", Right::Write, token).is_ok());
+    assert!(access.may("ann", Right::Write, token).is_err() && access.may("root", Right::Write, token).is_ok());
+    assert_eq!(access.may("ann", Right::Read, KeyRange::ALL), Ok(()), "a role for all keys can list all keys");
     assert_eq!(access.may("ann", Right::Write, range("", Some(".raftkv/"))), Ok(()));
     assert_eq!(access.may("ann", Right::Write, range(".raftkv0", None)), Ok(()));
 }
