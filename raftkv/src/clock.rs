@@ -4,7 +4,7 @@
 use raft::Instant;
 use rustix::time::{ClockId, clock_gettime};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Counts from its creation.
 #[derive(Debug, Clone, Copy)]
@@ -27,6 +27,12 @@ impl Clock {
 
 fn since_boot() -> Duration {
     Duration::try_from(clock_gettime(ClockId::Boottime)).expect("a machine has been up for some time")
+}
+
+/// The wall clock, in milliseconds since 1970.
+pub(crate) fn wall_clock_ms() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// The age of the state. The driver updates it, and any thread may read it.

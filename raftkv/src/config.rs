@@ -183,6 +183,18 @@ pub struct NodeConfig {
     /// UDP. None: no API.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listen_api: Option<SocketAddr>,
+    /// Whether `listen_api` also accepts clients without TLS. It must be a loopback address then.
+    /// While access control is off, such clients may do everything. Default false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub api_plaintext: bool,
+    /// The longest request of etcd's clients, in bytes. 1,024 to 33,554,432 (32 MiB). `None`:
+    /// 1,572,864 (1.5 MiB), as in etcd.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub etcd_request_bytes_max: Option<u64>,
+    /// How often an idle watch of etcd's clients gets a progress notification, if it asks for them,
+    /// in milliseconds. 100 to 600,000. `None`: 5,000.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub etcd_progress_interval_ms: Option<u64>,
 }
 
 /// Paths of the certificates.
@@ -204,6 +216,9 @@ pub struct TlsConfig {
     /// Its private key. Default `api.key`.
     #[serde(default = "default_api_key")]
     pub api_key: PathBuf,
+    /// Further authorities whose client certificates the HTTPS API accepts. `None`: only `ca`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api_client_ca: Option<PathBuf>,
 }
 
 /// Sizes on disk and in memory.
@@ -229,6 +244,7 @@ impl Default for TlsConfig {
             key: default_key(),
             api_cert: default_api_cert(),
             api_key: default_api_key(),
+            api_client_ca: None,
         }
     }
 }
@@ -313,8 +329,8 @@ impl Config {
         let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read { path: path.into(), source })?;
         let mut config = Config::parse(&text, path)?;
         let folder = path.parent().unwrap_or(Path::new(""));
-        let TlsConfig { ca, cert, key, api_cert, api_key } = &mut config.tls;
-        for relative in [&mut config.node.data_dir, ca, cert, key, api_cert, api_key] {
+        let TlsConfig { ca, cert, key, api_cert, api_key, api_client_ca } = &mut config.tls;
+        for relative in [&mut config.node.data_dir, ca, cert, key, api_cert, api_key].into_iter().chain(api_client_ca) {
             *relative = folder.join(&*relative);
         }
         Ok(config)
@@ -453,7 +469,24 @@ impl Config {
                 format!("{http} is not a loopback address; the status page has no TLS and stays on the machine");
             return Err(("node.listen_http", problem));
         }
+        self.check_api()?;
         self.check_members()
+    }
+
+    fn check_api(&self) -> Result<(), (&'static str, String)> {
+        let node = &self.node;
+        if node.api_plaintext && !node.listen_api.is_some_and(|api| api.ip().is_loopback()) {
+            let problem = "clients without TLS must stay on the machine; set node.listen_api to a loopback address \
+                           such as 127.0.0.1:2379, or remove this key";
+            return Err(("node.api_plaintext", problem.to_owned()));
+        }
+        if let Some(bytes) = node.etcd_request_bytes_max {
+            within("node.etcd_request_bytes_max", bytes, 1 << 10, 32 << 20)?;
+        }
+        if let Some(interval_ms) = node.etcd_progress_interval_ms {
+            within("node.etcd_progress_interval_ms", interval_ms, 100, 600_000)?;
+        }
+        Ok(())
     }
 
     fn check_members(&self) -> Result<(), (&'static str, String)> {

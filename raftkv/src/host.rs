@@ -143,8 +143,7 @@ impl Host for ThreadHost {
     }
 
     fn wall_clock_ms(&mut self) -> u64 {
-        let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-        u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+        crate::clock::wall_clock_ms()
     }
 
     fn repaired(&mut self) {

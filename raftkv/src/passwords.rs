@@ -70,7 +70,7 @@ impl Passwords {
         }
         let Ok(_place) = self.waiting.try_acquire() else {
             let text = "too many passwords wait to be checked; try again in a moment, or at another node";
-            return then(Err(error(ErrorCode::Unavailable, text)));
+            return then(Err(error(ErrorCode::TooMany, text)));
         };
         let _thread = self.threads.acquire().await.expect("the semaphore is never closed");
         let computed = tokio::task::spawn_blocking(move || compute(password.as_bytes())).await;
@@ -116,6 +116,6 @@ mod tests {
     async fn guesses_beyond_the_limit_are_refused() {
         let passwords = Passwords::default();
         let _all = passwords.waiting.acquire_many(u32::try_from(WAITING_MAX).unwrap()).await.unwrap();
-        assert_eq!(hashed(&passwords, "secret").await.unwrap_err().code(), ErrorCode::Unavailable);
+        assert_eq!(hashed(&passwords, "secret").await.unwrap_err().code(), ErrorCode::TooMany);
     }
 }

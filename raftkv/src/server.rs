@@ -69,7 +69,7 @@ use storage::wal::disk::RealDisk;
 use tokio::sync::{mpsc, oneshot, watch};
 use transport::{
     ClientLimits, ClientListener, CredentialPaths, Credentials, FetchConfig, Inbound, InboundHandler, PeerConfig,
-    PeerLimits, PeerLinks, SnapshotClient, certificate_expiry, https_config,
+    PeerLimits, PeerLinks, SnapshotClient, certificate_expiry, https_config_trusting,
 };
 
 /// Several threads serve reads, because a read may wait for the disk.
@@ -582,18 +582,25 @@ async fn start_api(
     shown: Arc<Shown>,
 ) -> Result<Option<ApiListener>, StartError> {
     let Some(address) = config.node.listen_api else { return Ok(None) };
-    let tls = https_config(&CredentialPaths {
+    let paths = CredentialPaths {
         authority: config.tls.ca.clone(),
         certificate: config.tls.api_cert.clone(),
         key: config.tls.api_key.clone(),
-    })?;
+    };
+    let tls = https_config_trusting(&paths, config.tls.api_client_ca.as_deref())?;
     let listener = tokio::net::TcpListener::bind(address).await.map_err(|error| StartError::Listen {
         address,
         what: "node.listen_api, TCP",
         cause: error.to_string(),
     })?;
-    let router = HttpDoor::new(parts.service.clone(), credentials.clone(), role, shown).router();
-    Ok(Some(ApiListener::start(listener, tls, credentials.identity().cluster.clone(), router)))
+    let handler = HttpDoor::new(config, parts.service.clone(), credentials.clone(), role, shown).handler();
+    Ok(Some(ApiListener::start(
+        listener,
+        tls,
+        config.node.api_plaintext,
+        credentials.identity().cluster.clone(),
+        handler,
+    )))
 }
 
 fn snapshot_client(config: &Config, credentials: &Credentials) -> SnapshotClient {

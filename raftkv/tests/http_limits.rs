@@ -13,8 +13,8 @@ use hyper::Request;
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
-/// Requests at a time on one connection.
-const STREAMS_MAX: usize = 256;
+/// The requests that share one connection.
+const PER_CONNECTION: usize = 256;
 
 fn get(path: &str) -> Request<Body> {
     Request::get(path).body(Body::empty()).unwrap()
@@ -30,7 +30,7 @@ async fn fill(cluster: &Cluster, path: &str, most: usize) {
     };
     let mut opened = Vec::new();
     while opened.len() < most {
-        opened.extend(open(STREAMS_MAX.min(most - opened.len())).await);
+        opened.extend(open(PER_CONNECTION.min(most - opened.len())).await);
     }
     assert!(opened.iter().all(|answer| answer.status() == 200), "{path}: {:?}", opened.last());
     let refused = request(cluster, node, get(path)).await;

@@ -314,30 +314,34 @@ impl<H: ServiceHost> Service<H> {
     }
 
     /// Checks a user's password, as of everything acknowledged before. Calls `then` with a token, which
-    /// [`user_of`](Service::user_of) takes at every member.
-    pub fn log_in(&self, user: String, password: String, then: impl FnOnce(Result<String, Refused>) + Send + 'static) {
+    /// [`user_of`](Service::user_of) takes at every member. `now_ms` is the wall clock.
+    pub fn log_in(
+        &self,
+        user: String,
+        password: String,
+        now_ms: u64,
+        then: impl FnOnce(Result<String, Refused>) + Send + 'static,
+    ) {
         let host = self.host.clone();
         self.when_readable(ReadLevel::Linearizable, None, move |allowed| {
             if let Err(refused) = allowed {
                 return then(Err(refused));
             }
-            let reader = host.state().reader();
-            let access = reader.access();
+            let access = host.state().reader().access();
             let hash = access.user(&user).and_then(|user| user.password.clone());
             host.check_password(password, hash, move |is_right| {
                 then(is_right.and_then(|is_right| {
-                    let token = if is_right { login::token(&access, &user, reader.time_ms()) } else { None };
+                    let token = if is_right { login::token(&access, &user, now_ms) } else { None };
                     token.ok_or_else(|| error(ErrorCode::Permission, "the user or the password is wrong"))
                 }));
             });
         });
     }
 
-    /// The user with this token, if it is valid.
+    /// The user with this token, if it was valid at this time of the wall clock.
     #[must_use]
-    pub fn user_of(&self, token: &str) -> Option<String> {
-        let reader = self.host.state().reader();
-        login::user_of(&reader.access(), token, reader.time_ms())
+    pub fn user_of(&self, token: &str, at_ms: u64) -> Option<String> {
+        login::user_of(&self.host.state().reader().access(), token, at_ms)
     }
 
     /// Calls `waiter` once the state is as fresh as requested, or with a refusal.

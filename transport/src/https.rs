@@ -4,19 +4,23 @@
 //! So the port has a certificate of its own ([`Authority::issue_https`](crate::Authority)), with
 //! host names and without an identity. It may also come from another authority.
 //!
-//! Clients show the certificate that they use on the client port. Those without one are let in,
-//! because health checks have none; the server decides what they may do.
+//! Clients show the certificate that they use on the client port. Programs made for etcd have one
+//! with only a common name, which opens no QUIC port. Clients without any are let in, because health
+//! checks have none; the server decides what they may do.
 
-use crate::identity::{ClusterId, Identity, Subject};
+use crate::identity::{ClusterId, Identity, IdentityError, Subject};
 use crate::tls::{CredentialPaths, CredentialsError, certificates, certified_key, expiry, provider, read, root_store};
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use rustls::server::WebPkiClientVerifier;
 use std::path::Path;
 use std::sync::Arc;
+use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// HTTP/2 first, then HTTP/1.1.
 const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
+/// A common name has at most 64 characters (RFC 5280, `ub-common-name`).
+const COMMON_NAME_BYTES_MAX: usize = 256;
 
 /// Reads the files and returns the configuration for listening: `authority` signs the clients'
 /// certificates, `certificate` and `key` are the server's own.
@@ -24,7 +28,21 @@ const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
 /// # Errors
 /// When a file cannot be used. Each error names the file and the next step.
 pub fn https_config(paths: &CredentialPaths) -> Result<Arc<ServerConfig>, CredentialsError> {
-    let roots = root_store(&paths.authority, &read(&paths.authority)?)?;
+    https_config_trusting(paths, None)
+}
+
+/// Like [`https_config`], and also accepts clients of the authorities in the file `others`.
+///
+/// # Errors
+/// When a file cannot be used. Each error names the file and the next step.
+pub fn https_config_trusting(
+    paths: &CredentialPaths,
+    others: Option<&Path>,
+) -> Result<Arc<ServerConfig>, CredentialsError> {
+    let mut roots = root_store(&paths.authority, &read(&paths.authority)?)?;
+    if let Some(others) = others {
+        Arc::make_mut(&mut roots).roots.extend_from_slice(&root_store(others, &read(others)?)?.roots);
+    }
     let chain = certificates(&paths.certificate, &read(&paths.certificate)?)?;
     let certified = certified_key(paths, chain, &read(&paths.key)?)?;
     let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider().into())
@@ -54,12 +72,21 @@ pub fn certificate_expiry(path: &Path) -> Result<u64, CredentialsError> {
     Ok(expires.unwrap_or(0))
 }
 
-/// The name of the client that showed these certificates. `None` if there are none, or if they do
-/// not belong to a client of this cluster.
+/// The name of the client that showed these certificates: that of its identity, or without an
+/// identity its common name. `None` if there are none, or if they belong to a node or another cluster.
 #[must_use]
 pub fn https_client(certificates: Option<&[CertificateDer<'_>]>, cluster: &ClusterId) -> Option<String> {
-    match Identity::from_certificate(certificates?.first()?) {
+    let certificate = certificates?.first()?;
+    match Identity::from_certificate(certificate) {
         Ok(Identity { cluster: own, subject: Subject::Client(name) }) if own == *cluster => Some(name),
+        Err(IdentityError::Missing) => common_name(certificate),
         Ok(_) | Err(_) => None,
     }
+}
+
+/// Of several, the last one, as in etcd.
+fn common_name(der: &[u8]) -> Option<String> {
+    let (_, certificate) = X509Certificate::from_der(der).ok()?;
+    let name = certificate.subject().iter_common_name().last()?.as_str().ok()?;
+    (1..=COMMON_NAME_BYTES_MAX).contains(&name.len()).then(|| name.to_owned())
 }

@@ -44,7 +44,7 @@ pub use client_server::{
 pub use convert::{MalformedMessage, decode_message, encode_message};
 pub use error::{ConnectError, RefusalCode};
 pub use frame::{ENVELOPE_BYTES, FRAME_VERSION};
-pub use https::{certificate_expiry, https_client, https_config};
+pub use https::{certificate_expiry, https_client, https_config, https_config_trusting};
 pub use identity::{ClusterId, Identity, IdentityError, NAME_BYTES_MAX, Role, Subject};
 pub use memory::{Link, MemoryHub, MemoryTransport, Pending};
 pub use new_directory::{NewDirectory, UNFINISHED};

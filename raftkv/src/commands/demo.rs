@@ -54,6 +54,10 @@ pub(crate) struct Arguments {
     /// [default: 7420, or ports that are free if that is taken]
     #[arg(long, value_name = "PORT")]
     base_port: Option<u16>,
+    /// Also accept HTTP and etcd's clients without TLS. Then every process on this machine may do
+    /// everything
+    #[arg(long)]
+    plaintext: bool,
 }
 
 struct NodeProcess {
@@ -177,7 +181,18 @@ fn prepare(arguments: &Arguments, folder: &Path) -> Result<Vec<NodeDirectory>, F
         .collect();
     provision(folder, &random_cluster_id(), &specs, ClusterSettings::default())
         .map_err(|error| Failure::new(USAGE, error))?;
+    if arguments.plaintext {
+        specs.iter().try_for_each(|spec| allow_plaintext(&folder.join(&spec.name)))?;
+    }
     specs.iter().map(|spec| NodeDirectory::load(folder.join(&spec.name))).collect()
+}
+
+/// Sets `node.api_plaintext` in a configuration that was just provisioned.
+fn allow_plaintext(directory: &Path) -> anyhow::Result<()> {
+    let path = directory.join(raftkv::config::FILE_NAME);
+    fs::read_to_string(&path)
+        .and_then(|text| fs::write(&path, text.replacen("[node]\n", "[node]\napi_plaintext = true\n", 1)))
+        .with_context(|| format!("cannot change {}", path.display()))
 }
 
 /// The client ports of new nodes. They are checked before the cluster exists, because its ports
@@ -214,6 +229,9 @@ fn refuse_other_cluster(
     };
     if arguments.nodes.is_some_and(|nodes| usize::from(nodes) != members) {
         return refuse(format!("has {members} nodes"), "--nodes");
+    }
+    if arguments.plaintext && !nodes.iter().any(|node| node.config.node.api_plaintext) {
+        return refuse("accepts only TLS".to_owned(), "--plaintext");
     }
     // 0 asks for no port in particular.
     if let (Some(asked), Some(first)) = (arguments.base_port.filter(|port| *port != 0), nodes.first()) {
@@ -364,6 +382,9 @@ fn greeting(folder: &Path, nodes: &[NodeProcess]) -> String {
              etcdctl and other clients of etcd work too, with the certificates in the same file:\n\n  ETCDCTL_ENDPOINTS={}\n",
             api.join(",")
         ));
+    }
+    if nodes.iter().any(|node| node.config.node.api_plaintext) {
+        text.push_str("\nWith http:// in place of https:// they need no certificates.\n");
     }
     text.push_str("\nCtrl-C ends it.\n");
     text

@@ -5,10 +5,10 @@
 //! again, because it may have been applied.
 
 use crate::request_times;
-use crate::service::ServerHost;
+use crate::service::{ServerHost, readable};
 use replica::access::Requester;
 use replica::members::Standing;
-use replica::requests::error;
+use replica::requests::{ReadLevel, error};
 use replica::service::{Answer, Interest, Service};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -31,14 +31,19 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The most addresses whose connections are kept.
 const ADDRESSES_MAX: usize = 32;
 
-/// The name of the client: from its certificate, or for a request without one from the token.
-#[derive(Debug, Clone)]
-pub(super) struct ClientName(pub(super) Option<Arc<str>>);
+/// The client of a request to the HTTPS port.
+#[derive(Debug, Clone, Default)]
+pub(super) struct ApiClient {
+    /// From its certificate or its token.
+    pub(super) name: Option<Arc<str>>,
+    /// It is on this machine, and speaks no TLS.
+    pub(super) is_plaintext: bool,
+}
 
-impl ClientName {
+impl ApiClient {
     /// The client, for the service.
     pub(super) fn requester(&self) -> Requester<'_> {
-        self.0.as_deref().map_or(Requester::Unnamed, Requester::User)
+        self.name.as_deref().map_or(Requester::Unnamed, Requester::User)
     }
 }
 
@@ -60,6 +65,17 @@ impl Caller {
 
     pub(super) fn service(&self) -> &Arc<Service<ServerHost>> {
         &self.service
+    }
+
+    /// Whether access control is on, as far as this node knows.
+    pub(super) fn is_guarded(&self) -> bool {
+        self.service.host().shared.is_guarded()
+    }
+
+    /// Waits until this node has applied everything acknowledged so far, if a leader can tell.
+    pub(super) async fn catch_up(&self) {
+        // Without a leader the caller goes by the state as it is.
+        let _ = tokio::time::timeout(CONNECT_TIMEOUT, readable(&self.service, ReadLevel::Linearizable, None)).await;
     }
 
     /// Carries out a request. Errors are answers too.
@@ -96,10 +112,16 @@ impl Caller {
             if !may_pass(refused) || refused.code() == ErrorCode::NotLeader && !to_leader {
                 return answer;
             }
+            // It was switched on while the request was under way. Trying again would not help.
+            if requester == Requester::Unnamed && self.is_guarded() {
+                return Response::error(ErrorCode::Permission, "access control is on, and this request names no user");
+            }
             // Only a node that does not lead names another one.
             let leader = refused.leader.as_ref().filter(|leader| !leader.client_address.is_empty());
+            // Boxed, or every request would carry its large future.
             if let Some(leader) = leader
-                && let Some(answer) = self.call_leader(&leader.client_address, requester, &request, deadline).await
+                && let Some(answer) =
+                    Box::pin(self.call_leader(&leader.client_address, requester, &request, deadline)).await
             {
                 return answer;
             }
@@ -134,7 +156,7 @@ impl Caller {
         };
         let remaining = deadline.saturating_duration_since(Instant::now());
         // Members that run an older version know no users, and then access control is off.
-        let is_guarded = self.service.host().shared.is_guarded() || matches!(request, Request::AccessChange(_));
+        let is_guarded = self.is_guarded() || matches!(request, Request::AccessChange(_));
         let answer = match requester {
             Requester::User(user) if is_guarded => connection.call_of_user(user, request.clone(), remaining).await,
             Requester::User(_) | Requester::Unnamed | Requester::Node => {
@@ -188,7 +210,7 @@ impl Caller {
             return Ok(connection.clone());
         }
         let remaining = deadline.saturating_duration_since(Instant::now());
-        let connected = ClientConnection::connect(address, &self.credentials, remaining).await;
+        let connected = Box::pin(ClientConnection::connect(address, &self.credentials, remaining)).await;
         let (connection, _) = connected.map_err(|error| error.to_string())?;
         Ok(dialled.insert(Arc::new(connection)).clone())
     }

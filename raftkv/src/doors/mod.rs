@@ -9,3 +9,4 @@ pub(crate) mod etcd;
 pub(crate) mod http;
 mod parts;
 pub(crate) mod quic;
+mod room;

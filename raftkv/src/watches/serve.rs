@@ -11,7 +11,9 @@ use replica::access::{Permissions, Requester};
 use replica::requests::{ReadLevel, Refused, removed};
 use replica::service::{Service, read_failed};
 use replica::watch::{Step, WatchFilter, first_revision, watch_event, watch_filter};
+use std::convert::Infallible;
 use std::fmt::Display;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 use storage::command::KeyRange;
@@ -64,7 +66,7 @@ pub(crate) fn run_watch(
     service: &Arc<Service<ServerHost>>,
     requester: Requester<'_>,
     request: wire::WatchRequest,
-    sink: impl WatchSink,
+    mut sink: impl WatchSink,
 ) {
     let host = service.host();
     let checked = service.check_range(request.range.as_ref().unwrap_or(&wire::KeyRange::default()));
@@ -82,14 +84,21 @@ pub(crate) fn run_watch(
     // leader for that.
     let allowed = request.from_revision.is_none().then(|| readable(service, ReadLevel::Linearizable, None));
     host.runtime.spawn(async move {
-        let allowed = match allowed {
-            Some(wait) => wait.await,
-            None => Ok(()),
-        };
-        match allowed {
-            Ok(()) => watch.run(sink).await,
-            Err(refused) => sink.refuse(*refused).await,
+        let Err(end) = async {
+            if let Some(wait) = allowed {
+                wait.await.map_err(End::Refused)?;
+            }
+            watch.run(&mut sink).await
         }
+        .await;
+        let refused = match end {
+            End::Failed(cause) => read_failed(&*watch.host, cause),
+            End::Removed => removed(watch.host.members.own()),
+            End::Refused(refused) => refused,
+            // Dropping the sink breaks the stream off.
+            End::Closed | End::Stopping => return,
+        };
+        Box::pin(sink.refuse(*refused)).await;
     });
 }
 
@@ -127,35 +136,18 @@ impl End {
 
 impl Watch {
     /// Serves the watch until it ends.
-    async fn run(self, mut sink: impl WatchSink) {
+    async fn run(&self, sink: &mut impl WatchSink) -> Result<Infallible, End> {
         self.host.removal.settled().await;
         if self.host.removal.is_known() {
-            return sink.refuse(*removed(self.host.members.own())).await;
+            return Err(End::Removed);
         }
-        let from = match first_revision(self.from, &self.host.shared.reader()) {
-            Ok(from) => from,
-            Err(cause) => return sink.refuse(*read_failed(&*self.host, cause)).await,
-        };
-        if let Err(refused) = self.permit() {
-            return sink.refuse(*refused).await;
-        }
+        let from = first_revision(self.from, &self.host.shared.reader()).map_err(End::Failed)?;
+        self.permit().map_err(End::Refused)?;
         let watching = self.host.watches.add(self.filter.clone(), from);
         sink.begun(watching.progress());
-        let end = match Sender::begin(&self, &mut sink, from - 1).await {
-            Ok(mut sender) => loop {
-                if let Err(end) = self.advance(&watching, &mut sender).await {
-                    break end;
-                }
-            },
-            Err(end) => end,
-        };
-        drop(watching);
-        match end {
-            End::Failed(cause) => sink.refuse(*read_failed(&*self.host, cause)).await,
-            End::Removed => sink.refuse(*removed(self.host.members.own())).await,
-            End::Refused(refused) => sink.refuse(*refused).await,
-            // Dropping the sink breaks the stream off.
-            End::Closed | End::Stopping => {}
+        let mut sender = Sender::begin(self, sink, from - 1).await?;
+        loop {
+            self.advance(&watching, &mut sender).await?;
         }
     }
 
@@ -185,30 +177,8 @@ impl Watch {
                     sender.send(reply).await?;
                 }
             }
-            Step::Disk(revisions) => {
-                let (mut from, last) = (ChangePosition::start_of(*revisions.start()), *revisions.end());
-                loop {
-                    let part = self.read(from, last).await?;
-                    self.permit().map_err(End::Refused)?;
-                    let (through, is_within_revision) = (part.through(), part.is_within_revision());
-                    from = part.next;
-                    let events: Vec<EncodedWatchEvent> =
-                        part.changes.into_iter().map(watch_event).map(EncodedWatchEvent::new).collect();
-                    if is_within_revision {
-                        let reply = sender.part(through, events.iter());
-                        drop(events);
-                        sender.send(reply).await?;
-                        continue;
-                    }
-                    watching.have_read(through);
-                    if !events.is_empty() || sender.next_progress.is_some_and(|due| due <= Instant::now()) {
-                        let reply = sender.reply(through, events.iter());
-                        drop(events);
-                        sender.send(reply).await?;
-                    }
-                    return Ok(());
-                }
-            }
+            // Boxed, like the refusal, so that an idle watch does not hold memory for it.
+            Step::Disk(revisions) => Box::pin(self.send_from_disk(watching, sender, revisions)).await?,
             Step::Wait { through } => {
                 tokio::select! {
                     () = watching.woken() => {}
@@ -219,6 +189,37 @@ impl Watch {
             }
         }
         Ok(())
+    }
+
+    /// Sends the next batch of these revisions.
+    async fn send_from_disk(
+        &self,
+        watching: &Watching,
+        sender: &mut Sender<'_, impl WatchSink>,
+        revisions: RangeInclusive<u64>,
+    ) -> Result<(), End> {
+        let (mut from, last) = (ChangePosition::start_of(*revisions.start()), *revisions.end());
+        loop {
+            let part = self.read(from, last).await?;
+            self.permit().map_err(End::Refused)?;
+            let (through, is_within_revision) = (part.through(), part.is_within_revision());
+            from = part.next;
+            let events: Vec<EncodedWatchEvent> =
+                part.changes.into_iter().map(watch_event).map(EncodedWatchEvent::new).collect();
+            if is_within_revision {
+                let reply = sender.part(through, events.iter());
+                drop(events);
+                sender.send(reply).await?;
+                continue;
+            }
+            watching.have_read(through);
+            if !events.is_empty() || sender.next_progress.is_some_and(|due| due <= Instant::now()) {
+                let reply = sender.reply(through, events.iter());
+                drop(events);
+                sender.send(reply).await?;
+            }
+            return Ok(());
+        }
     }
 
     /// Reads changes from disk, on a blocking thread and within the limit on such reads.

@@ -1,16 +1,20 @@
 //! Runs the same commands of `etcdctl` on a real etcd and on raftkv, and compares what they print.
 //!
 //! Numbers of members and clusters, terms, addresses and times are left out of the comparison. These
-//! commands differ by design: `member add` and `snapshot save`, which raftkv refuses, `downgrade`,
-//! for which it has no older version, and the sizes in `endpoint status`.
+//! commands differ by design: `member add`, `member update` and `snapshot save`, which raftkv
+//! refuses, and `downgrade`, for which it has no older version. `check` prints timings, and
+//! `make-mirror` nothing but a count.
 
-use super::common::Cluster;
+use super::common::{Cluster, DEADLINE};
 use super::etcd::{Etcd, find};
-use std::io::Write;
+use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::sync::mpsc;
+use std::thread;
 
-/// One command a line, with its standard input after `<`.
+/// One command a line, with its standard input after `<`. `| head N` ends it after so many lines.
+/// `| names` compares only the names of fields, because their values are the store's own.
 const COMMANDS: &str = r#"
 put foo bar
 put foo baz --prev-kv
@@ -35,7 +39,10 @@ txn < mod("foo") > "0"\n\nput foo z\nget foo\n\nget y\n\n
 del foo2 --prev-kv
 del nope
 del --prefix foo
-lease grant 60
+watch --rev 2 --prefix foo --prev-kv | head 13
+lease grant 600
+lease list
+lease keep-alive 1
 lease timetolive 1
 lease revoke 1
 lease keep-alive --once 1
@@ -48,9 +55,19 @@ defrag
 alarm list
 alarm disarm
 endpoint health
+endpoint health --cluster
+endpoint status -w fields | names
+endpoint hashkv -w fields | names
+endpoint hashkv --rev 1
+endpoint hashkv --rev 99
+member list -w fields | names
+member remove 1234
 member promote 1234
 move-leader 1234
 lock l echo held
+elect e first | head 2
+elect --listen e | head 2
+version
 role add r
 role add r
 role grant-permission r read a b
@@ -74,6 +91,10 @@ auth status
 --user root:root auth status
 --user u:pw put x y
 --user u:pw put k y
+--user u:pw watch x
+--user u:pw defrag
+--user u:pw role get root
+--user root:root user delete root
 --user u:wrong put x y
 --user root:root put x y
 --user root:root user passwd u --interactive=false < new
@@ -114,6 +135,11 @@ async fn every_command_of_etcdctl_prints_the_same() {
 
 /// Returns what a command prints, without what is always different.
 fn run(etcdctl: &Path, endpoint: &str, certificates: Option<&Path>, line: &str) -> String {
+    if let Some(line) = line.strip_suffix(" | names") {
+        let fields = run(etcdctl, endpoint, certificates, line);
+        return fields.lines().map(|field| field.split(" : ").next().unwrap()).collect::<Vec<_>>().join("\n");
+    }
+    let (line, head) = line.split_once(" | head ").map_or((line, None), |(line, count)| (line, count.parse().ok()));
     let (arguments, input) = line.split_once(" < ").unwrap_or((line, ""));
     let mut command = Command::new(etcdctl);
     command.args(["--endpoints", endpoint, "--command-timeout", "10s"]);
@@ -127,6 +153,15 @@ fn run(etcdctl: &Path, endpoint: &str, certificates: Option<&Path>, line: &str) 
     let mut child = command.spawn().unwrap();
     // A command that does not read its input may have ended.
     let _written = child.stdin.take().unwrap().write_all(format!("{}\n", input.replace("\\n", "\n")).as_bytes());
+    if let Some(count) = head {
+        let lines = BufReader::new(child.stdout.take().unwrap()).lines().take(count);
+        let (sender, printed) = mpsc::channel();
+        thread::spawn(move || sender.send(lines.map(Result::unwrap).collect::<Vec<_>>()));
+        let printed = printed.recv_timeout(DEADLINE);
+        child.kill().unwrap();
+        child.wait().unwrap();
+        return printed.expect(line).iter().map(|line| without_own(line, endpoint)).collect();
+    }
     let output = child.wait_with_output().unwrap();
     let text = [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap()).concat();
     // The log of etcd's client is in JSON.
@@ -143,7 +178,7 @@ fn without_own(line: &str, endpoint: &str) -> String {
         is_hexadecimal || word.contains("_id\":") || word.contains("raft_term\":")
     };
     let is_own_field = ["\"MemberID\"", "\"ClusterID\"", "\"RaftTerm\""].iter().any(|field| line.starts_with(field));
-    let words = line.split_inclusive([' ', ',', '{', '(', ')']);
+    let words = line.split_inclusive([' ', ',', '{', '(', ')', '/']);
     let words = words.map(|word| if is_own(word.trim_end_matches([' ', ',', '(', ')', '}'])) { "…" } else { word });
     if is_own_field { "…\n".to_owned() } else { format!("{}\n", words.collect::<String>()) }
 }

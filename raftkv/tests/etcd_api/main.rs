@@ -3,23 +3,25 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
+mod access;
+#[path = "../common/mod.rs"]
 mod common;
+#[path = "../https_client/mod.rs"]
 mod https_client;
+mod limits;
 
 use axum::body::Body;
-use bytes::Bytes;
 use common::{Cluster, DEADLINE, eventually};
-use etcd_api::authpb::{Permission, permission};
-use etcd_api::etcdserverpb::auth_client::AuthClient;
 use etcd_api::etcdserverpb::kv_client::KvClient;
 use etcd_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use etcd_api::etcdserverpb::watch_client::WatchClient;
 use etcd_api::etcdserverpb::watch_request::RequestUnion;
 use etcd_api::etcdserverpb::{
-    AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
-    AuthUserGrantRoleRequest, AuthenticateRequest, CompactionRequest, PutRequest, RangeRequest, StatusRequest,
-    WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+    CompactionRequest, HashKvRequest, PutRequest, RangeRequest, StatusRequest, WatchCancelRequest, WatchCreateRequest,
+    WatchProgressRequest, WatchRequest, WatchResponse,
 };
+use etcd_api::v3electionpb::election_client::ElectionClient;
+use etcd_api::v3electionpb::{CampaignRequest, LeaderRequest, ProclaimRequest};
 use etcd_api::v3lockpb::lock_client::LockClient;
 use etcd_api::v3lockpb::{LockRequest, UnlockRequest};
 use https_client::{grpc, request, request_as_nobody};
@@ -27,9 +29,8 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{Code, Status, Streaming};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
@@ -144,60 +145,45 @@ async fn a_lock_goes_to_the_next_in_line() {
     assert_ne!(timeout(DEADLINE, second).await.unwrap().unwrap(), first);
 }
 
-/// The same request of a client that has logged in.
-fn of_user<T>(token: &str, request: T) -> Request<T> {
-    let mut request = Request::new(request);
-    request.metadata_mut().insert("token", AsciiMetadataValue::try_from(token).unwrap());
-    request
+#[tokio::test(flavor = "multi_thread")]
+async fn an_observer_sees_every_value_of_the_leader() {
+    let cluster = Cluster::start(1).await;
+    let channel = grpc(&cluster, &cluster.nodes[0], true).await;
+    let mut elections = ElectionClient::new(channel);
+    let campaign = CampaignRequest { name: "e".into(), lease: 0, value: "first".into() };
+    let leader = elections.campaign(campaign).await.unwrap().into_inner().leader;
+    let mut observed = elections.observe(LeaderRequest { name: "e".into() }).await.unwrap().into_inner();
+    let mut next = async || timeout(DEADLINE, observed.next()).await.unwrap().unwrap().unwrap().kv.unwrap();
+    assert_eq!(next().await.value, "first");
+    // At once, so that they are applied together.
+    let proclaim = ProclaimRequest { leader, value: "later".into() };
+    futures_util::future::join_all((0..20).map(async |_| elections.clone().proclaim(proclaim.clone()).await.unwrap()))
+        .await;
+    for version in 2..=21 {
+        assert_eq!(next().await.version, version);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_hash_of_a_revision_is_the_same_on_all_members_for_good() {
+    let cluster = Cluster::start(3).await;
+    let mut hashes = Vec::new();
+    for node in &cluster.nodes {
+        let channel = grpc(&cluster, node, true).await;
+        KvClient::new(channel.clone()).put(put("key", "value")).await.unwrap();
+        for revision in [2, 0] {
+            let answer = MaintenanceClient::new(channel.clone()).hash_kv(HashKvRequest { revision }).await.unwrap();
+            hashes.push((answer.get_ref().hash_revision, answer.get_ref().hash));
+        }
+    }
+    for (revision, hash) in &hashes {
+        assert_eq!(*hash == hashes[0].1, *revision == 2, "{hashes:?}");
+    }
 }
 
 fn refusal<T: std::fmt::Debug>(answer: Result<T, Status>) -> (Code, String) {
     let status = answer.unwrap_err();
     (status.code(), status.message().to_owned())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_user_with_a_password_needs_no_certificate_and_has_only_its_own_rights() {
-    let cluster = Cluster::start(1).await;
-    let channel = grpc(&cluster, &cluster.nodes[0], true).await;
-    let (mut auth, mut kv) = (AuthClient::new(channel.clone()), KvClient::new(channel));
-    kv.put(put("a1", "v")).await.unwrap();
-    assert_eq!(refusal(auth.auth_enable(AuthEnableRequest {}).await).1, "etcdserver: root user does not exist");
-    let user = |name: &str| AuthUserAddRequest {
-        name: name.to_owned(),
-        password: format!("{name}'s"),
-        ..AuthUserAddRequest::default()
-    };
-    // A new cluster takes users as soon as all its members know them.
-    eventually("the cluster takes users", || async { auth.clone().user_add(user("root")).await.ok() }).await;
-    auth.user_add(user("ann")).await.unwrap();
-    auth.role_add(AuthRoleAddRequest { name: "reader".to_owned() }).await.unwrap();
-    let perm = Permission { perm_type: permission::Type::Read.into(), key: "a".into(), range_end: "b".into() };
-    let grant = AuthRoleGrantPermissionRequest { name: "reader".to_owned(), perm: Some(perm) };
-    auth.role_grant_permission(grant).await.unwrap();
-    for (user, role) in [("ann", "reader"), ("root", "root")] {
-        if role == "root" {
-            auth.role_add(AuthRoleAddRequest { name: role.to_owned() }).await.unwrap();
-        }
-        let grant = AuthUserGrantRoleRequest { user: user.to_owned(), role: role.to_owned() };
-        auth.user_grant_role(grant).await.unwrap();
-    }
-    auth.auth_enable(AuthEnableRequest {}).await.unwrap();
-
-    let nobody = grpc(&cluster, &cluster.nodes[0], false).await;
-    let (mut auth, mut kv) = (AuthClient::new(nobody.clone()), KvClient::new(nobody));
-    assert_eq!(refusal(kv.range(get("a1")).await).0, Code::Unauthenticated);
-    let login = |password: &str| AuthenticateRequest { name: "ann".to_owned(), password: password.to_owned() };
-    let wrong = refusal(auth.authenticate(login("guess")).await);
-    assert_eq!(wrong.1, "etcdserver: authentication failed, invalid user ID or password");
-    let token = auth.authenticate(login("ann's")).await.unwrap().into_inner().token;
-    let read = kv.range(of_user(&token, get("a1"))).await.unwrap().into_inner();
-    assert_eq!(read.kvs[0].value, Bytes::from("v"));
-    let denied = (Code::PermissionDenied, "etcdserver: permission denied".to_owned());
-    assert_eq!(refusal(kv.range(of_user(&token, get("b1"))).await), denied);
-    assert_eq!(refusal(kv.put(of_user(&token, put("a1", "x"))).await), denied);
-    let invalid = (Code::Unauthenticated, "etcdserver: invalid auth token".to_owned());
-    assert_eq!(refusal(kv.range(of_user("616e6e.1.00", get("a1"))).await), invalid);
 }
 
 /// Sends a call as JSON. Returns the status and the answer.

@@ -57,13 +57,13 @@ pub async fn request_with(
     client: Option<&Path>,
     request: Request<Body>,
 ) -> HttpAnswer {
-    let (head, body) = open(node, tls(&cluster.out(), client), request).await.into_parts();
+    let (head, body) = open_with(cluster, node, client, request).await.into_parts();
     HttpAnswer { status: head.status, headers: head.headers, body: to_bytes(body, usize::MAX).await.unwrap() }
 }
 
 /// Sends one request with the admin's certificate, and returns the answer with an open body.
 pub async fn stream(cluster: &Cluster, node: &TestNode, request: Request<Body>) -> Body {
-    open(node, tls(&cluster.out(), Some(&cluster.out().join("admin"))), request).await.into_body()
+    open_with(cluster, node, Some(&cluster.out().join("admin")), request).await.into_body()
 }
 
 /// Opens a connection for many requests at a time, with the admin's certificate. Their addresses
@@ -105,7 +105,14 @@ pub fn url(node: &TestNode, path: &str) -> String {
     format!("https://{}{path}", node.config.node.listen_api.unwrap())
 }
 
-async fn open(node: &TestNode, tls: TlsConnector, mut request: Request<Body>) -> hyper::Response<Body> {
+/// Like [`request_with`], and returns the answer with an open body.
+pub async fn open_with(
+    cluster: &Cluster,
+    node: &TestNode,
+    client: Option<&Path>,
+    mut request: Request<Body>,
+) -> hyper::Response<Body> {
+    let tls = tls(&cluster.out(), client);
     let (mut sender, connection) = http1::handshake(connect(node, tls).await).await.unwrap();
     // The connection ends with the answer.
     tokio::spawn(connection);

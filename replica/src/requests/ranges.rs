@@ -53,6 +53,14 @@ pub fn is_sorted(request: &wire::ScanRequest) -> bool {
     !request.count_only && sort_by(request.sort_by()) != SortBy::Key
 }
 
+/// Whether the scan has a filter on revisions.
+#[must_use]
+pub fn is_filtered(request: &wire::ScanRequest) -> bool {
+    [request.mod_revision_min, request.mod_revision_max, request.create_revision_min, request.create_revision_max]
+        .iter()
+        .any(Option::is_some)
+}
+
 /// The answers to a scan, piece by piece. Ends after the first error.
 #[derive(Debug)]
 pub struct ScanReplies<E: Engine = RocksEngine> {
@@ -63,6 +71,8 @@ pub struct ScanReplies<E: Engine = RocksEngine> {
     /// Pairs sent so far, or the result of a count.
     count: u64,
     count_total: bool,
+    /// Whether a filter on revisions may leave pairs out.
+    is_filtered: bool,
     ended: bool,
 }
 
@@ -115,7 +125,7 @@ impl<E: Engine> ScanReplies<E> {
         // Read after the scan has begun, so a readable revision cannot be newer than this.
         let newest = if request.revision.is_some() { reader.revision() } else { revision };
         let (range, count_total) = (range.clone(), request.count_total);
-        Ok(ScanReplies { range, newest, pairs, count, count_total, ended: false })
+        Ok(ScanReplies { range, newest, pairs, count, count_total, is_filtered: is_filtered(request), ended: false })
     }
 
     /// The next piece, which may be the last.
@@ -136,6 +146,8 @@ impl<E: Engine> ScanReplies<E> {
         let (more, total) = match &self.pairs {
             Pairs::None => (false, count),
             Pairs::Sorted { more, total, .. } => (*more, *total),
+            // Every pair was sent, so the range need not be read again to count them.
+            Pairs::ByKey(scan) if !scan.limited() && !self.is_filtered => (false, count),
             Pairs::ByKey(scan) => {
                 let bounds = KeyRange { start: &self.range.start, end: self.range.end.as_deref() };
                 (scan.limited(), if self.count_total { scan.count_range(bounds)? } else { 0 })

@@ -6,19 +6,14 @@
 use super::EtcdDoor;
 use super::errors::{status_of, timed_out};
 use crate::doors::caller::CALL_TIMEOUT;
-use crate::service::readable;
 use etcd_api::etcdserverpb::ResponseHeader;
 use raft::LogIndex;
-use replica::requests::ReadLevel;
-use std::time::Duration;
+use storage::state::{Access, Denied};
 use tokio::time::timeout;
 use tonic::Status;
 use transport::proto::client as wire;
 use transport::{Request, Response};
 use wire::ErrorCode;
-
-/// How long a member waits until it hears by itself that an entry is committed.
-const COMMIT_WAIT: Duration = Duration::from_millis(1);
 
 /// Gets the reply out of a response of the kind that the request has.
 macro_rules! reply {
@@ -37,18 +32,16 @@ impl EtcdDoor {
         self.caller.call(self.client.requester(), request).await
     }
 
+    /// Checks the client against the users and roles, for a call that this member answers by itself.
+    pub(super) fn permit(&self, may: impl FnOnce(&Access, &str) -> Result<(), Denied>) -> Result<(), Status> {
+        let sender = self.caller.service().permissions(self.client.requester());
+        sender.check(&self.host().shared.reader(), may).map_err(|error| status_of(&error))
+    }
+
     /// Waits until this node has applied a write. Returns the header of its answer.
     pub(super) async fn applied(&self, header: Option<wire::Header>) -> Result<ResponseHeader, Status> {
         let wire::Header { revision, index } = header.unwrap_or_default();
-        let reached = || self.host().applied.reached(LogIndex(index));
-        if timeout(COMMIT_WAIT, reached()).await.is_err() {
-            // The next message of the leader says that the entry is committed. While little is
-            // written, that is the next heartbeat. A read asks the leader at once.
-            let read = readable(self.caller.service(), ReadLevel::Linearizable, None);
-            // Without a leader it fails, and the entry may still come.
-            let both = async { drop(tokio::join!(read, reached())) };
-            timeout(CALL_TIMEOUT, both).await.map_err(|_| timed_out())?;
-        }
+        timeout(CALL_TIMEOUT, self.host().applied.reached(LogIndex(index))).await.map_err(|_| timed_out())?;
         Ok(self.header(revision))
     }
 }

@@ -10,6 +10,7 @@ use etcd_api::etcdserverpb::{
     MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
 };
 use replica::requests::ReadLevel;
+use storage::state::Access;
 use tonic::{Request, Response, Status};
 use transport::proto::client as wire;
 use wire::ErrorCode;
@@ -20,10 +21,12 @@ impl Cluster for EtcdDoor {
     /// A new member needs a name, two addresses and certificates, for which etcd's request has no
     /// place.
     async fn member_add(&self, _: Request<MemberAddRequest>) -> Result<Response<MemberAddResponse>, Status> {
+        self.permit(Access::may_govern)?;
         Err(Status::unimplemented("a member is added with `raftkv-cli member add`, which also makes its certificates"))
     }
 
     async fn member_update(&self, _: Request<MemberUpdateRequest>) -> Result<Response<MemberUpdateResponse>, Status> {
+        self.permit(Access::may_govern)?;
         Err(Status::unimplemented(
             "a member keeps its addresses; to move it, add one with `raftkv-cli member add` and remove this one",
         ))
@@ -33,42 +36,60 @@ impl Cluster for EtcdDoor {
         &self,
         request: Request<MemberRemoveRequest>,
     ) -> Result<Response<MemberRemoveResponse>, Status> {
-        let door = self.of(&request);
         let id = request.into_inner().id;
-        door.known(id)?;
-        door.change(Kind::Remove(id)).await?;
-        let members = door.members().into_iter().filter(|member| member.id != id).collect();
-        Ok(Response::new(MemberRemoveResponse { header: Some(door.header(0)), members }))
+        self.permit(Access::may_govern)?;
+        if !self.known(id)?.is_learner && self.members().iter().all(|member| member.id == id || member.is_learner) {
+            return Err(not_enough_started_members());
+        }
+        self.change(Kind::Remove(id)).await?;
+        let members = self.members().into_iter().filter(|member| member.id != id).collect();
+        Ok(Response::new(MemberRemoveResponse { header: Some(self.header(0)), members }))
     }
 
     async fn member_promote(
         &self,
         request: Request<MemberPromoteRequest>,
     ) -> Result<Response<MemberPromoteResponse>, Status> {
-        let door = self.of(&request);
         let id = request.into_inner().id;
-        if !door.known(id)?.is_learner {
+        self.permit(Access::may_govern)?;
+        if !self.known(id)?.is_learner {
             return Err(not_a_learner());
         }
-        door.change(Kind::Promote(id)).await?;
-        let mut members = door.members();
+        self.change(Kind::Promote(id)).await?;
+        let mut members = self.members();
         members.iter_mut().filter(|member| member.id == id).for_each(|member| member.is_learner = false);
-        Ok(Response::new(MemberPromoteResponse { header: Some(door.header(0)), members }))
+        Ok(Response::new(MemberPromoteResponse { header: Some(self.header(0)), members }))
     }
 
     async fn member_list(&self, request: Request<MemberListRequest>) -> Result<Response<MemberListResponse>, Status> {
-        let door = self.of(&request);
         if request.into_inner().linearizable {
-            readable(door.caller.service(), ReadLevel::Linearizable, None).await.map_err(|error| status_of(&error))?;
+            readable(self.caller.service(), ReadLevel::Linearizable, None).await.map_err(|error| status_of(&error))?;
         }
-        Ok(Response::new(MemberListResponse { header: Some(door.header(0)), members: door.members() }))
+        Ok(Response::new(MemberListResponse { header: Some(self.header(0)), members: self.members() }))
     }
 }
 
 impl EtcdDoor {
     pub(super) fn members(&self) -> Vec<Member> {
         let view = self.host().members.view();
-        view.members.values().map(member).collect()
+        view.members.values().map(|member| self.member(member)).collect()
+    }
+
+    /// This API usually has the address of the client port, but over TCP. If it has another port
+    /// here, the other members are taken to have the same.
+    fn member(&self, member: &wire::Member) -> Member {
+        let scheme = if self.client.is_plaintext { "http" } else { "https" };
+        let client_url = match self.api_port.zip(member.client_address.rsplit_once(':')) {
+            Some((port, (host, _))) => format!("{scheme}://{host}:{port}"),
+            None => format!("{scheme}://{}", member.client_address),
+        };
+        Member {
+            id: member.id,
+            name: member.name.clone(),
+            peer_ur_ls: vec![format!("https://{}", member.peer_address)],
+            client_ur_ls: vec![client_url],
+            is_learner: member.kind == "learner",
+        }
     }
 
     fn known(&self, id: u64) -> Result<Member, Status> {
@@ -86,16 +107,5 @@ impl EtcdDoor {
         }
         let reply = reply!(response, MemberChange)?;
         if reply.unsafe_reason.is_some() { Err(not_enough_started_members()) } else { Ok(()) }
-    }
-}
-
-/// This API has the same address as the client port, but over TCP.
-fn member(member: &wire::Member) -> Member {
-    Member {
-        id: member.id,
-        name: member.name.clone(),
-        peer_ur_ls: vec![format!("https://{}", member.peer_address)],
-        client_ur_ls: vec![format!("https://{}", member.client_address)],
-        is_learner: member.kind == "learner",
     }
 }

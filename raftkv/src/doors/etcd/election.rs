@@ -1,6 +1,7 @@
 //! The service `Election`.
 
 use super::EtcdDoor;
+use super::errors::compacted;
 use super::queue::{Wanted, after, created_at, operation, prefix};
 use super::ranges::range_of;
 use bytes::Bytes;
@@ -12,33 +13,30 @@ use etcd_api::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
     ResignRequest, ResignResponse,
 };
-use futures_util::stream::{BoxStream, StreamExt, unfold};
+use futures_util::stream::{BoxStream, StreamExt, try_unfold};
 use tonic::{Request, Response, Status};
 
 #[tonic::async_trait]
 impl Election for EtcdDoor {
     async fn campaign(&self, request: Request<CampaignRequest>) -> Result<Response<CampaignResponse>, Status> {
-        let door = self.of(&request);
         let CampaignRequest { name, lease, value } = request.into_inner();
-        let (place, existing) = door.join(&name, lease, value.clone()).await?;
+        let (place, existing) = self.join(&name, lease, value.clone()).await?;
         let leader = LeaderKey { name: name.clone(), key: place.key.clone(), rev: place.created, lease: place.lease };
         if existing != value {
-            door.proclaim_as(&leader, value).await?;
+            self.proclaim_as(&leader, value).await?;
         }
-        door.wait_for_turn(&name, &place).await?;
-        Ok(Response::new(CampaignResponse { header: Some(door.newest_header()), leader: Some(leader) }))
+        self.wait_for_turn(&name, &place).await?;
+        Ok(Response::new(CampaignResponse { header: Some(self.newest_header()), leader: Some(leader) }))
     }
 
     async fn proclaim(&self, request: Request<ProclaimRequest>) -> Result<Response<ProclaimResponse>, Status> {
-        let door = self.of(&request);
         let ProclaimRequest { leader, value } = request.into_inner();
-        let header = door.proclaim_as(&leader.ok_or_else(no_key)?, value).await?;
+        let header = self.proclaim_as(&leader.ok_or_else(no_key)?, value).await?;
         Ok(Response::new(ProclaimResponse { header }))
     }
 
     async fn leader(&self, request: Request<LeaderRequest>) -> Result<Response<LeaderResponse>, Status> {
-        let door = self.of(&request);
-        let found = door.first_in_line(&request.into_inner().name).await?;
+        let found = self.first_in_line(&request.into_inner().name, 0).await?;
         let kv = found.kvs.into_iter().next().ok_or_else(|| Status::unknown("election: no leader"))?;
         Ok(Response::new(LeaderResponse { header: found.header, kv: Some(kv) }))
     }
@@ -46,14 +44,8 @@ impl Election for EtcdDoor {
     type ObserveStream = BoxStream<'static, Result<LeaderResponse, Status>>;
 
     async fn observe(&self, request: Request<LeaderRequest>) -> Result<Response<Self::ObserveStream>, Status> {
-        let door = self.of(&request);
-        let (door, name) = (door.clone(), request.into_inner().name);
-        let leaders = unfold((door, name, 0), |(door, name, told)| async move {
-            let next = door.next_leader(&name, told).await;
-            // An error ends the stream, because the client sees it.
-            let told = next.as_ref().map_or(told, |next| next.kv.as_ref().map_or(told, |kv| kv.mod_revision));
-            Some((next, (door, name, told)))
-        });
+        let observer = Observer { door: self.clone(), name: request.into_inner().name, seen: None, sent: 0 };
+        let leaders = try_unfold(observer, |mut observer| async { Ok(Some((observer.next().await?, observer))) });
         Ok(Response::new(leaders.boxed()))
     }
 
@@ -89,30 +81,51 @@ impl EtcdDoor {
         if proclaimed.succeeded { Ok(proclaimed.header) } else { Err(Status::unknown("election: not leader")) }
     }
 
-    /// The one who came first.
-    async fn first_in_line(&self, name: &[u8]) -> Result<RangeResponse, Status> {
+    /// The one who came first, at a revision; 0 is the newest.
+    async fn first_in_line(&self, name: &[u8], revision: i64) -> Result<RangeResponse, Status> {
         let key = Bytes::from(prefix(name));
         let first = RangeRequest {
             range_end: after(&key),
             key,
             limit: 1,
+            revision,
             sort_order: SortOrder::Ascend.into(),
             sort_target: SortTarget::Create.into(),
             ..RangeRequest::default()
         };
         self.answer_range(first).await
     }
+}
 
-    /// Waits for a leader, or a word of the leader, that is newer than this revision.
-    async fn next_leader(&self, name: &[u8], told: i64) -> Result<LeaderResponse, Status> {
+/// Follows an election change by change, so that the client sees every leader and every value.
+struct Observer {
+    door: EtcdDoor,
+    name: Bytes,
+    /// The revision that was last looked at.
+    seen: Option<i64>,
+    /// The revision that wrote the value that was last sent.
+    sent: i64,
+}
+
+impl Observer {
+    /// Waits for the next leader, or the next value of the leader.
+    async fn next(&mut self) -> Result<LeaderResponse, Status> {
+        let key = Bytes::from(prefix(&self.name));
+        let candidates = range_of(key.clone(), after(&key))?;
         loop {
-            let found = self.first_in_line(name).await?;
-            let revision = found.header.unwrap_or_default().revision;
-            if let Some(kv) = found.kvs.into_iter().next().filter(|kv| kv.mod_revision != told) {
+            let revision = match self.seen.take() {
+                Some(seen) => self.door.wait_for_change(candidates.clone(), seen, Wanted::Change).await?,
+                None => 0,
+            };
+            let found = match self.door.first_in_line(&self.name, revision).await {
+                Err(error) if error.message() == compacted().message() => continue,
+                found => found?,
+            };
+            self.seen = Some(if revision == 0 { found.header.unwrap_or_default().revision } else { revision });
+            if let Some(kv) = found.kvs.into_iter().next().filter(|kv| kv.mod_revision != self.sent) {
+                self.sent = kv.mod_revision;
                 return Ok(LeaderResponse { header: found.header, kv: Some(kv) });
             }
-            let key = Bytes::from(prefix(name));
-            self.wait_for_change(range_of(key.clone(), after(&key))?, revision, Wanted::Change).await?;
         }
     }
 }

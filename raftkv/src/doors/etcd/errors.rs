@@ -1,12 +1,13 @@
 //! Errors, in etcd's words. Clients go by code and text.
 
+use replica::driver::WriteRefusal;
 use tonic::{Code, Status};
 use transport::proto::client as wire;
 use wire::ErrorCode;
 
 macro_rules! errors {
     ($($(#[$about:meta])* $name:ident = $code:ident $text:literal;)*) => {
-        $($(#[$about])* pub(super) fn $name() -> Status {
+        $($(#[$about])* pub(crate) fn $name() -> Status {
             Status::new(Code::$code, concat!("etcdserver: ", $text))
         })*
     };
@@ -42,6 +43,7 @@ errors! {
     auth_failed = InvalidArgument "authentication failed, invalid user ID or password";
     auth_not_enabled = FailedPrecondition "authentication is not enabled";
     invalid_auth_management = InvalidArgument "invalid auth management";
+    invalid_auth_token = Unauthenticated "invalid auth token";
     permission_denied = PermissionDenied "permission denied";
     member_not_found = NotFound "member not found";
     not_a_learner = FailedPrecondition "can only promote a learner member";
@@ -71,6 +73,9 @@ pub(super) fn status_of(error: &wire::Error) -> Status {
         ErrorCode::Corrupt => corrupt(),
         ErrorCode::NotLeader => no_leader(),
         ErrorCode::OutcomeUnknown | ErrorCode::Timeout => timed_out(),
+        // The protocol has one code for all of these.
+        ErrorCode::Unavailable if error.message == WriteRefusal::Overloaded.to_string() => too_many_requests(),
+        ErrorCode::Unavailable if error.message == WriteRefusal::Stopping.to_string() => stopped(),
         ErrorCode::Unavailable => Status::unavailable(format!("etcdserver: {}", error.message)),
         ErrorCode::Unsupported => Status::unimplemented(error.message.clone()),
         ErrorCode::Invalid => Status::invalid_argument(error.message.clone()),

@@ -4,8 +4,9 @@
 //! Each path stands for a call over gRPC. The JSON is translated to the messages of that call, which
 //! then takes the same way as one from outside. Bytes are base64, and 64-bit numbers are strings.
 
-use crate::doors::caller::ClientName;
-use axum::Router;
+use super::EtcdDoor;
+use crate::doors::caller::ApiClient;
+use axum::body::Body;
 use axum::http::uri::PathAndQuery;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -16,6 +17,7 @@ use prost_reflect::{
 };
 use serde_json::{Deserializer, json};
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::future::ready;
 use tonic::client::Grpc;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder, Streaming};
@@ -81,8 +83,7 @@ const PATHS: &[(&str, &str, &str)] = &[
 
 /// Translates calls in JSON to those of gRPC.
 pub(crate) struct JsonCalls {
-    /// The routes of the gRPC services.
-    services: Router,
+    door: EtcdDoor,
     methods: HashMap<&'static str, MethodDescriptor>,
 }
 
@@ -94,31 +95,36 @@ pub(crate) enum JsonAnswer {
 }
 
 impl JsonCalls {
-    pub(crate) fn new(services: Router) -> JsonCalls {
-        let pool = DescriptorPool::decode(etcd_api::DESCRIPTORS).expect("the build has written them");
-        let method = |service, name| {
-            let service = pool.get_service_by_name(service).expect("the proto files have this service");
-            service.methods().find(|method| method.name() == name).expect("the service has this method")
-        };
-        JsonCalls {
-            services,
-            methods: PATHS.iter().map(|&(path, service, name)| (path, method(service, name))).collect(),
-        }
+    pub(crate) fn new(door: EtcdDoor) -> JsonCalls {
+        JsonCalls { door, methods: methods() }
     }
 
     /// Carries out the call of a path below [`JSON_PREFIX`].
-    pub(crate) async fn call(&self, client: ClientName, path: &str, text: &str) -> Result<JsonAnswer, Status> {
+    pub(crate) async fn call(&self, client: ApiClient, path: &str, text: &str) -> Result<JsonAnswer, Status> {
         let method = self.methods.get(path).ok_or_else(|| Status::not_found("Not Found"))?;
         let messages = read(method, text)?;
         let full_name = format!("/{}/{}", method.parent_service().full_name(), method.name());
         let full_name = PathAndQuery::try_from(full_name).expect("names of services are paths");
-        let mut request = Request::new(iter(messages));
-        request.extensions_mut().insert(client);
-        let mut services = Grpc::new(self.services.clone()).max_decoding_message_size(usize::MAX);
+        let (request, door) = (Request::new(iter(messages)), self.door.clone());
+        let services = tower::service_fn(move |call: axum::http::Request<tonic::body::Body>| {
+            let (door, client) = (door.clone(), client.clone());
+            async move { Ok::<_, Infallible>(door.serve(client, call.map(Body::new)).await) }
+        });
+        let mut services = Grpc::new(services).max_decoding_message_size(usize::MAX);
         services.ready().await.unwrap_or_else(|never| match never {});
         let answers = services.streaming(request, full_name, JsonCodec { answer: method.output() }).await?.into_inner();
         if method.is_server_streaming() { stream(answers).await } else { one(answers).await }
     }
+}
+
+/// The method of each path.
+fn methods() -> HashMap<&'static str, MethodDescriptor> {
+    let pool = DescriptorPool::decode(etcd_api::DESCRIPTORS).expect("the build has written them");
+    let method = |service, name| {
+        let service = pool.get_service_by_name(service).expect("the proto files have this service");
+        service.methods().find(|method| method.name() == name).expect("the service has this method")
+    };
+    PATHS.iter().map(|&(path, service, name)| (path, method(service, name))).collect()
 }
 
 /// Reads the messages of a request: one after the other if the method takes a stream.
@@ -252,14 +258,10 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
 
-    fn calls() -> JsonCalls {
-        JsonCalls::new(Router::new())
-    }
-
     #[test]
     fn json_is_read_as_etcd_reads_it() {
-        let calls = calls();
-        let range = &calls.methods["kv/range"];
+        let methods = methods();
+        let range = &methods["kv/range"];
         let written = |text| {
             let mut out = Vec::new();
             write(&read(range, text).unwrap()[0], &mut out);
@@ -276,6 +278,6 @@ mod tests {
         for text in ["{", "[]", "{} {}", r#"{"key": "a b"}"#, r#"{"limit": "x"}"#] {
             assert_eq!(read(range, text).unwrap_err().code(), Code::InvalidArgument, "{text}");
         }
-        assert_eq!(read(&calls.methods["watch"], "{}\n{\"create_request\": {}}\n").unwrap().len(), 2);
+        assert_eq!(read(&methods["watch"], "{}\n{\"create_request\": {}}\n").unwrap().len(), 2);
     }
 }

@@ -17,23 +17,21 @@ use transport::proto::client as wire;
 
 #[tonic::async_trait]
 impl Kv for EtcdDoor {
+    /// The calls of clients go to [`EtcdDoor::encode_range`] instead.
     async fn range(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
-        let door = self.of(&request);
-        door.answer_range(request.into_inner()).await.map(Response::new)
+        self.answer_range(request.into_inner()).await.map(Response::new)
     }
 
     type RangeStreamStream = BoxStream<'static, Result<RangeStreamResponse, Status>>;
 
     async fn range_stream(&self, request: Request<RangeRequest>) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let door = self.of(&request);
-        door.stream_range(request.into_inner()).await.map(Response::new)
+        self.stream_range(request.into_inner()).await.map(Response::new)
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        let door = self.of(&request);
         let put = put(request.into_inner())?;
-        let reply = reply!(door.call(transport::Request::Put(put)).await, Put)?;
-        let header = Some(door.applied(reply.header).await?);
+        let reply = reply!(self.call(transport::Request::Put(put)).await, Put)?;
+        let header = Some(self.applied(reply.header).await?);
         Ok(Response::new(PutResponse { header, prev_kv: reply.previous.map(key_value) }))
     }
 
@@ -41,29 +39,26 @@ impl Kv for EtcdDoor {
         &self,
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
-        let door = self.of(&request);
         let delete = delete(request.into_inner())?;
-        let reply = reply!(door.call(transport::Request::Delete(delete)).await, Delete)?;
+        let reply = reply!(self.call(transport::Request::Delete(delete)).await, Delete)?;
         Ok(Response::new(DeleteRangeResponse {
-            header: Some(door.applied(reply.header).await?),
+            header: Some(self.applied(reply.header).await?),
             deleted: signed(reply.deleted),
             prev_kvs: reply.previous.into_iter().map(key_value).collect(),
         }))
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        let door = self.of(&request);
-        door.transact(request.into_inner()).await.map(Response::new)
+        self.transact(request.into_inner()).await.map(Response::new)
     }
 
     async fn compact(&self, request: Request<CompactionRequest>) -> Result<Response<CompactionResponse>, Status> {
-        let door = self.of(&request);
         // Space is given back in the background, so `physical` has nothing to wait for.
         let revision = request.into_inner().revision;
         let revision = u64::try_from(revision).ok().filter(|revision| *revision > 0).ok_or_else(compacted)?;
         let compact = wire::CompactRequest { revision };
-        let reply = reply!(door.call(transport::Request::Compact(compact)).await, Compact)?;
-        Ok(Response::new(CompactionResponse { header: Some(door.applied(reply.header).await?) }))
+        let reply = reply!(self.call(transport::Request::Compact(compact)).await, Compact)?;
+        Ok(Response::new(CompactionResponse { header: Some(self.applied(reply.header).await?) }))
     }
 }
 

@@ -24,7 +24,6 @@ const KEEP_ALIVES_MAX: usize = 64;
 #[tonic::async_trait]
 impl Lease for EtcdDoor {
     async fn lease_grant(&self, request: Request<LeaseGrantRequest>) -> Result<Response<LeaseGrantResponse>, Status> {
-        let door = self.of(&request);
         let LeaseGrantRequest { ttl, id: asked } = request.into_inner();
         if ttl > TTL_MAX {
             return Err(lease_ttl_too_large());
@@ -35,13 +34,13 @@ impl Lease for EtcdDoor {
             // A random number, so that it is none that somebody will choose.
             let id = if id == 0 { rand::random_range(1..=i64::MAX as u64) } else { id };
             let grant = wire::LeaseGrantRequest { id, ttl_ms, session: None };
-            let response = door.call(transport::Request::LeaseGrant(grant)).await;
+            let response = self.call(transport::Request::LeaseGrant(grant)).await;
             if asked == 0 && is_error(&response, ErrorCode::LeaseExists) {
                 continue;
             }
             let reply = reply!(response, LeaseGrant)?;
             return Ok(Response::new(LeaseGrantResponse {
-                header: Some(door.applied(reply.header).await?),
+                header: Some(self.applied(reply.header).await?),
                 id: signed(reply.id),
                 ttl: signed(reply.ttl_ms / 1000),
                 error: String::new(),
@@ -53,10 +52,9 @@ impl Lease for EtcdDoor {
         &self,
         request: Request<LeaseRevokeRequest>,
     ) -> Result<Response<LeaseRevokeResponse>, Status> {
-        let door = self.of(&request);
         let revoke = wire::LeaseRevokeRequest { id: number(request.into_inner().id), session: None };
-        let reply = reply!(door.call(transport::Request::LeaseRevoke(revoke)).await, LeaseRevoke)?;
-        Ok(Response::new(LeaseRevokeResponse { header: Some(door.applied(reply.header).await?) }))
+        let reply = reply!(self.call(transport::Request::LeaseRevoke(revoke)).await, LeaseRevoke)?;
+        Ok(Response::new(LeaseRevokeResponse { header: Some(self.applied(reply.header).await?) }))
     }
 
     type LeaseKeepAliveStream = BoxStream<'static, Result<LeaseKeepAliveResponse, Status>>;
@@ -65,9 +63,8 @@ impl Lease for EtcdDoor {
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let door = self.of(&request);
-        let leader = door.leader_of(request.metadata())?;
-        let door = door.clone();
+        let leader = self.leader_of(request.metadata().as_ref());
+        let door = self.clone();
         let answers = request.into_inner().map(move |request| {
             let door = door.clone();
             async move { door.keep_alive(request?.id).await }
@@ -87,18 +84,17 @@ impl Lease for EtcdDoor {
         &self,
         request: Request<LeaseTimeToLiveRequest>,
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
-        let door = self.of(&request);
         let LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         let show = wire::LeaseShowRequest { id: number(id), keys };
-        let response = door.call(transport::Request::LeaseShow(show)).await;
+        let response = self.call(transport::Request::LeaseShow(show)).await;
         if is_error(&response, ErrorCode::LeaseUnknown) {
-            let header = Some(door.newest_header());
+            let header = Some(self.newest_header());
             return Ok(Response::new(LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() }));
         }
         let reply = reply!(response, LeaseShow)?;
         let lease = reply.lease.unwrap_or_default();
         Ok(Response::new(LeaseTimeToLiveResponse {
-            header: Some(door.header(reply.header.unwrap_or_default().revision)),
+            header: Some(self.header(reply.header.unwrap_or_default().revision)),
             id,
             ttl: signed(lease.remaining_ms / 1000),
             granted_ttl: signed(lease.ttl_ms / 1000),
@@ -106,19 +102,15 @@ impl Lease for EtcdDoor {
         }))
     }
 
-    async fn lease_leases(
-        &self,
-        request: Request<LeaseLeasesRequest>,
-    ) -> Result<Response<LeaseLeasesResponse>, Status> {
-        let door = self.of(&request);
+    async fn lease_leases(&self, _: Request<LeaseLeasesRequest>) -> Result<Response<LeaseLeasesResponse>, Status> {
         let (mut leases, mut after) = (Vec::new(), 0);
         loop {
             let list = wire::LeaseListRequest { after, limit: 0 };
-            let reply = reply!(door.call(transport::Request::LeaseList(list)).await, LeaseList)?;
+            let reply = reply!(self.call(transport::Request::LeaseList(list)).await, LeaseList)?;
             after = reply.leases.last().map_or(after, |lease| lease.id);
             leases.extend(reply.leases.iter().map(|lease| LeaseStatus { id: signed(lease.id) }));
             if !reply.more {
-                let header = Some(door.header(reply.header.unwrap_or_default().revision));
+                let header = Some(self.header(reply.header.unwrap_or_default().revision));
                 return Ok(Response::new(LeaseLeasesResponse { header, leases }));
             }
         }

@@ -11,12 +11,11 @@ use tonic::{Request, Response, Status};
 #[tonic::async_trait]
 impl Lock for EtcdDoor {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
-        let door = self.of(&request);
         let LockRequest { name, lease } = request.into_inner();
-        let (place, _) = door.join(&name, lease, bytes::Bytes::new()).await?;
-        door.wait_for_turn(&name, &place).await?;
+        let (place, _) = self.join(&name, lease, bytes::Bytes::new()).await?;
+        self.wait_for_turn(&name, &place).await?;
         // The lease may have ended meanwhile.
-        let own = door.answer_range(get(&place.key)).await?;
+        let own = self.answer_range(get(&place.key)).await?;
         if own.kvs.is_empty() {
             return Err(Status::unknown("mutex: session is expired"));
         }
@@ -24,9 +23,8 @@ impl Lock for EtcdDoor {
     }
 
     async fn unlock(&self, request: Request<UnlockRequest>) -> Result<Response<UnlockResponse>, Status> {
-        let door = self.of(&request);
         let delete = DeleteRangeRequest { key: request.into_inner().key, ..DeleteRangeRequest::default() };
-        let deleted = door.delete_range(Request::new(delete)).await?.into_inner();
+        let deleted = self.delete_range(Request::new(delete)).await?.into_inner();
         Ok(Response::new(UnlockResponse { header: deleted.header }))
     }
 }

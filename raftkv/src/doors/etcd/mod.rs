@@ -6,10 +6,11 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | this one | the services, and the header of every answer |
+//! | this one | what the services share, and the header of every answer |
+//! | `grpc` | limits on calls, and the way to their services |
 //! | `errors` | errors, in etcd's words |
 //! | `call`, `leader` | one request, answered once this node has applied it; clients that need a leader |
-//! | `kv`, `ranges`, `transactions` | the service `KV` |
+//! | `kv`, `ranges`, `page_counts`, `transactions` | the service `KV` |
 //! | `watch` | the service `Watch` |
 //! | `lease` | the service `Lease` |
 //! | `cluster`, `maintenance` | members and their state |
@@ -23,6 +24,7 @@ mod call;
 mod cluster;
 mod election;
 mod errors;
+mod grpc;
 mod health;
 mod json;
 mod kv;
@@ -30,34 +32,28 @@ mod leader;
 mod lease;
 mod lock;
 mod maintenance;
+mod page_counts;
 mod queue;
 mod ranges;
 mod transactions;
 mod watch;
 
+pub(super) use errors::{invalid_auth_token, user_empty};
+pub(super) use grpc::{is_call, is_grpc, unknown_service};
 pub(super) use json::{JSON_PREFIX, JsonAnswer, JsonCalls, refused};
 
-use crate::doors::caller::{Caller, ClientName};
+use crate::config::Config;
+use crate::doors::caller::{ApiClient, Caller};
 use crate::service::ServerHost;
 use axum::Router;
-use axum::body::Body;
 use axum::http::{HeaderMap, header};
-use axum::response::Response;
 use etcd_api::etcdserverpb::ResponseHeader;
-use etcd_api::etcdserverpb::auth_server::AuthServer;
-use etcd_api::etcdserverpb::cluster_server::ClusterServer;
-use etcd_api::etcdserverpb::kv_server::KvServer;
-use etcd_api::etcdserverpb::lease_server::LeaseServer;
-use etcd_api::etcdserverpb::maintenance_server::MaintenanceServer;
-use etcd_api::etcdserverpb::watch_server::WatchServer;
-use etcd_api::v3electionpb::election_server::ElectionServer;
-use etcd_api::v3lockpb::lock_server::LockServer;
+use grpc::CallLimits;
+use page_counts::PageCounts;
 use raft::Changed;
 use std::ops::Deref;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch as channel};
-use tonic::service::Routes;
-use tonic::{Request, Status};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The version of the API, for clients that ask before they use a feature.
@@ -65,10 +61,11 @@ const API_VERSION: &str = "3.7.4";
 /// The same as etcd gives it for a cluster and for its files.
 const CLUSTER_VERSION: &str = "3.7";
 const STORAGE_VERSION: &str = "3.7.0";
-/// The longest request that is read. etcd refuses more than 1.5 MiB, and this node what is longer
-/// than its limits for keys and values, both with an error of their own.
-const REQUEST_BYTES_MAX: usize = 48 << 20;
-
+/// The default of `node.etcd_request_bytes_max`, which is etcd's.
+const REQUEST_BYTES_MAX: u64 = 3 << 19;
+/// The default of `node.etcd_progress_interval_ms`. etcd's is ten minutes, which is too long for the
+/// lists of Kubernetes.
+const PROGRESS_INTERVAL_MS: u64 = 5_000;
 /// Watches at a time. Each one that has events holds a reply of about 32 KiB.
 const WATCHES_MAX: usize = 1 << 16;
 
@@ -79,14 +76,19 @@ pub(crate) struct Shared {
     role: channel::Receiver<Option<Changed>>,
     cluster_id: u64,
     member_id: u64,
+    /// The port of this API, if it is not that of raftkv's own clients.
+    api_port: Option<u16>,
+    limits: CallLimits,
     watch_places: Arc<Semaphore>,
+    progress_interval_ms: u64,
+    page_counts: PageCounts,
 }
 
 /// The services, for one client.
 #[derive(Clone)]
 pub(crate) struct EtcdDoor {
     shared: Arc<Shared>,
-    client: ClientName,
+    client: ApiClient,
 }
 
 impl Deref for EtcdDoor {
@@ -98,53 +100,26 @@ impl Deref for EtcdDoor {
 }
 
 impl EtcdDoor {
-    pub(crate) fn new(caller: Arc<Caller>, role: channel::Receiver<Option<Changed>>) -> EtcdDoor {
-        let host = caller.service().host();
-        // Zero would mean that there is no cluster.
-        let cluster_id = xxh3_64(host.cluster.id.as_bytes()).max(1);
-        let member_id = host.members.own().0;
-        let watch_places = Arc::new(Semaphore::new(WATCHES_MAX));
-        EtcdDoor {
-            shared: Arc::new(Shared { caller, role, cluster_id, member_id, watch_places }),
-            client: ClientName(None),
-        }
-    }
-
-    /// The same for the client of a request. A request that one service sends to another has the
-    /// client already.
-    fn of<T>(&self, request: &Request<T>) -> EtcdDoor {
-        let client = request.extensions().get::<ClientName>().unwrap_or(&self.client).clone();
-        EtcdDoor { shared: self.shared.clone(), client }
+    pub(crate) fn new(config: &Config, caller: Arc<Caller>, role: channel::Receiver<Option<Changed>>) -> EtcdDoor {
+        let node = &config.node;
+        let shared = Shared {
+            caller,
+            role,
+            // Zero would mean that there is no cluster.
+            cluster_id: xxh3_64(config.cluster.id.as_bytes()).max(1),
+            member_id: node.id,
+            api_port: node.listen_api.map(|api| api.port()).filter(|port| *port != config.listen_client().port()),
+            limits: CallLimits::new(node.etcd_request_bytes_max.unwrap_or(REQUEST_BYTES_MAX)),
+            watch_places: Arc::new(Semaphore::new(WATCHES_MAX)),
+            progress_interval_ms: node.etcd_progress_interval_ms.unwrap_or(PROGRESS_INTERVAL_MS),
+            page_counts: PageCounts::default(),
+        };
+        EtcdDoor { shared: Arc::new(shared), client: ApiClient::default() }
     }
 
     /// The routes that need no certificate.
     pub(crate) fn open_routes(&self) -> Router {
         health::router(Arc::new(self.clone()))
-    }
-
-    /// The routes of all services.
-    pub(crate) fn services(self) -> Router {
-        let door = Arc::new(self);
-        // A macro, because each service has a type of its own.
-        macro_rules! service {
-            ($server:ident) => {
-                $server::from_arc(door.clone())
-                    .max_decoding_message_size(REQUEST_BYTES_MAX)
-                    .max_encoding_message_size(usize::MAX)
-            };
-        }
-        Routes::default()
-            .add_service(service!(KvServer))
-            .add_service(service!(WatchServer))
-            .add_service(service!(LeaseServer))
-            .add_service(service!(ClusterServer))
-            .add_service(service!(MaintenanceServer))
-            .add_service(service!(AuthServer))
-            .add_service(service!(LockServer))
-            .add_service(service!(ElectionServer))
-            .into_axum_router()
-            // The other routes of this port have their own.
-            .reset_fallback()
     }
 
     fn host(&self) -> &Arc<ServerHost> {
@@ -167,28 +142,21 @@ impl EtcdDoor {
     }
 }
 
-/// The answer to a call of a service that is not here. `None` if it is no call.
-pub(super) fn unknown_service(path: &str, headers: &HeaderMap) -> Option<Response> {
-    let service = path.trim_start_matches('/').split('/').next().unwrap_or_default();
-    is_grpc(headers).then(|| Status::unimplemented(format!("unknown service {service}")).into_http::<Body>())
-}
-
 /// The paths of logins, which need no certificate.
 pub(super) const LOGIN_PATHS: [&str; 2] = ["/etcdserverpb.Auth/Authenticate", "/v3/auth/authenticate"];
+/// The paths at which a client asks whether it has to log in.
+pub(super) const AUTH_STATUS_PATHS: [&str; 2] = ["/etcdserverpb.Auth/AuthStatus", "/v3/auth/status"];
 
-/// The token of a client that has logged in with a password.
+/// The token of a client that has logged in with a password. Libraries send it under either name,
+/// with or without a scheme.
 pub(super) fn login_token<'h>(path: &str, headers: &'h HeaderMap) -> Option<&'h str> {
-    if is_grpc(headers) {
-        return headers.get("token")?.to_str().ok();
+    if !is_grpc(headers) && !path.starts_with(JSON_PREFIX) {
+        return None;
     }
-    // Programs that speak JSON send it without a scheme. A bearer token is one of our own.
-    let token = headers.get(header::AUTHORIZATION).filter(|_| path.starts_with(JSON_PREFIX))?;
-    token.to_str().ok().filter(|token| !token.contains(' '))
-}
-
-/// Whether a request is a call of gRPC.
-pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
-    headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+    let value = headers.get("token").or_else(|| headers.get(header::AUTHORIZATION))?.to_str().ok()?;
+    let token = value.split_once(' ').map_or(value, |(_scheme, token)| token.trim());
+    // It may also be one from `raftkv-cli token create`.
+    client::token::parse(token).is_none().then_some(token)
 }
 
 /// A number as etcd writes it. Ours stay below 2^63.

@@ -1,9 +1,9 @@
 //! Queues of keys, from which etcd builds locks and elections: `NAME/LEASE` with the lease's number
 //! in hexadecimal. The key that was created first has the lock, or leads.
 
-use super::EtcdDoor;
 use super::errors::{lease_not_found, status_of, stopped};
 use super::ranges::range_of;
+use super::{EtcdDoor, signed};
 use crate::watches::{WatchSink, run_watch};
 use bytes::Bytes;
 use etcd_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -126,13 +126,14 @@ impl EtcdDoor {
         Ok(())
     }
 
-    /// Waits until a key in this range changes after this revision. May return early.
+    /// Waits until a key in this range changes after this revision. Returns the revision of the
+    /// change, or 0, which stands for the newest one, if changes were compacted meanwhile.
     pub(super) async fn wait_for_change(
         &self,
         range: wire::KeyRange,
         after: i64,
         wanted: Wanted,
-    ) -> Result<(), Status> {
+    ) -> Result<i64, Status> {
         let (changed, wait) = oneshot::channel();
         let watch = wire::WatchRequest {
             range: Some(range),
@@ -142,9 +143,8 @@ impl EtcdDoor {
         };
         run_watch(self.caller.service(), self.client.requester(), watch, FirstEvent(Some(changed)));
         match wait.await {
-            Ok(Ok(())) => Ok(()),
-            // The caller looks again.
-            Ok(Err(error)) if error.code() == ErrorCode::Compacted => Ok(()),
+            Ok(Ok(revision)) => Ok(signed(revision)),
+            Ok(Err(error)) if error.code() == ErrorCode::Compacted => Ok(0),
             Ok(Err(error)) => Err(status_of(&error)),
             Err(_) => Err(stopped()),
         }
@@ -177,10 +177,11 @@ pub(super) enum Wanted {
 }
 
 /// Waits for the first event.
-struct FirstEvent(Option<oneshot::Sender<Result<(), wire::Error>>>);
+struct FirstEvent(Option<oneshot::Sender<Result<u64, wire::Error>>>);
 
 impl WatchSink for FirstEvent {
-    type Frame = bool;
+    /// The revision of the first event.
+    type Frame = Option<u64>;
     type Closed = &'static str;
 
     fn reply<'e>(
@@ -188,8 +189,8 @@ impl WatchSink for FirstEvent {
         _through: u64,
         mut events: impl Iterator<Item = &'e EncodedWatchEvent> + Clone,
         _with_previous: bool,
-    ) -> bool {
-        events.next().is_some()
+    ) -> Option<u64> {
+        events.next()?.decode(false).kv.map(|kv| kv.mod_revision)
     }
 
     fn part<'e>(
@@ -197,14 +198,16 @@ impl WatchSink for FirstEvent {
         through: u64,
         events: impl Iterator<Item = &'e EncodedWatchEvent> + Clone,
         with_previous: bool,
-    ) -> bool {
+    ) -> Option<u64> {
         self.reply(through, events, with_previous)
     }
 
-    async fn send(&mut self, is_event: bool) -> Result<(), &'static str> {
-        if is_event && let Some(wait) = self.0.take() {
+    async fn send(&mut self, revision: Option<u64>) -> Result<(), &'static str> {
+        if let Some(revision) = revision
+            && let Some(wait) = self.0.take()
+        {
             // Nobody may wait any more.
-            let _ = wait.send(Ok(()));
+            let _ = wait.send(Ok(revision));
         }
         if self.0.is_some() { Ok(()) } else { Err("the first event was enough") }
     }

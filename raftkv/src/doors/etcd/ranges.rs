@@ -1,54 +1,73 @@
 //! `Range` and `RangeStream`.
 //!
-//! A range is read in pieces. `Range` gathers them, because its answer is one message.
+//! A range is read in pieces, but the answer to `Range` is one message, whose length comes first. A
+//! small one is gathered in memory. A large one is read twice at its revision: once for its length,
+//! and once while the client takes it. In Protocol Buffers, messages that follow each other are
+//! read as one, so each piece is encoded by itself.
 
-use super::EtcdDoor;
 use super::call::reply;
-use super::errors::{empty_key, invalid_sort_option, request_too_large, status_of, stopped};
+use super::errors::{compacted, empty_key, invalid_sort_option, request_too_large, status_of, stopped};
+use super::grpc::start_message;
 use super::kv::key_value;
-use super::signed;
-use crate::doors::parts::{Begun, Part, begin};
+use super::{EtcdDoor, signed};
+use crate::doors::parts::{Begun, begin};
 use crate::scans::run_scan;
 use bytes::Bytes;
 use etcd_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use etcd_api::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
-use futures_util::stream::{BoxStream, StreamExt, unfold};
-use tokio::sync::mpsc;
+use futures_util::stream::{BoxStream, StreamExt, TryStreamExt, iter, unfold};
+use prost::Message;
+use replica::requests::is_filtered;
 use tonic::Status;
 use transport::proto::client as wire;
 
-/// The most bytes of keys and values in one answer. etcd has no limit; its clients take 2 GiB.
-const ANSWER_BYTES_MAX: usize = 1 << 30;
+/// The longest answer that is gathered in memory, unless it is a single pair.
+const GATHERED_BYTES_MAX: usize = 4 << 20;
+
+/// The encoded answer to `Range`.
+pub(super) enum RangeAnswer {
+    Whole(Bytes),
+    Parts(BoxStream<'static, Result<Bytes, Status>>),
+}
+
+/// A range that was read once.
+struct Measured {
+    /// Without its pairs if they are too many.
+    answer: RangeResponse,
+    /// The encoded length, with all pairs.
+    length: usize,
+    is_whole: bool,
+}
 
 impl EtcdDoor {
-    /// Answers with everything that was asked for.
-    pub(super) async fn answer_range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
-        let keys_only = request.keys_only;
+    /// Answers a client, with bounded memory.
+    pub(super) async fn encode_range(&self, request: RangeRequest) -> Result<RangeAnswer, Status> {
         let scan = scan(request)?;
-        if let Some(get) = single(&scan) {
-            let reply = reply!(self.call(transport::Request::Get(get)).await, Get)?;
-            let mut kvs: Vec<_> = reply.kv.map(key_value).into_iter().collect();
-            if keys_only {
-                kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
-            }
-            let header = Some(self.header(reply.header.unwrap_or_default().revision));
-            return Ok(RangeResponse { header, count: signed(kvs.len() as u64), kvs, more: false });
-        }
-        let Begun { first: mut piece, mut rest } = self.pieces(scan).await?;
-        let (mut kvs, mut bytes) = (Vec::new(), 0);
         loop {
-            bytes += piece.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum::<usize>();
-            if bytes > ANSWER_BYTES_MAX {
-                return Err(request_too_large());
+            let Measured { mut answer, length, is_whole } = self.measure(&scan).await?;
+            if is_whole && let Some(whole) = self.limits.hold(start_message(length, &answer)?) {
+                return Ok(RangeAnswer::Whole(whole));
             }
-            kvs.extend(piece.kvs.into_iter().map(key_value));
-            if piece.last {
-                let header = Some(self.header(piece.header.unwrap_or_default().revision));
-                let count = signed(piece.total.unwrap_or(piece.count));
-                return Ok(RangeResponse { header, kvs, more: piece.more, count });
+            answer.kvs = Vec::new();
+            let start = start_message(length, &answer)?;
+            let revision = scan.revision.or(answer.header.map(|header| header.revision.unsigned_abs()));
+            let level = wire::ReadLevel::Stale.into();
+            match self.pieces(wire::ScanRequest { revision, level, count_total: false, ..scan.clone() }).await {
+                Ok(pieces) => {
+                    let rest = pieces.map_ok(|piece| pairs(piece.kvs).encode_to_vec().into());
+                    return Ok(RangeAnswer::Parts(iter([Ok(start)]).chain(rest).boxed()));
+                }
+                // A compaction came between the two reads, and the client takes any revision.
+                Err(error) if scan.revision.is_none() && error.message() == compacted().message() => {}
+                Err(error) => return Err(error),
             }
-            piece = next(&mut rest).await?;
         }
+    }
+
+    /// Reads a few pairs for another service.
+    pub(super) async fn answer_range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
+        let Measured { answer, is_whole, .. } = self.measure(&scan(request)?).await?;
+        if is_whole { Ok(answer) } else { Err(request_too_large()) }
     }
 
     /// Answers in pieces. Only the last one has a header and the count.
@@ -56,49 +75,105 @@ impl EtcdDoor {
         &self,
         request: RangeRequest,
     ) -> Result<BoxStream<'static, Result<RangeStreamResponse, Status>>, Status> {
+        // etcd refuses only an order that is named.
+        let has_order = request.sort_order() != SortOrder::None;
         let scan = scan(request)?;
-        if scan.sort_by() != wire::SortBy::Key || scan.descending {
+        if has_order && !is_ascending_by_key(&scan) {
             return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
         }
-        if has_filters(&scan) {
+        if is_filtered(&scan) {
             return Err(Status::unimplemented("RangeStream does not support revision filters"));
         }
-        let Begun { first, rest } = self.pieces(scan).await?;
         let door = self.clone();
-        let parts = unfold(Some((Some(first), rest)), move |state| {
-            let door = door.clone();
-            async move {
-                let (first, mut rest) = state?;
-                let piece = match first {
-                    Some(first) => Ok(first),
-                    None => next(&mut rest).await,
-                };
-                let state = piece.as_ref().is_ok_and(|piece| !piece.last).then_some((None, rest));
-                Some((piece.map(|piece| RangeStreamResponse { range_response: Some(door.part(piece)) }), state))
-            }
+        let part = move |piece| RangeStreamResponse { range_response: Some(door.part(piece)) };
+        Ok(self.pieces(scan).await?.map_ok(part).boxed())
+    }
+
+    /// Begins a scan. The stream ends with the last piece, or with an error.
+    pub(super) async fn pieces(
+        &self,
+        scan: wire::ScanRequest,
+    ) -> Result<BoxStream<'static, Result<wire::ScanReply, Status>>, Status> {
+        let begun = begin(|pieces| run_scan(self.caller.service(), self.client.requester(), scan.clone(), pieces));
+        let Begun { first, rest } = begun.await.map_err(|error| status_of(&error))?;
+        let rest = unfold((!first.last).then_some(rest), |rest| async {
+            let mut rest = rest?;
+            let piece = rest.recv().await.ok_or_else(stopped);
+            let piece = piece.and_then(|piece| piece.map_err(|error| status_of(&error)));
+            let goes_on = piece.as_ref().is_ok_and(|piece| !piece.last);
+            Some((piece, goes_on.then_some(rest)))
         });
-        Ok(parts.boxed())
+        Ok(iter([Ok(first)]).chain(rest).boxed())
+    }
+
+    async fn measure(&self, scan: &wire::ScanRequest) -> Result<Measured, Status> {
+        let Some(get) = single(scan) else { return Box::pin(self.measure_scan(scan)).await };
+        let reply = reply!(self.call(transport::Request::Get(get)).await, Get)?;
+        let mut kvs: Vec<_> = reply.kv.map(key_value).into_iter().collect();
+        if scan.keys_only {
+            kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
+        }
+        let header = Some(self.header(reply.header.unwrap_or_default().revision));
+        let answer = RangeResponse { header, count: signed(kvs.len() as u64), kvs, more: false };
+        Ok(Measured { length: answer.encoded_len(), answer, is_whole: true })
+    }
+
+    async fn measure_scan(&self, scan: &wire::ScanRequest) -> Result<Measured, Status> {
+        let range = scan.range.clone().unwrap_or_default();
+        let known = scan.revision.and_then(|revision| self.page_counts.take(revision, &range));
+        let mut pieces = self.pieces(wire::ScanRequest { count_total: known.is_none(), ..scan.clone() }).await?;
+        let (mut kvs, mut length, mut is_whole, mut last_key) = (Vec::new(), 0, true, Bytes::new());
+        loop {
+            let mut piece = pieces.try_next().await?.ok_or_else(stopped)?;
+            piece.total = piece.total.or(known);
+            last_key = piece.kvs.last().map_or(last_key, |kv| kv.key.clone());
+            if piece.more
+                && is_ascending_by_key(scan)
+                && !is_filtered(scan)
+                && let Some(total) = piece.total
+            {
+                let revision = scan.revision.unwrap_or(piece.header.unwrap_or_default().revision);
+                // Copied, so that it does not keep the whole request alive.
+                let end = range.end.as_deref().map(Bytes::copy_from_slice);
+                let rest = wire::KeyRange { start: successor(&last_key), end };
+                self.page_counts.insert(revision, rest, total - piece.count);
+            }
+            let is_last = piece.last;
+            let mut part = self.part(piece);
+            length += part.encoded_len();
+            kvs.append(&mut part.kvs);
+            is_whole &= length <= GATHERED_BYTES_MAX || kvs.len() == 1;
+            if !is_whole {
+                kvs.clear();
+            }
+            if is_last {
+                return Ok(Measured { answer: RangeResponse { kvs, ..part }, length, is_whole });
+            }
+        }
     }
 
     fn part(&self, piece: wire::ScanReply) -> RangeResponse {
-        let kvs = piece.kvs.into_iter().map(key_value).collect();
         if !piece.last {
-            return RangeResponse { kvs, ..RangeResponse::default() };
+            return pairs(piece.kvs);
         }
         let header = Some(self.header(piece.header.unwrap_or_default().revision));
-        RangeResponse { header, kvs, more: piece.more, count: signed(piece.total.unwrap_or(piece.count)) }
-    }
-
-    async fn pieces(&self, scan: wire::ScanRequest) -> Result<Begun<wire::ScanReply>, Status> {
-        let service = self.caller.service();
-        begin(|pieces| run_scan(service, self.client.requester(), scan.clone(), pieces))
-            .await
-            .map_err(|error| status_of(&error))
+        RangeResponse {
+            header,
+            more: piece.more,
+            count: signed(piece.total.unwrap_or(piece.count)),
+            ..pairs(piece.kvs)
+        }
     }
 }
 
-async fn next(rest: &mut mpsc::Receiver<Part<wire::ScanReply>>) -> Result<wire::ScanReply, Status> {
-    rest.recv().await.ok_or_else(stopped)?.map_err(|error| status_of(&error))
+/// A part of an answer with nothing but pairs.
+pub(super) fn pairs(kvs: Vec<wire::KeyValue>) -> RangeResponse {
+    RangeResponse { kvs: kvs.into_iter().map(key_value).collect(), ..RangeResponse::default() }
+}
+
+/// The least key that is greater than this one.
+fn successor(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
 }
 
 /// Keys from `key` to `range_end`: nothing means the key alone, and one zero byte the last key.
@@ -107,7 +182,7 @@ pub(super) fn range_of(key: Bytes, range_end: Bytes) -> Result<wire::KeyRange, S
         return Err(empty_key());
     }
     let end = match &range_end[..] {
-        [] => Some([&key[..], &[0]].concat().into()),
+        [] => Some(successor(&key)),
         [0] => None,
         _ => Some(range_end),
     };
@@ -148,16 +223,15 @@ pub(super) fn scan(request: RangeRequest) -> Result<wire::ScanRequest, Status> {
     })
 }
 
-fn has_filters(scan: &wire::ScanRequest) -> bool {
-    let filters = [scan.mod_revision_min, scan.mod_revision_max, scan.create_revision_min, scan.create_revision_max];
-    filters.iter().any(Option::is_some)
+fn is_ascending_by_key(scan: &wire::ScanRequest) -> bool {
+    scan.sort_by() == wire::SortBy::Key && !scan.descending
 }
 
 /// The same as a get, which costs much less than a scan, if it is of one key.
 fn single(scan: &wire::ScanRequest) -> Option<wire::GetRequest> {
     let range = scan.range.as_ref()?;
     let is_single = range.end.as_ref().is_some_and(|end| end.split_last() == Some((&0, &range.start[..])));
-    (is_single && !scan.count_only && !has_filters(scan)).then(|| wire::GetRequest {
+    (is_single && !scan.count_only && !is_filtered(scan)).then(|| wire::GetRequest {
         key: range.start.clone(),
         revision: scan.revision,
         level: scan.level,

@@ -19,9 +19,12 @@ use etcd_api::etcdserverpb::watch_server::Watch;
 use etcd_api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use etcd_api::mvccpb::{Event, event::EventType};
 use futures_util::stream::{BoxStream, StreamExt, poll_fn};
+use prost::Message;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use storage::command::KeyRange;
+use storage::state::Right;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch as channel};
 use tokio::time::{MissedTickBehavior, interval};
 use tonic::{Request, Response, Status, Streaming};
@@ -31,9 +34,6 @@ use wire::ErrorCode;
 
 /// Replies that wait for the client, and as many that wait for the stream's task.
 const REPLIES_MAX: usize = 16;
-/// How often a watch that asks for it is told its progress, if there are no events. etcd's default
-/// is ten minutes, which is too long for the lists of Kubernetes.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// How often the task looks whether all watches have come as far as the client has asked.
 const PROGRESS_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// The number of no watch.
@@ -46,13 +46,12 @@ impl Watch for EtcdDoor {
     type WatchStream = BoxStream<'static, Result<WatchResponse, Status>>;
 
     async fn watch(&self, request: Request<Streaming<WatchRequest>>) -> Result<Response<Self::WatchStream>, Status> {
-        let door = self.of(&request);
-        let leader = door.leader_of(request.metadata())?;
+        let leader = self.leader_of(request.metadata().as_ref());
         let (answers, mut receiver) = mpsc::channel(REPLIES_MAX);
         let (replies, from_watches) = mpsc::channel(REPLIES_MAX);
         let stream =
-            WatchStream { door: door.clone(), answers, replies, watches: BTreeMap::new(), next_id: 0, started: 0 };
-        door.host().runtime.spawn(async move {
+            WatchStream { door: self.clone(), answers, replies, watches: BTreeMap::new(), next_id: 0, started: 0 };
+        self.host().runtime.spawn(async move {
             let answers = stream.answers.clone();
             let end = tokio::select! {
                 end = stream.run(request.into_inner(), from_watches) => end,
@@ -72,15 +71,22 @@ struct WatchStream {
     door: EtcdDoor,
     answers: Answers,
     /// For the watches.
-    replies: mpsc::Sender<(u64, Reply)>,
-    /// By the order in which they were started.
-    watches: BTreeMap<u64, RunningWatch>,
+    replies: mpsc::Sender<(Origin, Reply)>,
+    /// By their ids.
+    watches: BTreeMap<i64, RunningWatch>,
     next_id: i64,
     started: u64,
 }
 
-struct RunningWatch {
+/// A watch on its stream. The client may use an id again, so watches are also counted.
+#[derive(Clone, Copy)]
+struct Origin {
     id: i64,
+    number: u64,
+}
+
+struct RunningWatch {
+    number: u64,
     /// `None` if it has nothing to tell. Empty until it has begun.
     progress: Option<Arc<OnceLock<Progress>>>,
     /// The first revision.
@@ -92,8 +98,13 @@ struct RunningWatch {
 
 /// What a watch sends to the stream's task.
 enum Reply {
-    Events { through: u64, events: Vec<Event>, is_part: bool },
-    Ended(wire::Error),
+    Events {
+        through: u64,
+        events: Vec<Event>,
+        is_part: bool,
+    },
+    /// Boxed, because every watch has room for several replies.
+    Ended(Box<wire::Error>),
 }
 
 /// Why the stream ends.
@@ -108,20 +119,23 @@ impl WatchStream {
     async fn run(
         mut self,
         mut requests: Streaming<WatchRequest>,
-        mut replies: mpsc::Receiver<(u64, Reply)>,
+        mut replies: mpsc::Receiver<(Origin, Reply)>,
     ) -> Option<Status> {
         let mut ticks = interval(PROGRESS_CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut is_open, mut asked) = (true, None);
         loop {
             let handled = tokio::select! {
-                Some((number, reply)) = replies.recv() => self.pass_on(number, reply).await,
+                Some((origin, reply)) = replies.recv() => self.pass_on(origin, reply).await,
                 request = requests.next(), if is_open => match request {
                     Some(Ok(WatchRequest { request_union: Some(request) })) => match request {
                         RequestUnion::CreateRequest(create) => self.create(create).await,
                         RequestUnion::CancelRequest(cancel) => self.cancel(cancel.watch_id).await,
                         RequestUnion::ProgressRequest(_) => {
-                            asked = Some(self.newest());
+                            // As in etcd, there is no answer without watches, or if one begins later.
+                            let newest = self.newest();
+                            let first = self.watches.values().map(|watch| watch.from).max();
+                            asked = first.is_some_and(|first| first <= newest + 1).then_some(newest);
                             Ok(())
                         }
                     },
@@ -133,7 +147,7 @@ impl WatchStream {
                         Ok(())
                     }
                 },
-                _ = ticks.tick(), if asked.is_some() => {
+                _ = ticks.tick(), if asked.is_some() && !self.watches.is_empty() => {
                     match self.progress().filter(|through| asked.is_some_and(|asked| *through >= asked)) {
                         Some(through) => {
                             asked = None;
@@ -194,7 +208,9 @@ impl WatchStream {
         if range.end.as_ref().is_some_and(|end| *end <= range.start) {
             return Err("mvcc: watcher range is empty".to_owned());
         }
-        let is_taken = |id: i64| self.watches.values().any(|watch| watch.id == id);
+        let keys = KeyRange { start: &range.start, end: range.end.as_deref() };
+        self.door.permit(|access, user| access.may(user, Right::Read, keys)).map_err(|error| reason(&error))?;
+        let is_taken = |id: i64| self.watches.contains_key(&id);
         let id = if create.watch_id != 0 {
             if is_taken(create.watch_id) {
                 return Err("mvcc: duplicate watch ID provided on the WatchStream".to_owned());
@@ -215,24 +231,24 @@ impl WatchStream {
         let without = |filter: FilterType| create.filters.contains(&filter.into());
         let (no_puts, no_deletes) = (without(FilterType::Noput), without(FilterType::Nodelete));
         let progress = (!no_puts || !no_deletes).then(Arc::<OnceLock<Progress>>::default);
-        let watch = RunningWatch { id, progress: progress.clone(), from, _alive: alive, _place: place };
-        self.watches.insert(self.started, watch);
+        let watch =
+            RunningWatch { number: self.started, progress: progress.clone(), from, _alive: alive, _place: place };
+        self.watches.insert(id, watch);
         let Some(progress) = progress else { return Ok((id, None)) };
-        let interval = if create.progress_notify { PROGRESS_INTERVAL } else { Duration::ZERO };
         let request = wire::WatchRequest {
             range: Some(range),
             from_revision: Some(from),
             previous: create.prev_kv,
             no_puts,
             no_deletes,
-            progress_interval_ms: u64::try_from(interval.as_millis()).expect("it is a short time"),
+            progress_interval_ms: if create.progress_notify { self.door.progress_interval_ms } else { 0 },
         };
         let sink = Sink {
-            number: self.started,
+            origin: Origin { id, number: self.started },
             replies: self.replies.clone(),
             is_alive,
             progress,
-            in_parts: create.fragment,
+            fragment_bytes_max: create.fragment.then_some(self.door.limits.request_bytes_max),
             gathered: Vec::new(),
             has_begun: false,
         };
@@ -240,32 +256,33 @@ impl WatchStream {
     }
 
     async fn cancel(&mut self, id: i64) -> Result<(), End> {
-        let Some(number) = self.watches.iter().find_map(|(number, watch)| (watch.id == id).then_some(*number)) else {
+        if self.watches.remove(&id).is_none() {
             return Ok(());
-        };
-        self.watches.remove(&number);
+        }
         self.answer(self.newest(), WatchResponse { watch_id: id, canceled: true, ..WatchResponse::default() }).await
     }
 
     /// Passes on what a watch sends.
-    async fn pass_on(&mut self, number: u64, reply: Reply) -> Result<(), End> {
+    async fn pass_on(&mut self, origin: Origin, reply: Reply) -> Result<(), End> {
         // It may have been cancelled meanwhile.
-        let Some(watch) = self.watches.get(&number) else { return Ok(()) };
-        let watch_id = watch.id;
+        if self.watches.get(&origin.id).is_none_or(|watch| watch.number != origin.number) {
+            return Ok(());
+        }
+        let watch_id = origin.id;
         match reply {
             Reply::Events { through, events, is_part } => {
                 let response = WatchResponse { watch_id, events, fragment: is_part, ..WatchResponse::default() };
                 self.answer(through, response).await?;
             }
             Reply::Ended(error) => {
-                self.watches.remove(&number);
+                self.watches.remove(&watch_id);
                 let mut ended = WatchResponse { watch_id, canceled: true, ..WatchResponse::default() };
                 let code = error.code();
                 if code == ErrorCode::Compacted {
                     // Without a reason: clients look at the revision.
                     ended.compact_revision = signed(error.compacted.unwrap_or(0));
                 } else if code == ErrorCode::Permission {
-                    ended.cancel_reason = permission_denied().message().to_owned();
+                    ended.cancel_reason = reason(&permission_denied());
                 } else if matches!(code, ErrorCode::Invalid | ErrorCode::TooLarge) {
                     ended.cancel_reason = error.message;
                 } else {
@@ -292,10 +309,11 @@ impl WatchStream {
         through.min().flatten()
     }
 
-    async fn tell_progress(&mut self, through: u64, replies: &mut mpsc::Receiver<(u64, Reply)>) -> Result<(), End> {
+    async fn tell_progress(&mut self, through: u64, replies: &mut mpsc::Receiver<(Origin, Reply)>) -> Result<(), End> {
         // Everything up to there is with the client or waits here.
-        while let Ok((number, reply)) = replies.try_recv() {
-            self.pass_on(number, reply).await?;
+        for _ in 0..replies.len() {
+            let Some((origin, reply)) = replies.recv().await else { break };
+            self.pass_on(origin, reply).await?;
         }
         self.answer(through, WatchResponse { watch_id: NO_WATCH, ..WatchResponse::default() }).await
     }
@@ -303,12 +321,12 @@ impl WatchStream {
 
 /// Takes the replies of one watch.
 struct Sink {
-    number: u64,
-    replies: mpsc::Sender<(u64, Reply)>,
+    origin: Origin,
+    replies: mpsc::Sender<(Origin, Reply)>,
     is_alive: channel::Receiver<()>,
     progress: Arc<OnceLock<Progress>>,
-    /// The client takes the events of a revision in parts.
-    in_parts: bool,
+    /// The longest part, if the client takes the events of a revision in parts.
+    fragment_bytes_max: Option<usize>,
     /// The parts so far, if it does not.
     gathered: Vec<Event>,
     /// The first reply says where the watch begins, which the client knows.
@@ -320,9 +338,14 @@ impl Sink {
         tokio::select! {
             biased;
             () = self.closed() => Err("the watch was cancelled"),
-            sent = self.replies.send((self.number, reply)) => sent.map_err(|_| "the client has gone"),
+            sent = self.replies.send((self.origin, reply)) => sent.map_err(|_| "the client has gone"),
         }
     }
+}
+
+/// An error as the reason why a watch is cancelled. etcd writes it as gRPC for Go does.
+fn reason(error: &Status) -> String {
+    format!("rpc error: code = {:?} desc = {}", error.code(), error.message())
 }
 
 fn event(event: &EncodedWatchEvent, with_previous: bool) -> Event {
@@ -357,20 +380,30 @@ impl WatchSink for Sink {
         Reply::Events { through, events: events.map(|each| event(each, with_previous)).collect(), is_part: true }
     }
 
-    async fn send(&mut self, mut reply: Reply) -> Result<(), &'static str> {
+    async fn send(&mut self, reply: Reply) -> Result<(), &'static str> {
         if !std::mem::replace(&mut self.has_begun, true) {
             return Ok(());
         }
-        if let Reply::Events { events, is_part, .. } = &mut reply
-            && !self.in_parts
-        {
-            self.gathered.append(events);
-            if *is_part {
+        let Reply::Events { through, mut events, is_part } = reply else { return self.pass_on(reply).await };
+        let Some(bytes_max) = self.fragment_bytes_max else {
+            self.gathered.append(&mut events);
+            if is_part {
                 return Ok(());
             }
-            *events = std::mem::take(&mut self.gathered);
+            let events = std::mem::take(&mut self.gathered);
+            return self.pass_on(Reply::Events { through, events, is_part }).await;
+        };
+        let (mut fragment, mut bytes) = (Vec::new(), 0);
+        for event in events {
+            let length = event.encoded_len();
+            if bytes + length > bytes_max && !fragment.is_empty() {
+                self.pass_on(Reply::Events { through, events: std::mem::take(&mut fragment), is_part: true }).await?;
+                bytes = 0;
+            }
+            bytes += length;
+            fragment.push(event);
         }
-        self.pass_on(reply).await
+        self.pass_on(Reply::Events { through, events: fragment, is_part }).await
     }
 
     async fn closed(&self) {
@@ -381,6 +414,6 @@ impl WatchSink for Sink {
 
     async fn refuse(self, error: wire::Error) {
         // A client that is gone does not need the error.
-        let _ = self.pass_on(Reply::Ended(error)).await;
+        let _ = self.pass_on(Reply::Ended(Box::new(error))).await;
     }
 }

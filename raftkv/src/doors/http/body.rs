@@ -3,14 +3,14 @@
 use super::HttpDoor;
 use super::limits::{BODY_TIMEOUT, JSON_BYTES_MAX};
 use super::problem::Problem;
+use crate::doors::room::Room;
 use axum::body::{Body, HttpBody, to_bytes};
 use axum::http::StatusCode;
 use bytes::Bytes;
 use http_body_util::LengthLimitError;
 use std::error::Error;
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedSemaphorePermit;
 
 impl HttpDoor {
     /// Reads a value, once there is room for it.
@@ -33,20 +33,15 @@ impl HttpDoor {
 
     /// A body that counts until the client has taken it.
     pub(super) fn answer(&self, bytes: impl Into<Bytes>) -> Result<Bytes, Problem> {
-        self.answer_room.hold(bytes.into())
+        self.answer_room.hold(bytes.into()).ok_or_else(|| {
+            Problem::unavailable(
+                "too many answers wait on this node for clients to take them; try another one, or again later",
+            )
+        })
     }
-}
-
-/// Memory that bodies share.
-pub(super) struct Room {
-    free_kib: Arc<Semaphore>,
 }
 
 impl Room {
-    pub(super) fn new(bytes: usize) -> Room {
-        Room { free_kib: Arc::new(Semaphore::new(bytes >> 10)) }
-    }
-
     /// Reads a body, once there is room for it.
     async fn read(
         &self,
@@ -60,9 +55,8 @@ impl Room {
             let detail = format!("the {what} has {} bytes; at most {bytes_max} are allowed", size.lower());
             return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", detail));
         }
-        let room = kib(size.upper().unwrap_or(bytes_max).min(bytes_max));
         let read = async {
-            let room = self.free_kib.clone().acquire_many_owned(room).await.expect("it is never closed");
+            let room = self.take(size.upper().unwrap_or(bytes_max).min(bytes_max)).await;
             let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
             (to_bytes(body, bytes_max).await, room)
         };
@@ -79,31 +73,6 @@ impl Room {
             }
         }
     }
-
-    /// Takes room until the last copy of the bytes is dropped.
-    fn hold(&self, bytes: Bytes) -> Result<Bytes, Problem> {
-        let room = self.free_kib.clone().try_acquire_many_owned(kib(bytes.len() as u64));
-        let room = room.map_err(|_| {
-            let detail = "too many answers wait on this node for clients to take them; try another one, or again later";
-            Problem::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail)
-        })?;
-        Ok(Bytes::from_owner(Counted { bytes, _room: room }))
-    }
-}
-
-struct Counted {
-    bytes: Bytes,
-    _room: OwnedSemaphorePermit,
-}
-
-impl AsRef<[u8]> for Counted {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
-}
-
-fn kib(bytes: u64) -> u32 {
-    u32::try_from((bytes >> 10) + 1).expect("bodies are far smaller than 4 TiB")
 }
 
 #[cfg(test)]
@@ -142,7 +111,7 @@ mod tests {
         let room = Room::new(1 << 20);
         let body = Body::from_stream(stream::pending::<Result<Bytes, Infallible>>());
         assert_eq!(status(room.read(body, "value", KIB, Duration::from_millis(10)).await), 408);
-        assert_eq!(room.free_kib.available_permits(), 1024);
+        assert!(room.try_take((1 << 20) - 1).is_some(), "its room is free again");
     }
 
     #[tokio::test]
@@ -154,16 +123,5 @@ mod tests {
         assert!(second.as_mut().now_or_never().is_none(), "there is no room for two");
         drop(first);
         assert_eq!(second.await.unwrap().0.len(), 10 << 10);
-    }
-
-    #[test]
-    fn an_answer_counts_until_it_is_taken() {
-        let room = Room::new(16 << 10);
-        let mut answer = room.hold(zeros(10 * KIB).into()).unwrap();
-        let rest = answer.split_off(1);
-        drop(answer);
-        assert_eq!(status(room.hold(zeros(10 * KIB).into())), 503);
-        drop(rest);
-        room.hold(zeros(10 * KIB).into()).unwrap();
     }
 }

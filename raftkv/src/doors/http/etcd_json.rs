@@ -1,7 +1,7 @@
 //! `/v3/…`: etcd's API as JSON.
 
 use super::HttpDoor;
-use crate::doors::caller::ClientName;
+use crate::doors::caller::ApiClient;
 use crate::doors::etcd::{JsonAnswer, refused};
 use axum::body::Body;
 use axum::extract::{Extension, Path, State};
@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 pub(super) async fn call(
     State(door): State<Arc<HttpDoor>>,
-    Extension(client): Extension<ClientName>,
+    Extension(client): Extension<ApiClient>,
     Path(path): Path<String>,
     body: Body,
 ) -> Response {

@@ -8,7 +8,7 @@ use super::parameters::{Parameters, unescaped};
 use super::problem::Problem;
 use super::sessions::session_call;
 use super::transactions;
-use crate::doors::caller::ClientName;
+use crate::doors::caller::ApiClient;
 use axum::Json;
 use axum::body::{Body, Bytes};
 use axum::extract::{Extension, State};
@@ -40,7 +40,7 @@ pub(super) struct Deleted {
 /// Returns the value, or 304 if the client has it already.
 pub(super) async fn get(
     State(door): State<Arc<HttpDoor>>,
-    Extension(client): Extension<ClientName>,
+    Extension(client): Extension<ApiClient>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
@@ -79,7 +79,7 @@ pub(super) async fn get(
 /// Writes the body as the key's value.
 pub(super) async fn put(
     State(door): State<Arc<HttpDoor>>,
-    Extension(client): Extension<ClientName>,
+    Extension(client): Extension<ApiClient>,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
@@ -110,7 +110,7 @@ pub(super) async fn put(
 /// Deletes the key. A key that does not exist is not an error.
 pub(super) async fn delete(
     State(door): State<Arc<HttpDoor>>,
-    Extension(client): Extension<ClientName>,
+    Extension(client): Extension<ApiClient>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Json<Deleted>, Problem> {

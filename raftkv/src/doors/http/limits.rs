@@ -31,8 +31,9 @@ pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The header of one request, in bytes.
 pub(super) const HEADER_BYTES_MAX: usize = 128 << 10;
-/// Requests at a time on one HTTP/2 connection.
-pub(super) const STREAMS_MAX: u32 = 256;
+/// Requests at a time on one HTTP/2 connection. A gRPC client has one connection for everything,
+/// and calls that wait for a lock must not keep out the call that releases it.
+pub(super) const STREAMS_MAX: u32 = 5120;
 /// The JSON of one request, in bytes. Values in it are up to a third longer than their bytes.
 pub(super) const JSON_BYTES_MAX: u64 = 48 << 20;
 /// The time for the body of a request.

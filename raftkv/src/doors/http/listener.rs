@@ -1,28 +1,32 @@
 //! Accepts connections to the HTTPS port, and serves them.
 
+use super::access::Connection;
+use super::coalescing::Coalescing;
 use super::limits::{
     CONNECTIONS_MAX, GRACE, HANDSHAKE_TIMEOUT, HEADER_BYTES_MAX, HEADER_TIMEOUT, STREAMS_MAX, WRITE_TIMEOUT,
 };
 use super::slow_readers::Untaken;
-use crate::doors::caller::ClientName;
-use axum::Router;
+use crate::doors::caller::ApiClient;
 use axum::body::Body;
 use axum::http::Request;
+use axum::response::Response;
+use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
+use std::convert::Infallible;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 use tokio_io_timeout::TimeoutStream;
 use tokio_rustls::TlsAcceptor;
-use tower::Service;
 use transport::{ClusterId, https_client};
 
 /// The pause after a failed `accept`. The usual cause is that no file descriptor is free.
@@ -31,6 +35,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 // Otherwise idle connections would end.
 const _: () = assert!(PING_INTERVAL.as_secs() < HEADER_TIMEOUT.as_secs());
+
+/// Answers a request that has come over a connection.
+pub(crate) type Handler = Arc<dyn Fn(Arc<Connection>, Request<Body>) -> BoxFuture<'static, Response> + Send + Sync>;
 
 /// The open HTTPS port. Dropping it closes the port and ends all connections soon after.
 pub(crate) struct ApiListener {
@@ -42,8 +49,10 @@ pub(crate) struct ApiListener {
 #[derive(Clone)]
 struct Shared {
     tls: TlsAcceptor,
+    /// Whether clients without TLS are served too.
+    plaintext: bool,
     cluster: Arc<ClusterId>,
-    router: Router,
+    handler: Handler,
     allowed: Allowed,
 }
 
@@ -70,14 +79,16 @@ impl Default for Allowed {
 }
 
 impl ApiListener {
-    /// Serves `router` on a port that is already bound.
+    /// Serves a port that is already bound.
     pub(crate) fn start(
         listener: TcpListener,
         tls: Arc<rustls::ServerConfig>,
+        plaintext: bool,
         cluster: ClusterId,
-        router: Router,
+        handler: Handler,
     ) -> ApiListener {
-        let shared = Shared { tls: tls.into(), cluster: Arc::new(cluster), router, allowed: Allowed::default() };
+        let shared =
+            Shared { tls: tls.into(), plaintext, cluster: Arc::new(cluster), handler, allowed: Allowed::default() };
         ApiListener::start_with(listener, shared)
     }
 
@@ -125,57 +136,75 @@ async fn accept(listener: TcpListener, shared: Shared, mut stopped: oneshot::Rec
 
 /// The first byte of every TLS connection: a handshake follows.
 const TLS_HANDSHAKE: u8 = 0x16;
+/// The first bytes of HTTP/2 without TLS (RFC 9113 §3.4).
+const HTTP2_PREFACE: [u8; 3] = *b"PRI";
 /// For programs that speak HTTP without TLS.
 const NEEDS_TLS: &[u8] =
     b"HTTP/1.0 400 Bad Request\r\ncontent-type: application/problem+json\r\nconnection: close\r\n\r\n\
     {\"title\":\"Bad Request\",\"status\":400,\"detail\":\"this port speaks HTTPS: write https:// instead of http://\",\
     \"code\":\"needs_tls\"}\n";
 
-/// Whether the client begins with a TLS handshake.
-async fn speaks_tls(stream: &TcpStream) -> bool {
-    let mut first = [TLS_HANDSHAKE];
-    // If nothing comes, the handshake fails.
-    let _read = stream.peek(&mut first).await;
-    first == [TLS_HANDSHAKE]
+/// A connection with or without TLS. One type for both keeps hyper from being compiled twice.
+trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
+
+/// A connection that is ready for HTTP.
+struct Established {
+    stream: Box<dyn Socket>,
+    is_http2: bool,
+    client: ApiClient,
 }
 
-async fn serve(mut stream: TcpStream, shared: Shared, watcher: Watcher) {
-    let Shared { tls, cluster, router, allowed } = shared;
-    // It only costs speed if this fails.
-    let _ = stream.set_nodelay(true);
-    match timeout(allowed.handshake, speaks_tls(&stream)).await {
-        Ok(true) => {}
-        Ok(false) => {
-            // The client may have gone.
-            let _ = stream.write_all(NEEDS_TLS).await;
-            return;
-        }
-        Err(_) => return tracing::debug!("a client of the HTTPS port said nothing"),
+/// Finds out what the client speaks, and does the handshake.
+async fn establish(stream: TcpStream, shared: &Shared) -> io::Result<Established> {
+    stream.set_nodelay(true)?;
+    // If nothing comes, the handshake fails.
+    let mut first = [TLS_HANDSHAKE; HTTP2_PREFACE.len()];
+    stream.peek(&mut first).await?;
+    let mut stream = Box::pin(TimeoutStream::new(stream));
+    stream.as_mut().set_write_timeout_pinned(Some(shared.allowed.write));
+    // Over HTTP/2, a client that lives answers pings.
+    let read_timeout = |is_http2: bool| is_http2.then_some(shared.allowed.header);
+    if first[0] == TLS_HANDSHAKE {
+        let mut stream = shared.tls.accept(stream).await?;
+        let (socket, session) = stream.get_mut();
+        let is_http2 = session.alpn_protocol() == Some(b"h2");
+        socket.as_mut().set_read_timeout_pinned(read_timeout(is_http2));
+        let name = https_client(session.peer_certificates(), &shared.cluster).map(Arc::from);
+        Ok(Established { stream: Box::new(stream), is_http2, client: ApiClient { name, is_plaintext: false } })
+    } else if shared.plaintext {
+        let is_http2 = first == HTTP2_PREFACE;
+        stream.as_mut().set_read_timeout_pinned(read_timeout(is_http2));
+        Ok(Established { stream: Box::new(stream), is_http2, client: ApiClient { name: None, is_plaintext: true } })
+    } else {
+        stream.write_all(NEEDS_TLS).await?;
+        stream.shutdown().await?;
+        // Closing with unread bytes would reset the connection, and the client might lose the answer.
+        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await?;
+        Err(io::Error::other("the client speaks no TLS"))
     }
-    let mut stream = TimeoutStream::new(stream);
-    stream.set_write_timeout(Some(allowed.write));
-    let mut stream = match timeout(allowed.handshake, tls.accept(Box::pin(stream))).await {
-        Ok(Ok(stream)) => stream,
-        Ok(Err(error)) => return tracing::debug!(%error, "a TLS handshake on the HTTPS port failed"),
-        Err(_) => return tracing::debug!("a TLS handshake on the HTTPS port took too long"),
-    };
-    let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
-    if is_http2 {
-        // A client that lives answers pings.
-        stream.get_mut().0.as_mut().set_read_timeout_pinned(Some(allowed.header));
-    }
-    let name = https_client(stream.get_ref().1.peer_certificates(), &cluster);
-    let client = ClientName(name.map(Arc::from));
+}
+
+async fn serve(stream: TcpStream, shared: Shared, watcher: Watcher) {
+    let Established { stream, is_http2, client } =
+        match timeout(shared.allowed.handshake, establish(stream, &shared)).await {
+            Ok(Ok(established)) => established,
+            Ok(Err(error)) => return tracing::debug!(%error, "a TLS handshake on the HTTPS port failed"),
+            Err(_) => return tracing::debug!("a TLS handshake on the HTTPS port took too long"),
+        };
+    let Shared { handler, allowed, .. } = shared;
+    let client = Arc::new(Connection::new(client));
     let untaken = Untaken::default();
     let counted = is_http2.then(|| untaken.clone());
-    let service = service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(client.clone());
-        let (answer, counted) = (router.clone().call(request), counted.clone());
+    let service = service_fn(move |request: Request<Incoming>| {
+        let (answer, counted) = (handler(client.clone(), request.map(Body::new)), counted.clone());
         async move {
             let count = |body: Body| if let Some(counted) = counted { counted.count(body) } else { body };
-            answer.await.map(|answer| answer.map(count))
+            Ok::<_, Infallible>(answer.await.map(count))
         }
     });
+    let stream: Box<dyn Socket> = if is_http2 { Box::new(Coalescing::new(stream)) } else { stream };
     let connection = http(is_http2, allowed.header).serve_connection(TokioIo::new(stream), service).into_owned();
     tokio::select! {
         ended = watcher.watch(connection) => {
@@ -189,8 +218,7 @@ async fn serve(mut stream: TcpStream, shared: Shared, watcher: Watcher) {
     }
 }
 
-/// The version is agreed on in the handshake. Finding it out from the first bytes would have no
-/// timeout.
+/// The version is known by now. If hyper found it out from the first bytes, it would have no timeout.
 fn http(is_http2: bool, header_timeout: Duration) -> Builder<TokioExecutor> {
     let mut builder = Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(header_timeout).max_buf_size(HEADER_BYTES_MAX);
@@ -199,6 +227,8 @@ fn http(is_http2: bool, header_timeout: Duration) -> Builder<TokioExecutor> {
         .http2()
         .timer(TokioTimer::new())
         .max_concurrent_streams(STREAMS_MAX)
+        // A client may cancel all its requests at once. The default ends its connection after 20.
+        .max_pending_accept_reset_streams(STREAMS_MAX as usize)
         .max_header_list_size(header_bytes_max)
         .keep_alive_interval(PING_INTERVAL);
     if is_http2 { builder.http2_only() } else { builder.http1_only() }
@@ -208,16 +238,16 @@ fn http(is_http2: bool, header_timeout: Duration) -> Builder<TokioExecutor> {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
+    use axum::Router;
     use axum::body::Bytes;
     use axum::extract::State;
     use axum::routing::get;
     use hyper::client::conn::http2;
     use rustls::pki_types::ServerName;
-    use std::convert::Infallible;
     use std::fs;
     use std::future::pending;
     use std::net::SocketAddr;
-    use tokio::io::{AsyncRead, AsyncReadExt};
+    use tokio::io::AsyncReadExt;
     use tokio::sync::Notify;
     use tokio::time::Instant;
     use tokio_rustls::TlsConnector;
@@ -255,7 +285,8 @@ mod tests {
             let tls = https_config(&paths).unwrap().into();
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap();
-            let shared = Shared { tls, cluster: Arc::new(cluster), router, allowed };
+            let handler = Arc::new(move |connection, request| super::super::route(&router, connection, request));
+            let shared = Shared { tls, plaintext: false, cluster: Arc::new(cluster), handler, allowed };
             let client =
                 Credentials::from_pem(authority.certificate_pem(), &client.certificate_pem, &client.key_pem).unwrap();
             Port { listener: ApiListener::start_with(listener, shared), address, client }

@@ -4,7 +4,7 @@
 //! | file | contents |
 //! |---|---|
 //! | this one | the routes |
-//! | `listener`, `slow_readers`, `limits` | connections |
+//! | `listener`, `coalescing`, `slow_readers`, `limits` | connections |
 //! | `access` | who may use the routes |
 //! | `parameters`, `body`, `unread`, `stream` | parts of requests and answers |
 //! | `keys` | `/v1/kv/KEY` |
@@ -17,6 +17,7 @@
 mod access;
 mod body;
 mod cluster;
+mod coalescing;
 mod etcd_json;
 mod keys;
 mod limits;
@@ -35,23 +36,29 @@ mod transactions;
 mod unread;
 mod watches;
 
+use crate::config::Config;
 use crate::doors::caller::Caller;
-use crate::doors::etcd::{EtcdDoor, JsonCalls, unknown_service};
+use crate::doors::etcd::{EtcdDoor, JsonCalls, is_call, unknown_service};
+use crate::doors::room::Room;
 use crate::metrics::Metrics;
 use crate::service::ServerHost;
+use access::Connection;
 use axum::Router;
+use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, Method, StatusCode, Uri, header};
-use axum::middleware::{from_fn_with_state, map_request};
+use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use body::Room;
+use futures_util::future::{BoxFuture, FutureExt};
 use limits::{ANSWER_BYTES_MAX, EVENT_STREAMS_MAX, REQUEST_BYTES_MAX, WATCHES_MAX};
+use listener::Handler;
 use problem::Problem;
 use raft::Changed;
 use replica::service::Service;
 use std::sync::Arc;
 use storage::wal::LogReader;
 use tokio::sync::{Semaphore, watch};
+use tower::Service as _;
 use transport::{Credentials, PeerLinks};
 
 pub(crate) use listener::ApiListener;
@@ -86,17 +93,18 @@ pub(crate) struct Shown {
 
 impl HttpDoor {
     pub(crate) fn new(
+        config: &Config,
         service: Arc<Service<ServerHost>>,
         credentials: Credentials,
         role: watch::Receiver<Option<Changed>>,
         shown: Arc<Shown>,
     ) -> HttpDoor {
         let caller = Arc::new(Caller::new(service, credentials));
-        let for_etcd = EtcdDoor::new(caller.clone(), role.clone());
+        let for_etcd = EtcdDoor::new(config, caller.clone(), role.clone());
         HttpDoor {
             shown,
             caller,
-            etcd_json: JsonCalls::new(for_etcd.clone().services()),
+            etcd_json: JsonCalls::new(for_etcd.clone()),
             for_etcd,
             role,
             request_room: Room::new(REQUEST_BYTES_MAX),
@@ -106,10 +114,29 @@ impl HttpDoor {
         }
     }
 
-    /// The routes, with those for etcd's clients.
-    pub(crate) fn router(self) -> Router {
-        let (for_all, services) = (self.for_etcd.open_routes(), self.for_etcd.clone().services());
+    /// Answers every request. Calls of etcd's services pass the router by, because its layers
+    /// would cost more than the calls themselves.
+    pub(crate) fn handler(self) -> Handler {
         let door = Arc::new(self);
+        let router = HttpDoor::router(door.clone());
+        Arc::new(move |connection, request| {
+            let request = unread::read_unread(request);
+            if !is_call(&request) {
+                return route(&router, connection, request);
+            }
+            let (door, (head, body)) = (door.clone(), request.into_parts());
+            Box::pin(async move {
+                let client = match door.admit(&connection, &head).await {
+                    Ok(client) => client,
+                    Err(refusal) => return refusal.answer(&head),
+                };
+                door.for_etcd.serve(client, Request::from_parts(head, body)).await
+            })
+        })
+    }
+
+    fn router(door: Arc<HttpDoor>) -> Router {
+        let for_all = door.for_etcd.open_routes();
         let for_clients = Router::new()
             .route("/raft/status", get(node::status))
             .route("/raft/members", get(cluster::members))
@@ -123,7 +150,6 @@ impl HttpDoor {
             .route("/v1/watch", get(watches::watch))
             .route("/v1/sessions", post(sessions::open))
             .route("/v3/{*path}", post(etcd_json::call))
-            .merge(services.with_state(()))
             .layer(from_fn_with_state(door.clone(), access::for_clients_only));
         Router::new()
             .route("/livez", get(node::is_alive))
@@ -135,9 +161,13 @@ impl HttpDoor {
             .merge(for_clients)
             .fallback(no_such_route)
             .method_not_allowed_fallback(wrong_method)
-            .layer(map_request(unread::read_unread))
             .with_state(door)
     }
+}
+
+fn route(router: &Router, connection: Arc<Connection>, mut request: Request) -> BoxFuture<'static, Response> {
+    request.extensions_mut().insert(connection);
+    router.clone().call(request).map(|Ok(answer)| answer).boxed()
 }
 
 /// The routes, for programs. `raftkv/tests/openapi.rs` holds it against them.

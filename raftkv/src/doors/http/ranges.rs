@@ -4,7 +4,7 @@ use super::HttpDoor;
 use super::parameters::Parameters;
 use super::problem::Problem;
 use super::stream::{BrokenOff, body_of};
-use crate::doors::caller::ClientName;
+use crate::doors::caller::ApiClient;
 use crate::doors::parts::{Begun, Part, begin};
 use crate::scans::run_scan;
 use axum::extract::{Extension, State};
@@ -21,7 +21,7 @@ use transport::proto::client as wire;
 /// Returns a range.
 pub(super) async fn range(
     State(door): State<Arc<HttpDoor>>,
-    Extension(client): Extension<ClientName>,
+    Extension(client): Extension<ApiClient>,
     uri: Uri,
 ) -> Result<Response, Problem> {
     let (scan, parts) = scan(&uri)?;

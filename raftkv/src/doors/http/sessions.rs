@@ -6,7 +6,7 @@
 use super::HttpDoor;
 use super::parameters::Parameters;
 use super::problem::Problem;
-use crate::doors::caller::ClientName;
+use crate::doors::caller::ApiClient;
 use axum::Json;
 use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, HeaderName, StatusCode, Uri};
@@ -29,7 +29,7 @@ pub(super) struct Session {
 /// Opens a session.
 pub(super) async fn open(
     State(door): State<Arc<HttpDoor>>,
-    Extension(client): Extension<ClientName>,
+    Extension(client): Extension<ApiClient>,
     uri: Uri,
 ) -> Result<(StatusCode, Json<Session>), Problem> {
     let mut parameters = Parameters::of(&uri)?;

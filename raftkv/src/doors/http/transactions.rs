@@ -4,7 +4,7 @@ use super::HttpDoor;
 use super::parameters::Parameters;
 use super::problem::Problem;
 use super::sessions::session_call;
-use crate::doors::caller::ClientName;
+use crate::doors::caller::ApiClient;
 use axum::body::Body;
 use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
@@ -21,7 +21,7 @@ use transport::proto::client as wire;
 /// Carries out a transaction, on whatever node may.
 pub(super) async fn transact(
     State(door): State<Arc<HttpDoor>>,
-    Extension(client): Extension<ClientName>,
+    Extension(client): Extension<ApiClient>,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
@@ -45,7 +45,7 @@ pub(super) async fn transact(
 /// Proposes one operation on this node, which has to lead.
 pub(super) async fn propose(
     State(door): State<Arc<HttpDoor>>,
-    Extension(client): Extension<ClientName>,
+    Extension(client): Extension<ApiClient>,
     uri: Uri,
     headers: HeaderMap,
     body: Body,

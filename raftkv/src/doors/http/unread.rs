@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 /// Makes sure that the body is read, whoever drops it.
-pub(super) async fn read_unread(request: Request) -> Request {
+pub(super) fn read_unread(request: Request) -> Request {
     if request.body().is_end_stream() {
         return request;
     }
@@ -80,14 +80,14 @@ mod tests {
     async fn a_refused_body_is_read_to_its_end_unless_the_client_waits() {
         let (parts, body) = mpsc::channel::<Result<&str, Infallible>>(1);
         let request = Request::new(Body::from_stream(ReceiverStream::new(body)));
-        drop(read_unread(request).await);
+        drop(read_unread(request));
         for _ in 0..9 {
             parts.send(Ok("part")).await.unwrap();
         }
 
         let (parts, body) = mpsc::channel::<Result<&str, Infallible>>(1);
         let request = Request::builder().header("expect", "100-continue");
-        drop(read_unread(request.body(Body::from_stream(ReceiverStream::new(body))).unwrap()).await);
+        drop(read_unread(request.body(Body::from_stream(ReceiverStream::new(body))).unwrap()));
         parts.closed().await;
     }
 }

@@ -9,7 +9,7 @@ use super::HttpDoor;
 use super::parameters::Parameters;
 use super::problem::Problem;
 use super::stream::{BrokenOff, body_of};
-use crate::doors::caller::ClientName;
+use crate::doors::caller::ApiClient;
 use crate::doors::parts::{Begun, Gone, Part, Parts, begin};
 use crate::watches::{WatchSink, run_watch};
 use axum::extract::{Extension, State};
@@ -32,7 +32,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
 /// Watches keys until the client closes the connection.
 pub(super) async fn watch(
     State(door): State<Arc<HttpDoor>>,
-    Extension(client): Extension<ClientName>,
+    Extension(client): Extension<ApiClient>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {

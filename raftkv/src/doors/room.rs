@@ -1,0 +1,69 @@
+//! A memory budget that the requests or the answers of all clients share.
+
+use bytes::Bytes;
+use std::sync::Arc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// See the module. Memory counts until its permit is dropped.
+pub(super) struct Room {
+    free_kib: Arc<Semaphore>,
+}
+
+impl Room {
+    pub(super) fn new(bytes: usize) -> Room {
+        Room { free_kib: Arc::new(Semaphore::new(bytes >> 10)) }
+    }
+
+    /// Waits until there is room for so many bytes.
+    pub(super) async fn take(&self, bytes: u64) -> OwnedSemaphorePermit {
+        self.free_kib.clone().acquire_many_owned(kib(bytes)).await.expect("it is never closed")
+    }
+
+    /// Takes room if there is enough.
+    pub(super) fn try_take(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        self.free_kib.clone().try_acquire_many_owned(kib(bytes as u64)).ok()
+    }
+
+    /// Takes room until the last copy of the bytes is dropped.
+    pub(super) fn hold(&self, bytes: Bytes) -> Option<Bytes> {
+        let permit = self.try_take(bytes.len())?;
+        Some(with_permit(bytes, permit))
+    }
+}
+
+/// Keeps a permit until the last copy of the bytes is dropped.
+pub(super) fn with_permit(bytes: Bytes, permit: OwnedSemaphorePermit) -> Bytes {
+    Bytes::from_owner(Counted { bytes, _permit: permit })
+}
+
+struct Counted {
+    bytes: Bytes,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+fn kib(bytes: u64) -> u32 {
+    u32::try_from((bytes >> 10) + 1).expect("bodies are far smaller than 4 TiB")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_counts_until_it_is_taken() {
+        let room = Room::new(16 << 10);
+        let hold = || room.hold(vec![0; 10 << 10].into());
+        let mut answer = hold().expect("the room is empty");
+        let rest = answer.split_off(1);
+        drop(answer);
+        assert!(hold().is_none());
+        drop(rest);
+        assert!(hold().is_some());
+    }
+}
