@@ -1,7 +1,6 @@
 //! Mutual TLS for etcd, with certificates that are created for each run.
 
 use anyhow::Context;
-use hyper_util::rt::TokioIo;
 use rcgen::{
     BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType,
 };
@@ -15,10 +14,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-use tonic::transport::{Channel, Endpoint, Uri};
+use tokio_rustls::client::TlsStream;
 
 /// A certificate authority and one certificate issued by it (ECDSA P-256, like raftkv's). The
 /// certificate is valid for servers and clients on 127.0.0.1.
+#[derive(Clone)]
 pub(crate) struct TlsFiles {
     /// The authority's certificate.
     pub(crate) authority: PathBuf,
@@ -56,19 +56,11 @@ impl TlsFiles {
         Ok(files)
     }
 
-    /// Connects to `127.0.0.1:port` over TLS, with the client certificate.
-    pub(super) async fn connect(&self, endpoint: &Endpoint, port: u16) -> anyhow::Result<Channel> {
-        let config = Arc::new(self.client_config()?);
-        let connector = tower::service_fn(move |_: Uri| {
-            let connector = TlsConnector::from(Arc::clone(&config));
-            async move {
-                let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
-                stream.set_nodelay(true)?;
-                let name = ServerName::from(IpAddr::V4(Ipv4Addr::LOCALHOST));
-                Ok::<_, std::io::Error>(TokioIo::new(connector.connect(name, stream).await?))
-            }
-        });
-        endpoint.connect_with_connector(connector).await.context("cannot connect through TLS")
+    /// Does the handshake with `127.0.0.1`, with the client certificate.
+    pub(super) async fn secure(&self, stream: TcpStream) -> anyhow::Result<TlsStream<TcpStream>> {
+        let name = ServerName::from(IpAddr::V4(Ipv4Addr::LOCALHOST));
+        let connector = TlsConnector::from(Arc::new(self.client_config()?));
+        connector.connect(name, stream).await.context("cannot connect through TLS")
     }
 
     fn client_config(&self) -> anyhow::Result<ClientConfig> {
