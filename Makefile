@@ -13,7 +13,7 @@ export CARGO_TARGET_DIR ?= $(HOME)/.cache/raftkv/target
 # rustup installs cargo here. A shell that was started before that does not have it in PATH yet.
 export PATH := $(PATH):$(HOME)/.cargo/bin
 
-.PHONY: help setup toolchain packaging build demo test test-page test-metrics test-kubernetes test-long sim mutants model check bench deb tarball test-deploy fmt clean
+.PHONY: help setup toolchain packaging build demo test test-page test-metrics test-conformance test-kubernetes test-long sim mutants model check bench deb tarball test-deploy fmt clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -40,6 +40,9 @@ test-page: build ## Test the page in a browser
 test-metrics: build ## Try the alerts and the dashboard with a real Prometheus and a cluster in trouble
 	@scripts/setup prometheus
 	cargo test --locked --release --workspace --test monitoring
+
+test-conformance: build ## Run etcd's own tests and the storage tests of Kubernetes on raftkv (needs Go)
+	@scripts/test-conformance
 
 test-kubernetes: build ## Run a real API server of Kubernetes on a cluster whose leader is killed (the first time a quarter of an hour)
 	@scripts/setup kube-apiserver
