@@ -73,7 +73,7 @@ pub struct NodeStatus {
     pub log_bytes: u64,
     /// Milliseconds since the node started.
     pub uptime_ms: u64,
-    /// Invalid messages of peers that were dropped.
+    /// Outdated or invalid messages of peers that were dropped.
     pub dropped_messages: u64,
     /// All members, as far as this node knows.
     #[serde(default)]

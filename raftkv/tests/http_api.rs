@@ -271,6 +271,19 @@ async fn events_tell_of_the_next_leader_and_of_commits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn commits_are_reported_at_most_ten_times_a_second() {
+    let cluster = Cluster::start(1).await;
+    let (client, begun) = (cluster.client(), std::time::Instant::now());
+    let open = Request::get("/raft/events").body(Body::empty()).unwrap();
+    let mut events = Box::pin(stream(&cluster, &cluster.nodes[0], open).await);
+    for _ in 0..11 {
+        client.put(("key", "value")).await.unwrap();
+        event(&mut events, "commit").await;
+    }
+    assert!(begun.elapsed().as_secs() >= 1, "11 events within {:?}", begun.elapsed());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn ranges_and_transactions_are_json_as_on_the_command_line() {
     let mut cluster = Cluster::start(3).await;
     let follower = (cluster.agreed_leader().await + 1) % 3;

@@ -146,7 +146,7 @@ impl Now {
         self.gauge("log_bytes", "Size of the log on disk", driver.log_bytes);
         self.gauge("voters", "Members that vote", driver.membership.voters().len() as u64);
         self.gauge("under_repair", "1 while the others repair this node", driver.repair.is_some().into());
-        self.counter("dropped_messages", "Invalid messages from other nodes", driver.dropped_messages);
+        self.counter("dropped_messages", "Outdated or invalid messages from other nodes", driver.dropped_messages);
     }
 
     /// Only a leader has peers.

@@ -51,8 +51,8 @@ function chart(id, format, least) {
       padding: [8, 28, 0, 0],
       scales: {
         x: {
-          range: (_, min, max) => {
-            const end = max || Date.now() / 1000;
+          range: ({ data: [times] }, min) => {
+            const end = times[times.length - 1] ?? Date.now() / 1000;
             return [Math.min(min || end, end - WINDOW_MIN), end];
           },
         },

@@ -55,8 +55,8 @@ export function drawMembers(cluster) {
       h("span", { class: "address" }, member.client_address),
     );
     if (member.problem) {
-      const problem = h("td", { role: "cell", colspan: 8, class: "problem" });
-      fill(problem, h("strong", {}, "No answer"), ` ${member.problem}`);
+      const problem = h("td", { role: "cell", colspan: 8, class: "problem", title: member.problem });
+      fill(problem, h("strong", {}, "No answer"));
       return h("tr", { role: "row" }, name, problem);
     }
     const lag = cluster.lag(member);
