@@ -58,7 +58,7 @@ pub enum AccessChange {
     GrantPermission {
         /// The role.
         role: String,
-        /// What it may do.
+        /// The keys and the rights.
         permission: Permission,
     },
     /// Takes a permission from a role.
@@ -77,7 +77,7 @@ pub enum AccessChange {
     Disable,
 }
 
-/// What a role allows in a range of keys.
+/// A role's rights in a range of keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Permission {
     /// The keys.
@@ -104,7 +104,7 @@ pub struct User {
 pub struct Role {
     /// The name.
     pub name: String,
-    /// What it allows, by range.
+    /// Its permissions, by range.
     pub permissions: Vec<Permission>,
 }
 
@@ -216,13 +216,15 @@ impl Client {
     /// Makes a change of users and roles. Returns the *access revision*, which rises with each.
     ///
     /// ```no_run
-    /// # async fn example(client: raftkv_client::Client) -> Result<(), raftkv_client::AccessError> {
+    /// # use raftkv_client::{AccessError, Client};
+    /// # async fn example(client: Client) -> Result<(), AccessError> {
     /// use raftkv_client::{AccessChange, Permission, Range};
     /// let role = || "web".to_owned();
     /// client.change_access(AccessChange::AddRole(role())).await?;
     /// let permission = Permission { range: Range::prefix("web/"), read: true, write: false };
     /// client.change_access(AccessChange::GrantPermission { role: role(), permission }).await?;
-    /// client.change_access(AccessChange::AddUser { name: "frontend".into(), roles: vec![role()] }).await?;
+    /// let user = AccessChange::AddUser { name: "frontend".into(), roles: vec![role()] };
+    /// client.change_access(user).await?;
     /// # Ok(())
     /// # }
     /// ```

@@ -177,7 +177,7 @@ pub enum BuildError {
     /// An endpoint is not an address.
     #[error("\"{endpoint}\" is not an endpoint: give host:port, such as 10.0.0.1:7420 or [::1]:7420")]
     Endpoint {
-        /// What was given.
+        /// The given value.
         endpoint: String,
     },
     /// No credentials were given. Every connection needs a certificate.
@@ -189,7 +189,7 @@ pub enum BuildError {
     /// The number of connections is out of bounds.
     #[error("{connections} connections for each node: give 1 to {CONNECTIONS_MAX}")]
     Connections {
-        /// What was given.
+        /// The given value.
         connections: usize,
     },
 }

@@ -162,7 +162,7 @@ impl Client {
     /// client.put(("color", "green")).await?;
     /// match client.put(Put::new("lock", "me").if_absent()).await {
     ///     Ok(_) => println!("it is mine"),
-    ///     Err(Error::PreconditionFailed { existing, .. }) => println!("somebody was faster: {existing:?}"),
+    ///     Err(Error::PreconditionFailed { existing, .. }) => println!("taken: {existing:?}"),
     ///     Err(other) => return Err(other),
     /// }
     /// # Ok(())

@@ -19,7 +19,7 @@ use crate::policy::Purpose;
 /// An address, `host:port`.
 pub type Address = Arc<str>;
 
-/// What one client knows. See the module.
+/// One client's view of the cluster. See the module.
 #[derive(Debug)]
 pub struct Directory {
     configured: Vec<Address>,

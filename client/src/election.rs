@@ -1,16 +1,16 @@
 //! Elections: one leader among several candidates, visible to everybody.
 //!
-//! An election is a [queue](mod@crate::line) whose first client leads. The value of its key is what
-//! the leader publishes, usually its address. What [`lock`](crate::Lock) says about losses and the
-//! fencing token holds here too.
+//! An election is a [queue](mod@crate::queue) whose first client leads. The value of its key is
+//! what the leader publishes, usually its address. What [`lock`](crate::Lock) says about losses and
+//! the fencing token holds here too.
 //!
 //! An observer may miss leaders that came and went between two of its reads.
 
 use crate::client::Client;
 use crate::error::Error;
 use crate::lease::{LeaseLoss, RevokedLease};
-use crate::line::{self, LineError, Place};
 use crate::lock::LOCK_TTL_DEFAULT;
+use crate::queue::{self, Place, QueueError};
 use crate::request::Range;
 use crate::value::KeyValue;
 use crate::waiting::Pauses;
@@ -56,7 +56,7 @@ impl Election {
 /// The leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Elected {
-    /// What the leader published.
+    /// The value that the leader published.
     pub value: Bytes,
     /// Its key.
     pub key: Bytes,
@@ -81,11 +81,11 @@ pub enum ElectionError {
     Request(#[from] Error),
 }
 
-impl From<LineError> for ElectionError {
-    fn from(error: LineError) -> ElectionError {
+impl From<QueueError> for ElectionError {
+    fn from(error: QueueError) -> ElectionError {
         match error {
-            LineError::Lost(loss) => ElectionError::Lost(loss),
-            LineError::Request(error) => ElectionError::Request(error),
+            QueueError::Lost(loss) => ElectionError::Lost(loss),
+            QueueError::Request(error) => ElectionError::Request(error),
         }
     }
 }
@@ -103,7 +103,7 @@ pub struct Observer {
     prefix: Bytes,
     /// Reports changes. `None` before the first read, and after a watch that ended.
     watch: Option<WatchStream>,
-    /// What [`Observer::next`] returned last. `None` before its first result.
+    /// The last result of [`Observer::next`]. `None` before the first.
     last_reported: Option<Option<Elected>>,
 }
 
@@ -131,7 +131,7 @@ impl Client {
         value: impl Into<Bytes>,
         given_up: impl Future,
     ) -> Result<Option<Leadership>, ElectionError> {
-        let place = line::be_served(self, (&election.name, &value.into(), election.ttl), given_up).await?;
+        let place = queue::be_served(self, (&election.name, &value.into(), election.ttl), given_up).await?;
         Ok(place.map(|place| Leadership { place }))
     }
 
@@ -140,7 +140,7 @@ impl Client {
     /// # Errors
     /// When no node answers in time.
     pub async fn elected(&self, name: impl Into<Bytes>) -> Result<Option<Elected>, Error> {
-        Ok(line::first(self, &line::prefix_of(&name.into())?).await?.map(Elected::from))
+        Ok(queue::first(self, &queue::prefix_of(&name.into())?).await?.map(Elected::from))
     }
 
     /// Follows the leader and what it publishes.
@@ -160,7 +160,7 @@ impl Client {
     /// # Errors
     /// [`Error::Invalid`] when the name is empty.
     pub fn observe(&self, name: impl Into<Bytes>) -> Result<Observer, Error> {
-        Ok(Observer { client: self.clone(), prefix: line::prefix_of(&name.into())?, watch: None, last_reported: None })
+        Ok(Observer { client: self.clone(), prefix: queue::prefix_of(&name.into())?, watch: None, last_reported: None })
     }
 }
 
@@ -229,14 +229,14 @@ impl Observer {
                         Ok(_) => continue,
                         Err(error) => {
                             self.watch = None;
-                            if !matches!(error, Error::CompactedRevision { .. }) && !line::is_passing(&error) {
+                            if !matches!(error, Error::CompactedRevision { .. }) && !queue::is_passing(&error) {
                                 return Err(error);
                             }
                             tracing::debug!(%error, "observing begins again");
                         }
                     }
                 }
-                Err(error) if line::is_passing(&error) => tracing::debug!(%error, "observing goes on"),
+                Err(error) if queue::is_passing(&error) => tracing::debug!(%error, "observing goes on"),
                 Err(error) => return Err(error),
             }
             pauses.pause().await;
@@ -248,6 +248,6 @@ impl Observer {
         if self.watch.is_none() {
             self.watch = Some(self.client.watch(Watch::range(Range::prefix(self.prefix.clone()))).await?);
         }
-        Ok(line::first(&self.client, &self.prefix).await?.map(Elected::from))
+        Ok(queue::first(&self.client, &self.prefix).await?.map(Elected::from))
     }
 }

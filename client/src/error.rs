@@ -82,7 +82,7 @@ pub enum Error {
     TooLarge {
         /// The node that refused it.
         endpoint: String,
-        /// What is too large.
+        /// The part that is too large.
         part: Part,
         /// Its bytes, where known.
         bytes: Option<u64>,
@@ -107,8 +107,9 @@ pub enum Error {
     PreconditionFailed {
         /// The node that answered.
         endpoint: String,
-        /// What the key holds, its value only if [`Put::with_previous`](crate::Put::with_previous)
-        /// asked for it; `None` when it does not exist.
+        /// The existing pair, with its value only if
+        /// [`Put::with_previous`](crate::Put::with_previous) asked for it; `None` when it does not
+        /// exist.
         existing: Option<Box<KeyValue>>,
     },
     /// The change of members was refused, because the group could not go on afterwards. Nothing was
@@ -117,7 +118,7 @@ pub enum Error {
     Unsafe {
         /// The node that answered.
         endpoint: String,
-        /// What would happen, and what to do first.
+        /// The danger, and the step to take first.
         cause: String,
         /// The quorum before the change, and what it would be afterwards.
         change: Box<MemberChange>,
@@ -292,7 +293,7 @@ impl Error {
         matches!(self, Error::Tls { .. } | Error::Permission { .. })
     }
 
-    /// What to do about it, in a sentence.
+    /// Advice, in a sentence.
     #[must_use]
     pub fn next_step(&self) -> &'static str {
         match self {

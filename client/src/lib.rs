@@ -87,7 +87,6 @@ mod find_leader;
 pub mod hang_up;
 mod holder;
 mod lease;
-mod line;
 mod lock;
 mod member;
 mod node_directory;
@@ -97,6 +96,7 @@ pub mod notation;
 pub mod policy;
 #[doc(hidden)]
 pub mod position;
+mod queue;
 mod request;
 #[doc(hidden)]
 pub mod route;

@@ -1,6 +1,6 @@
 //! Locks, with fencing tokens.
 //!
-//! A lock is a [queue](mod@crate::line) whose first client holds it, for as long as its lease
+//! A lock is a [queue](mod@crate::queue) whose first client holds it, for as long as its lease
 //! lasts. The client keeps the lease alive in the background, and [`LockGuard::lost`] returns when
 //! it is lost. No distributed lock can promise more: a process that was suspended may act for a
 //! moment after somebody else has taken the lock. Where that matters, send [`LockGuard::token`]
@@ -11,7 +11,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::holder::describe_holder;
 use crate::lease::{LeaseLoss, RevokedLease};
-use crate::line::{self, Ahead, LineError, Place};
+use crate::queue::{self, Place, Predecessor, QueueError};
 use bytes::Bytes;
 use std::time::Duration;
 
@@ -82,11 +82,11 @@ pub enum LockError {
     Request(#[from] Error),
 }
 
-impl From<LineError> for LockError {
-    fn from(error: LineError) -> LockError {
+impl From<QueueError> for LockError {
+    fn from(error: QueueError) -> LockError {
         match error {
-            LineError::Lost(loss) => LockError::Lost(loss),
-            LineError::Request(error) => LockError::Request(error),
+            QueueError::Lost(loss) => LockError::Lost(loss),
+            QueueError::Request(error) => LockError::Request(error),
         }
     }
 }
@@ -132,7 +132,7 @@ impl Client {
     pub async fn lock_unless(&self, lock: Lock, given_up: impl Future) -> Result<Option<LockGuard>, LockError> {
         let began = self.clock().now();
         let value = lock.value_or_description();
-        let place = line::be_served(self, (&lock.name, &value, lock.ttl), given_up).await?;
+        let place = queue::be_served(self, (&lock.name, &value, lock.ttl), given_up).await?;
         let has_waited = self.clock().now() >= began + WAIT_SHOWN;
         if let Some(place) = place.as_ref().filter(|_| lock.value.is_none() && has_waited) {
             self.describe_anew(place);
@@ -156,16 +156,16 @@ impl Client {
     /// # Errors
     /// As [`Client::lock`].
     pub async fn try_lock(&self, lock: Lock) -> Result<Option<LockGuard>, LockError> {
-        if line::first(self, &line::prefix_of(&lock.name)?).await?.is_some() {
+        if queue::first(self, &queue::prefix_of(&lock.name)?).await?.is_some() {
             return Ok(None);
         }
         let line = (&lock.name, &lock.value_or_description(), lock.ttl);
-        let place = line::enter(self, line, std::future::pending::<()>()).await?;
+        let place = queue::enter(self, line, std::future::pending::<()>()).await?;
         let place = place.expect("what never returns does not give up");
         match place.ahead().await {
-            Ok(Ahead::Nobody) => Ok(Some(LockGuard { place })),
-            Ok(Ahead::PlaceGone) => Err(LockError::Lost(place.why_gone().await)),
-            Ok(Ahead::Somebody(_)) => {
+            Ok(Predecessor::Nobody) => Ok(Some(LockGuard { place })),
+            Ok(Predecessor::PlaceGone) => Err(LockError::Lost(place.why_gone().await)),
+            Ok(Predecessor::Somebody(_)) => {
                 place.leave().await;
                 Ok(None)
             }
@@ -188,10 +188,12 @@ impl LockGuard {
     /// long as the lock is held. A transaction that compares this takes effect only under the lock.
     ///
     /// ```no_run
-    /// # async fn example(client: raftkv_client::Client, guard: raftkv_client::LockGuard) -> Result<(), raftkv_client::Error> {
+    /// # use raftkv_client::{Client, Error, LockGuard};
+    /// # async fn example(client: Client, guard: LockGuard) -> Result<(), Error> {
     /// use raftkv_client::{Compare, Operation, Transaction};
     /// let held = Compare::create_revision(guard.key().clone()).equals(guard.token());
-    /// let outcome = client.transaction(Transaction::new().when(held).then(Operation::put(("state", "done")))).await?;
+    /// let fenced = Transaction::new().when(held).then(Operation::put(("state", "done")));
+    /// let outcome = client.transaction(fenced).await?;
     /// assert!(outcome.succeeded, "the lock was lost before");
     /// # Ok(())
     /// # }

@@ -57,7 +57,7 @@ pub struct MemberChange {
     pub added: Vec<u64>,
 }
 
-/// What a member needs to start, beside its certificates, when it is added to a running cluster.
+/// The files that a new member needs to start, beside its certificates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeConfig {
     /// The cluster's name.
@@ -147,7 +147,8 @@ impl Client {
     /// Like [`node_config`](Client::node_config), with the HTTPS port on. The node needs a
     /// certificate for it: see [`CertificateAuthority::write_https_node_directory`].
     ///
-    /// [`CertificateAuthority::write_https_node_directory`]: crate::CertificateAuthority::write_https_node_directory
+    /// [`CertificateAuthority::write_https_node_directory`]:
+    /// crate::CertificateAuthority::write_https_node_directory
     ///
     /// # Errors
     /// When it is not a member, or no node answers.

@@ -17,7 +17,7 @@ pub enum NodeDirectoryError {
     /// A file could not be read or written.
     #[error("cannot {operation} {}: {source}", path.display())]
     Io {
-        /// What was being done.
+        /// The action that failed.
         operation: &'static str,
         /// The file.
         path: PathBuf,
@@ -86,8 +86,8 @@ impl CertificateAuthority {
         self.write_directory(out, node, config, None)
     }
 
-    /// Like [`write_node_directory`](CertificateAuthority::write_node_directory), with a certificate
-    /// for the node's HTTPS port, at this host name or address.
+    /// Like [`write_node_directory`](CertificateAuthority::write_node_directory), with a
+    /// certificate for the node's HTTPS port, at this host name or address.
     ///
     /// # Errors
     /// See [`NodeDirectoryError`].

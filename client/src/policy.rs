@@ -115,7 +115,7 @@ pub enum Weight {
     Reason,
 }
 
-/// What to do after a failure.
+/// The next step after a failure.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// Try another node, or this one after a pause. [`Error::OutcomeUnknown`] means that this

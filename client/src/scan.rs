@@ -185,7 +185,7 @@ async fn begin(client: &Client, scan: &Scan) -> Result<OpenScan, Error> {
     }
 }
 
-/// What is left of a scan after `received` pairs, the last of them `last_key`. In an order other
+/// The rest of a scan after `received` pairs, the last of them `last_key`. In an order other
 /// than by key, all of it is left. `None` when the limit is reached: then only `more` is not known,
 /// and no scan could tell it.
 fn rest_of(scan: &Scan, revision: u64, received: u64, last_key: Option<&Bytes>) -> Option<Scan> {

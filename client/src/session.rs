@@ -60,7 +60,7 @@ impl Number {
     }
 }
 
-/// What the next write has to do before it is sent.
+/// The step that the next write needs before it is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
     /// Take a number.
@@ -107,7 +107,7 @@ impl Sessions {
         Sessions { window, open: None, without_until: None }
     }
 
-    /// What the next write has to do.
+    /// Returns the step that the next write needs.
     #[must_use]
     pub fn standing(&self, now: Instant) -> Standing {
         match &self.open {
@@ -160,7 +160,7 @@ impl Sessions {
         Number { session: open.id, sequence }
     }
 
-    /// What a write with this number carries; `None` if its session has been dropped.
+    /// The session fields of a write with this number; `None` if its session has been dropped.
     #[must_use]
     pub fn call(&self, number: Number) -> Option<wire::SessionCall> {
         let open = self.open.as_ref().filter(|open| open.id == number.session)?;

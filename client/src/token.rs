@@ -1,7 +1,7 @@
 //! Bearer tokens: a way into the HTTP API for programs without a certificate.
 //!
-//! A token is `raftkv_ID_SECRET`. The store keeps a row for each, with a hash of the secret, under a
-//! key with the prefix [`KEYS`]. Its lease ends the token.
+//! A token is `raftkv_ID_SECRET`. The store keeps a row for each, with a hash of the secret, under
+//! a key with the prefix [`KEYS`]. Its lease ends the token.
 
 use crate::notation::hexadecimal;
 use bytes::Bytes;
@@ -18,14 +18,14 @@ const SECRET_BYTES: usize = 32;
 /// A token as the store keeps it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenRow {
-    /// What it is for.
+    /// Its purpose.
     pub name: String,
-    /// Who created it, and where.
+    /// The user and host that created it.
     pub created_by: String,
     /// When it ends, in seconds since 1970, by the clock of who created it.
     pub expires: u64,
-    /// The SHA-256 of its secret, in hexadecimal. The secret is random and long, so that a slow hash
-    /// would add nothing.
+    /// The SHA-256 of its secret, in hexadecimal. The secret is random and long, so that a slow
+    /// hash would add nothing.
     pub sha256: String,
 }
 

@@ -21,7 +21,7 @@ use transport::proto::client as wire;
 use transport::{Request, Response};
 use wire::compare::Target;
 
-/// What to compare and what to do.
+/// The compares and operations.
 ///
 /// ```no_run
 /// # async fn example(client: raftkv_client::Client) -> Result<(), raftkv_client::Error> {
@@ -350,14 +350,14 @@ impl TransactionOutcome {
 pub enum OperationOutcome {
     /// A key was written.
     Put {
-        /// What it held before, when asked for.
+        /// The previous pair, when asked for.
         previous: Option<KeyValue>,
     },
     /// Keys were deleted, or there were none.
     Delete {
         /// How many.
         deleted: u64,
-        /// What they held, when asked for.
+        /// The previous pairs, when asked for.
         previous: Vec<KeyValue>,
     },
     /// A key or a range was read.

@@ -41,7 +41,7 @@ pub struct PutOutcome {
     pub revision: u64,
     /// Its index in the log.
     pub index: u64,
-    /// What the key held before, when asked for.
+    /// The previous pair, when asked for.
     pub previous: Option<KeyValue>,
 }
 
@@ -54,7 +54,7 @@ pub struct DeleteOutcome {
     pub index: u64,
     /// Keys deleted.
     pub deleted: u64,
-    /// What they held, when asked for.
+    /// The previous pairs, when asked for.
     pub previous: Vec<KeyValue>,
     /// The node that answered, as `host:port`.
     pub endpoint: Arc<str>,

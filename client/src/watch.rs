@@ -26,7 +26,7 @@ pub const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// ```
 /// use raftkv_client::{Range, Watch};
 /// let one = Watch::key("color");
-/// let many = Watch::range(Range::prefix("service/")).from_revision(17).with_previous().no_deletes();
+/// let many = Watch::range(Range::prefix("app/")).from_revision(17).with_previous().no_deletes();
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Watch {
@@ -137,7 +137,7 @@ pub enum WatchEvent {
     Put {
         /// The new pair.
         kv: KeyValue,
-        /// What the key held before, if asked for and if there was something. Also left out when it
+        /// The previous pair, if asked for and if there was one. Also left out when it
         /// is compacted.
         previous: Option<KeyValue>,
     },
@@ -147,7 +147,7 @@ pub enum WatchEvent {
         key: Bytes,
         /// At which revision.
         revision: u64,
-        /// What the key held before, if asked for. Also left out when it is compacted.
+        /// The previous pair, if asked for. Also left out when it is compacted.
         previous: Option<KeyValue>,
     },
 }
@@ -171,7 +171,7 @@ impl WatchEvent {
         }
     }
 
-    /// What the key held before.
+    /// The previous pair.
     #[must_use]
     pub fn previous(&self) -> Option<&KeyValue> {
         match self {

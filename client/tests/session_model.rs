@@ -27,9 +27,9 @@ use wire::{ErrorCode, SessionCall};
 const WINDOW: usize = 4;
 const WRITERS: usize = 6;
 
-/// What happens to one attempt.
+/// The outcome of one attempt.
 #[derive(Debug, Clone, Copy)]
-enum Fate {
+enum Delivery {
     Answered,
     /// The attempt arrives, but its answer is lost.
     AnswerLost,
@@ -45,7 +45,7 @@ enum Fate {
 #[derive(Debug, Clone, Copy)]
 enum Action {
     /// The writer begins a write, or makes the next attempt of its current one.
-    Attempt(usize, Fate),
+    Attempt(usize, Delivery),
     /// The writer reaches its deadline.
     GiveUp(usize),
     /// The future of the writer is dropped.
@@ -57,16 +57,16 @@ enum Action {
 }
 
 fn action() -> impl Strategy<Value = Action> {
-    let fate = prop_oneof![
-        6 => Just(Fate::Answered),
-        2 => Just(Fate::AnswerLost),
-        2 => Just(Fate::Lost),
-        3 => Just(Fate::Delayed),
-        1 => Just(Fate::NotLeader),
-        1 => Just(Fate::NoSpace),
+    let delivery = prop_oneof![
+        6 => Just(Delivery::Answered),
+        2 => Just(Delivery::AnswerLost),
+        2 => Just(Delivery::Lost),
+        3 => Just(Delivery::Delayed),
+        1 => Just(Delivery::NotLeader),
+        1 => Just(Delivery::NoSpace),
     ];
     prop_oneof![
-        16 => (0..WRITERS, fate).prop_map(|(writer, fate)| Action::Attempt(writer, fate)),
+        16 => (0..WRITERS, delivery).prop_map(|(writer, delivery)| Action::Attempt(writer, delivery)),
         1 => (0..WRITERS).prop_map(Action::GiveUp),
         1 => (0..WRITERS).prop_map(Action::Abandon),
         3 => any::<prop::sample::Index>().prop_map(Action::Deliver),
@@ -122,7 +122,7 @@ struct Writing {
     route: Route,
 }
 
-/// What a write returned.
+/// The result of a write.
 #[derive(Debug, PartialEq, Eq)]
 enum Returned {
     Answer(usize),
@@ -157,8 +157,8 @@ impl World {
 
     fn act(&mut self, action: Action) {
         match action {
-            Action::Attempt(writer, fate) => match self.writers[writer].take() {
-                Some(writing) => self.attempt(writer, writing, fate),
+            Action::Attempt(writer, delivery) => match self.writers[writer].take() {
+                Some(writing) => self.attempt(writer, writing, delivery),
                 None => self.begin(writer),
             },
             Action::GiveUp(writer) => {
@@ -198,7 +198,7 @@ impl World {
         Writing { write, number, call, route: Route::new(Purpose::RepeatableWrite) }
     }
 
-    fn attempt(&mut self, writer: usize, mut writing: Writing, fate: Fate) {
+    fn attempt(&mut self, writer: usize, mut writing: Writing, delivery: Delivery) {
         let address = match writing.route.next(&self.directory, self.now) {
             Some(address) => address,
             None => {
@@ -208,22 +208,22 @@ impl World {
         };
         let Writing { write, call, .. } = writing;
         let lost = || Failure::Lost("the connection broke".into());
-        let failure = match fate {
-            Fate::Answered => match self.cluster.apply(call, write) {
+        let failure = match delivery {
+            Delivery::Answered => match self.cluster.apply(call, write) {
                 Ok(answer) => return self.finish(write, writing.number, Returned::Answer(answer)),
                 Err(code) => refusal(code),
             },
-            Fate::AnswerLost => {
+            Delivery::AnswerLost => {
                 let _lost_too = self.cluster.apply(call, write);
                 lost()
             }
-            Fate::Lost => lost(),
-            Fate::Delayed => {
+            Delivery::Lost => lost(),
+            Delivery::Delayed => {
                 self.delayed.push((call, write));
                 lost()
             }
-            Fate::NotLeader => refusal(ErrorCode::NotLeader),
-            Fate::NoSpace => refusal(ErrorCode::NoSpace),
+            Delivery::NotLeader => refusal(ErrorCode::NotLeader),
+            Delivery::NoSpace => refusal(ErrorCode::NoSpace),
         };
         self.failed(writer, writing, &address, failure);
     }

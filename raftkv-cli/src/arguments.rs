@@ -132,7 +132,7 @@ impl Globals {
     }
 }
 
-/// What to do.
+/// The commands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     #[command(alias = "set")]
@@ -191,8 +191,8 @@ pub(crate) enum Command {
     },
     /// Manage users
     ///
-    /// A user is a name: that of a client certificate or of a token. While access control is on, users
-    /// may do what their roles allow. See `raftkv-cli role` and `raftkv-cli auth`.
+    /// A user is a name: that of a client certificate or of a token. While access control is on,
+    /// users may do what their roles allow. See `raftkv-cli role` and `raftkv-cli auth`.
     ///
     /// Without a command, lists the users.
     User {

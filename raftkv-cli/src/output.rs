@@ -147,7 +147,7 @@ pub(crate) fn text_room(width: Option<usize>, others: &[usize], longest: [usize;
     }
 }
 
-/// Who reads a value.
+/// The reader of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reader {
     /// A program that wants only the value.

@@ -1,4 +1,5 @@
-//! A node inside a program: it hears of elections and commits, writes and reads, and stops in order.
+//! A node inside a program: it hears of elections and commits, writes and reads, and stops in
+//! order.
 //!
 //! ```sh
 //! cargo run --locked --release --workspace --example embedded

@@ -1,9 +1,9 @@
 //! The status page: read-only HTTP on loopback.
 //!
 //! `GET /status` returns [`NodeStatus`] as JSON. `GET /health` returns 200 while the node is a
-//! member and knows a leader, else 503. `GET /metrics` is that of the HTTPS port, for a collector on
-//! this machine. Without TLS the page must not write, return values, or leave the machine, so the
-//! configuration accepts loopback addresses only.
+//! member and knows a leader, else 503. `GET /metrics` is that of the HTTPS port, for a collector
+//! on this machine. Without TLS the page must not write, return values, or leave the machine, so
+//! the configuration accepts loopback addresses only.
 
 use crate::doors::http::{MetricsPage, Shown, metrics_page};
 use crate::service::ServerHost;
@@ -29,7 +29,7 @@ type Refusal = (StatusCode, &'static str);
 
 const STOPPING: Refusal = (StatusCode::SERVICE_UNAVAILABLE, "the node is stopping\n");
 
-/// What the page shows.
+/// The sources of the page.
 #[derive(Clone)]
 pub(crate) struct StatusPage {
     pub(crate) host: Arc<ServerHost>,

@@ -15,7 +15,8 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Create the files of a new cluster: its CA, an admin certificate and a directory for each node
+    /// Create the files of a new cluster: its CA, an admin certificate and a directory for each
+    /// node
     Init(commands::init::Arguments),
     /// Run one node
     Start(commands::start::Arguments),

@@ -1,4 +1,4 @@
-//! What the node's threads measure, for `/metrics`.
+//! Measurements of the node's threads, for `/metrics`.
 //!
 //! They record only what nobody could ask for later: durations, sizes of batches, errors. The rest
 //! is read when somebody asks (`doors/http/metrics.rs`). Recording takes no lock that anybody else
@@ -53,7 +53,7 @@ pub(crate) struct Metrics {
     pub(crate) snapshot_sent_bytes: Counter,
     /// Snapshots that this node has fetched.
     pub(crate) snapshots_received: Counter,
-    /// What arrived of them, without what was there from an earlier try.
+    /// Their bytes that arrived, without those from an earlier try.
     pub(crate) snapshot_received_bytes: Counter,
     /// Round trips to the other nodes.
     pub(crate) round_trips: RoundTrips,

@@ -1,8 +1,8 @@
 //! Passwords of users: their hashes, on few threads.
 //!
-//! Only clients of etcd's protocol log in with a password. One hash (Argon2id) takes 19 MiB and some
-//! tens of milliseconds, which is meant to slow guessing down. So few are computed at a time, and
-//! further ones wait. Beyond [`WAITING_MAX`] they are refused.
+//! Only clients of etcd's protocol log in with a password. One hash (Argon2id) takes 19 MiB and
+//! some tens of milliseconds, which is meant to slow guessing down. So few are computed at a time,
+//! and further ones wait. Beyond [`WAITING_MAX`] they are refused.
 
 use argon2::{Argon2, PasswordHasher, PasswordVerifier};
 use replica::requests::{Refused, error};
@@ -40,8 +40,8 @@ impl Passwords {
         self.clone().compute(password, hash, then)
     }
 
-    /// Passes to `then` whether a password has this hash. Without a hash it computes one too, so that
-    /// the time does not tell whether a user exists.
+    /// Passes to `then` whether a password has this hash. Without a hash it computes one too, so
+    /// that the time does not tell whether a user exists.
     pub(crate) fn check<F>(
         &self,
         password: String,

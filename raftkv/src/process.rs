@@ -1,4 +1,4 @@
-//! What the system knows of this process and its disk.
+//! The system's figures about this process and its disk.
 
 use rustix::time::{ClockId, clock_gettime};
 use std::fs;

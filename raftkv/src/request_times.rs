@@ -1,7 +1,7 @@
 //! Measures clients' requests, whichever protocol they come by, for `/metrics`.
 //!
-//! Scans and watches take as long as their clients like, and requests about the cluster may wait for
-//! a long time, so none of these are included.
+//! Scans and watches take as long as their clients like, and requests about the cluster may wait
+//! for a long time, so none of these are included.
 //!
 //! A read takes a few microseconds of CPU time, so that two looks at the clock would be felt. While
 //! many arrive, only some are timed, and each of these stands for those before it ([`Sample`]).
@@ -64,8 +64,8 @@ pub(crate) fn call(service: &Service<ServerHost>, requester: Requester<'_>, requ
     measure(service, requester, request, answer, true);
 }
 
-/// The same for somebody who tries again after some errors, and then reports the one that the client
-/// gets with [`RequestTimes::count`].
+/// The same for somebody who tries again after some errors, and then reports the one that the
+/// client gets with [`RequestTimes::count`].
 pub(crate) fn attempt(service: &Service<ServerHost>, requester: Requester<'_>, request: Request, answer: impl Answer) {
     measure(service, requester, request, answer, false);
 }

@@ -299,7 +299,8 @@ impl Server {
         self.reporter.ask().await
     }
 
-    /// Calls back from the driver's thread, and so not while that hangs. The callback must not block.
+    /// Calls back from the driver's thread, and so not while that hangs. The callback must not
+    /// block.
     pub fn ask_driver(&self, answered: impl FnOnce() + Send + 'static) {
         self.inbox.push(Input::Status(Box::new(|_| answered())));
     }

@@ -204,7 +204,7 @@ async fn over_http_the_same_roles_hold_at_every_node_for_certificates_and_tokens
     };
     let read = r#"{"then": [{"get": {"key": "a/1"}}]}"#;
     let write = r#"{"then": [{"put": {"key": "a/1", "value": "v"}}]}"#;
-    // Who may: the reader, the writer, both, a stranger.
+    // The columns: the reader, the writer, both, a stranger.
     let requests = [
         ("GET", "/v1/kv/a%2F1", "", "r-b-"),
         ("GET", "/v1/range?prefix=a%2F", "", "r-b-"),

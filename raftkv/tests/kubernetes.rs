@@ -151,7 +151,8 @@ async fn an_api_server_loses_nothing_when_the_leader_is_killed() {
                 }
                 let object =
                     json!({ "metadata": { "name": format!("object-{number}") }, "data": { "k": "v".repeat(500) } });
-                // While there is no leader, the answer is an error. The object may exist all the same.
+                // While there is no leader, the answer is an error. The object may exist all the
+                // same.
                 loop {
                     let (status, _) = server.call(&mut connection, Method::POST, CONFIG_MAPS, &object).await.unwrap();
                     if matches!(status, StatusCode::CREATED | StatusCode::CONFLICT) {

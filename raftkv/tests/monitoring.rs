@@ -112,7 +112,7 @@ async fn each_alert_fires_in_its_trouble() {
     drop(load);
 
     let leader = cluster.agreed_leader().await;
-    // What the first node has written goes with its small disk.
+    // The first node's data goes with its small disk.
     let follower = if leader == 1 { 2 } else { 1 };
     cluster.nodes[follower].stop();
     change_state(&cluster.nodes[follower]);
@@ -173,7 +173,7 @@ impl Drop for Injection {
     fn drop(&mut self) {
         let ended = self.0.try_wait().unwrap();
         assert!(ended.is_none(), "strace has ended ({ended:?}); it has to run as root");
-        // Then it lets go of the thread.
+        // Then it releases the thread.
         kill_process(Pid::from_child(&self.0), Signal::TERM).unwrap();
         self.0.wait().unwrap();
     }

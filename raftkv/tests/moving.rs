@@ -1,5 +1,6 @@
-//! Moves keys and leases over from a running etcd, and to one. Here a cluster of raftkv is that etcd:
-//! its members speak etcd's protocol. `etcd/` does the same with a real one, where there is one.
+//! Moves keys and leases over from a running etcd, and to one. Here a cluster of raftkv is that
+//! etcd: its members speak etcd's protocol. `etcd/` does the same with a real one, where there is
+//! one.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 

@@ -20,8 +20,8 @@ async fn the_api_does_what_its_description_says() {
     let run = Command::new(tool("schemathesis", "bin/schemathesis"))
         .current_dir(folder.path())
         .args(["run", &description, "--no-color", "--generation-deterministic", "--max-examples", "20"])
-        // The client has a certificate, so a wrong token does not matter. And whether a valid request
-        // succeeds depends on what the store holds.
+        // The client has a certificate, so a wrong token does not matter. And whether a valid
+        // request succeeds depends on what the store holds.
         .args(["--exclude-checks", "ignored_auth,positive_data_acceptance", "--phases", "coverage,fuzzing"])
         .args(["--exclude-path", "/v1/watch", "--exclude-path", "/raft/events", "--request-timeout", "20"])
         .args(["--tls-verify".into(), admin.join("ca.crt")])

@@ -1,4 +1,4 @@
-//! Who sends a request, and what they may do.
+//! The sender of a request, and its permissions.
 //!
 //! A door knows the name of its client: from a certificate, a token or a password. It tells the
 //! [service](crate::service), which keeps the name as long as the request needs it. Writes carry it
@@ -15,7 +15,7 @@ use storage::command::EncodedCommand;
 use storage::state::{Access, Denied, Engine, StateReader};
 use transport::proto::client::ErrorCode;
 
-/// Who sends a request.
+/// The sender of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Requester<'a> {
     /// The user with this name.
@@ -26,7 +26,7 @@ pub enum Requester<'a> {
     Node,
 }
 
-/// What the sender of a request may do.
+/// The permissions of a request's sender.
 #[derive(Debug, Clone)]
 pub struct Permissions(Sender);
 

@@ -72,7 +72,7 @@ fn check_dialable(address: &str) -> Result<(), String> {
     Err(problem)
 }
 
-/// What looks like an IP address and is none would be looked up as a name, in vain.
+/// A malformed IP address would be looked up as a name, in vain.
 fn check_name(address: &str, host: &str) -> Result<(), String> {
     if host.contains('*') {
         return Err(format!(

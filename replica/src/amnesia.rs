@@ -6,9 +6,8 @@
 //! remembers it, and makes room:
 //!
 //! ```text
-//!   loss found ──▶ REPAIRING written, with a number ──▶ damaged files moved aside ──▶ start with an empty log
-//!                                                                                           │ repaired by the peers
-//!   REPAIRING removed ◀─────────────────────────────────────────────────────────────────────┘
+//!   loss found ──▶ REPAIRING written, with a number ──▶ damaged files moved aside
+//!     ──▶ start with an empty log ──▶ repaired by the peers ──▶ REPAIRING removed
 //! ```
 //!
 //! The marker is durable before anything is moved, so no crash makes the node forget its loss.

@@ -602,8 +602,8 @@ impl<H: Host> Driver<H> {
     fn learn_facts(&mut self, now: Instant, facts: StateFacts) {
         let before = std::mem::replace(&mut self.facts, facts);
         // Another state counts from zero.
-        let put_again = facts.rewritten_bytes.saturating_sub(before.rewritten_bytes);
-        self.space.quota.taken(put_again);
+        let rewritten = facts.rewritten_bytes.saturating_sub(before.rewritten_bytes);
+        self.space.quota.taken(rewritten);
         self.clock.applied(now, facts.time_ms);
         let status = self.node.status();
         if status.role == Role::Leader && self.node.log().term(self.applied) == Some(status.term) {

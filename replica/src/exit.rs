@@ -18,7 +18,7 @@ pub const USAGE: ExitStatus = ExitStatus(2);
 pub const TLS: ExitStatus = ExitStatus(7);
 /// Refused because it would be unsafe: another process, cluster or node owns the data.
 pub const UNSAFE: ExitStatus = ExitStatus(8);
-/// What is on disk is damaged or incomplete.
+/// Data on disk is damaged or incomplete.
 pub const CORRUPTION: ExitStatus = ExitStatus(9);
 
 /// Whether a log that did not open is damaged or incomplete.

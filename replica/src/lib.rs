@@ -12,7 +12,7 @@
 //! | [`requests`] | what each request means, and how its outcome reads on the wire |
 //! | [`driver`] | owns the protocol state: feeds the Raft core, and has done what it asks for |
 //! | [`log_worker`], [`apply_worker`] | one write to the log, one run of entries applied |
-//! | [`recovery`], [`amnesia`], [`marker`], [`peers`] | what a node does with its disk before it starts |
+//! | [`recovery`], [`amnesia`], [`marker`], [`peers`] | preparing the disk at the start |
 //! | [`members`], [`directory`], [`address`] | who the members are, and where they are reached |
 //! | [`shared_state`], [`watch`] | what readers and watchers see of the state |
 //! | [`error`], [`failure`], [`exit`] | why a node does not start, or stops |

@@ -1,12 +1,12 @@
 //! Logins with a password, for doors whose clients have no certificate.
 //!
-//! Whoever gives the right password gets a token for a while, so that not every request needs a slow
+//! The right password gets a token for a while, so that not every request needs a slow
 //! hash. A token is a name, the time when it expires, and a keyed hash of both. The key is the
 //! hash of the user's password, which every member has in its state. So every member takes the
 //! token, and none keeps it. It ends early with a new password, or with the user.
 //!
-//! Times are those of the members' wall clocks, as for certificates. The cluster's time would not do:
-//! it stands still while nothing is written, and the next write would make every token expire.
+//! Times are those of the members' wall clocks, as for certificates. The cluster's time would not
+//! do: it stands still while nothing is written, and the next write would make every token expire.
 
 use aws_lc_rs::hmac;
 use std::fmt::Write as _;

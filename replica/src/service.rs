@@ -1,8 +1,9 @@
 //! Handles all client requests, whichever protocol they came by.
 //!
 //! A node accepts requests over several protocols, such as QUIC and HTTP. An adapter for each
-//! protocol translates between its messages and [`Request`] and [`Response`], and passes the request
-//! to a [`Service`]. So limits, read levels, errors and replies are the same for every protocol.
+//! protocol translates between its messages and [`Request`] and [`Response`], and passes the
+//! request to a [`Service`]. So limits, read levels, errors and replies are the same for every
+//! protocol.
 //!
 //! Writes go to the driver with a waiter that answers the client. Linearizable reads ask the driver
 //! for a read index first; stale reads are served at once. Nothing here blocks, reads a clock or
@@ -44,7 +45,7 @@ pub trait Answer: Send + Sized + 'static {
 /// See [`Answer::interest`].
 pub type Interest = Arc<dyn Fn() -> bool + Send + Sync>;
 
-/// What the service needs of the node around it. None of these may block.
+/// The node around the service. None of these methods may block.
 pub trait ServiceHost: Send + Sync + 'static {
     /// Where the state is kept.
     type Engine: Engine;
@@ -80,8 +81,8 @@ pub trait ServiceHost: Send + Sync + 'static {
     fn node_config(&self, request: wire::NodeConfigRequest) -> Response;
     /// Hashes a password, which takes a while, and calls `then` on some thread.
     fn hash_password(&self, password: String, then: impl FnOnce(Result<String, Refused>) + Send + 'static);
-    /// Calls `then` with whether a password has this hash. Without a hash it has not, which takes as
-    /// long.
+    /// Calls `then` with whether a password has this hash. Without a hash it has not, which takes
+    /// as long.
     fn check_password(
         &self,
         password: String,
@@ -113,7 +114,7 @@ impl<H: ServiceHost> Service<H> {
         &self.limits
     }
 
-    /// What this requester may do, for as long as its request lasts.
+    /// The permissions of this requester, for as long as its request lasts.
     #[must_use]
     pub fn permissions(&self, requester: Requester<'_>) -> Permissions {
         Permissions::if_guarded(requester, self.host.state().is_guarded())
@@ -173,8 +174,8 @@ impl<H: ServiceHost> Service<H> {
         range.end.as_ref().map_or(Ok(()), |end| self.limits.check_key(end, true))
     }
 
-    /// Calls `then` with `Ok` once the state is as fresh as requested, or with the reason why the read
-    /// is refused.
+    /// Calls `then` with `Ok` once the state is as fresh as requested, or with the reason why the
+    /// read is refused.
     pub fn when_readable(
         &self,
         level: ReadLevel,
@@ -313,8 +314,8 @@ impl<H: ServiceHost> Service<H> {
         });
     }
 
-    /// Checks a user's password, as of everything acknowledged before. Calls `then` with a token, which
-    /// [`user_of`](Service::user_of) takes at every member. `now_ms` is the wall clock.
+    /// Checks a user's password, as of everything acknowledged before. Calls `then` with a token,
+    /// which [`user_of`](Service::user_of) takes at every member. `now_ms` is the wall clock.
     pub fn log_in(
         &self,
         user: String,

@@ -54,7 +54,7 @@ fn a_full_leader_refuses_what_adds_data_and_takes_what_makes_room() {
 }
 
 #[test]
-fn values_that_are_put_again_count_as_soon_as_they_are_applied() {
+fn rewritten_values_count_as_soon_as_they_are_applied() {
     let mut world = World::with_space(SpaceLimits { quota_bytes: Some(1000), ..SpaceLimits::default() });
     let leader = world.elect();
     world.raise_formats();

@@ -131,7 +131,7 @@ impl Checks {
 
     /// A watcher that has everything before revision `first` gets this reply. Returns how many
     /// events have previous values.
-    pub(crate) fn watch_told(&self, request: &wire::WatchRequest, first: u64, reply: &wire::WatchReply) -> usize {
+    pub(crate) fn watch_notified(&self, request: &wire::WatchRequest, first: u64, reply: &wire::WatchReply) -> usize {
         watch::check_reply(&self.reference.model, request, first, reply)
     }
 

@@ -105,7 +105,7 @@ impl Client {
     }
 
     /// Gives the client the addresses of these nodes.
-    pub(crate) fn is_told(&mut self, nodes: &[usize]) {
+    pub(crate) fn learn_nodes(&mut self, nodes: &[usize]) {
         if !nodes.is_empty() {
             self.directory = Directory::new(nodes.iter().map(|node| address_of(*node).into()).collect());
         }

@@ -42,7 +42,7 @@ mod engine;
 pub mod faults;
 mod host;
 mod injection;
-mod lives;
+mod lifecycle;
 pub mod network;
 mod node;
 mod operator;

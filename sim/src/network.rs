@@ -39,7 +39,7 @@ pub(crate) struct Copy {
 
 /// The fate of one message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum Delivery {
     /// The link is cut.
     Cut,
     /// Lost on the way.
@@ -79,18 +79,18 @@ impl Network {
         }
     }
 
-    pub(crate) fn fate(&mut self, from: usize, to: usize) -> Fate {
+    pub(crate) fn delivery(&mut self, from: usize, to: usize) -> Delivery {
         if self.is_cut(from, to) {
-            return Fate::Cut;
+            return Delivery::Cut;
         }
         if self.settings.loss > 0 && self.random.chance(self.settings.loss) {
-            return Fate::Lost;
+            return Delivery::Lost;
         }
         let first = self.copy();
         if self.settings.duplicates > 0 && self.random.chance(self.settings.duplicates) {
-            return Fate::Twice(first, self.copy());
+            return Delivery::Twice(first, self.copy());
         }
-        Fate::Sent(first)
+        Delivery::Sent(first)
     }
 
     /// Notes an arrival at `at`, and returns whether it overtakes an earlier message.
@@ -212,8 +212,8 @@ mod tests {
         network.cut(&[(0, 1)]);
         assert_eq!((network.is_cut(0, 1), network.is_cut(1, 0), network.reachable(0)), (true, true, 2));
         network.mend(&[(0, 1), (1, 0)]);
-        assert_eq!((network.fate(0, 1), network.is_cut(1, 0), network.reachable(0)), (Fate::Cut, false, 2));
+        assert_eq!((network.delivery(0, 1), network.is_cut(1, 0), network.reachable(0)), (Delivery::Cut, false, 2));
         network.mend(&[(0, 1)]);
-        assert!(matches!(network.fate(0, 1), Fate::Sent(_)) && !network.is_partitioned());
+        assert!(matches!(network.delivery(0, 1), Delivery::Sent(_)) && !network.is_partitioned());
     }
 }

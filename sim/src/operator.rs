@@ -201,7 +201,7 @@ impl World {
     pub(crate) fn tell_clients(&mut self) {
         let here: Vec<usize> = self.nodes_here().collect();
         for client in &mut self.clients {
-            client.is_told(&here);
+            client.learn_nodes(&here);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Runs a driver: it takes its inputs, and its requests are started.
 
 use crate::host::Order;
-use crate::network::{Copy, Fate};
+use crate::network::{Copy, Delivery};
 use crate::node::{LogJob, Node, StateJob, index_of};
 use crate::schedule::Time;
 use crate::world::{AtNode, Event, InProcess, WireMessage, World};
@@ -165,17 +165,17 @@ impl World {
         }
         let to = index_of(to);
         self.say(format_args!("{} → {}: {message:?}", from + 1, to + 1));
-        match self.network.fate(from, to) {
-            Fate::Cut => {
+        match self.network.delivery(from, to) {
+            Delivery::Cut => {
                 if self.random.chance(300) {
                     let delay = self.random.duration(UNREACHABLE_DELAY.0, UNREACHABLE_DELAY.1);
                     let peer = self.nodes[to].id;
                     self.later(from, delay, InProcess::Input(Input::Unreachable { peer }));
                 }
             }
-            Fate::Lost => self.counters.count("network: loss"),
-            Fate::Sent(copy) => self.dispatch(from, to, message, copy),
-            Fate::Twice(first, second) => {
+            Delivery::Lost => self.counters.count("network: loss"),
+            Delivery::Sent(copy) => self.dispatch(from, to, message, copy),
+            Delivery::Twice(first, second) => {
                 self.counters.count("network: duplicate");
                 self.dispatch(from, to, message.clone(), first);
                 self.dispatch(from, to, message, second);
@@ -247,12 +247,15 @@ impl World {
         let source = index_of(from);
         let id = self.nodes[node].id;
         self.say(format_args!("node {id}: fetches a snapshot from node {from}, at least {at_least}"));
-        match self.network.fate(node, source) {
+        match self.network.delivery(node, source) {
             // A transfer that takes minutes is given up: the fetch has a timeout.
-            Fate::Cut | Fate::Lost | Fate::Sent(Copy { late: true, .. }) | Fate::Twice(Copy { late: true, .. }, _) => {
+            Delivery::Cut
+            | Delivery::Lost
+            | Delivery::Sent(Copy { late: true, .. })
+            | Delivery::Twice(Copy { late: true, .. }, _) => {
                 self.snapshot_failed(node, number);
             }
-            Fate::Sent(copy) | Fate::Twice(copy, _) => {
+            Delivery::Sent(copy) | Delivery::Twice(copy, _) => {
                 let what = AtNode::OpenSnapshot { peer: node, peer_life: self.nodes[node].life, fetch, number };
                 self.schedule.after(copy.delay, Event::Node { node: source, what });
                 self.later(node, FETCH_TIMEOUT, InProcess::FetchTimedOut { number });

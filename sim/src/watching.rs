@@ -229,7 +229,7 @@ impl World {
             format_args!("watcher {watcher}: told {} events through revision {through}", reply.events.len()),
         );
         self.counters.add("watch: an event told", reply.events.len() as u64);
-        let with_previous = self.checks.watch_told(&state.request, first, &reply);
+        let with_previous = self.checks.watch_notified(&state.request, first, &reply);
         self.counters.add("watch: an event told with what was there before", with_previous as u64);
         let taken = state.position.take(reply.clone());
         let taken =

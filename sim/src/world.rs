@@ -3,7 +3,7 @@
 //! ```text
 //!   turns.rs      running a driver, and carrying out its requests
 //!   work.rs       log, state machine, snapshots: jobs that take simulated time
-//!   lives.rs      starts, crashes, pauses
+//!   lifecycle.rs  starts, crashes, pauses
 //!   serving.rs    clients: attempts, answers, next steps
 //!   door.rs       the nodes' service for clients
 //!   space.rs      the size of the state, and dropping old revisions

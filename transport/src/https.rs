@@ -5,8 +5,8 @@
 //! host names and without an identity. It may also come from another authority.
 //!
 //! Clients show the certificate that they use on the client port. Programs made for etcd have one
-//! with only a common name, which opens no QUIC port. Clients without any are let in, because health
-//! checks have none; the server decides what they may do.
+//! with only a common name, which opens no QUIC port. Clients without any are let in, because
+//! health checks have none; the server decides what they may do.
 
 use crate::identity::{ClusterId, Identity, IdentityError, Subject};
 use crate::tls::{CredentialPaths, CredentialsError, certificates, certified_key, expiry, provider, read, root_store};
@@ -73,7 +73,8 @@ pub fn certificate_expiry(path: &Path) -> Result<u64, CredentialsError> {
 }
 
 /// The name of the client that showed these certificates: that of its identity, or without an
-/// identity its common name. `None` if there are none, or if they belong to a node or another cluster.
+/// identity its common name. `None` if there are none, or if they belong to a node or another
+/// cluster.
 #[must_use]
 pub fn https_client(certificates: Option<&[CertificateDer<'_>]>, cluster: &ClusterId) -> Option<String> {
     let certificate = certificates?.first()?;

@@ -1,4 +1,4 @@
-//! What all examples share: how to connect to the cluster.
+//! Connects the examples to the cluster.
 
 use raftkv_client::{Builder, Client, CredentialPaths, Credentials};
 use std::env;

@@ -58,7 +58,7 @@ pub struct Problem {
     pub line: usize,
     /// The column in characters, from 1 on.
     pub column: usize,
-    /// What is wrong, and what is expected.
+    /// The mistake, and the expected form.
     pub message: String,
 }
 
@@ -151,7 +151,7 @@ pub fn not_empty(range: Range) -> Result<Range, String> {
 /// Parses a time to live that nodes accept: with its unit, or a number of seconds.
 ///
 /// # Errors
-/// What is expected instead.
+/// The expected form.
 pub fn ttl(text: &str) -> Result<Duration, String> {
     let time = text.parse().map(Duration::from_secs).or_else(|_| humantime::parse_duration(text));
     match time {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! {"key":"color","value":"green","create_revision":1,"mod_revision":4,"version":2,"lease":null}
-//! {"key":"photo","value_base64":"/9j/4AAQ","create_revision":7,"mod_revision":7,"version":1,"lease":null}
+//! {"key":"id","value_base64":"/9j/","create_revision":7,"mod_revision":7,"version":1,"lease":null}
 //! ```
 //!
 //! A key or value that is not UTF-8 is written as `key_base64` or `value_base64` (RFC 4648 §4, with

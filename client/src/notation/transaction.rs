@@ -9,7 +9,8 @@
 //!   "then": [{"put": {"key": "color", "value": "blue", "previous": true}},
 //!            {"put": {"key": "session/7", "value": "ann", "ttl": "60s"}},
 //!            {"del": {"prefix": "old/"}},
-//!            {"get": {"prefix": "jobs/", "limit": 10, "sort": "mod", "min_mod_revision": 7, "revision": 12}},
+//!            {"get": {"prefix": "jobs/", "limit": 10, "sort": "mod",
+//!                     "min_mod_revision": 7, "revision": 12}},
 //!            {"txn": {"if": [], "then": [], "else": []}}],
 //!   "else": [{"get": {"key": "color"}}]
 //! }

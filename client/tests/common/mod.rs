@@ -43,7 +43,7 @@ impl Jumps {
     }
 }
 
-/// What a scripted node does with a request.
+/// A scripted node's reaction to a request.
 pub enum Answer {
     Error(ErrorCode),
     /// "Not the leader", with the leader's client address.
@@ -56,7 +56,7 @@ pub enum Answer {
     Reply(Response),
 }
 
-/// What a scripted node does with a request to open a session. The script does not cover these
+/// A scripted node's reaction to a request to open a session. The script does not cover these
 /// requests.
 #[derive(Clone, Copy, Default)]
 pub enum Opening {

@@ -10,7 +10,7 @@ use client::{AccessChange, AccessError, AccessStatus};
 use serde_json::json;
 use std::io::{self, Write};
 
-/// What to do with access control.
+/// The subcommands of `auth`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuthCommand {
     /// Show whether access control is on, and which user you are

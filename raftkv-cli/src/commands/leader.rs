@@ -10,7 +10,7 @@ use client::{Client, Error, Member};
 use serde_json::json;
 use std::io::{self, Write};
 
-/// What to do about the leader.
+/// The subcommands of `leader`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum LeaderCommand {
     /// Show the leader

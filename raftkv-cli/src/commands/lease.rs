@@ -16,7 +16,7 @@ use std::time::Duration;
 /// The most columns of a key on a terminal.
 const SHOWN_MAX: usize = 72;
 
-/// What to do about leases.
+/// The subcommands of `lease`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum LeaseCommand {
     /// Create a lease and print its ID

@@ -16,7 +16,7 @@ use std::os::unix::ffi::OsStrExt;
 /// The most columns of a name or range on a terminal.
 const SHOWN_MAX: usize = 60;
 
-/// What to do with roles.
+/// The subcommands of `role`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum RoleCommand {
     /// Add a role, which allows nothing yet
@@ -52,7 +52,7 @@ pub(crate) enum RoleCommand {
     Revoke(RevokeArguments),
 }
 
-/// What a role may do with keys.
+/// A role's rights on keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Access {
     /// Read, compare and watch them

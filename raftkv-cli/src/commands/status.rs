@@ -32,7 +32,7 @@ const CLEAR: &[u8] = b"\x1b[H\x1b[2J";
 /// The least width of a shortened address.
 const ADDRESS_MIN: usize = 12;
 
-/// What `status` takes.
+/// The arguments of `status`.
 #[derive(Debug, Args)]
 pub(crate) struct StatusArguments {
     /// Refresh every two seconds until Ctrl-C, even if the cluster does not answer

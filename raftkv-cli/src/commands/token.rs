@@ -14,21 +14,21 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// The most columns of a name on a terminal.
 const SHOWN_MAX: usize = 60;
 
-/// What to do about tokens.
+/// The subcommands of `token`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
     /// Create a token, and print it
     ///
     /// Programs without a client certificate send the token with each request to the HTTP API. It
-    /// allows the same as a client certificate with its name. The cluster stores only a hash of it, so
-    /// the token cannot be shown again.
+    /// allows the same as a client certificate with its name. The cluster stores only a hash of it,
+    /// so the token cannot be shown again.
     #[command(after_help = "Examples:
   token=$(raftkv-cli token create ci --ttl 30d)
   curl --cacert \"$RAFTKV_CA\" -H \"Authorization: Bearer $token\" \\
     \"$RAFTKV_API/v1/kv/color\"")]
     Create {
-        /// A name for the token, which `token list` shows. While access control is on, the token acts as
-        /// the user with this name
+        /// A name for the token, which `token list` shows. While access control is on, the token
+        /// acts as the user with this name
         #[arg(value_name = "NAME")]
         name: String,
         /// How long the token is valid, such as 30d
@@ -92,7 +92,7 @@ async fn revoke(client: &Client, token: &str, globals: &Globals) -> Result<(), F
     let not_found = |message: String| {
         Err(Failure::new(Code::NotFound, message).with_next("raftkv-cli token list, for those that there are"))
     };
-    // What was given may be a secret, so it is not shown.
+    // The argument may be a secret, so it is not shown.
     let Some(id) = id_of(token) else { return not_found("this is neither a token nor the ID of one".to_owned()) };
     let deleted = client.delete(Delete::key(key_of(id))).await;
     connect::leave(client, globals).await;

@@ -15,7 +15,7 @@ use std::path::PathBuf;
 /// The most columns of a name on a terminal.
 const SHOWN_MAX: usize = 60;
 
-/// What to do with users.
+/// The subcommands of `user`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserCommand {
     /// Add a user
@@ -39,8 +39,8 @@ pub(crate) enum UserCommand {
     },
     /// List all users with their roles
     ///
-    /// If the output does not go to a terminal, each line is `NAME<tab>ROLES<tab>PASSWORD`: the roles
-    /// with commas between them, and `yes` if the user has a password.
+    /// If the output does not go to a terminal, each line is `NAME<tab>ROLES<tab>PASSWORD`: the
+    /// roles with commas between them, and `yes` if the user has a password.
     List,
     /// Show a user and what its roles allow
     Show {

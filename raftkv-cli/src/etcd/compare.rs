@@ -14,7 +14,7 @@ const NAMED_MAX: usize = 10;
 /// The most columns of a key.
 const COLUMNS_MAX: usize = 100;
 
-/// What differs. The keys of each kind are counted.
+/// The differences. The keys of each kind are counted.
 #[derive(Debug, Default)]
 pub(crate) struct Differences {
     only_in_etcd: u64,
@@ -79,7 +79,8 @@ impl Differences {
 pub(crate) struct Report {
     pub(super) keys: u64,
     pub(super) leases: u64,
-    /// The revision of etcd up to which its changes are here, or that of this cluster for an export.
+    /// The revision of etcd up to which its changes are here, or that of this cluster for an
+    /// export.
     pub(super) revision: u64,
     pub(super) differences: Differences,
 }

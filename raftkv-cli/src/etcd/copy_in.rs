@@ -34,7 +34,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Pairs that are read ahead.
 const PAIRS_AHEAD: usize = 1024;
 
-/// Copies a range, and follows its changes until Ctrl-C if `follow` is set. Then compares both sides.
+/// Copies a range, and follows its changes until Ctrl-C if `follow` is set. Then compares both
+/// sides.
 pub(crate) async fn copy_in(client: Client, etcd: Etcd, range: Range, follow: bool) -> Result<Report, Failure> {
     let unread = |status| etcd.failure(&status);
     let pairs = Pairs::open(&etcd, &range, None).await.map_err(unread)?;

@@ -68,13 +68,13 @@ async fn serve(config: Config) -> Result<(), Failure> {
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;
     let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
     let mut hang_ups = HangUps::listen().context("cannot listen for SIGHUP")?;
-    let mut is_told = false;
+    let mut has_warned = false;
     let mut server = loop {
         let cause = match Server::start(config.clone(), Box::new(NoObserver)).await {
             Err(StartError::Credentials(cause @ CredentialsError::NotYetValid { .. })) => cause,
             started => break started?,
         };
-        tell_clock_is_behind(&cause, &mut is_told);
+        tell_clock_is_behind(&cause, &mut has_warned);
         tokio::select! {
             () = tokio::time::sleep(CLOCK_INTERVAL) => {}
             _ = interrupt.recv() => return Ok(()),
@@ -111,11 +111,11 @@ async fn serve(config: Config) -> Result<(), Failure> {
 /// A machine without a battery boots with a clock that is years behind, until it has asked the
 /// network. So the node waits for a certificate that is not valid yet. It does not wait for an
 /// expired one, which stays expired.
-fn tell_clock_is_behind(cause: &CredentialsError, is_told: &mut bool) {
+fn tell_clock_is_behind(cause: &CredentialsError, has_warned: &mut bool) {
     let now = humantime::format_rfc3339_seconds(SystemTime::now());
-    if !*is_told {
+    if !*has_warned {
         tracing::warn!("{cause}: it says {now}; the node starts as soon as the certificate is valid");
-        *is_told = true;
+        *has_warned = true;
     }
     let status = format!("waiting for the clock, which says {now}: the certificate is not valid yet");
     let extension = u32::try_from(CLOCK_EXTENSION.as_micros()).expect("a minute has fewer microseconds");

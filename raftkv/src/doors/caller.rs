@@ -1,7 +1,7 @@
 //! Carries out one request: here, or at the leader.
 //!
-//! "Not the leader" and "unavailable" mean that a request was certainly not applied. So it may go on
-//! to the leader, and may be sent again. A write whose answer is lost on the way is not sent
+//! "Not the leader" and "unavailable" mean that a request was certainly not applied. So it may go
+//! on to the leader, and may be sent again. A write whose answer is lost on the way is not sent
 //! again, because it may have been applied.
 
 use crate::request_times;

@@ -5,8 +5,8 @@
 //! batches. The leader asks the others for their applied index and hash
 //! (`doors/http/state_hashes.rs`), and looks up its own hash at that index.
 //!
-//! Caveat: each node cuts the log into batches of its own. Under load the leader may have no hash at
-//! that index; a later comparison has.
+//! Caveat: each node cuts the log into batches of its own. Under load the leader may have no hash
+//! at that index; a later comparison has.
 
 use raft::NodeId;
 use replica::shared_state::Published;

@@ -1,7 +1,7 @@
 //! Watches in a server: one thread gathers the applied changes, and each watcher has its own task.
 //!
 //! ```text
-//!  apply thread ─notify─▶ thread "watches" ──events──▶ table ◀──step── one task for each watcher ──▶ its stream
+//!  apply thread ─notify─▶ thread "watches" ──events──▶ table ◀──step── a watcher's task ──▶ stream
 //!                              │                                            │
 //!                        changes, values                              older changes
 //!                              ▼                                            ▼

@@ -1,7 +1,7 @@
 //! Runs the same commands of `etcdctl` on a real etcd and on raftkv, and compares what they print.
 //!
-//! Numbers of members and clusters, terms, addresses and times are left out of the comparison. These
-//! commands differ by design: `member add`, `member update` and `snapshot save`, which raftkv
+//! Numbers of members and clusters, terms, addresses and times are left out of the comparison.
+//! These commands differ by design: `member add`, `member update` and `snapshot save`, which raftkv
 //! refuses, and `downgrade`, for which it has no older version. `check` prints timings, and
 //! `make-mirror` nothing but a count.
 

@@ -1,5 +1,6 @@
-//! Runs the same random operations on a real etcd and on raftkv, and compares every answer: once over
-//! raftkv's own protocol, and once through the door for etcd's clients, at a node that does not lead.
+//! Runs the same random operations on a real etcd and on raftkv, and compares every answer: once
+//! over raftkv's own protocol, and once through the door for etcd's clients, at a node that does
+//! not lead.
 //!
 //! Both stores begin empty at revision 1. Every change must raise both revisions by the same
 //! number, so revisions can be compared directly.
@@ -21,9 +22,9 @@
 //! Operations that the two stores treat differently by design are not generated: see
 //! `operation.rs`.
 //!
-//! The test uses the `etcd` on the PATH, or the one that `scripts/setup etcd` builds. Without one it
-//! says so and passes. A difference is printed with the seed, the number of the operation and both
-//! answers. Use `ETCD_SEED` and `ETCD_OPERATIONS` to repeat it:
+//! The test uses the `etcd` on the PATH, or the one that `scripts/setup etcd` builds. Without one
+//! it says so and passes. A difference is printed with the seed, the number of the operation and
+//! both answers. Use `ETCD_SEED` and `ETCD_OPERATIONS` to repeat it:
 //!
 //! ```sh
 //! ETCD_SEED=1 ETCD_OPERATIONS=100000 cargo test --release --workspace --test etcd -- --nocapture

@@ -1,4 +1,4 @@
-//! Who etcd's clients are, and what each kind of user may call.
+//! Authentication of etcd's clients, and the calls that each kind of user may make.
 
 use crate::common::{Cluster, DEADLINE, stderr};
 use crate::https_client::{grpc, open_with, request_with};
@@ -64,7 +64,8 @@ fn configure(cluster: &Cluster, section: &str, line: &str) {
 }
 
 /// Every call, and who may make it: the reader, the writer, both, and somebody with a certificate
-/// who is no user. Root may make all, and a client without a name none. Lease 7 has a key of root's.
+/// who is no user. Root may make all, and a client without a name none. Lease 7 has a key of
+/// root's.
 fn calls(unique: &str) -> Vec<(&'static str, Value, &'static str)> {
     let (key, other) = (json!({"key": bytes("a/1")}), json!({"key": bytes("b/1")}));
     let nested = |operation: Value| json!({"failure": [{"request_txn": {"success": [operation]}}]});

@@ -1,5 +1,5 @@
-//! The door for etcd's clients, at the members of a running cluster. `etcd/` compares its answers with
-//! those of a real etcd, where there is one.
+//! The door for etcd's clients, at the members of a running cluster. `etcd/` compares its answers
+//! with those of a real etcd, where there is one.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 

@@ -1,4 +1,4 @@
-//! What the driver knows about the state.
+//! The driver's view of the state.
 //!
 //! The apply thread owns the state machine. It reports these values to the driver after each job,
 //! so they are as of that job, and later entries may have changed them. They therefore decide when

@@ -1,4 +1,4 @@
-//! What the driver hands to the log thread and the apply thread.
+//! The driver's jobs for the log thread and the apply thread.
 
 use super::WriteWaiter;
 use super::cost_limits::Cost;
@@ -21,7 +21,7 @@ pub struct PersistJob {
 pub struct ApplyJob {
     /// The entries.
     pub entries: ApplyEntries,
-    /// Who waits for which of them, by ascending index.
+    /// Their waiters, by ascending index.
     pub waiters: Vec<EntryWaiters>,
 }
 
@@ -44,6 +44,6 @@ pub struct EntryWaiters {
     pub waiters: Vec<WriteWaiter>,
     /// The positions in `waiters` of writes that a client may send again without further effect.
     pub repeatable: Vec<usize>,
-    /// What its commands count for at the admission.
+    /// The cost of its commands at the admission.
     pub cost: Cost,
 }

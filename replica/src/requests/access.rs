@@ -21,7 +21,7 @@ use wire::{AccessRefusal, ErrorCode};
 const NAME_BYTES_MAX: usize = 256;
 /// The most bytes of all users and roles. They are in memory, and copied at each change.
 const BYTES_MAX: usize = 16 << 20;
-/// What a user or role counts for beside its names and keys.
+/// The size that a user or role counts for beside its names and keys.
 const ROW_BYTES: usize = 1 << 10;
 /// The most roles of one user.
 const USER_ROLES_MAX: usize = 64;

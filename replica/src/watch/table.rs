@@ -280,7 +280,8 @@ impl<P> WatchTable<P> {
         Step::Batch { events, through }
     }
 
-    /// The revision up to which a watcher has taken everything. `None` if it may have events to take.
+    /// The revision up to which a watcher has taken everything. `None` if it may have events to
+    /// take.
     #[must_use]
     pub fn taken(&self, id: WatcherId) -> Option<u64> {
         let watcher = self.watchers.get(&id)?;

@@ -126,7 +126,8 @@ impl History {
     fn match_writes(&self, model: &Model) -> Vec<Option<usize>> {
         let mut in_log: BTreeMap<&Kind, Vec<usize>> = BTreeMap::new();
         for (place, done) in model.done.iter().enumerate() {
-            // Deletes look alike, and one that was denied must not be taken for one that was carried out.
+            // Deletes look alike, and one that was denied must not be taken for one that was
+            // carried out.
             let is_denied =
                 matches!(done.outcome, CommandOutcome::Denied(_)) && !matches!(done.kind, Kind::InSession { .. });
             if done.kind != Kind::Other && !done.repeats && !is_denied && was_tried(&done.outcome) {
@@ -279,8 +280,8 @@ impl Operation {
         }
     }
 
-    /// Whether a change of users and roles was answered without the log: there was nothing to do, or
-    /// it made no sense.
+    /// Whether a change of users and roles was answered without the log: there was nothing to do,
+    /// or it made no sense.
     fn changed_no_users(&self) -> bool {
         let Outcome::Answered(reply) = &self.outcome else { return false };
         matches!(&**reply, Reply::Call(Response::AccessChange(reply)) if reply.header.is_none_or(|header| header.index == 0))

@@ -56,7 +56,7 @@ pub struct Role {
     pub permissions: Vec<Permission>,
 }
 
-/// What a role allows in a range of keys.
+/// A role's rights in a range of keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Permission {
     /// The first key.

@@ -133,7 +133,7 @@ impl EncodedCommand {
 fn is_growth(command: &Command<'_>, in_session: bool) -> bool {
     match command {
         Command::Put(_) | Command::GrantLease { .. } | Command::OpenSession { .. } => true,
-        // Whoever must make room may need a permission for it first.
+        // A user may need a new permission to make room.
         Command::ChangeAccess(_) => false,
         // An answer in a session is kept, and is as large as what the transaction reads.
         Command::Transaction { transaction, .. } => transaction.puts() || (in_session && transaction.reads()),

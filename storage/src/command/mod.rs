@@ -317,7 +317,7 @@ impl Command<'_> {
         if is_old { STATE_FORMAT_OLDEST } else { FORMAT_WITH_TRANSACTIONS }
     }
 
-    /// What is known in advance about the cost of applying the command.
+    /// The cost of applying the command, as far as it is known in advance.
     #[must_use]
     pub fn work_kind(&self) -> WorkKind {
         match (self, self.values_in_memory()) {
@@ -358,7 +358,7 @@ impl Command<'_> {
     }
 }
 
-/// What is known in advance about the cost of applying a command.
+/// The cost of applying a command, as far as it is known in advance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WorkKind {
     /// The cost is about proportional to the command's own size.

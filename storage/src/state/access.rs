@@ -5,7 +5,7 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `access` | format (1), 1 if access control is on (1), access revision (8); missing before the first change |
+//! | `access` | format (1), 1 if it is on (1), access revision (8); missing until a change |
 //! | `access/user/`, name | a user (`command/access.rs`) |
 //! | `access/role/`, name | a role |
 //!
@@ -61,7 +61,7 @@ struct Granted {
     write: Ranges,
 }
 
-/// What a user may do with keys.
+/// A user's right on keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Right {
     /// Read them, compare them, and learn what they held.

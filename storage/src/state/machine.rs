@@ -15,10 +15,10 @@
 //! The membership is part of the state, stored as the membership entry encodes it. So a snapshot
 //! carries it, and a node that starts knows its peers before it has heard from any of them.
 //!
-//! Leases, sessions, users and roles are kept in memory as well as in rows (`lease.rs`, `session.rs`,
-//! `access.rs`). They are loaded from the rows when a state is opened, a received snapshot included.
-//! Leases and sessions end only by commands in the log. [`next_expiry_ms`](StateMachine::next_expiry_ms) tells the leader when to
-//! propose one.
+//! Leases, sessions, users and roles are kept in memory as well as in rows (`lease.rs`,
+//! `session.rs`, `access.rs`). They are loaded from the rows when a state is opened, a received
+//! snapshot included. Leases and sessions end only by commands in the log.
+//! [`next_expiry_ms`](StateMachine::next_expiry_ms) tells the leader when to propose one.
 
 use super::access::Access;
 use super::apply::{AccessControl, ClusterMeta, DecodedRun, InMemory, Run, RunBounds};
@@ -295,7 +295,8 @@ impl<E: Engine> StateMachine<E> {
         let decoded = DecodedRun::decode(entries, *format_max)?;
         let mut run = Run::start(reader.engine(), *progress, *cluster_meta, in_memory, *bounds, &decoded)?;
         run.apply(&decoded, |position, results| outcomes.push(Applied { index: position.index, results }))?;
-        // Before the write: whoever reads what it writes must be checked by the permissions of then.
+        // Before the write: whoever reads what it writes must be checked by the permissions of
+        // then.
         reader.publish_access(run.access());
         *cluster_meta = run.cluster_meta();
         *rewritten_bytes += run.rewritten_bytes() as u64;

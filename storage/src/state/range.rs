@@ -164,7 +164,7 @@ struct Ranked {
     order: Order,
 }
 
-/// What happened to an offered pair.
+/// The result of offering a pair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Offer {
     /// It passed the filters, and the limit had not been reached in key order.

@@ -229,8 +229,8 @@ impl<E: Engine> StateReader<E> {
     /// Returns the kept answer to a command of a session, and the newest revision. This does not
     /// extend the session.
     ///
-    /// `None` only means that this state does not have the answer yet, or no longer, or not for this
-    /// user. Without access control, the user does not matter.
+    /// `None` only means that this state does not have the answer yet, or no longer, or not for
+    /// this user. Without access control, the user does not matter.
     pub fn kept_answer(
         &self,
         call: SessionCall,

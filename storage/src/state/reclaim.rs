@@ -14,9 +14,10 @@
 //!
 //! **Safety** comes from the order of the steps. First C becomes durable: otherwise a node that
 //! loses its memtables would find holes at revisions that it believes are readable. Then readers
-//! refuse older revisions, and check again after they have read. Only then may rows be dropped ([`Engine::discard`]), except those that a running scan has pinned (`pin`).
-//! A snapshot of RocksDB does not protect dead rows from the filter. That is why readers check
-//! twice, and why scans pin their revision.
+//! refuse older revisions, and check again after they have read. Only then may rows be dropped
+//! ([`Engine::discard`]), except those that a running scan has pinned (`pin`). A snapshot of
+//! RocksDB does not protect dead rows from the filter. That is why readers check twice, and why
+//! scans pin their revision.
 //!
 //! All decisions here use the revision up to which the engine may discard, not the compacted one.
 //! So rows that a pin keeps count as live. When the pin ends, they count as if they had been

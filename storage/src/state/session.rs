@@ -173,8 +173,8 @@ pub(crate) enum Called {
     AnsweredInRow,
 }
 
-/// Reads the kept answer to a command from the rows. This does not extend the session. With `owner`,
-/// the session must belong to that user.
+/// Reads the kept answer to a command from the rows. This does not extend the session. With
+/// `owner`, the session must belong to that user.
 pub(crate) fn kept_answer<S: Snapshot>(
     snapshot: &S,
     call: SessionCall,

@@ -31,7 +31,7 @@ pub(crate) struct Arguments {
     #[arg(long, value_delimiter = ',', default_value = "1,64,1000",
           value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..=20_000))]
     pub(crate) clients: Vec<usize>,
-    /// What to measure
+    /// The operations to measure
     #[arg(long, value_delimiter = ',', default_value = "put,get")]
     pub(crate) operations: Vec<Operation>,
     /// Length of every value

@@ -29,7 +29,7 @@ const OBJECTS: usize = 10_000;
 const OBJECT_BYTES: usize = 10 << 10;
 /// How many calls run at a time.
 const CALLS: usize = 64;
-/// What a node allocates for a load may appear a moment later.
+/// A node may allocate memory for a load a moment later.
 const SETTLING: Duration = Duration::from_secs(2);
 
 /// Peaks of the resident memory of all nodes together, in KiB.

@@ -15,7 +15,7 @@ use serde::Serialize;
 const POOL_BYTES: usize = 1 << 20;
 const POOL_SEED: u64 = 0x7261_6674_6b76;
 
-/// What a cell measures.
+/// The operation that a cell measures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Operation {

@@ -44,7 +44,7 @@ const WARMUP_MAX: Duration = Duration::from_secs(3600);
 /// How many puts are in progress at the same time while the keys for gets are written.
 const FILL_WINDOW: usize = 256;
 
-/// What to measure.
+/// The subcommands of `bench`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum BenchCommand {
     /// Measure puts of random keys

@@ -15,7 +15,7 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 use std::io::{self, Write};
 
-/// What to do with contexts.
+/// The subcommands of `context`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ContextCommand {
     Add(add::AddArguments),

@@ -1,4 +1,4 @@
-//! Who may use the dashboard: the user who started it, from its own page.
+//! Only the user who started the dashboard may use it, and only from its own page.
 //!
 //! Everybody on this machine can reach a port on loopback, and so can every page in the browser. So
 //! a request has to pass these checks:
@@ -6,8 +6,8 @@
 //! - `Host` is an address of this port. A page of another site can point a name of its own to
 //!   127.0.0.1 (DNS rebinding), and would then count as part of this site.
 //! - The cookie has the secret that was printed. Only its first page load has it in the address.
-//! - `Origin` and `Sec-Fetch-Site`, which browsers add, name no other site. Browsers send cookies to
-//!   all ports of a host alike, so pages of other ports would have the cookie too.
+//! - `Origin` and `Sec-Fetch-Site`, which browsers add, name no other site. Browsers send cookies
+//!   to all ports of a host alike, so pages of other ports would have the cookie too.
 
 use client::notation::hexadecimal;
 use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
@@ -23,7 +23,7 @@ pub(super) struct Guard {
     is_read_only: bool,
 }
 
-/// What to do with a request.
+/// The decision about a request.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// It has brought the secret in its address.

@@ -2,8 +2,8 @@
 //!
 //! Every node serves the page on its HTTPS port, together with the API that the page uses. That
 //! needs a client certificate, which people would have to import into their browser. So this
-//! command listens on loopback instead, and passes the browser's requests on with the certificate of
-//! the command line.
+//! command listens on loopback instead, and passes the browser's requests on with the certificate
+//! of the command line.
 //!
 //! | file | contents |
 //! |---|---|
@@ -60,8 +60,8 @@ type Body = http_body_util::combinators::BoxBody<Bytes, hyper::Error>;
 /// Only this machine can reach the page, and only with the printed address. Whoever has that may do
 /// what the certificate may do.
 ///
-/// Nodes are asked at the TCP ports with the numbers of their client ports, and at $RAFTKV_API unless
-/// --endpoints or --context is given.
+/// Nodes are asked at the TCP ports with the numbers of their client ports, and at $RAFTKV_API
+/// unless --endpoints or --context is given.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   raftkv-cli dashboard
@@ -102,8 +102,8 @@ pub(crate) async fn run(arguments: DashboardArguments, globals: &Globals) -> Res
     }
 }
 
-/// Opens the browser, if there is a desktop. The other users of the machine can see the arguments of
-/// every process, so the address is in a file that only this user can read.
+/// Opens the browser, if there is a desktop. The other users of the machine can see the arguments
+/// of every process, so the address is in a file that only this user can read.
 fn open_browser(address: &str) -> Option<NamedTempFile> {
     let has_desktop = ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|variable| std::env::var_os(variable).is_some());
     let opener = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
@@ -165,9 +165,9 @@ impl Proxy {
         response
     }
 
-    /// Exchanges the secret in the address for the cookie. The browser then opens the page by itself.
-    /// A redirect would not do: a link in another site's page leads here too, and after that browsers
-    /// keep the cookie back until this site itself sends them on.
+    /// Exchanges the secret in the address for the cookie. The browser then opens the page by
+    /// itself. A redirect would not do: a link in another site's page leads here too, and after
+    /// that browsers keep the cookie back until this site itself sends them on.
     fn enter(&self) -> Response<Body> {
         let mut response = text(StatusCode::OK, "Opening the dashboard.".to_owned());
         let headers = response.headers_mut();

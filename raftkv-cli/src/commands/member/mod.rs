@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use clap::{Args, Subcommand};
 use client::{Client, Member, MemberEdit};
 
-/// What to do with members.
+/// The subcommands of `member`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum MemberCommand {
     /// List the members with their addresses

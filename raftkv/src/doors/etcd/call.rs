@@ -32,7 +32,8 @@ impl EtcdDoor {
         self.caller.call(self.client.requester(), request).await
     }
 
-    /// Checks the client against the users and roles, for a call that this member answers by itself.
+    /// Checks the client against the users and roles, for a call that this member answers by
+    /// itself.
     pub(super) fn permit(&self, may: impl FnOnce(&Access, &str) -> Result<(), Denied>) -> Result<(), Status> {
         let sender = self.caller.service().permissions(self.client.requester());
         sender.check(&self.host().shared.reader(), may).map_err(|error| status_of(&error))

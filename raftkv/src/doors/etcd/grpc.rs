@@ -4,9 +4,9 @@
 //! |---|---|
 //! | [`CALLS_MAX`], [`REQUESTS_BYTES_MAX`] | `too many requests` |
 //! | `node.etcd_request_bytes_max` | `request is too large`; far past it, gRPC's own error |
-//! | [`SMALL_BYTES_MAX`] for a login, [`STREAMED_BYTES_MAX`] for a message on a stream | gRPC's own error |
+//! | [`SMALL_BYTES_MAX`] for a login, [`STREAMED_BYTES_MAX`] on a stream | gRPC's own error |
 //! | [`REQUEST_TIMEOUT`] | `request timed out` |
-//! | [`ANSWERS_BYTES_MAX`] | a range is read as the client takes it; other calls get `request timed out` |
+//! | [`ANSWERS_BYTES_MAX`] | a range is read as the client takes it; else `request timed out` |
 //!
 //! The limits on connections are those of the HTTPS port.
 

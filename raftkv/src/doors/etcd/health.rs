@@ -1,5 +1,5 @@
-//! What load balancers and etcd's clients ask without a certificate: `/health`, `/version`, and the
-//! health service of gRPC.
+//! Routes that load balancers and etcd's clients use without a certificate: `/health`, `/version`,
+//! and the health service of gRPC.
 
 use super::{API_VERSION, EtcdDoor, STORAGE_VERSION};
 use crate::doors::caller::CALL_TIMEOUT;
@@ -29,8 +29,8 @@ struct Health {
     reason: String,
 }
 
-/// Whether the cluster serves clients here. With `serializable=true`, whether this member does. With
-/// `exclude=NOSPACE`, a full cluster counts as healthy.
+/// Whether the cluster serves clients here. With `serializable=true`, whether this member does.
+/// With `exclude=NOSPACE`, a full cluster counts as healthy.
 async fn health(State(door): State<Arc<EtcdDoor>>, uri: Uri) -> (StatusCode, Json<Health>) {
     let asks = |parameter: &str| uri.query().unwrap_or_default().split('&').any(|each| each == parameter);
     match door.obstacle(asks("serializable=true"), asks("exclude=NOSPACE")).await {

@@ -1,8 +1,9 @@
 //! etcd's API as JSON, for programs without gRPC: `POST /v3/kv/range` and the other paths of etcd's
 //! gateway.
 //!
-//! Each path stands for a call over gRPC. The JSON is translated to the messages of that call, which
-//! then takes the same way as one from outside. Bytes are base64, and 64-bit numbers are strings.
+//! Each path stands for a call over gRPC. The JSON is translated to the messages of that call,
+//! which then takes the same way as one from outside. Bytes are base64, and 64-bit numbers are
+//! strings.
 
 use super::EtcdDoor;
 use crate::doors::caller::ApiClient;

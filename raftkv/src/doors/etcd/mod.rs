@@ -9,7 +9,7 @@
 //! | this one | what the services share, and the header of every answer |
 //! | `grpc` | limits on calls, and the way to their services |
 //! | `errors` | errors, in etcd's words |
-//! | `call`, `leader` | one request, answered once this node has applied it; clients that need a leader |
+//! | `call`, `leader` | carrying out one request; clients that need a leader |
 //! | `kv`, `ranges`, `page_counts`, `transactions` | the service `KV` |
 //! | `watch` | the service `Watch` |
 //! | `lease` | the service `Lease` |
@@ -63,13 +63,13 @@ const CLUSTER_VERSION: &str = "3.7";
 const STORAGE_VERSION: &str = "3.7.0";
 /// The default of `node.etcd_request_bytes_max`, which is etcd's.
 const REQUEST_BYTES_MAX: u64 = 3 << 19;
-/// The default of `node.etcd_progress_interval_ms`. etcd's is ten minutes, which is too long for the
-/// lists of Kubernetes.
+/// The default of `node.etcd_progress_interval_ms`. etcd's is ten minutes, which is too long for
+/// the lists of Kubernetes.
 const PROGRESS_INTERVAL_MS: u64 = 5_000;
 /// Watches at a time. Each one that has events holds a reply of about 32 KiB.
 const WATCHES_MAX: usize = 1 << 16;
 
-/// What the services share.
+/// State that the services share.
 pub(crate) struct Shared {
     caller: Arc<Caller>,
     /// Role, term and leader of this node.

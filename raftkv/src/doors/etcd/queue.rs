@@ -75,8 +75,8 @@ pub(super) fn get(key: &Bytes) -> RangeRequest {
 }
 
 impl EtcdDoor {
-    /// Takes a place at the end of the queue, or finds the one that the lease has. Returns the value
-    /// that it has.
+    /// Takes a place at the end of the queue, or finds the one that the lease has. Returns the
+    /// value that it has.
     pub(super) async fn join(&self, name: &[u8], lease: i64, value: Bytes) -> Result<(Place, Bytes), Status> {
         let lease = if lease == 0 {
             let grant = LeaseGrantRequest { ttl: TTL, id: 0 };
@@ -169,7 +169,7 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// What somebody waits for.
+/// The kind of event to wait for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Wanted {
     Change,

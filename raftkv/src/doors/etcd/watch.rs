@@ -2,8 +2,8 @@
 //!
 //! Each watch runs as on every other door, in a task of its own ([`run_watch`]). One more task for
 //! the stream takes the client's requests and passes on what the watches send, so that nothing
-//! comes after the end of a watch. It waits while the client takes nothing, and then the watches wait
-//! too, each with one reply.
+//! comes after the end of a watch. It waits while the client takes nothing, and then the watches
+//! wait too, each with one reply.
 //!
 //! The client counts: the answers `created` come in the order of its requests.
 
@@ -96,7 +96,7 @@ struct RunningWatch {
     _place: OwnedSemaphorePermit,
 }
 
-/// What a watch sends to the stream's task.
+/// A message from a watch to the stream's task.
 enum Reply {
     Events {
         through: u64,
@@ -132,7 +132,8 @@ impl WatchStream {
                         RequestUnion::CreateRequest(create) => self.create(create).await,
                         RequestUnion::CancelRequest(cancel) => self.cancel(cancel.watch_id).await,
                         RequestUnion::ProgressRequest(_) => {
-                            // As in etcd, there is no answer without watches, or if one begins later.
+                            // As in etcd, there is no answer without watches, or if one begins
+                            // later.
                             let newest = self.newest();
                             let first = self.watches.values().map(|watch| watch.from).max();
                             asked = first.is_some_and(|first| first <= newest + 1).then_some(newest);

@@ -1,4 +1,4 @@
-//! Who may use the API: programs with a client certificate, a bearer token, or the token of a login.
+//! Authenticates clients: by a certificate, a bearer token, or the token of a login.
 //! Each has a name, which is that of a user while access control is on. While it is off, programs
 //! on this machine that come without TLS need no name.
 
@@ -24,7 +24,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use tonic::Status;
 
-/// What is known about the client of a connection.
+/// The client of a connection, and its login.
 pub(crate) struct Connection {
     client: ApiClient,
     login: Mutex<Option<Login>>,
@@ -163,7 +163,8 @@ impl HttpDoor {
         Ok(Some(self.check_token(&head.headers).await.map_err(Refusal::Problem)?.into()))
     }
 
-    /// The user who has logged in. `None` while access control is off: then logins count for nothing.
+    /// The user who has logged in. `None` while access control is off: then logins count for
+    /// nothing.
     async fn check_login(&self, connection: &Connection, token: &str) -> Result<Option<String>, Status> {
         let service = self.caller.service();
         let check = || {

@@ -11,7 +11,7 @@
 //! | [`REQUEST_BYTES_MAX`] | further bodies wait until there is room |
 //! | [`ANSWER_BYTES_MAX`] | 503 |
 //! | [`WRITE_TIMEOUT`] | the connection is closed |
-//! | [`CALL_TIMEOUT`](crate::doors::caller::CALL_TIMEOUT) | 503, or 504 if a write may have been applied |
+//! | [`CALL_TIMEOUT`](crate::doors::caller::CALL_TIMEOUT) | 503; 504 if the outcome is unknown |
 //! | [`EVENT_STREAMS_MAX`], [`WATCHES_MAX`] | 503 |
 //! | [`STATUS_TIMEOUT`] | the member is shown without a status |
 //! | [`LOG_ENTRIES_MAX`], [`LOG_BYTES_MAX`] | older entries are left out |

@@ -45,7 +45,7 @@ pub(crate) struct ApiListener {
     task: JoinHandle<()>,
 }
 
-/// What every connection needs.
+/// State that all connections share.
 #[derive(Clone)]
 struct Shared {
     tls: TlsAcceptor,
@@ -180,7 +180,8 @@ async fn establish(stream: TcpStream, shared: &Shared) -> io::Result<Established
     } else {
         stream.write_all(NEEDS_TLS).await?;
         stream.shutdown().await?;
-        // Closing with unread bytes would reset the connection, and the client might lose the answer.
+        // Closing with unread bytes would reset the connection, and the client might lose the
+        // answer.
         tokio::io::copy(&mut stream, &mut tokio::io::sink()).await?;
         Err(io::Error::other("the client speaks no TLS"))
     }
@@ -218,7 +219,8 @@ async fn serve(stream: TcpStream, shared: Shared, watcher: Watcher) {
     }
 }
 
-/// The version is known by now. If hyper found it out from the first bytes, it would have no timeout.
+/// The version is known by now. If hyper found it out from the first bytes, it would have no
+/// timeout.
 fn http(is_http2: bool, header_timeout: Duration) -> Builder<TokioExecutor> {
     let mut builder = Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(header_timeout).max_buf_size(HEADER_BYTES_MAX);
@@ -259,7 +261,7 @@ mod tests {
     /// Long enough for a busy machine. A test that reaches it has failed.
     /// Other limits would end the same connections later.
     const DEADLINE: Duration = Duration::from_secs(25);
-    /// What every HTTP/2 connection begins with, and empty settings.
+    /// The preface of every HTTP/2 connection, and empty settings.
     const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
     /// An open port, and a client's certificate for it.

@@ -77,7 +77,7 @@ fn of_process(process: &ProcessFacts) -> Registry {
     now.0
 }
 
-/// What may wait for the disk.
+/// The figures that may wait for the disk.
 struct FromDisk {
     rocks: RocksStatistics,
     process: ProcessFacts,

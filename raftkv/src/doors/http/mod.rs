@@ -8,7 +8,7 @@
 //! | `access` | who may use the routes |
 //! | `parameters`, `body`, `unread`, `stream` | parts of requests and answers |
 //! | `keys` | `/v1/kv/KEY` |
-//! | `ranges`, `watches`, `transactions`, `sessions` | `/v1/range`, `/v1/watch`, `/v1/txn`, `/v1/sessions` |
+//! | `ranges`, `watches`, `transactions`, `sessions` | the other routes under `/v1/` |
 //! | `node`, `cluster` | `/raft/…`, `/livez`, `/readyz` |
 //! | `metrics`, `state_hashes` | `/metrics` |
 //! | `page` | `/`, for browsers |
@@ -65,7 +65,7 @@ pub(crate) use listener::ApiListener;
 pub(crate) use metrics::{MetricsPage, metrics_page};
 pub(crate) use state_hashes::compare_states;
 
-/// What the routes share.
+/// State that the routes share.
 pub(crate) struct HttpDoor {
     caller: Arc<Caller>,
     /// Role, term and leader of this node.

@@ -22,8 +22,8 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 
 /// The commit index is reported this often at most.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(100);
-/// A node whose state is older has not caught up. An overloaded cluster takes 2.5 s for a write, and
-/// its nodes have to stay ready.
+/// A node whose state is older has not caught up. An overloaded cluster takes 2.5 s for a write,
+/// and its nodes have to stay ready.
 const AGE_MAX: Duration = Duration::from_secs(3);
 
 pub(super) async fn status(State(door): State<Arc<HttpDoor>>, uri: Uri) -> Result<Json<NodeStatus>, Problem> {

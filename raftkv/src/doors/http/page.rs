@@ -3,8 +3,8 @@
 //! The files are part of this program and hold no data, so they need no certificate. The page gets
 //! its data from the API. `raftkv-cli dashboard` opens it.
 //!
-//! `uplot.js` and `uplot.css` are those of the npm package of this name. `atkinson.woff2` is Atkinson
-//! Hyperlegible Next, with the characters of English texts alone.
+//! `uplot.js` and `uplot.css` are those of the npm package of this name. `atkinson.woff2` is
+//! Atkinson Hyperlegible Next, with the characters of English texts alone.
 
 use super::problem::Problem;
 use axum::extract::Path;

@@ -66,7 +66,7 @@ impl Untaken {
 
 struct InParts {
     body: Body,
-    /// What is left of the newest piece of `body`.
+    /// The rest of the newest piece of `body`.
     rest: Bytes,
     number: u64,
     untaken: Untaken,

@@ -96,8 +96,8 @@ impl HttpDoor {
         let read = move || log.entries(LogRange { first: index, last: index }, 0);
         match tokio::task::spawn_blocking(read).await.ok()? {
             Ok(entries) => entries.first().map(|entry| entry.term.0),
-            // The others were faster. If this node leads, it does so in the entry's term: it would have
-            // written a later one down after the entry.
+            // The others were faster. If this node leads, it does so in the entry's term: it would
+            // have written a later one down after the entry.
             Err(LogError::NotWritten { .. }) => {
                 let status = self.driver_status().await?;
                 (status.role == Role::Leader).then_some(status.term.0)

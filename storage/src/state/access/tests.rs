@@ -80,7 +80,7 @@ fn a_command_needs_what_all_its_parts_need() {
         vec![Operation::Transaction(Transaction { success: vec![operation], ..Transaction::default() })]
     };
     let delete = |previous| Command::DeleteRange { range: all, limits, previous };
-    // Who may: the reader, the writer, both.
+    // The columns: the reader, the writer, both.
     let cases = [
         (Command::Put(put), "-wb"),
         (Command::Put(Put { previous: true, ..put }), "--b"),

@@ -1,6 +1,6 @@
 //! Access control while commands are applied: changing it, and checking what users may do.
 //!
-//! Whoever can end a lease can delete its keys, so a user who binds a key to it, keeps it alive or
+//! Ending a lease deletes its keys. So a user who binds a key to it, keeps it alive or
 //! revokes it must be able to write them all. That can be many keys, and a keep-alive comes every
 //! few seconds. So the last user who passed this check is remembered for each lease. Every key that
 //! is bound to a lease passes it, so that user can still write all of them, unless somebody else

@@ -4,8 +4,8 @@
 //! Later commands must see the writes of earlier ones in the same run, but the engine shows a batch
 //! only once it is written. So a run begins by loading all single keys that its commands name into
 //! an *overlay*. Commands on ranges add the keys that they find. For a key that the overlay knows,
-//! the overlay is authoritative; for all others, the engine is. Leases, sessions, users and roles are
-//! completely in memory.
+//! the overlay is authoritative; for all others, the engine is. Leases, sessions, users and roles
+//! are completely in memory.
 //!
 //! | file | contents |
 //! |---|---|
@@ -145,8 +145,8 @@ pub(crate) struct Run<'a, E: Engine> {
 }
 
 impl<'a, E: Engine> Run<'a, E> {
-    /// Loads the keys that the commands name. If a run is abandoned after this, `in_memory` must not
-    /// be used any more.
+    /// Loads the keys that the commands name. If a run is abandoned after this, `in_memory` must
+    /// not be used any more.
     pub(crate) fn start(
         engine: &'a E,
         progress: Progress,

@@ -2,8 +2,8 @@
 //!
 //! Every answer is kept, including refusals: a retry of a refused command must not be applied
 //! because the state has changed since. Answers that say that the command was not tried are not
-//! kept: an unknown session, a forgotten answer, too many answers, users and roles that have changed
-//! since the author looked at them.
+//! kept: an unknown session, a forgotten answer, too many answers, users and roles that have
+//! changed since the author looked at them.
 //!
 //! A session ends when the expiry command is applied, not when its time is over. Until then, a late
 //! command still finds the session and extends it.

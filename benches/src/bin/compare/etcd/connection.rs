@@ -1,7 +1,7 @@
 //! A gRPC connection to one member.
 //!
-//! Measured calls go to HTTP/2 directly. tonic's client takes about as much CPU for a call as a store
-//! does, and the generator shares the CPUs with the store.
+//! Measured calls go to HTTP/2 directly. tonic's client takes about as much CPU for a call as a
+//! store does, and the generator shares the CPUs with the store.
 
 use super::tls::TlsFiles;
 use crate::target::Target;

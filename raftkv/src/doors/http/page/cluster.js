@@ -39,7 +39,7 @@ import { list } from "./text.js";
  * @property {number[]} voters_outgoing
  */
 
-/** @typedef {{ at: Date, text: string }} Happening */
+/** @typedef {{ at: Date, text: string }} ClusterEvent */
 
 /** The most elections that are remembered. */
 const HAPPENINGS_MAX = 50;
@@ -53,7 +53,7 @@ export class Cluster {
   /** @type {number | null} */
   leader = null;
   commit = 0;
-  /** What happened since the page was opened, the newest first. @type {Happening[]} */
+  /** Events since the page was opened, the newest first. @type {ClusterEvent[]} */
   happenings = [];
 
   /** @param {number | null} id */

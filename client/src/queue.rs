@@ -41,19 +41,19 @@ pub(crate) struct Place {
 
 /// Why a client did not get to the front.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum LineError {
+pub(crate) enum QueueError {
     Lost(LeaseLoss),
     Request(Error),
 }
 
-impl From<Error> for LineError {
-    fn from(error: Error) -> LineError {
-        LineError::Request(error)
+impl From<Error> for QueueError {
+    fn from(error: Error) -> QueueError {
+        QueueError::Request(error)
     }
 }
 
-/// Who is ahead of a place.
-pub(crate) enum Ahead {
+/// The predecessor in the queue.
+pub(crate) enum Predecessor {
     Nobody,
     Somebody(KeyValue),
     /// The place itself no longer exists.
@@ -81,7 +81,7 @@ pub(crate) async fn enter(
     client: &Client,
     line: (&Bytes, &Bytes, Duration),
     mut given_up: impl Future + Unpin,
-) -> Result<Option<Place>, LineError> {
+) -> Result<Option<Place>, QueueError> {
     let (name, value, ttl) = line;
     let prefix = prefix_of(name)?;
     let lease = tokio::select! {
@@ -94,7 +94,7 @@ pub(crate) async fn enter(
     let key = key.freeze();
     let entered = tokio::select! {
         biased;
-        loss = lease.lost() => return Err(LineError::Lost(loss)),
+        loss = lease.lost() => return Err(QueueError::Lost(loss)),
         put = put_key(client, &key, value, lease.id()) => put.map(Some),
         _ = given_up => Ok(None),
     };
@@ -168,7 +168,7 @@ pub(crate) async fn be_served(
     client: &Client,
     line: (&Bytes, &Bytes, Duration),
     given_up: impl Future,
-) -> Result<Option<Place>, LineError> {
+) -> Result<Option<Place>, QueueError> {
     let mut given_up = std::pin::pin!(given_up);
     let Some(place) = enter(client, line, given_up.as_mut()).await? else { return Ok(None) };
     let waited = tokio::select! {
@@ -203,21 +203,21 @@ impl Place {
     }
 
     /// Waits until nobody is ahead. Retries after failures for as long as the lease lasts.
-    async fn wait(&self) -> Result<(), LineError> {
+    async fn wait(&self) -> Result<(), QueueError> {
         tokio::select! {
             biased;
-            loss = self.lease.lost() => Err(LineError::Lost(loss)),
+            loss = self.lease.lost() => Err(QueueError::Lost(loss)),
             outcome = self.wait_for_those_ahead() => outcome,
         }
     }
 
-    async fn wait_for_those_ahead(&self) -> Result<(), LineError> {
+    async fn wait_for_those_ahead(&self) -> Result<(), QueueError> {
         let mut pauses = Pauses::default();
         loop {
             let outcome = match self.ahead().await {
-                Ok(Ahead::Nobody) => return Ok(()),
-                Ok(Ahead::PlaceGone) => return Err(LineError::Lost(self.why_gone().await)),
-                Ok(Ahead::Somebody(ahead)) => {
+                Ok(Predecessor::Nobody) => return Ok(()),
+                Ok(Predecessor::PlaceGone) => return Err(QueueError::Lost(self.why_gone().await)),
+                Ok(Predecessor::Somebody(ahead)) => {
                     let is_there = |kv: &KeyValue| kv.create_revision == ahead.create_revision;
                     wait_for_change(&self.client, &ahead.key, is_there).await
                 }
@@ -234,8 +234,8 @@ impl Place {
         }
     }
 
-    /// Who is just ahead: the newest of the keys created earlier.
-    pub(crate) async fn ahead(&self) -> Result<Ahead, Error> {
+    /// Finds the predecessor: the newest of the keys created earlier.
+    pub(crate) async fn ahead(&self) -> Result<Predecessor, Error> {
         let before = self.create_revision - 1;
         let transaction =
             Transaction::new().then(Operation::get(self.key.clone())).then(newest_of(&self.prefix, before));
@@ -245,9 +245,9 @@ impl Place {
             Error::Internal { endpoint: String::new(), cause }
         })?;
         if own.pairs().first().is_none_or(|kv| kv.create_revision != self.create_revision) {
-            return Ok(Ahead::PlaceGone);
+            return Ok(Predecessor::PlaceGone);
         }
-        Ok(first_pair(ahead).map_or(Ahead::Nobody, Ahead::Somebody))
+        Ok(first_pair(ahead).map_or(Predecessor::Nobody, Predecessor::Somebody))
     }
 
     /// Finds out why the key was deleted or replaced. A key that is deleted with its lease looks
