@@ -1,6 +1,5 @@
 //! Moves keys and leases over from a running etcd, and to one. Here a cluster of raftkv is that
-//! etcd: its members speak etcd's protocol. `etcd/` does the same with a real one, where there is
-//! one.
+//! etcd: its members speak etcd's protocol.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -69,6 +68,17 @@ async fn keys_and_leases_move_over_and_back() {
     assert!(text(&moved).contains(remark), "{}", text(&moved));
     there.delete(Delete::key("key/1")).await.unwrap();
     assert_eq!(export(&cluster), export(&etcd));
+
+    // A second copy, after etcd has deleted a key. Tokens stay where they are.
+    there.delete(Delete::key("key/2")).await.unwrap();
+    assert!(cluster.cli(&["token", "create", "ci"]).status.success());
+    let run = |arguments: &[&str]| text(&with_etcd(&cluster, arguments, &etcd).output().unwrap());
+    let kept = run(&["import", "--from-etcd"]);
+    assert!(kept.contains("only here: 1,") && kept.contains("--prune"), "{kept}");
+    let pruned = run(&["import", "--prune", "--from-etcd"]);
+    assert!(pruned.contains("1 key deleted") && pruned.contains("hold the same"), "{pruned}");
+    assert!(run(&["export", "--to-etcd"]).contains("hold the same"));
+    assert_eq!(export(&cluster)[1..], export(&etcd));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -87,6 +87,9 @@ pub(crate) struct ImportArguments {
     /// Go on with what changes in etcd, until Ctrl-C
     #[arg(long, requires = "from_etcd")]
     pub(crate) follow: bool,
+    /// At the end, delete the keys here that etcd does not have
+    #[arg(long, requires = "from_etcd")]
+    pub(crate) prune: bool,
     /// Copy only keys with this prefix, and their leases
     #[arg(long, value_name = "PREFIX", requires = "from_etcd")]
     pub(crate) prefix: Option<OsString>,
@@ -108,7 +111,7 @@ pub(crate) async fn run(arguments: ImportArguments, globals: &Globals) -> Result
         let etcd = Etcd::connect(endpoints, &arguments.etcd, globals.timeout, "raftkv-cli import --from-etcd ENDPOINT")
             .await?;
         let range = arguments.prefix.map_or_else(Range::all, |prefix| Range::prefix(bytes_of(prefix)));
-        let copied = copy_in(client.clone(), etcd, range, arguments.follow).await;
+        let copied = copy_in(client.clone(), etcd, range, arguments.follow, arguments.prune).await;
         connect::leave(&client, globals).await;
         return copied?.print(globals.output, false);
     }

@@ -1,11 +1,10 @@
 //! Compares the keys of an etcd with those here, one by one.
 
-use super::leases::number;
 use super::pairs::Pairs;
-use super::{Etcd, counted};
+use super::{Etcd, counted, is_token};
 use crate::failure::{Code, Failure};
 use crate::output::{Format, Output, printable, tell};
-use client::{Client, Range, Scan};
+use client::{Client, Delete, Range, Scan};
 use serde_json::{Value, json};
 use std::cmp::Ordering;
 
@@ -20,15 +19,18 @@ pub(crate) struct Differences {
     only_in_etcd: u64,
     only_here: u64,
     different: u64,
+    pruned: u64,
     named: Vec<String>,
 }
 
-/// Compares the keys of a range. The error names the side that cannot be read.
+/// Compares the keys of a range. With `prune`, deletes those that are only here. The error names
+/// the side that cannot be read.
 pub(super) async fn compare(
     client: &Client,
     etcd: &Etcd,
     range: &Range,
     revision: Option<i64>,
+    prune: bool,
 ) -> Result<Differences, Failure> {
     let unread = |status| etcd.failure(&status);
     let mut theirs = Pairs::open(etcd, range, revision).await.map_err(unread)?;
@@ -48,11 +50,18 @@ pub(super) async fn compare(
                 differences.only_in_etcd += 1;
                 differences.name("only in etcd", &their.key);
             }
+            (Ordering::Greater, _, Some(our)) if is_token(&our.key) => {}
+            (Ordering::Greater, _, Some(our)) if prune => {
+                client.delete(Delete::key(our.key.clone())).await?;
+                differences.pruned += 1;
+            }
             (Ordering::Greater, _, Some(our)) => {
                 differences.only_here += 1;
                 differences.name("only here", &our.key);
             }
-            (_, Some(their), Some(our)) if their.value != our.value || number(their.lease) != our.lease => {
+            (_, Some(their), Some(our))
+                if their.value != our.value || their.lease != our.lease.map_or(0, u64::cast_signed) =>
+            {
                 differences.different += 1;
                 differences.name("different", &our.key);
             }
@@ -90,10 +99,10 @@ impl Report {
     /// error.
     pub(crate) fn print(self, format: Option<Format>, is_in_etcd: bool) -> Result<(), Failure> {
         let Report { keys, leases, revision, differences } = self;
-        let Differences { only_in_etcd, only_here, different, named } = differences;
+        let Differences { only_in_etcd, only_here, different, pruned, named } = differences;
         let object: Value = json!({
             "keys": keys, "leases": leases, "revision": revision,
-            "only_in_etcd": only_in_etcd, "only_here": only_here, "different": different,
+            "only_in_etcd": only_in_etcd, "only_here": only_here, "different": different, "pruned": pruned,
         });
         let mut output = Output::standard();
         output.write(|out| match format {
@@ -105,6 +114,9 @@ impl Report {
             }
         })?;
         output.finish()?;
+        if pruned > 0 {
+            tell(&format!("{} deleted that etcd does not have", counted(pruned, "key")));
+        }
         if only_in_etcd + only_here + different == 0 {
             tell("etcd and this cluster hold the same");
             return Ok(());
@@ -112,6 +124,11 @@ impl Report {
         let missing = if is_in_etcd { only_here } else { only_in_etcd };
         tell(&format!("keys only in etcd: {only_in_etcd}, only here: {only_here}, different: {different}"));
         named.iter().for_each(|line| tell(line));
+        if !is_in_etcd && only_here > 0 {
+            tell(
+                "if etcd has deleted these keys since an earlier copy, run this again with --prune to delete them here",
+            );
+        }
         if missing + different == 0 {
             return Ok(());
         }

@@ -10,7 +10,7 @@ use super::pairs::{Pairs, bounds};
 use super::{Etcd, counted, is_passing, progress};
 use crate::failure::{Code, Failure};
 use crate::interrupt;
-use crate::output::tell;
+use crate::output::{printable, tell};
 use crate::writes::Writes;
 use bytes::Bytes;
 use client::{Client, Delete, Error, Put, Range};
@@ -35,8 +35,14 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const PAIRS_AHEAD: usize = 1024;
 
 /// Copies a range, and follows its changes until Ctrl-C if `follow` is set. Then compares both
-/// sides.
-pub(crate) async fn copy_in(client: Client, etcd: Etcd, range: Range, follow: bool) -> Result<Report, Failure> {
+/// sides, and with `prune` deletes the keys that etcd does not have.
+pub(crate) async fn copy_in(
+    client: Client,
+    etcd: Etcd,
+    range: Range,
+    follow: bool,
+    prune: bool,
+) -> Result<Report, Failure> {
     let unread = |status| etcd.failure(&status);
     let pairs = Pairs::open(&etcd, &range, None).await.map_err(unread)?;
     let revision = pairs.revision;
@@ -55,7 +61,7 @@ pub(crate) async fn copy_in(client: Client, etcd: Etcd, range: Range, follow: bo
         through: revision,
         keys: 0,
     };
-    copy.run(pairs, changes).await
+    copy.run(pairs, changes, prune).await
 }
 
 struct CopyIn {
@@ -64,7 +70,7 @@ struct CopyIn {
     range: Range,
     leases: Leases,
     ticks: Interval,
-    writes: Writes<Result<(), Error>>,
+    writes: Writes<Result<(), (Bytes, Error)>>,
     /// The keys that have changed since the copy began. `None` once it is complete.
     changed: Option<HashSet<Bytes>>,
     /// The last revision whose changes have come.
@@ -73,7 +79,7 @@ struct CopyIn {
 }
 
 impl CopyIn {
-    async fn run(mut self, pairs: Pairs, mut changes: Option<Changes>) -> Result<Report, Failure> {
+    async fn run(mut self, pairs: Pairs, mut changes: Option<Changes>, prune: bool) -> Result<Report, Failure> {
         let result = match self.copy(pairs, &mut changes).await {
             Ok(()) => match changes {
                 Some(changes) => self.follow(changes).await,
@@ -94,7 +100,7 @@ impl CopyIn {
         // The clients that change over have a whole time to live to do so.
         self.leases.keep_all_alive().await?;
         tell("comparing both sides");
-        let differences = compare(&self.client, &self.etcd, &self.range, Some(self.through)).await?;
+        let differences = compare(&self.client, &self.etcd, &self.range, Some(self.through), prune).await?;
         let revision = self.through.unsigned_abs();
         Ok(Report { keys: self.keys, leases: self.leases.copied, revision, differences })
     }
@@ -283,15 +289,18 @@ impl CopyIn {
             let ended = self.writes.next().await.expect("without writes in progress there is room");
             self.take(ended)?;
         }
-        self.writes.start(key, bytes, write);
+        self.writes.start(key.clone(), bytes, async { write.await.map_err(|error| (key, error)) });
         Ok(())
     }
 
-    fn take(&mut self, ended: Result<(), Error>) -> Result<(), Failure> {
+    fn take(&mut self, ended: Result<(), (Bytes, Error)>) -> Result<(), Failure> {
         match ended {
             // The lease has ended in etcd meanwhile, and the key with it.
-            Err(Error::LeaseUnknown { .. }) => {}
-            Err(error) => return Err(error.into()),
+            Err((_, Error::LeaseUnknown { .. })) => {}
+            Err((key, error)) => {
+                let failure = Failure::from(error);
+                return Err(Failure { cause: format!("{}: {}", printable(&key, 100), failure.cause), ..failure });
+            }
             Ok(()) => self.keys += 1,
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! Copies the keys and leases of this cluster to a running etcd.
 
 use super::compare::{Report, compare};
-use super::{Etcd, counted, progress};
+use super::{Etcd, counted, is_token, progress};
 use crate::failure::{Code, Failure};
 use crate::interrupt;
 use crate::writes::Writes;
@@ -24,6 +24,9 @@ pub(crate) async fn copy_out(client: Client, etcd: Etcd, range: Range) -> Result
             let cause = format!("interrupted; {} copied", counted(copy.keys, "key"));
             return Err(Failure::new(Code::Interrupted, cause));
         }
+        if is_token(&pair.key) {
+            continue;
+        }
         let lease = match pair.lease {
             Some(lease) => match copy.lease(lease).await? {
                 Some(lease) => lease,
@@ -39,7 +42,7 @@ pub(crate) async fn copy_out(client: Client, etcd: Etcd, range: Range) -> Result
         copy.take(ended)?;
     }
     bar.finish_and_clear();
-    let differences = compare(&copy.client, &copy.etcd, &range, None).await?;
+    let differences = compare(&copy.client, &copy.etcd, &range, None, false).await?;
     let leases = u64::try_from(copy.leases.len()).unwrap_or(u64::MAX);
     Ok(Report { keys: copy.keys, leases, revision: pairs.revision(), differences })
 }

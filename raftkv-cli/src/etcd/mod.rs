@@ -222,6 +222,11 @@ fn progress(keys: u64) -> ProgressBar {
     ProgressBar::new(keys).with_style(ProgressStyle::with_template(template).expect("the template is well-formed"))
 }
 
+/// Whether a key holds a token of this cluster's HTTP API. Those have no place in etcd.
+fn is_token(key: &[u8]) -> bool {
+    key.starts_with(client::token::KEYS.as_bytes())
+}
+
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
