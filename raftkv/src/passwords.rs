@@ -1,10 +1,10 @@
 //! Passwords of users: their hashes, on few threads.
 //!
-//! Only clients of etcd's protocol log in with a password. One hash (Argon2id) takes 19 MiB and
+//! Only clients of etcd's protocol log in with a password. One hash (Argon2id) takes 46 MiB and
 //! some tens of milliseconds, which is meant to slow guessing down. So few are computed at a time,
 //! and further ones wait. Beyond [`WAITING_MAX`] they are refused.
 
-use argon2::{Argon2, PasswordHasher, PasswordVerifier};
+use argon2::{Argon2, Params, PasswordHasher, PasswordVerifier};
 use replica::requests::{Refused, error};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
@@ -36,7 +36,7 @@ impl Passwords {
     where
         F: FnOnce(Result<String, Refused>) + Send + 'static,
     {
-        let hash = |password: &[u8]| Argon2::default().hash_password(password).map(|hash| hash.to_string());
+        let hash = |password: &[u8]| hasher().hash_password(password).map(|hash| hash.to_string());
         self.clone().compute(password, hash, then)
     }
 
@@ -52,8 +52,8 @@ impl Passwords {
         F: FnOnce(Result<bool, Refused>) + Send + 'static,
     {
         let check = move |password: &[u8]| match hash {
-            Some(hash) => Ok(Argon2::default().verify_password(password, hash.as_str()).is_ok()),
-            None => Argon2::default().hash_password(password).map(|_| false),
+            Some(hash) => Ok(hasher().verify_password(password, hash.as_str()).is_ok()),
+            None => hasher().hash_password(password).map(|_| false),
         };
         self.clone().compute(password, check, then)
     }
@@ -70,7 +70,7 @@ impl Passwords {
         }
         let Ok(_place) = self.waiting.try_acquire() else {
             let text = "too many passwords wait to be checked; try again in a moment, or at another node";
-            return then(Err(error(ErrorCode::TooMany, text)));
+            return then(Err(error(ErrorCode::Unavailable, text)));
         };
         let _thread = self.threads.acquire().await.expect("the semaphore is never closed");
         let computed = tokio::task::spawn_blocking(move || compute(password.as_bytes())).await;
@@ -80,6 +80,12 @@ impl Passwords {
             Err(_) => Err(error(ErrorCode::Unavailable, "the node is stopping; try another one")),
         });
     }
+}
+
+/// One pass over 46 MiB costs about as much as the crate's default, two over 19 MiB. But glibc
+/// returns only blocks above 32 MiB to the system for certain, and would keep many smaller ones.
+fn hasher() -> Argon2<'static> {
+    Params::new(46 << 10, 1, 1, None).expect("these are within Argon2's bounds").into()
 }
 
 #[cfg(test)]
@@ -116,6 +122,6 @@ mod tests {
     async fn guesses_beyond_the_limit_are_refused() {
         let passwords = Passwords::default();
         let _all = passwords.waiting.acquire_many(u32::try_from(WAITING_MAX).unwrap()).await.unwrap();
-        assert_eq!(hashed(&passwords, "secret").await.unwrap_err().code(), ErrorCode::TooMany);
+        assert_eq!(hashed(&passwords, "secret").await.unwrap_err().code(), ErrorCode::Unavailable);
     }
 }

@@ -8,11 +8,10 @@ use etcd_api::etcdserverpb::auth_client::AuthClient;
 use etcd_api::etcdserverpb::cluster_client::ClusterClient;
 use etcd_api::etcdserverpb::kv_client::KvClient;
 use etcd_api::etcdserverpb::{AuthStatusRequest, AuthenticateRequest, MemberListRequest};
-use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use raftkv::config::{Config, FILE_NAME};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
 use std::fs;
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
@@ -209,9 +208,13 @@ async fn a_thousand_wrong_passwords_lock_nobody_out() {
     guard(&cluster).await;
     let auth = AuthClient::new(grpc(&cluster, &cluster.nodes[0], false).await);
     let guess = |number: u32| AuthenticateRequest { name: "root".to_owned(), password: number.to_string() };
-    let answers = join_all((0..1000).map(async |number| refusal(auth.clone().authenticate(guess(number)).await).1));
-    let answers: BTreeSet<String> = answers.await.into_iter().collect();
-    assert_eq!(Vec::from_iter(answers), [WRONG_PASSWORD, "etcdserver: too many requests"]);
+    let guesses = (0..1000).map(async |number| refusal(auth.clone().authenticate(guess(number)).await).1);
+    // The others are given up, and cost no hash.
+    let answers: Vec<String> = guesses.collect::<FuturesUnordered<_>>().take(20).collect().await;
+    assert_eq!(answers, [WRONG_PASSWORD; 20]);
+    let long = json!({"name": "root", "password": "x".repeat(10_000)}).to_string();
+    let (_, refused) = json(&cluster, "/v3/auth/authenticate", &long).await;
+    assert!(refused["message"].as_str().unwrap().ends_with("at most 8192 are allowed"), "{refused}");
     log_in(&cluster, "root").await;
 }
 
@@ -236,6 +239,11 @@ async fn without_tls_a_client_on_loopback_may_do_everything_until_there_are_user
     call(&cluster, "kv/put", json!({"key": bytes("a/1")})).await;
     assert!(timeout(DEADLINE, watches.answers.next()).await.unwrap().unwrap().is_err(), "its watch ends");
     assert_eq!(refusal(kv.range(get("a/1")).await).1, NO_USER);
+    let mut watches = Watches::open(channel.clone()).await;
+    watches.create("a/1", 0).await;
+    let refused = watches.next().await;
+    assert!(refused.created && refused.canceled && refused.watch_id == -1, "{refused:?}");
+    assert_eq!(refused.cancel_reason, format!("rpc error: code = InvalidArgument desc = {NO_USER}"));
     assert!(AuthClient::new(channel).auth_status(AuthStatusRequest {}).await.unwrap().get_ref().enabled);
     kv.range(with("token", &log_in(&cluster, "reader").await, get("a/1"))).await.unwrap();
 

@@ -72,8 +72,10 @@ impl Auth for EtcdDoor {
         if !self.caller.is_guarded() {
             return Err(errors::auth_not_enabled());
         }
+        let place = self.login_places.clone().acquire_owned().await.expect("the semaphore is never closed");
         let (answer, logged_in) = oneshot::channel();
         self.caller.service().log_in(name, password, wall_clock_ms(), move |token| {
+            drop(place);
             // The client may have gone.
             let _ = answer.send(token);
         });

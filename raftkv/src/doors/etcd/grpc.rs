@@ -2,7 +2,7 @@
 //!
 //! | limit | past it |
 //! |---|---|
-//! | [`CALLS_MAX`], [`REQUESTS_BYTES_MAX`] | `too many requests` |
+//! | [`CALLS_MAX`], [`ANONYMOUS_CALLS_MAX`], [`REQUESTS_BYTES_MAX`] | `too many requests` |
 //! | `node.etcd_request_bytes_max` | `request is too large`; far past it, gRPC's own error |
 //! | [`SMALL_BYTES_MAX`] for a login, [`STREAMED_BYTES_MAX`] on a stream | gRPC's own error |
 //! | [`REQUEST_TIMEOUT`] | `request timed out` |
@@ -12,6 +12,7 @@
 
 use super::errors::{request_too_large, timed_out, too_many_requests};
 use super::ranges::RangeAnswer;
+use super::watch::NotAdmitted;
 use super::{EtcdDoor, LOGIN_PATHS};
 use crate::doors::caller::ApiClient;
 use crate::doors::room::{Room, with_permit};
@@ -41,9 +42,11 @@ use tower::Service;
 
 /// Calls at a time, of all clients, with open streams and with answers that are not taken yet.
 const CALLS_MAX: usize = 1 << 15;
+/// Calls at a time that anybody can make. They are counted apart, so that they keep no user out.
+const ANONYMOUS_CALLS_MAX: usize = 2048;
 /// Requests and answers up to this length are bounded by [`CALLS_MAX`] alone. So they pass while
 /// large ones take all the room.
-const SMALL_BYTES_MAX: usize = 8 << 10;
+pub(crate) const SMALL_BYTES_MAX: usize = 8 << 10;
 /// The longer requests of all calls together.
 const REQUESTS_BYTES_MAX: usize = 256 << 20;
 /// The longer answers that clients have not taken yet.
@@ -72,6 +75,7 @@ const SERVICES: [&str; 8] = [
 pub(super) struct CallLimits {
     pub(super) request_bytes_max: usize,
     calls: Arc<Semaphore>,
+    anonymous_calls: Arc<Semaphore>,
     requests: Room,
     answers: Room,
 }
@@ -81,6 +85,7 @@ impl CallLimits {
         CallLimits {
             request_bytes_max: usize::try_from(request_bytes_max).expect("it is at most 32 MiB, checked"),
             calls: Arc::new(Semaphore::new(CALLS_MAX)),
+            anonymous_calls: Arc::new(Semaphore::new(ANONYMOUS_CALLS_MAX)),
             requests: Room::new(REQUESTS_BYTES_MAX),
             answers: Room::new(ANSWERS_BYTES_MAX),
         }
@@ -156,9 +161,23 @@ impl EtcdDoor {
         EtcdDoor { shared: self.shared.clone(), client }.answer_call(request).await.unwrap_or_else(Status::into_http)
     }
 
+    /// Answers a call of a client that has to log in first. As in etcd, a stream of watches opens
+    /// all the same, and each watch is refused: libraries would open a failed stream again without
+    /// end.
+    pub(in crate::doors) async fn refuse(&self, why: Status, mut request: Request) -> Response {
+        if service_and_method(request.uri().path()) != (watch_server::SERVICE_NAME, "Watch") {
+            return why.into_http();
+        }
+        request.extensions_mut().insert(NotAdmitted(why));
+        Box::pin(self.serve(ApiClient::default(), request)).await
+    }
+
     async fn answer_call(&self, request: Request) -> Result<Response, Status> {
         let limits = &self.limits;
-        let place = limits.calls.clone().try_acquire_owned().map_err(|_| too_many_requests())?;
+        let is_login = LOGIN_PATHS.contains(&request.uri().path());
+        let is_anonymous = is_login || request.extensions().get::<NotAdmitted>().is_some();
+        let places = if is_anonymous { &limits.anonymous_calls } else { &limits.calls };
+        let place = places.clone().try_acquire_owned().map_err(|_| too_many_requests())?;
         self.check_leader(request.headers())?;
         let uri = request.uri().clone();
         let (service, method) = service_and_method(uri.path());
@@ -167,8 +186,6 @@ impl EtcdDoor {
         }
 
         let (head, body) = request.into_parts();
-        // Anybody may send a login.
-        let is_login = LOGIN_PATHS.contains(&uri.path());
         let bytes_max = if is_login { SMALL_BYTES_MAX } else { limits.request_bytes_max + EXCESS_BYTES_MAX };
         let read = tokio::time::timeout(REQUEST_TIMEOUT, limits.read(body, bytes_max));
         let (message, _room) = read.await.map_err(|_| timed_out())??;

@@ -6,6 +6,7 @@
 //! strings.
 
 use super::EtcdDoor;
+use super::errors::request_too_large;
 use crate::doors::caller::ApiClient;
 use axum::body::Body;
 use axum::http::uri::PathAndQuery;
@@ -16,6 +17,7 @@ use prost::Message;
 use prost_reflect::{
     DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions,
 };
+use serde_json::value::RawValue;
 use serde_json::{Deserializer, json};
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -26,6 +28,11 @@ use tonic::{Code, Request, Status};
 
 /// Where the paths begin.
 pub(crate) const JSON_PREFIX: &str = "/v3/";
+
+/// The same in older versions of etcd, which it still serves.
+const OLD_PREFIX: &str = "/v3beta/";
+/// The most objects in one body. Each takes far more memory than its text.
+const OBJECTS_MAX: usize = 1 << 15;
 
 /// The paths below [`JSON_PREFIX`], and the calls that they stand for.
 const PATHS: &[(&str, &str, &str)] = &[
@@ -100,6 +107,11 @@ impl JsonCalls {
         JsonCalls { door, methods: methods() }
     }
 
+    /// The longest body: the longest request in base64, with room for names and blanks.
+    pub(crate) fn bytes_max(&self) -> u64 {
+        2 * self.door.limits.request_bytes_max as u64
+    }
+
     /// Carries out the call of a path below [`JSON_PREFIX`].
     pub(crate) async fn call(&self, client: ApiClient, path: &str, text: &str) -> Result<JsonAnswer, Status> {
         let method = self.methods.get(path).ok_or_else(|| Status::not_found("Not Found"))?;
@@ -118,6 +130,16 @@ impl JsonCalls {
     }
 }
 
+/// Changes a path under [`OLD_PREFIX`] to the same under [`JSON_PREFIX`].
+pub(crate) fn with_current_prefix(mut request: axum::extract::Request) -> axum::extract::Request {
+    if request.uri().path().starts_with(OLD_PREFIX)
+        && let Ok(uri) = request.uri().to_string().replacen(OLD_PREFIX, JSON_PREFIX, 1).parse()
+    {
+        *request.uri_mut() = uri;
+    }
+    request
+}
+
 /// The method of each path.
 fn methods() -> HashMap<&'static str, MethodDescriptor> {
     let pool = DescriptorPool::decode(etcd_api::DESCRIPTORS).expect("the build has written them");
@@ -132,14 +154,17 @@ fn methods() -> HashMap<&'static str, MethodDescriptor> {
 fn read(method: &MethodDescriptor, text: &str) -> Result<Vec<DynamicMessage>, Status> {
     let invalid = |error: serde_json::Error| Status::invalid_argument(format!("the JSON is not understood: {error}"));
     let options = DeserializeOptions::new().deny_unknown_fields(false);
-    let mut json = Deserializer::from_str(text);
+    // Keys and values are base64, so hardly any other brace is counted.
+    if text.bytes().filter(|byte| *byte == b'{').count() > OBJECTS_MAX {
+        return Err(request_too_large());
+    }
     let mut messages = Vec::new();
-    while json.end().is_err() {
-        let message = DynamicMessage::deserialize_with_options(method.input(), &mut json, &options).map_err(invalid)?;
-        messages.push(message);
-        if !method.is_client_streaming() {
-            json.end().map_err(invalid)?;
+    for json in Deserializer::from_str(text).into_iter::<&RawValue>() {
+        if !messages.is_empty() && !method.is_client_streaming() {
+            return Err(Status::invalid_argument("the JSON is not understood: this call takes one object"));
         }
+        let mut json = Deserializer::from_str(json.map_err(invalid)?.get());
+        messages.push(DynamicMessage::deserialize_with_options(method.input(), &mut json, &options).map_err(invalid)?);
     }
     if messages.is_empty() && !method.is_client_streaming() {
         // Without a body, all fields have their defaults.
@@ -280,5 +305,8 @@ mod tests {
             assert_eq!(read(range, text).unwrap_err().code(), Code::InvalidArgument, "{text}");
         }
         assert_eq!(read(&methods["watch"], "{}\n{\"create_request\": {}}\n").unwrap().len(), 2);
+        assert_eq!(read(&methods["watch"], &"{}".repeat(OBJECTS_MAX)).unwrap().len(), OBJECTS_MAX);
+        let refused = read(&methods["watch"], &"{}".repeat(OBJECTS_MAX + 1)).unwrap_err();
+        assert_eq!(refused.message(), "etcdserver: request is too large");
     }
 }

@@ -39,8 +39,8 @@ mod transactions;
 mod watch;
 
 pub(super) use errors::{invalid_auth_token, user_empty};
-pub(super) use grpc::{is_call, is_grpc, unknown_service};
-pub(super) use json::{JSON_PREFIX, JsonAnswer, JsonCalls, refused};
+pub(super) use grpc::{SMALL_BYTES_MAX, is_call, is_grpc, unknown_service};
+pub(super) use json::{JSON_PREFIX, JsonAnswer, JsonCalls, refused, with_current_prefix};
 
 use crate::config::Config;
 use crate::doors::caller::{ApiClient, Caller};
@@ -66,6 +66,9 @@ const REQUEST_BYTES_MAX: u64 = 3 << 19;
 /// The default of `node.etcd_progress_interval_ms`. etcd's is ten minutes, which is too long for
 /// the lists of Kubernetes.
 const PROGRESS_INTERVAL_MS: u64 = 5_000;
+/// Logins whose passwords are checked at a time. The others wait in their calls, so a client that
+/// leaves costs no hash.
+const LOGINS_MAX: usize = 2;
 /// Watches at a time. Each one that has events holds a reply of about 32 KiB.
 const WATCHES_MAX: usize = 1 << 16;
 
@@ -80,6 +83,7 @@ pub(crate) struct Shared {
     api_port: Option<u16>,
     limits: CallLimits,
     watch_places: Arc<Semaphore>,
+    login_places: Arc<Semaphore>,
     progress_interval_ms: u64,
     page_counts: PageCounts,
 }
@@ -111,6 +115,7 @@ impl EtcdDoor {
             api_port: node.listen_api.map(|api| api.port()).filter(|port| *port != config.listen_client().port()),
             limits: CallLimits::new(node.etcd_request_bytes_max.unwrap_or(REQUEST_BYTES_MAX)),
             watch_places: Arc::new(Semaphore::new(WATCHES_MAX)),
+            login_places: Arc::new(Semaphore::new(LOGINS_MAX)),
             progress_interval_ms: node.etcd_progress_interval_ms.unwrap_or(PROGRESS_INTERVAL_MS),
             page_counts: PageCounts::default(),
         };

@@ -41,6 +41,10 @@ const NO_WATCH: i64 = -1;
 
 type Answers = mpsc::Sender<Result<WatchResponse, Status>>;
 
+/// Marks a stream whose client may watch nothing, with the reason.
+#[derive(Clone)]
+pub(super) struct NotAdmitted(pub(super) Status);
+
 #[tonic::async_trait]
 impl Watch for EtcdDoor {
     type WatchStream = BoxStream<'static, Result<WatchResponse, Status>>;
@@ -49,8 +53,16 @@ impl Watch for EtcdDoor {
         let leader = self.leader_of(request.metadata().as_ref());
         let (answers, mut receiver) = mpsc::channel(REPLIES_MAX);
         let (replies, from_watches) = mpsc::channel(REPLIES_MAX);
-        let stream =
-            WatchStream { door: self.clone(), answers, replies, watches: BTreeMap::new(), next_id: 0, started: 0 };
+        let refusal = request.extensions().get().map(|NotAdmitted(why)| reason(why));
+        let stream = WatchStream {
+            door: self.clone(),
+            refusal,
+            answers,
+            replies,
+            watches: BTreeMap::new(),
+            next_id: 0,
+            started: 0,
+        };
         self.host().runtime.spawn(async move {
             let answers = stream.answers.clone();
             let end = tokio::select! {
@@ -69,6 +81,8 @@ impl Watch for EtcdDoor {
 
 struct WatchStream {
     door: EtcdDoor,
+    /// The reason, if every watch is refused.
+    refusal: Option<String>,
     answers: Answers,
     /// For the watches.
     replies: mpsc::Sender<(Origin, Reply)>,
@@ -176,7 +190,8 @@ impl WatchStream {
     }
 
     async fn create(&mut self, create: WatchCreateRequest) -> Result<(), End> {
-        let newest = self.newest();
+        // A client that is not let in does not learn the revision.
+        let newest = if self.refusal.is_some() { 0 } else { self.newest() };
         let created = WatchResponse { created: true, ..WatchResponse::default() };
         match self.begin(&create, newest) {
             Ok((id, watch)) => {
@@ -200,6 +215,9 @@ impl WatchStream {
         create: &WatchCreateRequest,
         newest: u64,
     ) -> Result<(i64, Option<(wire::WatchRequest, Sink)>), String> {
+        if let Some(reason) = &self.refusal {
+            return Err(reason.clone());
+        }
         // An empty key stands for the first one.
         let key = if create.key.is_empty() { Bytes::from_static(&[0]) } else { create.key.clone() };
         if create.start_revision < 0 {
@@ -250,6 +268,7 @@ impl WatchStream {
             is_alive,
             progress,
             fragment_bytes_max: create.fragment.then_some(self.door.limits.request_bytes_max),
+            compacted: self.door.host().shared.reader().compacted_revision(),
             gathered: Vec::new(),
             has_begun: false,
         };
@@ -330,11 +349,21 @@ struct Sink {
     fragment_bytes_max: Option<usize>,
     /// The parts so far, if it does not.
     gathered: Vec<Event>,
+    /// The oldest readable revision when the watch was created.
+    compacted: u64,
     /// The first reply says where the watch begins, which the client knows.
     has_begun: bool,
 }
 
 impl Sink {
+    fn event(&self, event: &EncodedWatchEvent, with_previous: bool) -> Event {
+        let wire::WatchEvent { deleted, kv, previous } = event.decode(with_previous);
+        // It may still be here, but etcd has compacted it, and Kubernetes goes by that.
+        let previous = previous.filter(|_| kv.as_ref().is_some_and(|kv| kv.mod_revision > self.compacted));
+        let kind = if deleted { EventType::Delete } else { EventType::Put };
+        Event { r#type: kind.into(), kv: kv.map(key_value), prev_kv: previous.map(key_value) }
+    }
+
     async fn pass_on(&self, reply: Reply) -> Result<(), &'static str> {
         tokio::select! {
             biased;
@@ -347,12 +376,6 @@ impl Sink {
 /// An error as the reason why a watch is cancelled. etcd writes it as gRPC for Go does.
 fn reason(error: &Status) -> String {
     format!("rpc error: code = {:?} desc = {}", error.code(), error.message())
-}
-
-fn event(event: &EncodedWatchEvent, with_previous: bool) -> Event {
-    let wire::WatchEvent { deleted, kv, previous } = event.decode(with_previous);
-    let kind = if deleted { EventType::Delete } else { EventType::Put };
-    Event { r#type: kind.into(), kv: kv.map(key_value), prev_kv: previous.map(key_value) }
 }
 
 impl WatchSink for Sink {
@@ -369,7 +392,7 @@ impl WatchSink for Sink {
         events: impl Iterator<Item = &'e EncodedWatchEvent> + Clone,
         with_previous: bool,
     ) -> Reply {
-        Reply::Events { through, events: events.map(|each| event(each, with_previous)).collect(), is_part: false }
+        Reply::Events { through, events: events.map(|each| self.event(each, with_previous)).collect(), is_part: false }
     }
 
     fn part<'e>(
@@ -378,7 +401,7 @@ impl WatchSink for Sink {
         events: impl Iterator<Item = &'e EncodedWatchEvent> + Clone,
         with_previous: bool,
     ) -> Reply {
-        Reply::Events { through, events: events.map(|each| event(each, with_previous)).collect(), is_part: true }
+        Reply::Events { through, events: events.map(|each| self.event(each, with_previous)).collect(), is_part: true }
     }
 
     async fn send(&mut self, reply: Reply) -> Result<(), &'static str> {

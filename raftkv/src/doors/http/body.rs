@@ -19,16 +19,9 @@ impl HttpDoor {
         self.request_room.read(body, "value", bytes_max, BODY_TIMEOUT).await
     }
 
-    /// Reads JSON. Ignores a byte order mark.
+    /// Reads JSON, once there is room for it.
     pub(super) async fn json(&self, body: Body) -> Result<(String, OwnedSemaphorePermit), Problem> {
-        let (bytes, room) = self.request_room.read(body, "JSON", JSON_BYTES_MAX, BODY_TIMEOUT).await?;
-        let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
-        let text = std::str::from_utf8(text).map_err(|_| {
-            Problem::invalid(
-                "the JSON is not UTF-8; keys and values that are no text are written as key_base64 and value_base64",
-            )
-        })?;
-        Ok((text.to_owned(), room))
+        self.request_room.read_json(body, JSON_BYTES_MAX).await
     }
 
     /// A body that counts until the client has taken it.
@@ -42,6 +35,22 @@ impl HttpDoor {
 }
 
 impl Room {
+    /// Reads JSON. Ignores a byte order mark.
+    pub(super) async fn read_json(
+        &self,
+        body: Body,
+        bytes_max: u64,
+    ) -> Result<(String, OwnedSemaphorePermit), Problem> {
+        let (bytes, room) = self.read(body, "JSON", bytes_max, BODY_TIMEOUT).await?;
+        let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+        let text = std::str::from_utf8(text).map_err(|_| {
+            Problem::invalid(
+                "the JSON is not UTF-8; keys and values that are no text are written as key_base64 and value_base64",
+            )
+        })?;
+        Ok((text.to_owned(), room))
+    }
+
     /// Reads a body, once there is room for it.
     async fn read(
         &self,

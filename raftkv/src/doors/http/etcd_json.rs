@@ -2,10 +2,10 @@
 
 use super::HttpDoor;
 use crate::doors::caller::ApiClient;
-use crate::doors::etcd::{JsonAnswer, refused};
+use crate::doors::etcd::{JsonAnswer, LOGIN_PATHS, SMALL_BYTES_MAX, refused};
 use axum::body::Body;
 use axum::extract::{Extension, Path, State};
-use axum::http::header;
+use axum::http::{Uri, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream::StreamExt;
 use std::convert::Infallible;
@@ -15,11 +15,17 @@ pub(super) async fn call(
     State(door): State<Arc<HttpDoor>>,
     Extension(client): Extension<ApiClient>,
     Path(path): Path<String>,
+    uri: Uri,
     body: Body,
 ) -> Response {
-    let (text, _room) = match door.json(body).await {
+    let (room, bytes_max) = if LOGIN_PATHS.contains(&uri.path()) {
+        (&door.login_room, SMALL_BYTES_MAX as u64)
+    } else {
+        (&door.request_room, door.etcd_json.bytes_max())
+    };
+    let (text, _room) = match room.read_json(body, bytes_max).await {
         Ok(read) => read,
-        Err(problem) => return problem.into_response(),
+        Err(problem) => return refused(&problem.into_status()),
     };
     let body = match door.etcd_json.call(client, &path, &text).await {
         Err(status) => return refused(&status),

@@ -8,7 +8,7 @@
 //! | [`STREAMS_MAX`] | a further request waits in the client, or is refused |
 //! | `cluster.value_bytes_max`, [`JSON_BYTES_MAX`] | 413, before the body is read |
 //! | [`BODY_TIMEOUT`] | 408 |
-//! | [`REQUEST_BYTES_MAX`] | further bodies wait until there is room |
+//! | [`REQUEST_BYTES_MAX`], [`LOGIN_BYTES_MAX`] | further bodies wait until there is room |
 //! | [`ANSWER_BYTES_MAX`] | 503 |
 //! | [`WRITE_TIMEOUT`] | the connection is closed |
 //! | [`CALL_TIMEOUT`](crate::doors::caller::CALL_TIMEOUT) | 503; 504 if the outcome is unknown |
@@ -40,6 +40,8 @@ pub(super) const JSON_BYTES_MAX: u64 = 48 << 20;
 pub(super) const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The bodies of all requests that are being carried out, in bytes.
 pub(super) const REQUEST_BYTES_MAX: usize = 256 << 20;
+/// The same for the logins of etcd's clients.
+pub(super) const LOGIN_BYTES_MAX: usize = 16 << 20;
 /// Values that clients have not taken yet, in bytes.
 pub(super) const ANSWER_BYTES_MAX: usize = 256 << 20;
 /// How long a client may take nothing of an answer that waits for it.

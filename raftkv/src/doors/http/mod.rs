@@ -38,11 +38,11 @@ mod watches;
 
 use crate::config::Config;
 use crate::doors::caller::Caller;
-use crate::doors::etcd::{EtcdDoor, JsonCalls, is_call, unknown_service};
+use crate::doors::etcd::{EtcdDoor, JsonCalls, is_call, unknown_service, with_current_prefix};
 use crate::doors::room::Room;
 use crate::metrics::Metrics;
 use crate::service::ServerHost;
-use access::Connection;
+use access::{Connection, Refusal};
 use axum::Router;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, Method, StatusCode, Uri, header};
@@ -50,7 +50,7 @@ use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use futures_util::future::{BoxFuture, FutureExt};
-use limits::{ANSWER_BYTES_MAX, EVENT_STREAMS_MAX, REQUEST_BYTES_MAX, WATCHES_MAX};
+use limits::{ANSWER_BYTES_MAX, EVENT_STREAMS_MAX, LOGIN_BYTES_MAX, REQUEST_BYTES_MAX, WATCHES_MAX};
 use listener::Handler;
 use problem::Problem;
 use raft::Changed;
@@ -72,6 +72,8 @@ pub(crate) struct HttpDoor {
     role: watch::Receiver<Option<Changed>>,
     /// For the requests' bodies.
     request_room: Room,
+    /// For those of logins. Anybody can send them, and they must not keep users out.
+    login_room: Room,
     /// For values that clients have not taken.
     answer_room: Room,
     event_streams: Arc<Semaphore>,
@@ -108,6 +110,7 @@ impl HttpDoor {
             for_etcd,
             role,
             request_room: Room::new(REQUEST_BYTES_MAX),
+            login_room: Room::new(LOGIN_BYTES_MAX),
             answer_room: Room::new(ANSWER_BYTES_MAX),
             event_streams: Arc::new(Semaphore::new(EVENT_STREAMS_MAX)),
             watch_places: Arc::new(Semaphore::new(WATCHES_MAX)),
@@ -122,15 +125,15 @@ impl HttpDoor {
         Arc::new(move |connection, request| {
             let request = unread::read_unread(request);
             if !is_call(&request) {
-                return route(&router, connection, request);
+                return route(&router, connection, with_current_prefix(request));
             }
             let (door, (head, body)) = (door.clone(), request.into_parts());
             Box::pin(async move {
-                let client = match door.admit(&connection, &head).await {
-                    Ok(client) => client,
-                    Err(refusal) => return refusal.answer(&head),
-                };
-                door.for_etcd.serve(client, Request::from_parts(head, body)).await
+                match door.admit(&connection, &head).await {
+                    Ok(client) => door.for_etcd.serve(client, Request::from_parts(head, body)).await,
+                    Err(Refusal::Etcd(why)) => door.for_etcd.refuse(why, Request::from_parts(head, body)).await,
+                    Err(refusal @ Refusal::Problem(_)) => refusal.answer(&head),
+                }
             })
         })
     }

@@ -81,6 +81,8 @@ impl Problem {
         let code = match self.status {
             StatusCode::UNAUTHORIZED => Code::Unauthenticated,
             StatusCode::FORBIDDEN => Code::PermissionDenied,
+            StatusCode::BAD_REQUEST => Code::InvalidArgument,
+            StatusCode::PAYLOAD_TOO_LARGE => Code::ResourceExhausted,
             _ => Code::Unavailable,
         };
         Status::new(code, self.detail)

@@ -39,6 +39,15 @@ func RunEtcd(t testing.TB, settings *embed.Config) *kubernetes.Client {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { client.Close() })
+	// A new cluster takes transactions a moment after its election, and some tests wait less. A
+	// lease needs the same format, and makes no revision.
+	lease, err := client.Grant(t.Context(), 60)
+	if err == nil {
+		_, err = client.Revoke(t.Context(), lease.ID)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
 	// The tests count their reads.
 	lists := storagetesting.NewKubernetesRecorder(client.Kubernetes)
 	client.KV, client.Kubernetes = storagetesting.NewKVRecorder(client.KV, lists), lists
