@@ -58,8 +58,10 @@ use replica::error::StartError;
 use replica::failure::FatalError;
 use replica::members::{MemberView, Members};
 use replica::service::Service;
+use rustix::io::Errno;
 use std::convert::Infallible;
 use std::io;
+use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -478,8 +480,14 @@ fn bytes(count: u64) -> usize {
 /// Finds a port that is in use before anything is read or written. The ports are bound later, when
 /// there is something behind them.
 fn check_ports(config: &Config) -> Result<(), StartError> {
-    let free = |bound: io::Result<()>, address, what| {
-        bound.map_err(|error| StartError::Listen { address, what, cause: error.to_string() })
+    let free = |bound: io::Result<()>, address, what| match bound {
+        Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+            // If the same node runs already, that is the cause.
+            DataDirectory::check_unused(&config.node.data_dir)?;
+            Err(StartError::Listen { address, what, cause: error.to_string() })
+        }
+        // The real bind deals with other errors, such as a machine without IPv6.
+        Ok(()) | Err(_) => Ok(()),
     };
     for (address, what) in
         [(config.listen_client(), "node.listen_client, UDP"), (config.listen_peer(), "node.listen_peer, UDP")]
@@ -589,7 +597,14 @@ async fn start_api(
         key: config.tls.api_key.clone(),
     };
     let tls = https_config_trusting(&paths, config.tls.api_client_ca.as_deref())?;
-    let listener = tokio::net::TcpListener::bind(address).await.map_err(|error| StartError::Listen {
+    let listener = match tokio::net::TcpListener::bind(address).await {
+        // As on the other ports, `[::]` is IPv4 alone on a machine without IPv6.
+        Err(error) if address.ip().is_unspecified() && Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) => {
+            tokio::net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, address.port())).await
+        }
+        bound => bound,
+    };
+    let listener = listener.map_err(|error| StartError::Listen {
         address,
         what: "node.listen_api, TCP",
         cause: error.to_string(),

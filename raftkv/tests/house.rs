@@ -36,7 +36,10 @@ const ARROWS: &[(&str, &[&str])] = &[
 
 /// Packages on which no other depends. They may depend on any of these, but need not use them all.
 const EDGES: &[(&str, &[&str])] = &[
-    ("raftkv-benches", &["raftkv", "raftkv-client", "raftkv-raft", "raftkv-storage", "raftkv-transport"]),
+    (
+        "raftkv-benches",
+        &["raftkv", "raftkv-client", "raftkv-etcd-api", "raftkv-raft", "raftkv-storage", "raftkv-transport"],
+    ),
     ("raftkv-sim", &["raftkv-client", "raftkv-raft", "raftkv-replica", "raftkv-storage", "raftkv-transport"]),
 ];
 

@@ -20,6 +20,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use storage::state::{Batch, Bootstrap, Engine, RocksOptions, StateStore, Table};
 use tokio::task::JoinHandle;
+use transport::proto::client as wire;
 use transport::{Authority, Validity};
 
 const RULES: &str = "deploy/prometheus/raftkv.rules.yml";
@@ -80,13 +81,14 @@ async fn each_alert_fires_in_its_trouble() {
     sees("RaftkvSlowCommits").await;
     drop((load, injections));
 
-    // Nobody hears the leader, so that writes are refused.
+    // Nobody hears the leader, so its state grows too old for reads. Writes would count only if
+    // they arrived before it steps down.
     let leader = cluster.agreed_leader().await;
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
     for follower in followers {
         cluster.nodes[follower].pause().await;
     }
-    let load = Load::start(&cluster, 16, 1);
+    let load = Load::of_fresh_reads(cluster.connection(leader).await);
     sees("RaftkvRequestErrors").await;
     drop(load);
     followers.iter().for_each(|follower| cluster.nodes[*follower].resume());
@@ -179,7 +181,7 @@ impl Drop for Injection {
     }
 }
 
-/// Clients that write all the time, whatever the answers, until it is dropped.
+/// Clients that send requests all the time, whatever the answers, until it is dropped.
 struct Load(Vec<JoinHandle<()>>);
 
 impl Load {
@@ -197,6 +199,14 @@ impl Load {
             })
         };
         Load((0..clients).map(write).collect())
+    }
+
+    fn of_fresh_reads(connection: transport::ClientConnection) -> Load {
+        let level = wire::ReadLevel::Stale.into();
+        let get = wire::GetRequest { key: "key".into(), level, age_ms_max: Some(500), ..wire::GetRequest::default() };
+        Load(vec![tokio::spawn(async move {
+            while connection.call_within(transport::Request::Get(get.clone()), common::DEADLINE).await.is_ok() {}
+        })])
     }
 }
 
