@@ -73,6 +73,15 @@ async fn each_alert_fires_in_its_trouble() {
     }
     sees("RaftkvLeaderChangesOften").await;
 
+    // Before the load: a node that is far behind gets a snapshot, which replaces the changed state.
+    // The first node is not stopped, because its data goes with its small disk.
+    let follower = if cluster.agreed_leader().await == 1 { 2 } else { 1 };
+    cluster.settled().await;
+    cluster.nodes[follower].stop();
+    change_state(&cluster.nodes[follower]);
+    cluster.nodes[follower].start();
+    sees("RaftkvStatesDiffer").await;
+
     // The disks of all nodes are slow.
     let slow = "fdatasync:delay_enter=600000";
     let injections = cluster.nodes.iter().map(|node| Injection::start(node, "raftkv-log", slow)).collect::<Vec<_>>();
@@ -104,8 +113,9 @@ async fn each_alert_fires_in_its_trouble() {
     sees("RaftkvMemberLagging").await;
     drop((load, injection));
 
-    // RocksDB finds no room to merge its files, and the state grows to its quota.
-    let injection = Injection::start(&cluster.nodes[follower], "rocksdb:low", "write,pwrite64,fdatasync:error=ENOSPC");
+    // RocksDB finds no room to merge its files, and the state grows to its quota. Only new files
+    // fail, because a failed write to its manifest would stop the node.
+    let injection = Injection::start(&cluster.nodes[follower], "rocksdb:low", "openat:error=ENOSPC");
     let load = Load::start(&cluster, 4, 1 << 20);
     sees("RaftkvBackgroundErrors").await;
     drop(injection);
@@ -114,12 +124,7 @@ async fn each_alert_fires_in_its_trouble() {
     drop(load);
 
     let leader = cluster.agreed_leader().await;
-    // The first node's data goes with its small disk.
-    let follower = if leader == 1 { 2 } else { 1 };
-    cluster.nodes[follower].stop();
-    change_state(&cluster.nodes[follower]);
-    cluster.nodes[follower].start();
-    sees("RaftkvStatesDiffer").await;
+    let follower = (leader + 1) % 3;
     cluster.nodes[follower].kill();
     sees("RaftkvMemberUnreachable").await;
     let other = 3 - leader - follower;
