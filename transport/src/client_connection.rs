@@ -516,6 +516,11 @@ async fn write_requests(inner: Arc<Inner>, mut stream: SendStream) {
         };
         if out.is_empty() {
             inner.wake.notified().await;
+            // The runtime runs a woken task next, so each request would get a packet of its own.
+            // If the connection is busy, the other tasks that are ready go first.
+            if inner.lock().waiting.len() > 1 {
+                tokio::task::yield_now().await;
+            }
             continue;
         }
         if let Err(error) = stream.write_chunk(out.freeze()).await {

@@ -6,6 +6,7 @@
 
 use crate::request_times;
 use crate::service::{ServerHost, readable};
+use raft::{Changed, NodeId, Role};
 use replica::access::Requester;
 use replica::members::Standing;
 use replica::requests::{ReadLevel, error};
@@ -13,7 +14,7 @@ use replica::service::{Answer, Interest, Service};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 use transport::proto::client as wire;
 use transport::{CallError, ClientConnection, Credentials, Request, Response};
@@ -53,14 +54,22 @@ pub(crate) struct Caller {
     credentials: Credentials,
     /// Connections to other members, by their addresses.
     members: Mutex<HashMap<String, Dialled>>,
+    /// Role, term and leader of this node.
+    role: watch::Receiver<Option<Changed>>,
+    /// The member that a request was last passed on to.
+    last_leader: Mutex<Option<(NodeId, Arc<ClientConnection>)>>,
 }
 
 /// The connection to one member. The first request that needs it dials, and the others wait.
 type Dialled = Arc<tokio::sync::Mutex<Option<Arc<ClientConnection>>>>;
 
 impl Caller {
-    pub(super) fn new(service: Arc<Service<ServerHost>>, credentials: Credentials) -> Caller {
-        Caller { service, credentials, members: Mutex::default() }
+    pub(super) fn new(
+        service: Arc<Service<ServerHost>>,
+        credentials: Credentials,
+        role: watch::Receiver<Option<Changed>>,
+    ) -> Caller {
+        Caller { service, credentials, members: Mutex::default(), role, last_leader: Mutex::default() }
     }
 
     pub(super) fn service(&self) -> &Arc<Service<ServerHost>> {
@@ -100,6 +109,14 @@ impl Caller {
     /// Offers a request to this node, and perhaps to the leader, until one of them takes it.
     async fn offer_until_taken(&self, requester: Requester<'_>, request: Request, to_leader: bool) -> Response {
         let deadline = Instant::now() + CALL_TIMEOUT;
+        // The driver would only name the leader. Boxed, or every request would carry a large future.
+        if to_leader
+            && request.is_write()
+            && let Some(leader) = self.connected_leader()
+            && let Some(answer) = Box::pin(self.pass_on(&leader, requester, &request, deadline)).await
+        {
+            return answer;
+        }
         loop {
             let here = self.call_here(requester, request.clone());
             // Expensive reads have a limit of their own.
@@ -118,10 +135,8 @@ impl Caller {
             }
             // Only a node that does not lead names another one.
             let leader = refused.leader.as_ref().filter(|leader| !leader.client_address.is_empty());
-            // Boxed, or every request would carry its large future.
             if let Some(leader) = leader
-                && let Some(answer) =
-                    Box::pin(self.call_leader(&leader.client_address, requester, &request, deadline)).await
+                && let Some(answer) = Box::pin(self.call_leader(leader, requester, &request, deadline)).await
             {
                 return answer;
             }
@@ -139,21 +154,41 @@ impl Caller {
         answered.await
     }
 
+    /// The connection to the leader, if that is another member and was dialled before.
+    fn connected_leader(&self) -> Option<Arc<ClientConnection>> {
+        let leader = self.role.borrow().filter(|changed| changed.role == Role::Follower)?.leader?;
+        let last = self.last_leader.lock().unwrap_or_else(PoisonError::into_inner);
+        last.as_ref().filter(|(id, _)| *id == leader).map(|(_, connection)| connection.clone())
+    }
+
     /// Sends a request to the leader. `None` if it may be sent again.
     async fn call_leader(
         &self,
-        address: &str,
+        leader: &wire::Member,
         requester: Requester<'_>,
         request: &Request,
         deadline: Instant,
     ) -> Option<Response> {
-        let connection = match self.connection(address, CONNECT_TIMEOUT).await {
+        let connection = match self.connection(&leader.client_address, CONNECT_TIMEOUT).await {
             Ok(connection) => connection,
             Err(error) => {
                 tracing::debug!(%error, "the leader cannot be reached");
                 return None;
             }
         };
+        *self.last_leader.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some((NodeId(leader.id), connection.clone()));
+        self.pass_on(&connection, requester, request, deadline).await
+    }
+
+    /// Sends a request on the connection to the leader. `None` if it may be sent again.
+    async fn pass_on(
+        &self,
+        connection: &ClientConnection,
+        requester: Requester<'_>,
+        request: &Request,
+        deadline: Instant,
+    ) -> Option<Response> {
         let remaining = deadline.saturating_duration_since(Instant::now());
         // Members that run an older version know no users, and then access control is off.
         let is_guarded = self.is_guarded() || matches!(request, Request::AccessChange(_));
@@ -266,7 +301,6 @@ impl Answer for Waiting {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raft::NodeId;
 
     #[test]
     fn waiting_helps_against_everything_but_a_removal() {

@@ -101,7 +101,7 @@ impl HttpDoor {
         role: watch::Receiver<Option<Changed>>,
         shown: Arc<Shown>,
     ) -> HttpDoor {
-        let caller = Arc::new(Caller::new(service, credentials));
+        let caller = Arc::new(Caller::new(service, credentials, role.clone()));
         let for_etcd = EtcdDoor::new(config, caller.clone(), role.clone());
         HttpDoor {
             shown,

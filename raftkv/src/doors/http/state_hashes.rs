@@ -24,7 +24,7 @@ pub(crate) async fn compare_states(
     mut role: watch::Receiver<Option<Changed>>,
     metrics: Arc<Metrics>,
 ) {
-    let (caller, current) = (Caller::new(service, credentials), role.clone());
+    let (caller, current) = (Caller::new(service, credentials, role.clone()), role.clone());
     let comparing = async {
         let mut ticks = interval(INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
