@@ -73,6 +73,12 @@
 //! connections ([`Builder::connections`]).
 
 mod access;
+#[doc(hidden)]
+pub mod admin;
+#[doc(hidden)]
+pub mod atomic_file;
+#[doc(hidden)]
+pub mod authority_directory;
 mod builder;
 mod client;
 #[doc(hidden)]
@@ -86,6 +92,8 @@ mod find_leader;
 #[doc(hidden)]
 pub mod hang_up;
 mod holder;
+#[doc(hidden)]
+pub mod invitation;
 mod lease;
 mod lock;
 mod member;
@@ -97,12 +105,16 @@ pub mod policy;
 #[doc(hidden)]
 pub mod position;
 mod queue;
+#[doc(hidden)]
+pub mod renewal;
 mod request;
 #[doc(hidden)]
 pub mod route;
 mod scan;
 #[doc(hidden)]
 pub mod session;
+#[doc(hidden)]
+pub mod snapshot;
 mod status;
 #[doc(hidden)]
 pub mod token;
@@ -125,7 +137,7 @@ pub use lease::{
 };
 pub use lock::{LOCK_TTL_DEFAULT, Lock, LockError, LockGuard};
 pub use member::{MemberChange, MemberEdit, NewMember, NodeConfig, Quorum};
-pub use node_directory::{CertificateAuthority, NodeDirectoryError, check_absent};
+pub use node_directory::{CertificateAuthority, NodeDirectoryError, check_absent, clean_up};
 pub use request::{Condition, Delete, Get, Level, Put, Range, Scan, SortBy};
 pub use scan::{ScanStream, ScanSummary};
 pub use status::{Member, MemberStatus, Status};

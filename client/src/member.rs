@@ -3,6 +3,7 @@
 use crate::client::{Client, nonsense};
 use crate::error::Error;
 use crate::policy::Purpose;
+use crate::status::Member;
 use transport::proto::client as wire;
 use transport::{Request, Response};
 
@@ -106,7 +107,21 @@ impl Client {
     /// the change may have been made: [`Client::member_list`] tells. After any other error it was
     /// not.
     pub async fn change_members(&self, edits: Vec<MemberEdit>, dry_run: bool) -> Result<MemberChange, Error> {
-        let edits = edits.into_iter().map(MemberEdit::into_wire).collect();
+        self.edit_members(edits.into_iter().map(MemberEdit::into_wire).collect(), dry_run).await
+    }
+
+    /// Gives the member with this number the addresses in `moved`. Unless it `is_reachable` there
+    /// already, the other voters must be a majority without it.
+    ///
+    /// # Errors
+    /// As [`change_members`](Client::change_members).
+    pub async fn update_member(&self, moved: Member, is_reachable: bool, dry_run: bool) -> Result<MemberChange, Error> {
+        let Member { id, peer_address, client_address, .. } = moved;
+        let update = wire::MemberAddresses { id, peer_address, client_address, reachable: is_reachable };
+        self.edit_members(vec![wire::MemberEdit { kind: Some(wire::member_edit::Kind::Update(update)) }], dry_run).await
+    }
+
+    async fn edit_members(&self, edits: Vec<wire::MemberEdit>, dry_run: bool) -> Result<MemberChange, Error> {
         let request = Request::MemberChange(wire::MemberChangeRequest { edits, dry_run });
         let (address, response) = self.call(Purpose::Write, request).await?;
         let Response::MemberChange(reply) = response else { return Err(nonsense(Purpose::Write, &address)) };

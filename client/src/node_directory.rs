@@ -4,12 +4,13 @@
 //! It is written as `UNFINISHED.tmp` and renamed at the end, so a crash leaves nothing that looks
 //! finished. Nothing is overwritten.
 
+use crate::authority_directory::{AuthorityDirectory, unusable};
 use crate::member::NodeConfig;
 use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Component, Path, PathBuf};
-use transport::{Authority, IssuedCertificate, LEAF_VALIDITY, NewDirectory, NodeId, PkiError, Validity};
+use transport::{Holder, LEAF_VALIDITY, NewDirectory, NodeId, Validity};
 
 /// Why a node's directory was not written. Nothing is left behind.
 #[derive(Debug, thiserror::Error)]
@@ -58,10 +59,7 @@ pub enum NodeDirectoryError {
 
 /// A cluster's certificate authority, as `raftkv init` wrote it: `ca.crt` and `ca.key` in one
 /// directory.
-pub struct CertificateAuthority {
-    directory: PathBuf,
-    authority: Authority,
-}
+pub struct CertificateAuthority(AuthorityDirectory);
 
 impl CertificateAuthority {
     /// Reads the authority from its directory.
@@ -69,13 +67,7 @@ impl CertificateAuthority {
     /// # Errors
     /// When a file cannot be read, or does not hold an authority.
     pub fn load(directory: &Path) -> Result<CertificateAuthority, NodeDirectoryError> {
-        let read = |name: &str| {
-            let path = directory.join(name);
-            fs::read_to_string(&path).map_err(|source| NodeDirectoryError::Io { operation: "read", path, source })
-        };
-        let authority = Authority::load(&read("ca.crt")?, &read("ca.key")?)
-            .map_err(|error| NodeDirectoryError::Authority { path: directory.to_owned(), cause: error.to_string() })?;
-        Ok(CertificateAuthority { directory: directory.to_owned(), authority })
+        AuthorityDirectory::load(directory).map(CertificateAuthority)
     }
 
     /// Writes the directory of node `node`, ready to copy to its machine and to start from.
@@ -110,9 +102,8 @@ impl CertificateAuthority {
         let error = |source| NodeDirectoryError::Io { operation: "create", path: out.to_owned(), source };
         let directory = NewDirectory::begin(out).map_err(error)?;
         let folder = directory.unfinished();
-        write_file(&folder.join("ca.crt"), self.authority.certificate_pem(), 0o644)?;
-        let issued = self.authority.issue_client(name, Validity::lasting(LEAF_VALIDITY));
-        self.write_certificate(&folder, "client", issued)?;
+        write_file(&folder.join("ca.crt"), &self.0.trusted_pem(), 0o644)?;
+        self.write_certificate(&folder, "client", &Holder::Client(name.to_owned()))?;
         directory.finish().map_err(error)
     }
 
@@ -123,9 +114,9 @@ impl CertificateAuthority {
         config: &NodeConfig,
         https_host: Option<&str>,
     ) -> Result<(), NodeDirectoryError> {
-        let found = self.authority.cluster().to_string();
+        let found = self.0.current().cluster().to_string();
         if found != config.cluster {
-            let (path, expected) = (self.directory.clone(), config.cluster.clone());
+            let (path, expected) = (self.0.path().to_owned(), config.cluster.clone());
             return Err(NodeDirectoryError::OtherCluster { path, found, expected });
         }
         check_absent(out)?;
@@ -142,11 +133,10 @@ impl CertificateAuthority {
         config: &NodeConfig,
         https_host: Option<&str>,
     ) -> Result<(), NodeDirectoryError> {
-        let validity = Validity::lasting(LEAF_VALIDITY);
-        write_file(&folder.join("ca.crt"), self.authority.certificate_pem(), 0o644)?;
-        self.write_certificate(folder, "node", self.authority.issue_node(NodeId(node), validity))?;
+        write_file(&folder.join("ca.crt"), &self.0.trusted_pem(), 0o644)?;
+        self.write_certificate(folder, "node", &Holder::Node(NodeId(node)))?;
         if let Some(host) = https_host {
-            self.write_certificate(folder, "api", self.authority.issue_https(host, validity))?;
+            self.write_certificate(folder, "api", &Holder::https(host))?;
         }
         for (path, text) in &config.files {
             let relative = Path::new(path);
@@ -162,16 +152,9 @@ impl CertificateAuthority {
         Ok(())
     }
 
-    fn write_certificate(
-        &self,
-        folder: &Path,
-        name: &str,
-        issued: Result<IssuedCertificate, PkiError>,
-    ) -> Result<(), NodeDirectoryError> {
-        let issued = issued.map_err(|error| NodeDirectoryError::Authority {
-            path: self.directory.clone(),
-            cause: error.to_string(),
-        })?;
+    fn write_certificate(&self, folder: &Path, name: &str, holder: &Holder) -> Result<(), NodeDirectoryError> {
+        let issued = self.0.signer_for(holder).issue(holder, Validity::lasting(LEAF_VALIDITY));
+        let issued = issued.map_err(|cause| unusable(self.0.path(), &cause))?;
         write_file(&folder.join(format!("{name}.crt")), &issued.certificate_pem, 0o644)?;
         write_file(&folder.join(format!("{name}.key")), &issued.key_pem, 0o600)
     }
@@ -186,6 +169,15 @@ pub fn check_absent(out: &Path) -> Result<(), NodeDirectoryError> {
         Ok(true) => Ok(()),
         Ok(false) | Err(_) => Err(NodeDirectoryError::Exists { path: out.to_owned() }),
     }
+}
+
+/// Finishes or removes what a command that was killed has left there.
+///
+/// # Errors
+/// When that command still runs, or the directory cannot be changed.
+pub fn clean_up(out: &Path) -> Result<(), NodeDirectoryError> {
+    let cleaned = NewDirectory::clean_up(out);
+    cleaned.map(drop).map_err(|source| NodeDirectoryError::Io { operation: "clean up", path: out.to_owned(), source })
 }
 
 fn make_directory(path: &Path) -> Result<(), NodeDirectoryError> {
@@ -206,6 +198,7 @@ fn write_file(path: &Path, text: &str, mode: u32) -> Result<(), NodeDirectoryErr
 mod tests {
     #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
+    use transport::Authority;
 
     fn authority(folder: &Path) -> CertificateAuthority {
         let created = Authority::create("test".parse().unwrap()).unwrap();

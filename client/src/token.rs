@@ -3,10 +3,12 @@
 //! A token is `raftkv_ID_SECRET`. The store keeps a row for each, with a hash of the secret, under
 //! a key with the prefix [`KEYS`]. Its lease ends the token.
 
-use crate::notation::hexadecimal;
+use crate::holder::describe_holder;
+use crate::notation::{hexadecimal, unix_seconds};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use std::time::{Duration, SystemTime};
 
 /// The prefix of the keys.
 pub const KEYS: &str = ".raftkv/tokens/";
@@ -27,14 +29,6 @@ pub struct TokenRow {
     /// The SHA-256 of its secret, in hexadecimal. The secret is random and long, so that a slow
     /// hash would add nothing.
     pub sha256: String,
-}
-
-/// A new token: its number, the token itself, and the hash of its secret.
-#[must_use]
-pub fn new_token() -> (String, String, String) {
-    let id = hexadecimal(&rand::random::<[u8; ID_BYTES]>());
-    let secret = hexadecimal(&rand::random::<[u8; SECRET_BYTES]>());
-    (id.clone(), format!("{MARK}_{id}_{secret}"), hash(&secret))
 }
 
 /// The key under which the store keeps a token.
@@ -64,6 +58,17 @@ fn is_hexadecimal(text: &str, bytes: usize) -> bool {
 }
 
 impl TokenRow {
+    /// Makes a token. Returns its number, the token itself, and its row.
+    #[must_use]
+    pub fn create(name: String, ttl: Duration) -> (String, String, TokenRow) {
+        let id = hexadecimal(&rand::random::<[u8; ID_BYTES]>());
+        let secret = hexadecimal(&rand::random::<[u8; SECRET_BYTES]>());
+        let expires = unix_seconds(SystemTime::now() + ttl);
+        // A token outlives the process that creates it.
+        let created_by = describe_holder().split(", process ").next().unwrap_or_default().to_owned();
+        (id.clone(), format!("{MARK}_{id}_{secret}"), TokenRow { name, created_by, expires, sha256: hash(&secret) })
+    }
+
     /// Whether this is the token with that secret. Hashes are compared, so the time that it takes
     /// tells nothing about the secret.
     #[must_use]
@@ -83,10 +88,9 @@ mod tests {
 
     #[test]
     fn a_token_is_known_by_the_hash_of_its_secret() {
-        let (id, token, sha256) = new_token();
+        let (id, token, row) = TokenRow::create("ci".into(), Duration::ZERO);
         let (found, secret) = parse(&token).unwrap();
         assert_eq!(found, id);
-        let row = TokenRow { name: "ci".into(), created_by: "ann".into(), expires: 1, sha256 };
         assert!(row.is_of(secret) && !row.is_of(&secret.replace('0', "1")) && !row.sha256.contains(secret));
         for wrong in ["", "raftkv_1_2", &token[1..], &token[..token.len() - 1], &token.replace('_', "/")] {
             assert_eq!(parse(wrong), None, "{wrong}");

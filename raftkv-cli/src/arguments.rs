@@ -1,8 +1,8 @@
 //! The command line and its help.
 
 use crate::commands::{
-    auth, bench, compact, completions, context, dashboard, del, elect, export, get, import, leader, lease, lock, man,
-    member, put, role, scan, shell, status, token, txn, user, watch,
+    auth, bench, cert, compact, completions, context, dashboard, del, elect, export, get, import, leader, lease, lock,
+    login, man, member, put, role, scan, shell, snapshot, status, token, txn, user, watch,
 };
 use crate::failure::{Code, Failure};
 use crate::habits;
@@ -156,16 +156,17 @@ pub(crate) enum Command {
     Elect(elect::ElectArguments),
     /// Show the status of every node
     ///
-    /// Asks all members, not only the given endpoints. Exits with 0 if a leader is known and a
-    /// majority of the voters answers, and with 5 otherwise. `-o json` prints one object per line
-    /// for each node.
+    /// Asks all members, not only the given endpoints. Says how many more may fail, what is wrong,
+    /// and what to do next. Exits with 0 if a leader is known and a majority of the voters answers,
+    /// and with 5 otherwise. `-o json` prints one object per line for each node.
     ///
     /// On a terminal, each node takes one line, and columns that do not fit are left out. If the
     /// terminal has at least 120 columns, or the output does not go to a terminal, the table also
     /// shows the first digits of the state hash. Nodes with the same APPLIED index must have the
     /// same HASH. `-o json` has the full hash.
-    #[command(alias = "health")]
     Status(status::StatusArguments),
+    /// Like status, for monitoring: also exits with 7 if a certificate expires within 30 days
+    Health(status::StatusArguments),
     Dashboard(dashboard::DashboardArguments),
     /// Manage the members of the cluster
     ///
@@ -182,7 +183,15 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: Option<leader::LeaderCommand>,
     },
-    /// Manage bearer tokens for the HTTP API
+    /// Manage certificates
+    ///
+    /// Without a command, lists those of the nodes.
+    Cert {
+        #[command(subcommand)]
+        command: Option<cert::CertCommand>,
+    },
+    Login(login::LoginArguments),
+    /// Manage tokens: for the HTTP API, for logins, and for new members
     ///
     /// Without a command, lists them.
     Token {
@@ -217,6 +226,9 @@ pub(crate) enum Command {
     },
     #[command(alias = "compaction")]
     Compact(compact::CompactArguments),
+    /// Save and check backups
+    #[command(subcommand)]
+    Snapshot(snapshot::SnapshotCommand),
     Import(import::ImportArguments),
     Export(export::ExportArguments),
     /// Measure throughput and latency

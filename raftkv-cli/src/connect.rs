@@ -37,15 +37,23 @@ pub(crate) fn client_without_session(globals: &Globals, connections: usize) -> R
     builder(globals, connections)?.without_session().build().map_err(|error| build_failure(&error))
 }
 
+/// Returns a client with other credentials than those in the settings.
+pub(crate) fn client_with(credentials: Credentials, globals: &Globals) -> Result<Client, Failure> {
+    without_credentials(globals)?.credentials(credentials).build().map_err(|error| build_failure(&error))
+}
+
 fn builder(globals: &Globals, connections: usize) -> Result<Builder, Failure> {
+    let builder = without_credentials(globals)?.connections(connections);
+    Ok(builder.credentials(credentials(globals).map_err(|failure| failure.at(asked(globals)))?))
+}
+
+fn without_credentials(globals: &Globals) -> Result<Builder, Failure> {
     let endpoints = endpoints(globals);
     if endpoints.is_empty() {
         let cause = "no endpoint: use a context, give --endpoints HOST:PORT, or set RAFTKV_ENDPOINTS";
         return Err(Failure::usage(cause).with_next(SET_UP));
     }
-    let credentials = credentials(globals).map_err(|failure| failure.at(endpoints.join(",")))?;
-    let builder = Client::builder().endpoints(endpoints).credentials(credentials).timeout(globals.timeout);
-    Ok(builder.connections(connections))
+    Ok(Client::builder().endpoints(endpoints).timeout(globals.timeout))
 }
 
 /// Returns the given endpoints. An empty environment variable counts as not set.

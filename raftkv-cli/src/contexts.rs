@@ -22,9 +22,9 @@
 //!
 //! Absent: a version. An older program refuses a newer setting by name, as it should.
 
-use crate::atomic_file::{AtomicFile, directory_of};
 use crate::failure::Failure;
 use crate::quoting::quoted;
+use client::atomic_file::{AtomicFile, directory_of};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ffi::OsString;

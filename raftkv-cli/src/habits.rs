@@ -16,8 +16,9 @@ const SLIPS_MAX: usize = 2;
 const COMMANDS: &[(&[&str], &str)] = &[
     (&["ls", "list", "keys"], "scan --prefix PREFIX --keys-only"),
     (&["kv"], "get KEY"),
-    (&["snapshot", "backup", "save", "dump"], "export FILE"),
-    (&["restore"], "import FILE"),
+    (&["backup", "save"], "snapshot save FILE"),
+    (&["dump"], "export FILE"),
+    (&["restore"], "import FILE, for an export; for a snapshot: raftkv restore FILE"),
     (&["endpoint", "ping", "info", "operator"], "status"),
     (&["members", "cluster"], "member list"),
     (&["move-leader"], "leader transfer MEMBER"),
@@ -164,7 +165,7 @@ mod tests {
         for (line, wanted) in [
             ("ls", "tip: raftkv-cli scan --prefix PREFIX --keys-only"),
             ("--timeout 3s keys 'app/*'", "tip: raftkv-cli scan --prefix PREFIX --keys-only"),
-            ("snapshot save backup.db", "tip: raftkv-cli export FILE"),
+            ("backup backup.db", "tip: raftkv-cli snapshot save FILE"),
             ("endpoint status", "tip: raftkv-cli status"),
             ("kv get color", "tip: raftkv-cli get KEY"),
             ("kv put color green", "tip: raftkv-cli put KEY VALUE"),

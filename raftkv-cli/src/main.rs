@@ -5,7 +5,6 @@
 //! repeatedly through [`run`].
 
 mod arguments;
-mod atomic_file;
 mod commands;
 mod connect;
 mod contexts;
@@ -30,11 +29,13 @@ mod writes;
 
 use arguments::{Arguments, Command, Globals};
 use commands::auth::AuthCommand;
+use commands::cert::CertCommand;
 use commands::context::ContextCommand;
 use commands::leader::LeaderCommand;
 use commands::lease::LeaseCommand;
 use commands::member::MemberCommand;
 use commands::role::RoleCommand;
+use commands::snapshot::SnapshotCommand;
 use commands::token::TokenCommand;
 use commands::user::UserCommand;
 use failure::Failure;
@@ -66,8 +67,16 @@ async fn run(command: Command, globals: Globals) -> Result<(), Failure> {
     settings::check_given(&globals)?;
     // These commands need no cluster. They must also work if the selected context does not exist,
     // because `context` corrects that.
-    let is_local = matches!(command, Command::Context { .. } | Command::Completions(_) | Command::Man(_));
-    let globals = &if is_local { globals } else { settings::complete(globals)? };
+    let is_local = matches!(
+        command,
+        Command::Context { .. }
+            | Command::Completions(_)
+            | Command::Man(_)
+            | Command::Login(_)
+            | Command::Snapshot(SnapshotCommand::Inspect(_) | SnapshotCommand::Verify(_))
+    );
+    let globals =
+        &if is_local || matches!(command, Command::Cert { .. }) { globals } else { settings::complete(globals)? };
     match command {
         Command::Put(arguments) => commands::put::run(arguments, globals).await,
         Command::Get(arguments) => commands::get::run(arguments, globals).await,
@@ -78,7 +87,11 @@ async fn run(command: Command, globals: Globals) -> Result<(), Failure> {
         Command::Lock(arguments) => commands::lock::run(arguments, globals).await,
         Command::Elect(arguments) => commands::elect::run(arguments, globals).await,
         Command::Watch(arguments) => commands::watch::run(arguments, globals).await,
-        Command::Status(arguments) => commands::status::run(&arguments, globals).await,
+        Command::Status(arguments) => commands::status::run(&arguments, false, globals).await,
+        Command::Health(arguments) => commands::status::run(&arguments, true, globals).await,
+        Command::Cert { command } => commands::cert::run(command.unwrap_or(CertCommand::List), globals).await,
+        Command::Login(arguments) => commands::login::run(arguments, globals).await,
+        Command::Snapshot(command) => commands::snapshot::run(command, globals).await,
         Command::Dashboard(arguments) => commands::dashboard::run(arguments, globals).await,
         Command::Leader { command } => commands::leader::run(command.unwrap_or(LeaderCommand::Show), globals).await,
         Command::Member { command } => commands::member::run(command.unwrap_or(MemberCommand::List), globals).await,

@@ -131,6 +131,16 @@ pub(crate) fn without_environment(mut globals: Globals) -> Globals {
     globals
 }
 
+/// Takes a `--ca` that names no file out of the settings, so that the environment or the context
+/// gives the CA's certificate.
+pub(crate) fn take_ca_directory(mut globals: Globals) -> (Option<PathBuf>, Globals) {
+    let directory = globals.ca.take_if(|path| globals.given.ca && !path.is_file());
+    if directory.is_some() {
+        (globals.ca, globals.given.ca) = (std::env::var_os("RAFTKV_CA").map(PathBuf::from), false);
+    }
+    (directory, globals)
+}
+
 /// Returns the settings for one line of a shell: the line's own flags, and the session's settings
 /// for the rest. A context that the line names replaces all connection settings of the session.
 pub(crate) fn of_line(session: &Globals, line: Globals) -> Globals {

@@ -1,16 +1,27 @@
 //! The binary's commands, one file for each.
 
+pub(crate) mod backup;
 pub(crate) mod completions;
 pub(crate) mod demo;
 pub(crate) mod init;
 pub(crate) mod inspect;
+pub(crate) mod join;
 pub(crate) mod man;
+mod new_start;
+mod node;
+pub(crate) mod readdress;
+pub(crate) mod recover;
+pub(crate) mod repair;
+pub(crate) mod restore;
 pub(crate) mod start;
 mod watchdog;
 
-use raftkv::exit::{ExitStatus, OTHER};
+use anyhow::Context;
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use raftkv::exit::{ExitStatus, OTHER, TLS};
 use std::io::Write;
 use std::process::ExitCode;
+use tokio::runtime::Runtime;
 
 /// An error with an exit code, for errors that have none of their own.
 #[derive(Debug)]
@@ -26,6 +37,9 @@ impl<E: Into<anyhow::Error>> From<E> for Failure {
             start.exit_status()
         } else if let Some(fatal) = error.downcast_ref::<raftkv::FatalError>() {
             fatal.exit_status()
+        } else if let Some(refused) = error.downcast_ref::<client::Error>() {
+            let status = if refused.is_permission() { TLS } else { OTHER };
+            return Failure::new(status, anyhow::anyhow!("{} (endpoint {})", with_causes(&error), refused.endpoint()));
         } else {
             OTHER
         };
@@ -49,9 +63,24 @@ impl Failure {
 
 /// Prints an error with its causes, and returns its exit code.
 pub(crate) fn report(failure: &Failure) -> ExitCode {
-    // If stderr is broken, there is nowhere to report it.
-    let _ = writeln!(std::io::stderr(), "error: {}", with_causes(&failure.error));
+    tell(&format!("error: {}", with_causes(&failure.error)));
     ExitCode::from(failure.status.0)
+}
+
+/// Prints a line for people.
+fn tell(text: &str) {
+    // If stderr is broken, there is nowhere to report it.
+    let _ = writeln!(std::io::stderr(), "{text}");
+}
+
+/// A bar on the terminal, if there is one. It vanishes when it is dropped.
+fn progress_bar(bytes: u64) -> ProgressBar {
+    let style = ProgressStyle::with_template("{wide_bar} {bytes} of {total_bytes} {msg}").expect("it is well-formed");
+    ProgressBar::new(bytes).with_style(style).with_finish(ProgressFinish::AndClear)
+}
+
+fn runtime() -> anyhow::Result<Runtime> {
+    Runtime::new().context("cannot start the runtime")
 }
 
 /// The error and its causes, without repetitions.

@@ -7,7 +7,8 @@ use raft::{LogIndex, LogPosition, Membership, NodeId, RepairId, Restored};
 use replica::amnesia::{Loss, RepairMarker};
 use replica::directory::MemberDirectory;
 use replica::error::StartError;
-use replica::marker::InstallIntent;
+use replica::marker::{InstallIntent, Marker};
+use replica::moves::{Move, MovesNote};
 use replica::peers::PeersNote;
 use replica::recovery::{NodeStorage, Opened, Provisioned, recover};
 use replica::shared_state::SharedState;
@@ -40,6 +41,10 @@ pub(crate) struct Recovered {
     pub(crate) peers: PeersNote,
     /// The folder for snapshots that are being sent.
     pub(crate) outgoing: PathBuf,
+    /// For markers.
+    pub(crate) disk: Arc<dyn Disk>,
+    /// Addresses that were given while the node was stopped.
+    pub(crate) moves: Vec<Move>,
 }
 
 /// Opens the data directory for `config`, or creates it. See [`recover`]. Blocks.
@@ -47,22 +52,26 @@ pub(crate) fn open_data_directory(config: &Config) -> Result<Recovered, StartErr
     let path = &config.node.data_dir;
     let identity = Identity { cluster: config.cluster.id.clone(), node: NodeId(config.node.id) };
     let directory = Arc::new(DataDirectory::open_or_create(path, &identity)?);
-    let disk =
-        RealDisk::create(path).map_err(|source| StartError::Directory { path: path.clone(), source }).map(Arc::new)?;
+    let unusable = |source| StartError::Directory { path: path.clone(), source };
+    let disk = Arc::new(RealDisk::create(path).map_err(unusable)?);
+    if let Some(finding) = Marker::diverged(disk.clone()).read().map_err(unusable)? {
+        return Err(StartError::Diverged { finding });
+    }
+    let moves = MovesNote::new(disk.clone()).read().map_err(unusable)?;
     let provisioned = Provisioned {
         node: NodeId(config.node.id),
         membership: config.membership(),
         directory: MemberDirectory::founding(config),
         joining: config.cluster.joining,
     };
-    let node_storage = DataDirectoryStorage { config, disk };
+    let node_storage = DataDirectoryStorage { config, disk: disk.clone() };
     let Opened { log, state: (store, machine), restored, intent, repair, peers } =
         recover(&node_storage, &provisioned, &mut || RepairId(rand::random()))?;
     let store = Arc::new(Mutex::new(store));
     let shared = Arc::new(SharedState::of(&machine));
     let state = NodeState::new(machine, store.clone(), shared.clone(), intent.clone());
     let outgoing = path.join("snapshots");
-    Ok(Recovered { directory, log, state, shared, store, restored, intent, repair, peers, outgoing })
+    Ok(Recovered { directory, log, state, shared, store, restored, intent, repair, peers, outgoing, disk, moves })
 }
 
 struct DataDirectoryStorage<'a> {

@@ -1,7 +1,7 @@
 //! The status page: read-only HTTP on loopback.
 //!
 //! `GET /status` returns [`NodeStatus`] as JSON. `GET /health` returns 200 while the node is a
-//! member and knows a leader, else 503. `GET /metrics` is that of the HTTPS port, for a collector
+//! member, knows a leader and has valid certificates, else 503. `GET /metrics` is that of the HTTPS port, for a collector
 //! on this machine. Without TLS the page must not write, return values, or leave the machine, so
 //! the configuration accepts loopback addresses only.
 
@@ -56,6 +56,7 @@ async fn health(State(page): State<StatusPage>) -> Result<&'static str, Refusal>
     let refused = |why| Err((StatusCode::SERVICE_UNAVAILABLE, why));
     match page.host.reporter.ask().await {
         Some(status) if status.is_removed() => refused("this node was removed from the cluster\n"),
+        Some(_) if page.host.certificates.in_use().has_expired() => refused(crate::certificates::EXPIRED),
         Some(status) if status.leader.is_some() => Ok("ok\n"),
         Some(_) => refused("no leader is known\n"),
         None => Err(STOPPING),

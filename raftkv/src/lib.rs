@@ -16,21 +16,27 @@
 
 #![forbid(unsafe_code)]
 
+mod admin;
 mod applied;
 mod apply_thread;
+mod certificates;
 mod clock;
 pub mod config;
 mod data_directory;
+mod divergence;
 mod doors;
+mod downloads;
 mod failure;
 mod host;
 pub mod http;
 mod inbox;
+mod joining;
 mod leader_news;
 mod leaving;
 mod log_thread;
 mod long_reads;
 mod metrics;
+mod moves;
 mod observer;
 mod passwords;
 pub mod ports;
@@ -54,6 +60,7 @@ pub mod amnesia {
     pub use replica::amnesia::*;
 }
 
+pub use certificates::node_credentials;
 pub use client;
 pub use config::{Config, ConfigError};
 pub use observer::{NoObserver, Observer};

@@ -20,6 +20,18 @@ enum Command {
     Init(commands::init::Arguments),
     /// Run one node
     Start(commands::start::Arguments),
+    /// Join a running cluster with a token, and run the new node
+    Join(commands::join::Arguments),
+    /// Store a backup in a folder or in S3, and remove old ones
+    Backup(commands::backup::Arguments),
+    /// Create the files of a new cluster from a backup
+    Restore(commands::restore::Arguments),
+    /// Make a stopped node the only member, after a majority is lost for good
+    Recover(commands::recover::Arguments),
+    /// Replace the data of a stopped node with that of the other members
+    Repair(commands::repair::Arguments),
+    /// Give a stopped node the new addresses of the members
+    Readdress(commands::readdress::Arguments),
     /// Run a demo cluster on this machine until Ctrl-C
     Demo(commands::demo::Arguments),
     /// Inspect the data directory of a stopped node, without changing it
@@ -34,6 +46,12 @@ fn main() -> ExitCode {
     let outcome = match Arguments::parse().command {
         Command::Init(arguments) => commands::init::run(&arguments),
         Command::Start(arguments) => commands::start::run(&arguments),
+        Command::Join(arguments) => commands::join::run(&arguments),
+        Command::Backup(arguments) => commands::backup::run(&arguments),
+        Command::Restore(arguments) => commands::restore::run(&arguments),
+        Command::Recover(arguments) => commands::recover::run(&arguments),
+        Command::Repair(arguments) => commands::repair::run(&arguments),
+        Command::Readdress(arguments) => commands::readdress::run(&arguments),
         Command::Demo(arguments) => commands::demo::run(&arguments),
         Command::Inspect(arguments) => commands::inspect::run(&arguments),
         Command::Completions(arguments) => commands::completions::run(&arguments, Arguments::command()),

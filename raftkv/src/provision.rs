@@ -3,7 +3,7 @@
 //! ```text
 //! OUT/ca/     ca.crt ca.key                            stays with the operator
 //! OUT/admin/  ca.crt client.crt client.key env         for raftkv-cli
-//! OUT/<node>/ raftkv.toml ca.crt node.crt node.key     ready to copy to the node
+//! OUT/<node>/ raftkv.toml ca.crt node.* api.* issuer.* ready to copy to the node
 //! ```
 //!
 //! It overwrites nothing: `OUT` must be new or empty. Until everything is written, the files are in
@@ -22,9 +22,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::time::Duration;
 use storage::state::STATE_FORMAT;
 use transport::ClusterId;
-use transport::{Authority, IssuedCertificate, LEAF_VALIDITY, NewDirectory, UNFINISHED, Validity};
+use transport::{Algorithm, Authority, Holder, IssuedCertificate, LEAF_VALIDITY, NewDirectory, UNFINISHED, Validity};
 
 /// The client port of addresses without a port.
 pub const DEFAULT_CLIENT_PORT: u16 = 7420;
@@ -73,14 +74,66 @@ pub fn provision(
     nodes: &[NodeSpec],
     settings: ClusterSettings,
 ) -> anyhow::Result<Vec<PathBuf>> {
-    refuse_existing(out)?;
-    let members = members(nodes)?;
-    let authority = Authority::create(cluster.clone()).context("cannot create the certificate authority")?;
-    let unusable = || format!("cannot create {}", out.display());
-    let directory = NewDirectory::begin(out).with_context(unusable)?;
-    write_all(&directory.unfinished(), &authority, cluster, nodes, &members, settings)?;
-    directory.finish().with_context(unusable)?;
-    Ok(nodes.iter().map(|node| out.join(&node.name)).collect())
+    Founding::new(cluster, settings).write(out, nodes)
+}
+
+/// A new cluster.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Founding {
+    /// Its settings. The members are replaced.
+    pub cluster: ClusterConfig,
+    /// The algorithm of all keys.
+    pub algorithm: Algorithm,
+    /// The lifetime of the nodes' certificates.
+    pub lifetime: Duration,
+}
+
+impl Founding {
+    /// A cluster with these settings, and defaults for the rest.
+    #[must_use]
+    pub fn new(cluster: &ClusterId, settings: ClusterSettings) -> Founding {
+        let cluster = ClusterConfig {
+            limits: LimitsConfig::default(),
+            joining: false,
+            id: cluster.to_string(),
+            key_bytes_max: settings.key_bytes_max,
+            value_bytes_max: settings.value_bytes_max,
+            election_timeout_ms: settings.election_timeout_ms,
+            heartbeat_interval_ms: settings.heartbeat_interval_ms,
+            lease_reads: false,
+            quota_mib: None,
+            compact_revisions: None,
+            compact_age: None,
+            members: Vec::new(),
+        };
+        Founding { cluster, algorithm: Algorithm::default(), lifetime: LEAF_VALIDITY }
+    }
+
+    /// Writes its directories below `out`. Returns those of the nodes.
+    pub fn write(&self, out: &Path, nodes: &[NodeSpec]) -> anyhow::Result<Vec<PathBuf>> {
+        let directory = self.begin(out, nodes)?;
+        for node in nodes {
+            write_file(
+                &directory.unfinished().join(&node.name).join("data").join(FIRST_START),
+                FIRST_START_TEXT,
+                0o600,
+            )?;
+        }
+        directory.finish().with_context(|| format!("cannot create {}", out.display()))?;
+        Ok(nodes.iter().map(|node| out.join(&node.name)).collect())
+    }
+
+    /// Writes everything but the contents of the data directories. The caller finishes it.
+    pub fn begin(&self, out: &Path, nodes: &[NodeSpec]) -> anyhow::Result<NewDirectory> {
+        refuse_existing(out)?;
+        let cluster = ClusterConfig { joining: false, members: members(nodes)?, ..self.cluster.clone() };
+        let authority = Authority::create_with(&cluster.id.parse()?, self.algorithm);
+        let authority = authority.context("cannot create the certificate authority")?;
+        let directory = NewDirectory::begin(out).with_context(|| format!("cannot create {}", out.display()))?;
+        write_all(&directory.unfinished(), &authority, &cluster, nodes, self.lifetime)?;
+        Ok(directory)
+    }
 }
 
 /// Settings that go into every node's `[cluster]` section.
@@ -160,11 +213,11 @@ fn members(nodes: &[NodeSpec]) -> anyhow::Result<Vec<MemberConfig>> {
 fn write_all(
     staging: &Path,
     authority: &Authority,
-    cluster: &ClusterId,
+    cluster: &ClusterConfig,
     nodes: &[NodeSpec],
-    members: &[MemberConfig],
-    settings: ClusterSettings,
+    lifetime: Duration,
 ) -> anyhow::Result<()> {
+    let members = &cluster.members;
     let ca = staging.join("ca");
     make_directory(&ca)?;
     write_file(&ca.join("ca.crt"), authority.certificate_pem(), 0o644)?;
@@ -175,28 +228,29 @@ fn write_all(
     let issued = authority
         .issue_client("admin", Validity::lasting(LEAF_VALIDITY))
         .context("cannot issue the admin certificate")?;
-    write_pair(&admin, "client", authority, &issued)?;
+    write_file(&admin.join("ca.crt"), authority.certificate_pem(), 0o644)?;
+    write_certificate(&admin, "client", &issued)?;
     let endpoints: Vec<&str> = members.iter().map(|member| member.client.as_str()).collect();
     write_file(&admin.join("env"), &admin_env(&endpoints), 0o644)?;
 
     for (node, member) in nodes.iter().zip(members) {
         let folder = staging.join(&node.name);
         make_directory(&folder)?;
-        let issued = authority
-            .issue_node(NodeId(member.id), Validity::lasting(LEAF_VALIDITY))
-            .with_context(|| format!("cannot issue the certificate of {}", node.name))?;
-        write_pair(&folder, "node", authority, &issued)?;
-        let issued = authority
-            .issue_https(&node.host, Validity::lasting(LEAF_VALIDITY))
-            .with_context(|| format!("cannot issue the certificate of {} for HTTPS", node.name))?;
-        write_certificate(&folder, "api", &issued)?;
-        let config = node_config(cluster, node, member, members, settings);
+        write_file(&folder.join("ca.crt"), authority.certificate_pem(), 0o644)?;
+        let holders = [Holder::Node(NodeId(member.id)), Holder::https(&node.host), Holder::Issuer];
+        for (name, holder) in ["node", "api", "issuer"].into_iter().zip(holders) {
+            let issued = authority.issue(&holder, Validity::lasting(lifetime));
+            write_certificate(
+                &folder,
+                name,
+                &issued.with_context(|| format!("cannot issue {name}.crt of {}", node.name))?,
+            )?;
+        }
+        let config = node_config(cluster, node, member);
         config.check().map_err(|(key, problem)| anyhow::anyhow!("{key}: {problem}"))?;
         let text = config_text(&config)?;
         write_file(&folder.join(FILE_NAME), &text, 0o644)?;
-        let data = folder.join("data");
-        make_directory(&data)?;
-        write_file(&data.join(FIRST_START), FIRST_START_TEXT, 0o600)?;
+        make_directory(&folder.join("data"))?;
     }
     Ok(())
 }
@@ -231,29 +285,10 @@ fn admin_env(endpoints: &[&str]) -> String {
     )
 }
 
-fn node_config(
-    cluster: &ClusterId,
-    node: &NodeSpec,
-    member: &MemberConfig,
-    members: &[MemberConfig],
-    settings: ClusterSettings,
-) -> Config {
+fn node_config(cluster: &ClusterConfig, node: &NodeSpec, member: &MemberConfig) -> Config {
     let listen = listen_ip(&node.host);
     Config {
-        cluster: ClusterConfig {
-            limits: LimitsConfig::default(),
-            joining: false,
-            id: cluster.to_string(),
-            key_bytes_max: settings.key_bytes_max,
-            value_bytes_max: settings.value_bytes_max,
-            election_timeout_ms: settings.election_timeout_ms,
-            heartbeat_interval_ms: settings.heartbeat_interval_ms,
-            lease_reads: false,
-            quota_mib: None,
-            compact_revisions: None,
-            compact_age: None,
-            members: members.to_vec(),
-        },
+        cluster: cluster.clone(),
         node: NodeConfig {
             id: member.id,
             data_dir: PathBuf::from("data"),
@@ -300,8 +335,13 @@ pub(crate) fn joining_files_for(
     };
     let (client, peer) = (listen(&member.client)?, listen(&member.peer)?);
     let http_port = client.port().max(peer.port()).checked_add(1).context("no port is left for the status page")?;
+    // A configuration names at most seven, and replacing one of seven makes eight. The node learns
+    // of the others when it joins.
+    let mut members: Vec<_> =
+        members.iter().filter(|other| other.id != node).take(6).chain([member]).cloned().collect();
+    members.sort_by_key(|member| member.id);
     let config = Config {
-        cluster: ClusterConfig { joining: true, members: members.to_vec(), ..cluster.clone() },
+        cluster: ClusterConfig { joining: true, members, ..cluster.clone() },
         node: NodeConfig {
             id: member.id,
             data_dir: PathBuf::from("data"),
@@ -324,7 +364,8 @@ pub(crate) fn joining_files_for(
 
 /// Loopback hosts listen on loopback only, others on all addresses. A name may have addresses of
 /// both families, so it listens on both.
-fn listen_ip(host: &str) -> IpAddr {
+#[must_use]
+pub fn listen_ip(host: &str) -> IpAddr {
     let bare = host.trim_start_matches('[').trim_end_matches(']');
     match bare.parse::<IpAddr>() {
         Ok(address) if address.is_loopback() => address,
@@ -349,11 +390,6 @@ fn config_text(config: &Config) -> anyhow::Result<String> {
         "# The configuration of one raftkv node. Every key is explained in deploy/raftkv.toml.\n\
          # [cluster] must be the same on every node; everything else is this node's own.\n\n{body}"
     ))
-}
-
-fn write_pair(folder: &Path, name: &str, authority: &Authority, issued: &IssuedCertificate) -> anyhow::Result<()> {
-    write_file(&folder.join("ca.crt"), authority.certificate_pem(), 0o644)?;
-    write_certificate(folder, name, issued)
 }
 
 fn write_certificate(folder: &Path, name: &str, issued: &IssuedCertificate) -> anyhow::Result<()> {

@@ -22,13 +22,18 @@
 //! Each thread owns its data, and threads communicate through channels. The driver never waits for
 //! another thread.
 
+use crate::admin::Admin;
 use crate::applied::AppliedEntries;
 use crate::apply_thread::{ApplyThread, StateJob, run_loader};
+use crate::certificates::Certificates;
 use crate::clock::{Clock, Freshness};
 use crate::config::{Config, check_new_address};
 use crate::data_directory::{Recovered, open_data_directory};
-use crate::doors::http::{ApiListener, HttpDoor, Shown, compare_states};
+use crate::divergence::Comparisons;
+use crate::doors::caller::Caller;
+use crate::doors::http::{ApiListener, HttpDoor, Shown};
 use crate::doors::quic::QuicDoor;
+use crate::downloads::Downloads;
 use crate::failure::FailureReporter;
 use crate::host::ThreadHost;
 use crate::http::{self, StatusPage};
@@ -69,9 +74,10 @@ use storage::identity::DataDirectory;
 use storage::wal::LogStore;
 use storage::wal::disk::RealDisk;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinSet;
 use transport::{
-    ClientLimits, ClientListener, CredentialPaths, Credentials, FetchConfig, Inbound, InboundHandler, PeerConfig,
-    PeerLimits, PeerLinks, SnapshotClient, certificate_expiry, https_config_trusting,
+    ClientLimits, ClientListener, Credentials, FetchConfig, Inbound, InboundHandler, PeerConfig, PeerLimits, PeerLinks,
+    SnapshotClient,
 };
 
 /// Several threads serve reads, because a read may wait for the disk.
@@ -91,6 +97,7 @@ pub struct Server {
     role: watch::Receiver<Option<Changed>>,
     failures: mpsc::UnboundedReceiver<FatalError>,
     threads: Vec<JoinHandle<()>>,
+    tasks: JoinSet<()>,
     links: Arc<PeerLinks>,
     listener: ClientListener,
     http: Option<oneshot::Sender<()>>,
@@ -112,7 +119,8 @@ impl Server {
     /// See [`StartError`]. Each error names its cause and the next step, and
     /// [`StartError::exit_status`] gives the exit code.
     pub async fn start(config: Config, observer: Box<dyn Observer>) -> Result<Server, StartError> {
-        let credentials = load_credentials(&config)?;
+        let certificates = Arc::new(Certificates::load(&config)?);
+        let credentials = certificates.credentials().clone();
         check_ports(&config)?;
         let (config, recovered) =
             tokio::task::spawn_blocking(move || open_data_directory(&config).map(|recovered| (config, recovered)))
@@ -124,8 +132,7 @@ impl Server {
         let (inbox, mail) = Inbox::new();
         let (role, role_changes) = watch::channel(None);
         let leader_news = LeaderNews::new(role_changes.clone());
-        let expires = credentials.expires_unix_seconds();
-        let parts = Parts::new(&config, &recovered, clock, inbox.clone(), failures.clone(), leader_news, expires);
+        let parts = Parts::new(&config, &recovered, clock, inbox.clone(), failures.clone(), leader_news, certificates);
 
         warn_of_addresses(&parts.members.view());
 
@@ -133,23 +140,26 @@ impl Server {
             .map_err(|source| StartError::Directory { path: recovered.outgoing.clone(), source })?;
         let links = Arc::new(start_links(&config, &credentials, &parts, inbox.clone(), snapshots, metrics.clone())?);
         parts.removal.listen(links.reception());
-        let listener = start_listener(&config, &credentials, &parts)?;
+        let admin = Arc::new(Admin {
+            caller: Caller::new(parts.service.clone(), credentials.clone(), role_changes.clone()),
+            downloads: Downloads::new(recovered.outgoing.clone()),
+            comparisons: Comparisons::default(),
+            metrics: metrics.clone(),
+            log: recovered.log.reader(),
+            disk: recovered.disk.clone(),
+        });
+        let listener = start_listener(&config, &credentials, admin.clone())?;
         let shown = Arc::new(Shown {
             log: recovered.log.reader(),
             metrics: metrics.clone(),
             links: links.clone(),
             udp_ports: [config.listen_client().port(), config.listen_peer().port()],
-            certificates_expire: certificates_expire(&config)?,
         });
         let page = StatusPage { host: parts.service.host().clone(), shown: shown.clone() };
         let http = start_http(&config, page).await?;
         let api = start_api(&config, &credentials, &parts, role_changes.clone(), shown).await?;
-        let compared =
-            compare_states(parts.service.clone(), credentials.clone(), role_changes.clone(), metrics.clone());
-        tokio::spawn(compared);
 
-        let Recovered { directory, log, state, shared, store, restored, intent, repair, peers, outgoing: _ } =
-            recovered;
+        let Recovered { directory, log, state, shared, store, restored, intent, repair, peers, .. } = recovered;
         let to_reclaim = shared.clone();
         let (logs, log_jobs) = unbounded::<LogJob>();
         let (states, state_jobs) = unbounded::<StateJob>();
@@ -248,6 +258,7 @@ impl Server {
             role: role_changes,
             failures: failed,
             threads,
+            tasks: admin.start_tasks(links.clone()),
             links,
             listener,
             http,
@@ -313,6 +324,7 @@ impl Server {
     /// # Errors
     /// When a thread has failed. Everything acknowledged is on disk all the same.
     pub async fn stop(mut self) -> Result<(), FatalError> {
+        self.tasks.shutdown().await;
         self.hand_over().await;
         if let Some(http) = self.http.take() {
             // The status page may have failed already.
@@ -387,17 +399,22 @@ impl Parts {
         inbox: Inbox,
         failures: FailureReporter,
         leader_news: LeaderNews,
-        certificate_expires: u64,
+        certificates: Arc<Certificates>,
     ) -> Parts {
         let (reads, read_jobs) = unbounded();
         let freshness = Arc::new(Freshness::new(clock));
         // The membership in the state. The driver reports newer ones when it starts.
         let membership = &recovered.restored.membership;
-        let members = Arc::new(Members::new(NodeId(config.node.id), MemberDirectory::founding(config), membership));
+        let members = Arc::new(Members::with_moves(
+            NodeId(config.node.id),
+            MemberDirectory::founding(config),
+            membership,
+            recovered.moves.clone(),
+        ));
         let removal = Arc::new(Removal::new(members.clone()));
         let reporter = Arc::new(StatusReporter::new(
             config,
-            certificate_expires,
+            certificates.credentials().clone(),
             removal.clone(),
             inbox.clone(),
             reads.clone(),
@@ -422,6 +439,7 @@ impl Parts {
             passwords: Passwords::default(),
             request_times: RequestTimes::new(),
             cluster: config.cluster.clone(),
+            certificates,
             runtime,
             long_reads: Arc::new(long_reads),
         };
@@ -438,22 +456,6 @@ fn warn_of_addresses(view: &MemberView) {
                 tracing::warn!(member = member.name, problem, "see \"Addresses\" in docs/operations.md");
             }
         }
-    }
-}
-
-fn load_credentials(config: &Config) -> Result<Credentials, StartError> {
-    let paths = CredentialPaths {
-        authority: config.tls.ca.clone(),
-        certificate: config.tls.cert.clone(),
-        key: config.tls.key.clone(),
-    };
-    let credentials = Credentials::load(&paths)?;
-    let found = credentials.identity().to_string();
-    let expected = format!("raftkv://{}/node/{}", config.cluster.id, config.node.id);
-    if found == expected {
-        Ok(credentials)
-    } else {
-        Err(StartError::OtherIdentity { path: config.tls.cert.clone(), found, expected })
     }
 }
 
@@ -546,25 +548,15 @@ fn cause_of(error: &transport::StartError) -> String {
     }
 }
 
-fn start_listener(config: &Config, credentials: &Credentials, parts: &Parts) -> Result<ClientListener, StartError> {
+fn start_listener(config: &Config, credentials: &Credentials, admin: Arc<Admin>) -> Result<ClientListener, StartError> {
     let limits = ClientLimits {
         key_bytes_max: bytes(config.cluster.key_bytes_max),
         value_bytes_max: bytes(config.cluster.value_bytes_max),
         ..ClientLimits::default()
     };
-    ClientListener::start(config.listen_client(), credentials, limits, Arc::new(QuicDoor(parts.service.clone())))
-        .map_err(|error| StartError::Listen {
-            address: config.listen_client(),
-            what: "node.listen_client, UDP",
-            cause: cause_of(&error),
-        })
-}
-
-/// When the certificates of this node expire, by their names for people.
-fn certificates_expire(config: &Config) -> Result<Vec<(&'static str, u64)>, StartError> {
-    let api = config.node.listen_api.map(|_| ("api", &config.tls.api_cert));
-    let certificates = [("node", &config.tls.cert), ("ca", &config.tls.ca)].into_iter().chain(api);
-    certificates.map(|(name, path)| Ok((name, certificate_expiry(path)?))).collect()
+    ClientListener::start(config.listen_client(), credentials, limits, Arc::new(QuicDoor(admin))).map_err(|error| {
+        StartError::Listen { address: config.listen_client(), what: "node.listen_client, UDP", cause: cause_of(&error) }
+    })
 }
 
 async fn start_http(config: &Config, page: StatusPage) -> Result<Option<oneshot::Sender<()>>, StartError> {
@@ -590,13 +582,9 @@ async fn start_api(
     role: watch::Receiver<Option<Changed>>,
     shown: Arc<Shown>,
 ) -> Result<Option<ApiListener>, StartError> {
-    let Some(address) = config.node.listen_api else { return Ok(None) };
-    let paths = CredentialPaths {
-        authority: config.tls.ca.clone(),
-        certificate: config.tls.api_cert.clone(),
-        key: config.tls.api_key.clone(),
+    let Some((address, tls)) = config.node.listen_api.zip(parts.service.host().certificates.https()) else {
+        return Ok(None);
     };
-    let tls = https_config_trusting(&paths, config.tls.api_client_ca.as_deref())?;
     let listener = match tokio::net::TcpListener::bind(address).await {
         // As on the other ports, `[::]` is IPv4 alone on a machine without IPv6.
         Err(error) if address.ip().is_unspecified() && Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) => {

@@ -2,6 +2,7 @@
 //! only the process knows.
 
 use crate::applied::AppliedEntries;
+use crate::certificates::Certificates;
 use crate::clock::Freshness;
 use crate::config::{ClusterConfig, MemberConfig};
 use crate::failure::FailureReporter;
@@ -63,6 +64,8 @@ pub(crate) struct ServerHost {
     pub(crate) request_times: RequestTimes,
     /// The settings that all nodes share.
     pub(crate) cluster: ClusterConfig,
+    /// The node's certificates.
+    pub(crate) certificates: Arc<Certificates>,
     /// Where scans and watches run.
     pub(crate) runtime: tokio::runtime::Handle,
 }

@@ -100,7 +100,7 @@ impl SnapshotSource for LocalSnapshots {
     }
 }
 
-fn remove(directory: &Path) {
+pub(crate) fn remove(directory: &Path) {
     if let Err(error) = std::fs::remove_dir_all(directory)
         && error.kind() != std::io::ErrorKind::NotFound
     {

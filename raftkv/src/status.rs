@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use storage::state::RocksStatistics;
 use tokio::sync::oneshot;
+use transport::Credentials;
 use transport::proto::client as wire;
 
 /// A node's status at one moment.
@@ -107,7 +108,7 @@ pub(crate) struct StatusReporter {
     cluster: String,
     own: MemberConfig,
     data_dir: PathBuf,
-    certificate_expires: u64,
+    credentials: Credentials,
     removal: Arc<Removal>,
     inbox: Inbox,
     reads: Sender<Vec<ReadWaiter>>,
@@ -119,7 +120,7 @@ impl StatusReporter {
     /// A reporter for the node with this configuration.
     pub(crate) fn new(
         config: &Config,
-        certificate_expires: u64,
+        credentials: Credentials,
         removal: Arc<Removal>,
         inbox: Inbox,
         reads: Sender<Vec<ReadWaiter>>,
@@ -129,7 +130,7 @@ impl StatusReporter {
             cluster: config.cluster.id.clone(),
             own: config.own_member().clone(),
             data_dir: config.node.data_dir.clone(),
-            certificate_expires,
+            credentials,
             removal,
             inbox,
             reads,
@@ -228,7 +229,7 @@ impl StatusReporter {
             lost_logs: driver.peers.iter().filter(|peer| peer.lost).map(|peer| peer.id.0).collect(),
             format: driver.format,
             disk_free_bytes: disk_free_bytes(&self.data_dir).unwrap_or(0),
-            certificate_expires: self.certificate_expires,
+            certificate_expires: self.credentials.expires_unix_seconds(),
         }
     }
 }

@@ -55,22 +55,27 @@ fn sample_configuration_is_taken_by_the_server_and_says_the_defaults() {
 }
 
 #[test]
-fn unit_verifies_without_a_word() {
+fn units_verify_without_a_word() {
+    verify("raftkv.service");
+    verify("raftkv-backup.service");
+}
+
+fn verify(name: &str) {
     let directory = tempfile::tempdir().expect("a temporary directory can be made");
     // systemd checks that the program of a unit exists. The server is not installed where the tests
     // run, so the path is replaced.
-    let unit = fs::read_to_string(deploy("raftkv.service")).expect("the unit is readable");
+    let unit = fs::read_to_string(deploy(name)).expect("the unit is readable");
     assert_eq!(unit.matches(INSTALLED_SERVER).count(), 1, "the unit starts {INSTALLED_SERVER} in one place");
-    let copy = directory.path().join("raftkv.service");
+    let copy = directory.path().join(name);
     fs::write(&copy, unit.replace(INSTALLED_SERVER, env!("CARGO_BIN_EXE_raftkv"))).expect("the copy is writable");
 
     let Some(output) = run(Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(&copy)) else { return };
     let words = text_of(&output);
-    assert!(output.status.success(), "systemd-analyze verify refuses deploy/raftkv.service:\n{words}");
+    assert!(output.status.success(), "systemd-analyze verify refuses deploy/{name}:\n{words}");
     // To systemd, a misspelt setting is only a warning, so look at the output as well. It also
     // contains warnings about other units of the machine.
     let about_us: Vec<&str> = words.lines().filter(|line| line.contains("raftkv")).collect();
-    assert!(about_us.is_empty(), "systemd-analyze verify warns about deploy/raftkv.service:\n{}", about_us.join("\n"));
+    assert!(about_us.is_empty(), "systemd-analyze verify warns about deploy/{name}:\n{}", about_us.join("\n"));
 }
 
 #[test]

@@ -8,6 +8,7 @@
 //! raftkv → replica → storage, raft, the messages of transport        sim → replica
 //! raftkv → client, for what it shares with the command line, such as the notation of the HTTP API
 //! raftkv, raftkv-cli → etcd-api, the messages of etcd's clients
+//! raftkv, raftkv-cli → backup, the format of snapshot files
 //! ```
 //!
 //! Arrows are normal and build dependencies. Tests may depend on any crate. Only the core may not:
@@ -25,12 +26,21 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("raftkv-storage", &["raftkv-raft"]),
     ("raftkv-transport", &["raftkv-raft"]),
     ("raftkv-client", &["raftkv-transport"]),
-    ("raftkv-cli", &["raftkv-client", "raftkv-etcd-api"]),
+    ("raftkv-backup", &[]),
+    ("raftkv-cli", &["raftkv-backup", "raftkv-client", "raftkv-etcd-api"]),
     ("raftkv-replica", &["raftkv-raft", "raftkv-storage", "raftkv-transport"]),
     ("raftkv-etcd-api", &[]),
     (
         "raftkv",
-        &["raftkv-client", "raftkv-etcd-api", "raftkv-raft", "raftkv-replica", "raftkv-storage", "raftkv-transport"],
+        &[
+            "raftkv-backup",
+            "raftkv-client",
+            "raftkv-etcd-api",
+            "raftkv-raft",
+            "raftkv-replica",
+            "raftkv-storage",
+            "raftkv-transport",
+        ],
     ),
 ];
 

@@ -225,7 +225,7 @@ async fn without_a_majority_requests_are_refused_as_unavailable() {
         status["leader"].is_null().then_some(())
     })
     .await;
-    let (_, token, _) = client::token::new_token();
+    let (_, token, _) = client::token::TokenRow::create("ci".into(), common::DEADLINE);
     let with_token = Request::get("/v1/kv/a").header("authorization", format!("Bearer {token}"));
     let (put, range, get) = tokio::join!(
         send(&cluster, node, "PUT", "/v1/kv/a", &[], b"1"),
@@ -418,8 +418,7 @@ async fn a_token_replaces_the_certificate_until_it_is_revoked() {
     let mut cluster = Cluster::start(3).await;
     cluster.agreed_leader().await;
     let admin = cluster.client();
-    let (id, token, sha256) = client::token::new_token();
-    let row = client::token::TokenRow { name: "ci".into(), created_by: "test".into(), expires: 0, sha256 };
+    let (id, token, row) = client::token::TokenRow::create("ci".into(), common::DEADLINE);
     admin.put((client::token::key_of(&id), serde_json::to_vec(&row).unwrap())).await.unwrap();
     let ask = |node, token: &str| {
         let request = Request::put("/v1/kv/a").header("authorization", format!("Bearer {token}"));

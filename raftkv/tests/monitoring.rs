@@ -81,6 +81,11 @@ async fn each_alert_fires_in_its_trouble() {
     change_state(&cluster.nodes[follower]);
     cluster.nodes[follower].start();
     sees("RaftkvStatesDiffer").await;
+    assert_eq!(cluster.nodes[follower].wait().code(), Some(9));
+    let repair = Command::new(RAFTKV).args(["repair", "--dir"]).arg(&cluster.nodes[follower].folder).output().unwrap();
+    assert!(repair.status.success(), "{}", stderr(&repair));
+    cluster.nodes[follower].start();
+    eventually("its vote", async || cluster.nodes[follower].status().await.filter(|it| it.standing == "voter")).await;
 
     // The disks of all nodes are slow.
     let slow = "fdatasync:delay_enter=600000";

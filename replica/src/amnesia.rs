@@ -164,6 +164,7 @@ impl Loss {
             | StartError::NoPeers { .. }
             | StartError::Removed { .. }
             | StartError::DamagedTooOften { .. }
+            | StartError::Diverged { .. }
             | StartError::Listen { .. }
             | StartError::Thread(_) => None,
         }
@@ -179,6 +180,7 @@ impl Loss {
             | FatalError::State(_)
             | FatalError::Install(_)
             | FatalError::Marker { .. }
+            | FatalError::Diverged { .. }
             | FatalError::Removed { .. }
             | FatalError::Panicked { .. } => None,
         }

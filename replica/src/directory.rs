@@ -18,6 +18,9 @@ use bytes::Bytes;
 use prost::Message as _;
 use raft::{Membership, NodeId};
 
+/// Member numbers in one epoch (`docs/decisions/0015-backup-and-recovery.md`).
+const EPOCH_NUMBERS: u64 = 1000;
+
 /// See the module.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct MemberDirectory {
@@ -86,6 +89,20 @@ impl MemberDirectory {
     #[must_use]
     pub fn is_removed(&self, id: NodeId, membership: &Membership) -> bool {
         id.0 <= self.id_max && !membership.is_empty() && !membership.contains(id)
+    }
+
+    /// The cluster's epoch. It rises with each recovery from a lost majority.
+    #[must_use]
+    pub fn epoch(&self) -> u64 {
+        self.id_max / EPOCH_NUMBERS
+    }
+
+    /// The directory of the next epoch, with one member. Every other node counts as removed, even
+    /// one that this directory has not heard of.
+    #[must_use]
+    pub fn next_epoch(&self, survivor: DirectoryMember) -> MemberDirectory {
+        let id_max = (self.id_max.max(survivor.id) + EPOCH_NUMBERS / 2).next_multiple_of(EPOCH_NUMBERS);
+        MemberDirectory { id_max, members: vec![survivor] }
     }
 
     /// Adds a member. Its number must be higher than all before.

@@ -171,6 +171,14 @@ pub enum StartError {
     /// A thread cannot be started.
     #[error("cannot start a thread: {0}")]
     Thread(io::Error),
+    /// The node has stopped because a majority of the voters agreed on another state.
+    #[error(
+        "{finding}, so the node does not start; `raftkv repair` keeps its files and fetches a good state: see \"Nodes that hold different states\" in docs/operations.md"
+    )]
+    Diverged {
+        /// The result of the comparison.
+        finding: String,
+    },
 }
 
 impl StartError {
@@ -197,6 +205,7 @@ impl StartError {
             StartError::Store(StoreError::State { source: StateError::UnknownFormat { .. }, .. }) => UNSAFE,
             StartError::LogMissing { .. }
             | StartError::Gap { .. }
+            | StartError::Diverged { .. }
             | StartError::LogBehindState { .. }
             | StartError::NeverStarted { .. }
             | StartError::DamagedTooOften { .. } => CORRUPTION,

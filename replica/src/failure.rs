@@ -37,6 +37,14 @@ pub enum FatalError {
         /// This node.
         node: NodeId,
     },
+    /// A majority of the voters agrees on another state.
+    #[error(
+        "{finding}, so the node stops; `raftkv repair` keeps its files and fetches a good state: see \"Nodes that hold different states\" in docs/operations.md"
+    )]
+    Diverged {
+        /// The result of the comparison.
+        finding: String,
+    },
     /// A thread panicked, because an invariant did not hold.
     #[error("the {thread} thread panicked, so the node stops; this is a bug, please report it with the lines above")]
     Panicked {
@@ -53,6 +61,7 @@ impl FatalError {
             FatalError::Log(error) if log_failure_is_damage(error) => CORRUPTION,
             FatalError::State(error) if state_is_damaged(error) => CORRUPTION,
             FatalError::State(StateError::UnknownFormat { .. } | StateError::UnknownFeature { .. }) => UNSAFE,
+            FatalError::Diverged { .. } => CORRUPTION,
             FatalError::Removed { .. } => SUCCESS,
             FatalError::Log(_)
             | FatalError::State(_)

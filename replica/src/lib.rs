@@ -32,6 +32,7 @@ pub mod log_worker;
 pub mod login;
 pub mod marker;
 pub mod members;
+pub mod moves;
 pub mod peers;
 pub mod recovery;
 pub mod requests;

@@ -22,6 +22,11 @@ impl Marker {
         Marker { disk, name }
     }
 
+    /// Marks a node whose state differs from that of a majority. Its text is the finding.
+    pub fn diverged(data_dir: Arc<dyn Disk>) -> Marker {
+        Marker::new(data_dir, "DIVERGED")
+    }
+
     /// The file, for messages.
     #[must_use]
     pub fn path(&self) -> PathBuf {

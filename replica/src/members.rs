@@ -6,9 +6,10 @@
 //! until then (thesis §4.2.2).
 
 use crate::directory::MemberDirectory;
+use crate::moves::{Addresses, Move};
 use raft::{Membership, NodeId};
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use transport::PeerSet;
 use transport::proto::client as wire;
 
@@ -113,13 +114,58 @@ pub struct Members {
     own: NodeId,
     founding: MemberDirectory,
     view: RwLock<Arc<MemberView>>,
+    moves: Mutex<Moves>,
+}
+
+/// Addresses that were given offline: see [`crate::moves`].
+#[derive(Debug, Clone, Default)]
+pub struct Moves {
+    /// Those that the cluster has not committed yet.
+    pub open: Vec<Move>,
+    /// The members whose addresses they override.
+    pub overridden: Vec<NodeId>,
+}
+
+impl Moves {
+    fn apply(&mut self, mut view: MemberView) -> Arc<MemberView> {
+        self.overridden.clear();
+        for (id, member) in &mut view.members {
+            let Some(Move { to, .. }) = self.open.iter().find(|open| open.is_due_for(member)) else { continue };
+            (member.client_address, member.peer_address) = (to.client.clone(), to.peer.clone());
+            view.peers.members.insert(*id, to.peer.clone());
+            self.overridden.push(*id);
+        }
+        Arc::new(view)
+    }
 }
 
 impl Members {
     /// Starts with the membership from the disk.
     pub fn new(own: NodeId, founding: MemberDirectory, membership: &Membership) -> Members {
-        let view = MemberView::new(own, membership, membership, &founding);
-        Members { own, founding, view: RwLock::new(Arc::new(view)) }
+        Members::with_moves(own, founding, membership, Vec::new())
+    }
+
+    /// The same, with addresses that were given offline.
+    pub fn with_moves(own: NodeId, founding: MemberDirectory, membership: &Membership, open: Vec<Move>) -> Members {
+        let mut moves = Moves { open, overridden: Vec::new() };
+        let view = moves.apply(MemberView::new(own, membership, membership, &founding));
+        Members { own, founding, view: RwLock::new(view), moves: Mutex::new(moves) }
+    }
+
+    /// The addresses that were given offline.
+    pub fn moves(&self) -> Moves {
+        self.lock_moves().clone()
+    }
+
+    /// This node has caught up, so a name that it does not know is no member's.
+    pub fn forget_moves_of_strangers(&self) {
+        let mut moves = self.lock_moves();
+        let view = self.view();
+        moves.open.retain(|open| view.members.values().any(|member| member.name == open.name));
+    }
+
+    fn lock_moves(&self) -> MutexGuard<'_, Moves> {
+        self.moves.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// This node.
@@ -139,7 +185,13 @@ impl Members {
 
     /// The membership in effect or the committed one has changed.
     pub fn follow(&self, effective: &Membership, committed: &Membership) -> Arc<MemberView> {
-        let view = Arc::new(MemberView::new(self.own, effective, committed, &self.founding));
+        let (view, mut moves) = (MemberView::new(self.own, effective, committed, &self.founding), self.lock_moves());
+        moves.open.retain_mut(|open| {
+            let Some(member) = view.members.values().find(|member| member.name == open.name) else { return true };
+            open.from.get_or_insert_with(|| Addresses::of(member));
+            open.is_due_for(member) || effective != committed
+        });
+        let view = moves.apply(view);
         *self.view.write().unwrap_or_else(PoisonError::into_inner) = view.clone();
         view
     }

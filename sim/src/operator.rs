@@ -213,6 +213,7 @@ fn asked_for(edits: &[MemberEdit]) -> MembershipChange {
         MemberEdit::Promote(id) => (*id, MemberRole::Voter),
         MemberEdit::Demote(id) => (*id, MemberRole::Learner),
         MemberEdit::Remove(id) => (*id, MemberRole::Removed),
+        MemberEdit::Update { .. } => unreachable!("simulated nodes have no addresses to change"),
     };
     MembershipChange { roles: edits.iter().map(role).collect(), context: None }
 }

@@ -74,6 +74,7 @@ impl World {
             FatalError::Install(_)
             | FatalError::Log(_)
             | FatalError::Marker { .. }
+            | FatalError::Diverged { .. }
             | FatalError::Removed { .. }
             | FatalError::Panicked { .. } => false,
         };

@@ -6,7 +6,7 @@ mod state_support;
 
 use bytes::Bytes;
 use raftkv_storage::command::{Command, KeyRange, LeaseBinding, LeaseLimits, Put};
-use raftkv_storage::state::{CommandOutcome, Engine, LeaseStatus, MemoryEngine, RocksEngine, StateMachine};
+use raftkv_storage::state::{CommandOutcome, Engine, LeaseStatus, MemoryEngine, NewStart, RocksEngine, StateMachine};
 use state_support::{NO_LIMITS, apply_at, one_at, only, open, plain, rocks, small_options};
 
 const LIMITS: LeaseLimits = LeaseLimits { leases_max: 100, keys_max: 3 };
@@ -279,4 +279,21 @@ fn the_time_to_live_of_a_lease_is_hashed() {
         machine.state_hash()
     };
     assert_ne!(hash(100), hash(101));
+}
+
+#[test]
+fn a_new_start_gives_every_lease_its_whole_time_to_live() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut machine = rocks(&folder.path().join("db"));
+    one_at(&mut machine, 1_000, grant(1, 10_000));
+    one_at(&mut machine, 10_000, bound(b"key", 1));
+    let (applied, directory) = (machine.applied(), machine.reader().engine().directory().to_owned());
+    let position = raft::LogPosition { term: raft::Term(applied.term.0 + 1), index: applied.index.next() };
+    let membership = machine.membership().clone();
+    let start = NewStart { cluster: "new".to_owned(), membership, position, margin: 100, compact: false };
+    assert_eq!(machine.start_anew(&start).unwrap(), 102);
+
+    let machine = StateMachine::open_existing(RocksEngine::open(&directory, &small_options()).unwrap()).unwrap();
+    assert_eq!((machine.cluster(), machine.applied(), machine.next_expiry_ms()), ("new", position, Some(20_000)));
+    assert_eq!(lease_keys(&machine, 1), [&b"key"[..]]);
 }

@@ -72,7 +72,7 @@ pub(crate) fn fault_of_ours(alert: u8) -> &'static str {
 pub(crate) fn explain_rejected_peer(alert: u8, detail: &str) -> String {
     let advice = match alert {
         UNKNOWN_CA | DECRYPT_ERROR => "; check the address and the CA file",
-        CERTIFICATE_EXPIRED => "; issue it a new one or set the clock",
+        CERTIFICATE_EXPIRED => "; set the clock, or renew it: raftkv-cli cert renew --ca DIR",
         _ => "",
     };
     format!("{}{advice} (alert {alert}: {detail})", fault_of_peer(alert))
@@ -82,7 +82,7 @@ pub(crate) fn explain_rejected_peer(alert: u8, detail: &str) -> String {
 pub(crate) fn explain_rejected_us(alert: u8, detail: &str) -> String {
     let advice = match alert {
         UNKNOWN_CA | DECRYPT_ERROR => "; use one of its own cluster",
-        CERTIFICATE_EXPIRED => "; issue a new one or set the clock",
+        CERTIFICATE_EXPIRED => "; set the clock, or renew it: raftkv-cli cert renew --ca DIR",
         CERTIFICATE_REQUIRED => "; give certificate and key",
         BAD_CERTIFICATE | UNSUPPORTED_CERTIFICATE | CERTIFICATE_REVOKED | CERTIFICATE_UNKNOWN | ACCESS_DENIED => {
             "; issue one with its cluster's authority"

@@ -10,6 +10,7 @@
 //! was not yet handed to QUIC is withdrawn and never leaves. So an overloaded node or network
 //! leaves few calls in doubt. This file never repeats a request.
 
+use crate::admin::{self, AdminError};
 use crate::dial::{self, TimeLimit, hello_reply, hello_write_error};
 use crate::error::{ConnectError, Refusal, RefusalCode};
 use crate::frame::{FrameError, FrameReader, put_frame};
@@ -19,7 +20,7 @@ use crate::quic;
 use crate::request::{Request, Response, kind};
 use crate::tls::{self, Credentials, Negotiated, Protocol};
 use crate::watch_stream::{WatchError, WatchStream};
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use prost::Message as _;
 use quinn::{Connection, Endpoint, SendStream};
 use std::collections::{HashMap, VecDeque};
@@ -182,7 +183,13 @@ impl ClientConnection {
         let limit = TimeLimit::new(timeout);
         let remotes = limit.run(address, dial::resolve(address)).await?;
         let attempt = |remote| ClientConnection::connect_one(address, remote, credentials);
-        dial::side_by_side(address, &remotes, limit, attempt).await
+        let used = credentials.current();
+        match dial::side_by_side(address, &remotes, limit, attempt).await {
+            Err(ConnectError::Tls { .. }) if credentials.reload(&used) => {
+                dial::side_by_side(address, &remotes, limit, attempt).await
+            }
+            outcome => outcome,
+        }
     }
 
     async fn connect_one(
@@ -343,6 +350,16 @@ impl ClientConnection {
         outcome.unwrap_or_else(|_| {
             Err(CallError::OutcomeUnknown { cause: "the connection was closed on this side".to_owned() })
         })
+    }
+
+    /// Sends a maintenance request, and returns its encoded reply. Waits as long as the connection
+    /// lives.
+    ///
+    /// # Errors
+    /// When the node refuses it, or the connection ends.
+    pub async fn admin(&self, request: &crate::proto::admin::Request) -> Result<Bytes, AdminError> {
+        let (send, receive) = self.inner.connection.open_bi().await.map_err(admin::broken)?;
+        admin::exchange(send, FrameReader::new(receive), request).await
     }
 
     /// Starts a scan on a stream of its own.

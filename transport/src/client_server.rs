@@ -29,12 +29,15 @@
 //! stored. A body that does not decode, or that has an unknown kind, gets an error reply with its
 //! number. In both cases the stream continues. An unknown envelope version ends the connection.
 
+use crate::admin::{self, AdminReply};
 use crate::answer_stream::Unread;
+use crate::certificate::Certificate;
 use crate::client_stream::{self, Greeted};
 use crate::dial::HELLO_BYTES_MAX;
+use crate::enrolment::{ENROLMENTS_MAX, Newcomer};
 use crate::error::{Refusal, RefusalCode};
 use crate::frame::{Frame, FrameReader, put_frame};
-use crate::identity::{ClusterId, Identity, Role};
+use crate::identity::{Identity, Role};
 use crate::peer::StartError;
 use crate::proto::client as wire;
 use crate::quic::{self, Acceptor};
@@ -48,7 +51,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 pub use crate::answer_stream::AnswerClosed;
 pub use crate::client_stream::{Interest, Responder, ScanResponder};
@@ -72,6 +75,17 @@ pub trait ClientService: Send + Sync + 'static {
 
     /// Handles one watch. The service answers through the responder from a task of its own.
     fn watch(&self, client: &Identity, request: wire::WatchRequest, responder: WatchResponder);
+
+    /// Handles one maintenance request. By default, refuses it.
+    fn admin(&self, _client: &Identity, _request: crate::proto::admin::Request) -> AdminReply {
+        admin::unsupported()
+    }
+
+    /// Handles the request of a program that has a token and no certificate. By default, refuses
+    /// it.
+    fn enrol(&self, _request: crate::proto::admin::EnrolRequest) -> AdminReply {
+        admin::unsupported()
+    }
 }
 
 /// The most watches on one connection. QUIC allows this many streams in addition to those for
@@ -146,7 +160,8 @@ impl ClientLimits {
 
 /// Shared by all connections of a listener.
 pub(crate) struct ListenerShared {
-    pub(crate) cluster: ClusterId,
+    credentials: Credentials,
+    enrolments: Arc<Semaphore>,
     pub(crate) limits: ClientLimits,
     pub(crate) service: Arc<dyn ClientService>,
     /// Permits for bytes of requests, on all connections.
@@ -182,8 +197,15 @@ impl ClientListener {
         let request_bytes = Semaphore::new(limits.request_bytes_total_max.max(limits.frame_bytes_max()));
         let watches = Arc::new(Semaphore::new(limits.watches_total_max));
         let unread = Arc::new(Unread::new(limits.not_taken_max, limits.unread_bytes_max));
-        let shared =
-            Arc::new(ListenerShared { cluster: identity.cluster, limits, service, request_bytes, watches, unread });
+        let shared = Arc::new(ListenerShared {
+            credentials: credentials.clone(),
+            enrolments: Arc::new(Semaphore::new(ENROLMENTS_MAX)),
+            limits,
+            service,
+            request_bytes,
+            watches,
+            unread,
+        });
         let acceptor = Acceptor::new("client", limits.connections_max);
         tokio::spawn(run(acceptor, shared, endpoint.clone()));
         Ok(ClientListener { endpoint })
@@ -221,18 +243,38 @@ async fn run(acceptor: Arc<Acceptor>, shared: Arc<ListenerShared>, endpoint: End
         .run(
             endpoint,
             move |connection| greet(greeter.clone(), connection),
-            move |greeted| client_stream::serve_connection(shared.clone(), greeted),
+            move |greeted| serve(shared.clone(), greeted),
         )
         .await;
 }
 
-async fn greet(shared: Arc<ListenerShared>, connection: Connection) -> Result<Greeted, String> {
+/// A connection that was let in.
+enum Admitted {
+    Client(Box<Greeted>),
+    Newcomer(Box<Newcomer>, OwnedSemaphorePermit),
+}
+
+async fn serve(shared: Arc<ListenerShared>, admitted: Admitted) {
+    match admitted {
+        Admitted::Client(greeted) => client_stream::serve_connection(shared, *greeted).await,
+        Admitted::Newcomer(newcomer, _place) => newcomer.serve(&*shared.service).await,
+    }
+}
+
+async fn greet(shared: Arc<ListenerShared>, connection: Connection) -> Result<Admitted, String> {
+    if Newcomer::is_on(&connection) {
+        let place = shared.enrolments.clone().try_acquire_owned().map_err(|_| "too many enrolments at once")?;
+        let authorities = shared.credentials.authorities().iter().map(Certificate::pem).collect();
+        let newcomer = Newcomer::greet(connection, authorities).await;
+        return Ok(Admitted::Newcomer(Box::new(newcomer.map_err(|cause| format!("enrolment: {cause}"))?), place));
+    }
     // Nodes pass requests on to their leader.
-    let outcome = match tls::check_peer(&connection, &shared.cluster, &[Role::Client, Role::Node]) {
-        Ok(client) => hello(&shared, &connection, client).await,
-        Err(refusal) => Err(refusal),
-    };
-    outcome.map_err(|refusal| {
+    let outcome =
+        match tls::check_peer(&connection, &shared.credentials.identity().cluster, &[Role::Client, Role::Node]) {
+            Ok(client) => hello(&shared, &connection, client).await,
+            Err(refusal) => Err(refusal),
+        };
+    outcome.map(|greeted| Admitted::Client(Box::new(greeted))).map_err(|refusal| {
         refusal.close(&connection);
         refusal.reason
     })

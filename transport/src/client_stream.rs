@@ -1,5 +1,6 @@
 //! One client's connection on the node: its streams, and the replies on them.
 
+use crate::admin;
 use crate::answer_stream::{AnswerClosed, AnswerStream};
 use crate::client_server::ListenerShared;
 use crate::error::{Refusal, RefusalCode};
@@ -33,6 +34,8 @@ const WRITTEN_BYTES_MAX: usize = 64 << 10;
 /// A reply to a write is always sent if it is no longer than this.
 const SHORT_ANSWER_BYTES: usize = 4 << 10;
 
+/// Maintenance requests at a time on one connection. Further ones wait.
+const ADMIN_REQUESTS_MAX: usize = 8;
 /// Permits that a request takes in addition to the length of its body.
 const REQUEST_OVERHEAD_BYTES: usize = 128;
 
@@ -57,6 +60,8 @@ struct ConnectionShared {
     reply_bytes: AtomicUsize,
     /// Permits for watches.
     watches: Arc<Semaphore>,
+    /// Permits for maintenance requests.
+    admin: Arc<Semaphore>,
 }
 
 impl ConnectionShared {
@@ -103,6 +108,7 @@ pub(crate) async fn serve_connection(listener: Arc<ListenerShared>, greeted: Gre
         request_bytes: Semaphore::new(limits.request_bytes_max.max(limits.frame_bytes_max() + REQUEST_OVERHEAD_BYTES)),
         reply_bytes: AtomicUsize::new(0),
         watches: Arc::new(Semaphore::new(limits.watches_max)),
+        admin: Arc::new(Semaphore::new(ADMIN_REQUESTS_MAX)),
     });
     tokio::spawn(serve_requests(shared.clone(), connection.clone(), send, reader, None));
     loop {
@@ -118,11 +124,17 @@ pub(crate) async fn serve_connection(listener: Arc<ListenerShared>, greeted: Gre
     }
 }
 
-/// Serves a further stream. Its first frame decides whether it is for requests, a scan or a watch.
+/// Serves a further stream. Its first frame decides what it is for.
 async fn serve_stream(shared: Arc<ConnectionShared>, connection: Connection, send: SendStream, receive: RecvStream) {
     let mut reader = FrameReader::new(receive);
     let limits = &shared.listener.limits;
     match reader.envelope(limits.frame_bytes_max()).await {
+        Ok(Some(envelope)) if envelope.kind == kind::ADMIN => serve_admin(shared, send, reader, envelope).await,
+        // The limit on values may be smaller than a certificate.
+        Err(FrameError::TooLarge { kind: kind::ADMIN, request, length, .. }) => {
+            let envelope = Envelope { length: u32::try_from(length).unwrap_or(u32::MAX), kind: kind::ADMIN, request };
+            serve_admin(shared, send, reader, envelope).await;
+        }
         Ok(Some(Envelope { length, kind: kind::SCAN | kind::WATCH, request }))
             if length as usize > limits.range_bytes_max() =>
         {
@@ -137,6 +149,26 @@ async fn serve_stream(shared: Arc<ConnectionShared>, connection: Connection, sen
         Ok(Some(envelope)) if envelope.kind == kind::SCAN => serve_scan(shared, send, reader, envelope).await,
         Ok(Some(envelope)) if envelope.kind == kind::WATCH => serve_watch(shared, send, reader, envelope).await,
         first => serve_requests(shared, connection, send, reader, Some(first)).await,
+    }
+}
+
+async fn serve_admin(shared: Arc<ConnectionShared>, send: SendStream, mut reader: FrameReader, envelope: Envelope) {
+    if envelope.length as usize > admin::REQUEST_BYTES_MAX {
+        let text = format!("a maintenance request has at most {} bytes", admin::REQUEST_BYTES_MAX);
+        return refuse_stream(send, envelope.request, stream_error(ErrorCode::TooLarge, text)).await;
+    }
+    let place = shared.admin.clone().acquire_owned().await.expect("the semaphore is never closed");
+    let Ok(Ok(frame)) = tokio::time::timeout(BODY_TIMEOUT, reader.body(envelope)).await else { return };
+    let mut stream = AnswerStream::new(send, envelope.request, shared.listener.unread.clone(), vec![place]);
+    let reply = match crate::proto::admin::Request::decode(frame.body) {
+        Ok(request) => tokio::select! {
+            reply = shared.listener.service.admin(&shared.client, request) => reply,
+            () = stream.stopped() => return,
+        },
+        Err(cause) => Err(Box::new(stream_error(ErrorCode::Invalid, format!("the request does not decode: {cause}")))),
+    };
+    if stream.write(&mut admin::reply_frame(envelope.request, reply)).await.is_ok() {
+        stream.finish();
     }
 }
 

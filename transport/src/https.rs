@@ -9,7 +9,7 @@
 //! health checks have none; the server decides what they may do.
 
 use crate::identity::{ClusterId, Identity, IdentityError, Subject};
-use crate::tls::{CredentialPaths, CredentialsError, certificates, certified_key, expiry, provider, read, root_store};
+use crate::tls::{CredentialPaths, CredentialsError, certificates, certified_key, provider, read, root_store};
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use rustls::server::WebPkiClientVerifier;
@@ -28,23 +28,25 @@ const COMMON_NAME_BYTES_MAX: usize = 256;
 /// # Errors
 /// When a file cannot be used. Each error names the file and the next step.
 pub fn https_config(paths: &CredentialPaths) -> Result<Arc<ServerConfig>, CredentialsError> {
-    https_config_trusting(paths, None)
+    https_config_from_pem(paths, [&read(&paths.authority)?, &read(&paths.certificate)?, &read(&paths.key)?], None)
 }
 
-/// Like [`https_config`], and also accepts clients of the authorities in the file `others`.
+/// Like [`https_config`], from the contents of the three files. Also accepts clients of the
+/// authorities in the file `others`.
 ///
 /// # Errors
 /// When a file cannot be used. Each error names the file and the next step.
-pub fn https_config_trusting(
+pub fn https_config_from_pem(
     paths: &CredentialPaths,
-    others: Option<&Path>,
+    [authority, certificate, key]: [&[u8]; 3],
+    others: Option<(&Path, &[u8])>,
 ) -> Result<Arc<ServerConfig>, CredentialsError> {
-    let mut roots = root_store(&paths.authority, &read(&paths.authority)?)?;
-    if let Some(others) = others {
-        Arc::make_mut(&mut roots).roots.extend_from_slice(&root_store(others, &read(others)?)?.roots);
+    let mut roots = root_store(&paths.authority, authority)?;
+    if let Some((path, others)) = others {
+        Arc::make_mut(&mut roots).roots.extend_from_slice(&root_store(path, others)?.roots);
     }
-    let chain = certificates(&paths.certificate, &read(&paths.certificate)?)?;
-    let certified = certified_key(paths, chain, &read(&paths.key)?)?;
+    let chain = certificates(&paths.certificate, certificate)?;
+    let certified = certified_key(paths, chain, key)?;
     let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider().into())
         .allow_unauthenticated()
         .build()
@@ -59,17 +61,6 @@ pub fn https_config_trusting(
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))
-}
-
-/// When the first certificate of a file expires, in seconds since 1970.
-///
-/// # Errors
-/// When the file cannot be used.
-pub fn certificate_expiry(path: &Path) -> Result<u64, CredentialsError> {
-    let chain = certificates(path, &read(path)?)?;
-    let expires = chain.first().and_then(expiry).map(|expires| expires.as_secs());
-    // A file that `https_config` has accepted holds one.
-    Ok(expires.unwrap_or(0))
 }
 
 /// The name of the client that showed these certificates: that of its identity, or without an

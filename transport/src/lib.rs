@@ -7,17 +7,21 @@
 //! tests. A node serves clients with [`ClientListener`], and a client connects with
 //! [`ClientConnection`]. Snapshots have connections of their own ([`SnapshotClient`]).
 
+mod admin;
 mod alert;
 mod answer_stream;
+mod certificate;
 mod client_connection;
 mod client_server;
 mod client_stream;
 mod convert;
 mod dial;
+mod enrolment;
 mod error;
 mod frame;
 mod https;
 mod identity;
+mod key;
 mod log_limit;
 mod memory;
 mod new_directory;
@@ -34,25 +38,32 @@ mod snapshot;
 mod snapshot_client;
 mod snapshot_server;
 mod tls;
+mod verifier;
 mod watch;
 mod watch_stream;
 
+pub use admin::{AdminError, AdminReply};
+pub use certificate::Certificate;
 pub use client_connection::{CALLS_MAX, CallError, ClientConnection, REPLY_BYTES_MAX, ScanError, ScanStream};
 pub use client_server::{
     AnswerClosed, ClientLimits, ClientListener, ClientService, Interest, Responder, ScanResponder,
 };
 pub use convert::{MalformedMessage, decode_message, encode_message};
+pub use enrolment::{EnrolError, enrol};
 pub use error::{ConnectError, RefusalCode};
 pub use frame::{ENVELOPE_BYTES, FRAME_VERSION};
-pub use https::{certificate_expiry, https_client, https_config, https_config_trusting};
+pub use https::{https_client, https_config, https_config_from_pem};
 pub use identity::{ClusterId, Identity, IdentityError, NAME_BYTES_MAX, Role, Subject};
+pub use key::{Algorithm, PrivateKey, PublicKey};
 pub use memory::{Link, MemoryHub, MemoryTransport, Pending};
 pub use new_directory::{NewDirectory, UNFINISHED};
 pub use peer::{
     Inbound, InboundHandler, InboundPermit, PeerConfig, PeerCounts, PeerLimits, PeerLinks, PeerTransport, SendError,
     StartError,
 };
-pub use pki::{AUTHORITY_VALIDITY, Authority, BACKDATED_BY, IssuedCertificate, LEAF_VALIDITY, PkiError, Validity};
+pub use pki::{
+    AUTHORITY_VALIDITY, Authority, BACKDATED_BY, Holder, IssuedCertificate, LEAF_VALIDITY, PkiError, Validity,
+};
 pub use quic::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, IDLE_TIMEOUT};
 pub use raft::NodeId;
 pub use reception::Reception;

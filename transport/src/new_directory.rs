@@ -13,6 +13,8 @@ use std::path::{Path, PathBuf};
 /// was killed. No node can have this name.
 pub const UNFINISHED: &str = "UNFINISHED.tmp";
 
+/// In [`UNFINISHED`] while its contents are moved up.
+const COMPLETE: &str = "COMPLETE.tmp";
 /// A new file system has this folder in its root.
 const LOST_AND_FOUND: &str = "lost+found";
 
@@ -26,6 +28,8 @@ pub struct NewDirectory {
     /// Contents that have been moved up.
     moved: Vec<PathBuf>,
     is_finished: bool,
+    /// Tells others that the command is alive.
+    _lock: File,
 }
 
 impl NewDirectory {
@@ -55,11 +59,28 @@ impl NewDirectory {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => false,
             Err(error) => return Err(error),
         };
+        let lock = lock(path)?;
         if !NewDirectory::is_free(path)? {
             return Err(io::ErrorKind::DirectoryNotEmpty.into());
         }
         DirBuilder::new().mode(0o700).create(path.join(UNFINISHED))?;
-        Ok(NewDirectory { path: path.to_owned(), is_made, moved: Vec::new(), is_finished: false })
+        Ok(NewDirectory { path: path.to_owned(), is_made, moved: Vec::new(), is_finished: false, _lock: lock })
+    }
+
+    /// Cleans up after a command that was killed: finishes the directory if its contents were
+    /// complete, and removes them otherwise. Returns whether it finished one.
+    ///
+    /// # Errors
+    /// When the command still runs, or the directory cannot be changed.
+    pub fn clean_up(path: &Path) -> io::Result<bool> {
+        let unfinished = path.join(UNFINISHED);
+        if !unfinished.is_dir() {
+            return Ok(false);
+        }
+        let _lock = lock(path)?;
+        let is_complete = unfinished.join(COMPLETE).exists();
+        if is_complete { move_up(path, &mut Vec::new()) } else { fs::remove_dir_all(unfinished) }?;
+        Ok(is_complete)
     }
 
     /// Returns the folder to write into.
@@ -73,21 +94,34 @@ impl NewDirectory {
     /// # Errors
     /// When that fails. Then everything is removed again.
     pub fn finish(mut self) -> io::Result<()> {
-        let unfinished = self.unfinished();
-        let mut names =
-            fs::read_dir(&unfinished)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>()?;
-        // In alphabetical order, a node's configuration comes after its keys.
-        names.sort();
-        for name in names {
-            let place = self.path.join(&name);
-            fs::rename(unfinished.join(&name), &place)?;
-            self.moved.push(place);
-        }
-        File::open(&self.path)?.sync_all()?;
-        fs::remove_dir(&unfinished)?;
+        File::create(self.unfinished().join(COMPLETE))?;
+        move_up(&self.path, &mut self.moved)?;
         self.is_finished = true;
         Ok(())
     }
+}
+
+fn lock(path: &Path) -> io::Result<File> {
+    let directory = File::open(path)?;
+    match directory.try_lock() {
+        Err(fs::TryLockError::WouldBlock) => Err(io::Error::other("another command is writing there")),
+        // Some network file systems cannot lock a directory.
+        Ok(()) | Err(fs::TryLockError::Error(_)) => Ok(directory),
+    }
+}
+
+fn move_up(path: &Path, moved: &mut Vec<PathBuf>) -> io::Result<()> {
+    let unfinished = path.join(UNFINISHED);
+    let mut names = fs::read_dir(&unfinished)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>()?;
+    // In alphabetical order, a node's configuration comes after its keys.
+    names.sort();
+    for name in names.into_iter().filter(|name| name != COMPLETE) {
+        let place = path.join(&name);
+        fs::rename(unfinished.join(&name), &place)?;
+        moved.push(place);
+    }
+    File::open(path)?.sync_all()?;
+    fs::remove_dir_all(&unfinished)
 }
 
 impl Drop for NewDirectory {

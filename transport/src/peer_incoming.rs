@@ -201,6 +201,10 @@ async fn read_messages(
         if frame.kind != kind::MESSAGE {
             return Err(StreamError::Kind(frame.kind));
         }
+        // Members from before a recovery must not form a majority among themselves.
+        if shared.reception.borrow().is_refused() {
+            continue;
+        }
         let bytes = frame.body.len();
         let decoded = wire::Message::decode(frame.body).map_err(MalformedMessage::from)?;
         let message = convert::from_wire(decoded)?;

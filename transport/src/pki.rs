@@ -1,6 +1,6 @@
 //! Issues certificates: a cluster's own authority, and the certificates that it signs.
 //!
-//! Keys are ECDSA P-256. A node's certificate is valid for both ends of a connection. A client's is
+//! A node's certificate is valid for both ends of a connection. A client's is
 //! valid for the dialling end only. So its holder cannot pose as a server, even to a program that
 //! checks nothing else. The identity is the only URI of [`crate::identity`]; these certificates
 //! have no DNS names and no addresses.
@@ -8,18 +8,19 @@
 //! The HTTPS port has certificates with names and addresses and without an identity. So they are
 //! worth nothing on the QUIC ports.
 //!
-//! Not supported: revocation lists, ML-DSA keys, and external certificate signing requests.
+//! Not supported: revocation lists.
 
+use crate::certificate::Certificate;
 use crate::identity::{ClusterId, Identity, IdentityError};
+use crate::key::{Algorithm, PrivateKey, PublicKey};
 use raft::NodeId;
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, SanType,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    KeyUsagePurpose, PublicKeyData, SanType, SigningKey,
 };
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 use time::OffsetDateTime;
-use x509_parser::prelude::{FromDer, X509Certificate};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -70,42 +71,80 @@ impl Validity {
     }
 }
 
-/// A cluster's certificate authority.
+/// The holder of a certificate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Holder {
+    /// A node, for both ends of a connection.
+    Node(NodeId),
+    /// A client with this name, for the dialling end only.
+    Client(String),
+    /// An HTTPS port with these host names and addresses.
+    Https(Vec<String>),
+    /// An issuer, which signs the other three in place of the authority.
+    Issuer,
+}
+
+impl Holder {
+    /// An HTTPS port that is reached by this host name or address, and from its own machine by the
+    /// names of that.
+    #[must_use]
+    pub fn https(host: &str) -> Holder {
+        let local = LOCAL_HOSTS.into_iter().filter(|local| *local != host);
+        Holder::Https(std::iter::once(host).chain(local).map(str::to_owned).collect())
+    }
+}
+
+/// A cluster's certificate authority, or an issuer below it.
 pub struct Authority {
     cluster: ClusterId,
     certificate_pem: String,
-    issuer: Issuer<'static, KeyPair>,
+    certificate: Certificate,
+    issuer: Issuer<'static, PrivateKey>,
 }
 
 impl Authority {
-    /// Creates an authority with a new key, valid for [`AUTHORITY_VALIDITY`].
+    /// Creates an authority with a new ECDSA key, valid for [`AUTHORITY_VALIDITY`].
     ///
     /// # Errors
     /// When the cryptographic library cannot create or use a key.
     pub fn create(cluster: ClusterId) -> Result<Authority, PkiError> {
-        let key = KeyPair::generate().map_err(PkiError::Issue)?;
-        let mut params = params(AUTHORITY_COMMON_NAME, Validity::lasting(AUTHORITY_VALIDITY));
-        // The authority's subject names its cluster.
-        params.distinguished_name.push(DnType::OrganizationName, cluster.as_str());
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let certificate_pem = params.self_signed(&key).map_err(PkiError::Issue)?.pem();
-        Ok(Authority { cluster, certificate_pem, issuer: Issuer::new(params, key) })
+        Authority::create_with(&cluster, Algorithm::default())
     }
 
-    /// Loads an authority created by [`Authority::create`]. The cluster's name is in its
-    /// certificate.
+    /// Like [`create`](Authority::create), with this algorithm.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn create_with(cluster: &ClusterId, algorithm: Algorithm) -> Result<Authority, PkiError> {
+        let key = PrivateKey::generate(algorithm)?;
+        let params = signer_params(AUTHORITY_COMMON_NAME, cluster, 1, Validity::lasting(AUTHORITY_VALIDITY));
+        Authority::load(&params.self_signed(&key).map_err(PkiError::Issue)?.pem(), key.pem())
+    }
+
+    /// Loads an authority created by [`Authority::create`], or an issuer. The cluster's name is in
+    /// its certificate.
     ///
     /// # Errors
     /// When either text is not PEM, the certificate is not a raftkv authority's, or the key does
     /// not belong to it.
     pub fn load(certificate_pem: &str, key_pem: &str) -> Result<Authority, PkiError> {
-        let key = KeyPair::from_pem(key_pem).map_err(|_| PkiError::AuthorityKey)?;
-        let (_, pem) =
-            x509_parser::pem::parse_x509_pem(certificate_pem.as_bytes()).map_err(|_| PkiError::AuthorityCertificate)?;
-        let cluster = authority_cluster(&pem.contents, &key)?;
-        let issuer = Issuer::from_ca_cert_pem(certificate_pem, key).map_err(|_| PkiError::AuthorityCertificate)?;
-        Ok(Authority { cluster, certificate_pem: certificate_pem.to_owned(), issuer })
+        let key = PrivateKey::from_pem(key_pem).ok_or(PkiError::AuthorityKey)?;
+        let certificate = Certificate::first(certificate_pem).ok_or(PkiError::AuthorityCertificate)?;
+        let cluster = authority_cluster(&certificate, &key)?;
+        let issuer = Issuer::from_ca_cert_der(certificate.der(), key).map_err(|_| PkiError::AuthorityCertificate)?;
+        Ok(Authority { cluster, certificate_pem: certificate_pem.to_owned(), certificate, issuer })
+    }
+
+    /// Returns its own certificate.
+    #[must_use]
+    pub fn certificate(&self) -> &Certificate {
+        &self.certificate
+    }
+
+    /// Returns the algorithm of the keys that it makes.
+    #[must_use]
+    pub fn algorithm(&self) -> Algorithm {
+        self.certificate.key().kind().unwrap_or_default()
     }
 
     /// Returns the cluster that it signs for.
@@ -123,7 +162,7 @@ impl Authority {
     /// Returns its private key in PKCS#8 PEM. The holder can impersonate any node.
     #[must_use]
     pub fn key_pem(&self) -> String {
-        self.issuer.key().serialize_pem()
+        self.issuer.key().pem().to_owned()
     }
 
     /// Issues a node's certificate, for both ends of a connection.
@@ -131,8 +170,7 @@ impl Authority {
     /// # Errors
     /// When the cryptographic library fails.
     pub fn issue_node(&self, id: NodeId, validity: Validity) -> Result<IssuedCertificate, PkiError> {
-        let usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        self.issue(&Identity::node(self.cluster.clone(), id), validity, usages)
+        self.issue(&Holder::Node(id), validity)
     }
 
     /// Issues a client's certificate, for the dialling end only.
@@ -140,8 +178,7 @@ impl Authority {
     /// # Errors
     /// When `name` is not a client name, or the cryptographic library fails.
     pub fn issue_client(&self, name: &str, validity: Validity) -> Result<IssuedCertificate, PkiError> {
-        let identity = Identity::client(self.cluster.clone(), name)?;
-        self.issue(&identity, validity, vec![ExtendedKeyUsagePurpose::ClientAuth])
+        self.issue(&Holder::Client(name.to_owned()), validity)
     }
 
     /// Issues the certificate of an HTTPS port that is reached by this host name or address, and
@@ -150,68 +187,113 @@ impl Authority {
     /// # Errors
     /// When `host` is no host, or the cryptographic library fails.
     pub fn issue_https(&self, host: &str, validity: Validity) -> Result<IssuedCertificate, PkiError> {
-        let local = LOCAL_HOSTS.into_iter().filter(|local| *local != host);
-        let names = std::iter::once(host).chain(local).map(|host| {
-            // An IPv6 address may have brackets, as in a URL.
-            Ok(match host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>() {
-                Ok(address) => SanType::IpAddress(address),
-                Err(_) => SanType::DnsName(host.try_into().map_err(PkiError::Issue)?),
-            })
-        });
-        let names = names.collect::<Result<Vec<_>, PkiError>>()?;
-        self.sign(host, names, validity, vec![ExtendedKeyUsagePurpose::ServerAuth])
+        self.issue(&Holder::https(host), validity)
     }
 
-    fn issue(
-        &self,
-        identity: &Identity,
-        validity: Validity,
-        usages: Vec<ExtendedKeyUsagePurpose>,
-    ) -> Result<IssuedCertificate, PkiError> {
-        let uri = identity.to_string();
-        let name = SanType::URI(uri.clone().try_into().map_err(PkiError::Issue)?);
-        self.sign(&uri, vec![name], validity, usages)
+    /// Issues a certificate with a new key.
+    ///
+    /// # Errors
+    /// As [`certify`](Authority::certify).
+    pub fn issue(&self, holder: &Holder, validity: Validity) -> Result<IssuedCertificate, PkiError> {
+        let key = PrivateKey::generate(self.algorithm())?;
+        let certificate_pem = self.certify(holder, key.public(), validity)?;
+        Ok(IssuedCertificate { certificate_pem, key_pem: key.pem().to_owned() })
     }
 
-    /// Signs a certificate with a new key. Programs read the alternative names; `subject` is for
-    /// people.
-    fn sign(
-        &self,
-        subject: &str,
-        names: Vec<SanType>,
-        validity: Validity,
-        usages: Vec<ExtendedKeyUsagePurpose>,
-    ) -> Result<IssuedCertificate, PkiError> {
-        let key = KeyPair::generate().map_err(PkiError::Issue)?;
-        // A common name has at most 64 characters.
-        let common_name: String = subject.chars().take(64).collect();
-        let mut params = params(&common_name, validity);
-        params.subject_alt_names = names;
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = usages;
+    /// Issues a certificate for a key that somebody else keeps, in PEM. An issuer appends its own
+    /// certificate. An issuer ends with its authority, and its certificates no later.
+    ///
+    /// # Errors
+    /// When a name of the holder is not valid, or the cryptographic library fails.
+    pub fn certify(&self, holder: &Holder, key: &PublicKey, mut validity: Validity) -> Result<String, PkiError> {
+        use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+        let (own_end, is_issuer) =
+            (self.certificate.validity().until, self.certificate.holder() == Some(Holder::Issuer));
+        if is_issuer {
+            validity.until = validity.until.min(own_end);
+        }
+        let of_identity = |identity: Identity, usages| {
+            let uri = identity.to_string();
+            let name = SanType::URI(uri.clone().try_into().map_err(PkiError::Issue)?);
+            Ok::<_, PkiError>(leaf_params(&uri, vec![name], usages, validity))
+        };
+        let cluster = self.cluster.clone();
+        let mut params = match holder {
+            Holder::Node(id) => of_identity(Identity::node(cluster, *id), vec![ServerAuth, ClientAuth])?,
+            Holder::Client(name) => of_identity(Identity::client(cluster, name)?, vec![ClientAuth])?,
+            Holder::Https(hosts) => {
+                let names = hosts.iter().map(|host| host_name(host)).collect::<Result<_, _>>()?;
+                leaf_params(hosts.first().map_or("", String::as_str), names, vec![ServerAuth], validity)
+            }
+            Holder::Issuer => signer_params(ISSUER_COMMON_NAME, &cluster, 0, Validity { until: own_end, ..validity }),
+        };
         params.use_authority_key_identifier_extension = true;
-        let certificate = params.signed_by(&key, &self.issuer).map_err(PkiError::Issue)?;
-        Ok(IssuedCertificate { certificate_pem: certificate.pem(), key_pem: key.serialize_pem() })
+        let certificate = params.signed_by(key, &self.issuer).map_err(PkiError::Issue)?.pem();
+        Ok(if is_issuer { certificate + &self.certificate.pem() } else { certificate })
     }
+
+    /// Signs an order to a node (`proto/admin.proto`).
+    ///
+    /// # Errors
+    /// When the cryptographic library fails.
+    pub fn sign_order(&self, order: &[u8]) -> Result<Vec<u8>, PkiError> {
+        self.issuer.key().sign(&[ORDER_CONTEXT, order].concat()).map_err(PkiError::Issue)
+    }
+}
+
+fn host_name(host: &str) -> Result<SanType, PkiError> {
+    // An IPv6 address may have brackets, as in a URL.
+    Ok(match host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>() {
+        Ok(address) => SanType::IpAddress(address),
+        Err(_) => SanType::DnsName(host.try_into().map_err(PkiError::Issue)?),
+    })
+}
+
+/// Programs read the alternative names; `subject` is for people.
+fn leaf_params(
+    subject: &str,
+    names: Vec<SanType>,
+    usages: Vec<ExtendedKeyUsagePurpose>,
+    validity: Validity,
+) -> CertificateParams {
+    // A common name has at most 64 characters.
+    let mut params = params(&subject.chars().take(64).collect::<String>(), validity);
+    params.subject_alt_names = names;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = usages;
+    params
+}
+
+fn signer_params(common_name: &str, cluster: &ClusterId, issuers_below: u8, validity: Validity) -> CertificateParams {
+    let mut params = params(common_name, validity);
+    params.distinguished_name.push(DnType::OrganizationName, cluster.as_str());
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(issuers_below));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params
 }
 
 fn params(common_name: &str, validity: Validity) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, common_name);
+    // The default is a hash of the key, and a key may be certified twice.
+    params.serial_number = Some(rand::random::<[u8; 16]>().to_vec().into());
     params.not_before = OffsetDateTime::from(validity.from);
     params.not_after = OffsetDateTime::from(validity.until);
     params
 }
 
 const AUTHORITY_COMMON_NAME: &str = "raftkv authority";
+const ISSUER_COMMON_NAME: &str = "raftkv issuer";
+/// Keeps the signature of an order from passing for that of a certificate.
+pub(crate) const ORDER_CONTEXT: &[u8] = b"raftkv order 1\n";
 
-fn authority_cluster(der: &[u8], key: &KeyPair) -> Result<ClusterId, PkiError> {
-    let (_, certificate) = X509Certificate::from_der(der).map_err(|_| PkiError::AuthorityCertificate)?;
+fn authority_cluster(certificate: &Certificate, key: &PrivateKey) -> Result<ClusterId, PkiError> {
+    let certificate = certificate.parsed();
     if !certificate.is_ca() {
         return Err(PkiError::AuthorityCertificate);
     }
-    if certificate.public_key().subject_public_key.data.as_ref() != key.public_key_raw() {
+    if certificate.public_key().subject_public_key.data.as_ref() != key.der_bytes() {
         return Err(PkiError::AuthorityKeyMismatch);
     }
     let cluster = certificate.subject().iter_organization().next().and_then(|name| name.as_str().ok());
@@ -242,6 +324,8 @@ pub enum PkiError {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
+    use rcgen::KeyPair;
+    use x509_parser::prelude::{FromDer, X509Certificate};
 
     #[test]
     fn an_authority_survives_being_written_and_loaded() {

@@ -11,3 +11,9 @@ pub mod peer {
     #![allow(missing_docs, reason = "generated: the .proto file documents what a field means")]
     include!(concat!(env!("OUT_DIR"), "/raftkv.peer.v1.rs"));
 }
+
+/// Maintenance requests and enrolment.
+pub mod admin {
+    #![allow(missing_docs, reason = "generated: the .proto file documents what a field means")]
+    include!(concat!(env!("OUT_DIR"), "/raftkv.admin.v1.rs"));
+}

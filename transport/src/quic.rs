@@ -47,6 +47,9 @@ pub const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 const INITIAL_ROUND_TRIP: Duration = Duration::from_millis(50);
 
+/// A chain of two ML-DSA certificates with its signature nearly fills the default.
+const HANDSHAKE_BUFFER_BYTES: usize = 32 << 10;
+
 // Limits for quinn: connection attempts that wait to be accepted, and the bytes kept for each and
 // for all of them. The bytes suffice for a few packets of a ClientHello.
 const INCOMING_MAX: usize = 1024;
@@ -86,6 +89,7 @@ fn transport(protocol: Protocol) -> Arc<TransportConfig> {
     config
         .max_idle_timeout(Some(idle))
         .keep_alive_interval(Some(KEEP_ALIVE))
+        .crypto_buffer_size(HANDSHAKE_BUFFER_BYTES)
         .initial_rtt(INITIAL_ROUND_TRIP)
         .stream_receive_window(VarInt::from_u32(stream_window))
         .receive_window(VarInt::from_u32(window))
@@ -190,6 +194,13 @@ pub(crate) fn plain(address: SocketAddr) -> SocketAddr {
 pub(crate) fn dial_config(protocol: Protocol, credentials: &Credentials) -> quinn::ClientConfig {
     let mut config = quinn::ClientConfig::new(credentials.client_config(protocol));
     config.transport_config(transport(protocol));
+    config
+}
+
+/// Returns the configuration for dialling without a certificate.
+pub(crate) fn enrolment_config() -> quinn::ClientConfig {
+    let mut config = quinn::ClientConfig::new(crate::tls::enrolment_config());
+    config.transport_config(transport(Protocol::Client));
     config
 }
 

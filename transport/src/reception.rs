@@ -25,8 +25,10 @@ pub struct Reception {
 pub(crate) enum Answer {
     /// As a member.
     Member,
-    /// As a node that was removed, or never added.
+    /// As a node that was removed a moment ago.
     Removed,
+    /// It refuses the connection: this node was removed, or never added.
+    Refused,
 }
 
 impl Reception {
@@ -39,14 +41,19 @@ impl Reception {
     /// Returns a peer for which this node is no member: it was removed, or never added.
     #[must_use]
     pub fn turned_away_by(&self) -> Option<NodeId> {
-        self.by_peer.iter().find(|(_, answer)| **answer == Answer::Removed).map(|(peer, _)| *peer)
+        self.by_peer.iter().find(|(_, answer)| **answer != Answer::Member).map(|(peer, _)| *peer)
+    }
+
+    /// Returns whether a peer does not even let this node in.
+    pub(crate) fn is_refused(&self) -> bool {
+        self.by_peer.values().any(|answer| *answer == Answer::Refused)
     }
 
     /// Takes in the outcome of dialling `peer`. Returns whether anything changed.
     pub(crate) fn dialled(&mut self, peer: NodeId, outcome: Result<Answer, &ConnectError>) -> bool {
         let answer = match outcome {
             Ok(answer) => answer,
-            Err(ConnectError::Refused { code: RefusalCode::WrongNode, .. }) => Answer::Removed,
+            Err(ConnectError::Refused { code: RefusalCode::WrongNode, .. }) => Answer::Refused,
             // Says nothing about members.
             Err(_) => return false,
         };

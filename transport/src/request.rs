@@ -53,6 +53,8 @@ pub(crate) mod kind {
     pub(crate) const ACCESS_SHOW_REPLY: u8 = 44;
     /// A request that a member passes on for a user. Its reply is that to the request itself.
     pub(crate) const OF_USER: u8 = 45;
+    pub(crate) const ADMIN: u8 = 47;
+    pub(crate) const ADMIN_REPLY: u8 = 48;
 }
 
 /// A request with a single reply. Scans and watches have many replies, and streams of their own.

@@ -14,24 +14,27 @@
 //! certificate, which must be checked on *every* connection. Without resumption there is no 0-RTT
 //! either.
 //!
-//! Not supported: revocation. If a key is stolen, create a new authority.
+//! Not supported: revocation. If a key is stolen, rotate the authority.
 
+use crate::certificate::Certificate;
+use crate::enrolment;
 use crate::error::{Refusal, RefusalCode};
 use crate::identity::{ClusterId, Identity, IdentityError, Role};
+use crate::verifier::{ClientVerifier, OwnCertificate, ServerVerifier};
 use aws_lc_rs::hmac;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use raft::NodeId;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::client::WantsClientCert;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::CertifiedKey;
-use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{CertificateError, ConfigBuilder, RootCertStore};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock};
 
 /// A protocol, negotiated by TLS. Each has its own port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -64,14 +67,26 @@ pub struct CredentialPaths {
     pub key: PathBuf,
 }
 
-/// A program's certificate and key, and the authority that it trusts. Cheap to clone.
+/// A program's certificate and key, and the authorities that it trusts. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Credentials {
-    roots: Arc<RootCertStore>,
-    certificate: Arc<CertifiedKey>,
+    /// Shared by the clones.
+    current: Arc<RwLock<Arc<Material>>>,
     identity: Identity,
-    expires: UnixTime,
     endpoints: EndpointSecret,
+    /// The files to read again when a handshake fails.
+    paths: Option<Arc<CredentialPaths>>,
+    accepts_expired: bool,
+}
+
+/// The part of [`Credentials`] that a renewal replaces.
+#[derive(Debug)]
+pub(crate) struct Material {
+    pub(crate) roots: Arc<RootCertStore>,
+    pub(crate) clients: Arc<dyn ClientCertVerifier>,
+    pub(crate) certificate: Arc<CertifiedKey>,
+    authorities: Vec<Certificate>,
+    expires: UnixTime,
 }
 
 /// The secret from which an endpoint derives its keys for stateless resets (RFC 9000 §10.3) and
@@ -118,7 +133,8 @@ impl std::fmt::Debug for EndpointSecret {
 }
 
 impl Credentials {
-    /// Reads and checks the three files.
+    /// Reads and checks the three files. They are read again when a handshake fails, so a client
+    /// follows renewed files without a restart.
     ///
     /// # Errors
     /// When one cannot be used. Each error names the file and the next step: see
@@ -127,7 +143,8 @@ impl Credentials {
         let authority = read(&paths.authority)?;
         let certificate = read(&paths.certificate)?;
         let key = read(&paths.key)?;
-        Credentials::check(paths, &authority, &certificate, &key)
+        let credentials = Credentials::check(paths, &authority, &certificate, &key)?;
+        Ok(Credentials { paths: Some(Arc::new(paths.clone())), ..credentials })
     }
 
     /// Checks three PEM texts. Errors call them `ca`, `certificate` and `key`.
@@ -148,10 +165,50 @@ impl Credentials {
     /// Returns the end of our certificate's validity, in seconds since 1970 UTC.
     #[must_use]
     pub fn expires_unix_seconds(&self) -> u64 {
-        self.expires.as_secs()
+        self.current().expires.as_secs()
     }
 
-    fn check(
+    /// Returns the authorities that we trust.
+    #[must_use]
+    pub fn authorities(&self) -> Vec<Certificate> {
+        self.current().authorities.clone()
+    }
+
+    /// Uses the certificate, key and authorities of `renewed` for new connections, in all clones.
+    /// Open connections go on.
+    ///
+    /// # Panics
+    /// If `renewed` has another identity.
+    pub fn renew(&self, renewed: &Credentials) {
+        assert_eq!(self.identity, renewed.identity, "a renewal keeps the identity");
+        let renewed = renewed.current();
+        *self.current.write().unwrap_or_else(PoisonError::into_inner) = renewed;
+    }
+
+    /// Also connects to nodes whose certificates have expired. Only for renewing them.
+    #[must_use]
+    pub fn accepting_expired(self) -> Credentials {
+        Credentials { accepts_expired: true, ..self }
+    }
+
+    pub(crate) fn current(&self) -> Arc<Material> {
+        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Reads the files again. Returns whether they hold something else than `used`.
+    pub(crate) fn reload(&self, used: &Material) -> bool {
+        let loaded = self.paths.as_ref().and_then(|paths| Credentials::load(paths).ok());
+        let Some(loaded) = loaded.filter(|loaded| loaded.identity == self.identity) else { return false };
+        self.renew(&loaded);
+        let loaded = loaded.current();
+        loaded.authorities != used.authorities || loaded.certificate.cert != used.certificate.cert
+    }
+
+    /// Checks the contents of three files. Errors name `paths`.
+    ///
+    /// # Errors
+    /// As [`Credentials::from_pem`].
+    pub fn check(
         paths: &CredentialPaths,
         authority: &[u8],
         certificate: &[u8],
@@ -161,7 +218,10 @@ impl Credentials {
         let chain = certificates(&paths.certificate, certificate)?;
         let endpoints = EndpointSecret::derive(private_key(&paths.key, key)?.secret_der());
         let certified = certified_key(paths, chain, key)?;
-        check_chain(paths, &roots, &certified.cert)?;
+        let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider().into())
+            .build()
+            .expect("the store holds at least one authority");
+        check_chain(paths, &*clients, &certified.cert)?;
         let leaf = &certified.cert[0];
         let identity = Identity::from_certificate(leaf)
             .map_err(|cause| CredentialsError::Identity { path: paths.certificate.clone(), cause })?;
@@ -169,7 +229,10 @@ impl Credentials {
             path: paths.certificate.clone(),
             cause: IdentityError::Certificate,
         })?;
-        Ok(Credentials { roots, certificate: Arc::new(certified), identity, expires, endpoints })
+        let authorities = Certificate::all(&String::from_utf8_lossy(authority));
+        let material = Material { roots, clients, certificate: Arc::new(certified), authorities, expires };
+        let current = Arc::new(RwLock::new(Arc::new(material)));
+        Ok(Credentials { current, identity, endpoints, paths: None, accepts_expired: false })
     }
 
     /// Returns the configuration of an endpoint that, after a restart, resets the connections from
@@ -184,18 +247,9 @@ impl Credentials {
 
     /// Returns the configuration for dialling.
     pub(crate) fn client_config(&self, protocol: Protocol) -> Arc<QuicClientConfig> {
-        let verifier = ChainVerifier { roots: self.roots.clone(), provider: provider() };
-        let mut config = rustls::ClientConfig::builder_with_provider(provider().into())
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .expect("the provider has TLS 1.3")
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier))
-            .with_client_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(self.certificate.clone())));
-        config.alpn_protocols = vec![protocol.alpn().to_vec()];
-        config.resumption = rustls::client::Resumption::disabled();
-        config.enable_early_data = false;
-        config.enable_sni = false;
-        Arc::new(QuicClientConfig::try_from(config).expect("the provider has QUIC's initial cipher suite"))
+        let verifier = if self.accepts_expired { ServerVerifier::ValidOnce } else { ServerVerifier::Valid };
+        let config = dialling(verifier(self.clone())).with_client_cert_resolver(Arc::new(OwnCertificate(self.clone())));
+        for_quic(config, protocol.alpn())
     }
 
     /// Returns the configuration for the HTTPS port of a node. Like every HTTPS client, it compares
@@ -205,28 +259,54 @@ impl Credentials {
         let mut config = rustls::ClientConfig::builder_with_provider(provider().into())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .expect("the provider has TLS 1.3")
-            .with_root_certificates(self.roots.clone())
-            .with_client_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(self.certificate.clone())));
+            .with_root_certificates(self.current().roots.clone())
+            .with_client_cert_resolver(Arc::new(OwnCertificate(self.clone())));
         config.alpn_protocols = vec![b"h2".to_vec()];
         Arc::new(config)
     }
 
     /// Returns the configuration for listening.
     pub(crate) fn server_config(&self, protocol: Protocol) -> Arc<QuicServerConfig> {
-        let verifier = WebPkiClientVerifier::builder_with_provider(self.roots.clone(), provider().into())
-            .build()
-            .expect("the store holds at least one authority");
+        // Newcomers enrol on the client port, and have no certificate yet.
+        let verifier = Arc::new(ClientVerifier { credentials: self.clone(), is_mandatory: protocol == Protocol::Peer });
         let mut config = rustls::ServerConfig::builder_with_provider(provider().into())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .expect("the provider has TLS 1.3")
             .with_client_cert_verifier(verifier)
-            .with_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(self.certificate.clone())));
+            .with_cert_resolver(Arc::new(OwnCertificate(self.clone())));
         config.alpn_protocols = vec![protocol.alpn().to_vec()];
+        config.alpn_protocols.extend((protocol == Protocol::Client).then(|| enrolment::ALPN.to_vec()));
         config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         config.max_early_data_size = 0;
         Arc::new(QuicServerConfig::try_from(config).expect("the provider has QUIC's initial cipher suite"))
     }
+}
+
+/// Returns the configuration for dialling without a certificate.
+pub(crate) fn enrolment_config() -> Arc<QuicClientConfig> {
+    for_quic(dialling(ServerVerifier::Deferred).with_no_client_auth(), enrolment::ALPN)
+}
+
+fn dialling(verifier: ServerVerifier) -> ConfigBuilder<rustls::ClientConfig, WantsClientCert> {
+    rustls::ClientConfig::builder_with_provider(provider().into())
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .expect("the provider has TLS 1.3")
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier))
+}
+
+fn for_quic(mut config: rustls::ClientConfig, alpn: &[u8]) -> Arc<QuicClientConfig> {
+    config.alpn_protocols = vec![alpn.to_vec()];
+    config.resumption = rustls::client::Resumption::disabled();
+    config.enable_early_data = false;
+    config.enable_sni = false;
+    Arc::new(QuicClientConfig::try_from(config).expect("the provider has QUIC's initial cipher suite"))
+}
+
+/// Some editors put a byte order mark before the first line.
+pub(crate) fn without_bom(pem: &[u8]) -> &[u8] {
+    pem.strip_prefix(b"\xef\xbb\xbf").unwrap_or(pem)
 }
 
 /// Returns aws-lc-rs with its hybrid key exchange first, whichever features other crates enable in
@@ -264,7 +344,7 @@ pub(crate) fn root_store(path: &Path, pem: &[u8]) -> Result<Arc<RootCertStore>, 
 }
 
 fn private_key(path: &Path, pem: &[u8]) -> Result<PrivateKeyDer<'static>, CredentialsError> {
-    PrivateKeyDer::from_pem_slice(pem)
+    PrivateKeyDer::from_pem_slice(without_bom(pem))
         .map_err(|_| CredentialsError::NotPem { path: path.to_owned(), expected: "PRIVATE KEY" })
 }
 
@@ -286,19 +366,17 @@ pub(crate) fn certified_key(
 
 pub(crate) fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
     let not_pem = || CredentialsError::NotPem { path: path.to_owned(), expected: "CERTIFICATE" };
-    let chain: Vec<_> = CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(|_| not_pem())?;
+    let chain: Vec<_> =
+        CertificateDer::pem_slice_iter(without_bom(pem)).collect::<Result<_, _>>().map_err(|_| not_pem())?;
     if chain.is_empty() { Err(not_pem()) } else { Ok(chain) }
 }
 
 // The other side will make the same check. Here, the error can name our file.
 fn check_chain(
     paths: &CredentialPaths,
-    roots: &Arc<RootCertStore>,
+    verifier: &dyn ClientCertVerifier,
     chain: &[CertificateDer<'static>],
 ) -> Result<(), CredentialsError> {
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider().into())
-        .build()
-        .expect("the store holds at least one authority");
     let path = paths.certificate.clone();
     match verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()) {
         Ok(_) => Ok(()),
@@ -315,57 +393,10 @@ fn check_chain(
     }
 }
 
-pub(crate) fn expiry(leaf: &CertificateDer<'_>) -> Option<UnixTime> {
+fn expiry(leaf: &CertificateDer<'_>) -> Option<UnixTime> {
     let (_, certificate) = x509_parser::parse_x509_certificate(leaf).ok()?;
     let seconds = u64::try_from(certificate.validity().not_after.timestamp()).ok()?;
     Some(UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds)))
-}
-
-/// Verifies that a server's certificate chains to the authority and is valid at this time. Ignores
-/// names.
-#[derive(Debug)]
-struct ChainVerifier {
-    roots: Arc<RootCertStore>,
-    provider: CryptoProvider,
-}
-
-impl ServerCertVerifier for ChainVerifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let certificate = ParsedCertificate::try_from(end_entity)?;
-        let algorithms = self.provider.signature_verification_algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(&certificate, &self.roots, intermediates, now, algorithms)?;
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _certificate: &CertificateDer<'_>,
-        _signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(rustls::Error::PeerIncompatible(rustls::PeerIncompatible::Tls13RequiredForQuic))
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        rustls::crypto::verify_tls13_signature(message, certificate, signature, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
-    }
 }
 
 /// Returns the identity that the other side has proved.
@@ -383,6 +414,9 @@ pub(crate) fn check_peer(
     cluster: &ClusterId,
     roles: &[Role],
 ) -> Result<Identity, Refusal> {
+    if connection.peer_identity().is_none() {
+        return Err(Refusal::new(RefusalCode::NoIdentity, "it showed no certificate"));
+    }
     let identity = identity_of(connection).map_err(|cause| Refusal::new(RefusalCode::NoIdentity, cause.to_string()))?;
     if identity.cluster != *cluster {
         let reason = format!("the certificate {identity} is of another cluster; this is cluster {cluster}");
@@ -413,11 +447,15 @@ pub struct Negotiated {
     pub peer: Identity,
 }
 
-pub(crate) fn negotiated(connection: &quinn::Connection, peer: &Identity) -> Negotiated {
-    let data = connection
+pub(crate) fn handshake_data(connection: &quinn::Connection) -> Box<quinn::crypto::rustls::HandshakeData> {
+    connection
         .handshake_data()
         .and_then(|any| any.downcast::<quinn::crypto::rustls::HandshakeData>().ok())
-        .expect("a connection that is through its handshake has handshake data, and rustls made it");
+        .expect("a connection that is through its handshake has handshake data, and rustls made it")
+}
+
+pub(crate) fn negotiated(connection: &quinn::Connection, peer: &Identity) -> Negotiated {
+    let data = handshake_data(connection);
     Negotiated {
         tls_version: "TLS 1.3",
         key_exchange: data.negotiated_key_exchange_group,
@@ -476,7 +514,7 @@ pub enum CredentialsError {
         authority: PathBuf,
     },
     /// The certificate has expired.
-    #[error("{}: the certificate has expired; issue a new one", path.display())]
+    #[error("{}: the certificate has expired, or this machine's clock is ahead; renew it where the CA's key is: raftkv-cli cert renew --ca DIR --dir {}", path.display(), folder_of(path).display())]
     Expired {
         /// The certificate's file.
         path: PathBuf,
@@ -495,6 +533,10 @@ pub enum CredentialsError {
         /// The error in its identity.
         cause: IdentityError,
     },
+}
+
+fn folder_of(path: &Path) -> &Path {
+    path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// Returns whether the identity is that of the node that was dialled.

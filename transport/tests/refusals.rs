@@ -258,7 +258,9 @@ async fn no_certificate_an_expired_one_and_a_self_signed_one_are_refused_on_both
         let address = if on_peer_port { links.local_address().unwrap() } else { client_port.parse().unwrap() };
         logs.clear();
         let end = Intruder { alpn, pair }.ended(address).await;
-        assert!(matches!(&end, quinn::ConnectionError::ConnectionClosed(_)), "{end}");
+        // On the client port TLS lets those without a certificate pass, for enrolments.
+        let is_by_tls = on_peer_port || logged != "it showed no certificate";
+        assert_eq!(matches!(&end, quinn::ConnectionError::ConnectionClosed(_)), is_by_tls, "{end}");
         logs.wait_for(&["connection refused", logged]).await;
     }
 }

@@ -11,11 +11,13 @@
 mod outcome;
 mod pairs;
 mod printable;
+mod time;
 mod transaction;
 
 pub use outcome::{asked_parts, branch, outcome_json};
 pub use pairs::{Parts, event_json, key_field, pair_json, value_field, write_event, write_line};
 pub use printable::{columns_of, hexadecimal, printable};
+pub use time::{date, expiry, unix_seconds};
 pub use transaction::{parse_operation, parse_transaction};
 
 use crate::{

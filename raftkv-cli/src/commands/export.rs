@@ -1,7 +1,6 @@
 //! `export`: all pairs, or those of a prefix, as NDJSON at one revision.
 
-use crate::arguments::Globals;
-use crate::atomic_file::AtomicFile;
+use crate::arguments::{Globals, LevelArguments};
 use crate::connect;
 use crate::etcd::copy_out::copy_out;
 use crate::etcd::{Etcd, EtcdOptions};
@@ -10,6 +9,7 @@ use crate::interrupt;
 use crate::output::{Output, tell};
 use crate::source::bytes_of;
 use clap::Args;
+use client::atomic_file::AtomicFile;
 use client::notation::{self, Parts};
 use client::{Range, Scan, ScanStream};
 use indicatif::{ProgressBar, ProgressState, ProgressStyle};
@@ -38,6 +38,7 @@ const PROGRESS_EVERY: u64 = 256;
 #[command(after_help = "Examples:
   raftkv-cli export backup.ndjson
   raftkv-cli export --prefix service/ | zstd > services.ndjson.zst
+  raftkv-cli export --level stale --endpoints 10.0.0.3:7420 rescued.ndjson
   raftkv-cli export --to-etcd https://10.0.0.1:2379 --etcd-ca ca.crt")]
 pub(crate) struct ExportArguments {
     /// The file, or - for standard output
@@ -46,8 +47,15 @@ pub(crate) struct ExportArguments {
     /// Export only keys with this prefix
     #[arg(long, value_name = "PREFIX")]
     pub(crate) prefix: Option<OsString>,
+    /// Export as of this revision instead of the newest
+    #[arg(long, value_name = "REVISION", conflicts_with = "to_etcd")]
+    pub(crate) rev: Option<u64>,
+
+    #[command(flatten)]
+    pub(crate) level: LevelArguments,
+
     /// Copy to a running etcd; one endpoint is enough
-    #[arg(long, value_name = "ENDPOINT,…", conflicts_with = "file")]
+    #[arg(long, value_name = "ENDPOINT,…", conflicts_with_all = ["file", "level", "at_least_rev"])]
     pub(crate) to_etcd: Option<String>,
     #[command(flatten)]
     pub(crate) etcd: EtcdOptions,
@@ -61,7 +69,14 @@ pub(crate) async fn run(arguments: ExportArguments, globals: &Globals) -> Result
             Etcd::connect(endpoints, &arguments.etcd, globals.timeout, "raftkv-cli export --to-etcd ENDPOINT").await?;
         return copy_out(client, etcd, range).await?.print(globals.output, true);
     }
-    let scan = client.scan(Scan::new(range)).await?;
+    let mut scan = Scan::new(range).level(arguments.level.level()?);
+    if let Some(revision) = arguments.level.at_least_rev {
+        scan = scan.at_least_revision(revision);
+    }
+    if let Some(revision) = arguments.rev {
+        scan = scan.at_revision(revision);
+    }
+    let scan = client.scan(scan).await.map_err(|error| Failure::of_read(&error, "--rev"))?;
     if arguments.file == Path::new("-") {
         return to_standard_output(scan).await;
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod auth;
 pub(crate) mod bench;
+pub(crate) mod cert;
 pub(crate) mod compact;
 pub(crate) mod completions;
 pub(crate) mod context;
@@ -14,12 +15,14 @@ pub(crate) mod import;
 pub(crate) mod leader;
 pub(crate) mod lease;
 pub(crate) mod lock;
+pub(crate) mod login;
 pub(crate) mod man;
 pub(crate) mod member;
 pub(crate) mod put;
 pub(crate) mod role;
 pub(crate) mod scan;
 pub(crate) mod shell;
+pub(crate) mod snapshot;
 pub(crate) mod status;
 pub(crate) mod token;
 pub(crate) mod txn;

@@ -1,28 +1,19 @@
 //! `raftkv init`.
 
-use super::Failure;
-use anyhow::Context;
+use super::{Failure, tell};
 use raftkv::exit::USAGE;
-use raftkv::provision::{ClusterSettings, NodeSpec, provision, random_cluster_id};
-use std::io::Write;
+use raftkv::provision::{ClusterSettings, Founding, NodeSpec, random_cluster_id};
 use std::path::PathBuf;
-use transport::ClusterId;
+use std::time::Duration;
+use transport::{Algorithm, ClusterId};
 
 #[derive(clap::Args)]
 #[command(
     after_help = "Example:\n  raftkv init --dir out --node n1=10.0.0.1:7420 --node n2=10.0.0.2:7420 --node n3=10.0.0.3:7420"
 )]
 pub(crate) struct Arguments {
-    /// Directory to create; must not exist or be empty
-    #[arg(long, value_name = "OUT")]
-    dir: PathBuf,
-    /// A node: its name and where the others reach it. Clients use PORT (default 7420), peers
-    /// PORT+1, the local status page PORT+2
-    #[arg(long = "node", value_name = "NAME=HOST[:PORT]", required = true)]
-    nodes: Vec<NodeSpec>,
-    /// Name of the cluster, in every certificate: a-z, 0-9, `-` [default: kv- and a random number]
-    #[arg(long, value_name = "ID")]
-    cluster: Option<ClusterId>,
+    #[command(flatten)]
+    founding: FoundingArguments,
     /// The longest key, in bytes
     #[arg(long, value_name = "BYTES", default_value_t = ClusterSettings::default().key_bytes_max)]
     key_bytes_max: u64,
@@ -31,30 +22,62 @@ pub(crate) struct Arguments {
     value_bytes_max: u64,
 }
 
+/// The options of every new cluster.
+#[derive(clap::Args)]
+pub(crate) struct FoundingArguments {
+    /// Directory to create; must not exist or be empty
+    #[arg(long, value_name = "OUT")]
+    pub(super) dir: PathBuf,
+    /// A node: its name and where the others reach it. Clients use PORT (default 7420), peers
+    /// PORT+1, the local status page PORT+2
+    #[arg(long = "node", value_name = "NAME=HOST[:PORT]", required = true)]
+    pub(super) nodes: Vec<NodeSpec>,
+    /// Name of the cluster, in every certificate: a-z, 0-9, `-` [default: kv- and a random number]
+    #[arg(long, value_name = "ID")]
+    cluster: Option<ClusterId>,
+    /// The algorithm of all certificates: ecdsa-p256, or ml-dsa-65, which is post-quantum
+    #[arg(long, default_value_t)]
+    algorithm: Algorithm,
+    /// The lifetime of the nodes' certificates. The nodes renew them after half of it
+    #[arg(long, value_name = "DURATION", default_value = "730d", value_parser = client::renewal::lifetime)]
+    valid_for: Duration,
+}
+
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let cluster = arguments.cluster.clone().unwrap_or_else(random_cluster_id);
+    let Arguments { founding: options, key_bytes_max, value_bytes_max } = arguments;
     let settings = ClusterSettings {
-        key_bytes_max: arguments.key_bytes_max,
-        value_bytes_max: arguments.value_bytes_max,
+        key_bytes_max: *key_bytes_max,
+        value_bytes_max: *value_bytes_max,
         ..ClusterSettings::default()
     };
-    let folders =
-        provision(&arguments.dir, &cluster, &arguments.nodes, settings).map_err(|error| Failure::new(USAGE, error))?;
-    let out = arguments.dir.display();
-    let mut text = format!("Cluster {cluster} is provisioned in {out}.\n\n");
-    for (folder, node) in folders.iter().zip(&arguments.nodes) {
-        text.push_str(&format!(
-            "  {}: copy {} to {} and run: raftkv start --dir {}\n",
-            node.name,
-            folder.display(),
-            node.host,
-            node.name
-        ));
-    }
-    text.push_str(&format!(
-        "\nKeep {out}/ca/ca.key away from the nodes: whoever has it can join the cluster.\n\
-         To use the cluster: . {out}/admin/env && raftkv-cli status\n"
-    ));
-    std::io::stderr().write_all(text.as_bytes()).context("cannot write to stderr")?;
+    let founding = options.founding(settings);
+    founding.write(&options.dir, &options.nodes).map_err(|error| Failure::new(USAGE, error))?;
+    options.tell_next_steps(&founding.cluster.id);
     Ok(())
+}
+
+impl FoundingArguments {
+    pub(super) fn founding(&self, settings: ClusterSettings) -> Founding {
+        let mut founding = Founding::new(&self.cluster.clone().unwrap_or_else(random_cluster_id), settings);
+        (founding.algorithm, founding.lifetime) = (self.algorithm, self.valid_for);
+        founding
+    }
+
+    pub(super) fn tell_next_steps(&self, cluster: &str) {
+        let out = self.dir.display();
+        tell(&format!("Cluster {cluster} is provisioned in {out}.\n"));
+        for NodeSpec { name, host, .. } in &self.nodes {
+            let folder = self.dir.join(name);
+            tell(&format!("  {name}: copy {} to {host} and run: raftkv start --dir {name}", folder.display()));
+        }
+        tell(&format!(
+            "\nKeep {out}/ca/ca.key away from the nodes: whoever has it can join the cluster.\n\
+             To use the cluster: . {out}/admin/env && raftkv-cli status"
+        ));
+        if self.algorithm == Algorithm::MlDsa65 {
+            tell(
+                "Few HTTPS and etcd clients know ML-DSA yet: see \"Post-quantum certificates\" in docs/operations.md.",
+            );
+        }
+    }
 }

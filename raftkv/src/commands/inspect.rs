@@ -98,7 +98,7 @@ fn refuse_running(directory: &Path) -> Result<(), Failure> {
 }
 
 /// The data directory: `dir` itself, or the one in its configuration.
-fn data_directory(dir: &Path) -> Result<PathBuf, Failure> {
+pub(super) fn data_directory(dir: &Path) -> Result<PathBuf, Failure> {
     let config = dir.join(FILE_NAME);
     let usage = |error| Failure::new(USAGE, error);
     let data = if config.exists() {

@@ -1,16 +1,16 @@
 //! `raftkv start`.
 
-use super::Failure;
+use super::node::NodeArguments;
 use super::watchdog::Watchdog;
+use super::{Failure, runtime};
 use anyhow::{Context, anyhow, bail};
 use client::hang_up::HangUps;
 use raftkv::amnesia::FIRST_START;
-use raftkv::config::{Config, FILE_NAME, LogFormat};
+use raftkv::config::{Config, LogFormat};
 use raftkv::exit::{OTHER, USAGE};
 use raftkv::{FatalError, NoObserver, Server, StartError};
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use sd_notify::NotifyState;
-use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
@@ -27,15 +27,8 @@ const CLOCK_EXTENSION: Duration = Duration::from_secs(60);
     after_help = "Example:\n  raftkv start --dir n1\n  raftkv start --config /etc/raftkv/raftkv.toml --data-dir /var/lib/raftkv"
 )]
 pub(crate) struct Arguments {
-    /// A node's directory as `raftkv init` writes it: its configuration is raftkv.toml in there
-    #[arg(long, required_unless_present = "config", conflicts_with = "config")]
-    dir: Option<PathBuf>,
-    /// A node's configuration
-    #[arg(long, value_name = "FILE")]
-    config: Option<PathBuf>,
-    /// Keep the data here instead of node.data_dir
-    #[arg(long, value_name = "DIR")]
-    data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    node: NodeArguments,
     /// End when the process with this id, which must be the parent, ends
     #[arg(long, value_name = "PID", hide = true)]
     exit_with_parent: Option<i32>,
@@ -45,23 +38,18 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     if let Some(parent) = arguments.exit_with_parent {
         die_with_parent(parent)?;
     }
-    let path = match (&arguments.config, &arguments.dir) {
-        (Some(path), _) => path.clone(),
-        (None, Some(dir)) => dir.join(FILE_NAME),
-        (None, None) => return Err(Failure::new(USAGE, anyhow!("neither --dir nor --config"))),
-    };
-    let mut config = Config::load(&path).map_err(|error| Failure::new(USAGE, error))?;
-    if let Some(data_dir) = &arguments.data_dir {
-        config.node.data_dir.clone_from(data_dir);
-    }
+    run_node(&arguments.node)
+}
+
+/// Runs a node until it is stopped.
+pub(super) fn run_node(node: &NodeArguments) -> Result<(), Failure> {
+    let config = node.load()?;
     if config.node.data_dir.join(FIRST_START).exists() {
-        config.check_new(&path).map_err(|error| Failure::new(USAGE, error))?;
+        config.check_new(&node.path()).map_err(|error| Failure::new(USAGE, error))?;
     }
     start_logging(&config)?;
     abort_on_panic();
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start the runtime")?;
-    runtime.block_on(serve(config))
+    runtime()?.block_on(serve(config))
 }
 
 async fn serve(config: Config) -> Result<(), Failure> {

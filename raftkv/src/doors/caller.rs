@@ -64,7 +64,7 @@ pub(crate) struct Caller {
 type Dialled = Arc<tokio::sync::Mutex<Option<Arc<ClientConnection>>>>;
 
 impl Caller {
-    pub(super) fn new(
+    pub(crate) fn new(
         service: Arc<Service<ServerHost>>,
         credentials: Credentials,
         role: watch::Receiver<Option<Changed>>,
@@ -72,7 +72,16 @@ impl Caller {
         Caller { service, credentials, members: Mutex::default(), role, last_leader: Mutex::default() }
     }
 
-    pub(super) fn service(&self) -> &Arc<Service<ServerHost>> {
+    /// The leader, if this node knows one.
+    pub(crate) fn leader(&self) -> Option<NodeId> {
+        self.role.borrow().and_then(|changed| changed.leader)
+    }
+
+    pub(crate) fn leads(&self) -> bool {
+        self.role.borrow().is_some_and(|changed| changed.role == Role::Leader)
+    }
+
+    pub(crate) fn service(&self) -> &Arc<Service<ServerHost>> {
         &self.service
     }
 
@@ -148,7 +157,7 @@ impl Caller {
     }
 
     /// Carries out a request on this node.
-    pub(super) async fn call_here(&self, requester: Requester<'_>, request: Request) -> Response {
+    pub(crate) async fn call_here(&self, requester: Requester<'_>, request: Request) -> Response {
         let (answer, answered) = Waiting::new();
         request_times::attempt(&self.service, requester, request, answer);
         answered.await
@@ -217,7 +226,7 @@ impl Caller {
     }
 
     /// Sends a read to another member. The error says why there is no answer.
-    pub(super) async fn call_member(
+    pub(crate) async fn call_member(
         &self,
         address: &str,
         request: Request,
@@ -229,7 +238,7 @@ impl Caller {
 
     /// Returns the connection to a member. The time counts for every request, whoever dials: if a
     /// member is dead, those that wait must not try it one after the other.
-    async fn connection(&self, address: &str, timeout: Duration) -> Result<Arc<ClientConnection>, String> {
+    pub(crate) async fn connection(&self, address: &str, timeout: Duration) -> Result<Arc<ClientConnection>, String> {
         let deadline = Instant::now() + timeout;
         let dialled = {
             let mut members = self.members.lock().unwrap_or_else(PoisonError::into_inner);

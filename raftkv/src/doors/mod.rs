@@ -4,7 +4,7 @@
 //! about what a request means. Answers that stream are written by [`scans`](crate::scans) and
 //! [`watches`](crate::watches), to whatever the door gives them.
 
-mod caller;
+pub(crate) mod caller;
 pub(crate) mod etcd;
 pub(crate) mod http;
 mod parts;

@@ -1,24 +1,32 @@
 //! The QUIC door: raftkv's own protocol, whose messages are those of the service.
 
-use crate::request_times;
+use crate::admin::Admin;
 use crate::scans::{ScanSink, run_scan};
 use crate::service::ServerHost;
 use crate::watches::{WatchSink, run_watch};
+use crate::{joining, request_times};
 use replica::access::Requester;
 use replica::service::{Answer, Interest, Service};
 use std::sync::Arc;
+use transport::proto::admin;
 use transport::proto::client as wire;
 use transport::{
-    AnswerClosed, ClientService, EncodedWatchEvent, Identity, Request, Responder, Response, ScanResponder, Subject,
-    WatchFrame, WatchResponder,
+    AdminReply, AnswerClosed, ClientService, EncodedWatchEvent, Identity, Request, Responder, Response, ScanResponder,
+    Subject, WatchFrame, WatchResponder,
 };
 
 /// See the module.
-pub(crate) struct QuicDoor(pub(crate) Arc<Service<ServerHost>>);
+pub(crate) struct QuicDoor(pub(crate) Arc<Admin>);
+
+impl QuicDoor {
+    fn service(&self) -> &Arc<Service<ServerHost>> {
+        self.0.caller.service()
+    }
+}
 
 impl ClientService for QuicDoor {
     fn hello(&self, _client: &Identity) -> wire::HelloReply {
-        let (own, limits) = (self.0.host().reporter.own(), self.0.limits());
+        let (own, limits) = (self.0.host().reporter.own(), self.service().limits());
         wire::HelloReply {
             cluster: self.0.host().reporter.cluster().to_owned(),
             node: own.id,
@@ -30,19 +38,27 @@ impl ClientService for QuicDoor {
     }
 
     fn call(&self, client: &Identity, request: Request, responder: Responder) {
-        request_times::call(&self.0, requester(client), request, QuicAnswer(responder));
+        request_times::call(self.service(), requester(client), request, QuicAnswer(responder));
     }
 
     fn call_of_user(&self, user: &str, request: Request, responder: Responder) {
-        request_times::call(&self.0, Requester::User(user), request, QuicAnswer(responder));
+        request_times::call(self.service(), Requester::User(user), request, QuicAnswer(responder));
+    }
+
+    fn admin(&self, client: &Identity, request: admin::Request) -> AdminReply {
+        Box::pin(self.0.clone().answer(client.clone(), request))
+    }
+
+    fn enrol(&self, request: admin::EnrolRequest) -> AdminReply {
+        Box::pin(joining::enrol(self.0.clone(), request))
     }
 
     fn scan(&self, client: &Identity, request: wire::ScanRequest, responder: ScanResponder) {
-        run_scan(&self.0, requester(client), request, responder);
+        run_scan(self.service(), requester(client), request, responder);
     }
 
     fn watch(&self, client: &Identity, request: wire::WatchRequest, responder: WatchResponder) {
-        run_watch(&self.0, requester(client), request, responder);
+        run_watch(self.service(), requester(client), request, responder);
     }
 }
 

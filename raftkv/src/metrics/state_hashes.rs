@@ -3,7 +3,7 @@
 //! The state's hash covers everything that was ever applied. So nodes that differ once differ from
 //! then on, and an occasional comparison finds it. Each node remembers its hashes after its newest
 //! batches. The leader asks the others for their applied index and hash
-//! (`doors/http/state_hashes.rs`), and looks up its own hash at that index.
+//! (`divergence.rs`), and looks up its own hash at that index.
 //!
 //! Caveat: each node cuts the log into batches of its own. Under load the leader may have no hash
 //! at that index; a later comparison has.
@@ -23,6 +23,8 @@ pub(crate) struct StateHashes {
     own: Mutex<VecDeque<Published>>,
     /// The result of the newest comparison with each peer.
     differs: Mutex<BTreeMap<NodeId, bool>>,
+    /// The same for the newest round in which keys and values were read.
+    differed_in_round: Mutex<BTreeMap<NodeId, bool>>,
 }
 
 impl StateHashes {
@@ -33,6 +35,14 @@ impl StateHashes {
             own.pop_front();
         }
         own.push_back(state);
+    }
+
+    pub(crate) fn remembered(&self) -> VecDeque<Published> {
+        lock(&self.own).clone()
+    }
+
+    pub(crate) fn note_round(&self, peer: NodeId, differs: bool) {
+        lock(&self.differed_in_round).insert(peer, differs);
     }
 
     /// Compares a peer's hash at this index. Returns whether a difference is news.
@@ -49,7 +59,7 @@ impl StateHashes {
 
     /// Whether a peer's state differs; `None` if they were never compared.
     pub(crate) fn differs(&self, peer: NodeId) -> Option<bool> {
-        lock(&self.differs).get(&peer).copied()
+        lock(&self.differs).get(&peer).max(lock(&self.differed_in_round).get(&peer)).copied()
     }
 }
 

@@ -18,6 +18,7 @@
 use super::{Driver, Host, ORPHAN_TIMEOUT};
 use crate::address::{check_new_address, is_new_node_name};
 use crate::directory::{DirectoryMember, MemberDirectory};
+use crate::moves::Addresses;
 use raft::{
     ChangeError, ChangeInvalid, Event, Instant, LogIndex, LogPosition, MemberRole, Membership, MembershipChange,
     NodeId, PeerProgress, Replication, Role, TransferError,
@@ -47,6 +48,15 @@ pub enum MemberEdit {
     Demote(NodeId),
     /// Remove a member. Its number is never used again.
     Remove(NodeId),
+    /// Give a member other addresses.
+    Update {
+        /// The member.
+        node: NodeId,
+        /// Its new addresses.
+        to: Addresses,
+        /// It answers there already. Otherwise the group must be able to do without it.
+        is_reachable: bool,
+    },
 }
 
 /// A member to add.
@@ -317,7 +327,7 @@ impl<H: Host> Driver<H> {
         }
         let mut directory = MemberDirectory::of(membership, &self.config.founding);
         directory.keep_members_of(membership);
-        let mut draft = Draft { membership, directory, roles: Vec::new(), added: Vec::new() };
+        let mut draft = Draft { membership, directory, roles: Vec::new(), added: Vec::new(), moving: Vec::new() };
         for edit in edits {
             draft.edit(edit).map_err(ChangeRefusal::Invalid)?;
             if let MemberEdit::Promote(node) = edit {
@@ -327,7 +337,8 @@ impl<H: Host> Driver<H> {
                 }
             }
         }
-        let Draft { roles, directory, added, .. } = draft;
+        draft.check_updates(edits).map_err(ChangeRefusal::Invalid)?;
+        let Draft { roles, directory, added, moving, .. } = draft;
         let change = MembershipChange { roles, context: Some(directory.to_context()) };
         let before = self.quorum(membership);
         let proposed = match membership.changed(&change) {
@@ -335,7 +346,9 @@ impl<H: Host> Driver<H> {
             Err(ChangeInvalid::NoVoters) => return Err(without_voters(before, &change, added)),
             Err(error) => return Err(ChangeRefusal::Invalid(error.to_string())),
         };
-        let after = self.quorum(&proposed);
+        let mut after = self.quorum(&proposed);
+        // The only voter needs no address to decide.
+        after.reachable.retain(|voter| after.voters.len() == 1 || !moving.contains(voter));
         let report = ChangeReport { before, after, index: None, added };
         refuse_unsafe(&report).map_err(|refusal| self.unheard_voter(&report).map_or(refusal, ChangeRefusal::Busy))?;
         Ok(Plan { change, proposed, report })
@@ -519,6 +532,8 @@ struct Draft<'a> {
     directory: MemberDirectory,
     roles: Vec<(NodeId, MemberRole)>,
     added: Vec<NodeId>,
+    /// Members that cannot be reached until they have moved.
+    moving: Vec<NodeId>,
 }
 
 impl Draft<'_> {
@@ -526,6 +541,7 @@ impl Draft<'_> {
     fn edit(&mut self, edit: &MemberEdit) -> Result<(), String> {
         let (node, role) = match edit {
             MemberEdit::Add(member) => return self.add(member),
+            MemberEdit::Update { node, to, is_reachable } => return self.update(*node, to, *is_reachable),
             MemberEdit::Promote(node) => (*node, MemberRole::Voter),
             MemberEdit::Demote(node) => (*node, MemberRole::Learner),
             MemberEdit::Remove(node) => (*node, MemberRole::Removed),
@@ -545,6 +561,31 @@ impl Draft<'_> {
             self.directory.remove(node);
         }
         self.roles.push((node, role));
+        Ok(())
+    }
+
+    fn update(&mut self, node: NodeId, to: &Addresses, is_reachable: bool) -> Result<(), String> {
+        check_new_address(&to.peer)?;
+        check_new_address(&to.client)?;
+        let member = self.directory.members.iter_mut().find(|member| member.id == node.0);
+        let member = member.ok_or_else(|| format!("node {node} is not a member"))?;
+        if member.peer_address != to.peer && !is_reachable {
+            self.moving.push(node);
+        }
+        (member.client_address, member.peer_address) = (to.client.clone(), to.peer.clone());
+        Ok(())
+    }
+
+    /// Checked after all edits, because members may swap their addresses.
+    fn check_updates(&self, edits: &[MemberEdit]) -> Result<(), String> {
+        let all = || self.directory.members.iter().flat_map(|member| [&member.client_address, &member.peer_address]);
+        for edit in edits {
+            let MemberEdit::Update { to, .. } = edit else { continue };
+            if let Some(taken) = [&to.client, &to.peer].into_iter().find(|new| all().filter(|it| it == new).count() > 1)
+            {
+                return Err(format!("the address {taken} is in use already; each port serves one purpose"));
+            }
+        }
         Ok(())
     }
 

@@ -5,6 +5,7 @@ use crate::driver::{
     TransferWaiter,
 };
 use crate::members::Members;
+use crate::moves::Addresses;
 use crate::requests::{Refused, error, not_leader};
 use crate::service::Answer;
 use raft::NodeId;
@@ -69,6 +70,11 @@ fn edit(edit: wire::MemberEdit) -> Result<MemberEdit, Refused> {
         Some(Kind::Promote(id)) => Ok(MemberEdit::Promote(NodeId(id))),
         Some(Kind::Demote(id)) => Ok(MemberEdit::Demote(NodeId(id))),
         Some(Kind::Remove(id)) => Ok(MemberEdit::Remove(NodeId(id))),
+        Some(Kind::Update(update)) => Ok(MemberEdit::Update {
+            node: NodeId(update.id),
+            to: Addresses { client: update.client_address, peer: update.peer_address },
+            is_reachable: update.reachable,
+        }),
         None => Err(error(ErrorCode::Invalid, "a part of the change is of a kind that this node does not know")),
     }
 }

@@ -40,7 +40,7 @@ pub const OWN_KEYS: KeyRange<'static> = KeyRange { start: b".raftkv/", end: Some
 
 const ACCESS: &[u8] = b"access";
 const ROWS: &[u8] = b"access/";
-const USERS: &[u8] = b"access/user/";
+pub(super) const USERS: &[u8] = b"access/user/";
 const ROLES: &[u8] = b"access/role/";
 const ROW_FORMAT: u8 = 1;
 

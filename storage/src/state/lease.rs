@@ -43,7 +43,7 @@ pub(crate) const LEASES_MAX: u32 = 1 << 20;
 
 pub(crate) const LEASE_PREFIX: &[u8] = b"lease/";
 const KEY_PREFIX: &[u8] = b"lease-key/";
-const NEXT: &[u8] = b"lease-next";
+pub(super) const NEXT: &[u8] = b"lease-next";
 
 const ROW_FORMAT: u8 = 1;
 const ROW_BYTES: usize = 26;
@@ -340,6 +340,14 @@ impl Leases {
         if self.next != self.next_written {
             batch.put(Table::Meta, NEXT, &self.next.to_be_bytes());
             self.next_written = self.next;
+        }
+    }
+
+    /// Writes the row of every lease as if it had just been kept alive.
+    pub(super) fn write_restarted(&self, batch: &mut impl Batch, now_ms: u64) {
+        for (id, lease) in &self.leases {
+            let restarted = Lease { ends_at_ms: now_ms.saturating_add(lease.ttl_ms), ..*lease };
+            batch.put(Table::Meta, &lease_row(*id), &restarted.encode());
         }
     }
 

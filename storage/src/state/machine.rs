@@ -284,6 +284,10 @@ impl<E: Engine> StateMachine<E> {
         self.reader.flush(wait)
     }
 
+    pub(super) fn leases(&self) -> &Leases {
+        &self.in_memory.leases
+    }
+
     fn write_run(
         &mut self,
         entries: &[Entry],

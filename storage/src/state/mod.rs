@@ -18,6 +18,7 @@
 //! | `range`, `evaluate` | the semantics of ranges and compares; read-only transactions |
 //! | `reclaim` | finding rows that compaction made dead, and freeing their space |
 //! | `changes` | the changes of each revision, for watches |
+//! | `restore` | describing a backup; a new start after a restore or a recovery |
 //! | `store` | the state directory: which database is current, and switching to another |
 //!
 //! Invariants:
@@ -57,6 +58,7 @@ mod range;
 mod read_budget;
 mod reader;
 mod reclaim;
+mod restore;
 mod rocks;
 mod scan;
 mod session;
@@ -82,6 +84,7 @@ pub use range::{RevisionFilter, SelectionTooLarge};
 pub use read_budget::ReadBudget;
 pub use reader::{LeaseWithKeys, StateReader};
 pub use reclaim::{Reclaimed, Reclaimer};
+pub use restore::{NewStart, Summary};
 pub use rocks::{RocksBatch, RocksCursor, RocksEngine, RocksOptions, RocksSnapshot, RocksStatistics};
 pub use scan::{Scan, ScanOptions};
 pub use store::{IncomingState, StateStore, StoreError};

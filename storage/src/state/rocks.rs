@@ -81,6 +81,16 @@ pub struct RocksOptions {
     pub background_jobs: u32,
 }
 
+impl RocksOptions {
+    /// For work that reads a database once, and writes little.
+    pub const SMALL: RocksOptions = RocksOptions {
+        block_cache_bytes: 8 << 20,
+        write_buffer_bytes: 8 << 20,
+        open_files_max: 64,
+        background_jobs: 2,
+    };
+}
+
 impl Default for RocksOptions {
     fn default() -> RocksOptions {
         RocksOptions {

@@ -43,9 +43,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The longest answer that is kept in memory and in the session's row.
 pub(crate) const INLINE_BYTES_MAX: usize = 4 << 10;
 
-const SESSION_PREFIX: &[u8] = b"session/";
+pub(super) const SESSION_PREFIX: &[u8] = b"session/";
 const ANSWER_PREFIX: &[u8] = b"session-answer/";
-const NEXT: &[u8] = b"session-next";
+pub(super) const NEXT: &[u8] = b"session-next";
 
 const ROW_FORMAT: u8 = 1;
 /// The format of a session with an owner.

@@ -151,6 +151,39 @@ impl StateStore {
         engine.and_then(StateMachine::open_existing).map_err(|source| StoreError::State { path, source })
     }
 
+    /// Creates a store with a copy of a closed database, durably. A crash leaves a damaged store,
+    /// so the caller builds it under a temporary name.
+    pub fn create_from(directory: &Path, original: &Path) -> Result<(), StoreError> {
+        let path = database(directory, 1);
+        let copy = || {
+            fs::create_dir_all(&path)?;
+            for entry in fs::read_dir(original)? {
+                let entry = entry?;
+                fs::copy(entry.path(), path.join(entry.file_name()))?;
+            }
+            sync_tree(directory)
+        };
+        copy().map_err(io_error("write", &path))?;
+        write_current(directory, 1)
+    }
+
+    /// Lets `change` work on a copy of the state, which it must flush, and then makes that copy the
+    /// current state. Until then a crash or an error changes nothing.
+    pub fn rewrite<T, F: From<StoreError>>(
+        mut self,
+        machine: StateMachine<RocksEngine>,
+        change: impl FnOnce(StateMachine<RocksEngine>) -> Result<T, F>,
+    ) -> Result<T, F> {
+        let number = self.number + 1;
+        let path = self.database(number);
+        machine.reader().engine().checkpoint(&path).map_err(StoreError::from)?;
+        let changed = change(self.open_placed(number, &machine)?)?;
+        sync_tree(&path).and_then(|()| sync_directory(&self.directory)).map_err(io_error("fsync", &path))?;
+        self.point_at(number)?;
+        machine.reader().engine().retire();
+        Ok(changed)
+    }
+
     /// The directory of the current database.
     #[must_use]
     pub fn current(&self) -> PathBuf {

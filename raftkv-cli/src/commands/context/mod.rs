@@ -107,7 +107,7 @@ fn print(out: &mut dyn Write, contexts: &Contexts, format: Format) -> io::Result
 
 /// Warns if environment variables win over the context in use, because a file that was sourced
 /// earlier is easily forgotten.
-fn tell_of_environment() {
+pub(crate) fn tell_of_environment() {
     let set: Vec<&str> = VARIABLES
         .into_iter()
         .filter(|variable| std::env::var_os(variable).is_some_and(|value| !value.is_empty()))

@@ -5,16 +5,19 @@
 //! is not added twice.
 
 use super::change::{Names, apply, names, show};
-use crate::arguments::Globals;
+use super::invite::print_join_command;
+use crate::arguments::{self, Globals};
 use crate::connect;
 use crate::failure::{Code, Failure};
 use crate::output::tell;
 use crate::quoting::quoted;
 use clap::Args;
+use client::invitation::InvitedMember;
 use client::{
     CertificateAuthority, Client, Member, MemberChange, MemberEdit, NewMember, NodeDirectoryError, check_absent,
 };
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// Add a member
 ///
@@ -23,6 +26,7 @@ use std::path::PathBuf;
 /// configuration, certificate, key.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
+  raftkv-cli member add n4 --token
   raftkv-cli member add n4 --peer 10.0.0.4:7421 --client 10.0.0.4:7420 \\
       --ca-dir out/ca --out n4
   raftkv-cli member add n4 --peer 10.0.0.4:7421 --client 10.0.0.4:7420 --dry-run")]
@@ -30,13 +34,26 @@ pub(crate) struct AddArguments {
     /// The new member's name
     pub(crate) name: String,
     /// The address at which other nodes reach it
-    #[arg(long, value_name = "HOST:PORT")]
-    pub(crate) peer: String,
+    #[arg(long, value_name = "HOST:PORT", required_unless_present = "token", requires = "client")]
+    pub(crate) peer: Option<String>,
     /// The address at which clients reach it
-    #[arg(long, value_name = "HOST:PORT")]
-    pub(crate) client: String,
+    #[arg(long, value_name = "HOST:PORT", required_unless_present = "token", requires = "peer")]
+    pub(crate) client: Option<String>,
+
+    /// Print a command for the new machine, with a token that works once. The node then adds
+    /// itself, and is promoted when it has caught up. Needs neither addresses nor the CA's key
+    #[arg(long, conflicts_with_all = ["ca_dir", "out", "dry_run"])]
+    pub(crate) token: bool,
+
+    /// How long the token is valid
+    #[arg(long, default_value = "1h", value_parser = arguments::ttl, conflicts_with = "ca_dir")]
+    pub(crate) ttl: Duration,
+
+    /// With --token: the node stays a learner
+    #[arg(long)]
+    pub(crate) learner: bool,
     /// The directory with ca.crt and ca.key, which `raftkv init` wrote
-    #[arg(long, value_name = "DIR", required_unless_present = "dry_run")]
+    #[arg(long, value_name = "DIR", required_unless_present_any = ["dry_run", "token"])]
     pub(crate) ca_dir: Option<PathBuf>,
     /// The directory to create for the new node; must not exist or be empty [default: the name]
     #[arg(long, value_name = "DIR")]
@@ -48,22 +65,42 @@ pub(crate) struct AddArguments {
 
 pub(crate) async fn run(arguments: AddArguments, globals: &Globals) -> Result<(), Failure> {
     let client = connect::client(globals)?;
-    let new = NewMember {
-        name: arguments.name.clone(),
-        peer_address: arguments.peer.clone(),
-        client_address: arguments.client.clone(),
-    };
+    let addresses = arguments.client.zip(arguments.peer);
+    if arguments.token {
+        let member = InvitedMember { addresses, promote: !arguments.learner, id: None };
+        return print_join_command(&client, &arguments.name, member, arguments.ttl, globals).await;
+    }
+    let (client_address, peer_address) = addresses.expect("clap wants them without --token");
+    let new = NewMember { name: arguments.name.clone(), peer_address, client_address };
     let Some(ca_dir) = arguments.ca_dir.as_ref().filter(|_| !arguments.dry_run) else {
         return add(&client, new, true, globals).await.map(|_| ());
     };
-    // Everything that can fail here fails before the cluster is changed.
     let out = arguments.out.clone().unwrap_or_else(|| PathBuf::from(&arguments.name));
-    check_absent(&out).map_err(unwritten)?;
+    let id = add_with_directory(&client, new, ca_dir, &out, globals).await?;
+    let out = quoted(out.as_os_str());
+    tell(&format!(
+        "{name} is member {id}; it does not vote yet. Next:\n  copy {out} to its machine, and there:  raftkv start --dir {out}\n  \
+         then here:  raftkv-cli member promote {name}",
+        name = arguments.name,
+    ));
+    Ok(())
+}
+
+/// Adds the member, and writes its directory. Returns its number.
+pub(super) async fn add_with_directory(
+    client: &Client,
+    new: NewMember,
+    ca_dir: &Path,
+    out: &Path,
+    globals: &Globals,
+) -> Result<u64, Failure> {
+    // Everything that can fail here fails before the cluster is changed.
+    check_absent(out).map_err(unwritten)?;
     let authority = CertificateAuthority::load(ca_dir).map_err(unwritten)?;
-    let id = match added_before(&client, &new).await? {
+    let id = match added_before(client, &new).await? {
         Some(id) => id,
         None => {
-            let change = add(&client, new, false, globals).await?;
+            let change = add(client, new.clone(), false, globals).await?;
             *change.added.first().ok_or_else(|| Failure::other("the node did not say which number the member got"))?
         }
     };
@@ -73,15 +110,9 @@ pub(crate) async fn run(arguments: AddArguments, globals: &Globals) -> Result<()
         failure
             .with_next("the same command again: it goes on where it stopped; raftkv-cli member list shows the member")
     })?;
-    let host = arguments.client.rsplit_once(':').map_or(&*arguments.client, |(host, _port)| host);
-    authority.write_https_node_directory(&out, id, &config, host).map_err(unwritten)?;
-    let out = quoted(out.as_os_str());
-    tell(&format!(
-        "{name} is member {id}; it does not vote yet. Next:\n  copy {out} to its machine, and there:  raftkv start --dir {out}\n  \
-         then here:  raftkv-cli member promote {name}",
-        name = arguments.name,
-    ));
-    Ok(())
+    let host = new.client_address.rsplit_once(':').map_or(&*new.client_address, |(host, _port)| host);
+    authority.write_https_node_directory(out, id, &config, host).map_err(unwritten)?;
+    Ok(id)
 }
 
 /// Adds the member, or shows what that would do.

@@ -2,7 +2,10 @@
 
 mod add;
 mod change;
+mod invite;
 mod list;
+mod replace;
+mod update;
 
 pub(crate) use add::unwritten;
 
@@ -23,6 +26,8 @@ pub(crate) enum MemberCommand {
     Promote(TargetArguments),
     /// Remove a member permanently
     Remove(TargetArguments),
+    Replace(replace::ReplaceArguments),
+    Update(update::UpdateArguments),
 }
 
 /// Which member, and whether to do it.
@@ -39,6 +44,8 @@ pub(crate) async fn run(command: MemberCommand, globals: &Globals) -> Result<(),
     match command {
         MemberCommand::List => list::run(globals).await,
         MemberCommand::Add(arguments) => add::run(arguments, globals).await,
+        MemberCommand::Replace(arguments) => replace::run(arguments, globals).await,
+        MemberCommand::Update(arguments) => update::run(arguments, globals).await,
         MemberCommand::Promote(arguments) => change::run(arguments, MemberEdit::Promote, globals).await,
         MemberCommand::Remove(arguments) => change::run(arguments, MemberEdit::Remove, globals).await,
     }

@@ -27,9 +27,7 @@ impl Cluster for EtcdDoor {
 
     async fn member_update(&self, _: Request<MemberUpdateRequest>) -> Result<Response<MemberUpdateResponse>, Status> {
         self.permit(Access::may_govern)?;
-        Err(Status::unimplemented(
-            "a member keeps its addresses; to move it, add one with `raftkv-cli member add` and remove this one",
-        ))
+        Err(Status::unimplemented("a member has two addresses, which `raftkv-cli member update` changes"))
     }
 
     async fn member_remove(

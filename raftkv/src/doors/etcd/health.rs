@@ -45,6 +45,9 @@ impl EtcdDoor {
         let Some(status) = self.host().reporter.ask().await else {
             return Some("RANGE ERROR:etcdserver: server stopped".to_owned());
         };
+        if self.host().certificates.in_use().has_expired() {
+            return Some(crate::certificates::EXPIRED.trim_end().to_owned());
+        }
         if status.full && !full {
             return Some("ALARM NOSPACE".to_owned());
         }

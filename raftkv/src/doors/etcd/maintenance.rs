@@ -107,7 +107,7 @@ impl Maintenance for EtcdDoor {
 
     async fn snapshot(&self, _: Request<SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
         self.permit(Access::may_govern)?;
-        Err(Status::unimplemented("a snapshot is a file of etcd's own database; `raftkv-cli export` writes all keys"))
+        Err(Status::unimplemented("a snapshot is a file of etcd's own database; use `raftkv-cli snapshot save`"))
     }
 
     async fn move_leader(&self, request: Request<MoveLeaderRequest>) -> Result<Response<MoveLeaderResponse>, Status> {

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 use tokio_io_timeout::TimeoutStream;
@@ -48,7 +48,7 @@ pub(crate) struct ApiListener {
 /// State that all connections share.
 #[derive(Clone)]
 struct Shared {
-    tls: TlsAcceptor,
+    tls: watch::Receiver<Arc<rustls::ServerConfig>>,
     /// Whether clients without TLS are served too.
     plaintext: bool,
     cluster: Arc<ClusterId>,
@@ -82,13 +82,12 @@ impl ApiListener {
     /// Serves a port that is already bound.
     pub(crate) fn start(
         listener: TcpListener,
-        tls: Arc<rustls::ServerConfig>,
+        tls: watch::Receiver<Arc<rustls::ServerConfig>>,
         plaintext: bool,
         cluster: ClusterId,
         handler: Handler,
     ) -> ApiListener {
-        let shared =
-            Shared { tls: tls.into(), plaintext, cluster: Arc::new(cluster), handler, allowed: Allowed::default() };
+        let shared = Shared { tls, plaintext, cluster: Arc::new(cluster), handler, allowed: Allowed::default() };
         ApiListener::start_with(listener, shared)
     }
 
@@ -167,7 +166,8 @@ async fn establish(stream: TcpStream, shared: &Shared) -> io::Result<Established
     // Over HTTP/2, a client that lives answers pings.
     let read_timeout = |is_http2: bool| is_http2.then_some(shared.allowed.header);
     if first[0] == TLS_HANDSHAKE {
-        let mut stream = shared.tls.accept(stream).await?;
+        let acceptor = TlsAcceptor::from(shared.tls.borrow().clone());
+        let mut stream = acceptor.accept(stream).await?;
         let (socket, session) = stream.get_mut();
         let is_http2 = session.alpn_protocol() == Some(b"h2");
         socket.as_mut().set_read_timeout_pinned(read_timeout(is_http2));
@@ -284,7 +284,7 @@ mod tests {
             fs::write(&paths.authority, authority.certificate_pem()).unwrap();
             fs::write(&paths.certificate, own.certificate_pem).unwrap();
             fs::write(&paths.key, own.key_pem).unwrap();
-            let tls = https_config(&paths).unwrap().into();
+            let (_, tls) = watch::channel(https_config(&paths).unwrap());
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap();
             let handler = Arc::new(move |connection, request| super::super::route(&router, connection, request));

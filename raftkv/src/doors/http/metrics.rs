@@ -54,7 +54,7 @@ pub(crate) async fn metrics_page(host: &Arc<ServerHost>, shown: &Shown) -> Optio
         now.counter("dropped_datagrams", "Datagrams dropped because a UDP buffer was full", dropped);
     }
     now.gauge("uptime_seconds", "Time since the start of the node", status.uptime_ms / 1000);
-    let expiry = shown.certificates_expire.iter().map(|(name, expires)| ((*name).to_owned(), *expires as f64));
+    let expiry = host.certificates.status().certificates.into_iter().map(|it| (it.name, it.expires as f64));
     now.gauges("certificate_expiry_timestamp_seconds", "When a certificate expires", "certificate", expiry);
     let about = [("version", status.version), ("cluster", status.cluster), ("node", status.name)];
     now.0.register("node", "This node", Info::new(about.to_vec()));

@@ -10,7 +10,7 @@
 //! | `keys` | `/v1/kv/KEY` |
 //! | `ranges`, `watches`, `transactions`, `sessions` | the other routes under `/v1/` |
 //! | `node`, `cluster` | `/raft/…`, `/livez`, `/readyz` |
-//! | `metrics`, `state_hashes` | `/metrics` |
+//! | `metrics` | `/metrics` |
 //! | `page` | `/`, for browsers |
 //! | `problem` | errors |
 
@@ -30,7 +30,6 @@ mod problem;
 mod ranges;
 mod sessions;
 mod slow_readers;
-mod state_hashes;
 mod stream;
 mod transactions;
 mod unread;
@@ -63,7 +62,6 @@ use transport::{Credentials, PeerLinks};
 
 pub(crate) use listener::ApiListener;
 pub(crate) use metrics::{MetricsPage, metrics_page};
-pub(crate) use state_hashes::compare_states;
 
 /// State that the routes share.
 pub(crate) struct HttpDoor {
@@ -89,8 +87,6 @@ pub(crate) struct Shown {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) links: Arc<PeerLinks>,
     pub(crate) udp_ports: [u16; 2],
-    /// The certificates that this node uses, and when they expire, in seconds since 1970.
-    pub(crate) certificates_expire: Vec<(&'static str, u64)>,
 }
 
 impl HttpDoor {

@@ -38,11 +38,13 @@ pub(super) async fn is_alive() -> &'static str {
 
 /// Whether clients should be sent to this node; otherwise why not.
 pub(super) async fn is_ready(State(door): State<Arc<HttpDoor>>) -> (StatusCode, &'static str) {
-    let age = door.caller.service().host().freshness.age();
+    let host = door.caller.service().host();
+    let age = host.freshness.age();
     let obstacle = match door.status().await {
         None => "the node is stopping\n",
         Some(status) if status.standing == Standing::Removed.name() => "this node was removed from the cluster\n",
         Some(status) if status.standing == Standing::Joining.name() => "this node has not joined the cluster yet\n",
+        Some(_) if host.certificates.in_use().has_expired() => crate::certificates::EXPIRED,
         Some(status) if status.under_repair => "this node has lost data, and the others are repairing it\n",
         Some(status) if status.leader.is_none() => "no leader is known\n",
         Some(_) if age.is_none_or(|age| age > AGE_MAX) => "this node has not caught up with the leader yet\n",

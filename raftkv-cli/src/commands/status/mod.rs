@@ -1,14 +1,18 @@
 //! `status`: the state of every member, as each one reports it.
 
+mod certificates;
+mod health;
+
 use crate::arguments::Globals;
 use crate::connect;
-use crate::failure::{Code, Failure};
+use crate::failure::Failure;
 use crate::output::{Format, Output, PADDING, columns_of, human_bytes, printable, table, tell, write_table};
+use certificates::Expiry;
 use clap::Args;
 use client::notation::hexadecimal;
 use client::{MemberStatus, Status};
+use health::{health, is_under_repair, remarks, tolerance};
 use serde_json::json;
-use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::time::Duration;
 
@@ -40,25 +44,27 @@ pub(crate) struct StatusArguments {
     pub(crate) watch: bool,
 }
 
-pub(crate) async fn run(arguments: &StatusArguments, globals: &Globals) -> Result<(), Failure> {
+/// With `is_strict`, a certificate that expires soon is a failure too.
+pub(crate) async fn run(arguments: &StatusArguments, is_strict: bool, globals: &Globals) -> Result<(), Failure> {
     let client = connect::client(globals)?;
     let mut output = Output::standard();
-    if !arguments.watch {
-        let lines = client.cluster_status().await?;
-        show(&mut output, &lines, globals)?;
-        output.finish()?;
-        return health(&lines);
-    }
     loop {
         let answer = client.cluster_status().await;
-        if output.is_terminal() {
+        let expiry = Expiry::ask(&client, answer.as_deref().unwrap_or_default(), globals).await;
+        if arguments.watch && output.is_terminal() {
             output.write(|out| out.write_all(CLEAR))?;
         }
         let healthy = match answer {
-            Ok(lines) => show(&mut output, &lines, globals).map(|()| health(&lines))?,
+            Ok(lines) => {
+                show(&mut output, &lines, &expiry, globals)?;
+                health(&lines).and_then(|()| if is_strict { expiry.check(&lines) } else { Ok(()) })
+            }
             Err(error) => Err(error.into()),
         };
         output.flush()?;
+        if !arguments.watch {
+            return healthy;
+        }
         if let Err(failure) = healthy {
             tell(&failure.to_string());
         }
@@ -66,46 +72,18 @@ pub(crate) async fn run(arguments: &StatusArguments, globals: &Globals) -> Resul
     }
 }
 
-fn show(output: &mut Output, lines: &[MemberStatus], globals: &Globals) -> Result<(), Failure> {
-    let width = output.width();
-    output.write(|out| print(out, lines, globals.output.unwrap_or(Format::Table), width))?;
+fn show(output: &mut Output, lines: &[MemberStatus], expiry: &Expiry, globals: &Globals) -> Result<(), Failure> {
+    let (width, format) = (output.width(), globals.output.unwrap_or(Format::Table));
+    output.write(|out| print(out, lines, expiry, format, width))?;
     output.flush()?;
-    if globals.output != Some(Format::Json) {
-        for (name, error) in lines.iter().filter_map(|line| Some((title(line), line.status.as_ref().err()?))) {
-            // The table shows the node as unreachable. The reason is for people, so it goes to
-            // standard error.
-            tell(&format!("{name}: {error} (endpoint {})", error.endpoint()));
-        }
-        for remark in full(lines).into_iter().chain(lines.iter().filter_map(background_errors)) {
-            tell(&remark);
-        }
+    // These are for people, so they go to standard error.
+    if format == Format::Table {
+        tolerance(lines).iter().chain(&expiry.summary()).for_each(|summary| tell(summary));
+    }
+    if format != Format::Json {
+        remarks(lines).iter().chain(&expiry.remarks(lines)).for_each(|remark| tell(remark));
     }
     Ok(())
-}
-
-/// Returns a remark if the leader's state has reached its quota.
-fn full(lines: &[MemberStatus]) -> Option<String> {
-    let leader = lines.iter().filter_map(|line| line.status.as_ref().ok()).find(|status| status.role == "leader")?;
-    let quota = leader.quota_bytes.filter(|_| leader.full)?;
-    Some(format!(
-        "the store is full: writes that add data are refused, since it takes {} of {} (cluster.quota_mib)\n  try: raftkv-cli del --prefix PREFIX, then raftkv-cli compact {}",
-        human_bytes(leader.state_bytes),
-        human_bytes(quota),
-        leader.revision
-    ))
-}
-
-/// Returns a remark if RocksDB failed to flush or compact files, which means that the node's disk
-/// is full or broken.
-fn background_errors(line: &MemberStatus) -> Option<String> {
-    let failures = line.status.as_ref().ok()?.background_errors;
-    let times = if failures == 1 { "once".to_owned() } else { format!("{failures} times") };
-    (failures > 0).then(|| {
-        format!(
-            "{}: flushing or merging its files has failed {times} since it started\n  try: free space on its disk, and see its log",
-            title(line)
-        )
-    })
 }
 
 fn title(line: &MemberStatus) -> String {
@@ -115,84 +93,13 @@ fn title(line: &MemberStatus) -> String {
     }
 }
 
-/// Checks that the nodes agree and that the cluster can take a write. For a write, a leader must be
-/// known in the newest term, and a majority of the voters must answer and not be under repair.
-fn health(lines: &[MemberStatus]) -> Result<(), Failure> {
-    let endpoints = lines.iter().map(|line| line.address.as_str()).collect::<Vec<_>>().join(",");
-    if let Some((cause, next)) = disagreement(lines) {
-        return Err(Failure::new(Code::Corruption, cause).at(endpoints).with_next(next));
-    }
-    let answers = || lines.iter().filter_map(|line| line.status.as_ref().ok());
-    let (mut all, mut reachable, mut whole) = (0_usize, 0_usize, 0_usize);
-    for voter in lines.iter().filter(|line| is_voter(line)) {
-        all += 1;
-        reachable += usize::from(voter.status.is_ok());
-        whole += usize::from(voter.status.is_ok() && !is_under_repair(voter));
-    }
-    let newest = answers().map(|status| status.term).max();
-    let leader = answers().filter(|status| Some(status.term) == newest).find_map(|status| status.leader);
-    let mut next = "raftkv-cli status again in a second; if it stays, see the log of the nodes that do not answer";
-    let cause = if newest.is_none() {
-        "no node answers".to_owned()
-    } else if reachable * 2 <= all {
-        format!("{reachable} of {all} voters answer: no majority, so nothing can be written")
-    } else if whole * 2 <= all {
-        next = "start the voters that are down: those under repair get their votes back from a majority of the others. Where there can be none, see docs/operations.md, \
-                \"A damaged node\"";
-        format!(
-            "{reachable} of {all} voters answer, and only {whole} of them can vote: the rest is under repair, having lost what it had promised"
-        )
-    } else if leader.is_none() {
-        "no leader is known: an election is under way".to_owned()
-    } else {
-        return Ok(());
-    };
-    Err(Failure::new(Code::Unavailable, cause).at(endpoints).with_next(next))
-}
-
-/// Finds nodes that have applied the same entries but have different states. Returns the error and
-/// the next step.
-fn disagreement(lines: &[MemberStatus]) -> Option<(String, &'static str)> {
-    let mut states: BTreeMap<u64, BTreeMap<String, Vec<&MemberStatus>>> = BTreeMap::new();
-    for line in lines {
-        if let Ok(status) = &line.status
-            && !status.state_hash.is_empty()
-        {
-            states.entry(status.applied).or_default().entry(hexadecimal(&status.state_hash)).or_default().push(line);
-        }
-    }
-    let (applied, hashes) = states.into_iter().find(|(_, hashes)| hashes.len() > 1)?;
-    let holders = |(hash, nodes): (&String, &Vec<&MemberStatus>)| {
-        format!("{} ({hash})", nodes.iter().map(|line| title(line)).collect::<Vec<_>>().join(", "))
-    };
-    let text: Vec<String> = hashes.iter().map(holders).collect();
-    let cause = format!("the same log up to {applied} has led to different states: {}", text.join("; "));
-    // The majority is one of all voters, not only of those that have applied the same entries.
-    let voters = lines.iter().filter(|line| is_voter(line)).count();
-    let most = hashes.values().map(Vec::len).max().unwrap_or(0);
-    let compared: usize = hashes.values().map(Vec::len).sum();
-    let is_alone = most * 2 > voters && compared == most + 1;
-    let next = if is_alone {
-        "see \"Nodes that hold different states\" in docs/operations.md: the node that is alone is the one to repair, if none of the others was \
-         repaired or added since the last time they all agreed"
-    } else {
-        "change nothing yet, and take an export: it cannot be told which of them is right (docs/operations.md, \"Nodes that hold different states\")"
-    };
-    Some((cause, next))
-}
-
-fn is_voter(line: &MemberStatus) -> bool {
-    line.member.as_ref().is_some_and(|member| member.kind == "voter")
-}
-
-/// Returns whether a node has lost votes or log entries that it had confirmed, and may not vote
-/// yet. Either the node itself or the membership says so.
-fn is_under_repair(line: &MemberStatus) -> bool {
-    line.status.as_ref().is_ok_and(|status| status.under_repair)
-        || line.member.as_ref().is_some_and(|member| member.under_repair)
-}
-
-fn print(out: &mut dyn Write, lines: &[MemberStatus], format: Format, width: Option<usize>) -> io::Result<()> {
+fn print(
+    out: &mut dyn Write,
+    lines: &[MemberStatus],
+    expiry: &Expiry,
+    format: Format,
+    width: Option<usize>,
+) -> io::Result<()> {
     match format {
         Format::Table => {
             let mut rows: Vec<_> = lines.iter().map(|line| row(line, human_bytes)).collect();
@@ -205,7 +112,13 @@ fn print(out: &mut dyn Write, lines: &[MemberStatus], format: Format, width: Opt
         Format::Plain => {
             lines.iter().try_for_each(|line| writeln!(out, "{}", row(line, |bytes| bytes.to_string()).join("\t")))
         }
-        Format::Json => lines.iter().try_for_each(|line| writeln!(out, "{}", object(line))),
+        Format::Json => lines.iter().try_for_each(|line| {
+            let mut object = object(line);
+            if let Some(expires) = expiry.of(line) {
+                object["certificate_expires"] = expires.into();
+            }
+            writeln!(out, "{object}")
+        }),
     }
 }
 
@@ -307,7 +220,9 @@ fn object(line: &MemberStatus) -> serde_json::Value {
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+    use super::health::{background_errors, full};
     use super::*;
+    use crate::failure::Code;
     use client::{Error, Member};
     use std::time::Duration;
 
@@ -381,6 +296,20 @@ mod tests {
     }
 
     #[test]
+    fn the_nodes_that_may_still_fail_are_counted() {
+        let cluster = |all: u64, working: u64| {
+            let lines: Vec<_> =
+                (1..=all).map(|id| line(id, if id <= working { up(2, Some(1)) } else { down() })).collect();
+            (tolerance(&lines).unwrap_or_default(), remarks(&lines))
+        };
+        assert_eq!(cluster(5, 5), ("5 of 5 voters work: 2 more may fail before writes stop".to_owned(), vec![]));
+        assert_eq!(cluster(4, 3).0, "3 of 4 voters work: writes stop if one more fails");
+        assert!(cluster(4, 3).1[0].contains("member replace"));
+        assert!(cluster(1, 1).0.contains("member add"));
+        assert!(cluster(4, 2).0.is_empty() && !cluster(4, 2).1[0].contains("member replace"));
+    }
+
+    #[test]
     fn less_is_unavailable_and_says_why() {
         for (lines, wanted) in [
             (vec![line(1, up(2, Some(1))), line(2, down()), line(3, down())], "1 of 3 voters"),
@@ -434,7 +363,7 @@ mod tests {
 
     fn shown(lines: &[MemberStatus], width: Option<usize>) -> String {
         let mut out = Vec::new();
-        print(&mut out, lines, Format::Table, width).unwrap();
+        print(&mut out, lines, &Expiry::default(), Format::Table, width).unwrap();
         String::from_utf8(out).unwrap()
     }
 

@@ -3,37 +3,61 @@
 
 use std::fs::File;
 use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
+use std::thread::{self, JoinHandle};
 use tempfile::NamedTempFile;
+
+/// A large file is synced in pieces while it is written, so that the disk works meanwhile.
+const SYNC_BYTES: usize = 16 << 20;
 
 /// A file that gets its name when it is complete. If it is dropped before, it is removed. Only its
 /// owner may read it.
-pub(crate) struct AtomicFile {
+pub struct AtomicFile {
     file: NamedTempFile,
     path: PathBuf,
     directory: File,
+    unsynced_bytes: usize,
+    syncing: Option<JoinHandle<io::Result<()>>>,
 }
 
 impl AtomicFile {
-    pub(crate) fn create(path: &Path) -> io::Result<AtomicFile> {
+    /// Begins the file.
+    pub fn create(path: &Path) -> io::Result<AtomicFile> {
+        AtomicFile::with_prefix(path, ".raftkv-")
+    }
+
+    /// The same, with this start of the temporary name.
+    pub fn with_prefix(path: &Path, prefix: &str) -> io::Result<AtomicFile> {
         let parent = directory_of(path);
         // Opened first, so that an error names the directory and not a temporary file.
         let directory = File::open(parent)?;
-        let file = tempfile::Builder::new().prefix(".raftkv-").tempfile_in(parent)?;
-        Ok(AtomicFile { file, path: path.to_owned(), directory })
+        let file = tempfile::Builder::new().prefix(prefix).tempfile_in(parent)?;
+        Ok(AtomicFile { file, path: path.to_owned(), directory, unsynced_bytes: 0, syncing: None })
     }
 
     /// Gives the file its name.
-    pub(crate) fn publish(self) -> io::Result<()> {
+    pub fn publish(mut self) -> io::Result<()> {
+        self.finish_sync()?;
         self.file.as_file().sync_all()?;
         self.file.persist(&self.path).map_err(|error| error.error)?;
         self.directory.sync_all()
+    }
+
+    fn finish_sync(&mut self) -> io::Result<()> {
+        self.syncing.take().map_or(Ok(()), |thread| thread.join().expect("a sync does not panic"))
     }
 }
 
 impl Write for AtomicFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.file.write(bytes)
+        if self.unsynced_bytes >= SYNC_BYTES && self.syncing.as_ref().is_none_or(JoinHandle::is_finished) {
+            self.finish_sync()?;
+            let file = self.file.as_file().try_clone()?;
+            self.syncing = Some(thread::Builder::new().spawn(move || file.sync_data())?);
+            self.unsynced_bytes = 0;
+        }
+        self.file.as_file().write(bytes).inspect(|written| self.unsynced_bytes += written)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -41,8 +65,25 @@ impl Write for AtomicFile {
     }
 }
 
+/// Writes a small file as a whole. A file that exists keeps its owner, its mode, and the symbolic
+/// links to it.
+pub fn replace(path: &Path, text: &str) -> io::Result<()> {
+    let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    let mut new = AtomicFile::create(&path)?;
+    if let Ok(old) = path.metadata() {
+        let (file, owner) = (new.file.as_file(), (old.uid(), old.gid()));
+        // Only if needed, because a sandbox may forbid the call.
+        if file.metadata().map(|own| (own.uid(), own.gid()))? != owner {
+            fchown(file, Some(owner.0), Some(owner.1))?;
+        }
+        file.set_permissions(old.permissions())?;
+    }
+    new.write_all(text.as_bytes())?;
+    new.publish()
+}
+
 /// The directory that a file is in.
-pub(crate) fn directory_of(path: &Path) -> &Path {
+pub fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 

@@ -1,0 +1,83 @@
+//! Encryption in the format of [age](https://age-encryption.org/v1), so that its tools read it too.
+
+use crate::error::ReadError;
+use age::{DecryptError, Decryptor, Encryptor, Identity, IdentityFile, Recipient};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::path::Path;
+
+/// The start of every encrypted file.
+const MARK: &[u8] = b"age-encryption.org/";
+/// The start of every secret key.
+const SECRET_MARK: &str = "AGE-SECRET-KEY-";
+/// No more of a file with keys is read.
+const IDENTITY_BYTES_MAX: u64 = 1 << 20;
+
+/// Encrypts what is written to it. The file is complete only after its `finish`.
+pub type Encrypted<W> = age::stream::StreamWriter<W>;
+
+/// Public keys. The secret key of any of them decrypts.
+pub struct Recipients(Vec<Box<dyn Recipient>>);
+
+impl Recipients {
+    /// Reads keys as `age-keygen` prints them.
+    ///
+    /// # Errors
+    /// When one is no public key, or they cannot be used together.
+    pub fn parse(keys: &[String]) -> Result<Recipients, String> {
+        // The text may be a secret key, so it is not shown.
+        let parsed = keys.iter().map(|key| recipient(key.trim())).collect::<Option<_>>();
+        let recipients = Recipients(parsed.ok_or("not a public key of age; `age-keygen -y FILE` prints one: age1…")?);
+        recipients.encrypt(io::sink()).map_err(|cause| cause.to_string())?;
+        Ok(recipients)
+    }
+
+    /// Begins an encrypted file.
+    ///
+    /// # Errors
+    /// When writing fails.
+    pub fn encrypt<W: Write>(&self, out: W) -> io::Result<Encrypted<W>> {
+        let encryptor = Encryptor::with_recipients(self.0.iter().map(|recipient| &**recipient));
+        encryptor.map_err(|cause| io::Error::other(cause.to_string()))?.wrap_output(out)
+    }
+}
+
+#[expect(deprecated, reason = "most keys in use are not post-quantum")]
+fn recipient(key: &str) -> Option<Box<dyn Recipient>> {
+    match key.parse::<age::pq::Recipient>() {
+        Ok(key) => Some(Box::new(key)),
+        Err(_) => Some(Box::new(key.parse::<age::x25519::Recipient>().ok()?)),
+    }
+}
+
+/// The contents of a file, encrypted or not.
+pub(crate) fn decrypted(mut input: BufReader<File>, identity: Option<&Path>) -> Result<Box<dyn BufRead>, ReadError> {
+    if !input.fill_buf()?.starts_with(MARK) {
+        return Ok(Box::new(input));
+    }
+    let path = identity.ok_or(ReadError::Encrypted)?;
+    let unusable = |problem: String| ReadError::Identity { path: path.to_owned(), problem };
+    let keys = secret_keys(path).map_err(|cause| unusable(cause.to_string()))?;
+    let keys = keys.iter().map(|key| &**key as &dyn Identity);
+    match Decryptor::new_buffered(input).and_then(|file| file.decrypt(keys)) {
+        Ok(plain) => Ok(Box::new(BufReader::new(plain))),
+        Err(DecryptError::NoMatchingKeys) => Err(unusable("it was encrypted for another key".to_owned())),
+        Err(DecryptError::Io(cause)) => Err(cause.into()),
+        Err(_) => Err(ReadError::damaged("in the header of its encryption")),
+    }
+}
+
+/// Keys are often pasted from a password manager, so everything around them is ignored.
+fn secret_keys(path: &Path) -> io::Result<Vec<Box<dyn Identity + Send + Sync>>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(IDENTITY_BYTES_MAX).read_to_end(&mut bytes)?;
+    // Follows a byte order mark.
+    let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
+    let words = text.split(|character: char| !character.is_ascii_alphanumeric() && character != '-');
+    let keys: Vec<&str> = words.filter(|word| word.starts_with(SECRET_MARK)).collect();
+    if keys.is_empty() {
+        return Err(io::Error::other("it holds no secret key; give the file that `age-keygen` wrote"));
+    }
+    let file = IdentityFile::from_buffer(keys.join("\n").as_bytes());
+    file.ok().and_then(|file| file.into_identities().ok()).ok_or_else(|| io::Error::other("its key is damaged"))
+}

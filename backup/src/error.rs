@@ -1,0 +1,73 @@
+//! Why a snapshot file cannot be read.
+
+use std::io;
+use std::path::PathBuf;
+
+/// Why a snapshot file cannot be read. The caller names the file.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    /// Reading failed.
+    #[error("{0}")]
+    Io(io::Error),
+    /// It is another kind of file.
+    #[error("not a snapshot of raftkv; {hint}")]
+    Foreign {
+        /// The next step.
+        hint: &'static str,
+    },
+    /// It has a later version of the format.
+    #[error("it is of a newer version of raftkv, or its first line is damaged; use the version that wrote it")]
+    Newer,
+    /// It ends too early.
+    #[error("the file is cut short; copy it again, or use another backup")]
+    Truncated,
+    /// It differs from what was written.
+    #[error("the file is damaged or was altered ({place}); copy it again, or use another backup")]
+    Damaged {
+        /// Where.
+        place: String,
+    },
+    /// It is encrypted, and no key was given.
+    #[error("it is encrypted; give the file with the secret key: --identity FILE")]
+    Encrypted,
+    /// The key cannot be used.
+    #[error("cannot decrypt it with {}: {problem}", path.display())]
+    Identity {
+        /// The file with the key.
+        path: PathBuf,
+        /// Why not.
+        problem: String,
+    },
+    /// An unpacked file cannot be written.
+    #[error("cannot write {}: {source}; make room or choose another directory, and try again", path.display())]
+    Unpack {
+        /// That file.
+        path: PathBuf,
+        /// Why not.
+        source: io::Error,
+    },
+}
+
+impl ReadError {
+    /// Whether the contents of the file are at fault.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        matches!(self, ReadError::Foreign { .. } | ReadError::Newer | ReadError::Truncated | ReadError::Damaged { .. })
+    }
+
+    pub(crate) fn damaged(place: impl Into<String>) -> ReadError {
+        ReadError::Damaged { place: place.into() }
+    }
+}
+
+impl From<io::Error> for ReadError {
+    fn from(error: io::Error) -> ReadError {
+        if error.kind() == io::ErrorKind::UnexpectedEof {
+            ReadError::Truncated
+        } else if error.kind() == io::ErrorKind::InvalidData {
+            ReadError::damaged("a part of it does not decrypt, or its end is missing")
+        } else {
+            ReadError::Io(error)
+        }
+    }
+}

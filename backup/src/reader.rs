@@ -1,0 +1,177 @@
+//! Reads a snapshot file from start to end, with the memory of one block.
+
+use crate::encryption;
+use crate::error::ReadError;
+use crate::format::{BLOCK_BYTES, CHECKSUM_BYTES, Header, StateFile};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::path::Path;
+
+/// A snapshot file whose header was read.
+pub struct Reader {
+    header: Header,
+    input: Box<dyn BufRead>,
+    buffer: Vec<u8>,
+    next_block: u64,
+    offset: u64,
+}
+
+impl Reader {
+    /// Opens a file. If it is encrypted, `identity` must be a file with its secret key.
+    ///
+    /// # Errors
+    /// When the header cannot be read, or the file is shorter than the header says.
+    pub fn open(path: &Path, identity: Option<&Path>) -> Result<Reader, ReadError> {
+        let file = File::open(path)?;
+        let metadata = file.metadata()?;
+        let mut input = encryption::decrypted(BufReader::new(file), identity)?;
+        let header = Header::read(&mut input)?;
+        if metadata.is_file() && metadata.len() < header.file_bytes() {
+            return Err(ReadError::Truncated);
+        }
+        let buffer = vec![0; BLOCK_BYTES as usize + CHECKSUM_BYTES];
+        Ok(Reader { offset: header.bytes(), header, input, buffer, next_block: 0 })
+    }
+
+    /// The header.
+    #[must_use]
+    pub fn header(&self) -> &Header {
+        &self.header
+    }
+
+    /// Checks every block. `progress` gets the bytes read so far.
+    ///
+    /// # Errors
+    /// When the file differs from what was written.
+    pub fn verify(mut self, progress: impl Fn(u64)) -> Result<(), ReadError> {
+        for file in self.header.files.clone() {
+            self.read_file(&file, &progress, |_| Ok(()))?;
+        }
+        self.finish()
+    }
+
+    /// Like [`verify`](Reader::verify), and writes the files into an empty folder. They are not
+    /// synced.
+    ///
+    /// # Errors
+    /// As there, and when a file cannot be written.
+    pub fn unpack(mut self, folder: &Path, progress: impl Fn(u64)) -> Result<(), ReadError> {
+        for file in self.header.files.clone() {
+            let path = folder.join(&file.name);
+            let unwritten = |source: io::Error| ReadError::Unpack { path: path.clone(), source };
+            let mut out = File::create_new(&path).map_err(unwritten)?;
+            self.read_file(&file, &progress, |data| out.write_all(data).map_err(unwritten))?;
+        }
+        self.finish()
+    }
+
+    fn read_file(
+        &mut self,
+        file: &StateFile,
+        progress: impl Fn(u64),
+        mut take: impl FnMut(&[u8]) -> Result<(), ReadError>,
+    ) -> Result<(), ReadError> {
+        for bytes in (0..file.blocks()).map(|block| file.block_bytes(block)) {
+            let block = &mut self.buffer[..bytes + CHECKSUM_BYTES];
+            self.input.read_exact(block)?;
+            let (data, checksum) = block.split_at(bytes);
+            if checksum != self.header.checksum(self.next_block, data) {
+                return Err(ReadError::damaged(format!("wrong checksum of the block at byte {}", self.offset)));
+            }
+            take(data)?;
+            self.next_block += 1;
+            self.offset += block.len() as u64;
+            progress(self.offset);
+        }
+        Ok(())
+    }
+
+    fn finish(mut self) -> Result<(), ReadError> {
+        if self.input.fill_buf()?.is_empty() { Ok(()) } else { Err(ReadError::damaged("bytes follow its end")) }
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+mod tests {
+    use super::*;
+    use crate::{Contents, Recipients, Source};
+    use age::secrecy::ExposeSecret;
+    use std::fs;
+
+    fn snapshot_of(files: &[(&str, Vec<u8>)]) -> Vec<u8> {
+        let folder = tempfile::tempdir().unwrap();
+        for (name, data) in files {
+            fs::write(folder.path().join(name), data).unwrap();
+        }
+        let source = Source::new(folder.path(), Contents::default()).unwrap();
+        assert!(source.block(source.blocks()).is_err());
+        let blocks = (0..source.blocks()).flat_map(|number| source.block(number).unwrap());
+        source.header().iter().copied().chain(blocks).collect()
+    }
+
+    fn open(bytes: &[u8], identity: Option<&Path>) -> Result<Reader, ReadError> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, bytes).unwrap();
+        Reader::open(file.path(), identity)
+    }
+
+    fn verify(bytes: &[u8]) -> Result<(), ReadError> {
+        open(bytes, None)?.verify(|_| {})
+    }
+
+    #[test]
+    fn files_of_any_length_come_back() {
+        let data = |bytes: u64| (0..bytes).map(|at| (at % 251) as u8).collect::<Vec<u8>>();
+        let files = [("a", data(0)), ("b", data(1)), ("c", data(BLOCK_BYTES)), ("d", data(2 * BLOCK_BYTES + 1))];
+        let (snapshot, out) = (snapshot_of(&files), tempfile::tempdir().unwrap());
+        let reader = open(&snapshot, None).unwrap();
+        assert_eq!(reader.header().file_bytes(), snapshot.len() as u64);
+        reader.unpack(out.path(), |_| {}).unwrap();
+        for (name, data) in files {
+            assert!(fs::read(out.path().join(name)).unwrap() == data, "{name}");
+        }
+    }
+
+    #[test]
+    fn every_changed_or_missing_byte_is_found() {
+        let whole = snapshot_of(&[("a", vec![1; 20]), ("b", vec![2; 20])]);
+        verify(&whole).unwrap();
+        for at in 0..whole.len() {
+            let mut changed = whole.clone();
+            changed[at] ^= 1 << (at % 8);
+            assert!(verify(&changed).unwrap_err().is_damage(), "byte {at}");
+            assert!(matches!(verify(&whole[..at]), Err(ReadError::Truncated)), "{at} bytes");
+        }
+        assert!(verify(&[&whole[..], b"\n"].concat()).unwrap_err().is_damage());
+        let (mut swapped, block) = (whole.clone(), 20 + CHECKSUM_BYTES);
+        swapped[whole.len() - 2 * block..].rotate_left(block);
+        assert!(verify(&swapped).unwrap_err().is_damage());
+    }
+
+    #[test]
+    fn names_that_leave_the_folder_are_refused() {
+        for name in ["../a", "/a", "a/b", "..", ""] {
+            let (_, header) = Header::new(Contents::default(), vec![StateFile { name: name.to_owned(), bytes: 0 }]);
+            assert!(verify(&header).unwrap_err().is_damage(), "{name}");
+        }
+    }
+
+    #[test]
+    fn an_encrypted_file_opens_with_its_key_however_that_was_saved() {
+        let (key, mut encrypted) = (age::pq::Identity::generate(), Vec::new());
+        let mut out = Recipients::parse(&[key.to_public().to_string()]).unwrap().encrypt(&mut encrypted).unwrap();
+        out.write_all(&snapshot_of(&[("a", vec![1; 20])])).unwrap();
+        out.finish().unwrap();
+        assert!(matches!(verify(&encrypted), Err(ReadError::Encrypted)));
+
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = format!("\u{feff}Our backup key\r\n  {} \r\n", key.to_string().expose_secret());
+        for saved in [text.clone().into_bytes(), text.encode_utf16().flat_map(u16::to_le_bytes).collect()] {
+            fs::write(&file, saved).unwrap();
+            open(&encrypted, Some(file.path())).unwrap().verify(|_| {}).unwrap();
+        }
+        fs::write(&file, age::pq::Identity::generate().to_string().expose_secret()).unwrap();
+        assert!(matches!(open(&encrypted, Some(file.path())), Err(ReadError::Identity { .. })));
+    }
+}

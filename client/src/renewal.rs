@@ -1,0 +1,82 @@
+//! Gives a running node new certificates, by orders that the CA's key signs
+//! (`docs/decisions/0014-certificates.md`).
+
+use crate::admin::messages::{Certificates, Order, OrderReply, PublicKeys, SignedOrder, order, request::Kind};
+use crate::client::Client;
+use crate::error::Error;
+use bytes::Bytes;
+use prost::Message;
+use std::time::Duration;
+use transport::NodeId;
+pub use transport::{
+    Algorithm, Authority, Certificate, Holder, LEAF_VALIDITY, PkiError, PrivateKey, PublicKey, Validity,
+};
+
+/// People are told of a certificate's end so long before.
+pub const WARNING_PERIOD: Duration = Duration::from_secs(30 * 86_400);
+/// The shortest lifetime of a certificate. A node looks at its own every second.
+const LIFETIME_MIN: Duration = Duration::from_secs(10);
+
+/// Reads the lifetime of a certificate, such as `90d`.
+///
+/// # Errors
+/// When it is no duration, or out of bounds.
+pub fn lifetime(text: &str) -> Result<Duration, String> {
+    let lifetime = humantime::parse_duration(text).map_err(|cause| format!("{cause}; write it like 90d"))?;
+    let is_allowed = (LIFETIME_MIN..=transport::AUTHORITY_VALIDITY).contains(&lifetime);
+    if is_allowed { Ok(lifetime) } else { Err("10s to 3650d is allowed".to_owned()) }
+}
+
+/// One change of a node's certificates. The node makes all of it or nothing.
+pub struct Renewal<'a> {
+    /// Signs the order and the certificates. The node must trust it already.
+    pub authority: &'a Authority,
+    /// The CAs to trust from then on, in PEM.
+    pub trusted: Option<String>,
+    /// Renews the node's own certificates, with this lifetime.
+    pub leaves: Option<Duration>,
+    /// Gives a voter a new issuer, if the authority allows one.
+    pub issuer: bool,
+}
+
+impl Renewal<'_> {
+    /// Carries it out on member `node`. Repeating it does no harm.
+    ///
+    /// # Errors
+    /// When the node cannot be reached, or refuses.
+    pub async fn apply(&self, client: &Client, node: u64, address: &str) -> Result<(), Error> {
+        let failed = |cause: String| Error::Internal { endpoint: address.to_owned(), cause };
+        let send = async |nonce: Bytes, kind| -> Result<OrderReply, Error> {
+            let order = Order { nonce, kind: Some(kind) }.encode_to_vec();
+            let signature = self.authority.sign_order(&order).map_err(|cause| failed(cause.to_string()))?;
+            client.admin(address, Kind::Order(SignedOrder { order: order.into(), signature: signature.into() })).await
+        };
+        let status = client.certificates_at(address).await?;
+        if status.node != node {
+            return Err(failed(format!("node {} answers at the address of node {node}", status.node)));
+        }
+        let prepared = send(status.nonce, order::Kind::Prepare(self.authority.algorithm().to_string())).await?;
+        let certificates = self.certify(NodeId(node), prepared.keys.unwrap_or_default());
+        let certificates = certificates.map_err(|cause| failed(cause.to_string()))?;
+        send(prepared.nonce, order::Kind::Install(certificates)).await.map(drop)
+    }
+
+    /// Signs the certificates for a node's keys.
+    ///
+    /// # Errors
+    /// When a key or a host name is malformed.
+    pub fn certify(&self, node: NodeId, keys: PublicKeys) -> Result<Certificates, PkiError> {
+        let validity = Validity::lasting(self.leaves.unwrap_or(LEAF_VALIDITY));
+        let certify = |holder: Holder, key: Option<Bytes>, is_wanted: bool| {
+            let key = key.filter(|_| is_wanted);
+            key.map(|key| self.authority.certify(&holder, &PublicKey::from_der(&key)?, validity)).transpose()
+        };
+        let has_issuer = self.issuer && self.authority.certificate().allows_issuers();
+        Ok(Certificates {
+            authorities: self.trusted.clone(),
+            node: certify(Holder::Node(node), Some(keys.node), self.leaves.is_some())?,
+            api: certify(Holder::Https(keys.api_hosts), keys.api, self.leaves.is_some())?,
+            issuer: certify(Holder::Issuer, keys.issuer, has_issuer)?,
+        })
+    }
+}

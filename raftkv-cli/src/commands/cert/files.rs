@@ -1,0 +1,105 @@
+//! Renews certificates in files on this machine. Their keys stay, so each change is one rename.
+
+use crate::arguments::Globals;
+use crate::failure::{Code, Failure};
+use crate::output::tell;
+use client::atomic_file::replace;
+use client::authority_directory::AuthorityDirectory;
+use client::notation::{date, unix_seconds};
+use client::renewal::{Certificate, Holder, LEAF_VALIDITY, PrivateKey, Validity};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+const NAMES: [&str; 4] = ["node.crt", "api.crt", "issuer.crt", "client.crt"];
+
+/// Renews the certificates of a node or a client, and its `ca.crt`.
+pub(super) fn renew_directory(ca: &AuthorityDirectory, dir: &Path, lifetime: Duration) -> Result<(), Failure> {
+    let paths = NAMES.map(|name| dir.join(name));
+    let mut renewed = Vec::new();
+    for path in paths.iter().filter(|path| path.exists()) {
+        match Renewed::of(ca, path, &path.with_extension("key"), lifetime)? {
+            Some(new) => renewed.push(new),
+            None => tell(&format!("{} is not from this CA, and stays", path.display())),
+        }
+    }
+    if renewed.is_empty() {
+        return Err(Failure::usage(format!("{} holds no certificate from this CA", dir.display()))
+            .with_next("--dir with the directory of a node.crt or client.crt of this cluster"));
+    }
+    write(&dir.join("ca.crt"), &ca.trusted_pem())?;
+    renewed.iter().try_for_each(Renewed::write)
+}
+
+/// Renews the certificate in the settings, if there is one from this CA.
+pub(super) fn renew_own(ca: &AuthorityDirectory, globals: &Globals) -> Result<(), Failure> {
+    update_own_trust(ca, globals)?;
+    own(ca, globals)?.iter().try_for_each(Renewed::write)
+}
+
+/// Writes the CAs to trust into the `ca.crt` that goes with that certificate.
+pub(super) fn update_own_trust(ca: &AuthorityDirectory, globals: &Globals) -> Result<(), Failure> {
+    let Some(own) = own(ca, globals)? else { return Ok(()) };
+    let path = globals.ca.clone().filter(|path| path.is_file()).unwrap_or_else(|| own.path.with_file_name("ca.crt"));
+    // The file may also serve other clusters.
+    let cluster = ca.current().cluster().to_string();
+    let others = Certificate::all(&read(&path).unwrap_or_default());
+    let others = others.iter().filter(|other| other.signer_cluster().as_ref() != Some(&cluster));
+    write(&path, &(ca.trusted_pem() + &others.map(Certificate::pem).collect::<String>()))
+}
+
+fn own(ca: &AuthorityDirectory, globals: &Globals) -> Result<Option<Renewed>, Failure> {
+    let Some(path) = globals.cert.as_ref().filter(|path| path.is_file()) else { return Ok(None) };
+    Renewed::of(ca, path, globals.key.as_ref().unwrap_or(path), LEAF_VALIDITY)
+}
+
+/// The new contents of a file.
+struct Renewed {
+    path: PathBuf,
+    pem: String,
+}
+
+impl Renewed {
+    /// `None` if the CA has not issued it: somebody could hand in any name.
+    fn of(ca: &AuthorityDirectory, path: &Path, key: &Path, lifetime: Duration) -> Result<Option<Renewed>, Failure> {
+        let text = read(path)?;
+        let chain = Certificate::all(&text);
+        let Some(holder) = chain.first().and_then(Certificate::holder).filter(|_| ca.has_issued(&chain)) else {
+            return Ok(None);
+        };
+        if read(key).ok().and_then(|pem| PrivateKey::from_pem(&pem)).is_some_and(|key| key.public() != chain[0].key()) {
+            let cause = format!("{} does not belong to the certificate {}", key.display(), path.display());
+            return Err(Failure::new(Code::Permission, cause).with_next("the pair that was issued together"));
+        }
+        let signer = ca.signer_for(&holder);
+        if SystemTime::now() < signer.certificate().validity().from {
+            return Err(Failure::new(Code::Unsafe, "by this machine's clock the CA does not exist yet")
+                .with_next("set the clock"));
+        }
+        let lifetime = if matches!(holder, Holder::Client(_)) { LEAF_VALIDITY } else { lifetime };
+        let pem = signer.certify(&holder, chain[0].key(), Validity::lasting(lifetime));
+        let pem = pem.map_err(|cause| Failure::other(format!("{}: {cause}", path.display())))?;
+        // The file may hold the key too.
+        let pem = pem + PrivateKey::from_pem(&text).as_ref().map_or("", PrivateKey::pem);
+        Ok(Some(Renewed { path: path.to_owned(), pem }))
+    }
+
+    fn write(&self) -> Result<(), Failure> {
+        write(&self.path, &self.pem)?;
+        let until = Certificate::first(&self.pem).expect("it was just issued").validity().until;
+        tell(&format!("{} is valid until {}", self.path.display(), date(unix_seconds(until))));
+        Ok(())
+    }
+}
+
+fn read(path: &Path) -> Result<String, Failure> {
+    let bytes = fs::read(path).map_err(|cause| Failure::named_file(path, &cause))?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+fn write(path: &Path, text: &str) -> Result<(), Failure> {
+    if read(path).is_ok_and(|old| old == text) {
+        return Ok(());
+    }
+    replace(path, text).map_err(|cause| Failure::named_file(path, &cause))
+}

@@ -1,0 +1,84 @@
+//! `cert rotate-ca`.
+//!
+//! Nobody shows a certificate of a CA before all who see it trust that CA. Each pass is complete on
+//! every node before the next begins, and each can be repeated.
+
+use super::nodes::Nodes;
+use super::{SigningArguments, files, unwritten};
+use crate::arguments::Globals;
+use crate::failure::Failure;
+use crate::output::tell;
+use crate::quoting::quoted;
+use clap::Args;
+use client::authority_directory::AuthorityDirectory;
+use client::renewal::{Algorithm, Renewal};
+
+/// Replace the CA while the cluster serves
+///
+/// Give the CA's directory as --ca DIR. The first step makes a new CA there, which the nodes trust
+/// beside the old one. Then give every client new files. The second step, --finish, moves the nodes
+/// to the new CA and ends the trust in the old one. Your own certificate is updated in both steps.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  raftkv-cli cert rotate-ca --ca out/ca
+  raftkv-cli cert renew --ca out/ca --dir frontend
+  raftkv-cli cert rotate-ca --ca out/ca --finish")]
+pub(crate) struct RotateArguments {
+    #[command(flatten)]
+    signing: SigningArguments,
+    /// The algorithm of the new CA: ecdsa-p256 or ml-dsa-65 [default: that of the old one]
+    #[arg(long, conflicts_with = "finish")]
+    algorithm: Option<Algorithm>,
+    /// Take the second step. Clients with old files cannot connect afterwards
+    #[arg(long)]
+    finish: bool,
+}
+
+pub(super) async fn run(arguments: &RotateArguments, globals: &Globals) -> Result<(), Failure> {
+    let (ca, globals) = arguments.signing.load(globals)?;
+    if arguments.finish { finish(ca, arguments, &globals).await } else { begin(ca, arguments, &globals).await }
+}
+
+async fn begin(mut ca: AuthorityDirectory, arguments: &RotateArguments, globals: &Globals) -> Result<(), Failure> {
+    let dir = quoted(ca.path().as_os_str());
+    if let Some(next) = ca.next().filter(|next| arguments.algorithm.is_some_and(|it| it != next.algorithm())) {
+        return Err(Failure::usage(format!("a rotation to {} is under way", next.algorithm()))
+            .with_next(format!("raftkv-cli cert rotate-ca --ca {dir} --finish, and then another rotation")));
+    }
+    let nodes = Nodes::find_trusting(&ca.trusted_pem(), ca.current(), globals).await?;
+    nodes.require_all().await?;
+    ca.begin_rotation(arguments.algorithm.unwrap_or(ca.current().algorithm())).map_err(unwritten)?;
+    let next = ca.next().expect("the rotation has begun");
+    files::update_own_trust(&ca, globals)?;
+    // With fresh certificates no node renews its own by the new CA before the clients are ready.
+    let (trusted, leaves) = (Some(ca.trusted_pem()), Some(arguments.signing.valid_for));
+    nodes.apply(&Renewal { authority: ca.current(), trusted, leaves, issuer: false }, "trusts both CAs").await?;
+    nodes.apply(&Renewal { authority: next, trusted: None, leaves: None, issuer: true }, "is ready").await?;
+    files::renew_own(&ca, globals)?;
+    tell(&format!(
+        "Both CAs are trusted. Next:\n  for every other client:  raftkv-cli cert renew --ca {dir} --dir CLIENT-DIR\n  \
+         then:  raftkv-cli cert rotate-ca --ca {dir} --finish"
+    ));
+    Ok(())
+}
+
+async fn finish(mut ca: AuthorityDirectory, arguments: &RotateArguments, globals: &Globals) -> Result<(), Failure> {
+    let dir = quoted(ca.path().as_os_str());
+    let first_step = format!("raftkv-cli cert rotate-ca --ca {dir}");
+    let next = ca.next().ok_or_else(|| Failure::usage("no rotation is under way").with_next(&first_step))?;
+    // A node lets this client in only if it trusts the new CA.
+    let all = async {
+        let nodes = Nodes::find_trusting(&ca.trusted_pem(), next, globals).await?;
+        nodes.require_all().await.map(|()| nodes)
+    };
+    let next_step = format!("start every member; if the first step was not complete: {first_step}");
+    let nodes = all.await.map_err(|failure| failure.with_next(next_step))?;
+    files::renew_own(&ca, globals)?;
+    let (trusted, leaves) = (Some(next.certificate().pem()), Some(arguments.signing.valid_for));
+    nodes.apply(&Renewal { authority: next, trusted: None, leaves, issuer: true }, "uses the new CA").await?;
+    nodes.apply(&Renewal { authority: next, trusted, leaves: None, issuer: false }, "trusts only the new CA").await?;
+    ca.finish_rotation().map_err(unwritten)?;
+    files::update_own_trust(&ca, globals)?;
+    tell(&format!("The CA is replaced. Put {dir} into your offline storage again: it has a new key."));
+    Ok(())
+}

@@ -1,0 +1,161 @@
+//! Judges a cluster: how many nodes may still fail, what is wrong, and what to do next.
+
+use super::title;
+use crate::failure::{Code, Failure};
+use crate::output::human_bytes;
+use client::MemberStatus;
+use client::notation::hexadecimal;
+use std::collections::BTreeMap;
+
+/// A member with so many committed entries to apply is behind, and not just busy.
+const LAG_MAX: u64 = 10_000;
+
+/// Says how many more nodes may fail, if the cluster takes writes.
+pub(super) fn tolerance(lines: &[MemberStatus]) -> Option<String> {
+    health(lines).ok()?;
+    let voters = || lines.iter().filter(|line| is_voter(line));
+    let (all, whole) = (voters().count(), voters().filter(|it| it.status.is_ok() && !is_under_repair(it)).count());
+    let spare = match whole - (all / 2 + 1) {
+        0 if all == lines.len() && whole == all => {
+            "writes stop if one fails\n  try: raftkv-cli member add NAME --token, until there are three".to_owned()
+        }
+        0 => "writes stop if one more fails".to_owned(),
+        spare => format!("{spare} more may fail before writes stop"),
+    };
+    Some(format!("{whole} of {all} voters work: {spare}"))
+}
+
+/// Everything that is wrong with single nodes, each with its next step.
+pub(super) fn remarks(lines: &[MemberStatus]) -> Vec<String> {
+    let commit = lines.iter().filter_map(|line| Some(line.status.as_ref().ok()?.commit)).max().unwrap_or(0);
+    let takes_writes = health(lines).is_ok();
+    let of_node = |line: &MemberStatus| {
+        // Members cannot be changed without a majority, and `health` says what to do then.
+        let name = line.member.as_ref().map(|member| &member.name).filter(|_| takes_writes);
+        let remark = match (&line.status, name) {
+            (Err(error), Some(name)) if !error.is_permission() => format!(
+                "{error} (endpoint {})\n  try: start it, and see its log; if it is gone for good: raftkv-cli member replace {name} NEW-NAME",
+                error.endpoint()
+            ),
+            (Err(error), _) => format!("{error} (endpoint {})", error.endpoint()),
+            (Ok(_), None) => return None,
+            (Ok(_), Some(_)) if is_under_repair(line) => "the others are sending it the data; nothing to do".to_owned(),
+            (Ok(status), Some(name)) if status.leader.is_none() => format!(
+                "it hears no leader\n  try: check its peer port; if it has moved: raftkv-cli member update {name} --peer HOST:PORT"
+            ),
+            (Ok(status), Some(_)) if commit.saturating_sub(status.applied) > LAG_MAX => {
+                format!("it is {} entries behind\n  try: check its disk and its network", commit - status.applied)
+            }
+            (Ok(_), Some(name)) if !is_voter(line) => {
+                format!("it has no vote\n  try: raftkv-cli member promote {name}")
+            }
+            (Ok(_), Some(_)) => return None,
+        };
+        Some(format!("{}: {remark}", title(line)))
+    };
+    lines.iter().filter_map(of_node).chain(full(lines)).chain(lines.iter().filter_map(background_errors)).collect()
+}
+
+/// Returns a remark if the leader's state has reached its quota.
+pub(super) fn full(lines: &[MemberStatus]) -> Option<String> {
+    let leader = lines.iter().filter_map(|line| line.status.as_ref().ok()).find(|status| status.role == "leader")?;
+    let quota = leader.quota_bytes.filter(|_| leader.full)?;
+    Some(format!(
+        "the store is full: writes that add data are refused, since it takes {} of {} (cluster.quota_mib)\n  try: raftkv-cli del --prefix PREFIX, then raftkv-cli compact {}",
+        human_bytes(leader.state_bytes),
+        human_bytes(quota),
+        leader.revision
+    ))
+}
+
+/// Returns a remark if RocksDB failed to flush or compact files, which means that the node's disk
+/// is full or broken.
+pub(super) fn background_errors(line: &MemberStatus) -> Option<String> {
+    let failures = line.status.as_ref().ok()?.background_errors;
+    let times = if failures == 1 { "once".to_owned() } else { format!("{failures} times") };
+    (failures > 0).then(|| {
+        format!(
+            "{}: flushing or merging its files has failed {times} since it started\n  try: free space on its disk, and see its log",
+            title(line)
+        )
+    })
+}
+
+/// Checks that the nodes agree and that the cluster can take a write. For a write, a leader must be
+/// known in the newest term, and a majority of the voters must answer and not be under repair.
+pub(super) fn health(lines: &[MemberStatus]) -> Result<(), Failure> {
+    let endpoints = lines.iter().map(|line| line.address.as_str()).collect::<Vec<_>>().join(",");
+    if let Some((cause, next)) = disagreement(lines) {
+        return Err(Failure::new(Code::Corruption, cause).at(endpoints).with_next(next));
+    }
+    let answers = || lines.iter().filter_map(|line| line.status.as_ref().ok());
+    let (mut all, mut reachable, mut whole) = (0_usize, 0_usize, 0_usize);
+    for voter in lines.iter().filter(|line| is_voter(line)) {
+        all += 1;
+        reachable += usize::from(voter.status.is_ok());
+        whole += usize::from(voter.status.is_ok() && !is_under_repair(voter));
+    }
+    let newest = answers().map(|status| status.term).max();
+    let leader = answers().filter(|status| Some(status.term) == newest).find_map(|status| status.leader);
+    let mut next = "raftkv-cli status again in a second; if it stays, see the log of the nodes that do not answer";
+    let cause = if newest.is_none() {
+        "no node answers".to_owned()
+    } else if reachable * 2 <= all {
+        next = "start the nodes that do not answer, and see their logs. If they have new addresses: raftkv readdress. If they are gone for \
+                good: raftkv recover (\"A majority is lost\" in docs/operations.md)";
+        format!("{reachable} of {all} voters answer: no majority, so nothing can be written")
+    } else if whole * 2 <= all {
+        next = "start the voters that are down: those under repair get their votes back from a majority of the others. Where there can be none, see docs/operations.md, \
+                \"A majority is lost\"";
+        format!(
+            "{reachable} of {all} voters answer, and only {whole} of them can vote: the rest is under repair, having lost what it had promised"
+        )
+    } else if leader.is_none() {
+        "no leader is known: an election is under way".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(Failure::new(Code::Unavailable, cause).at(endpoints).with_next(next))
+}
+
+/// Finds nodes that have applied the same entries but have different states. Returns the error and
+/// the next step.
+fn disagreement(lines: &[MemberStatus]) -> Option<(String, &'static str)> {
+    let mut states: BTreeMap<u64, BTreeMap<String, Vec<&MemberStatus>>> = BTreeMap::new();
+    for line in lines {
+        if let Ok(status) = &line.status
+            && !status.state_hash.is_empty()
+        {
+            states.entry(status.applied).or_default().entry(hexadecimal(&status.state_hash)).or_default().push(line);
+        }
+    }
+    let (applied, hashes) = states.into_iter().find(|(_, hashes)| hashes.len() > 1)?;
+    let holders = |(hash, nodes): (&String, &Vec<&MemberStatus>)| {
+        format!("{} ({hash})", nodes.iter().map(|line| title(line)).collect::<Vec<_>>().join(", "))
+    };
+    let text: Vec<String> = hashes.iter().map(holders).collect();
+    let cause = format!("the same log up to {applied} has led to different states: {}", text.join("; "));
+    // The majority is one of all voters, not only of those that have applied the same entries.
+    let voters = lines.iter().filter(|line| is_voter(line)).count();
+    let most = hashes.values().map(Vec::len).max().unwrap_or(0);
+    let compared: usize = hashes.values().map(Vec::len).sum();
+    let is_alone = most * 2 > voters && compared == most + 1;
+    let next = if is_alone {
+        "see \"Nodes that hold different states\" in docs/operations.md: the node that is alone is the one to repair, if none of the others was \
+         repaired or added since the last time they all agreed"
+    } else {
+        "change nothing yet, and take an export: it cannot be told which of them is right (docs/operations.md, \"Nodes that hold different states\")"
+    };
+    Some((cause, next))
+}
+
+fn is_voter(line: &MemberStatus) -> bool {
+    line.member.as_ref().is_some_and(|member| member.kind == "voter")
+}
+
+/// Returns whether a node has lost votes or log entries that it had confirmed, and may not vote
+/// yet. Either the node itself or the membership says so.
+pub(super) fn is_under_repair(line: &MemberStatus) -> bool {
+    line.status.as_ref().is_ok_and(|status| status.under_repair)
+        || line.member.as_ref().is_some_and(|member| member.under_repair)
+}

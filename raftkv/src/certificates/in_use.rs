@@ -1,0 +1,132 @@
+//! A checked set of certificates, and when each one needs attention.
+
+use super::files::{CertificateFiles, Part, Texts};
+use client::notation::unix_seconds;
+use client::renewal::WARNING_PERIOD;
+use replica::error::StartError;
+use rustls::ServerConfig;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+use transport::proto::admin as wire;
+use transport::{Authority, Certificate, Credentials, Holder, LEAF_VALIDITY, https_config_from_pem};
+
+/// See the module.
+pub(crate) struct InUse {
+    pub(super) texts: Texts,
+    pub(super) credentials: Credentials,
+    pub(super) https: Option<Arc<ServerConfig>>,
+    /// Only one below a trusted CA.
+    pub(crate) issuer: Option<Authority>,
+    /// These three are `None` if their keys are of a kind that raftkv cannot read.
+    node: Option<Certificate>,
+    api: Option<Certificate>,
+    /// The CA above the node's certificate.
+    authority: Option<Certificate>,
+}
+
+impl InUse {
+    /// Checks the texts for the node with this identity.
+    pub(super) fn check(texts: Texts, files: &CertificateFiles, identity: &str) -> Result<InUse, StartError> {
+        let (trusted, node) = (texts[&Part::Authorities][0].as_bytes(), &texts[&Part::Node]);
+        let credentials =
+            Credentials::check(&files.paths(Part::Node), trusted, node[0].as_bytes(), node[1].as_bytes())?;
+        let found = credentials.identity().to_string();
+        if found != identity {
+            return Err(StartError::OtherIdentity {
+                path: files.path(Part::Node).into(),
+                found,
+                expected: identity.into(),
+            });
+        }
+        let others = texts.get(&Part::ApiClientAuthorities);
+        let others = others.map(|others| (files.path(Part::ApiClientAuthorities), others[0].as_bytes()));
+        let api = texts.get(&Part::Api);
+        let https = api.map(|api| {
+            https_config_from_pem(&files.paths(Part::Api), [trusted, api[0].as_bytes(), api[1].as_bytes()], others)
+        });
+        let above = |it: &Certificate| credentials.authorities().into_iter().find(|trusted| it.is_signed_by(trusted));
+        let issuer = texts.get(&Part::Issuer).and_then(|issuer| Authority::load(&issuer[0], &issuer[1]).ok());
+        let chain = Certificate::all(&node[0]);
+        Ok(InUse {
+            https: https.transpose()?,
+            issuer: issuer.filter(|issuer| above(issuer.certificate()).is_some()),
+            api: api.and_then(|api| Certificate::first(&api[0])),
+            authority: chain.iter().find_map(above),
+            node: chain.into_iter().next(),
+            credentials,
+            texts,
+        })
+    }
+
+    /// The certificates for a `ca.crt`.
+    pub(crate) fn trusted_pem(&self) -> String {
+        self.credentials.authorities().iter().map(Certificate::pem).collect()
+    }
+
+    /// The lifetime of the node's certificate. Those that this node signs for nodes get the same.
+    pub(crate) fn lifetime(&self) -> Duration {
+        self.node.as_ref().map_or(LEAF_VALIDITY, Certificate::lifetime)
+    }
+
+    pub(super) fn allows_issuers(&self) -> bool {
+        self.credentials.authorities().iter().any(Certificate::allows_issuers)
+    }
+
+    /// The algorithm for this node's next keys.
+    pub(super) fn algorithm(&self) -> transport::Algorithm {
+        self.node.as_ref().and_then(|node| node.key().kind()).unwrap_or_default()
+    }
+
+    /// The names in the HTTPS certificate, unless it is from another CA and not ours to renew.
+    pub(super) fn api_hosts(&self) -> Option<Vec<String>> {
+        let cluster = self.credentials.identity().cluster.as_str();
+        let api = self.api.as_ref().filter(|api| api.signer_cluster().as_deref() == Some(cluster))?;
+        if let Some(Holder::Https(hosts)) = api.holder() { Some(hosts) } else { None }
+    }
+
+    /// Whether clients refuse this node on one of its ports.
+    pub(crate) fn has_expired(&self) -> bool {
+        let now = unix_seconds(SystemTime::now());
+        self.node.iter().chain(&self.api).any(|certificate| unix_seconds(certificate.validity().until) < now)
+    }
+
+    /// Whether half the life of a certificate is over, and a new one would last longer.
+    pub(super) fn is_due(&self) -> bool {
+        let end = self.issuer.as_ref().map(Authority::certificate).or(self.authority.as_ref());
+        let own_api = self.api.iter().filter(|_| self.api_hosts().is_some());
+        self.node.iter().chain(own_api).any(|certificate| {
+            left(certificate) <= certificate.lifetime() / 2
+                && end.is_some_and(|end| certificate.validity().until < end.validity().until)
+        })
+    }
+
+    /// Lists the certificates. One that the node `renews` needs a person only if that is overdue.
+    pub(super) fn describe(&self, renews: bool) -> Vec<wire::Certificate> {
+        let (renew, rotate) = ("raftkv-cli cert renew --ca DIR", "raftkv-cli cert rotate-ca --ca DIR");
+        let is_api_ours = self.api_hosts().is_some();
+        let for_api = if is_api_ours { renew } else { "replace the files tls.api_cert and tls.api_key" };
+        let all = [
+            ("node", self.node.as_ref(), renews, Some(renew)),
+            ("api", self.api.as_ref(), renews && is_api_ours, Some(for_api)),
+            // It ends with its CA.
+            ("issuer", self.issuer.as_ref().map(Authority::certificate), false, None),
+            ("ca", self.authority.as_ref(), false, Some(rotate)),
+        ];
+        let described = all.into_iter().filter_map(|(name, certificate, renews, advice)| {
+            let certificate = certificate?;
+            let period = if renews { WARNING_PERIOD.min(certificate.lifetime() / 3) } else { WARNING_PERIOD };
+            Some(wire::Certificate {
+                name: name.to_owned(),
+                expires: unix_seconds(certificate.validity().until),
+                algorithm: certificate.key().kind().map_or_else(|| "other".to_owned(), |kind| kind.to_string()),
+                renews,
+                advice: advice.filter(|_| left(certificate) <= period).map(str::to_owned),
+            })
+        });
+        described.collect()
+    }
+}
+
+fn left(certificate: &Certificate) -> Duration {
+    certificate.validity().until.duration_since(SystemTime::now()).unwrap_or_default()
+}

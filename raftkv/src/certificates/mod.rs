@@ -1,0 +1,212 @@
+//! The certificates of a running node (`docs/decisions/0014-certificates.md`).
+//!
+//! They change in three ways: somebody replaces the files, the node renews them (`renewal`), or
+//! the holder of the CA's key orders it. Each change is checked as at a start, is then stored, and
+//! only then used.
+
+mod files;
+mod in_use;
+mod renewal;
+
+pub(crate) use renewal::keep_renewed;
+
+use crate::config::Config;
+use anyhow::{Context, ensure};
+use client::notation::unix_seconds;
+use files::{CertificateFiles, Part, Texts};
+use in_use::InUse;
+use prost::Message;
+use replica::error::StartError;
+use rustls::ServerConfig;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::SystemTime;
+use tokio::sync::watch;
+use transport::proto::admin as wire;
+use transport::{Algorithm, Credentials, PkiError, PrivateKey};
+
+/// The answer of health checks once a certificate has expired.
+pub(crate) const EXPIRED: &str = "a certificate of this node has expired; renew it: raftkv-cli cert renew --ca DIR\n";
+
+/// The credentials that the node with this configuration would start with.
+///
+/// # Errors
+/// When a certificate or key cannot be used.
+pub fn node_credentials(config: &Config) -> Result<Credentials, StartError> {
+    Certificates::load(config).map(|certificates| certificates.credentials)
+}
+
+/// See the module.
+pub(crate) struct Certificates {
+    files: CertificateFiles,
+    /// Those of all ports and connections.
+    credentials: Credentials,
+    https: Option<watch::Sender<Arc<ServerConfig>>>,
+    in_use: Mutex<Arc<InUse>>,
+    /// The last attempt to reach a member with an issuer has failed.
+    lacks_signer: AtomicBool,
+    nonce: Mutex<[u8; 16]>,
+    /// Held during every change. Has the keys that an order has asked for.
+    changing: Mutex<Option<NewKeys>>,
+}
+
+/// Keys that wait for their certificates.
+struct NewKeys {
+    node: PrivateKey,
+    api: PrivateKey,
+    issuer: PrivateKey,
+}
+
+/// This node's place in the cluster.
+pub(crate) struct Place {
+    /// The host at which clients reach it, as certificates spell it.
+    pub(crate) host: String,
+    pub(crate) is_voter: bool,
+}
+
+impl Certificates {
+    pub(crate) fn load(config: &Config) -> Result<Certificates, StartError> {
+        let files = CertificateFiles::of(config);
+        let identity = format!("raftkv://{}/node/{}", config.cluster.id, config.node.id);
+        let in_use = InUse::check(files.read()?, &files, &identity)?;
+        Ok(Certificates {
+            files,
+            credentials: in_use.credentials.clone(),
+            https: in_use.https.clone().map(watch::Sender::new),
+            in_use: Mutex::new(Arc::new(in_use)),
+            lacks_signer: AtomicBool::new(false),
+            nonce: Mutex::new(rand::random()),
+            changing: Mutex::default(),
+        })
+    }
+
+    /// They follow every change.
+    pub(crate) fn credentials(&self) -> &Credentials {
+        &self.credentials
+    }
+
+    /// The TLS of the HTTPS port, if there is one.
+    pub(crate) fn https(&self) -> Option<watch::Receiver<Arc<ServerConfig>>> {
+        self.https.as_ref().map(watch::Sender::subscribe)
+    }
+
+    pub(crate) fn in_use(&self) -> Arc<InUse> {
+        lock(&self.in_use).clone()
+    }
+
+    pub(crate) fn status(&self) -> wire::CertificateStatus {
+        let in_use = self.in_use();
+        let renews = in_use.issuer.is_some() || in_use.allows_issuers() && !self.lacks_signer.load(Ordering::Relaxed);
+        wire::CertificateStatus {
+            node: self.credentials.identity().node_id().expect("checked when they were loaded").0,
+            now: unix_seconds(SystemTime::now()),
+            authorities: in_use.trusted_pem(),
+            certificates: in_use.describe(renews),
+            nonce: lock(&self.nonce).to_vec().into(),
+        }
+    }
+
+    /// Returns the order, if the key of a trusted CA has signed it.
+    pub(crate) fn verify(&self, wire::SignedOrder { order, signature }: wire::SignedOrder) -> Option<wire::Order> {
+        let is_signed =
+            self.credentials.authorities().iter().any(|trusted| trusted.has_signed_order(&order, &signature));
+        is_signed.then(|| wire::Order::decode(order).ok())?
+    }
+
+    /// Carries out a verified order. Blocks.
+    pub(crate) fn obey(&self, order: wire::Order, place: &Place) -> anyhow::Result<wire::OrderReply> {
+        let mut prepared = lock(&self.changing);
+        let nonce: [u8; 16] = rand::random();
+        ensure!(order.nonce == lock(&self.nonce)[..], "the node has restarted or taken another order meanwhile");
+        *lock(&self.nonce) = nonce;
+        let keys = match order.kind.context("the order is of a kind that this node does not know")? {
+            wire::order::Kind::Prepare(algorithm) => {
+                let keys = NewKeys::generate(algorithm.parse().map_err(anyhow::Error::msg)?)?;
+                Some(prepared.insert(keys).public(&self.in_use(), place))
+            }
+            wire::order::Kind::Install(certificates) => {
+                self.change(prepared.take().context("no keys were prepared")?.with(certificates))?;
+                None
+            }
+        };
+        Ok(wire::OrderReply { nonce: nonce.to_vec().into(), keys })
+    }
+
+    /// Replaces these parts, unless the certificates have changed since `seen`. Blocks.
+    fn change_from(&self, seen: &Arc<InUse>, parts: Texts) -> anyhow::Result<()> {
+        let _changing = lock(&self.changing);
+        if Arc::ptr_eq(seen, &self.in_use()) { self.change(parts) } else { Ok(()) }
+    }
+
+    /// The caller holds `changing`.
+    fn change(&self, parts: Texts) -> anyhow::Result<()> {
+        let mut texts = self.in_use().texts.clone();
+        ensure!(self.https.is_some() || !parts.contains_key(&Part::Api), "this node has no HTTPS port");
+        texts.extend(parts.clone());
+        let checked = self.check(texts).context("the new certificates cannot be used")?;
+        ensure!(checked.issuer.is_some() || !parts.contains_key(&Part::Issuer), "the issuer is not of a trusted CA");
+        self.files.write(parts)?;
+        self.switch_to(checked);
+        Ok(())
+    }
+
+    /// Uses the files, if somebody has changed them. Blocks.
+    fn reload(&self) -> Result<(), StartError> {
+        let _changing = lock(&self.changing);
+        let texts = self.files.read()?;
+        if texts != self.in_use().texts {
+            self.switch_to(self.check(texts)?);
+        }
+        Ok(())
+    }
+
+    fn check(&self, texts: Texts) -> Result<InUse, StartError> {
+        InUse::check(texts, &self.files, &self.credentials.identity().to_string())
+    }
+
+    fn switch_to(&self, checked: InUse) {
+        self.credentials.renew(&checked.credentials);
+        if let Some((port, config)) = self.https.as_ref().zip(checked.https.clone()) {
+            port.send_replace(config);
+        }
+        tracing::info!(
+            expires = client::notation::date(self.credentials.expires_unix_seconds()),
+            authorities = self.credentials.authorities().len(),
+            issuer = checked.issuer.is_some(),
+            "new certificates are in use"
+        );
+        *lock(&self.in_use) = Arc::new(checked);
+    }
+}
+
+impl NewKeys {
+    fn generate(algorithm: Algorithm) -> Result<NewKeys, PkiError> {
+        let key = || PrivateKey::generate(algorithm);
+        Ok(NewKeys { node: key()?, api: key()?, issuer: key()? })
+    }
+
+    /// The request for the certificates that this node can use.
+    fn public(&self, in_use: &InUse, place: &Place) -> wire::PublicKeys {
+        let der = |key: &PrivateKey| key.public().to_der().into();
+        let mut hosts = in_use.api_hosts();
+        if let Some(hosts) = hosts.as_mut().filter(|hosts| !hosts.contains(&place.host)) {
+            hosts.insert(0, place.host.clone());
+        }
+        wire::PublicKeys {
+            node: der(&self.node),
+            api: hosts.is_some().then(|| der(&self.api)),
+            api_hosts: hosts.unwrap_or_default(),
+            issuer: place.is_voter.then(|| der(&self.issuer)),
+        }
+    }
+
+    fn with(self, wire::Certificates { authorities, node, api, issuer }: wire::Certificates) -> Texts {
+        let pairs = [(Part::Node, node, self.node), (Part::Api, api, self.api), (Part::Issuer, issuer, self.issuer)];
+        let pairs = pairs.into_iter().filter_map(|(part, new, key)| Some((part, vec![new?, key.pem().to_owned()])));
+        pairs.chain(authorities.map(|trusted| (Part::Authorities, vec![trusted]))).collect()
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,166 @@
+//! Where backups are kept: a folder, or a bucket with the API of S3. In both, a file appears only
+//! when it is complete.
+
+use anyhow::{Context, bail, ensure};
+use client::atomic_file::AtomicFile;
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::path::Path as ObjectPath;
+use object_store::{ObjectStore, ObjectStoreExt, RetryConfig, WriteMultipart};
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
+use tokio::runtime::Handle;
+
+/// The start of the name of a file that is being written.
+const UNFINISHED: &str = ".raftkv-backup-";
+/// S3 takes parts of at least 5 MiB, and at most 10,000 of them.
+const PART_BYTES_MIN: u64 = 8 << 20;
+const PARTS_MAX: u64 = 9_000;
+const PARTS_UNDER_WAY: usize = 2;
+const RETRIES_MAX: usize = 6;
+
+/// See the module. Its methods block, and need the context of a runtime.
+pub(super) enum Destination {
+    Folder { path: PathBuf, _lock: File },
+    Bucket { store: AmazonS3, prefix: ObjectPath },
+}
+
+impl Destination {
+    pub(super) fn open(to: &str, with_role: bool) -> anyhow::Result<Destination> {
+        match to.split_once("://") {
+            Some(("s3", place)) => Destination::bucket(place, with_role),
+            Some(_) => bail!("write a folder or s3://BUCKET/PREFIX; the address of a server goes into AWS_ENDPOINT"),
+            None => Destination::folder(to.into()),
+        }
+    }
+
+    fn folder(path: PathBuf) -> anyhow::Result<Destination> {
+        DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
+        let lock = File::open(&path)?;
+        // With the lock, unfinished files are those of backups that were killed.
+        let is_alone = lock.lock().is_ok();
+        let folder = Destination::Folder { path, _lock: lock };
+        for name in folder.list()?.iter().filter(|name| is_alone && name.starts_with(UNFINISHED)) {
+            folder.remove(name)?;
+        }
+        Ok(folder)
+    }
+
+    fn bucket(place: &str, with_role: bool) -> anyhow::Result<Destination> {
+        let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
+        ensure!(!bucket.is_empty(), "write s3://BUCKET/PREFIX");
+        let retry = RetryConfig { max_retries: RETRIES_MAX, ..RetryConfig::default() };
+        let builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry);
+        // Without keys the library would ask the cloud's metadata service, and wait where there is none.
+        ensure!(
+            with_role || builder.get_config_value(&AmazonS3ConfigKey::AccessKeyId).is_some(),
+            "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give --instance-role"
+        );
+        let is_plain =
+            builder.get_config_value(&AmazonS3ConfigKey::Endpoint).is_some_and(|it| it.starts_with("http://"));
+        ensure!(
+            !is_plain || std::env::var_os("AWS_ALLOW_HTTP").is_some(),
+            "its endpoint has no TLS; use https://, or set AWS_ALLOW_HTTP=true"
+        );
+        Ok(Destination::Bucket { store: builder.build()?, prefix: ObjectPath::parse(prefix)? })
+    }
+
+    /// Begins a file of about this length.
+    pub(super) fn create(&self, name: &str, bytes: u64) -> anyhow::Result<Upload> {
+        Ok(match self {
+            Destination::Folder { path, .. } => Upload::File(AtomicFile::with_prefix(&path.join(name), UNFINISHED)?),
+            Destination::Bucket { store, prefix } => {
+                let upload = wait(store.put_multipart(&object(prefix, name)))?;
+                let part_bytes = PART_BYTES_MIN.max(bytes / PARTS_MAX).try_into()?;
+                Upload::Object(WriteMultipart::new_with_chunk_size(upload, part_bytes))
+            }
+        })
+    }
+
+    pub(super) fn read(&self, name: &str, out: &mut impl Write) -> anyhow::Result<()> {
+        match self {
+            Destination::Folder { path, .. } => {
+                let mut file = File::open(path.join(name))?;
+                // From the disk, not from the cache. It is only advice.
+                let _advised = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
+                io::copy(&mut file, out)?;
+            }
+            Destination::Bucket { store, prefix } => {
+                let object = object(prefix, name);
+                let bytes = wait(store.head(&object))?.size;
+                for start in (0..bytes).step_by(PART_BYTES_MIN as usize) {
+                    out.write_all(&wait(store.get_range(&object, start..bytes.min(start + PART_BYTES_MIN)))?)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn list(&self) -> anyhow::Result<Vec<String>> {
+        match self {
+            Destination::Folder { path, .. } => {
+                fs::read_dir(path)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+            }
+            Destination::Bucket { store, prefix } => {
+                let objects = wait(store.list_with_delimiter(Some(prefix)))?.objects;
+                Ok(objects.iter().filter_map(|object| object.location.filename()).map(str::to_owned).collect())
+            }
+        }
+    }
+
+    pub(super) fn remove(&self, name: &str) -> anyhow::Result<()> {
+        match self {
+            Destination::Folder { path, .. } => fs::remove_file(path.join(name)).map_err(anyhow::Error::from),
+            Destination::Bucket { store, prefix } => wait(store.delete(&object(prefix, name))).map_err(Into::into),
+        }
+        .with_context(|| format!("cannot remove {name}"))
+    }
+}
+
+fn object(prefix: &ObjectPath, name: &str) -> ObjectPath {
+    prefix.parts().chain([name.into()]).collect()
+}
+
+pub(super) fn wait<T>(future: impl Future<Output = T>) -> T {
+    Handle::current().block_on(future)
+}
+
+/// A file that is being written.
+pub(super) enum Upload {
+    File(AtomicFile),
+    Object(WriteMultipart),
+}
+
+impl Upload {
+    pub(super) fn publish(self) -> io::Result<()> {
+        match self {
+            Upload::File(file) => file.publish(),
+            Upload::Object(parts) => Ok(wait(parts.finish()).map(drop)?),
+        }
+    }
+
+    pub(super) fn abort(self) {
+        if let Upload::Object(parts) = self {
+            // The caller has an error already.
+            let _aborted = wait(parts.abort());
+        }
+    }
+}
+
+impl Write for Upload {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match self {
+            Upload::File(file) => file.write(bytes),
+            Upload::Object(parts) => {
+                wait(parts.wait_for_capacity(PARTS_UNDER_WAY))?;
+                parts.write(bytes);
+                Ok(bytes.len())
+            }
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,177 @@
+//! `raftkv backup`: one backup, for a timer.
+//!
+//! The snapshot goes from the node through the encryption to its destination, so it is never on
+//! a disk without encryption. Older backups are removed only after the node has read every row of
+//! the new one, and the stored copy has been read back.
+
+mod destination;
+mod retention;
+
+use super::node::{self, NodeArguments};
+use super::{Failure, progress_bar, runtime, tell};
+use anyhow::{Context, anyhow};
+use backup::{Header, Recipients};
+use client::admin::messages::SnapshotOptions;
+use client::snapshot::{ATTEMPTS_MAX, Download};
+use client::{Client, CredentialPaths, Credentials};
+use destination::{Destination, wait};
+use raftkv::StartError;
+use raftkv::exit::{CORRUPTION, USAGE};
+use std::io::{self, Write};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
+use xxhash_rust::xxh3::Xxh3;
+
+#[derive(clap::Args)]
+#[command(mut_arg("dir", |dir| dir.required_unless_present("endpoints")))]
+#[command(
+    after_help = "It uses the node of --dir or --config with that node's certificate, or else --endpoints with a client's.
+For S3 it reads AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT.
+
+Example:
+  raftkv backup --dir n1 --to /mnt/backups --keep 48
+  . out/admin/env && raftkv backup --to s3://backups/raftkv --recipient age1… --keep 48"
+)]
+pub(crate) struct Arguments {
+    /// A folder, or s3://BUCKET/PREFIX
+    #[arg(long, env = "RAFTKV_BACKUP_TO", value_name = "DESTINATION")]
+    to: String,
+    /// Encrypt for this public key of age; may be repeated
+    #[arg(long = "recipient", env = "RAFTKV_BACKUP_RECIPIENTS", value_name = "KEY", value_delimiter = ',')]
+    recipients: Vec<String>,
+    /// Check the new backup, then remove all but so many of this cluster [default: keep all]
+    #[arg(long, env = "RAFTKV_BACKUP_KEEP", value_name = "COUNT")]
+    keep: Option<NonZeroUsize>,
+    /// Have the node read every row, and read the stored file back
+    #[arg(long)]
+    check: bool,
+    /// For S3: use the role of this machine or container instead of keys
+    #[arg(long, env = "RAFTKV_BACKUP_INSTANCE_ROLE")]
+    instance_role: bool,
+    #[command(flatten)]
+    node: NodeArguments,
+    /// Client addresses of nodes
+    #[arg(long, env = "RAFTKV_ENDPOINTS", value_delimiter = ',', value_name = "HOST:PORT,…")]
+    endpoints: Vec<String>,
+    /// The cluster's CA certificate
+    #[arg(long, env = "RAFTKV_CA", value_name = "FILE")]
+    ca: Option<PathBuf>,
+    /// The client's certificate
+    #[arg(long, env = "RAFTKV_CERT", value_name = "FILE")]
+    cert: Option<PathBuf>,
+    /// The client's private key
+    #[arg(long, env = "RAFTKV_KEY", value_name = "FILE")]
+    key: Option<PathBuf>,
+}
+
+pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
+    let (to, runtime) = (&arguments.to, runtime()?);
+    let _context = runtime.enter();
+    let recipients = (!arguments.recipients.is_empty()).then(|| Recipients::parse(&arguments.recipients)).transpose();
+    let recipients = recipients.map_err(|cause| Failure::new(USAGE, anyhow!("--recipient: {cause}")))?;
+    let client = client(arguments)?;
+    let destination = Destination::open(to, arguments.instance_role);
+    let destination = destination.map_err(|cause| Failure::new(USAGE, cause.context(format!("cannot use {to}"))))?;
+    let check = arguments.check || arguments.keep.is_some();
+
+    let mut attempt = 1;
+    let (name, hash) = loop {
+        let mut download = wait(Download::open(&client, SnapshotOptions { stale: false, check }))?;
+        let stored = store(&mut download, &destination, recipients.as_ref());
+        wait(download.close());
+        match stored {
+            Err(error) if error.is::<client::Error>() && attempt < ATTEMPTS_MAX => {
+                tell(&format!("{error}; beginning again"))
+            }
+            stored => break stored.with_context(|| format!("no backup was stored in {to}, and none was removed"))?,
+        }
+        attempt += 1;
+    };
+    if check {
+        let mut stored = Hashing(Xxh3::new(), io::sink());
+        destination
+            .read(&name, &mut stored)
+            .with_context(|| format!("cannot read {name} back; nothing was removed"))?;
+        if stored.0.digest128() != hash {
+            destination.remove(&name)?;
+            return Err(Failure::new(CORRUPTION, anyhow!("{to} has changed the new backup; check that storage")));
+        }
+    }
+    writeln!(io::stdout(), "{}/{name}", to.trim_end_matches('/'))?;
+    let Some(keep) = arguments.keep else { return Ok(()) };
+    for old in retention::surplus(&destination.list()?, &name, keep.get()) {
+        destination.remove(old)?;
+        tell(&format!("removed {old}"));
+    }
+    Ok(())
+}
+
+fn client(arguments: &Arguments) -> Result<Client, Failure> {
+    if arguments.node.dir.is_some() || arguments.node.config.is_some() {
+        let config = arguments.node.load()?;
+        // The address in the configuration may be outdated.
+        let listen = config.listen_client();
+        let ip = if listen.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { listen.ip() };
+        return node::client(&config, [SocketAddr::new(ip, listen.port()).to_string()]);
+    }
+    let (Some(authority), Some(certificate), Some(key)) =
+        (arguments.ca.clone(), arguments.cert.clone(), arguments.key.clone())
+    else {
+        return Err(Failure::new(
+            USAGE,
+            anyhow!("--endpoints needs --ca, --cert and --key; `. out/admin/env` sets them"),
+        ));
+    };
+    let credentials = Credentials::load(&CredentialPaths { authority, certificate, key }).map_err(StartError::from)?;
+    let client = Client::builder().endpoints(arguments.endpoints.clone()).credentials(credentials).build();
+    client.map_err(|cause| Failure::new(USAGE, cause))
+}
+
+/// Returns the name of the new file, and the hash of its bytes.
+fn store(
+    download: &mut Download,
+    destination: &Destination,
+    recipients: Option<&Recipients>,
+) -> anyhow::Result<(String, u128)> {
+    let header = Header::read(&mut &download.header()[..])?;
+    header.contents.cluster.parse::<transport::ClusterId>()?;
+    let name = retention::name_for(&header.contents, recipients.is_some());
+    let mut out = Hashing(Xxh3::new(), destination.create(&name, header.file_bytes())?);
+    let bar = progress_bar(header.file_bytes());
+    let mut copy = |out: &mut dyn Write| {
+        out.write_all(download.header())?;
+        while let Some(block) = wait(download.next())? {
+            out.write_all(&block)?;
+            bar.inc(block.len() as u64);
+        }
+        anyhow::Ok(())
+    };
+    let written = match recipients {
+        Some(recipients) => recipients.encrypt(&mut out).map_err(Into::into).and_then(|mut encrypted| {
+            copy(&mut encrypted)?;
+            Ok(encrypted.finish().map(drop)?)
+        }),
+        None => copy(&mut out),
+    };
+    let Hashing(hash, upload) = out;
+    if let Err(error) = written {
+        upload.abort();
+        return Err(error);
+    }
+    upload.publish()?;
+    Ok((name, hash.digest128()))
+}
+
+/// Hashes the bytes that pass.
+struct Hashing<W>(Xxh3, W);
+
+impl<W: Write> Write for Hashing<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.1.write(bytes).inspect(|written| self.0.update(&bytes[..*written]))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.1.flush()
+    }
+}

@@ -1,0 +1,53 @@
+//! The names of backups, and which of them may go.
+
+use backup::Contents;
+use std::time::SystemTime;
+
+/// `CLUSTER_TIME_REVISION.snapshot`, and `.age` if it is encrypted.
+pub(super) fn name_for(contents: &Contents, is_encrypted: bool) -> String {
+    let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string().replace(['-', ':'], "");
+    format!("{}_{time}_{}.snapshot{}", contents.cluster, contents.revision, if is_encrypted { ".age" } else { "" })
+}
+
+/// The backups to remove, so that `good` and the `keep - 1` before it stay.
+///
+/// Revisions decide what is older, because a clock may have been wrong. Newer backups stay too,
+/// and do not count: nobody has checked them.
+pub(super) fn surplus<'n>(names: &'n [String], good: &str, keep: usize) -> Vec<&'n str> {
+    let (cluster, newest) = parse(good).expect("it has a name from `name_for`");
+    let older =
+        names.iter().filter_map(|name| Some((parse(name).filter(|it| it.0 == cluster && it.1 < newest)?, &**name)));
+    let mut older: Vec<_> = older.collect();
+    older.sort_unstable();
+    older.into_iter().rev().skip(keep - 1).map(|(_, name)| name).collect()
+}
+
+/// Cluster, revision and time.
+fn parse(name: &str) -> Option<(&str, (u64, &str))> {
+    let stem = name.strip_suffix(".age").unwrap_or(name).strip_suffix(".snapshot")?;
+    let [cluster, time, revision] = stem.split('_').collect::<Vec<_>>()[..] else { return None };
+    let is_time = time.ends_with('Z') && time.bytes().all(|byte| byte.is_ascii_digit() || b"T.Z".contains(&byte));
+    is_time.then_some((cluster, (revision.parse().ok()?, time)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_older_backups_of_the_same_cluster_go_whatever_the_clock_said() {
+        let names = [
+            "kv_20990101T000000.000Z_9.snapshot",
+            "kv_20260101T000000.000Z_10.snapshot.age",
+            "kv_19700101T000000.000Z_11.snapshot",
+            "kv_20260103T000000.000Z_12.snapshot",
+            "kv-2_20250101T000000.000Z_1.snapshot",
+            "kv_mine_1.snapshot",
+            "notes.txt",
+        ]
+        .map(str::to_owned);
+        assert_eq!(surplus(&names, &names[2], 1), [&names[1], &names[0]]);
+        assert_eq!(surplus(&names, &names[2], 2), [&names[0]]);
+        assert!(surplus(&names, &names[2], 3).is_empty());
+    }
+}

@@ -1,0 +1,151 @@
+//! `raftkv join`.
+//!
+//! The keys are on disk before the token is used, and the configuration is written last. So the
+//! same command goes on wherever an earlier one has stopped.
+
+use super::node::NodeArguments;
+use super::{Failure, runtime, start, tell};
+use anyhow::{Context, anyhow};
+use client::admin::messages::{EnrolReply, EnrolRequest};
+use client::invitation::Invitation;
+use raftkv::config::FILE_NAME;
+use raftkv::exit::USAGE;
+use raftkv::ports::free_runs_of_three;
+use raftkv::provision::{DEFAULT_CLIENT_PORT, NodeSpec};
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use transport::{NewDirectory, PrivateKey};
+
+/// Marks a directory whose files are those of an unfinished join.
+const JOINING: &str = "JOINING";
+const KEYS: [&str; 2] = ["node.key", "api.key"];
+/// The folder of the package. Its node is started by systemd.
+const PACKAGED: &str = "/etc/raftkv";
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+#[derive(clap::Args)]
+#[command(after_help = "`raftkv-cli member add NAME --token` prints the whole command.
+
+Example:
+  raftkv join --dir n4 TOKEN
+  raftkv join --dir /etc/raftkv TOKEN && systemctl enable --now raftkv")]
+pub(crate) struct Arguments {
+    /// The token, or - to read it from standard input
+    token: String,
+    /// The directory for the node's files; must not exist or be empty
+    #[arg(long)]
+    dir: PathBuf,
+    /// Where the others reach this node, unless `member add` was told. Clients use PORT, peers
+    /// PORT+1 [default: this machine's address towards the cluster, and 7420]
+    #[arg(long, value_name = "HOST[:PORT]", value_parser = |text: &str| format!("node={text}").parse::<NodeSpec>())]
+    address: Option<NodeSpec>,
+    /// Only write the files. Always so for /etc/raftkv
+    #[arg(long)]
+    no_start: bool,
+}
+
+pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
+    let (dir, usage) = (&arguments.dir, |cause| Failure::new(USAGE, cause));
+    let token =
+        if arguments.token == "-" { std::io::read_to_string(std::io::stdin())? } else { arguments.token.clone() };
+    let invitation: Invitation = token.parse().map_err(|cause| usage(anyhow!("{cause}")))?;
+    if !invitation.is_for_node {
+        return Err(usage(anyhow!("this token is for a user: raftkv-cli login TOKEN")));
+    }
+    let has_joined = fs::read_to_string(dir.join(FILE_NAME)).is_ok_and(|text| text.contains(&comment(&invitation)));
+    if !has_joined {
+        enrol(arguments, &invitation)?;
+    }
+    // It may be gone already.
+    let _removed = fs::remove_file(dir.join(JOINING));
+    let node = NodeArguments { dir: Some(dir.clone()), config: None, data_dir: None };
+    let own = node.load()?.own_member().clone();
+    tell(&format!("{} is member {} of cluster {}, at {}.", own.name, own.id, invitation.cluster, own.client));
+    if dir == Path::new(PACKAGED) {
+        tell("Start it: systemctl enable --now raftkv");
+    } else if arguments.no_start {
+        tell(&format!("Start it: raftkv start --dir {}", dir.display()));
+    } else {
+        tell(&format!("It starts now. The next time: raftkv start --dir {}", dir.display()));
+        return start::run_node(&node);
+    }
+    Ok(())
+}
+
+/// The last line of the configuration. It tells this node from an earlier one of the same name.
+fn comment(invitation: &Invitation) -> String {
+    format!("\n# Joined with token {}.\n", invitation.id())
+}
+
+fn enrol(arguments: &Arguments, invitation: &Invitation) -> Result<(), Failure> {
+    let dir = &arguments.dir;
+    let (existed, is_resumed) = (dir.exists(), dir.join(JOINING).exists() && !dir.join(FILE_NAME).exists());
+    if !is_resumed && !NewDirectory::is_free(dir).unwrap_or(false) {
+        let cause = anyhow!("{} exists and is not empty; choose another --dir, nothing is overwritten", dir.display());
+        return Err(Failure::new(USAGE, cause));
+    }
+    let (host, port) = match &arguments.address {
+        Some(given) => (given.host.clone(), given.port),
+        None => own_address(&invitation.endpoints)?,
+    };
+    let created =
+        DirBuilder::new().recursive(true).mode(0o700).create(dir).and_then(|()| File::create(dir.join(JOINING)));
+    created.with_context(|| format!("cannot create {}", dir.display()))?;
+    let [key, api_key] = KEYS.map(|name| public_key(dir, name, invitation));
+    let (client_address, peer_address) = (format!("{host}:{port}"), format!("{host}:{}", port + 1));
+    let request =
+        EnrolRequest { key: key?.into(), api_key: api_key?.into(), client_address, peer_address, token: String::new() };
+    let reply = runtime()?.block_on(invitation.redeem(request, TIMEOUT)).inspect_err(|error| {
+        // After any other error the token may be bound to these keys.
+        if !is_resumed && error.is_permission() {
+            let _removed = KEYS.iter().chain(&[JOINING]).try_for_each(|name| fs::remove_file(dir.join(name)));
+            let _removed = (!existed).then(|| fs::remove_dir(dir));
+        }
+    })?;
+    let EnrolReply { authorities, certificate, api_certificate, configuration, .. } = reply;
+    let configuration = configuration + &comment(invitation);
+    for (name, text) in
+        [("ca.crt", authorities), ("node.crt", certificate), ("api.crt", api_certificate), (FILE_NAME, configuration)]
+    {
+        write(dir, name, &text)?;
+    }
+    Ok(())
+}
+
+/// The public half of a key of an earlier attempt, or of a new one.
+fn public_key(dir: &Path, name: &str, invitation: &Invitation) -> anyhow::Result<Vec<u8>> {
+    let earlier = fs::read_to_string(dir.join(name)).ok().and_then(|pem| PrivateKey::from_pem(&pem));
+    let key = earlier.map_or_else(|| PrivateKey::generate(invitation.algorithm()), Ok)?;
+    write(dir, name, key.pem())?;
+    Ok(key.public().to_der())
+}
+
+fn write(dir: &Path, name: &str, text: &str) -> anyhow::Result<()> {
+    let path = dir.join(name);
+    let write = || {
+        client::atomic_file::replace(&path, text)?;
+        if dir == Path::new(PACKAGED) {
+            // The service reads them as a member of the folder's group.
+            chown(&path, None, Some(dir.metadata()?.gid()))?;
+            fs::set_permissions(&path, Permissions::from_mode(0o640))?;
+        }
+        std::io::Result::Ok(())
+    };
+    write().with_context(|| format!("cannot write {}; once that is mended, run this again", path.display()))
+}
+
+/// The address from which this machine reaches the members. Sends nothing.
+fn own_address(endpoints: &[String]) -> anyhow::Result<(String, u16)> {
+    let towards = |remote: SocketAddr| {
+        let socket = UdpSocket::bind(if remote.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
+        socket.connect(remote).and_then(|()| socket.local_addr()).ok()
+    };
+    let found = endpoints.iter().filter_map(|endpoint| endpoint.to_socket_addrs().ok()).flatten().find_map(towards);
+    let ip = found.with_context(|| format!("this machine has no route to {}", endpoints.join(", ")))?.ip();
+    // On loopback the members share one machine.
+    let port = if ip.is_loopback() { free_runs_of_three(1)?[0] } else { DEFAULT_CLIENT_PORT };
+    Ok((if ip.is_ipv6() { format!("[{ip}]") } else { ip.to_string() }, port))
+}

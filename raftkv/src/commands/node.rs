@@ -1,0 +1,86 @@
+//! Finds a node's files, for the commands that work on one node.
+
+use super::Failure;
+use anyhow::{Context, anyhow};
+use client::Client;
+use raft::NodeId;
+use raftkv::StartError;
+use raftkv::config::{Config, FILE_NAME};
+use raftkv::exit::USAGE;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use storage::identity::{DataDirectory, Identity};
+use storage::wal::disk::{Disk, RealDisk};
+
+#[derive(clap::Args)]
+pub(crate) struct NodeArguments {
+    /// A node's directory as `raftkv init` writes it: its configuration is raftkv.toml in there
+    #[arg(long, required_unless_present = "config", conflicts_with = "config")]
+    pub(super) dir: Option<PathBuf>,
+    /// A node's configuration
+    #[arg(long, value_name = "FILE")]
+    pub(super) config: Option<PathBuf>,
+    /// Keep the data here instead of node.data_dir
+    #[arg(long, value_name = "DIR")]
+    pub(super) data_dir: Option<PathBuf>,
+}
+
+impl NodeArguments {
+    /// The file with the configuration.
+    pub(super) fn path(&self) -> PathBuf {
+        self.config.clone().unwrap_or_else(|| self.dir.as_deref().unwrap_or(Path::new("")).join(FILE_NAME))
+    }
+
+    pub(super) fn load(&self) -> Result<Config, Failure> {
+        let mut config = Config::load(&self.path()).map_err(|error| Failure::new(USAGE, error))?;
+        if let Some(data_dir) = &self.data_dir {
+            config.node.data_dir.clone_from(data_dir);
+        }
+        Ok(config)
+    }
+}
+
+/// The data directory of a node that does not run. Nobody can start it until this is dropped.
+pub(super) struct Stopped {
+    pub(super) disk: Arc<dyn Disk>,
+    _lock: DataDirectory,
+}
+
+impl Stopped {
+    pub(super) fn lock(config: &Config) -> Result<Stopped, Failure> {
+        let path = data_dir(config)?;
+        let identity = Identity { cluster: config.cluster.id.clone(), node: NodeId(config.node.id) };
+        let lock = DataDirectory::open(path, &identity).map_err(StartError::from)?;
+        Ok(Stopped { disk: Arc::new(RealDisk::create(path)?), _lock: lock })
+    }
+}
+
+/// The data directory, which must exist.
+pub(super) fn data_dir(config: &Config) -> Result<&Path, Failure> {
+    let path = &config.node.data_dir;
+    if path.is_dir() {
+        return Ok(path);
+    }
+    let advice = "name the node's: --data-dir DIR, which is /var/lib/raftkv under systemd";
+    Err(Failure::new(USAGE, anyhow!("there is no data directory {}; {advice}", path.display())))
+}
+
+/// If root runs this command, runs it again as the owner of the data directory. Otherwise the node
+/// could not use the new files.
+pub(super) fn become_owner(config: &Config) -> Result<(), Failure> {
+    let owner = data_dir(config)?.metadata()?;
+    if !rustix::process::geteuid().is_root() || owner.uid() == 0 {
+        return Ok(());
+    }
+    let error =
+        Command::new("/proc/self/exe").args(std::env::args_os().skip(1)).uid(owner.uid()).gid(owner.gid()).exec();
+    Err(error).with_context(|| format!("cannot go on as user {}, who owns the data directory", owner.uid()))?
+}
+
+/// A client with the node's own certificate.
+pub(super) fn client(config: &Config, endpoints: impl IntoIterator<Item = String>) -> Result<Client, Failure> {
+    Ok(Client::builder().endpoints(endpoints).credentials(raftkv::node_credentials(config)?).build()?)
+}

@@ -1,0 +1,148 @@
+//! `raftkv readdress`: new addresses for the configuration, and for [`replica::moves`].
+
+use super::node::{NodeArguments, data_dir};
+use super::{Failure, tell};
+use anyhow::{Context, anyhow, ensure};
+use raftkv::StartError;
+use raftkv::config::{Config, check_address, check_new_address};
+use raftkv::directory::MemberDirectory;
+use raftkv::exit::USAGE;
+use raftkv::provision::{NodeSpec, listen_ip};
+use replica::moves::{self, Addresses, Move, MovesNote};
+use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::Arc;
+use storage::identity::DataDirectory;
+use storage::state::{RocksOptions, StateStore};
+use storage::wal::disk::RealDisk;
+use toml_edit::{DocumentMut, Item, Value};
+
+#[derive(clap::Args)]
+#[command(after_help = "Run the same command on every node while it is stopped, then start them all.
+While a majority works, use `raftkv-cli member update` instead.
+
+Example:
+  raftkv readdress --dir n1 --node n1=10.1.0.1 --node n2=10.1.0.2 --node n3=10.1.0.3")]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    node: NodeArguments,
+    /// A member and its new address. Clients use PORT (default 7420), peers PORT+1
+    #[arg(long = "node", value_name = "NAME=HOST[:PORT]", required = true)]
+    nodes: Vec<NodeSpec>,
+    /// For one of these members: another address for its peers
+    #[arg(long = "peer", value_name = "NAME=HOST:PORT")]
+    peers: Vec<String>,
+}
+
+pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
+    let (config, path) = (arguments.node.load()?, arguments.node.path());
+    let data = data_dir(&config)?;
+    DataDirectory::check_unused(data).map_err(StartError::from)?;
+    let moves = moves(arguments).map_err(|cause| Failure::new(USAGE, cause))?;
+    let strangers = strangers(&config, &moves);
+    if strangers.len() == moves.len() {
+        let cause =
+            anyhow!("this node knows no member called {}; give all members, by their names", strangers.join(" or "));
+        return Err(Failure::new(USAGE, cause));
+    }
+    let text = edited(&std::fs::read_to_string(&path)?, &config, &moves)?;
+    Config::parse(&text, &path).map_err(|cause| Failure::new(USAGE, anyhow!("nothing was changed: {cause}")))?;
+    let again = |path: &Path| format!("cannot write to {}; once that is mended, run this again", path.display());
+    client::atomic_file::replace(&path, &text).with_context(|| again(&path))?;
+    note(data, &moves).with_context(|| again(data))?;
+    for Move { name, to, .. } in &moves {
+        let remark = if strangers.contains(&&**name) {
+            " (not known here: check the name, unless it joined lately)"
+        } else {
+            ""
+        };
+        tell(&format!("{name}: clients {}, peers {}{remark}", to.client, to.peer));
+    }
+    tell("Start the node. Clients need the new addresses as their endpoints.");
+    Ok(())
+}
+
+fn moves(arguments: &Arguments) -> anyhow::Result<Vec<Move>> {
+    let of_node = |NodeSpec { name, host, port }: &NodeSpec| {
+        let to = Addresses { client: format!("{host}:{port}"), peer: format!("{host}:{}", port + 1) };
+        Move { name: name.clone(), to, from: None }
+    };
+    let mut moves: Vec<Move> = arguments.nodes.iter().map(of_node).collect();
+    for peer in &arguments.peers {
+        let (name, address) = peer.split_once('=').with_context(|| format!("write `{peer}` as NAME=HOST:PORT"))?;
+        check_new_address(address).map_err(anyhow::Error::msg)?;
+        let moved = moves.iter_mut().find(|it| it.name == name).with_context(|| format!("give --node {name}=… too"))?;
+        address.clone_into(&mut moved.to.peer);
+    }
+    let all: Vec<&String> = moves.iter().flat_map(|it| [&it.name, &it.to.client, &it.to.peer]).collect();
+    for (place, given) in all.iter().enumerate() {
+        ensure!(!all[..place].contains(given), "{given} is given twice; each member takes two ports of its own");
+    }
+    Ok(moves)
+}
+
+/// The names that neither the configuration nor the flushed state has. The log may have them.
+fn strangers<'m>(config: &Config, moves: &'m [Move]) -> Vec<&'m str> {
+    let mut known = MemberDirectory::founding(config);
+    if let Ok(state) = StateStore::open_read_only(&config.node.data_dir.join("state"), &RocksOptions::SMALL) {
+        known.members.extend(MemberDirectory::of(state.membership(), &known).members);
+    }
+    moves.iter().map(|it| &*it.name).filter(|name| known.members.iter().all(|member| member.name != *name)).collect()
+}
+
+/// The configuration with the new addresses, and with its comments.
+fn edited(text: &str, config: &Config, moves: &[Move]) -> anyhow::Result<String> {
+    let mut document: DocumentMut = text.parse()?;
+    for (place, member) in config.cluster.members.iter().enumerate() {
+        let Some(Move { to, .. }) = moves.iter().find(|it| it.name == member.name) else { continue };
+        set(&mut document["cluster"]["members"][place]["client"], &to.client);
+        set(&mut document["cluster"]["members"][place]["peer"], &to.peer);
+        if member.id != config.node.id {
+            continue;
+        }
+        let (node, clients, peers) = (&config.node, (&*member.client, &*to.client), (&*member.peer, &*to.peer));
+        let listening = [
+            ("listen_client", node.listen_client.map(|at| followed(at, clients, 0, true))),
+            ("listen_peer", node.listen_peer.map(|at| followed(at, peers, 0, true))),
+            ("listen_api", node.listen_api.map(|at| followed(at, clients, 0, at.ip() == config.listen_client().ip()))),
+            ("listen_http", node.listen_http.map(|at| followed(at, clients, 2, false))),
+        ];
+        for (key, address) in listening.into_iter().filter_map(|(key, address)| Some((key, address?))) {
+            set(&mut document["node"][key], &address.to_string());
+        }
+    }
+    Ok(document.to_string())
+}
+
+/// Where to listen after a move. A port follows only if it was `offset` above the old one.
+fn followed(mut listen: SocketAddr, (old, new): (&str, &str), offset: u16, follows_host: bool) -> SocketAddr {
+    let [(old_host, old_port), (host, port)] = [old, new].map(|it| check_address(it).expect("both were checked"));
+    if follows_host && host != old_host {
+        listen.set_ip(listen_ip(host));
+    }
+    if Some(listen.port()) == old_port.checked_add(offset) {
+        listen.set_port(port + offset);
+    }
+    listen
+}
+
+fn set(item: &mut Item, text: &str) {
+    let mut value = Value::from(text);
+    if let Some(old) = item.as_value() {
+        value.decor_mut().clone_from(old.decor());
+    }
+    *item = value.into();
+}
+
+fn note(data: &Path, moves: &[Move]) -> std::io::Result<()> {
+    let note = MovesNote::new(Arc::new(RealDisk::create(data)?));
+    let earlier = note.read()?.into_iter().filter(|old| moves.iter().all(|new| new.name != old.name));
+    note.write(&earlier.chain(moves.iter().cloned()).collect::<Vec<_>>())?;
+    // Changing the configuration may take root.
+    std::os::unix::fs::chown(
+        data.join(moves::FILE_NAME),
+        rustix::process::geteuid().is_root().then_some(data.metadata()?.uid()),
+        None,
+    )
+}

@@ -1,0 +1,209 @@
+//! `raftkv recover` (`docs/decisions/0015-backup-and-recovery.md`).
+//!
+//! The whole log is applied to a copy of the state, because any entry in it may have been
+//! acknowledged. The copy then gets its new start, and is installed like a snapshot. Before that
+//! switch a crash changes nothing; after it, the next start or the same command does the rest.
+
+mod survivors;
+
+use super::new_start::NewStartArguments;
+use super::node::{NodeArguments, Stopped, become_owner};
+use super::{Failure, tell};
+use anyhow::{Context, anyhow};
+use client::notation::{date, unix_seconds};
+use raft::{LogPosition, LogRange, Membership, NodeId, RepairId, Restored};
+use raftkv::StartError;
+use raftkv::amnesia::{DamageNote, RepairMarker};
+use raftkv::apply_worker::ApplyWorker;
+use raftkv::config::Config;
+use raftkv::directory::MemberDirectory;
+use raftkv::driver::{ApplyEntries, ApplyJob};
+use raftkv::exit::{UNSAFE, USAGE};
+use raftkv::marker::{InstallIntent, Marker};
+use raftkv::recovery::reconcile;
+use std::io::{self, IsTerminal, Write};
+use std::path::PathBuf;
+use std::time::SystemTime;
+use storage::state::{Bootstrap, RocksOptions, StateMachine, StateStore};
+use storage::wal::disk::RealDisk;
+use storage::wal::{LogConfig, LogStore, Preparation, SegmentedLog, holds_log};
+use survivors::{Survey, Survivor};
+
+/// The record of a recovery, until that is complete.
+const PENDING_RECORD: &str = "RECOVERING";
+
+#[derive(clap::Args)]
+#[command(after_help = "Stop this node first. Leave the other survivors running, so that their logs are compared.
+
+Example:
+  raftkv recover --dir n1 --dry-run
+  raftkv recover --config /etc/raftkv/raftkv.toml --data-dir /var/lib/raftkv")]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    node: NodeArguments,
+    /// Also compare with this directory of a stopped survivor, or a copy of it
+    #[arg(long = "survivor", value_name = "DIR")]
+    survivors: Vec<PathBuf>,
+    /// Show what would be kept and lost, without recovering
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask
+    #[arg(long, short)]
+    yes: bool,
+    /// Recover although a majority or a better survivor was found, or this node's state is in doubt
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    start: NewStartArguments,
+}
+
+pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
+    let config = arguments.node.load()?;
+    become_owner(&config)?;
+    let stopped = Stopped::lock(&config)?;
+    let storage = Storage::open(&config, &stopped)?;
+    let mut survey = storage.survey(&config);
+    let (name, own) = (&config.own_member().name, survey.own);
+    if survey.membership.voters() == [own] && !survey.membership.is_joint() {
+        if Marker::new(stopped.disk.clone(), PENDING_RECORD).read()?.is_some() && !arguments.dry_run {
+            return finish(&stopped, name, survey.directory.epoch());
+        }
+        tell(&format!("{name} is the only voter already, so there is nothing to recover. Start it."));
+        return Ok(());
+    }
+    survey.find_others(&config, &arguments.survivors)?;
+    let report = report(&config, &survey);
+    tell(&report);
+    let is_in_doubt = Marker::diverged(stopped.disk.clone()).read()?.is_some()
+        || DamageNote::new(stopped.disk.clone()).read()?.is_some();
+    let doubt =
+        is_in_doubt.then(|| "this node was found damaged, or to differ: use another survivor or a backup".to_owned());
+    if let Some(objection) = survey.objection().or(doubt).filter(|_| !arguments.force) {
+        return Err(Failure::new(UNSAFE, anyhow!("{objection}; nothing was changed (--force recovers all the same)")));
+    }
+    if arguments.dry_run {
+        return Ok(());
+    }
+    if !arguments.yes {
+        confirm(name)?;
+    }
+    let founding = MemberDirectory::founding(&config);
+    let member = survey.directory.member(own).or(founding.member(own)).expect("a configuration names its own node");
+    let directory = survey.directory.next_epoch(member.clone());
+    let recovered = storage.recover(&stopped, &directory, &arguments.start, &report);
+    recovered.context("the recovery is not complete; once the cause is mended, run it again")?;
+    // Opening it resets the log.
+    drop(Storage::open(&config, &stopped)?);
+    finish(&stopped, name, directory.epoch())
+}
+
+fn report(config: &Config, survey: &Survey) -> String {
+    let (name, last) = (&config.own_member().name, survey.survivors[&survey.own].last.index);
+    format!(
+        "The members of cluster {}:\n{}\n\
+         {name} becomes the only member, with all of its log, also entries that were never acknowledged.\n\
+         May be missing: every write after entry {last} that the others acknowledged without {name}. That is the last\n\
+         moments if it was up and connected until the end, and otherwise everything since it was not.\n\
+         The other members are refused from then on. Their machines can join as new members.\n",
+        config.cluster.id,
+        survey.table(),
+    )
+}
+
+fn confirm(name: &str) -> Result<(), Failure> {
+    write!(io::stderr(), "This cannot be undone. To go on, type the name of this node ({name}): ")?;
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    if !io::stdin().is_terminal() {
+        tell("");
+    }
+    if answer.trim() == name {
+        Ok(())
+    } else {
+        Err(Failure::new(USAGE, anyhow!("not confirmed, so nothing was changed; scripts give --yes")))
+    }
+}
+
+fn finish(Stopped { disk, .. }: &Stopped, name: &str, epoch: u64) -> Result<(), Failure> {
+    // Nobody is left to repair this node, or to differ from.
+    RepairMarker::new(disk.clone()).finish()?;
+    DamageNote::new(disk.clone()).remove()?;
+    Marker::diverged(disk.clone()).remove()?;
+    let record = format!("recovery-{epoch}.txt");
+    disk.rename(PENDING_RECORD, &record).and_then(|()| disk.sync_directory())?;
+    tell(&format!(
+        "{name} is the only member, in epoch {epoch}. The record is in {}. Next:\n  \
+         1. Start {name}.\n  \
+         2. Stop the other old members, and delete their data.\n  \
+         3. Add members until there are three or more: raftkv-cli member add NAME --token",
+        disk.path(&record).display()
+    ));
+    Ok(())
+}
+
+/// Log and state. Unlike a start, opening them sets nothing aside: this may be the last copy.
+struct Storage {
+    log: SegmentedLog,
+    store: StateStore,
+    machine: StateMachine,
+    restored: Restored,
+}
+
+impl Storage {
+    fn open(config: &Config, Stopped { disk, .. }: &Stopped) -> Result<Storage, Failure> {
+        let (wal, state) = (disk.path("wal"), disk.path("state"));
+        let empty = || {
+            Failure::new(UNSAFE, anyhow!("this node has no log or no state; use another survivor, or `raftkv restore`"))
+        };
+        if !state.exists() || !holds_log(&RealDisk::read_only(&wal)).unwrap_or(false) {
+            return Err(empty());
+        }
+        let segment_bytes = config.storage.log_segment_mib << 20;
+        let log_config = LogConfig { segment_bytes, preparation: Preparation::Inline, ..LogConfig::default() };
+        let (mut log, found) = SegmentedLog::open(&wal, log_config).map_err(StartError::from)?;
+        let bootstrap = Bootstrap { cluster: config.cluster.id.clone(), membership: config.membership() };
+        let (store, machine) =
+            StateStore::open(&state, RocksOptions::default(), &bootstrap).map_err(StartError::from)?;
+        let repair = RepairMarker::new(disk.clone()).pending(RepairId(rand::random()))?;
+        let intent = InstallIntent::new(disk.clone());
+        let restored = reconcile(&intent, &mut log, found, machine.applied(), machine.membership().clone(), repair)?;
+        if restored.log_last.0 == 0 { Err(empty()) } else { Ok(Storage { log, store, machine, restored }) }
+    }
+
+    /// The members according to the end of the log, with this node as the only survivor so far.
+    fn survey(&self, config: &Config) -> Survey {
+        let Restored { membership, memberships, log_start, log_last, term_runs, repair, .. } = &self.restored;
+        let membership = memberships.last().map_or(membership, |(_, newest)| newest).clone();
+        let last = LogPosition { term: term_runs.last().map_or(log_start.term, |(_, term)| *term), index: *log_last };
+        let (own, survivor) =
+            (NodeId(config.node.id), Survivor { last, can_vote: repair.is_none(), has_leader: false });
+        let directory = MemberDirectory::of(&membership, &MemberDirectory::founding(config));
+        Survey { own, membership, directory, survivors: [(own, survivor)].into() }
+    }
+
+    fn recover(
+        self,
+        Stopped { disk, .. }: &Stopped,
+        directory: &MemberDirectory,
+        options: &NewStartArguments,
+        report: &str,
+    ) -> anyhow::Result<()> {
+        let Storage { log, store, machine, restored } = self;
+        let membership = Membership::new([NodeId(directory.members[0].id)]).with_context(directory.to_context());
+        let last = LogPosition { term: restored.hard_state.term, index: restored.log_last };
+        let start = options.after(last, machine.cluster(), membership);
+        store.rewrite(machine, |mut copy| {
+            let entries = ApplyEntries::OnDisk(LogRange { first: copy.applied().index.next(), last: last.index });
+            ApplyWorker::new(log.reader()).apply(&mut copy, ApplyJob { entries, waiters: Vec::new() }, |_, _| {})?;
+            let (kept, revision) = (copy.revision(), copy.start_anew(&start)?);
+            let result = format!("The last revision kept is {kept}. Revisions go on from {revision}.");
+            let (when, who) = (date(unix_seconds(SystemTime::now())), client::describe_holder());
+            let record =
+                format!("Recovery into epoch {} at {when} by {who}\n\n{report}\n{result}\n", directory.epoch());
+            Marker::new(disk.clone(), PENDING_RECORD).write(&record)?;
+            InstallIntent::new(disk.clone()).begin(start.position)?;
+            tell(&result);
+            Ok(())
+        })
+    }
+}

@@ -1,0 +1,117 @@
+//! Finds out what is left of a cluster, and whether this node is the one to recover it from.
+
+use crate::commands::inspect::data_directory;
+use crate::commands::{Failure, node, runtime};
+use anyhow::anyhow;
+use client::admin::messages::{Empty, LogEnd, request::Kind};
+use futures_util::future::join_all;
+use raft::{GroupId, LogIndex, LogPosition, Membership, NodeId, Term};
+use raftkv::StartError;
+use raftkv::amnesia::RepairMarker;
+use raftkv::config::Config;
+use raftkv::directory::MemberDirectory;
+use raftkv::exit::USAGE;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use storage::identity::DataDirectory;
+use storage::wal::disk::RealDisk;
+use storage::wal::{Inspection, Verdict};
+
+/// A member that still has its data.
+#[derive(Clone, Copy)]
+pub(super) struct Survivor {
+    /// The last entry of its log.
+    pub(super) last: LogPosition,
+    /// False if it has lost data.
+    pub(super) can_vote: bool,
+    /// It runs, and is in touch with a leader.
+    pub(super) has_leader: bool,
+}
+
+/// The members as this node knows them, and those that survive.
+pub(super) struct Survey {
+    pub(super) own: NodeId,
+    pub(super) membership: Membership,
+    pub(super) directory: MemberDirectory,
+    pub(super) survivors: BTreeMap<NodeId, Survivor>,
+}
+
+impl Survey {
+    /// Adds the members that answer, and those whose directories are given.
+    pub(super) fn find_others(&mut self, config: &Config, directories: &[PathBuf]) -> Result<(), Failure> {
+        for directory in directories {
+            let (id, survivor) = read(directory, config)?;
+            self.survivors.entry(id).or_insert(survivor);
+        }
+        let client = node::client(config, [config.own_member().client.clone()])?;
+        // After `readdress` the configuration may have newer addresses.
+        let replicated = self.directory.members.iter().map(|member| (member.id, &member.client_address));
+        let addresses = replicated.chain(config.cluster.members.iter().map(|member| (member.id, &member.client)));
+        let asked = addresses.filter(|(id, _)| *id != self.own.0).map(async |(_, address)| {
+            let status = client.status_at(address).await.ok().filter(|status| status.role != "removed")?;
+            // If it does not tell, its log may be as new as its term.
+            let end = client.admin(address, Kind::LogEnd(Empty {})).await;
+            let end = end.unwrap_or(LogEnd { term: status.term, index: status.log_last });
+            let last = LogPosition { term: Term(end.term), index: LogIndex(end.index) };
+            let has_leader = status.leader.is_some_and(|leader| leader != self.own.0);
+            Some((NodeId(status.node), Survivor { last, can_vote: !status.under_repair, has_leader }))
+        });
+        let answers = runtime()?.block_on(join_all(asked));
+        self.survivors.extend(answers.into_iter().flatten());
+        Ok(())
+    }
+
+    /// Why a recovery here would lose more than it has to.
+    pub(super) fn objection(&self) -> Option<String> {
+        if let Some((id, _)) = self.survivors.iter().find(|(_, survivor)| survivor.has_leader) {
+            return Some(format!("{} has a leader, so the cluster works: see `raftkv-cli status`", self.name(*id)));
+        }
+        if self.membership.has_quorum(|id| self.survivors.get(&id).is_some_and(|survivor| survivor.can_vote)) {
+            return Some("a majority of the voters survives: start them, and nothing is lost".to_owned());
+        }
+        let (best, survivor) = self.survivors.iter().max_by_key(|(_, survivor)| survivor.last)?;
+        (survivor.last > self.survivors[&self.own].last)
+            .then(|| format!("{} has a newer log: stop it, and recover there", self.name(*best)))
+    }
+
+    /// One line for each member.
+    pub(super) fn table(&self) -> String {
+        let mut members: Vec<NodeId> = self.membership.members().collect();
+        members.sort_unstable();
+        let width = members.iter().map(|id| self.name(*id).len()).max().unwrap_or(0);
+        let line = |id: NodeId| {
+            let found = self.survivors.get(&id).map_or_else(
+                || "does not answer".to_owned(),
+                |Survivor { last, can_vote, .. }| {
+                    let loss = if *can_vote { "" } else { "; it has lost data before" };
+                    format!("log ends at entry {} of term {}{loss}", last.index, last.term)
+                },
+            );
+            let kind = if self.membership.is_voter(id) { "voter  " } else { "learner" };
+            format!("  {:width$}  {kind}  {found}{}\n", self.name(id), if id == self.own { " (this node)" } else { "" })
+        };
+        members.into_iter().map(line).collect()
+    }
+
+    fn name(&self, id: NodeId) -> String {
+        self.directory.member(id).map_or_else(|| format!("node {id}"), |member| member.name.clone())
+    }
+}
+
+/// Reads the directory of a stopped member, or a copy of it. Changes nothing.
+fn read(directory: &Path, config: &Config) -> Result<(NodeId, Survivor), Failure> {
+    let data = data_directory(directory)?;
+    DataDirectory::check_unused(&data).map_err(StartError::from)?;
+    let identity = DataDirectory::identity_of(&data)?;
+    if identity.cluster != config.cluster.id {
+        return Err(Failure::new(USAGE, anyhow!("{} is of another cluster, {}", data.display(), identity.cluster)));
+    }
+    let log = match Inspection::open(&data.join("wal"))?.verdict(GroupId::ONLY) {
+        Verdict::Opens { recovered, .. } => recovered,
+        Verdict::Refuses(cause) => Err(anyhow!("{cause}; leave this survivor out"))?,
+    };
+    let last = LogPosition { term: log.term_runs.last().map_or(log.start.term, |(_, term)| *term), index: log.last };
+    let can_vote = !RepairMarker::new(Arc::new(RealDisk::read_only(&data))).path().exists();
+    Ok((identity.node, Survivor { last, can_vote, has_leader: false }))
+}

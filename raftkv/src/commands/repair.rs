@@ -1,0 +1,91 @@
+//! `raftkv repair`: declares a node's data lost, and runs the node until the others have repaired
+//! it ([`raftkv::amnesia`]).
+
+use super::node::{self, NodeArguments, Stopped, become_owner};
+use super::{Failure, runtime, tell};
+use anyhow::anyhow;
+use client::MemberStatus;
+use raftkv::amnesia::{DamageNote, Loss, RepairMarker};
+use raftkv::config::Config;
+use raftkv::directory::MemberDirectory;
+use raftkv::exit::UNSAFE;
+use raftkv::marker::Marker;
+use raftkv::status::NodeStatus;
+use raftkv::{NoObserver, Server};
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+use storage::state::{RocksOptions, StateStore};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+
+#[derive(clap::Args)]
+#[command(after_help = "The node must be stopped. Its old log and state are kept in the data directory, in damaged-N.
+
+Example:
+  raftkv repair --config /etc/raftkv/raftkv.toml --data-dir /var/lib/raftkv")]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    node: NodeArguments,
+    /// The client address of another member, if none of those that this node knows is left
+    #[arg(long, value_name = "HOST:PORT")]
+    from: Option<String>,
+}
+
+pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
+    let config = arguments.node.load()?;
+    become_owner(&config)?;
+    let (stopped, runtime) = (Stopped::lock(&config)?, runtime()?);
+    let commit = runtime.block_on(commit_of_others(&config, arguments.from.clone()))?;
+    let diverged = Marker::diverged(stopped.disk.clone());
+    // Otherwise an interrupted repair goes on.
+    if diverged.read()?.is_some() || !RepairMarker::new(stopped.disk.clone()).path().exists() {
+        let noted = DamageNote::new(stopped.disk.clone()).write(Loss::LogAndState).and_then(|()| diverged.remove());
+        noted.map_err(|cause| anyhow!("cannot write to {}: {cause}; try again", config.node.data_dir.display()))?;
+    }
+    drop(stopped);
+    tell("Fetching the state from the other members. If this is interrupted, run it again or start the node.");
+    let NodeStatus { name, revision, .. } = runtime.block_on(run_until_repaired(config.clone(), commit))?;
+    let data = config.node.data_dir.display();
+    tell(&format!("{name} is repaired, at revision {revision}. Start it. Its old files are in {data}/damaged-N."));
+    Ok(())
+}
+
+/// Returns the others' commit index, if they are a majority without this node.
+async fn commit_of_others(config: &Config, given: Option<String>) -> Result<u64, Failure> {
+    let founding = MemberDirectory::founding(config);
+    let state = StateStore::open_read_only(&config.node.data_dir.join("state"), &RocksOptions::SMALL);
+    let flushed = state.map(|state| MemberDirectory::of(state.membership(), &founding).members).unwrap_or_default();
+    let known = flushed.into_iter().chain(founding.members).map(|member| member.client_address);
+    let lines = node::client(config, known.chain(given).collect::<BTreeSet<_>>())?.cluster_status().await?;
+    let is_voter = |line: &&MemberStatus| line.member.as_ref().is_some_and(|member| member.kind == "voter");
+    let voters = || lines.iter().filter(is_voter);
+    let whole: Vec<_> = voters().filter_map(|line| line.status.as_ref().ok()).filter(|it| !it.under_repair).collect();
+    let refusal = if 2 * whole.len() <= voters().count() {
+        "the other voters that answer are no majority, so they cannot repair this node; start them first"
+    } else if !lines.iter().filter_map(|line| line.member.as_ref()).any(|member| member.id == config.node.id) {
+        "this node is no member any more; add its machine anew with `raftkv-cli member add`"
+    } else {
+        return Ok(whole.iter().map(|status| status.commit).max().unwrap_or(0));
+    };
+    Err(Failure::new(UNSAFE, anyhow!("{refusal}; nothing was changed")))
+}
+
+async fn run_until_repaired(config: Config, commit: u64) -> Result<NodeStatus, Failure> {
+    let (mut server, mut told) = (Server::start(config, Box::new(NoObserver)).await?, Instant::now());
+    loop {
+        if let Ok(failure) = tokio::time::timeout(POLL_INTERVAL, server.failed()).await {
+            return Err(failure.into());
+        }
+        let Some(status) = server.status().await else { continue };
+        if !status.under_repair && status.applied >= commit {
+            server.stop().await?;
+            return Ok(status);
+        }
+        if told.elapsed() >= PROGRESS_INTERVAL {
+            let leader = if status.leader.is_some() { "" } else { "; no leader has reached this node" };
+            tell(&format!("at entry {} of {commit}{leader}", status.applied));
+            told = Instant::now();
+        }
+    }
+}

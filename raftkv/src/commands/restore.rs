@@ -1,0 +1,128 @@
+//! `raftkv restore`.
+//!
+//! Every node gets the same state, and an empty log that starts after it. As with `init`, nothing
+//! appears in the directory before all of it is complete.
+
+use super::init::FoundingArguments;
+use super::new_start::NewStartArguments;
+use super::{Failure, progress_bar, tell};
+use anyhow::{Context, anyhow};
+use backup::{ReadError, Reader};
+use raft::{HardState, LogPosition, Membership, NodeId};
+use raftkv::StartError;
+use raftkv::config::ClusterConfig;
+use raftkv::exit::{CORRUPTION, OTHER, USAGE};
+use raftkv::provision::ClusterSettings;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use storage::identity::{DataDirectory, Identity};
+use storage::state::{RocksEngine, RocksOptions, StateError, StateMachine, StateStore, StoreError, Summary};
+use storage::wal::{LogConfig, LogStore, LogWrite, Preparation, SegmentedLog};
+use transport::NewDirectory;
+
+/// The folder for the unpacked state. No node can have this name.
+const UNPACKED: &str = "state.tmp";
+/// Small, because the directories are copied to their machines. Later segments have the usual size.
+const FIRST_SEGMENT_BYTES: u64 = 1 << 20;
+
+#[derive(clap::Args)]
+#[command(after_help = "Example:
+  raftkv restore backup.snapshot --dir out --node n1=10.0.0.1 --node n2=10.0.0.2 --node n3=10.0.0.3")]
+pub(crate) struct Arguments {
+    /// A file from `raftkv-cli snapshot save` or `raftkv backup`
+    file: PathBuf,
+    /// For an encrypted file: the file with its secret key, from age-keygen
+    #[arg(long, value_name = "FILE")]
+    identity: Option<PathBuf>,
+    #[command(flatten)]
+    founding: FoundingArguments,
+    #[command(flatten)]
+    start: NewStartArguments,
+}
+
+/// The state after its new start.
+struct Prepared {
+    position: LogPosition,
+    revision: u64,
+    keys: u64,
+    /// The users with the role `root`, if the new certificate of `admin` does not have it.
+    other_roots: Vec<String>,
+}
+
+pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
+    let (file, FoundingArguments { dir: out, nodes, .. }) = (&arguments.file, &arguments.founding);
+    let reader = Reader::open(file, arguments.identity.as_deref()).map_err(|cause| unreadable(file, &cause))?;
+    let contents = reader.header().contents.clone();
+    let mut founding = arguments.founding.founding(ClusterSettings::default());
+    let cluster = founding.cluster.id.clone();
+    if cluster == contents.cluster {
+        let cause = anyhow!(
+            "the backup is of cluster {cluster}, and a restored cluster needs another name; leave --cluster out"
+        );
+        return Err(Failure::new(USAGE, cause));
+    }
+    let settings = serde_json::from_value(contents.settings).context("the backup has settings of a newer raftkv")?;
+    founding.cluster = ClusterConfig { id: cluster.clone(), ..settings };
+    if NewDirectory::clean_up(out).with_context(|| format!("cannot use {}", out.display()))? {
+        tell(&format!("An interrupted command had written everything. Its cluster is in {} now.", out.display()));
+        return Ok(());
+    }
+    let directory = founding.begin(out, nodes).map_err(|error| Failure::new(USAGE, error))?;
+
+    let unpacked = directory.unfinished().join(UNPACKED);
+    fs::create_dir(&unpacked).with_context(|| format!("cannot create {}", unpacked.display()))?;
+    let bar = progress_bar(reader.header().file_bytes());
+    reader.unpack(&unpacked, |bytes| bar.set_position(bytes)).map_err(|cause| unreadable(file, &cause))?;
+    bar.set_message("checking");
+    let prepared = prepare(&unpacked, &cluster, arguments);
+    let prepared = prepared.map_err(|source| StartError::Store(StoreError::State { path: file.clone(), source }))?;
+    for (node, id) in nodes.iter().zip(1..) {
+        bar.set_message(format!("writing {}", node.name));
+        let data = directory.unfinished().join(&node.name).join("data");
+        write_data(&data, &Identity { cluster: cluster.clone(), node: NodeId(id) }, &unpacked, prepared.position)
+            .context("nothing was restored; it needs room for the backup once for each node, and once more")?;
+    }
+    fs::remove_dir_all(&unpacked)?;
+    directory.finish().with_context(|| format!("cannot create {}", out.display()))?;
+    drop(bar);
+
+    tell(&format!(
+        "Restored {} keys from revision {} of cluster {}, taken {}. Revisions go on from {}.",
+        prepared.keys, contents.revision, contents.cluster, contents.created, prepared.revision
+    ));
+    arguments.founding.tell_next_steps(&cluster);
+    tell("The CA is new, so every client needs a new certificate: raftkv-cli user certificate NAME");
+    if !prepared.other_roots.is_empty() {
+        tell(&format!("Access control is on, and admin is not root. These are: {}", prepared.other_roots.join(", ")));
+    }
+    Ok(())
+}
+
+fn prepare(unpacked: &Path, cluster: &str, arguments: &Arguments) -> Result<Prepared, StateError> {
+    let keys = Summary::of(unpacked, true)?.keys_estimate;
+    let machine = StateMachine::open_existing(RocksEngine::open(unpacked, &RocksOptions::SMALL)?)?;
+    let access = machine.access().clone();
+    let is_other_root = |user: &&str| access.is_on() && access.is_root(user) && !access.is_root("admin");
+    let other_roots = access.users().map(|(user, _)| user).filter(is_other_root).map(str::to_owned).collect();
+    let members = Membership::new((1..=arguments.founding.nodes.len() as u64).map(NodeId));
+    let start = arguments.start.after(machine.applied(), cluster, members);
+    Ok(Prepared { position: start.position, revision: machine.start_anew(&start)?, keys, other_roots })
+}
+
+fn write_data(data: &Path, identity: &Identity, state: &Path, position: LogPosition) -> anyhow::Result<()> {
+    let _directory = DataDirectory::create(data, identity)?;
+    StateStore::create_from(&data.join("state"), state)?;
+    let config =
+        LogConfig { segment_bytes: FIRST_SEGMENT_BYTES, preparation: Preparation::Inline, ..LogConfig::default() };
+    let (mut log, _) = SegmentedLog::open(&data.join("wal"), config)?;
+    log.write(&[LogWrite { hard_state: Some(HardState { term: position.term, vote: None }), entries: Vec::new() }])?;
+    log.reset(position)?;
+    Ok(data.ancestors().take(2).try_for_each(|folder| File::open(folder)?.sync_all())?)
+}
+
+fn unreadable(file: &Path, cause: &ReadError) -> Failure {
+    if matches!(cause, ReadError::Unpack { .. }) {
+        return Failure::new(OTHER, anyhow!("{cause}"));
+    }
+    Failure::new(if cause.is_damage() { CORRUPTION } else { USAGE }, anyhow!("{}: {cause}", file.display()))
+}

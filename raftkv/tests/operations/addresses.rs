@@ -1,0 +1,46 @@
+//! `member update` and `readdress`.
+
+use crate::common::Cluster;
+use crate::shell::{address_options, node_options};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_member_moves_while_a_majority_works() {
+    let mut cluster = Cluster::start(3).await;
+    let taken = cluster.nodes[0].client_address();
+    cluster.says(&format!("raftkv-cli member update n3 --peer {taken}"), 2, "in use already");
+    cluster.nodes.truncate(2);
+    cluster.until("raftkv-cli member remove n3 --dry-run -o json | grep -v '\"reachable\":.1,2,3'").await;
+    let addresses = address_options();
+    cluster.says(&format!("raftkv-cli member update n2 {addresses}"), 8, "writes would stop");
+    let advice = cluster.sh(&format!("raftkv-cli member update n3 {addresses} 2>&1 | grep readdress"));
+    cluster.sh(&advice.replace("DIR", "out/n3"));
+    cluster.adopt("n3");
+    cluster.agreed_leader().await;
+    cluster.nodes[0].kill();
+    cluster.sh("raftkv-cli put color green");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn all_members_come_back_at_new_addresses() {
+    let mut cluster = Cluster::start(2).await;
+    cluster.grow("n3").await;
+    cluster.sh("raftkv-cli put color green; echo '# Mine.' >>out/n1/raftkv.toml");
+    cluster.settled().await;
+    let nodes = node_options(3).replace("n3=127.0.0.1", "n3=127.0.0.3");
+    cluster.says(&format!("raftkv readdress --dir out/n1 {nodes}"), 8, "stop it first");
+    cluster.nodes.clear();
+    cluster.says("raftkv readdress --dir out/n1 --node m1=127.0.0.1", 2, "no member called m1");
+    for name in ["n1", "n2", "n3"] {
+        cluster.sh(&format!("raftkv readdress --dir out/{name} {nodes}"));
+        cluster.adopt(name);
+    }
+    cluster.until("! ls out/*/data/ADDRESSES && grep Mine out/n1/raftkv.toml").await;
+    // Its HTTPS certificate follows.
+    cluster.until(&format!("curl -fs --cacert $RAFTKV_CA https://{}/readyz", cluster.nodes[2].client_address())).await;
+
+    // The new addresses are the cluster's own now.
+    cluster.nodes.iter_mut().for_each(|node| node.kill());
+    cluster.start_all().await;
+    cluster.grow("n4").await;
+    assert_eq!(cluster.sh("raftkv-cli get color"), "green");
+}

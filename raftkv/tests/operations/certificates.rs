@@ -1,0 +1,191 @@
+//! Renewal, expiry, and the rotation of the CA.
+
+use crate::common::{Cluster, TestNode, eventually};
+use crate::load::Load;
+use client::admin::messages::{Empty, Order, OrderReply, PublicKeys, SignedOrder, order, request::Kind};
+use client::notation::unix_seconds;
+use prost::Message;
+use std::fs;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+use transport::{Algorithm, Authority, Certificate, Validity};
+
+const DAY: Duration = Duration::from_secs(86_400);
+/// New connections over QUIC, as long as the file `busy` exists.
+const DIALLING: &str = "bash -ec 'while [ -e busy ]; do raftkv-cli put dialled x; done'";
+
+fn certificate(path: &Path) -> Certificate {
+    Certificate::first(&fs::read_to_string(path).unwrap()).unwrap()
+}
+
+fn authority(cluster: &Cluster, name: &str) -> Authority {
+    let read = |kind| fs::read_to_string(cluster.out().join(format!("{name}.{kind}"))).unwrap();
+    Authority::load(&read("crt"), &read("key")).unwrap()
+}
+
+/// Gives a certificate another end.
+fn end_at(cluster: &Cluster, file: &str, until: SystemTime) {
+    let path = cluster.out().join(file);
+    let (old, validity) = (certificate(&path), Validity { from: until - 730 * DAY, until });
+    let new = authority(cluster, "ca/ca").certify(&old.holder().unwrap(), old.key(), validity).unwrap();
+    client::atomic_file::replace(&path, &new).unwrap();
+}
+
+fn https(node: &TestNode) -> String {
+    format!(
+        "curl -fsS --cacert $RAFTKV_CA --cert $RAFTKV_CERT --key $RAFTKV_KEY https://{}/raft/status",
+        node.client_address()
+    )
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn voters_and_learners_renew_their_certificates_before_they_end() {
+    let mut cluster = Cluster::provision_with(3, &["--valid-for", "40s"]);
+    cluster.start_all().await;
+    cluster.sh("cd out; $(raftkv-cli member add n4 --token --learner) --no-start");
+    cluster.adopt("n4");
+    let files = || {
+        cluster.nodes.iter().flat_map(|node| ["node.crt", "api.crt"].map(|name| certificate(&node.folder.join(name))))
+    };
+    let first: Vec<Certificate> = files().collect();
+    let load = Load::start(&cluster).await;
+    let end = first.iter().map(|it| it.validity().until).max().unwrap() + Duration::from_secs(1);
+    eventually("the first certificates to end", async || (SystemTime::now() > end).then_some(())).await;
+    for node in &cluster.nodes {
+        cluster.sh(&format!("{}; raftkv-cli get register --endpoints {}", https(node), node.client_address()));
+    }
+    assert!(files().zip(first).all(|(new, old)| new.key() != old.key() && new.lifetime() == old.lifetime()));
+    assert!(!cluster.path("out/n4/issuer.key").exists());
+    cluster.nodes[0].kill();
+    cluster.nodes[0].start();
+    cluster.agreed_leader().await;
+    load.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn all_certificates_and_then_the_ca_are_replaced_under_load() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.sh("touch busy; raftkv-cli user certificate app --ca-dir out/ca --out app; cp -r app forgotten");
+    let as_user =
+        |dir: &str| format!("raftkv-cli get register --ca {dir}/ca.crt --cert {dir}/client.crt --key {dir}/client.key");
+    let (load, mut dialling) = (Load::start(&cluster).await, cluster.spawn(DIALLING, "dialling.log"));
+    let keys = |cluster: &Cluster| {
+        [1, 2, 3].map(|it| certificate(&cluster.path(&format!("out/n{it}/node.crt"))).key().clone())
+    };
+    let before = keys(&cluster);
+    cluster.sh("raftkv-cli cert renew --ca out/ca");
+    assert!(keys(&cluster).iter().all(|key| !before.contains(key)));
+
+    cluster.says("raftkv-cli cert rotate-ca --ca out/ca --finish", 2, "no rotation");
+    cluster.nodes[2].stop();
+    cluster.says("raftkv-cli cert rotate-ca --ca out/ca", 8, "n3 cannot take part");
+    assert_eq!(cluster.sh("ls out/ca"), "ca.crt\nca.key");
+    cluster.nodes[2].start();
+    cluster.agreed_leader().await;
+
+    for (algorithm, joiner) in [(Algorithm::MlDsa65, "n4"), (Algorithm::EcdsaP256, "n5")] {
+        cluster
+            .sh(&format!("for again in 1 2; do raftkv-cli cert rotate-ca --ca out/ca --algorithm {algorithm}; done"));
+        cluster.sh(&format!("{0}; raftkv-cli cert renew --ca out/ca --dir app; {0}", as_user("app")));
+        // This node has the new algorithm among nodes with the old one.
+        cluster.grow(joiner).await;
+        cluster.sh(&format!("raftkv-cli cert rotate-ca --ca out/ca --finish; {}", as_user("app")));
+        assert!(keys(&cluster).iter().all(|key| key.kind() == Some(algorithm)));
+        cluster.sh("cat out/ca/ca.crt >>forgotten/ca.crt");
+        cluster.says(&as_user("forgotten"), 7, "does not accept our certificate");
+        // Clients that run have to connect again, with the files as they are now.
+        for node in 0..3 {
+            cluster.nodes[node].stop();
+            cluster.nodes[node].start();
+            cluster.agreed_leader().await;
+        }
+    }
+    cluster.sh(&format!("rm busy; {}; raftkv-cli health", https(&cluster.nodes[0])));
+    assert!(dialling.0.wait().unwrap().success(), "{}", cluster.sh("tail dialling.log"));
+    load.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn expiry_is_announced_and_one_command_mends_it() {
+    let mut cluster = Cluster::provision(3);
+    cluster.sh("rm out/n?/issuer.*");
+    end_at(&cluster, "n2/node.crt", SystemTime::now() + 29 * DAY);
+    end_at(&cluster, "n3/node.crt", SystemTime::now() + 31 * DAY);
+    cluster.start_all().await;
+    cluster.says("raftkv-cli status", 0, "n2: its certificate \"node\" expires in 28 days");
+    cluster.says("raftkv-cli health", 7, "cert renew");
+    assert!(cluster.nodes[1].log().contains("expires in 2") && !cluster.nodes[2].log().contains("expires in"));
+
+    let end = SystemTime::now() + Duration::from_secs(8);
+    ["n1/node.crt", "n2/node.crt", "n3/node.crt"].iter().for_each(|file| end_at(&cluster, file, end));
+    for node in &cluster.nodes {
+        let page = node.config.node.listen_http.unwrap();
+        cluster.until(&format!("curl -s -w %{{http_code}} {page}/health | xargs | grep 'has expired.* 503'")).await;
+        cluster.until(&format!("grep 'has expired.*cert renew' out/{}/log", node.name)).await;
+        cluster.sh(&format!("curl -s {page}/metrics | grep 'certificate=\"node\"}} {}'", unix_seconds(end)));
+    }
+    cluster.says("raftkv-cli get color", 7, "cert renew --ca DIR");
+    end_at(&cluster, "admin/client.crt", end);
+    cluster.nodes[2].stop();
+    cluster.says("raftkv start --dir out/n3", 7, "cert renew --ca DIR --dir out/n3");
+
+    cluster.says("raftkv-cli cert renew --ca out/ca", 5, "not done for n3");
+    cluster.sh("raftkv-cli put color green; raftkv-cli cert renew --ca out/ca --dir out/n3");
+    cluster.nodes[2].start();
+    cluster.agreed_leader().await;
+    cluster.says("raftkv-cli health", 0, "1 more may fail");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_keeps_its_certificates_when_new_ones_are_bad_or_cannot_be_stored() {
+    let mut cluster = Cluster::provision_with(1, &["--algorithm", "ml-dsa-65"]);
+    cluster.start_all().await;
+    let files = cluster.sh("cksum out/n1/*.*");
+    cluster.sh("cp out/n1/node.key own.key; cp out/n1/api.key out/n1/node.key");
+    cluster.until("grep 'does not belong to the certificate' out/n1/log").await;
+    cluster.says("raftkv-cli cert renew --ca out/ca --dir out/n1", 7, "does not belong");
+    cluster.sh("raftkv-cli put color green; cp own.key out/n1/node.key; mkdir out/n1/data/certificates.json");
+    cluster.says("raftkv-cli cert renew --ca out/ca", 5, "cannot write");
+    cluster
+        .sh(&format!("raftkv init --dir other --node n1=127.0.0.1 --cluster {}", cluster.nodes[0].config.cluster.id));
+    cluster.says("raftkv-cli cert renew --ca other/ca", 7, "not from this cluster's authority");
+    cluster.says("raftkv-cli cert renew --ca out/ca --dir other/admin", 2, "no certificate from this CA");
+    assert_eq!(cluster.sh("cksum out/n1/*.*"), files);
+    cluster.sh("rmdir out/n1/data/certificates.json; raftkv-cli cert renew --ca out/ca; raftkv-cli get color");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_key_of_the_ca_gives_orders_and_each_works_once() {
+    let cluster = Cluster::start(1).await;
+    let (client, address) = (cluster.client(), cluster.nodes[0].client_address());
+    let nonce = client.certificates_at(address).await.unwrap().nonce;
+    let order = Order { nonce, kind: Some(order::Kind::Prepare("ecdsa-p256".into())) }.encode_to_vec();
+    let signed_by = |name| {
+        let signature = authority(&cluster, name).sign_order(&order).unwrap().into();
+        Kind::Order(SignedOrder { order: order.clone().into(), signature })
+    };
+    for forbidden in [signed_by("n1/issuer"), Kind::Issuer(Empty {}), Kind::Renew(PublicKeys::default())] {
+        assert!(client.admin::<Empty>(address, forbidden).await.unwrap_err().is_permission());
+    }
+    assert!(client.admin::<OrderReply>(address, signed_by("ca/ca")).await.unwrap().keys.is_some());
+    assert!(client.admin::<OrderReply>(address, signed_by("ca/ca")).await.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_clock_that_is_years_off_changes_nothing() {
+    let mut cluster = Cluster::start(3).await;
+    let at = |offset: &str| {
+        format!("env LD_PRELOAD=$(faketime now printenv LD_PRELOAD) FAKETIME={offset} DONT_FAKE_MONOTONIC=1")
+    };
+    let (files, join) = (cluster.sh("cksum out/*/*.*"), cluster.sh("raftkv-cli member add n4 --token"));
+    for offset in ["+5y", "-5y"] {
+        cluster.says(&format!("{} raftkv-cli cert renew --ca out/ca", at(offset)), 7, "clock");
+        cluster.says(&format!("{} {join}", at(offset)), 7, "clock");
+    }
+    cluster.nodes[0].stop();
+    cluster.says(&format!("{} raftkv start --dir out/n1", at("+5y")), 7, "clock");
+    let _due = cluster.spawn(&format!("{} raftkv start --dir out/n1", at("+500d")), "ahead.log");
+    cluster.until("grep 'no other member confirms the time' ahead.log").await;
+    assert_eq!(cluster.sh("cksum out/*/*.*"), files);
+    cluster.sh(&format!("{join} --no-start"));
+}

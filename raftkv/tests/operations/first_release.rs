@@ -1,0 +1,71 @@
+//! A cluster that the programs of the first release have founded: `make test-upgrade`.
+
+use crate::common::{Cluster, RAFTKV, TestNode, eventually, tool};
+use crate::load::Load;
+use crate::shell::node_options;
+use raftkv::config::{Config, FILE_NAME};
+use std::path::Path;
+use std::process::Command;
+use storage::state::STATE_FORMAT;
+
+const OLD_FORMAT: u32 = 4;
+
+/// Restarts one node after the other with this program. Each leads for a while.
+async fn roll(cluster: &mut Cluster, load: &Load, program: &Path) {
+    for node in 0..3 {
+        assert!(cluster.nodes[node].stop().success());
+        cluster.nodes[node].start_with(Command::new(program));
+        cluster.agreed_leader().await;
+        cluster.until(&format!("raftkv-cli leader transfer {}", node + 1)).await;
+        load.goes_on().await;
+    }
+}
+
+async fn all_are_at(cluster: &Cluster, format: u32) {
+    for node in &cluster.nodes {
+        eventually("the format", async || node.status().await.filter(|status| status.format == format)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the first release: make test-upgrade"]
+async fn it_is_upgraded_under_load_and_goes_back_before_the_new_format() {
+    let (old, old_cli) = (tool("released", "raftkv"), tool("released", "raftkv-cli").display().to_string());
+    let mut cluster = Cluster { nodes: Vec::new(), folder: tempfile::tempdir().unwrap() };
+    cluster.sh(&format!("{} init --dir out {}", old.display(), node_options(3)));
+    cluster.sh(&format!("sed -i '/^.node.$/a format_max = {OLD_FORMAT}' out/n1/raftkv.toml"));
+    for name in ["n1", "n2", "n3"] {
+        let folder = cluster.out().join(name);
+        let mut node =
+            TestNode { name: name.into(), config: Config::load(&folder.join(FILE_NAME)).unwrap(), folder, child: None };
+        node.start_with(Command::new(&old));
+        cluster.nodes.push(node);
+    }
+    all_are_at(&cluster, OLD_FORMAT).await;
+    cluster.sh(&format!(
+        "{old_cli} bench put --keys 2000 --prefix data/ --seconds 2s; {old_cli} put data/leased x --ttl 1h"
+    ));
+    let export = format!("{old_cli} export --prefix data/");
+    let (data, load) = (cluster.sh(&export), Load::start(&cluster).await);
+    cluster.says("raftkv-cli status", 0, "1 more may fail");
+    cluster.says("raftkv-cli snapshot save b", 2, "newer than this node");
+
+    roll(&mut cluster, &load, RAFTKV.as_ref()).await;
+    cluster.says("raftkv-cli snapshot save b; raftkv-cli cert renew --ca out/ca", 0, "cannot renew by themselves");
+    cluster.says("raftkv-cli member add n4 --token", 2, "rotate-ca");
+    roll(&mut cluster, &load, &old).await;
+    all_are_at(&cluster, OLD_FORMAT).await;
+    assert_eq!(cluster.sh(&export), data);
+
+    cluster.sh("sed -i /format_max/d out/n1/raftkv.toml");
+    roll(&mut cluster, &load, RAFTKV.as_ref()).await;
+    all_are_at(&cluster, STATE_FORMAT).await;
+    cluster.sh("raftkv-cli cert rotate-ca --ca out/ca; raftkv-cli cert rotate-ca --ca out/ca --finish");
+    cluster.grow("n4").await;
+    load.finish().await;
+    // The old client takes a certificate from an issuer.
+    assert_eq!(cluster.sh(&format!("{export} --endpoints {}", cluster.nodes[3].client_address())), data);
+    assert_eq!(cluster.restored("b", 1).await.sh(&export), data);
+    cluster.nodes[0].stop();
+    cluster.says(&format!("{} start --dir out/n1", old.display()), 8, "nothing was changed");
+}

@@ -1,0 +1,166 @@
+//! Tokens for nodes and users, and `member replace`.
+
+use crate::common::Cluster;
+use crate::load::Load;
+use crate::shell::address_options;
+use std::sync::Mutex;
+
+const NO_SETTINGS: &str = "unset RAFTKV_ENDPOINTS RAFTKV_CA RAFTKV_CERT RAFTKV_KEY";
+
+/// Where `kill -9` hits a replacement.
+#[derive(Clone, Copy, PartialEq)]
+enum Kill {
+    Never,
+    CommandBeforeTheJoin,
+    CommandAfterTheJoin,
+    EverythingWhileCatchingUp,
+    OldMember,
+}
+
+async fn replace_first(cluster: &mut Cluster, new: &str, kill: Kill) {
+    let command = format!("raftkv-cli member replace {} {new}", cluster.nodes[0].name);
+    if kill == Kill::OldMember {
+        cluster.nodes[0].kill();
+    }
+    let mut replacing = cluster.spawn(&command, "first.log");
+    cluster.until("grep '^raftkv join' first.log").await;
+    if kill == Kill::CommandBeforeTheJoin {
+        drop(replacing);
+        replacing = cluster.spawn(&command, "again.log");
+        cluster.until("grep '^raftkv join' again.log").await;
+    }
+    cluster.sh("cd out; $(grep '^raftkv join' ../first.log) --no-start");
+    if kill == Kill::CommandAfterTheJoin {
+        drop(replacing);
+        replacing = cluster.spawn(&command, "again.log");
+    }
+    if kill == Kill::EverythingWhileCatchingUp {
+        drop(replacing);
+        cluster.adopt(new);
+        for node in [cluster.agreed_leader().await, cluster.nodes.len() - 1] {
+            cluster.nodes[node].kill();
+            cluster.nodes[node].start();
+        }
+        replacing = cluster.spawn(&command, "again.log");
+    } else {
+        cluster.adopt(new);
+    }
+    cluster.until_voter(new).await;
+    if kill == Kill::Never {
+        assert!(replacing.0.wait().unwrap().success(), "{}", cluster.sh("cat first.log"));
+    }
+    drop(replacing);
+    cluster.says(&command, 0, "is no member");
+    cluster.nodes.remove(0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_grows_replaces_every_node_and_shrinks_with_a_linearizable_history() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.sh("rm -r out/ca; raftkv-cli auth enable --become-root");
+    let load = Load::start(&cluster).await;
+    for name in ["n2", "n3", "n4", "n5"] {
+        cluster.grow(name).await;
+    }
+    let kills = [
+        Kill::Never,
+        Kill::CommandBeforeTheJoin,
+        Kill::CommandAfterTheJoin,
+        Kill::EverythingWhileCatchingUp,
+        Kill::OldMember,
+    ];
+    for (name, kill) in ["a", "b", "c", "d", "e"].into_iter().zip(kills) {
+        replace_first(&mut cluster, name, kill).await;
+        load.goes_on().await;
+    }
+    cluster.says("raftkv-cli member replace a b", 2, "replaces nobody");
+    for name in ["a", "b"] {
+        cluster.sh(&format!("raftkv-cli member remove {name}"));
+        cluster.nodes.remove(0);
+    }
+    load.finish().await;
+    cluster.agreed_leader().await;
+    cluster.says("raftkv-cli health", 0, "3 of 3 voters work");
+    assert_eq!(cluster.sh("raftkv-cli token list; raftkv-cli scan --prefix .raftkv/promotions"), "");
+    cluster.until("ls out/{c,d,e}/issuer.key").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_of_seven_is_replaced_with_the_key_of_the_ca() {
+    let mut cluster = Cluster::provision(7);
+    cluster.nodes.drain(..3);
+    cluster.start_all().await;
+    let command = format!("raftkv-cli member replace n1 n8 {} --ca-dir out/ca --out out/n8", address_options());
+    let first = cluster.spawn(&command, "first.log");
+    cluster.until("grep 'raftkv start' first.log").await;
+    drop(first);
+    cluster.adopt("n8");
+    cluster.says(&command, 0, "n8 votes");
+    cluster.says("raftkv-cli status", 0, "5 of 7 voters work");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_printed_line_alone_makes_a_voter() {
+    let cluster = Cluster::start(1).await;
+    let _node = cluster.spawn(&cluster.sh("raftkv-cli member add n2 --token"), "n2.log");
+    cluster.until_voter("n2").await;
+    cluster.sh("raftkv-cli put color green");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bad_tokens_are_named_and_leave_nothing() {
+    let mut cluster = Cluster::start(1).await;
+    let token = |options: &str| cluster.sh(&format!("raftkv-cli member add {options} --token | cut -d ' ' -f 5"));
+    let [used, revoked, expired, spare] = ["n2", "n3", "n4 --ttl 1s", "n5"].map(token);
+    let secret = spare.split(['_', '.']).nth(2).unwrap();
+    assert!(!cluster.sh("raftkv-cli scan").contains(secret));
+    cluster.sh(&format!("raftkv join --dir n2 {used} --no-start; raftkv-cli token revoke {revoked}"));
+    cluster.until("[ \"$(raftkv-cli token list | cut -f 2,5)\" = $'n5\\tjoin' ]").await;
+    let login = cluster.sh("raftkv-cli token create ann --login | cut -d ' ' -f 3");
+    let members = cluster.sh("raftkv-cli member list");
+    for (token, code, words) in [
+        (&*used, 7, "used already"),
+        (&revoked, 7, "revoked"),
+        (&expired, 7, "expired"),
+        (&spare[..spare.len() - 5], 2, "cut short"),
+        (&login, 2, "for a user"),
+    ] {
+        cluster.says(&format!("raftkv join --dir new {token}"), code, words);
+        assert!(!cluster.path("new").exists());
+    }
+    cluster.says(&format!("raftkv join --dir n2 {spare}"), 2, "not empty");
+    cluster.says("raftkv-cli member add n1 --token", 2, "has the name");
+    assert_eq!(cluster.sh("raftkv-cli member list"), members);
+
+    cluster.nodes[0].stop();
+    cluster.sh(&format!("raftkv init --dir other --node n1={}", cluster.endpoints()));
+    let _other = cluster.spawn("raftkv start --dir other/n1", "other.log");
+    cluster.says(&format!("raftkv join --dir new {spare}"), 7, "of another cluster");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_join_can_be_repeated_after_a_fault_at_any_step() {
+    let (cluster, alone) = (Cluster::start(1).await, Mutex::new(()));
+    cluster.at_every_step(|name, fault| {
+        let _alone = alone.lock().unwrap();
+        let join = cluster.sh(&format!("raftkv-cli member add {name} --token")) + " --no-start";
+        cluster.sh(&format!("{fault} {join} || {join}; raftkv-cli member remove {name}"));
+        raftkv::node_credentials(&raftkv::Config::load(&cluster.path(name).join("raftkv.toml")).unwrap()).unwrap();
+    });
+    assert_eq!(cluster.client().member_list().await.unwrap().len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_colleague_logs_in_once_with_the_rights_of_that_name() {
+    let cluster = Cluster::start(3).await;
+    cluster
+        .sh("raftkv-cli role add all; raftkv-cli role grant all read --prefix ''; raftkv-cli role grant all write own
+                raftkv-cli user add ann --role all; raftkv-cli auth enable --become-root");
+    let login = cluster.sh("raftkv-cli token create ann --login");
+    cluster.sh(&format!("{NO_SETTINGS}; {login}; raftkv-cli put own 1"));
+    for forbidden in ["put other 1", "token create admin --login", "member add n4 --token"] {
+        cluster.says(&format!("{NO_SETTINGS}; raftkv-cli {forbidden}"), 7, "ann");
+    }
+    cluster.says(&format!("{login} --dir second"), 7, "used already");
+    assert!(!cluster.path("second").exists());
+}

@@ -1,0 +1,107 @@
+//! `raftkv recover`.
+
+use crate::common::{Cluster, DEADLINE, eventually};
+use transport::proto::client::StatusRequest;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_best_survivor_goes_on_and_the_dead_who_return_are_refused() {
+    let mut cluster = Cluster::start(5).await;
+    cluster.sh("raftkv-cli put color red");
+    cluster.settled().await;
+    cluster.says("raftkv recover --dir out/n1 --yes", 8, "stop it first");
+    cluster.nodes[0].kill();
+    let revision = cluster.sh("raftkv-cli put color green");
+    cluster
+        .until(&format!(
+            "raftkv-cli get color --at-least-rev {revision} --endpoints {}",
+            cluster.nodes[1].client_address()
+        ))
+        .await;
+    cluster.says("raftkv recover --dir out/n1 --yes", 8, "the cluster works");
+    cluster.nodes[1].kill();
+    let lost: u64 = cluster.sh("raftkv-cli put color lost").parse().unwrap();
+    cluster.nodes[2..].iter_mut().for_each(|node| node.kill());
+
+    cluster.says("raftkv recover --dir out/n1 --survivor out/n2 --yes", 8, "n2 has a newer log");
+    cluster.says(
+        "raftkv recover --dir out/n2 --survivor out/n1 --survivor out/n3 --yes",
+        8,
+        "a majority of the voters survives",
+    );
+    cluster.nodes[1].start();
+    eventually("n2 to run", || cluster.nodes[1].status()).await;
+    cluster.says("raftkv-cli put color blue --timeout 1s", 5, "raftkv-cli status");
+    cluster.says("raftkv-cli status", 5, "raftkv recover");
+    cluster.says("raftkv recover --dir out/n1 --yes", 8, "n2 has a newer log");
+    cluster.nodes[1].kill();
+    cluster.says("echo yes | raftkv recover --dir out/n2", 2, "May be missing");
+    cluster.says("echo n2 | raftkv recover --dir out/n2 --survivor out/n1", 0, "in epoch 1");
+    cluster.sh(&format!("grep 'last revision kept is {revision}' out/n2/data/recovery-1.txt"));
+
+    let mut dead = std::mem::take(&mut cluster.nodes);
+    cluster.nodes.push(dead.remove(1));
+    cluster.start_all().await;
+    assert_eq!(cluster.sh("raftkv-cli get color"), "green");
+    assert!(cluster.client().put(("color", "blue")).await.unwrap().revision > lost);
+
+    // They are a majority of the old cluster.
+    for node in &mut dead {
+        node.start();
+        eventually("the refusal", async || node.status().await.filter(|status| status.standing == "removed")).await;
+    }
+    let old: Vec<&str> = dead.iter().map(|node| node.client_address()).collect();
+    // Their clients are sent on to the survivor.
+    cluster.sh(&format!("raftkv-cli put sent on --endpoints {}; raftkv-cli get sent", old.join(",")));
+    let connection = transport::ClientConnection::connect(old[0], &cluster.credentials(), DEADLINE).await.unwrap().0;
+    // Waits for a leader for three election timeouts.
+    connection.call(transport::Request::Status(StatusRequest { wait_ms: 3_000, term: 0 })).await.unwrap();
+    assert!(
+        futures_util::future::join_all(dead.iter().map(|node| node.status()))
+            .await
+            .iter()
+            .flatten()
+            .all(|it| it.leader.is_none())
+    );
+
+    cluster.grow("a").await;
+    cluster.grow("b").await;
+    cluster.agreed_leader().await;
+    cluster.nodes[0].kill();
+    assert_eq!(cluster.sh("raftkv-cli get color"), "blue");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_survivor_hands_its_data_out_without_a_majority() {
+    let mut cluster = Cluster::start(3).await;
+    let export = cluster.sh("raftkv-cli put color green >&2; raftkv-cli export");
+    cluster.settled().await;
+    cluster.nodes.truncate(1);
+    cluster.says("raftkv-cli snapshot save b --timeout 1s", 5, "--level stale");
+    assert_eq!(cluster.sh("raftkv-cli snapshot save b --level stale; raftkv-cli export --level stale"), export);
+    assert_eq!(cluster.restored("b", 1).await.sh("raftkv-cli export"), export);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_is_all_or_nothing_and_can_be_repeated_after_a_fault_at_any_step() {
+    let mut cluster = Cluster::provision(3);
+    cluster.sh("sed -i 's/log_segment_mib = 64/log_segment_mib = 1/' out/n1/raftkv.toml");
+    cluster.start_all().await;
+    cluster.sh("raftkv-cli put color green");
+    cluster.settled().await;
+    cluster.nodes.clear();
+    let state = |dir: &str| cluster.sh(&format!("raftkv inspect state --hash --dir {dir} | grep -v size"));
+    cluster.sh("cp -r out/n1 whole; raftkv recover --dir whole --yes");
+    let (before, after) = (state("out/n1"), state("whole"));
+    cluster.at_every_step(|dir, fault| {
+        cluster.sh(&format!("cp -r out/n1 {dir}; {fault} raftkv recover --dir {dir} --yes || true"));
+        assert!([&before, &after].contains(&&state(dir)), "{fault}");
+        cluster.sh(&format!("raftkv recover --dir {dir} --yes; grep Revisions {dir}/data/recovery-1.txt"));
+        assert_eq!(state(dir), after, "{fault}");
+    });
+
+    // Killed between the state and the log, and then started as it is.
+    let switch = "strace -o /dev/null -P out/n1/data/state/db-000001 -e inject=/^(rmdir|unlinkat)$:signal=KILL";
+    cluster.sh(&format!("set -f; $(echo '{switch}') raftkv recover --dir out/n1 --yes || ls out/n1/data/INSTALLING"));
+    cluster.adopt("n1");
+    assert_eq!(cluster.sh("raftkv-cli get color"), "green");
+}

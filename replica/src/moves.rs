@@ -1,0 +1,88 @@
+//! New addresses that an operator gave while the node was stopped.
+//!
+//! Addresses are replicated, and changing them needs a majority. If all machines have moved, there
+//! is none until the nodes find each other. So each node keeps the new addresses in the file
+//! `ADDRESSES`, and uses them in place of the replicated ones until those are the same.
+
+use crate::marker::Marker;
+use std::io;
+use std::sync::Arc;
+use storage::wal::disk::Disk;
+use transport::proto::client as wire;
+
+/// The name of the file in the data directory.
+pub const FILE_NAME: &str = "ADDRESSES";
+
+/// The addresses of a member.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Addresses {
+    /// For clients.
+    pub client: String,
+    /// For its peers.
+    pub peer: String,
+}
+
+impl Addresses {
+    pub(crate) fn of(member: &wire::Member) -> Addresses {
+        Addresses { client: member.client_address.clone(), peer: member.peer_address.clone() }
+    }
+}
+
+/// The new addresses of one member.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Move {
+    /// The member's name.
+    pub name: String,
+    /// Where it is.
+    pub to: Addresses,
+    /// Where it was. A later change by the cluster takes precedence. `None` until the node has
+    /// started and knows the member.
+    pub from: Option<Addresses>,
+}
+
+impl Move {
+    /// Whether the replicated addresses are still the old ones.
+    pub(crate) fn is_due_for(&self, member: &wire::Member) -> bool {
+        let replicated = Addresses::of(member);
+        self.name == member.name && self.to != replicated && self.from.as_ref().is_none_or(|from| *from == replicated)
+    }
+
+    fn line(&self) -> String {
+        let from = self.from.as_ref().map(|from| format!(" {} {}", from.client, from.peer)).unwrap_or_default();
+        format!("{} {} {}{from}\n", self.name, self.to.client, self.to.peer)
+    }
+
+    fn parse(line: &str) -> Option<Move> {
+        let mut words = line.split_ascii_whitespace().map(str::to_owned);
+        let name = words.next()?;
+        let mut addresses = || Some(Addresses { client: words.next()?, peer: words.next()? });
+        Some(Move { name, to: addresses()?, from: addresses() })
+    }
+}
+
+/// The file with the moves.
+#[derive(Clone)]
+pub struct MovesNote(Marker);
+
+impl MovesNote {
+    /// The note in a data directory.
+    pub fn new(data_dir: Arc<dyn Disk>) -> MovesNote {
+        MovesNote(Marker::new(data_dir, FILE_NAME))
+    }
+
+    /// The moves; none without the file.
+    ///
+    /// # Errors
+    /// When the file cannot be read.
+    pub fn read(&self) -> io::Result<Vec<Move>> {
+        Ok(self.0.read()?.unwrap_or_default().lines().filter_map(Move::parse).collect())
+    }
+
+    /// Replaces the moves. Durable when it returns.
+    ///
+    /// # Errors
+    /// When the file cannot be written.
+    pub fn write(&self, moves: &[Move]) -> io::Result<()> {
+        if moves.is_empty() { self.0.remove() } else { self.0.write(&moves.iter().map(Move::line).collect::<String>()) }
+    }
+}

@@ -1,0 +1,117 @@
+//! Describes a checkpoint for a backup, and makes a state the start of a new group.
+//!
+//! A new start is a change that no log has. So it takes a position of its own, the log starts
+//! after it, and other nodes can get it only as a copy of the state.
+
+use super::engine::{Batch, Cursor, Engine, Snapshot, Table};
+use super::error::StateError;
+use super::machine::StateMachine;
+use super::meta::{self, Progress};
+use super::reader::progress;
+use super::rocks::{RocksEngine, RocksOptions};
+use super::{access, lease, session};
+use raft::{LogPosition, Membership};
+use std::path::Path;
+
+/// Facts about a checkpoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Summary {
+    /// The newest revision.
+    pub revision: u64,
+    /// The oldest readable revision; zero if nothing is compacted.
+    pub compacted: u64,
+    /// The format in effect.
+    pub format: u32,
+    /// The approximate number of keys.
+    pub keys_estimate: u64,
+    /// The number of leases.
+    pub leases: u64,
+    /// The number of sessions.
+    pub sessions: u64,
+    /// The number of users.
+    pub users: u64,
+}
+
+impl Summary {
+    /// Reads them with little memory. With `check`, reads every row, so that RocksDB verifies its
+    /// checksums; the number of keys is exact then.
+    pub fn of(checkpoint: &Path, check: bool) -> Result<Summary, StateError> {
+        let engine = RocksEngine::open_read_only(checkpoint, &RocksOptions::SMALL)?;
+        let mut keys_estimate = engine.statistics()?.keys_estimate;
+        if check {
+            keys_estimate = count(&engine, Table::Current, b"")?;
+            for table in [Table::Meta, Table::History, Table::Changes] {
+                count(&engine, table, b"")?;
+            }
+        }
+        let row = |key| engine.load(Table::Meta, key);
+        Ok(Summary {
+            revision: progress(row(meta::PROGRESS)?.as_ref())?.revision,
+            compacted: meta::decode_u64(meta::COMPACTED, &row(meta::COMPACTED)?.unwrap_or_default())?,
+            format: meta::decode_format(&row(meta::FORMAT)?.unwrap_or_default())?,
+            keys_estimate,
+            leases: count(&engine, Table::Meta, lease::LEASE_PREFIX)?,
+            sessions: count(&engine, Table::Meta, session::SESSION_PREFIX)?,
+            users: count(&engine, Table::Meta, access::USERS)?,
+        })
+    }
+}
+
+fn count(engine: &RocksEngine, table: Table, prefix: &[u8]) -> Result<u64, StateError> {
+    let (snapshot, end) = (engine.snapshot().in_bulk(), (!prefix.is_empty()).then(|| meta::after(prefix)));
+    let mut cursor = snapshot.cursor(table, prefix, end.as_deref());
+    let mut rows = 0;
+    cursor.seek_first();
+    while cursor.item().is_some() {
+        rows += 1;
+        cursor.next();
+    }
+    cursor.check()?;
+    Ok(rows)
+}
+
+/// How a state goes on after a restore or a recovery.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NewStart {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The members.
+    pub membership: Membership,
+    /// The position of this change, after every applied entry.
+    pub position: LogPosition,
+    /// So many revisions, lease numbers and session numbers are skipped, because lost writes may
+    /// have used them.
+    pub margin: u64,
+    /// Compacts all history, so that every watcher has to read its keys again.
+    pub compact: bool,
+}
+
+impl<E: Engine> StateMachine<E> {
+    /// Writes a new start, atomically and durably. Every lease gets its whole time to live. Returns
+    /// the new revision.
+    ///
+    /// # Panics
+    /// If the position is not after the applied entries.
+    pub fn start_anew(self, start: &NewStart) -> Result<u64, StateError> {
+        let (applied, position) = (self.applied(), start.position);
+        assert!(position.index > applied.index && position.term > applied.term, "{position} is not after {applied}");
+        let (reader, revision) = (self.reader(), self.revision() + start.margin);
+        let engine = reader.engine();
+        let mut batch = engine.batch(1024);
+        let progress = Progress { applied: position, revision, state_hash: self.state_hash() };
+        batch.put(Table::Meta, meta::PROGRESS, &progress.encode());
+        batch.put(Table::Meta, meta::CLUSTER, start.cluster.as_bytes());
+        batch.put(Table::Meta, meta::MEMBERSHIP, &start.membership.encode());
+        if start.compact {
+            batch.put(Table::Meta, meta::COMPACTED, &revision.to_be_bytes());
+        }
+        for key in [lease::NEXT, session::NEXT] {
+            let next = engine.load(Table::Meta, key)?.map_or(Ok(1), |row| meta::decode_u64(key, &row))?;
+            batch.put(Table::Meta, key, &(next + start.margin).to_be_bytes());
+        }
+        self.leases().write_restarted(&mut batch, self.time_ms());
+        engine.write(batch)?;
+        engine.flush(true)?;
+        Ok(revision)
+    }
+}
