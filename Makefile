@@ -13,7 +13,7 @@ export CARGO_TARGET_DIR ?= $(HOME)/.cache/raftkv/target
 # rustup installs cargo here. A shell that was started before that does not have it in PATH yet.
 export PATH := $(PATH):$(HOME)/.cargo/bin
 
-.PHONY: help setup toolchain packaging build demo test test-page test-metrics test-conformance test-kubernetes test-long sim mutants model check bench deb tarball test-deploy fmt clean
+.PHONY: help setup toolchain packaging build demo test test-page test-metrics test-conformance test-kubernetes test-upgrade test-long sim mutants model check bench deb tarball test-deploy fmt clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -47,6 +47,10 @@ test-conformance: build ## Run etcd's own tests and the storage tests of Kuberne
 test-kubernetes: build ## Run a real API server of Kubernetes on a cluster whose leader is killed (the first time a quarter of an hour)
 	@scripts/setup kube-apiserver
 	cargo test --locked --release --workspace --test kubernetes -- --ignored --nocapture
+
+test-upgrade: build ## Upgrade a cluster of the first release under load, and go back (the first time some minutes)
+	@scripts/setup released
+	cargo test --locked --release --workspace --test operations -- --ignored first_release
 
 test-long: build ## Run the tests that take minutes
 	cargo test --locked --release --workspace --no-fail-fast --test watches --test etcd --test streaming --test compaction -- --ignored --nocapture --test-threads 1

@@ -100,7 +100,7 @@ groups:
         annotations:
           summary: The certificate "{{ $labels.certificate }}" of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
           description: >-
-            After that nobody can connect to the node. Renew the certificate and restart the node.
+            After that nobody can connect to the node. `raftkv-cli health` names the command that renews it.
             See "Certificates" in docs/operations.md.
 
       - alert: RaftkvBackgroundErrors
@@ -137,5 +137,5 @@ groups:
         annotations:
           summary: Node {{ $labels.peer }} and the leader hold different data.
           description: >-
-            Reads may depend on the node that answers. Take an export, and find out with `raftkv-cli status` which node
-            is wrong. See "Nodes that hold different states" in docs/operations.md.
+            A node that differs from a majority stops, and needs `raftkv repair`. If none stops, reads may depend on the node
+            that answers. See "Nodes that hold different states" in docs/operations.md.
