@@ -9,6 +9,7 @@ use crate::divergence::{self, Comparisons};
 use crate::doors::caller::Caller;
 use crate::downloads::{self, Downloads};
 use crate::metrics::Metrics;
+use crate::removal::record_refusals;
 use crate::service::ServerHost;
 use crate::{joining, moves};
 use bytes::Bytes;
@@ -16,6 +17,7 @@ use client::renewal::Renewal;
 use prost::Message;
 use raft::{LogRange, NodeId};
 use replica::access::Requester;
+use replica::marker::Marker;
 use replica::members::Standing;
 use replica::requests::{Refused, error};
 use std::net::IpAddr;
@@ -52,6 +54,7 @@ impl Admin {
         tasks.spawn(divergence::watch_chained_hashes(self.clone()));
         tasks.spawn(downloads::remove_abandoned(self.clone()));
         tasks.spawn(joining::promote_newcomers(self.clone()));
+        tasks.spawn(record_refusals(Marker::refused(self.disk.clone()), links.reception()));
         tasks.spawn(moves::commit_moves(self.clone(), links));
         tasks
     }

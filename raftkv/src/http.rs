@@ -1,9 +1,9 @@
 //! The status page: read-only HTTP on loopback.
 //!
 //! `GET /status` returns [`NodeStatus`] as JSON. `GET /health` returns 200 while the node is a
-//! member, knows a leader and has valid certificates, else 503. `GET /metrics` is that of the HTTPS port, for a collector
-//! on this machine. Without TLS the page must not write, return values, or leave the machine, so
-//! the configuration accepts loopback addresses only.
+//! member, knows a leader and has valid certificates, else 503. `GET /metrics` is that of the HTTPS
+//! port, for a collector on this machine. Without TLS the page must not write, return values, or
+//! leave the machine, so the configuration accepts loopback addresses only.
 
 use crate::doors::http::{MetricsPage, Shown, metrics_page};
 use crate::service::ServerHost;

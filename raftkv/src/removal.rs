@@ -4,12 +4,19 @@
 //! there, because its former peers no longer send it anything. But they refuse its connections
 //! ([`Reception`]). From then on it does not answer requests from its state, which no longer
 //! receives changes.
+//!
+//! A refusal outlasts a restart. After `raftkv recover` the refused nodes may be a majority of the
+//! old members, and would elect a leader of their own while the survivor is down.
 
+use crate::admin::blocking;
+use raft::NodeId;
+use replica::marker::Marker;
 use replica::members::{Members, Standing};
+use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
-use transport::Reception;
+use transport::{PeerLinks, Reception};
 
 /// How long a node waits after its start for the first answer of a peer. Enough for a handshake on
 /// a busy machine.
@@ -73,5 +80,39 @@ impl Removal {
         let left = PEERS_ANSWER_WITHIN.saturating_sub(self.started.elapsed());
         // If no peer answers in time, the log decides.
         let _answered = tokio::time::timeout(left, reception.wait_for(Reception::is_known)).await;
+    }
+}
+
+/// Tells the links of a refusal from before this start.
+pub(crate) fn recall_refusal(marker: &Marker, links: &PeerLinks) -> io::Result<()> {
+    if let Some(peer) = recorded_refuser(marker)? {
+        links.recall_refusal(peer);
+    }
+    Ok(())
+}
+
+fn recorded_refuser(marker: &Marker) -> io::Result<Option<NodeId>> {
+    Ok(marker.read()?.and_then(|text| text.trim().parse().ok()).map(NodeId))
+}
+
+/// Keeps a refusal in the marker until that peer accepts this node.
+pub(crate) async fn record_refusals(marker: Marker, mut reception: watch::Receiver<Reception>) {
+    let reading = marker.clone();
+    let mut recorded = blocking(move || recorded_refuser(&reading)).await.unwrap_or_default();
+    loop {
+        let answers = reception.borrow_and_update().clone();
+        // Links that end at shutdown forget their answers. That withdraws no refusal.
+        let refuser = answers.refused_by().or(recorded.filter(|peer| !answers.is_accepted_by(*peer)));
+        if refuser != recorded {
+            let marker = marker.clone();
+            let update = move || refuser.map_or_else(|| marker.remove(), |peer| marker.write(&format!("{peer}\n")));
+            match blocking(update).await {
+                Ok(()) => recorded = refuser,
+                Err(cause) => tracing::warn!("cannot record whether the peers refuse this node: {cause}"),
+            }
+        }
+        if reception.changed().await.is_err() {
+            return;
+        }
     }
 }

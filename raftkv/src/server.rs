@@ -45,7 +45,7 @@ use crate::long_reads::LongReads;
 use crate::metrics::{Metrics, Proposals};
 use crate::observer::Observer;
 use crate::passwords::Passwords;
-use crate::removal::Removal;
+use crate::removal::{Removal, recall_refusal};
 use crate::request_times::RequestTimes;
 use crate::scans::ScanPlaces;
 use crate::service::ServerHost;
@@ -61,6 +61,7 @@ use replica::directory::MemberDirectory;
 use replica::driver::{Driver, DriverConfig, Input, ReadWaiter, RestoredDisk, TransferRefusal};
 use replica::error::StartError;
 use replica::failure::FatalError;
+use replica::marker::Marker;
 use replica::members::{MemberView, Members};
 use replica::service::Service;
 use rustix::io::Errno;
@@ -139,6 +140,8 @@ impl Server {
         let snapshots = LocalSnapshots::new(recovered.shared.clone(), &recovered.outgoing, metrics.clone())
             .map_err(|source| StartError::Directory { path: recovered.outgoing.clone(), source })?;
         let links = Arc::new(start_links(&config, &credentials, &parts, inbox.clone(), snapshots, metrics.clone())?);
+        let refusal = Marker::refused(recovered.disk.clone());
+        recall_refusal(&refusal, &links).map_err(|source| StartError::Directory { path: refusal.path(), source })?;
         parts.removal.listen(links.reception());
         let admin = Arc::new(Admin {
             caller: Caller::new(parts.service.clone(), credentials.clone(), role_changes.clone()),

@@ -27,6 +27,11 @@ impl Marker {
         Marker::new(data_dir, "DIVERGED")
     }
 
+    /// Marks a node that a peer refuses as no member. Its text is that peer's number.
+    pub fn refused(data_dir: Arc<dyn Disk>) -> Marker {
+        Marker::new(data_dir, "REFUSED")
+    }
+
     /// The file, for messages.
     #[must_use]
     pub fn path(&self) -> PathBuf {

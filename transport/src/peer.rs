@@ -298,6 +298,13 @@ impl PeerLinks {
         self.shared.reception.subscribe()
     }
 
+    /// Counts `peer` as refusing this node until it answers otherwise. Ignores a former peer.
+    pub fn recall_refusal(&self, peer: NodeId) {
+        if self.roster.link(peer).is_some() {
+            self.shared.reception.send_modify(|reception| reception.recall_refusal(peer));
+        }
+    }
+
     /// Returns the parameters that TLS negotiated for our connection to this peer, if there is one.
     #[must_use]
     pub fn negotiated(&self, peer: NodeId) -> Option<crate::tls::Negotiated> {

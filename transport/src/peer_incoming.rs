@@ -202,7 +202,7 @@ async fn read_messages(
             return Err(StreamError::Kind(frame.kind));
         }
         // Members from before a recovery must not form a majority among themselves.
-        if shared.reception.borrow().is_refused() {
+        if shared.reception.borrow().refused_by().is_some() {
             continue;
         }
         let bytes = frame.body.len();

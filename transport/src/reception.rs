@@ -44,9 +44,21 @@ impl Reception {
         self.by_peer.iter().find(|(_, answer)| **answer != Answer::Member).map(|(peer, _)| *peer)
     }
 
-    /// Returns whether a peer does not even let this node in.
-    pub(crate) fn is_refused(&self) -> bool {
-        self.by_peer.values().any(|answer| *answer == Answer::Refused)
+    /// Returns a peer that does not even let this node in.
+    #[must_use]
+    pub fn refused_by(&self) -> Option<NodeId> {
+        self.by_peer.iter().find(|(_, answer)| **answer == Answer::Refused).map(|(peer, _)| *peer)
+    }
+
+    /// Returns whether `peer` has last answered this node as a member.
+    #[must_use]
+    pub fn is_accepted_by(&self, peer: NodeId) -> bool {
+        self.by_peer.get(&peer) == Some(&Answer::Member)
+    }
+
+    /// Takes in a refusal from before this start. A newer answer stays.
+    pub(crate) fn recall_refusal(&mut self, peer: NodeId) {
+        self.by_peer.entry(peer).or_insert(Answer::Refused);
     }
 
     /// Takes in the outcome of dialling `peer`. Returns whether anything changed.

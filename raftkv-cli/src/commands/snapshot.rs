@@ -70,6 +70,9 @@ pub(crate) async fn run(command: SnapshotCommand, globals: &Globals) -> Result<(
             let reader = arguments.open()?;
             let (header, bar) = (reader.header().clone(), progress_bar(reader.header()));
             reader.verify(move |bytes| bar.set_position(bytes)).map_err(|cause| unreadable(&arguments.file, &cause))?;
+            if !header.contents.checked {
+                tell("It was saved without --check, so damage on the disk of its node would only show in a restore.");
+            }
             report(&header, &format!("{} is whole", arguments.file.display()), globals)
         }
     }

@@ -15,6 +15,7 @@ use raftkv::exit::{CORRUPTION, OTHER, USAGE};
 use raftkv::provision::ClusterSettings;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
 use storage::identity::{DataDirectory, Identity};
 use storage::state::{RocksEngine, RocksOptions, StateError, StateMachine, StateStore, StoreError, Summary};
 use storage::wal::{LogConfig, LogStore, LogWrite, Preparation, SegmentedLog};
@@ -24,6 +25,8 @@ use transport::NewDirectory;
 const UNPACKED: &str = "state.tmp";
 /// Small, because the directories are copied to their machines. Later segments have the usual size.
 const FIRST_SEGMENT_BYTES: u64 = 1 << 20;
+/// A backup from further in the future points to a wrong clock.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(clap::Args)]
 #[command(after_help = "Example:
@@ -53,6 +56,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let (file, FoundingArguments { dir: out, nodes, .. }) = (&arguments.file, &arguments.founding);
     let reader = Reader::open(file, arguments.identity.as_deref()).map_err(|cause| unreadable(file, &cause))?;
     let contents = reader.header().contents.clone();
+    check_clock(&contents.created);
     let mut founding = arguments.founding.founding(ClusterSettings::default());
     let cluster = founding.cluster.id.clone();
     if cluster == contents.cluster {
@@ -64,7 +68,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let settings = serde_json::from_value(contents.settings).context("the backup has settings of a newer raftkv")?;
     founding.cluster = ClusterConfig { id: cluster.clone(), ..settings };
     if NewDirectory::clean_up(out).with_context(|| format!("cannot use {}", out.display()))? {
-        tell(&format!("An interrupted command had written everything. Its cluster is in {} now.", out.display()));
+        tell(&format!(
+            "An interrupted command had written everything. Its cluster is in {} now.\n\
+ If it had another backup or other nodes, delete that directory and restore again.",
+            out.display()
+        ));
         return Ok(());
     }
     let directory = founding.begin(out, nodes).map_err(|error| Failure::new(USAGE, error))?;
@@ -96,6 +104,15 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         tell(&format!("Access control is on, and admin is not root. These are: {}", prepared.other_roots.join(", ")));
     }
     Ok(())
+}
+
+/// With a clock that is behind, the new certificates could have expired already.
+fn check_clock(created: &str) {
+    if humantime::parse_rfc3339(created).is_ok_and(|created| created > SystemTime::now() + CLOCK_SKEW_MAX) {
+        tell(&format!(
+            "warning: the backup was taken {created}, which is in this machine's future. If this clock is wrong, so are the new certificates: set it, and restore again."
+        ));
+    }
 }
 
 fn prepare(unpacked: &Path, cluster: &str, arguments: &Arguments) -> Result<Prepared, StateError> {

@@ -118,7 +118,8 @@ impl Caller {
     /// Offers a request to this node, and perhaps to the leader, until one of them takes it.
     async fn offer_until_taken(&self, requester: Requester<'_>, request: Request, to_leader: bool) -> Response {
         let deadline = Instant::now() + CALL_TIMEOUT;
-        // The driver would only name the leader. Boxed, or every request would carry a large future.
+        // The driver would only name the leader. Boxed, or every request would carry a large
+        // future.
         if to_leader
             && request.is_write()
             && let Some(leader) = self.connected_leader()

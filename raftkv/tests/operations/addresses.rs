@@ -2,6 +2,7 @@
 
 use crate::common::Cluster;
 use crate::shell::{address_options, node_options};
+use raftkv::ports::free_runs_of_three;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_member_moves_while_a_majority_works() {
@@ -43,4 +44,18 @@ async fn all_members_come_back_at_new_addresses() {
     cluster.start_all().await;
     cluster.grow("n4").await;
     assert_eq!(cluster.sh("raftkv-cli get color"), "green");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_does_not_count_until_it_answers_at_its_new_address() {
+    let mut cluster = Cluster::start(3).await;
+    let leader = cluster.agreed_leader().await;
+    let [first, second] = [1, 2].map(|step| &cluster.nodes[(leader + step) % 3]);
+    let update = |name: &str, host| {
+        format!("raftkv-cli member update {name} --peer 127.0.0.{host}:{}", free_runs_of_three(1).unwrap()[0])
+    };
+    cluster.sh(&update(&first.name, 2));
+    cluster.says(&update(&second.name, 3), 8, "writes would stop");
+    cluster.until("raftkv-cli status 2>&1 | grep '2 of 3 voters work: writes stop if one more fails'").await;
+    cluster.sh("raftkv-cli put color green");
 }

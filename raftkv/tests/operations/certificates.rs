@@ -189,3 +189,14 @@ async fn a_clock_that_is_years_off_changes_nothing() {
     assert_eq!(cluster.sh("cksum out/*/*.*"), files);
     cluster.sh(&format!("{join} --no-start"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_copies_neither_derail_a_rotation_nor_bring_an_old_issuer_back() {
+    let cluster = Cluster::start(1).await;
+    cluster.sh("cp -r out/ca copy; mkdir old; cp out/n1/*.crt old; cp old/issuer.crt .");
+    cluster.says("raftkv-cli cert rotate-ca --ca out/ca", 0, "next.key");
+    cluster.says("raftkv-cli cert rotate-ca --ca copy", 8, "its new CA is not in copy");
+    cluster.sh("raftkv-cli put color green; raftkv-cli cert rotate-ca --ca out/ca --finish");
+    cluster.says("raftkv-cli cert renew --ca out/ca --dir old", 0, "node.crt is of a retired CA");
+    cluster.sh("cmp issuer.crt old/issuer.crt");
+}

@@ -52,7 +52,19 @@ async fn the_best_survivor_goes_on_and_the_dead_who_return_are_refused() {
     let old: Vec<&str> = dead.iter().map(|node| node.client_address()).collect();
     // Their clients are sent on to the survivor.
     cluster.sh(&format!("raftkv-cli put sent on --endpoints {}; raftkv-cli get sent", old.join(",")));
-    let connection = transport::ClientConnection::connect(old[0], &cluster.credentials(), DEADLINE).await.unwrap().0;
+
+    // They remember the refusal after a power cut, while the survivor is still down.
+    cluster.until("ls out/n{1,3,4,5}/data/REFUSED").await;
+    cluster.nodes.iter_mut().chain(&mut dead).for_each(|node| node.kill());
+    cluster.says("raftkv recover --dir out/n3 --yes", 8, "node 2 has gone on without this node");
+    for node in &mut dead {
+        node.start();
+        assert_eq!(eventually("its status", || node.status()).await.standing, "removed");
+    }
+    let connection = transport::ClientConnection::connect(dead[0].client_address(), &cluster.credentials(), DEADLINE)
+        .await
+        .unwrap()
+        .0;
     // Waits for a leader for three election timeouts.
     connection.call(transport::Request::Status(StatusRequest { wait_ms: 3_000, term: 0 })).await.unwrap();
     assert!(
@@ -63,6 +75,7 @@ async fn the_best_survivor_goes_on_and_the_dead_who_return_are_refused() {
             .all(|it| it.leader.is_none())
     );
 
+    cluster.start_all().await;
     cluster.grow("a").await;
     cluster.grow("b").await;
     cluster.agreed_leader().await;

@@ -275,6 +275,14 @@ pub(super) struct MembershipChanges {
     transfer_asked: Option<(bool, TransferWaiter)>,
     changes: Vec<PendingChange>,
     transfers: Vec<PendingTransfer>,
+    /// Members whose address has just changed, and when. Their last answer may be from the old one.
+    moved: Vec<(NodeId, Instant)>,
+}
+
+impl MembershipChanges {
+    fn has_just_moved(&self, node: NodeId) -> bool {
+        self.moved.iter().any(|(moved, _)| *moved == node)
+    }
 }
 
 /// A planned change.
@@ -282,15 +290,20 @@ struct Plan {
     change: MembershipChange,
     proposed: Membership,
     report: ChangeReport,
+    moving: Vec<NodeId>,
 }
 
 impl<H: Host> Driver<H> {
     pub(super) fn on_change_request(&mut self, now: Instant, request: ChangeRequest) {
         let ChangeRequest { changes, dry_run, waiter } = request;
+        // One timeout for the links to change, and one for the silence to show.
+        let timeout = self.config.election_timeout;
+        self.membership_changes.moved.retain(|(_, at)| now.since(*at) < timeout + timeout);
         match self.plan(&changes, dry_run) {
             Err(refusal) => waiter(Err(refusal)),
             Ok(plan) if dry_run => waiter(Ok(plan.report)),
-            Ok(Plan { change, proposed, report }) => {
+            Ok(Plan { change, proposed, report, moving }) => {
+                self.membership_changes.moved.extend(moving.into_iter().map(|node| (node, now)));
                 // Earlier writes are proposed first.
                 self.propose_batch(now);
                 self.membership_changes.change_asked = Some((proposed, report, waiter));
@@ -348,17 +361,19 @@ impl<H: Host> Driver<H> {
         };
         let mut after = self.quorum(&proposed);
         // The only voter needs no address to decide.
-        after.reachable.retain(|voter| after.voters.len() == 1 || !moving.contains(voter));
+        let is_settled = |voter: &NodeId| !moving.contains(voter) && !self.membership_changes.has_just_moved(*voter);
+        after.reachable.retain(|voter| after.voters.len() == 1 || is_settled(voter));
         let report = ChangeReport { before, after, index: None, added };
         refuse_unsafe(&report).map_err(|refusal| self.unheard_voter(&report).map_or(refusal, ChangeRefusal::Busy))?;
-        Ok(Plan { change, proposed, report })
+        Ok(Plan { change, proposed, report, moving })
     }
 
     /// Finds a voter that this leader has only just contacted, and that may still answer.
     fn unheard_voter(&self, report: &ChangeReport) -> Option<ChangeBusy> {
         let voters = report.before.voters.iter().chain(&report.after.voters);
         let is_unheard = |node: &NodeId| {
-            self.peer(*node).is_some_and(|peer| !peer.heard && peer.silent_for < self.config.election_timeout)
+            self.membership_changes.has_just_moved(*node)
+                || self.peer(*node).is_some_and(|peer| !peer.heard && peer.silent_for < self.config.election_timeout)
         };
         voters.copied().find(is_unheard).map(|node| ChangeBusy::Unheard { node })
     }

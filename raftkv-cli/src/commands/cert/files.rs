@@ -67,11 +67,19 @@ impl Renewed {
         let Some(holder) = chain.first().and_then(Certificate::holder).filter(|_| ca.has_issued(&chain)) else {
             return Ok(None);
         };
+        // A rotation may be the answer to a stolen key.
+        let trusted = Certificate::all(&ca.trusted_pem());
+        let signer = ca.signer_for(&holder);
+        if holder == Holder::Issuer && !chain[0].is_signed_by(signer.certificate()) {
+            return Ok(None);
+        }
+        if !chain.iter().any(|link| trusted.iter().any(|authority| link.is_signed_by(authority))) {
+            tell(&format!("{} is of a retired CA; if its key was stolen, do not use the new one", path.display()));
+        }
         if read(key).ok().and_then(|pem| PrivateKey::from_pem(&pem)).is_some_and(|key| key.public() != chain[0].key()) {
             let cause = format!("{} does not belong to the certificate {}", key.display(), path.display());
             return Err(Failure::new(Code::Permission, cause).with_next("the pair that was issued together"));
         }
-        let signer = ca.signer_for(&holder);
         if SystemTime::now() < signer.certificate().validity().from {
             return Err(Failure::new(Code::Unsafe, "by this machine's clock the CA does not exist yet")
                 .with_next("set the clock"));
@@ -86,8 +94,9 @@ impl Renewed {
 
     fn write(&self) -> Result<(), Failure> {
         write(&self.path, &self.pem)?;
-        let until = Certificate::first(&self.pem).expect("it was just issued").validity().until;
-        tell(&format!("{} is valid until {}", self.path.display(), date(unix_seconds(until))));
+        let validity = Certificate::first(&self.pem).expect("it was just issued").validity();
+        let [from, until] = [validity.from, validity.until].map(|time| date(unix_seconds(time)));
+        tell(&format!("{} is valid from {from} until {until}", self.path.display()));
         Ok(())
     }
 }

@@ -81,7 +81,7 @@ async fn renew(arguments: &RenewArguments, globals: &Globals) -> Result<(), Fail
     if !arguments.dirs.is_empty() {
         return arguments.dirs.iter().try_for_each(|dir| files::renew_directory(&ca, dir, lifetime));
     }
-    let nodes = Nodes::find(ca.current(), &globals).await?;
+    let nodes = Nodes::find(&ca.trusted_pem(), ca.current(), &globals).await?;
     // During a rotation the issuers are those of the new CA.
     let renewal =
         Renewal { authority: ca.current(), trusted: None, leaves: Some(lifetime), issuer: ca.next().is_none() };

@@ -4,7 +4,7 @@ use crate::arguments::Globals;
 use crate::connect;
 use crate::failure::{Code, Failure};
 use crate::output::tell;
-use client::renewal::{Authority, Renewal, Validity};
+use client::renewal::{Authority, Certificate, Renewal, Validity};
 use client::{Client, Credentials, Error, MemberStatus};
 use std::time::Duration;
 
@@ -28,16 +28,8 @@ struct Node {
 }
 
 impl Nodes {
-    pub(super) async fn find(authority: &Authority, globals: &Globals) -> Result<Nodes, Failure> {
-        Nodes::find_trusting(authority.certificate_pem(), authority, globals).await
-    }
-
-    /// The same for nodes whose certificates are of any CA in `trusted`.
-    pub(super) async fn find_trusting(
-        trusted: &str,
-        authority: &Authority,
-        globals: &Globals,
-    ) -> Result<Nodes, Failure> {
+    /// Accepts nodes whose certificates are of any CA in `trusted`.
+    pub(super) async fn find(trusted: &str, authority: &Authority, globals: &Globals) -> Result<Nodes, Failure> {
         let issued = authority.issue_client("ca", Validity::lasting(OWN_LIFETIME));
         let issued = issued.map_err(|cause| Failure::other(cause.to_string()))?;
         let credentials = Credentials::from_pem(trusted, &issued.certificate_pem, &issued.key_pem);
@@ -56,9 +48,11 @@ impl Nodes {
     }
 
     /// Refuses to go on unless every member takes orders: one that misses a step is shut out.
-    pub(super) async fn require_all(&self) -> Result<(), Failure> {
+    /// Returns the CAs that they trust.
+    pub(super) async fn require_all(&self) -> Result<Vec<Certificate>, Failure> {
+        let mut trusted = Vec::new();
         for Node { name, address, .. } in &self.members {
-            self.client.certificates_at(address).await.map_err(|error| {
+            let status = self.client.certificates_at(address).await.map_err(|error| {
                 Failure::new(
                     Code::Unsafe,
                     format!("a rotation needs every member, and {name} cannot take part: {error}"),
@@ -66,8 +60,9 @@ impl Nodes {
                 .at(address)
                 .with_next(format!("start or upgrade it, or: raftkv-cli member remove {name}"))
             })?;
+            trusted.extend(Certificate::all(&status.authorities));
         }
-        Ok(())
+        Ok(trusted)
     }
 
     /// Tries every member, and fails if any of them has.

@@ -6,12 +6,12 @@
 use super::nodes::Nodes;
 use super::{SigningArguments, files, unwritten};
 use crate::arguments::Globals;
-use crate::failure::Failure;
+use crate::failure::{Code, Failure};
 use crate::output::tell;
 use crate::quoting::quoted;
 use clap::Args;
 use client::authority_directory::AuthorityDirectory;
-use client::renewal::{Algorithm, Renewal};
+use client::renewal::{Algorithm, Certificate, Renewal};
 
 /// Replace the CA while the cluster serves
 ///
@@ -32,6 +32,9 @@ pub(crate) struct RotateArguments {
     /// Take the second step. Clients with old files cannot connect afterwards
     #[arg(long)]
     finish: bool,
+    /// Begin anew although the nodes trust a CA that DIR lacks. Its clients need new certificates
+    #[arg(long, conflicts_with = "finish")]
+    force: bool,
 }
 
 pub(super) async fn run(arguments: &RotateArguments, globals: &Globals) -> Result<(), Failure> {
@@ -45,8 +48,15 @@ async fn begin(mut ca: AuthorityDirectory, arguments: &RotateArguments, globals:
         return Err(Failure::usage(format!("a rotation to {} is under way", next.algorithm()))
             .with_next(format!("raftkv-cli cert rotate-ca --ca {dir} --finish, and then another rotation")));
     }
-    let nodes = Nodes::find_trusting(&ca.trusted_pem(), ca.current(), globals).await?;
-    nodes.require_all().await?;
+    let nodes = Nodes::find(&ca.trusted_pem(), ca.current(), globals).await?;
+    let known = Certificate::all(&ca.trusted_pem());
+    let is_unknown = |other: &Certificate| {
+        other.signer_cluster() == known[0].signer_cluster() && known.iter().all(|own| own.key() != other.key())
+    };
+    if nodes.require_all().await?.iter().any(is_unknown) && !arguments.force {
+        return Err(Failure::new(Code::Unsafe, format!("a rotation is under way, and its new CA is not in {dir}"))
+            .with_next("the copy of that directory that has next.key; or --force, if it is lost"));
+    }
     ca.begin_rotation(arguments.algorithm.unwrap_or(ca.current().algorithm())).map_err(unwritten)?;
     let next = ca.next().expect("the rotation has begun");
     files::update_own_trust(&ca, globals)?;
@@ -56,7 +66,8 @@ async fn begin(mut ca: AuthorityDirectory, arguments: &RotateArguments, globals:
     nodes.apply(&Renewal { authority: next, trusted: None, leaves: None, issuer: true }, "is ready").await?;
     files::renew_own(&ca, globals)?;
     tell(&format!(
-        "Both CAs are trusted. Next:\n  for every other client:  raftkv-cli cert renew --ca {dir} --dir CLIENT-DIR\n  \
+        "Both CAs are trusted. Keep {dir}: it has the only copy of the new key, next.key. Next:\n  \
+         for every other client:  raftkv-cli cert renew --ca {dir} --dir CLIENT-DIR\n  \
          then:  raftkv-cli cert rotate-ca --ca {dir} --finish"
     ));
     Ok(())
@@ -68,8 +79,8 @@ async fn finish(mut ca: AuthorityDirectory, arguments: &RotateArguments, globals
     let next = ca.next().ok_or_else(|| Failure::usage("no rotation is under way").with_next(&first_step))?;
     // A node lets this client in only if it trusts the new CA.
     let all = async {
-        let nodes = Nodes::find_trusting(&ca.trusted_pem(), next, globals).await?;
-        nodes.require_all().await.map(|()| nodes)
+        let nodes = Nodes::find(&ca.trusted_pem(), next, globals).await?;
+        nodes.require_all().await.map(|_| nodes)
     };
     let next_step = format!("start every member; if the first step was not complete: {first_step}");
     let nodes = all.await.map_err(|failure| failure.with_next(next_step))?;

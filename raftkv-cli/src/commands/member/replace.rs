@@ -59,7 +59,11 @@ pub(super) async fn run(arguments: ReplaceArguments, globals: &Globals) -> Resul
     let new = members.iter().find(|member| member.name == *name).cloned();
     let is_voter = new.as_ref().is_some_and(|new| new.kind == "voter");
     let old = match the_one_meant(members, &arguments.old) {
-        Err(_) if is_voter => return finish(&client, &arguments, globals).await,
+        Err(_) if is_voter => {
+            // An earlier attempt has finished, or the name is wrong.
+            tell(&format!("No member was changed: {name} votes already, and none is called {}.", arguments.old));
+            return clean_up(&client, &arguments, globals).await;
+        }
         Ok(old) if is_voter || old.name == *name => {
             return Err(Failure::usage(format!("{name} is a member already, so it replaces nobody"))
                 .with_next(format!("a new name; or raftkv-cli member remove {}", old.name)));
@@ -70,7 +74,10 @@ pub(super) async fn run(arguments: ReplaceArguments, globals: &Globals) -> Resul
     let (began, mut told) = (Instant::now(), String::new());
     loop {
         let obstacle = match swap(&client, &old, name, globals).await {
-            Ok(()) => return finish(&client, &arguments, globals).await,
+            Ok(()) => {
+                tell(&format!("{name} votes, and {} is no member. Delete its data and its keys.", old.name));
+                return clean_up(&client, &arguments, globals).await;
+            }
             Err(failure) if matches!(failure.code, Code::Unavailable | Code::OutcomeUnknown) => failure,
             Err(failure) => return Err(failure),
         };
@@ -139,7 +146,7 @@ async fn settled_members(client: &Client) -> Result<Vec<Member>, Failure> {
     Ok(client.member_list().await?)
 }
 
-async fn finish(client: &Client, arguments: &ReplaceArguments, globals: &Globals) -> Result<(), Failure> {
+async fn clean_up(client: &Client, arguments: &ReplaceArguments, globals: &Globals) -> Result<(), Failure> {
     // Each interrupted attempt has made a token.
     for (id, row) in invitations(client).await? {
         if row.token.name == arguments.new && row.member.is_some() && row.used_by.is_none() {
@@ -147,6 +154,5 @@ async fn finish(client: &Client, arguments: &ReplaceArguments, globals: &Globals
         }
     }
     connect::leave(client, globals).await;
-    tell(&format!("{} votes, and {} is no member; its directory can be deleted", arguments.new, arguments.old));
     Ok(())
 }

@@ -14,8 +14,9 @@ const LAG_MAX: u64 = 10_000;
 pub(super) fn tolerance(lines: &[MemberStatus]) -> Option<String> {
     health(lines).ok()?;
     let voters = || lines.iter().filter(|line| is_voter(line));
-    let (all, whole) = (voters().count(), voters().filter(|it| it.status.is_ok() && !is_under_repair(it)).count());
-    let spare = match whole - (all / 2 + 1) {
+    let hears_leader = |line: &MemberStatus| line.status.as_ref().is_ok_and(|status| status.leader.is_some());
+    let (all, whole) = (voters().count(), voters().filter(|it| hears_leader(it) && !is_under_repair(it)).count());
+    let spare = match whole.checked_sub(all / 2 + 1)? {
         0 if all == lines.len() && whole == all => {
             "writes stop if one fails\n  try: raftkv-cli member add NAME --token, until there are three".to_owned()
         }
@@ -111,6 +112,10 @@ pub(super) fn health(lines: &[MemberStatus]) -> Result<(), Failure> {
             "{reachable} of {all} voters answer, and only {whole} of them can vote: the rest is under repair, having lost what it had promised"
         )
     } else if leader.is_none() {
+        if reachable == all {
+            next = "raftkv-cli status again in a second; if it stays, check the peer ports (UDP) between the nodes. \
+                    If they have new addresses: raftkv readdress";
+        }
         "no leader is known: an election is under way".to_owned()
     } else {
         return Ok(());

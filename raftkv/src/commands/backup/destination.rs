@@ -52,7 +52,8 @@ impl Destination {
         ensure!(!bucket.is_empty(), "write s3://BUCKET/PREFIX");
         let retry = RetryConfig { max_retries: RETRIES_MAX, ..RetryConfig::default() };
         let builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry);
-        // Without keys the library would ask the cloud's metadata service, and wait where there is none.
+        // Without keys the library would ask the cloud's metadata service, and wait where there is
+        // none.
         ensure!(
             with_role || builder.get_config_value(&AmazonS3ConfigKey::AccessKeyId).is_some(),
             "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give --instance-role"

@@ -78,7 +78,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         || DamageNote::new(stopped.disk.clone()).read()?.is_some();
     let doubt =
         is_in_doubt.then(|| "this node was found damaged, or to differ: use another survivor or a backup".to_owned());
-    if let Some(objection) = survey.objection().or(doubt).filter(|_| !arguments.force) {
+    let refusal = Marker::refused(stopped.disk.clone()).read()?.map(|peer| {
+        format!("node {} has gone on without this node, so its data is newer: use it, or a backup", peer.trim())
+    });
+    if let Some(objection) = refusal.or(survey.objection()).or(doubt).filter(|_| !arguments.force) {
         return Err(Failure::new(UNSAFE, anyhow!("{objection}; nothing was changed (--force recovers all the same)")));
     }
     if arguments.dry_run {
@@ -129,6 +132,7 @@ fn finish(Stopped { disk, .. }: &Stopped, name: &str, epoch: u64) -> Result<(), 
     RepairMarker::new(disk.clone()).finish()?;
     DamageNote::new(disk.clone()).remove()?;
     Marker::diverged(disk.clone()).remove()?;
+    Marker::refused(disk.clone()).remove()?;
     let record = format!("recovery-{epoch}.txt");
     disk.rename(PENDING_RECORD, &record).and_then(|()| disk.sync_directory())?;
     tell(&format!(
