@@ -32,6 +32,7 @@ mod dashboard;
 mod data;
 mod exit_codes;
 mod help;
+mod maintenance;
 mod running;
 mod shell;
 mod terminal;

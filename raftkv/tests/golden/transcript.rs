@@ -116,6 +116,8 @@ impl Transcript {
         );
         let is_of_time = |character: char| character.is_ascii_digit() || "-:TZ".contains(character);
         let text = after(&text, ", since ", |rest| rest.trim_start_matches(is_of_time), "TIME");
+        let text = after(&text, "certificate expires at ", |rest| rest.trim_start_matches(is_of_time), "TIME");
+        let text = after(&text, "\"certificate_expires\":", |rest| rest.trim_start_matches(is_of_time), "TIME");
         if self.numbers_vary { without_numbers(&text) } else { text }
     }
 }
@@ -145,10 +147,11 @@ fn without_numbers(text: &str) -> String {
         match piece {
             "B" | "KiB" | "MiB" | "ms" if shown.ends_with("# ") => shown.truncate(shown.len() - " ".len()),
             blanks if blanks.starts_with("  ") && !shown.ends_with('\n') => shown.push_str("  "),
-            number if number.parse::<f64>().is_ok() => shown.push('#'),
+            // Before numbers: now and then a hash has only decimal digits.
             hash if [12, 32, 64].contains(&hash.len()) && hash.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
                 shown.push_str("HASH")
             }
+            number if number.parse::<f64>().is_ok() => shown.push('#'),
             other => shown.push_str(other),
         }
     }

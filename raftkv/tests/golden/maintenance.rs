@@ -1,0 +1,74 @@
+//! Commands for backups, certificates, and members that move or are replaced.
+
+use crate::cluster::led_by_the_first;
+use crate::common::{Cluster, TestNode, eventually, stderr};
+use crate::transcript::Transcript;
+use raftkv::config::{Config, FILE_NAME};
+use raftkv::ports::free_runs_of_three;
+use std::process::Output;
+
+fn run(cluster: &Cluster, line: &str) -> Output {
+    let (mut command, folder) = (cluster.cli_at(&cluster.endpoints()), cluster.folder.path());
+    command.current_dir(folder).env("RAFTKV_CONTEXTS", folder.join("contexts.toml")).env("RAFTKV_TIMEOUT", "30s");
+    command.args(line.split(' ')).output().expect("the command line starts")
+}
+
+/// Records a command without its dates, and without the lines that tell what it waits for.
+fn record(cluster: &Cluster, transcript: &mut Transcript, line: &str) {
+    let mut output = run(cluster, line);
+    let said = String::from_utf8_lossy(&output.stderr);
+    let said: String = said.split_inclusive('\n').filter(|line| !line.starts_with("waiting: ")).collect();
+    let all = format!("{} {said}", String::from_utf8_lossy(&output.stdout));
+    for date in all.split_whitespace().filter(|word| humantime::parse_rfc3339(word).is_ok()) {
+        transcript.replace(date, "TIME");
+    }
+    output.stderr = said.into_bytes();
+    transcript.write(&format!("raftkv-cli {line}"), "", &output);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshots_and_certificates() {
+    let cluster = Cluster::start(1).await;
+    let mut transcript = Transcript::of(&cluster);
+    transcript.replace(env!("CARGO_PKG_VERSION"), "VERSION");
+    transcript.numbers_vary();
+    for line in ["put color green", "snapshot save b --check", "snapshot verify b", "snapshot inspect b", "health"] {
+        record(&cluster, &mut transcript, line);
+    }
+    transcript.check("snapshot");
+
+    let mut transcript = Transcript::of(&cluster);
+    for line in ["list", "renew --ca out/ca", "rotate-ca --ca out/ca", "rotate-ca --ca out/ca --finish"] {
+        record(&cluster, &mut transcript, &format!("cert {line}"));
+    }
+    let printed = String::from_utf8(run(&cluster, "token create ops --login").stdout).expect("it is text");
+    let token = printed.split_whitespace().last().expect("the token comes last");
+    transcript.check("cert");
+
+    let mut transcript = Transcript::of(&cluster);
+    let output = run(&cluster, &format!("login {token} --dir ops"));
+    transcript.write("raftkv-cli login TOKEN --dir ops", "", &output);
+    transcript.check("login");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_are_replaced_and_move() {
+    let mut cluster = led_by_the_first().await;
+    let ports = free_runs_of_three(2).expect("there are free ports");
+    let [client, peer, moved] = [ports[0], ports[0] + 1, ports[1]].map(|port| format!("127.0.0.1:{port}"));
+    let added = run(&cluster, &format!("member add n4 --client {client} --peer {peer} --ca-dir out/ca --out out/n4"));
+    assert!(added.status.success(), "{}", stderr(&added));
+    let folder = cluster.out().join("n4");
+    let config = Config::load(&folder.join(FILE_NAME)).expect("the command wrote the directory of the node");
+    let mut node = TestNode { name: "n4".to_owned(), folder, config, child: None };
+    node.start();
+    cluster.nodes.push(node);
+    eventually("the new member follows", || async { cluster.nodes[3].status().await?.leader }).await;
+
+    let mut transcript = Transcript::of(&cluster);
+    transcript.replace(&moved, "NEW");
+    for line in ["member replace n3 n4", "member replace n3 n4", &format!("member update n2 --client {moved}")] {
+        record(&cluster, &mut transcript, line);
+    }
+    transcript.check("member-replace");
+}
