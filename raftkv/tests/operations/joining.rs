@@ -50,7 +50,7 @@ async fn replace_first(cluster: &mut Cluster, new: &str, kill: Kill) {
         assert!(replacing.0.wait().unwrap().success(), "{}", cluster.sh("cat first.log"));
     }
     drop(replacing);
-    cluster.says(&command, 0, "is no member");
+    cluster.says(&command, 0, &format!("{new} votes"));
     cluster.nodes.remove(0);
 }
 
