@@ -18,6 +18,7 @@ use state_support::{
     NO_LIMITS, Owned, apply, apply_at, batch_entry, delete, delete_range, entries, entries_from, one_at, open, plain,
     put, rocks,
 };
+use std::sync::atomic::{AtomicU64, Ordering};
 
 fn entry(index: u64, kind: EntryKind, payload: &[u8]) -> Entry {
     Entry { term: Term(1), index: LogIndex(index), kind, payload: Bytes::copy_from_slice(payload) }
@@ -392,6 +393,24 @@ fn skipping_deleted_rows_counts_as_work() {
     let counted = |budget| machine.reader().with_budget(budget).count(KeyRange::ALL, None);
     assert_eq!(counted(budget.clone()), Ok(0));
     assert_eq!(counted(budget.short()), Err(ReadError::GivenUp));
+}
+
+#[test]
+fn a_scan_of_an_old_revision_reads_the_history_once() {
+    let mut machine = open(MemoryEngine::new());
+    let keys: Vec<[u8; 4]> = (0..10_000u32).map(u32::to_be_bytes).collect();
+    for value in [b"1", b"2"] {
+        apply(&mut machine, &[keys.iter().map(|key| put(key, value)).collect()]);
+    }
+    let revision = Some(machine.reader().revision());
+    apply(&mut machine, &[vec![put(b"later", b"v")]]);
+    for reverse in [false, true] {
+        let read = AtomicU64::new(0);
+        let budget = ReadBudget::while_it(move |rows| read.fetch_add(rows, Ordering::Relaxed) < 30_000);
+        let options = ScanOptions { revision, reverse, ..ScanOptions::default() };
+        let scan = machine.reader().with_budget(budget).scan(options).unwrap();
+        assert_eq!(scan.map(Result::unwrap).filter(|pair| pair.value == "2").count(), keys.len());
+    }
 }
 
 #[test]

@@ -92,9 +92,10 @@ fn walk_revision<S: Snapshot>(
 ) -> Result<u64, ReadError> {
     let mut current = snapshot.cursor(Table::Current, range.start, range.end);
     start(&mut current, reverse);
-    let mut history = HistoryWalk::new(snapshot, range, reverse, revision, budget)?;
+    let mut history = HistoryWalk::new(snapshot, range, reverse, revision, budget);
     let mut passed = 0;
     loop {
+        history.settle_up_to(current.item().map(|(key, _)| key))?;
         let order = match (current.item(), history.item()) {
             (None, None) => break,
             (Some(_), None) => Ordering::Less,
@@ -116,7 +117,7 @@ fn walk_revision<S: Snapshot>(
             advance(&mut current, reverse);
         }
         if order.is_ge() {
-            history.advance()?;
+            history.advance();
         }
     }
     current.check()?;
@@ -143,7 +144,9 @@ struct HistoryWalk<'p, C> {
     budget: Option<&'p ReadBudget>,
     reverse: bool,
     revision: u64,
-    /// The settled key, if the cursor has an item.
+    /// Whether the cursor is at the row that settles its key.
+    is_settled: bool,
+    /// The cursor's key.
     key: Vec<u8>,
     /// The same, escaped. Also the buffer for seek targets.
     escaped: Vec<u8>,
@@ -156,7 +159,7 @@ impl<'p, C: Cursor> HistoryWalk<'p, C> {
         reverse: bool,
         revision: u64,
         budget: Option<&'p ReadBudget>,
-    ) -> Result<HistoryWalk<'p, C>, ReadError> {
+    ) -> HistoryWalk<'p, C> {
         let (mut lower, mut upper) = (Vec::new(), Vec::new());
         layout::escape(range.start, &mut lower);
         let upper = range.end.map(|end| {
@@ -164,49 +167,53 @@ impl<'p, C: Cursor> HistoryWalk<'p, C> {
             &upper[..]
         });
         let cursor = snapshot.cursor(Table::History, &lower, upper);
-        let mut walk = HistoryWalk { cursor, budget, reverse, revision, key: Vec::new(), escaped: Vec::new() };
+        let mut walk =
+            HistoryWalk { cursor, budget, reverse, revision, is_settled: false, key: Vec::new(), escaped: Vec::new() };
         start(&mut walk.cursor, reverse);
-        walk.settle()?;
-        Ok(walk)
+        walk
     }
 
     /// The settled key and its record at the revision.
     fn item(&self) -> Option<(&[u8], &[u8])> {
-        self.cursor.item().map(|(_, record)| (&self.key[..], record))
+        self.cursor.item().filter(|_| self.is_settled).map(|(_, record)| (&self.key[..], record))
     }
 
-    /// Goes to the next settled key.
-    fn advance(&mut self) -> Result<(), ReadError> {
+    /// Goes past the settled key.
+    fn advance(&mut self) {
         if self.reverse {
             self.cursor.seek_at_or_before(&self.escaped);
         } else {
             layout::after_all_rows(&mut self.escaped);
             self.cursor.seek(&self.escaped);
         }
-        self.settle()
+        self.escaped.clear();
+        self.is_settled = false;
     }
 
     /// Starts at the first row of a key, or in reverse at the last one. Goes to the row that
     /// settles the key, or on to the next key that has such a row.
-    fn settle(&mut self) -> Result<(), ReadError> {
-        while let Some((row, _)) = self.cursor.item() {
-            go_past(self.budget, row)?;
+    ///
+    /// Does not look past `last`. Otherwise each part of a scan would search all remaining history.
+    fn settle_up_to(&mut self, last: Option<&[u8]>) -> Result<(), ReadError> {
+        let beyond = if self.reverse { Ordering::Less } else { Ordering::Greater };
+        while !self.is_settled
+            && let Some((row, _)) = self.cursor.item()
+        {
             let corrupt = |cause| CorruptRow::new(Table::History, row, cause);
             let (escaped, superseded_at) = layout::split_history_key(row).map_err(corrupt)?;
-            self.escaped.clear();
-            self.escaped.extend_from_slice(escaped);
-            let settled = superseded_at > self.revision;
-            if settled {
+            if self.escaped != escaped {
                 self.key.clear();
                 layout::unescape(escaped, &mut self.key).map_err(corrupt)?;
+                escaped.clone_into(&mut self.escaped);
             }
-            match (settled, self.reverse) {
-                (true, false) => return Ok(()),
-                (true, true) => {
-                    self.seek_first_after_revision();
-                    return Ok(());
-                }
-                (false, false) => self.seek_first_after_revision(),
+            if last.is_some_and(|last| self.key[..].cmp(last) == beyond) {
+                break;
+            }
+            go_past(self.budget, row)?;
+            self.is_settled = superseded_at > self.revision;
+            match (self.is_settled, self.reverse) {
+                (true, false) => {}
+                (true, true) | (false, false) => self.seek_first_after_revision(),
                 (false, true) => self.cursor.seek_at_or_before(&self.escaped),
             }
         }
