@@ -18,7 +18,7 @@ const COMMANDS: &[(&[&str], &str)] = &[
     (&["kv"], "get KEY"),
     (&["backup", "save"], "snapshot save FILE"),
     (&["dump"], "export FILE"),
-    (&["restore"], "import FILE, for an export; for a snapshot: raftkv restore FILE"),
+    (&["restore"], "import FILE"),
     (&["endpoint", "ping", "info", "operator"], "status"),
     (&["members", "cluster"], "member list"),
     (&["move-leader"], "leader transfer MEMBER"),
