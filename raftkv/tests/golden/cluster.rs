@@ -16,6 +16,16 @@ pub(crate) async fn led_by_the_first() -> Cluster {
     cluster
 }
 
+/// Starts the node in `out/n4`, and waits until it follows.
+pub(crate) async fn start_the_fourth(cluster: &mut Cluster) {
+    let folder = cluster.out().join("n4");
+    let config = Config::load(&folder.join(FILE_NAME)).expect("the command wrote the directory of the node");
+    let mut node = TestNode { name: "n4".to_owned(), folder, config, child: None };
+    node.start();
+    cluster.nodes.push(node);
+    eventually("the new member follows", || async { cluster.nodes[3].status().await?.leader }).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn status_version_and_leader() {
     let mut cluster = led_by_the_first().await;
@@ -70,12 +80,7 @@ async fn members() {
     run(&cluster, &mut transcript, &add);
     run(&cluster, &mut transcript, &[&add[..], &["--ca-dir", "/nonexistent"]].concat());
     run(&cluster, &mut transcript, &[&add[..], &["--ca-dir", &ca, "--out", &out]].concat());
-    let folder = cluster.out().join("n4");
-    let config = Config::load(&folder.join(FILE_NAME)).expect("the command wrote the directory of the node");
-    let mut node = TestNode { name: "n4".to_owned(), folder, config, child: None };
-    node.start();
-    cluster.nodes.push(node);
-    eventually("the new member follows", || async { cluster.nodes[3].status().await?.leader }).await;
+    start_the_fourth(&mut cluster).await;
     run(&cluster, &mut transcript, &["member", "promote", "n4", "--timeout", "30s"]);
     run(&cluster, &mut transcript, &["member", "promote", "n4"]);
     run(&cluster, &mut transcript, &["member", "remove", "n4", "--dry-run", "-o", "json"]);

@@ -1,9 +1,8 @@
 //! Commands for backups, certificates, and members that move or are replaced.
 
-use crate::cluster::led_by_the_first;
-use crate::common::{Cluster, TestNode, eventually, stderr};
+use crate::cluster::{led_by_the_first, start_the_fourth};
+use crate::common::{Cluster, stderr};
 use crate::transcript::Transcript;
-use raftkv::config::{Config, FILE_NAME};
 use raftkv::ports::free_runs_of_three;
 use std::process::Output;
 
@@ -58,12 +57,7 @@ async fn members_are_replaced_and_move() {
     let [client, peer, moved] = [ports[0], ports[0] + 1, ports[1]].map(|port| format!("127.0.0.1:{port}"));
     let added = run(&cluster, &format!("member add n4 --client {client} --peer {peer} --ca-dir out/ca --out out/n4"));
     assert!(added.status.success(), "{}", stderr(&added));
-    let folder = cluster.out().join("n4");
-    let config = Config::load(&folder.join(FILE_NAME)).expect("the command wrote the directory of the node");
-    let mut node = TestNode { name: "n4".to_owned(), folder, config, child: None };
-    node.start();
-    cluster.nodes.push(node);
-    eventually("the new member follows", || async { cluster.nodes[3].status().await?.leader }).await;
+    start_the_fourth(&mut cluster).await;
 
     let mut transcript = Transcript::of(&cluster);
     transcript.replace(&moved, "NEW");
