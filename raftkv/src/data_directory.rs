@@ -7,6 +7,7 @@ use raft::{LogIndex, LogPosition, Membership, NodeId, RepairId, Restored};
 use replica::amnesia::{Loss, RepairMarker};
 use replica::directory::MemberDirectory;
 use replica::error::StartError;
+use replica::failure::Diverged;
 use replica::marker::{InstallIntent, Marker};
 use replica::moves::{Move, MovesNote};
 use replica::peers::PeersNote;
@@ -55,7 +56,7 @@ pub(crate) fn open_data_directory(config: &Config) -> Result<Recovered, StartErr
     let unusable = |source| StartError::Directory { path: path.clone(), source };
     let disk = Arc::new(RealDisk::create(path).map_err(unusable)?);
     if let Some(finding) = Marker::diverged(disk.clone()).read().map_err(unusable)? {
-        return Err(StartError::Diverged { finding });
+        return Err(unusable(std::io::Error::other(Diverged { finding })));
     }
     let moves = MovesNote::new(disk.clone()).read().map_err(unusable)?;
     let provisioned = Provisioned {

@@ -13,7 +13,7 @@ use crate::service::report_damage;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use raft::NodeId;
-use replica::failure::FatalError;
+use replica::failure::{Diverged, FatalError};
 use replica::marker::Marker;
 use replica::requests::{Refused, error};
 use std::collections::VecDeque;
@@ -164,12 +164,13 @@ async fn stop(admin: &Admin, revision: u64) {
     let finding =
         format!("the state of this node differs from that of a majority of the voters at revision {revision}");
     let (marker, text) = (Marker::diverged(admin.disk.clone()), finding.clone());
+    let path = marker.path();
     if let Err(error) = blocking(move || marker.write(&text)).await {
         tracing::error!(%error, "cannot note that the state differs: do not start this node before it is repaired");
     }
     // The others are about to get its hashes, and their alerts need them.
     sleep(10 * POLL_INTERVAL).await;
-    admin.host().failures.report(FatalError::Diverged { finding });
+    admin.host().failures.report(FatalError::Marker { path, source: std::io::Error::other(Diverged { finding }) });
 }
 
 async fn own_hashes(admin: &Admin, revision: u64) -> Option<(Hashes, Duration)> {

@@ -67,7 +67,7 @@ pub use observer::{NoObserver, Observer};
 /// The types in an [`Observer`]'s news.
 pub use raft::{LogIndex, NodeId, Role, Term};
 pub use replica::error::StartError;
-pub use replica::failure::{FatalError, InstallError};
+pub use replica::failure::{Diverged, FatalError, InstallError};
 pub use replica::{
     apply_worker, directory, driver, exit, log_worker, marker, members, peers, recovery, requests, watch,
 };

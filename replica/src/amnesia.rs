@@ -164,7 +164,6 @@ impl Loss {
             | StartError::NoPeers { .. }
             | StartError::Removed { .. }
             | StartError::DamagedTooOften { .. }
-            | StartError::Diverged { .. }
             | StartError::Listen { .. }
             | StartError::Thread(_) => None,
         }
@@ -180,7 +179,6 @@ impl Loss {
             | FatalError::State(_)
             | FatalError::Install(_)
             | FatalError::Marker { .. }
-            | FatalError::Diverged { .. }
             | FatalError::Removed { .. }
             | FatalError::Panicked { .. } => None,
         }

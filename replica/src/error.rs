@@ -3,6 +3,7 @@
 
 use crate::amnesia::FIRST_START;
 use crate::exit::{CORRUPTION, ExitStatus, OTHER, TLS, UNSAFE, USAGE, log_is_damaged, store_is_damaged};
+use crate::failure::Diverged;
 use raft::{LogIndex, LogPosition, MembershipError};
 use std::io;
 use std::net::SocketAddr;
@@ -67,7 +68,7 @@ pub enum StartError {
     /// The data directory belongs to another node, or is in use.
     #[error(transparent)]
     DataDirectory(#[from] DirectoryError),
-    /// The data directory cannot be read or written.
+    /// The data directory cannot be read or written, or its state has [`Diverged`].
     #[error("cannot use the data directory {}: {source}", path.display())]
     Directory {
         /// The directory.
@@ -171,14 +172,6 @@ pub enum StartError {
     /// A thread cannot be started.
     #[error("cannot start a thread: {0}")]
     Thread(io::Error),
-    /// The node has stopped because a majority of the voters agreed on another state.
-    #[error(
-        "{finding}, so the node does not start; `raftkv repair` keeps its files and fetches a good state: see \"Nodes that hold different states\" in docs/operations.md"
-    )]
-    Diverged {
-        /// The result of the comparison.
-        finding: String,
-    },
 }
 
 impl StartError {
@@ -199,13 +192,13 @@ impl StartError {
                 | DirectoryError::NotCreated { .. }
                 | DirectoryError::ClusterName { .. } => OTHER,
             },
+            StartError::Directory { source, .. } if Diverged::is_cause_of(source) => CORRUPTION,
             StartError::Log(error) if log_is_damaged(error) => CORRUPTION,
             StartError::Store(error) if store_is_damaged(error) => CORRUPTION,
             StartError::Log(OpenError::UnknownVersion { .. } | OpenError::WrongGroup { .. }) => UNSAFE,
             StartError::Store(StoreError::State { source: StateError::UnknownFormat { .. }, .. }) => UNSAFE,
             StartError::LogMissing { .. }
             | StartError::Gap { .. }
-            | StartError::Diverged { .. }
             | StartError::LogBehindState { .. }
             | StartError::NeverStarted { .. }
             | StartError::DamagedTooOften { .. } => CORRUPTION,

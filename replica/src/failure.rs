@@ -5,7 +5,8 @@
 
 use crate::exit::{CORRUPTION, ExitStatus, OTHER, SUCCESS, UNSAFE, log_failure_is_damage, state_is_damaged};
 use raft::NodeId;
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 use storage::state::{StateError, StoreError};
 use storage::wal::LogError;
 
@@ -21,8 +22,8 @@ pub enum FatalError {
     /// A received snapshot could not be installed.
     #[error("a snapshot could not be installed, so the node stops: {0}; check the disk, then start the node again")]
     Install(#[source] InstallError),
-    /// A marker file could not be written or removed.
-    #[error("cannot change {}, so the node stops: {source}; check the disk, then start the node again", path.display())]
+    /// A marker file could not be written or removed, or it says that the node has [`Diverged`].
+    #[error("{}", of_marker(path, source))]
     Marker {
         /// The file.
         path: PathBuf,
@@ -36,14 +37,6 @@ pub enum FatalError {
     Removed {
         /// This node.
         node: NodeId,
-    },
-    /// A majority of the voters agrees on another state.
-    #[error(
-        "{finding}, so the node stops; `raftkv repair` keeps its files and fetches a good state: see \"Nodes that hold different states\" in docs/operations.md"
-    )]
-    Diverged {
-        /// The result of the comparison.
-        finding: String,
     },
     /// A thread panicked, because an invariant did not hold.
     #[error("the {thread} thread panicked, so the node stops; this is a bug, please report it with the lines above")]
@@ -61,7 +54,7 @@ impl FatalError {
             FatalError::Log(error) if log_failure_is_damage(error) => CORRUPTION,
             FatalError::State(error) if state_is_damaged(error) => CORRUPTION,
             FatalError::State(StateError::UnknownFormat { .. } | StateError::UnknownFeature { .. }) => UNSAFE,
-            FatalError::Diverged { .. } => CORRUPTION,
+            FatalError::Marker { source, .. } if Diverged::is_cause_of(source) => CORRUPTION,
             FatalError::Removed { .. } => SUCCESS,
             FatalError::Log(_)
             | FatalError::State(_)
@@ -69,6 +62,32 @@ impl FatalError {
             | FatalError::Marker { .. }
             | FatalError::Panicked { .. } => OTHER,
         }
+    }
+}
+
+fn of_marker(path: &Path, source: &io::Error) -> String {
+    if Diverged::is_cause_of(source) {
+        return format!("the node stops: {source}");
+    }
+    format!("cannot change {}, so the node stops: {source}; check the disk, then start the node again", path.display())
+}
+
+/// A majority of the voters agrees on another state. It travels inside an [`io::Error`], because a
+/// variant of its own would break the matches of programs that embed a node.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{finding}; `raftkv repair` keeps its files and fetches a good state: see \"Nodes that hold different states\" in docs/operations.md"
+)]
+pub struct Diverged {
+    /// The result of the comparison.
+    pub finding: String,
+}
+
+impl Diverged {
+    /// Whether `error` carries one.
+    #[must_use]
+    pub fn is_cause_of(error: &io::Error) -> bool {
+        error.get_ref().is_some_and(|cause| cause.is::<Diverged>())
     }
 }
 

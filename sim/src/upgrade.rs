@@ -74,7 +74,6 @@ impl World {
             FatalError::Install(_)
             | FatalError::Log(_)
             | FatalError::Marker { .. }
-            | FatalError::Diverged { .. }
             | FatalError::Removed { .. }
             | FatalError::Panicked { .. } => false,
         };
