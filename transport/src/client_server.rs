@@ -61,6 +61,12 @@ pub trait ClientService: Send + Sync + 'static {
     /// Returns the answer to a client's Hello: this node's identity and limits.
     fn hello(&self, client: &Identity) -> wire::HelloReply;
 
+    /// Whether this client is a node that was removed. It may then only ask for the status, from
+    /// which it learns that.
+    fn is_removed(&self, _client: &Identity) -> bool {
+        false
+    }
+
     /// Handles one request. Any thread may answer through the responder, at once or later.
     fn call(&self, client: &Identity, request: Request, responder: Responder);
 

@@ -65,6 +65,16 @@ struct ConnectionShared {
 }
 
 impl ConnectionShared {
+    fn is_removed(&self) -> bool {
+        self.listener.service.is_removed(&self.client)
+    }
+
+    /// The node may be passing on a request, whose client should try another member.
+    fn removed(&self) -> wire::Error {
+        let text = format!("{} was removed from the cluster, and its certificate is refused", self.client);
+        stream_error(ErrorCode::Unavailable, text)
+    }
+
     /// Takes off bytes of replies that no longer wait.
     fn forget_replies(&self, bytes: usize) {
         self.reply_bytes.fetch_sub(bytes, Ordering::Relaxed);
@@ -178,6 +188,7 @@ async fn serve_scan(shared: Arc<ConnectionShared>, send: SendStream, mut reader:
     let responder = ScanResponder { stream: AnswerStream::new(send, envelope.request, unread, vec![place]) };
     let Ok(Ok(frame)) = tokio::time::timeout(BODY_TIMEOUT, reader.body(envelope)).await else { return };
     match wire::ScanRequest::decode(frame.body) {
+        Ok(_) if shared.is_removed() => drop(responder.send_error(shared.removed()).await),
         Ok(request) => shared.listener.service.scan(&shared.client, request, responder),
         Err(cause) => {
             let text = format!("the scan does not decode: {cause}");
@@ -189,6 +200,9 @@ async fn serve_scan(shared: Arc<ConnectionShared>, send: SendStream, mut reader:
 
 async fn serve_watch(shared: Arc<ConnectionShared>, send: SendStream, mut reader: FrameReader, envelope: Envelope) {
     let Ok(Ok(frame)) = tokio::time::timeout(BODY_TIMEOUT, reader.body(envelope)).await else { return };
+    if shared.is_removed() {
+        return refuse_stream(send, envelope.request, shared.removed()).await;
+    }
     let places = (shared.watches.clone().try_acquire_owned(), shared.listener.watches.clone().try_acquire_owned());
     let refused = match (wire::WatchRequest::decode(frame.body), places) {
         (Ok(request), (Ok(own), Ok(of_all))) => {
@@ -343,6 +357,9 @@ fn dispatch(shared: &Arc<ConnectionShared>, frame: Frame, mut responder: Respond
         _ => (frame, None),
     };
     match Request::decode(frame) {
+        Ok(request) if shared.is_removed() && !matches!(request, Request::Status(_)) => {
+            responder.answer(Response::Error(shared.removed()));
+        }
         Ok(request) => {
             if request.is_write() {
                 responder.unanswered = Unanswered::Write;

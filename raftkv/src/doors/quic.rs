@@ -37,6 +37,13 @@ impl ClientService for QuicDoor {
         }
     }
 
+    fn is_removed(&self, client: &Identity) -> bool {
+        client.node_id().is_some_and(|id| {
+            let peers = &self.0.host().members.view().peers;
+            id <= peers.id_max && !peers.members.contains_key(&id)
+        })
+    }
+
     fn call(&self, client: &Identity, request: Request, responder: Responder) {
         request_times::call(self.service(), requester(client), request, QuicAnswer(responder));
     }

@@ -164,3 +164,18 @@ async fn a_colleague_logs_in_once_with_the_rights_of_that_name() {
     cluster.says(&format!("{login} --dir second"), 7, "used already");
     assert!(!cluster.path("second").exists());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_certificate_of_a_removed_node_is_refused() {
+    let cluster = Cluster::start(1).await;
+    cluster.sh("$(raftkv-cli member add n2 --token) --no-start; raftkv-cli member remove n2");
+    for command in ["put color red", "get color", "scan", "watch color"] {
+        cluster.says(
+            &format!("raftkv-cli {command} --timeout 2s --cert n2/node.crt --key n2/node.key"),
+            5,
+            "was removed",
+        );
+    }
+    let curl = "curl -fsS --cacert n2/ca.crt --cert n2/node.crt --key n2/node.key";
+    cluster.says(&format!("{curl} https://{}/v1/kv/color", cluster.endpoints()), 22, "401");
+}
