@@ -147,6 +147,7 @@ fn other_title(title: &[u8]) -> ReadError {
         [0x1f, 0x8b, ..] | [0x28, 0xb5, ..] | [0xfd, b'7', ..] => "it is compressed: unpack it first",
         // The first page of a bbolt database.
         [0, 0, .., 0xed, 0xda] => "it is etcd's: restore it there, then use `raftkv-cli import --from-etcd`",
+        _ if title.starts_with(b"-----BEGIN AGE") => "it is encrypted as text: use `age --decrypt` first",
         _ => "`raftkv-cli snapshot save` and `raftkv backup` write one",
     };
     ReadError::Foreign { hint }

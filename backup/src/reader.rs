@@ -22,6 +22,9 @@ impl Reader {
     /// # Errors
     /// When the header cannot be read, or the file is shorter than the header says.
     pub fn open(path: &Path, identity: Option<&Path>) -> Result<Reader, ReadError> {
+        if path.starts_with("s3:") {
+            return Err(io::Error::other("download it first, for instance with `aws s3 cp`").into());
+        }
         let file = File::open(path)?;
         let metadata = file.metadata()?;
         let mut input = encryption::decrypted(BufReader::new(file), identity)?;

@@ -111,11 +111,22 @@ impl AuthorityDirectory {
     /// # Errors
     /// When the files cannot be changed.
     pub fn finish_rotation(&mut self) -> Result<(), NodeDirectoryError> {
-        let hash = self.current.certificate().key().sha256();
-        self.write(&format!("retired-{}", hexadecimal(&hash[..4])), &self.current)?;
+        self.write(&retired_name(&self.current), &self.current)?;
         rename(&self.path, "next.key", "ca.key")?;
         *self = AuthorityDirectory::load(&self.path)?;
         Ok(())
+    }
+
+    /// Gives the new CA up, and keeps it under another name.
+    ///
+    /// # Errors
+    /// When the files cannot be changed.
+    pub fn abort_rotation(&mut self) -> Result<(), NodeDirectoryError> {
+        let Some(next) = self.next.take() else { return Ok(()) };
+        let name = retired_name(&next);
+        ["crt", "key"]
+            .iter()
+            .try_for_each(|kind| rename(&self.path, &format!("next.{kind}"), &format!("{name}.{kind}")))
     }
 
     fn write(&self, name: &str, authority: &Authority) -> Result<(), NodeDirectoryError> {
@@ -125,6 +136,10 @@ impl AuthorityDirectory {
         }
         Ok(())
     }
+}
+
+fn retired_name(authority: &Authority) -> String {
+    format!("retired-{}", hexadecimal(&authority.certificate().key().sha256()[..4]))
 }
 
 fn read(folder: &Path, certificate: &str, key: &str) -> Result<Authority, NodeDirectoryError> {

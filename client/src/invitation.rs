@@ -24,6 +24,9 @@ use transport::{AdminError, Algorithm, Certificate, EnrolError, Identity, Subjec
 
 /// The prefix of the keys.
 pub const KEYS: &str = ".raftkv/invitations/";
+/// Why no node joins between the two steps of a rotation: its certificates would be of the new CA.
+pub const NO_JOIN_DURING_ROTATION: &str = "no node can join by token while the CA is being replaced; first run \
+    `raftkv-cli cert rotate-ca --ca DIR --finish`, or add the member with --ca-dir";
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The key under which the store keeps an invitation.

@@ -280,6 +280,9 @@ impl From<Error> for Failure {
                 "raftkv-cli status, to see which nodes answer; --timeout 30s, to wait longer".to_owned()
             }
             Error::OutcomeUnknown { .. } => "raftkv-cli get KEY --meta, to see whether the write happened".to_owned(),
+            Error::Tls { ref cause, .. } if cause.contains("clock") || cause.contains("expired") => {
+                "date, on both machines; if they are right: raftkv-cli cert renew --ca DIR".to_owned()
+            }
             Error::Tls { .. } => {
                 ". DIR/env, or --ca, --cert and --key with files issued for this cluster's clients".to_owned()
             }

@@ -18,7 +18,7 @@ mod watchdog;
 
 use anyhow::Context;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use raftkv::exit::{ExitStatus, OTHER, TLS};
+use raftkv::exit::{CORRUPTION, ExitStatus, OTHER, TLS};
 use std::io::Write;
 use std::process::ExitCode;
 use tokio::runtime::Runtime;
@@ -38,7 +38,13 @@ impl<E: Into<anyhow::Error>> From<E> for Failure {
         } else if let Some(fatal) = error.downcast_ref::<raftkv::FatalError>() {
             fatal.exit_status()
         } else if let Some(refused) = error.downcast_ref::<client::Error>() {
-            let status = if refused.is_permission() { TLS } else { OTHER };
+            let status = if refused.is_permission() {
+                TLS
+            } else if matches!(refused, client::Error::Corrupt { .. }) {
+                CORRUPTION
+            } else {
+                OTHER
+            };
             return Failure::new(status, anyhow::anyhow!("{} (endpoint {})", with_causes(&error), refused.endpoint()));
         } else {
             OTHER

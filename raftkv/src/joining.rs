@@ -6,7 +6,7 @@
 
 use crate::admin::{Admin, blocking, host_of, is_voter, no_issuer};
 use bytes::Bytes;
-use client::invitation::{InvitationRow, InvitedMember, key_of};
+use client::invitation::{InvitationRow, InvitedMember, NO_JOIN_DURING_ROTATION, key_of};
 use client::notation::{hexadecimal, unix_seconds};
 use client::{Delete, Get, Put};
 use prost::Message;
@@ -51,6 +51,9 @@ pub(crate) async fn enrol(admin: Arc<Admin>, request: EnrolRequest) -> Result<By
     let api_key;
     let mut reply = EnrolReply { authorities: in_use.trusted_pem(), ..EnrolReply::default() };
     if let Some(member) = invitation.row.member.clone() {
+        if in_use.is_rotating() {
+            return Err(error(ErrorCode::Permission, NO_JOIN_DURING_ROTATION));
+        }
         api_key = PublicKey::from_der(&request.api_key).map_err(invalid)?;
         let is_first = invitation.bind(&[&key, &api_key])?;
         let (id, client_address) =

@@ -45,8 +45,8 @@ impl Marker {
     pub fn write(&self, text: &str) -> io::Result<()> {
         let temporary = format!("{}.tmp", self.name);
         let file = self.disk.create(&temporary)?;
-        file.write_at(&mut [IoSlice::new(text.as_bytes())], 0)?;
-        file.sync()?;
+        let written = file.write_at(&mut [IoSlice::new(text.as_bytes())], 0).and_then(|()| file.sync());
+        written.inspect_err(|_| drop(self.disk.remove(&temporary)))?;
         self.disk.rename(&temporary, self.name)?;
         self.disk.sync_directory()
     }

@@ -304,7 +304,7 @@ fn authority_cluster(certificate: &Certificate, key: &PrivateKey) -> Result<Clus
 #[derive(Debug, thiserror::Error)]
 pub enum PkiError {
     /// The authority's key is not a private key in PEM.
-    #[error("the authority's key is not a PKCS#8 private key in PEM")]
+    #[error("the authority's key is not a PKCS#8 private key in PEM; if it is encrypted, decrypt it first")]
     AuthorityKey,
     /// The authority's certificate is not a raftkv authority's in PEM.
     #[error("the authority's certificate is not a raftkv certificate authority in PEM")]

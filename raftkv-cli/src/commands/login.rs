@@ -62,6 +62,9 @@ pub(crate) async fn run(arguments: LoginArguments, globals: &Globals) -> Result<
         if !is_resumed {
             let _removed = fs::remove_file(&new_key).and_then(|()| fs::remove_dir(&dir));
         }
+        if matches!(error, client::Error::Tls { .. }) {
+            return Failure::from(error).with_next("check this machine's clock; if it is right, ask for a new token");
+        }
         Failure::from(error)
             .with_next(format!("as an administrator: raftkv-cli token create {} --login", invitation.name))
     })?;

@@ -98,8 +98,8 @@ pub(super) async fn invite(
             return error.into();
         }
         Failure::from(error).with_next(
-            "--ca-dir, with `member add` or `user certificate`. A cluster of the first release gets issuers with: \
-             raftkv-cli cert rotate-ca --ca DIR",
+            "--ca-dir, with `member add` or `user certificate`. The nodes get issuers with `raftkv-cli cert renew --ca DIR`, \
+             or if version 0.1.0 made the CA, with `cert rotate-ca`",
         )
     })?;
     let (command, expires) = (command(&invitation), date(unix_seconds(SystemTime::now() + ttl)));

@@ -68,6 +68,22 @@ impl InUse {
         self.node.as_ref().map_or(LEAF_VALIDITY, Certificate::lifetime)
     }
 
+    /// The same, unless the end of the CA has cut it short.
+    pub(super) fn chosen_lifetime(&self) -> Option<Duration> {
+        let (node, authority) = self.node.as_ref().zip(self.authority.as_ref())?;
+        (node.validity().until != authority.validity().until).then(|| node.lifetime())
+    }
+
+    /// Whether the node is between the two steps of a rotation. Issuers are of the new CA then,
+    /// which some clients do not trust yet.
+    pub(crate) fn is_rotating(&self) -> bool {
+        self.authority.as_ref().is_some_and(|own| {
+            let newest =
+                self.credentials.authorities().into_iter().rfind(|it| it.signer_cluster() == own.signer_cluster());
+            newest.is_some_and(|newest| newest.key() != own.key())
+        })
+    }
+
     pub(super) fn allows_issuers(&self) -> bool {
         self.credentials.authorities().iter().any(Certificate::allows_issuers)
     }

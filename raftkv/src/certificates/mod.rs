@@ -45,6 +45,8 @@ pub(crate) struct Certificates {
     in_use: Mutex<Arc<InUse>>,
     /// The last attempt to reach a member with an issuer has failed.
     lacks_signer: AtomicBool,
+    /// Why the files are not in use.
+    unusable: Mutex<Option<String>>,
     nonce: Mutex<[u8; 16]>,
     /// Held during every change. Has the keys that an order has asked for.
     changing: Mutex<Option<NewKeys>>,
@@ -75,6 +77,7 @@ impl Certificates {
             https: in_use.https.clone().map(watch::Sender::new),
             in_use: Mutex::new(Arc::new(in_use)),
             lacks_signer: AtomicBool::new(false),
+            unusable: Mutex::default(),
             nonce: Mutex::new(rand::random()),
             changing: Mutex::default(),
         })
@@ -101,7 +104,10 @@ impl Certificates {
             node: self.credentials.identity().node_id().expect("checked when they were loaded").0,
             now: unix_seconds(SystemTime::now()),
             authorities: in_use.trusted_pem(),
-            certificates: in_use.describe(renews),
+            certificates: in_use.describe(renews && !in_use.is_rotating()),
+            lifetime: in_use.chosen_lifetime().map(|lifetime| lifetime.as_secs()),
+            rotating: in_use.is_rotating(),
+            unusable: lock(&self.unusable).clone(),
             nonce: lock(&self.nonce).to_vec().into(),
         }
     }

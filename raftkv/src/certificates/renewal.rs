@@ -3,7 +3,7 @@
 
 use super::files::{Part, Texts};
 use super::in_use::InUse;
-use super::{Certificates, NewKeys};
+use super::{Certificates, NewKeys, lock};
 use crate::admin::{Admin, blocking};
 use anyhow::{Context, ensure};
 use client::notation::{expiry, unix_seconds};
@@ -32,7 +32,9 @@ pub(crate) async fn keep_renewed(admin: Arc<Admin>) {
         warnings.of_expiry(certificates);
         tokio::time::sleep(INTERVAL).await;
         let reloading = certificates.clone();
-        if let Err(error) = blocking(move || reloading.reload()).await {
+        let unusable = blocking(move || reloading.reload()).await.err().map(|error| error.to_string());
+        lock(&certificates.unusable).clone_from(&unusable);
+        if let Some(error) = unusable {
             warnings.log(format!("the certificates in use stay, and the node would not start again: {error}"));
         }
         if Instant::now() < retry_at {
@@ -61,6 +63,8 @@ async fn renew(admin: &Admin) -> anyhow::Result<()> {
     let parts = if in_use.issuer.is_none() && place.is_voter {
         let wire::Issuer { certificate, key } = ask_voters(admin, Kind::Issuer(wire::Empty {})).await?;
         Texts::from([(Part::Issuer, vec![certificate, key])])
+    } else if in_use.is_rotating() {
+        return Ok(());
     } else if in_use.is_due() || in_use.api_hosts().is_some_and(|hosts| !hosts.contains(&place.host)) {
         new_leaves(admin, &in_use).await?
     } else {

@@ -64,6 +64,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let node = NodeArguments { dir: Some(dir.clone()), config: None, data_dir: None };
     let own = node.load()?.own_member().clone();
     tell(&format!("{} is member {} of cluster {}, at {}.", own.name, own.id, invitation.cluster, own.client));
+    if arguments.address.as_ref().is_some_and(|given| format!("{}:{}", given.host, given.port) != own.client) {
+        tell("warning: the token or an earlier attempt has set that address; to change it: raftkv-cli member update");
+    }
     if dir == Path::new(PACKAGED) {
         tell("Start it: systemctl enable --now raftkv");
     } else if arguments.no_start {

@@ -68,6 +68,21 @@ pub(super) fn data_dir(config: &Config) -> Result<&Path, Failure> {
     Err(Failure::new(USAGE, anyhow!("there is no data directory {}; {advice}", path.display())))
 }
 
+/// Refuses to begin work that would stop halfway for lack of room.
+pub(super) fn require_room(config: &Config, bytes: u64) -> Result<(), Failure> {
+    let path = data_dir(config)?;
+    let free = rustix::fs::statvfs(path).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+    if free >= bytes {
+        return Ok(());
+    }
+    Err(anyhow!(
+        "the disk of {} is too full: this needs {} MiB, and {} are free; nothing was changed; make room, and run it again",
+        path.display(),
+        bytes.div_ceil(1 << 20),
+        free >> 20
+    ))?
+}
+
 /// If root runs this command, runs it again as the owner of the data directory. Otherwise the node
 /// could not use the new files.
 pub(super) fn become_owner(config: &Config) -> Result<(), Failure> {

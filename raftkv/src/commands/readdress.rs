@@ -49,8 +49,15 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let text = edited(&std::fs::read_to_string(&path)?, &config, &moves)?;
     Config::parse(&text, &path).map_err(|cause| Failure::new(USAGE, anyhow!("nothing was changed: {cause}")))?;
     let again = |path: &Path| format!("cannot write to {}; once that is mended, run this again", path.display());
-    client::atomic_file::replace(&path, &text).with_context(|| again(&path))?;
-    note(data, &moves).with_context(|| again(data))?;
+    let note = MovesNote::new(Arc::new(RealDisk::create(data)?));
+    let earlier = note.read()?;
+    let kept = earlier.iter().filter(|old| moves.iter().all(|new| new.name != old.name));
+    write_note(&note, data, &kept.chain(&moves).cloned().collect::<Vec<_>>()).with_context(|| again(data))?;
+    if let Err(cause) = client::atomic_file::replace(&path, &text) {
+        // If this fails too, the next attempt still mends both.
+        let _undone = write_note(&note, data, &earlier);
+        return Err(cause).context(again(&path))?;
+    }
     for Move { name, to, .. } in &moves {
         let remark = if strangers.contains(&&**name) {
             " (not known here: check the name, unless it joined lately)"
@@ -135,10 +142,8 @@ fn set(item: &mut Item, text: &str) {
     *item = value.into();
 }
 
-fn note(data: &Path, moves: &[Move]) -> std::io::Result<()> {
-    let note = MovesNote::new(Arc::new(RealDisk::create(data)?));
-    let earlier = note.read()?.into_iter().filter(|old| moves.iter().all(|new| new.name != old.name));
-    note.write(&earlier.chain(moves.iter().cloned()).collect::<Vec<_>>())?;
+fn write_note(note: &MovesNote, data: &Path, moves: &[Move]) -> std::io::Result<()> {
+    note.write(moves)?;
     // Changing the configuration may take root.
     std::os::unix::fs::chown(
         data.join(moves::FILE_NAME),

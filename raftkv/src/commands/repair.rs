@@ -4,7 +4,7 @@
 use super::node::{self, NodeArguments, Stopped, become_owner};
 use super::{Failure, runtime, tell};
 use anyhow::anyhow;
-use client::MemberStatus;
+use client::{MemberStatus, Status};
 use raftkv::amnesia::{DamageNote, Loss, RepairMarker};
 use raftkv::config::Config;
 use raftkv::directory::MemberDirectory;
@@ -36,10 +36,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let config = arguments.node.load()?;
     become_owner(&config)?;
     let (stopped, runtime) = (Stopped::lock(&config)?, runtime()?);
-    let commit = runtime.block_on(commit_of_others(&config, arguments.from.clone()))?;
+    let Status { commit, state_bytes, .. } = runtime.block_on(best_of_others(&config, arguments.from.clone()))?;
     let diverged = Marker::diverged(stopped.disk.clone());
     // Otherwise an interrupted repair goes on.
     if diverged.read()?.is_some() || !RepairMarker::new(stopped.disk.clone()).path().exists() {
+        // The old files stay, and a new log begins with two segments.
+        node::require_room(&config, state_bytes + (2 * config.storage.log_segment_mib) * (1 << 20))?;
         let noted = DamageNote::new(stopped.disk.clone()).write(Loss::LogAndState).and_then(|()| diverged.remove());
         noted.map_err(|cause| anyhow!("cannot write to {}: {cause}; try again", config.node.data_dir.display()))?;
     }
@@ -47,12 +49,14 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     tell("Fetching the state from the other members. If this is interrupted, run it again or start the node.");
     let NodeStatus { name, revision, .. } = runtime.block_on(run_until_repaired(config.clone(), commit))?;
     let data = config.node.data_dir.display();
-    tell(&format!("{name} is repaired, at revision {revision}. Start it. Its old files are in {data}/damaged-N."));
+    tell(&format!(
+        "{name} is repaired, at revision {revision}. Start it. Its old files are kept: ls -d {data}/damaged-*"
+    ));
     Ok(())
 }
 
-/// Returns the others' commit index, if they are a majority without this node.
-async fn commit_of_others(config: &Config, given: Option<String>) -> Result<u64, Failure> {
+/// Returns the status of the most advanced of the others, if they are a majority without this node.
+async fn best_of_others(config: &Config, given: Option<String>) -> Result<Status, Failure> {
     let founding = MemberDirectory::founding(config);
     let state = StateStore::open_read_only(&config.node.data_dir.join("state"), &RocksOptions::SMALL);
     let flushed = state.map(|state| MemberDirectory::of(state.membership(), &founding).members).unwrap_or_default();
@@ -66,7 +70,7 @@ async fn commit_of_others(config: &Config, given: Option<String>) -> Result<u64,
     } else if !lines.iter().filter_map(|line| line.member.as_ref()).any(|member| member.id == config.node.id) {
         "this node is no member any more; add its machine anew with `raftkv-cli member add`"
     } else {
-        return Ok(whole.iter().map(|status| status.commit).max().unwrap_or(0));
+        return Ok(whole.into_iter().max_by_key(|status| status.commit).expect("they are a majority").clone());
     };
     Err(Failure::new(UNSAFE, anyhow!("{refusal}; nothing was changed")))
 }

@@ -11,7 +11,7 @@ use backup::{ReadError, Reader};
 use raft::{HardState, LogPosition, Membership, NodeId};
 use raftkv::StartError;
 use raftkv::config::ClusterConfig;
-use raftkv::exit::{CORRUPTION, OTHER, USAGE};
+use raftkv::exit::{CORRUPTION, OTHER, UNSAFE, USAGE};
 use raftkv::provision::ClusterSettings;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -27,6 +27,10 @@ const UNPACKED: &str = "state.tmp";
 const FIRST_SEGMENT_BYTES: u64 = 1 << 20;
 /// A backup from further in the future points to a wrong clock.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(24 * 3600);
+/// So does an older one.
+const AGE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+/// Names the backup and the nodes. It tells a repeated command from another one.
+const RECORD: &str = "restored.txt";
 
 #[derive(clap::Args)]
 #[command(after_help = "Example:
@@ -37,6 +41,9 @@ pub(crate) struct Arguments {
     /// For an encrypted file: the file with its secret key, from age-keygen
     #[arg(long, value_name = "FILE")]
     identity: Option<PathBuf>,
+    /// Restore although by this machine's clock the backup is over a year old, or from the future
+    #[arg(long)]
+    trust_clock: bool,
     #[command(flatten)]
     founding: FoundingArguments,
     #[command(flatten)]
@@ -56,7 +63,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let (file, FoundingArguments { dir: out, nodes, .. }) = (&arguments.file, &arguments.founding);
     let reader = Reader::open(file, arguments.identity.as_deref()).map_err(|cause| unreadable(file, &cause))?;
     let contents = reader.header().contents.clone();
-    check_clock(&contents.created);
+    if !arguments.trust_clock {
+        check_clock(&contents.created)?;
+    }
     let mut founding = arguments.founding.founding(ClusterSettings::default());
     let cluster = founding.cluster.id.clone();
     if cluster == contents.cluster {
@@ -67,12 +76,15 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     }
     let settings = serde_json::from_value(contents.settings).context("the backup has settings of a newer raftkv")?;
     founding.cluster = ClusterConfig { id: cluster.clone(), ..settings };
-    if NewDirectory::clean_up(out).with_context(|| format!("cannot use {}", out.display()))? {
-        tell(&format!(
-            "An interrupted command had written everything. Its cluster is in {} now.\n\
- If it had another backup or other nodes, delete that directory and restore again.",
-            out.display()
-        ));
+    let members: String = nodes.iter().map(|it| format!(" {}={}:{}", it.name, it.host, it.port)).collect();
+    let record = format!(
+        "Revision {} of cluster {}, taken {}, for{members}\n",
+        contents.revision, contents.cluster, contents.created
+    );
+    if NewDirectory::clean_up(out).with_context(|| format!("cannot use {}", out.display()))?
+        && fs::read_to_string(out.join(RECORD)).is_ok_and(|found| found == record)
+    {
+        tell(&format!("The interrupted restore had written everything. Its cluster is in {} now.", out.display()));
         return Ok(());
     }
     let directory = founding.begin(out, nodes).map_err(|error| Failure::new(USAGE, error))?;
@@ -91,7 +103,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             .context("nothing was restored; it needs room for the backup once for each node, and once more")?;
     }
     fs::remove_dir_all(&unpacked)?;
-    directory.finish().with_context(|| format!("cannot create {}", out.display()))?;
+    let noted = client::atomic_file::replace(&directory.unfinished().join(RECORD), &record);
+    noted.and_then(|()| directory.finish()).with_context(|| format!("cannot create {}", out.display()))?;
     drop(bar);
 
     tell(&format!(
@@ -106,13 +119,18 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// With a clock that is behind, the new certificates could have expired already.
-fn check_clock(created: &str) {
-    if humantime::parse_rfc3339(created).is_ok_and(|created| created > SystemTime::now() + CLOCK_SKEW_MAX) {
-        tell(&format!(
-            "warning: the backup was taken {created}, which is in this machine's future. If this clock is wrong, so are the new certificates: set it, and restore again."
-        ));
+/// With a wrong clock, no other machine would accept the new certificates.
+fn check_clock(created: &str) -> Result<(), Failure> {
+    let now = SystemTime::now();
+    if humantime::parse_rfc3339(created).is_ok_and(|created| created > now + CLOCK_SKEW_MAX || now > created + AGE_MAX)
+    {
+        let now = humantime::format_rfc3339_seconds(now);
+        let cause = anyhow!(
+            "the backup was taken {created}, and this machine's clock says {now}; set the clock, or give --trust-clock if it is right"
+        );
+        return Err(Failure::new(UNSAFE, cause));
     }
+    Ok(())
 }
 
 fn prepare(unpacked: &Path, cluster: &str, arguments: &Arguments) -> Result<Prepared, StateError> {

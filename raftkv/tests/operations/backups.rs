@@ -151,6 +151,10 @@ async fn a_restore_can_be_repeated_after_a_fault_at_any_step() {
         cluster.sh(&format!("{fault} {0} || {0}", restore(dir)));
         assert_eq!(result(dir), whole, "{fault}");
     });
+    // Killed at its very end, and followed by the restore of another backup.
+    cluster
+        .sh("mkdir whole/UNFINISHED.tmp; touch $_/COMPLETE.tmp; raftkv-cli put color red; raftkv-cli snapshot save b");
+    cluster.says(&restore("whole"), 2, "not empty");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -167,7 +171,8 @@ async fn old_backups_go_only_after_a_good_new_one() {
     cluster.sh(&format!("strace -o /dev/null -e inject=fsync:signal=KILL {backup} 1 || true"));
     cluster.says(&format!("strace -o /dev/null -e inject=fsync:error=ENOSPC {backup} 1"), 1, "none was removed");
     crate::divergence::flip_bit_on_disk(&cluster.nodes[0]);
-    cluster.says(&format!("{backup} 1"), 1, "error");
+    // The node may stop before its answer leaves.
+    cluster.sh(&format!("! {backup} 1"));
     assert_eq!(cluster.nodes[0].wait().code(), Some(9));
     assert_eq!(cluster.sh(list), kept);
 

@@ -87,10 +87,16 @@ async fn all_certificates_and_then_the_ca_are_replaced_under_load() {
         cluster
             .sh(&format!("for again in 1 2; do raftkv-cli cert rotate-ca --ca out/ca --algorithm {algorithm}; done"));
         cluster.sh(&format!("{0}; raftkv-cli cert renew --ca out/ca --dir app; {0}", as_user("app")));
-        // This node has the new algorithm among nodes with the old one.
-        cluster.grow(joiner).await;
+        // As after half of the second step: one node with the new algorithm among the others.
+        cluster.nodes[0].stop();
+        let early = authority(&cluster, "ca/next").issue_node(raft::NodeId(1), Validity::lasting(730 * DAY)).unwrap();
+        fs::write(cluster.path("out/n1/node.crt"), early.certificate_pem).unwrap();
+        fs::write(cluster.path("out/n1/node.key"), early.key_pem).unwrap();
+        cluster.nodes[0].start();
+        cluster.agreed_leader().await;
         cluster.sh(&format!("raftkv-cli cert rotate-ca --ca out/ca --finish; {}", as_user("app")));
         assert!(keys(&cluster).iter().all(|key| key.kind() == Some(algorithm)));
+        cluster.grow(joiner).await;
         cluster.sh("cat out/ca/ca.crt >>forgotten/ca.crt");
         cluster.says(&as_user("forgotten"), 7, "does not accept our certificate");
         // Clients that run have to connect again, with the files as they are now.
@@ -143,6 +149,7 @@ async fn a_node_keeps_its_certificates_when_new_ones_are_bad_or_cannot_be_stored
     let files = cluster.sh("cksum out/n1/*.*");
     cluster.sh("cp out/n1/node.key own.key; cp out/n1/api.key out/n1/node.key");
     cluster.until("grep 'does not belong to the certificate' out/n1/log").await;
+    cluster.says("raftkv-cli health", 7, "it would not start again");
     cluster.says("raftkv-cli cert renew --ca out/ca --dir out/n1", 7, "does not belong");
     cluster.sh("raftkv-cli put color green; cp own.key out/n1/node.key; mkdir out/n1/data/certificates.json");
     cluster.says("raftkv-cli cert renew --ca out/ca", 5, "cannot write");
@@ -178,7 +185,11 @@ async fn a_clock_that_is_years_off_changes_nothing() {
         format!("env LD_PRELOAD=$(faketime now printenv LD_PRELOAD) FAKETIME={offset} DONT_FAKE_MONOTONIC=1")
     };
     let (files, join) = (cluster.sh("cksum out/*/*.*"), cluster.sh("raftkv-cli member add n4 --token"));
+    cluster.sh("raftkv-cli snapshot save b");
+    let restore = "raftkv restore b --dir new --node n1=127.0.0.1";
     for offset in ["+5y", "-5y"] {
+        cluster.says(&format!("{} raftkv-cli cert renew --ca out/ca --dir out/n1", at(offset)), 8, "clock");
+        cluster.says(&format!("{} {restore}", at(offset)), 8, "clock");
         cluster.says(&format!("{} raftkv-cli cert renew --ca out/ca", at(offset)), 7, "clock");
         cluster.says(&format!("{} {join}", at(offset)), 7, "clock");
     }
@@ -188,6 +199,10 @@ async fn a_clock_that_is_years_off_changes_nothing() {
     cluster.until("grep 'no other member confirms the time' ahead.log").await;
     assert_eq!(cluster.sh("cksum out/*/*.*"), files);
     cluster.sh(&format!("{join} --no-start"));
+    cluster.sh(&format!(
+        "{0} {restore} --trust-clock; {0} raftkv-cli cert renew --ca out/ca --dir n4 --trust-clock",
+        at("+5y")
+    ));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -199,4 +214,26 @@ async fn old_copies_neither_derail_a_rotation_nor_bring_an_old_issuer_back() {
     cluster.sh("raftkv-cli put color green; raftkv-cli cert rotate-ca --ca out/ca --finish");
     cluster.says("raftkv-cli cert renew --ca out/ca --dir old", 0, "node.crt is of a retired CA");
     cluster.sh("cmp issuer.crt old/issuer.crt");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_clients_work_throughout_a_rotation_that_is_begun_anew_and_given_up() {
+    let mut cluster = Cluster::provision_with(1, &["--valid-for", "90d"]);
+    cluster.start_all().await;
+    let join = cluster.sh("cp -r out/ca lost; cp -r out/admin old; raftkv-cli member add n2 --token");
+    let old = "raftkv-cli put color green --ca old/ca.crt --cert old/client.crt --key old/client.key";
+    cluster.sh("cp -r old own; RAFTKV_CA=own/ca.crt raftkv-cli cert rotate-ca --ca lost --cert own/client.crt --key own/client.key");
+    cluster.says("raftkv-cli cert rotate-ca --ca out/ca --force --algorithm ml-dsa-65", 0, "--abort");
+    cluster.says("raftkv-cli health", 0, "the CA is being replaced");
+    cluster.says(&format!("{join} --no-start"), 7, "while the CA is being replaced");
+    cluster.says("raftkv-cli member add n3 --token", 8, "--ca-dir");
+    end_at(&cluster, "n1/api.crt", SystemTime::now() + 20 * DAY);
+    cluster.until("grep 'api.* expires in 19 days' out/n1/log").await;
+    cluster.sh(old);
+    cluster.sh(&format!(
+        "raftkv-cli cert rotate-ca --ca out/ca --abort; {old}; {}; {join} --no-start",
+        https(&cluster.nodes[0])
+    ));
+    cluster.sh("cmp old/ca.crt out/n1/ca.crt");
+    assert_eq!(certificate(&cluster.path("out/n1/node.crt")).lifetime(), 90 * DAY);
 }

@@ -118,3 +118,31 @@ async fn a_recovery_is_all_or_nothing_and_can_be_repeated_after_a_fault_at_any_s
     cluster.adopt("n1");
     assert_eq!(cluster.sh("raftkv-cli get color"), "green");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_on_a_full_disk_change_nothing() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.nodes[0].stop();
+    let script = r#"mount -t tmpfs -o size=200m tmpfs full; cp -r out/n1/data/* full; cat /dev/zero >full/zeros 2>&-
+        files() { find full out/n1/*.toml -type f ! -name LOCK -exec cksum {} + | sort; }
+        before=$(files); raftkv "$@" --dir out/n1 --data-dir full; code=$?
+        [ "$before" = "$(files)" ] && exit $code; exit 99"#;
+    std::fs::write(cluster.path("on-full-disk"), script).unwrap();
+    for (command, words) in [
+        ("repair", "too full"),
+        ("recover --yes --force", "too full"),
+        ("readdress --node n1=127.0.0.9", "No space left"),
+    ] {
+        cluster.says(&format!("mkdir -p full; unshare --map-root-user --mount bash on-full-disk {command}"), 1, words);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_names_two_survivors_that_were_both_recovered() {
+    let mut cluster = Cluster::start(2).await;
+    cluster.settled().await;
+    cluster.nodes.iter_mut().for_each(|node| node.kill());
+    cluster.sh("raftkv recover --dir out/n1 --yes; raftkv recover --dir out/n2 --yes");
+    cluster.nodes.iter_mut().for_each(|node| node.start());
+    cluster.until("{ raftkv-cli status 2>&1 || true; } | grep 'each lead a cluster of their own'").await;
+}

@@ -12,13 +12,31 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 const NAMES: [&str; 4] = ["node.crt", "api.crt", "issuer.crt", "client.crt"];
+/// A certificate that ended longer ago points to a wrong clock.
+const EXPIRED_FOR_MAX: Duration = Duration::from_secs(180 * 86_400);
 
 /// Renews the certificates of a node or a client, and its `ca.crt`.
-pub(super) fn renew_directory(ca: &AuthorityDirectory, dir: &Path, lifetime: Duration) -> Result<(), Failure> {
+pub(super) fn renew_directory(
+    ca: &AuthorityDirectory,
+    dir: &Path,
+    lifetime: Option<Duration>,
+    trusts_clock: bool,
+) -> Result<(), Failure> {
     let paths = NAMES.map(|name| dir.join(name));
     let mut renewed = Vec::new();
     for path in paths.iter().filter(|path| path.exists()) {
         match Renewed::of(ca, path, &path.with_extension("key"), lifetime)? {
+            Some(new) if !trusts_clock && is_far_from_now(new.before) => {
+                let [from, until, now] =
+                    [new.before.from, new.before.until, SystemTime::now()].map(|it| date(unix_seconds(it)));
+                let cause = format!(
+                    "{} is valid from {from} until {until}, and this machine's clock says {now}",
+                    path.display()
+                );
+                return Err(
+                    Failure::new(Code::Unsafe, cause).with_next("set the clock; or --trust-clock, if it is right")
+                );
+            }
             Some(new) => renewed.push(new),
             None => tell(&format!("{} is not from this CA, and stays", path.display())),
         }
@@ -50,18 +68,29 @@ pub(super) fn update_own_trust(ca: &AuthorityDirectory, globals: &Globals) -> Re
 
 fn own(ca: &AuthorityDirectory, globals: &Globals) -> Result<Option<Renewed>, Failure> {
     let Some(path) = globals.cert.as_ref().filter(|path| path.is_file()) else { return Ok(None) };
-    Renewed::of(ca, path, globals.key.as_ref().unwrap_or(path), LEAF_VALIDITY)
+    Renewed::of(ca, path, globals.key.as_ref().unwrap_or(path), None)
+}
+
+/// Without a node to ask, the old dates are the only check of the clock.
+fn is_far_from_now(Validity { from, until }: Validity) -> bool {
+    !(from..until + EXPIRED_FOR_MAX).contains(&SystemTime::now())
 }
 
 /// The new contents of a file.
 struct Renewed {
     path: PathBuf,
     pem: String,
+    before: Validity,
 }
 
 impl Renewed {
     /// `None` if the CA has not issued it: somebody could hand in any name.
-    fn of(ca: &AuthorityDirectory, path: &Path, key: &Path, lifetime: Duration) -> Result<Option<Renewed>, Failure> {
+    fn of(
+        ca: &AuthorityDirectory,
+        path: &Path,
+        key: &Path,
+        lifetime: Option<Duration>,
+    ) -> Result<Option<Renewed>, Failure> {
         let text = read(path)?;
         let chain = Certificate::all(&text);
         let Some(holder) = chain.first().and_then(Certificate::holder).filter(|_| ca.has_issued(&chain)) else {
@@ -80,16 +109,22 @@ impl Renewed {
             let cause = format!("{} does not belong to the certificate {}", key.display(), path.display());
             return Err(Failure::new(Code::Permission, cause).with_next("the pair that was issued together"));
         }
-        if SystemTime::now() < signer.certificate().validity().from {
-            return Err(Failure::new(Code::Unsafe, "by this machine's clock the CA does not exist yet")
-                .with_next("set the clock"));
+        let (before, Validity { from, until }) = (chain[0].validity(), signer.certificate().validity());
+        if !(from..until).contains(&SystemTime::now()) {
+            return Err(Failure::new(
+                Code::Unsafe,
+                "by this machine's clock the CA does not exist yet, or has expired",
+            )
+            .with_next("set the clock; or raftkv-cli cert rotate-ca --ca DIR"));
         }
-        let lifetime = if matches!(holder, Holder::Client(_)) { LEAF_VALIDITY } else { lifetime };
+        let is_cut_short = chain.get(1).is_some_and(|issuer| issuer.validity().until == before.until);
+        let lifetime = lifetime.or((!is_cut_short).then(|| chain[0].lifetime()));
+        let lifetime = lifetime.filter(|_| !matches!(holder, Holder::Client(_))).unwrap_or(LEAF_VALIDITY);
         let pem = signer.certify(&holder, chain[0].key(), Validity::lasting(lifetime));
         let pem = pem.map_err(|cause| Failure::other(format!("{}: {cause}", path.display())))?;
         // The file may hold the key too.
         let pem = pem + PrivateKey::from_pem(&text).as_ref().map_or("", PrivateKey::pem);
-        Ok(Some(Renewed { path: path.to_owned(), pem }))
+        Ok(Some(Renewed { path: path.to_owned(), pem, before }))
     }
 
     fn write(&self) -> Result<(), Failure> {

@@ -4,7 +4,6 @@ mod files;
 mod nodes;
 mod rotate;
 
-use super::member::unwritten;
 use crate::arguments::Globals;
 use crate::failure::Failure;
 use crate::output::{Format, Output, table, tell, write_table};
@@ -42,6 +41,9 @@ pub(crate) struct RenewArguments {
     /// start. Their keys stay, and need not be there
     #[arg(long = "dir", value_name = "DIR")]
     dirs: Vec<PathBuf>,
+    /// Renew these files although their dates suggest that this machine's clock is wrong
+    #[arg(long, requires = "dirs")]
+    trust_clock: bool,
 }
 
 /// Options of the commands that use the CA's key.
@@ -50,9 +52,9 @@ struct SigningArguments {
     /// The directory with ca.crt and ca.key, which `raftkv init` wrote; --ca DIR is the same
     #[arg(long, value_name = "DIR")]
     ca_dir: Option<PathBuf>,
-    /// The lifetime of the nodes' certificates
-    #[arg(long, value_name = "DURATION", default_value = "730d", value_parser = lifetime)]
-    valid_for: Duration,
+    /// The lifetime of the nodes' certificates [default: as before]
+    #[arg(long, value_name = "DURATION", value_parser = lifetime)]
+    valid_for: Option<Duration>,
 }
 
 impl SigningArguments {
@@ -67,6 +69,11 @@ impl SigningArguments {
     }
 }
 
+fn unwritten(error: client::NodeDirectoryError) -> Failure {
+    super::member::unwritten(error)
+        .with_next("--ca DIR, with ca.crt and ca.key as `raftkv init` wrote them, on a disk with room")
+}
+
 /// The settings are not complete yet, because `--ca` may mean a directory here.
 pub(crate) async fn run(command: CertCommand, globals: &Globals) -> Result<(), Failure> {
     match command {
@@ -79,9 +86,13 @@ pub(crate) async fn run(command: CertCommand, globals: &Globals) -> Result<(), F
 async fn renew(arguments: &RenewArguments, globals: &Globals) -> Result<(), Failure> {
     let ((ca, globals), lifetime) = (arguments.signing.load(globals)?, arguments.signing.valid_for);
     if !arguments.dirs.is_empty() {
-        return arguments.dirs.iter().try_for_each(|dir| files::renew_directory(&ca, dir, lifetime));
+        return arguments
+            .dirs
+            .iter()
+            .try_for_each(|dir| files::renew_directory(&ca, dir, lifetime, arguments.trust_clock));
     }
     let nodes = Nodes::find(&ca.trusted_pem(), ca.current(), &globals).await?;
+    let lifetime = nodes.lifetime(lifetime).await;
     // During a rotation the issuers are those of the new CA.
     let renewal =
         Renewal { authority: ca.current(), trusted: None, leaves: Some(lifetime), issuer: ca.next().is_none() };

@@ -4,7 +4,7 @@ use crate::arguments::Globals;
 use crate::connect;
 use crate::failure::{Code, Failure};
 use crate::output::tell;
-use client::renewal::{Authority, Certificate, Renewal, Validity};
+use client::renewal::{Authority, Certificate, LEAF_VALIDITY, Renewal, Validity};
 use client::{Client, Credentials, Error, MemberStatus};
 use std::time::Duration;
 
@@ -63,6 +63,16 @@ impl Nodes {
             trusted.extend(Certificate::all(&status.authorities));
         }
         Ok(trusted)
+    }
+
+    /// The lifetime that was asked for, or else the one that the nodes' certificates have.
+    pub(super) async fn lifetime(&self, asked: Option<Duration>) -> Duration {
+        for Node { address, .. } in self.members.iter().filter(|_| asked.is_none()) {
+            if let Some(seconds) = self.client.certificates_at(address).await.ok().and_then(|status| status.lifetime) {
+                return Duration::from_secs(seconds);
+            }
+        }
+        asked.unwrap_or(LEAF_VALIDITY)
     }
 
     /// Tries every member, and fails if any of them has.

@@ -35,11 +35,20 @@ pub(crate) struct RotateArguments {
     /// Begin anew although the nodes trust a CA that DIR lacks. Its clients need new certificates
     #[arg(long, conflicts_with = "finish")]
     force: bool,
+    /// Take the first step back. Clients that got new files since need new ones again
+    #[arg(long, conflicts_with_all = ["finish", "force", "algorithm"])]
+    abort: bool,
 }
 
 pub(super) async fn run(arguments: &RotateArguments, globals: &Globals) -> Result<(), Failure> {
     let (ca, globals) = arguments.signing.load(globals)?;
-    if arguments.finish { finish(ca, arguments, &globals).await } else { begin(ca, arguments, &globals).await }
+    if arguments.abort {
+        abort(ca, arguments, &globals).await
+    } else if arguments.finish {
+        finish(ca, arguments, &globals).await
+    } else {
+        begin(ca, arguments, &globals).await
+    }
 }
 
 async fn begin(mut ca: AuthorityDirectory, arguments: &RotateArguments, globals: &Globals) -> Result<(), Failure> {
@@ -60,8 +69,8 @@ async fn begin(mut ca: AuthorityDirectory, arguments: &RotateArguments, globals:
     ca.begin_rotation(arguments.algorithm.unwrap_or(ca.current().algorithm())).map_err(unwritten)?;
     let next = ca.next().expect("the rotation has begun");
     files::update_own_trust(&ca, globals)?;
-    // With fresh certificates no node renews its own by the new CA before the clients are ready.
-    let (trusted, leaves) = (Some(ca.trusted_pem()), Some(arguments.signing.valid_for));
+    // No node renews its own certificates during a rotation, so they get fresh ones.
+    let (trusted, leaves) = (Some(ca.trusted_pem()), Some(nodes.lifetime(arguments.signing.valid_for).await));
     nodes.apply(&Renewal { authority: ca.current(), trusted, leaves, issuer: false }, "trusts both CAs").await?;
     nodes.apply(&Renewal { authority: next, trusted: None, leaves: None, issuer: true }, "is ready").await?;
     files::renew_own(&ca, globals)?;
@@ -70,13 +79,23 @@ async fn begin(mut ca: AuthorityDirectory, arguments: &RotateArguments, globals:
          for every other client:  raftkv-cli cert renew --ca {dir} --dir CLIENT-DIR\n  \
          then:  raftkv-cli cert rotate-ca --ca {dir} --finish"
     ));
+    if next.algorithm() == Algorithm::MlDsa65 && ca.current().algorithm() != Algorithm::MlDsa65 {
+        tell(&format!(
+            "warning: most HTTPS and etcd clients cannot use ML-DSA, so try yours with your new files. To go back:\n  \
+             raftkv-cli cert rotate-ca --ca {dir} --abort"
+        ));
+    }
     Ok(())
 }
 
 async fn finish(mut ca: AuthorityDirectory, arguments: &RotateArguments, globals: &Globals) -> Result<(), Failure> {
     let dir = quoted(ca.path().as_os_str());
     let first_step = format!("raftkv-cli cert rotate-ca --ca {dir}");
-    let next = ca.next().ok_or_else(|| Failure::usage("no rotation is under way").with_next(&first_step))?;
+    let Some(next) = ca.next() else {
+        // An earlier attempt may have been killed before this last step.
+        files::update_own_trust(&ca, globals)?;
+        return Err(Failure::usage("no rotation is under way: it is finished, or has not begun").with_next(&first_step));
+    };
     // A node lets this client in only if it trusts the new CA.
     let all = async {
         let nodes = Nodes::find(&ca.trusted_pem(), next, globals).await?;
@@ -85,11 +104,32 @@ async fn finish(mut ca: AuthorityDirectory, arguments: &RotateArguments, globals
     let next_step = format!("start every member; if the first step was not complete: {first_step}");
     let nodes = all.await.map_err(|failure| failure.with_next(next_step))?;
     files::renew_own(&ca, globals)?;
-    let (trusted, leaves) = (Some(next.certificate().pem()), Some(arguments.signing.valid_for));
+    let (trusted, leaves) = (Some(next.certificate().pem()), Some(nodes.lifetime(arguments.signing.valid_for).await));
     nodes.apply(&Renewal { authority: next, trusted: None, leaves, issuer: true }, "uses the new CA").await?;
     nodes.apply(&Renewal { authority: next, trusted, leaves: None, issuer: false }, "trusts only the new CA").await?;
     ca.finish_rotation().map_err(unwritten)?;
     files::update_own_trust(&ca, globals)?;
     tell(&format!("The CA is replaced. Put {dir} into your offline storage again: it has a new key."));
+    Ok(())
+}
+
+async fn abort(mut ca: AuthorityDirectory, arguments: &RotateArguments, globals: &Globals) -> Result<(), Failure> {
+    let dir = quoted(ca.path().as_os_str());
+    if ca.next().is_none() {
+        return Err(Failure::usage("no rotation is under way")
+            .with_next(format!("if your own certificate is refused: raftkv-cli cert renew --ca {dir}")));
+    }
+    // A node that has taken the second step refuses this client.
+    let nodes = Nodes::find(&ca.trusted_pem(), ca.current(), globals).await?;
+    nodes.require_all().await?;
+    let (authority, leaves) = (ca.current(), Some(nodes.lifetime(arguments.signing.valid_for).await));
+    let trusted = Some(authority.certificate().pem());
+    nodes.apply(&Renewal { authority, trusted: None, leaves, issuer: true }, "uses the old CA").await?;
+    nodes.apply(&Renewal { authority, trusted, leaves: None, issuer: false }, "trusts only the old CA").await?;
+    ca.abort_rotation().map_err(unwritten)?;
+    files::renew_own(&ca, globals)?;
+    tell(&format!(
+        "The old CA stays. For every client with new files:  raftkv-cli cert renew --ca {dir} --dir CLIENT-DIR"
+    ));
     Ok(())
 }

@@ -35,10 +35,21 @@ pub(super) fn remarks(lines: &[MemberStatus]) -> Vec<String> {
         let name = line.member.as_ref().map(|member| &member.name).filter(|_| takes_writes);
         let remark = match (&line.status, name) {
             (Err(error), Some(name)) if !error.is_permission() => format!(
-                "{error} (endpoint {})\n  try: start it, and see its log; if it is gone for good: raftkv-cli member replace {name} NEW-NAME",
+                "{error} (endpoint {})\n  try: start it, and see its log; if its state differs: raftkv repair; if it is gone for good: raftkv-cli member replace {name} NEW-NAME",
                 error.endpoint()
             ),
-            (Err(error), _) => format!("{error} (endpoint {})", error.endpoint()),
+            (Err(error), Some(_)) => format!(
+                "{error} (endpoint {})\n  try: raftkv-cli cert renew --ca DIR; if that fails, the same with --dir and its .crt files",
+                error.endpoint()
+            ),
+            (Err(error), None) if takes_writes => format!(
+                "{error} (endpoint {})\n  try: no member has this address; take it out of your endpoints",
+                error.endpoint()
+            ),
+            (Ok(status), None) if line.member.is_none() && status.leader.is_none() => {
+                format!("{} answers, and is no member\n  try: stop it, and delete its directory", status.name)
+            }
+            (Err(error), None) => format!("{error} (endpoint {})", error.endpoint()),
             (Ok(_), None) => return None,
             (Ok(_), Some(_)) if is_under_repair(line) => "the others are sending it the data; nothing to do".to_owned(),
             (Ok(status), Some(name)) if status.leader.is_none() => format!(
@@ -86,7 +97,7 @@ pub(super) fn background_errors(line: &MemberStatus) -> Option<String> {
 /// known in the newest term, and a majority of the voters must answer and not be under repair.
 pub(super) fn health(lines: &[MemberStatus]) -> Result<(), Failure> {
     let endpoints = lines.iter().map(|line| line.address.as_str()).collect::<Vec<_>>().join(",");
-    if let Some((cause, next)) = disagreement(lines) {
+    if let Some((cause, next)) = split(lines).or_else(|| disagreement(lines)) {
         return Err(Failure::new(Code::Corruption, cause).at(endpoints).with_next(next));
     }
     let answers = || lines.iter().filter_map(|line| line.status.as_ref().ok());
@@ -121,6 +132,16 @@ pub(super) fn health(lines: &[MemberStatus]) -> Result<(), Failure> {
         return Ok(());
     };
     Err(Failure::new(Code::Unavailable, cause).at(endpoints).with_next(next))
+}
+
+/// Finds two leaders of groups that have gone separate ways. Returns the error and the next step.
+fn split(lines: &[MemberStatus]) -> Option<(String, &'static str)> {
+    let mut leaders = lines.iter().filter_map(|line| line.status.as_ref().ok()).filter(|it| it.role == "leader");
+    let first = leaders.next()?;
+    let second =
+        leaders.find(|it| it.members.iter().all(|member| first.members.iter().all(|own| own.id != member.id)))?;
+    let cause = format!("{} and {} each lead a cluster of their own: both were recovered", first.name, second.name);
+    Some((cause, "take an export of both, then stop one of them and delete its data"))
 }
 
 /// Finds nodes that have applied the same entries but have different states. Returns the error and

@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 /// The start of the name of a file that is being written.
 const UNFINISHED: &str = ".raftkv-backup-";
 /// S3 takes parts of at least 5 MiB, and at most 10,000 of them.
-const PART_BYTES_MIN: u64 = 8 << 20;
+const PART_BYTES_MIN: u64 = 5 << 20;
 const PARTS_MAX: u64 = 9_000;
 const PARTS_UNDER_WAY: usize = 2;
 const RETRIES_MAX: usize = 6;

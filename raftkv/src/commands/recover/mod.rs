@@ -7,7 +7,7 @@
 mod survivors;
 
 use super::new_start::NewStartArguments;
-use super::node::{NodeArguments, Stopped, become_owner};
+use super::node::{NodeArguments, Stopped, become_owner, require_room};
 use super::{Failure, tell};
 use anyhow::{Context, anyhow};
 use client::notation::{date, unix_seconds};
@@ -61,6 +61,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let config = arguments.node.load()?;
     become_owner(&config)?;
     let stopped = Stopped::lock(&config)?;
+    // For a new log, and for the entries of the old one that the state lacks.
+    require_room(&config, (2 * config.storage.log_segment_mib) << 20)?;
     let storage = Storage::open(&config, &stopped)?;
     let mut survey = storage.survey(&config);
     let (name, own) = (&config.own_member().name, survey.own);
