@@ -172,7 +172,7 @@ async fn old_backups_go_only_after_a_good_new_one() {
     cluster.says(&format!("strace -o /dev/null -e inject=fsync:error=ENOSPC {backup} 1"), 1, "none was removed");
     crate::divergence::flip_bit_on_disk(&cluster.nodes[0]);
     // The node may stop before its answer leaves.
-    cluster.sh(&format!("! {backup} 1"));
+    cluster.says(&format!("{backup} 1 && exit 2; [[ $? == [19] ]]"), 0, "error");
     assert_eq!(cluster.nodes[0].wait().code(), Some(9));
     assert_eq!(cluster.sh(list), kept);
 

@@ -10,6 +10,8 @@ use std::process::{Child, Command, Stdio};
 /// Faults for strace. Each is tried at every call of its kind.
 const FAULTS: [(&str, &str); 3] =
     [("fsync", "signal=KILL"), ("/^rename", "signal=KILL"), ("/^(write|copy_file_range)$", "error=ENOSPC")];
+/// strace cannot tell a file from the eventfd that wakes tokio, and a fault there may hang the run.
+const DEADLINE: &str = "timeout -s KILL 60";
 /// Runs at a time. They mostly wait.
 const RUNS_AT_ONCE: usize = 6;
 
@@ -92,7 +94,9 @@ impl Cluster {
                 let name = format!("run-{kind}-{step}");
                 run(
                     &name,
-                    &format!("strace -o {name}.trace -e 'trace={calls}' -e 'inject={calls}:{fault}:when={step}'"),
+                    &format!(
+                        "{DEADLINE} strace -o {name}.trace -e 'trace={calls}' -e 'inject={calls}:{fault}:when={step}'"
+                    ),
                 );
                 let trace = fs::read_to_string(self.path(&format!("{name}.trace"))).unwrap();
                 trace.contains("INJECTED") || trace.contains("killed by")
