@@ -68,8 +68,10 @@ pub(super) fn data_dir(config: &Config) -> Result<&Path, Failure> {
     Err(Failure::new(USAGE, anyhow!("there is no data directory {}; {advice}", path.display())))
 }
 
-/// Refuses to begin work that would stop halfway for lack of room.
-pub(super) fn require_room(config: &Config, bytes: u64) -> Result<(), Failure> {
+/// Refuses to begin work that would stop halfway for lack of room for a new log and this state.
+pub(super) fn require_room(config: &Config, state_bytes: u64) -> Result<(), Failure> {
+    // A log begins with two segments.
+    let bytes = state_bytes + ((2 * config.storage.log_segment_mib) << 20);
     let path = data_dir(config)?;
     let free = rustix::fs::statvfs(path).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
     if free >= bytes {

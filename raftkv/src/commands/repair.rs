@@ -40,8 +40,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let diverged = Marker::diverged(stopped.disk.clone());
     // Otherwise an interrupted repair goes on.
     if diverged.read()?.is_some() || !RepairMarker::new(stopped.disk.clone()).path().exists() {
-        // The old files stay, and a new log begins with two segments.
-        node::require_room(&config, state_bytes + (2 * config.storage.log_segment_mib) * (1 << 20))?;
+        // The old files stay.
+        node::require_room(&config, state_bytes)?;
         let noted = DamageNote::new(stopped.disk.clone()).write(Loss::LogAndState).and_then(|()| diverged.remove());
         noted.map_err(|cause| anyhow!("cannot write to {}: {cause}; try again", config.node.data_dir.display()))?;
     }

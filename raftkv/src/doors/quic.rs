@@ -38,10 +38,7 @@ impl ClientService for QuicDoor {
     }
 
     fn is_removed(&self, client: &Identity) -> bool {
-        client.node_id().is_some_and(|id| {
-            let peers = &self.0.host().members.view().peers;
-            id <= peers.id_max && !peers.members.contains_key(&id)
-        })
+        client.node_id().is_some_and(|id| !self.0.host().members.view().peers.admits(id))
     }
 
     fn call(&self, client: &Identity, request: Request, responder: Responder) {

@@ -61,8 +61,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let config = arguments.node.load()?;
     become_owner(&config)?;
     let stopped = Stopped::lock(&config)?;
-    // For a new log, and for the entries of the old one that the state lacks.
-    require_room(&config, (2 * config.storage.log_segment_mib) << 20)?;
+    if !arguments.dry_run {
+        require_room(&config, 0)?;
+    }
     let storage = Storage::open(&config, &stopped)?;
     let mut survey = storage.survey(&config);
     let (name, own) = (&config.own_member().name, survey.own);
