@@ -14,7 +14,8 @@ use crate::notation::hexadecimal;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use transport::{Algorithm, Authority, Certificate, Holder, PkiError};
+use std::time::{Duration, SystemTime};
+use transport::{Algorithm, Authority, Certificate, Holder, PkiError, Validity};
 
 /// See the module.
 pub struct AuthorityDirectory {
@@ -66,6 +67,15 @@ impl AuthorityDirectory {
         }
     }
 
+    /// The dates for a new certificate. `None` if by this machine's clock its CA is not valid.
+    #[must_use]
+    pub fn validity_for(&self, holder: &Holder, lifetime: Duration) -> Option<Validity> {
+        let (own, usual) = (self.signer_for(holder).certificate().validity(), Validity::lasting(lifetime));
+        // A client's works even if this clock is ahead. Nodes take their lifetime from the dates.
+        let from = if matches!(holder, Holder::Client(_)) { own.from } else { usual.from };
+        (own.from..own.until).contains(&SystemTime::now()).then_some(Validity { from, ..usual })
+    }
+
     /// The certificates for a `ca.crt`.
     #[must_use]
     pub fn trusted_pem(&self) -> String {
@@ -111,7 +121,7 @@ impl AuthorityDirectory {
     /// # Errors
     /// When the files cannot be changed.
     pub fn finish_rotation(&mut self) -> Result<(), NodeDirectoryError> {
-        self.write(&retired_name(&self.current), &self.current)?;
+        self.write(&retired_name(self.current.certificate()), &self.current)?;
         rename(&self.path, "next.key", "ca.key")?;
         *self = AuthorityDirectory::load(&self.path)?;
         Ok(())
@@ -123,10 +133,19 @@ impl AuthorityDirectory {
     /// When the files cannot be changed.
     pub fn abort_rotation(&mut self) -> Result<(), NodeDirectoryError> {
         let Some(next) = self.next.take() else { return Ok(()) };
-        let name = retired_name(&next);
+        let name = retired_name(next.certificate());
         ["crt", "key"]
             .iter()
             .try_for_each(|kind| rename(&self.path, &format!("next.{kind}"), &format!("{name}.{kind}")))
+    }
+
+    /// Keeps the certificate of a CA whose key is lost, so that its clients can be renewed.
+    ///
+    /// # Errors
+    /// When it cannot be written.
+    pub fn retire_lost(&self, authority: &Certificate) -> Result<(), NodeDirectoryError> {
+        let path = self.path.join(retired_name(authority) + ".crt");
+        replace(&path, &authority.pem()).map_err(failed("write", path))
     }
 
     fn write(&self, name: &str, authority: &Authority) -> Result<(), NodeDirectoryError> {
@@ -138,8 +157,8 @@ impl AuthorityDirectory {
     }
 }
 
-fn retired_name(authority: &Authority) -> String {
-    format!("retired-{}", hexadecimal(&authority.certificate().key().sha256()[..4]))
+fn retired_name(authority: &Certificate) -> String {
+    format!("retired-{}", hexadecimal(&authority.key().sha256()[..4]))
 }
 
 fn read(folder: &Path, certificate: &str, key: &str) -> Result<Authority, NodeDirectoryError> {

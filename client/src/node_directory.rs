@@ -10,7 +10,7 @@ use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Component, Path, PathBuf};
-use transport::{Holder, LEAF_VALIDITY, NewDirectory, NodeId, Validity};
+use transport::{Holder, LEAF_VALIDITY, NewDirectory, NodeId};
 
 /// Why a node's directory was not written. Nothing is left behind.
 #[derive(Debug, thiserror::Error)]
@@ -153,7 +153,11 @@ impl CertificateAuthority {
     }
 
     fn write_certificate(&self, folder: &Path, name: &str, holder: &Holder) -> Result<(), NodeDirectoryError> {
-        let issued = self.0.signer_for(holder).issue(holder, Validity::lasting(LEAF_VALIDITY));
+        let validity = self.0.validity_for(holder, LEAF_VALIDITY).ok_or_else(|| NodeDirectoryError::Authority {
+            path: self.0.path().to_owned(),
+            cause: "by this machine's clock it does not exist yet, or has expired; check the clock".to_owned(),
+        })?;
+        let issued = self.0.signer_for(holder).issue(holder, validity);
         let issued = issued.map_err(|cause| unusable(self.0.path(), &cause))?;
         write_file(&folder.join(format!("{name}.crt")), &issued.certificate_pem, 0o644)?;
         write_file(&folder.join(format!("{name}.key")), &issued.key_pem, 0o600)

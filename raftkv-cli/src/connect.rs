@@ -74,7 +74,16 @@ pub(crate) fn credentials(globals: &Globals) -> Result<Credentials, Failure> {
         certificate: path("the client's certificate", "--cert", "RAFTKV_CERT", globals.cert.as_deref())?,
         key: path("the client's key", "--key", "RAFTKV_KEY", globals.key.as_deref())?,
     };
-    Credentials::load(&paths).map_err(|error| Failure::new(Code::Permission, error.to_string()).with_next(SET_UP))
+    Credentials::load(&paths).map_err(|error| {
+        use client::CredentialsError::{Expired, KeyMismatch, NotYetValid};
+        let failure = Failure::new(Code::Permission, error.to_string());
+        // These name their own next step.
+        if matches!(error, Expired { .. } | NotYetValid { .. } | KeyMismatch { .. }) {
+            failure
+        } else {
+            failure.with_next(SET_UP)
+        }
+    })
 }
 
 /// Returns a path that must be given. Without a certificate no node can be reached, so a missing

@@ -193,6 +193,14 @@ async fn a_clock_that_is_years_off_changes_nothing() {
         cluster.says(&format!("{} raftkv-cli cert renew --ca out/ca", at(offset)), 7, "clock");
         cluster.says(&format!("{} {join}", at(offset)), 7, "clock");
     }
+    let user = "raftkv-cli user certificate ann --ca-dir out/ca --out ann";
+    cluster.says(&format!("{} {user}", at("-5y")), 1, "clock");
+    cluster.sh(&format!("{} {user}; raftkv-cli put a 1 --cert ann/client.crt --key ann/client.key", at("+5y")));
+    cluster.says(
+        &format!("{} raftkv-cli member add n5 {} --ca-dir out/ca", at("+1y"), crate::shell::address_options()),
+        8,
+        "clock",
+    );
     cluster.nodes[0].stop();
     cluster.says(&format!("{} raftkv start --dir out/n1", at("+5y")), 7, "clock");
     let _due = cluster.spawn(&format!("{} raftkv start --dir out/n1", at("+500d")), "ahead.log");
@@ -212,6 +220,8 @@ async fn old_copies_neither_derail_a_rotation_nor_bring_an_old_issuer_back() {
     cluster.says("raftkv-cli cert rotate-ca --ca out/ca", 0, "next.key");
     cluster.says("raftkv-cli cert rotate-ca --ca copy", 8, "its new CA is not in copy");
     cluster.sh("raftkv-cli put color green; raftkv-cli cert rotate-ca --ca out/ca --finish");
+    cluster.says("raftkv-cli cert rotate-ca --ca copy --finish", 2, "another copy");
+    cluster.sh("raftkv-cli get color");
     cluster.says("raftkv-cli cert renew --ca out/ca --dir old", 0, "node.crt is of a retired CA");
     cluster.sh("cmp issuer.crt old/issuer.crt");
 }
@@ -222,8 +232,9 @@ async fn old_clients_work_throughout_a_rotation_that_is_begun_anew_and_given_up(
     cluster.start_all().await;
     let join = cluster.sh("cp -r out/ca lost; cp -r out/admin old; raftkv-cli member add n2 --token");
     let old = "raftkv-cli put color green --ca old/ca.crt --cert old/client.crt --key old/client.key";
-    cluster.sh("cp -r old own; RAFTKV_CA=own/ca.crt raftkv-cli cert rotate-ca --ca lost --cert own/client.crt --key own/client.key");
+    cluster.sh("raftkv-cli cert rotate-ca --ca lost");
     cluster.says("raftkv-cli cert rotate-ca --ca out/ca --force --algorithm ml-dsa-65", 0, "--abort");
+    cluster.says("raftkv-cli cert rotate-ca --ca lost --abort", 8, "its new CA is not in lost");
     cluster.says("raftkv-cli health", 0, "the CA is being replaced");
     cluster.says(&format!("{join} --no-start"), 7, "while the CA is being replaced");
     cluster.says("raftkv-cli member add n3 --token", 8, "--ca-dir");

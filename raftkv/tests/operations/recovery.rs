@@ -146,3 +146,16 @@ async fn status_names_two_survivors_that_were_both_recovered() {
     cluster.nodes.iter_mut().for_each(|node| node.start());
     cluster.until("{ raftkv-cli status 2>&1 || true; } | grep 'each lead a cluster of their own'").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_names_an_old_majority_that_has_not_heard_of_the_recovery() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.settled().await;
+    cluster.nodes.clear();
+    cluster.sh(&format!(
+        "raftkv recover --dir out/n1 --yes; raftkv readdress --dir out/n1 {}",
+        crate::shell::node_options(1)
+    ));
+    ["n1", "n2", "n3"].iter().for_each(|name| cluster.adopt(name));
+    cluster.until("{ raftkv-cli status 2>&1 || true; } | grep 'n1 was recovered without'").await;
+}

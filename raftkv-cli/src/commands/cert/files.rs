@@ -45,6 +45,9 @@ pub(super) fn renew_directory(
         return Err(Failure::usage(format!("{} holds no certificate from this CA", dir.display()))
             .with_next("--dir with the directory of a node.crt or client.crt of this cluster"));
     }
+    for Renewed { path, .. } in renewed.iter().filter(|it| it.is_retired) {
+        tell(&format!("{} is of a retired CA; if its key was stolen, do not use the new one", path.display()));
+    }
     write(&dir.join("ca.crt"), &ca.trusted_pem())?;
     renewed.iter().try_for_each(Renewed::write)
 }
@@ -81,6 +84,8 @@ struct Renewed {
     path: PathBuf,
     pem: String,
     before: Validity,
+    /// Its CA is no longer trusted.
+    is_retired: bool,
 }
 
 impl Renewed {
@@ -102,29 +107,24 @@ impl Renewed {
         if holder == Holder::Issuer && !chain[0].is_signed_by(signer.certificate()) {
             return Ok(None);
         }
-        if !chain.iter().any(|link| trusted.iter().any(|authority| link.is_signed_by(authority))) {
-            tell(&format!("{} is of a retired CA; if its key was stolen, do not use the new one", path.display()));
-        }
+        let is_retired = !chain.iter().any(|link| trusted.iter().any(|authority| link.is_signed_by(authority)));
         if read(key).ok().and_then(|pem| PrivateKey::from_pem(&pem)).is_some_and(|key| key.public() != chain[0].key()) {
             let cause = format!("{} does not belong to the certificate {}", key.display(), path.display());
             return Err(Failure::new(Code::Permission, cause).with_next("the pair that was issued together"));
         }
-        let (before, Validity { from, until }) = (chain[0].validity(), signer.certificate().validity());
-        if !(from..until).contains(&SystemTime::now()) {
-            return Err(Failure::new(
-                Code::Unsafe,
-                "by this machine's clock the CA does not exist yet, or has expired",
-            )
-            .with_next("set the clock; or raftkv-cli cert rotate-ca --ca DIR"));
-        }
+        let before = chain[0].validity();
         let is_cut_short = chain.get(1).is_some_and(|issuer| issuer.validity().until == before.until);
         let lifetime = lifetime.or((!is_cut_short).then(|| chain[0].lifetime()));
         let lifetime = lifetime.filter(|_| !matches!(holder, Holder::Client(_))).unwrap_or(LEAF_VALIDITY);
-        let pem = signer.certify(&holder, chain[0].key(), Validity::lasting(lifetime));
+        let validity = ca.validity_for(&holder, lifetime).ok_or_else(|| {
+            Failure::new(Code::Unsafe, "by this machine's clock the CA does not exist yet, or has expired")
+                .with_next("set the clock; or raftkv-cli cert rotate-ca --ca DIR")
+        })?;
+        let pem = signer.certify(&holder, chain[0].key(), validity);
         let pem = pem.map_err(|cause| Failure::other(format!("{}: {cause}", path.display())))?;
         // The file may hold the key too.
         let pem = pem + PrivateKey::from_pem(&text).as_ref().map_or("", PrivateKey::pem);
-        Ok(Some(Renewed { path: path.to_owned(), pem, before }))
+        Ok(Some(Renewed { path: path.to_owned(), pem, before, is_retired }))
     }
 
     fn write(&self) -> Result<(), Failure> {

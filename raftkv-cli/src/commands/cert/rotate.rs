@@ -58,13 +58,8 @@ async fn begin(mut ca: AuthorityDirectory, arguments: &RotateArguments, globals:
             .with_next(format!("raftkv-cli cert rotate-ca --ca {dir} --finish, and then another rotation")));
     }
     let nodes = Nodes::find(&ca.trusted_pem(), ca.current(), globals).await?;
-    let known = Certificate::all(&ca.trusted_pem());
-    let is_unknown = |other: &Certificate| {
-        other.signer_cluster() == known[0].signer_cluster() && known.iter().all(|own| own.key() != other.key())
-    };
-    if nodes.require_all().await?.iter().any(is_unknown) && !arguments.force {
-        return Err(Failure::new(Code::Unsafe, format!("a rotation is under way, and its new CA is not in {dir}"))
-            .with_next("the copy of that directory that has next.key; or --force, if it is lost"));
+    for lost in unknown_authorities(&ca, &nodes, arguments).await? {
+        ca.retire_lost(&lost).map_err(unwritten)?;
     }
     ca.begin_rotation(arguments.algorithm.unwrap_or(ca.current().algorithm())).map_err(unwritten)?;
     let next = ca.next().expect("the rotation has begun");
@@ -92,9 +87,10 @@ async fn finish(mut ca: AuthorityDirectory, arguments: &RotateArguments, globals
     let dir = quoted(ca.path().as_os_str());
     let first_step = format!("raftkv-cli cert rotate-ca --ca {dir}");
     let Some(next) = ca.next() else {
-        // An earlier attempt may have been killed before this last step.
-        files::update_own_trust(&ca, globals)?;
-        return Err(Failure::usage("no rotation is under way: it is finished, or has not begun").with_next(&first_step));
+        return Err(Failure::usage(format!(
+            "no rotation is under way in {dir}: it is finished, has not begun, or used another copy"
+        ))
+        .with_next(&first_step));
     };
     // A node lets this client in only if it trusts the new CA.
     let all = async {
@@ -115,13 +111,17 @@ async fn finish(mut ca: AuthorityDirectory, arguments: &RotateArguments, globals
 
 async fn abort(mut ca: AuthorityDirectory, arguments: &RotateArguments, globals: &Globals) -> Result<(), Failure> {
     let dir = quoted(ca.path().as_os_str());
-    if ca.next().is_none() {
-        return Err(Failure::usage("no rotation is under way")
-            .with_next(format!("if your own certificate is refused: raftkv-cli cert renew --ca {dir}")));
-    }
     // A node that has taken the second step refuses this client.
-    let nodes = Nodes::find(&ca.trusted_pem(), ca.current(), globals).await?;
-    nodes.require_all().await?;
+    let too_late =
+        format!("start every member; if the second step has begun: raftkv-cli cert rotate-ca --ca {dir} --finish");
+    let nodes =
+        Nodes::find(&ca.trusted_pem(), ca.current(), globals).await.map_err(|failure| failure.with_next(too_late))?;
+    unknown_authorities(&ca, &nodes, arguments).await?;
+    if ca.next().is_none() {
+        // An earlier attempt may have failed at this last step.
+        files::renew_own(&ca, globals)?;
+        return Err(Failure::usage("no rotation is under way"));
+    }
     let (authority, leaves) = (ca.current(), Some(nodes.lifetime(arguments.signing.valid_for).await));
     let trusted = Some(authority.certificate().pem());
     nodes.apply(&Renewal { authority, trusted: None, leaves, issuer: true }, "uses the old CA").await?;
@@ -132,4 +132,22 @@ async fn abort(mut ca: AuthorityDirectory, arguments: &RotateArguments, globals:
         "The old CA stays. For every client with new files:  raftkv-cli cert renew --ca {dir} --dir CLIENT-DIR"
     ));
     Ok(())
+}
+
+/// The cluster's CAs that the nodes trust and the directory lacks. An error without `--force`.
+async fn unknown_authorities(
+    ca: &AuthorityDirectory,
+    nodes: &Nodes,
+    arguments: &RotateArguments,
+) -> Result<Vec<Certificate>, Failure> {
+    let (known, mut trusted) = (Certificate::all(&ca.trusted_pem()), nodes.require_all().await?);
+    trusted.retain(|other| {
+        other.signer_cluster() == known[0].signer_cluster() && known.iter().all(|own| own.key() != other.key())
+    });
+    if trusted.is_empty() || arguments.force {
+        return Ok(trusted);
+    }
+    let dir = quoted(ca.path().as_os_str());
+    Err(Failure::new(Code::Unsafe, format!("a rotation is under way, and its new CA is not in {dir}"))
+        .with_next(format!("the copy of that directory that has its next.key; if that is lost: raftkv-cli cert rotate-ca --ca {dir} --force")))
 }

@@ -13,11 +13,15 @@ use crate::output::tell;
 use crate::quoting::quoted;
 use clap::Args;
 use client::invitation::InvitedMember;
+use client::notation::{date, unix_seconds};
 use client::{
     CertificateAuthority, Client, Member, MemberChange, MemberEdit, NewMember, NodeDirectoryError, check_absent,
 };
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
+
+/// A new node waits until its certificate is valid, but should not for longer than this.
+const CLOCK_SKEW_SECONDS_MAX: u64 = 86_400;
 
 /// Add a member
 ///
@@ -97,6 +101,13 @@ pub(super) async fn add_with_directory(
     // Everything that can fail here fails before the cluster is changed.
     check_absent(out).map_err(unwritten)?;
     let authority = CertificateAuthority::load(ca_dir).map_err(unwritten)?;
+    let now = unix_seconds(SystemTime::now());
+    if let Some(node) =
+        super::certificates(client).await?.filter(|node| node.now.abs_diff(now) > CLOCK_SKEW_SECONDS_MAX)
+    {
+        let cause = format!("this machine's clock says {}, and the cluster's {}", date(now), date(node.now));
+        return Err(Failure::new(Code::Unsafe, cause).with_next("set the clock: the new certificates depend on it"));
+    }
     let id = match added_before(client, &new).await? {
         Some(id) => id,
         None => {

@@ -20,11 +20,8 @@ pub(super) async fn print_join_command(
     let (client_address, peer_address) = member.addresses.clone().unwrap_or_else(unknown);
     let new = NewMember { name: name.to_owned(), peer_address, client_address };
     client.change_members(vec![MemberEdit::Add(new)], true).await?;
-    let asked = client.status().await?;
-    for own in asked.members.iter().filter(|member| member.id == asked.node) {
-        if client.certificates_at(&own.client_address).await.is_ok_and(|status| status.rotating) {
-            return Err(Failure::new(Code::Unsafe, NO_JOIN_DURING_ROTATION));
-        }
+    if super::certificates(client).await?.is_some_and(|status| status.rotating) {
+        return Err(Failure::new(Code::Unsafe, NO_JOIN_DURING_ROTATION));
     }
     let command = |token: &Invitation| format!("raftkv join --dir {name} {token}");
     invite(client, name, Some(member), ttl, command, globals).await

@@ -76,6 +76,13 @@ fn the_one_meant(members: Vec<Member>, given: &str) -> Result<Member, Failure> {
     Err(Failure::usage(failure).with_next("raftkv-cli member list"))
 }
 
+/// The certificates and the clock of one member. Older versions do not tell.
+async fn certificates(client: &client::Client) -> Result<Option<client::admin::messages::CertificateStatus>, Failure> {
+    let status = client.status().await?;
+    let Some(own) = status.members.iter().find(|member| member.id == status.node) else { return Ok(None) };
+    Ok(client.certificates_at(&own.client_address).await.ok())
+}
+
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]

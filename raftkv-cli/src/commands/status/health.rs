@@ -3,12 +3,14 @@
 use super::title;
 use crate::failure::{Code, Failure};
 use crate::output::human_bytes;
-use client::MemberStatus;
 use client::notation::hexadecimal;
+use client::{MemberStatus, Status};
 use std::collections::BTreeMap;
 
 /// A member with so many committed entries to apply is behind, and not just busy.
 const LAG_MAX: u64 = 10_000;
+/// Only a recovery puts one leader so many revisions ahead of another.
+const RECOVERY_GAP_MIN: u64 = 1_000_000;
 
 /// Says how many more nodes may fail, if the cluster takes writes.
 pub(super) fn tolerance(lines: &[MemberStatus]) -> Option<String> {
@@ -30,6 +32,7 @@ pub(super) fn tolerance(lines: &[MemberStatus]) -> Option<String> {
 pub(super) fn remarks(lines: &[MemberStatus]) -> Vec<String> {
     let commit = lines.iter().filter_map(|line| Some(line.status.as_ref().ok()?.commit)).max().unwrap_or(0);
     let takes_writes = health(lines).is_ok();
+    let all_members_answer = lines.iter().all(|line| line.member.is_none() || line.status.is_ok());
     let of_node = |line: &MemberStatus| {
         // Members cannot be changed without a majority, and `health` says what to do then.
         let name = line.member.as_ref().map(|member| &member.name).filter(|_| takes_writes);
@@ -42,12 +45,12 @@ pub(super) fn remarks(lines: &[MemberStatus]) -> Vec<String> {
                 "{error} (endpoint {})\n  try: raftkv-cli cert renew --ca DIR; if that fails, the same with --dir and its .crt files",
                 error.endpoint()
             ),
-            (Err(error), None) if takes_writes => format!(
+            (Err(error), None) if takes_writes && all_members_answer => format!(
                 "{error} (endpoint {})\n  try: no member has this address; take it out of your endpoints",
                 error.endpoint()
             ),
             (Ok(status), None) if line.member.is_none() && status.leader.is_none() => {
-                format!("{} answers, and is no member\n  try: stop it, and delete its directory", status.name)
+                format!("{} answers, and is no member\n  try: see its log; if it was removed, stop it", status.name)
             }
             (Err(error), None) => format!("{error} (endpoint {})", error.endpoint()),
             (Ok(_), None) => return None,
@@ -137,11 +140,19 @@ pub(super) fn health(lines: &[MemberStatus]) -> Result<(), Failure> {
 /// Finds two leaders of groups that have gone separate ways. Returns the error and the next step.
 fn split(lines: &[MemberStatus]) -> Option<(String, &'static str)> {
     let mut leaders = lines.iter().filter_map(|line| line.status.as_ref().ok()).filter(|it| it.role == "leader");
-    let first = leaders.next()?;
-    let second =
-        leaders.find(|it| it.members.iter().all(|member| first.members.iter().all(|own| own.id != member.id)))?;
-    let cause = format!("{} and {} each lead a cluster of their own: both were recovered", first.name, second.name);
-    Some((cause, "take an export of both, then stop one of them and delete its data"))
+    let recovered = leaders.clone().max_by_key(|it| it.revision)?;
+    let lacks = |own: &Status, other: &Status| own.members.iter().all(|member| member.id != other.node);
+    // A leader that was just removed is no such case.
+    let other = leaders.find(|it| {
+        it.node != recovered.node
+            && lacks(recovered, it)
+            && (lacks(it, recovered) || recovered.revision - it.revision >= RECOVERY_GAP_MIN)
+    })?;
+    let cause = format!(
+        "{0} and {1} each lead a cluster of their own: {0} was recovered without {1}",
+        recovered.name, other.name
+    );
+    Some((cause, "take an export of both, then stop the members of one of them and delete their data"))
 }
 
 /// Finds nodes that have applied the same entries but have different states. Returns the error and
