@@ -506,7 +506,7 @@ pub enum CredentialsError {
         certificate: PathBuf,
     },
     /// The certificate was signed by another authority.
-    #[error("{}: not issued by the authority in {}; use the CA file and the certificate of the same cluster", path.display(), authority.display())]
+    #[error("{}: not issued by the authority in {}; use the CA file and the certificate of the same cluster; if its CA was replaced: raftkv-cli cert renew --ca DIR --dir {}", path.display(), authority.display(), folder_of(path).display())]
     OtherAuthority {
         /// The certificate's file.
         path: PathBuf,
@@ -514,7 +514,7 @@ pub enum CredentialsError {
         authority: PathBuf,
     },
     /// The certificate has expired.
-    #[error("{}: the certificate has expired, or this machine's clock is ahead; renew it where the CA's key is: raftkv-cli cert renew --ca DIR --dir {}", path.display(), folder_of(path).display())]
+    #[error("{}: the certificate has expired, or this machine's clock is ahead; if the clock is right, renew it where the CA's key is: raftkv-cli cert renew --ca DIR --dir {} --trust-clock", path.display(), folder_of(path).display())]
     Expired {
         /// The certificate's file.
         path: PathBuf,

@@ -3,6 +3,7 @@
 //! The keys are on disk before the token is used, and the configuration is written last. So the
 //! same command goes on wherever an earlier one has stopped.
 
+use super::new_folder::NewFolder;
 use super::node::NodeArguments;
 use super::{Failure, runtime, start, tell};
 use anyhow::{Context, anyhow};
@@ -12,9 +13,9 @@ use raftkv::config::FILE_NAME;
 use raftkv::exit::USAGE;
 use raftkv::ports::free_runs_of_three;
 use raftkv::provision::{DEFAULT_CLIENT_PORT, NodeSpec};
-use std::fs::{self, DirBuilder, File, Permissions};
+use std::fs::{self, File, Permissions};
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use transport::{NewDirectory, PrivateKey};
@@ -85,7 +86,7 @@ fn comment(invitation: &Invitation) -> String {
 
 fn enrol(arguments: &Arguments, invitation: &Invitation) -> Result<(), Failure> {
     let dir = &arguments.dir;
-    let (existed, is_resumed) = (dir.exists(), dir.join(JOINING).exists() && !dir.join(FILE_NAME).exists());
+    let is_resumed = dir.join(JOINING).exists() && !dir.join(FILE_NAME).exists();
     if !is_resumed && !NewDirectory::is_free(dir).unwrap_or(false) {
         let cause = anyhow!("{} exists and is not empty; choose another --dir, nothing is overwritten", dir.display());
         return Err(Failure::new(USAGE, cause));
@@ -94,18 +95,21 @@ fn enrol(arguments: &Arguments, invitation: &Invitation) -> Result<(), Failure> 
         Some(given) => (given.host.clone(), given.port),
         None => own_address(&invitation.endpoints)?,
     };
-    let created =
-        DirBuilder::new().recursive(true).mode(0o700).create(dir).and_then(|()| File::create(dir.join(JOINING)));
-    created.with_context(|| format!("cannot create {}", dir.display()))?;
+    let created = NewFolder::create(dir).and_then(|new| File::create(dir.join(JOINING)).map(|_| new));
+    let _new = created.with_context(|| format!("cannot create {}", dir.display()))?;
+    let undo = || {
+        for name in KEYS.iter().chain(&[JOINING]).filter(|_| !is_resumed) {
+            let _missing = fs::remove_file(dir.join(name));
+        }
+    };
     let [key, api_key] = KEYS.map(|name| public_key(dir, name, invitation));
+    let (key, api_key) = key.and_then(|key| Ok((key.into(), api_key?.into()))).inspect_err(|_| undo())?;
     let (client_address, peer_address) = (format!("{host}:{port}"), format!("{host}:{}", port + 1));
-    let request =
-        EnrolRequest { key: key?.into(), api_key: api_key?.into(), client_address, peer_address, token: String::new() };
+    let request = EnrolRequest { key, api_key, client_address, peer_address, token: String::new() };
     let reply = runtime()?.block_on(invitation.redeem(request, TIMEOUT)).inspect_err(|error| {
         // After any other error the token may be bound to these keys.
-        if !is_resumed && error.is_permission() {
-            let _removed = KEYS.iter().chain(&[JOINING]).try_for_each(|name| fs::remove_file(dir.join(name)));
-            let _removed = (!existed).then(|| fs::remove_dir(dir));
+        if error.is_permission() {
+            undo();
         }
     })?;
     let EnrolReply { authorities, certificate, api_certificate, configuration, .. } = reply;
@@ -113,7 +117,7 @@ fn enrol(arguments: &Arguments, invitation: &Invitation) -> Result<(), Failure> 
     for (name, text) in
         [("ca.crt", authorities), ("node.crt", certificate), ("api.crt", api_certificate), (FILE_NAME, configuration)]
     {
-        write(dir, name, &text)?;
+        write(dir, name, &text).context("the node is a learner already")?;
     }
     Ok(())
 }

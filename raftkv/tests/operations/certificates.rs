@@ -133,10 +133,10 @@ async fn expiry_is_announced_and_one_command_mends_it() {
     cluster.says("raftkv-cli get color", 7, "cert renew --ca DIR");
     end_at(&cluster, "admin/client.crt", end);
     cluster.nodes[2].stop();
-    cluster.says("raftkv start --dir out/n3", 7, "cert renew --ca DIR --dir out/n3");
+    cluster.says("raftkv start --dir out/n3", 7, "cert renew --ca DIR --dir out/n3 --trust-clock");
 
     cluster.says("raftkv-cli cert renew --ca out/ca", 5, "not done for n3");
-    cluster.sh("raftkv-cli put color green; raftkv-cli cert renew --ca out/ca --dir out/n3");
+    cluster.sh("raftkv-cli put color green; raftkv-cli cert renew --ca out/ca --dir out/n3 --trust-clock");
     cluster.nodes[2].start();
     cluster.agreed_leader().await;
     cluster.says("raftkv-cli health", 0, "1 more may fail");
@@ -193,6 +193,7 @@ async fn a_clock_that_is_years_off_changes_nothing() {
         cluster.says(&format!("{} raftkv-cli cert renew --ca out/ca", at(offset)), 7, "clock");
         cluster.says(&format!("{} {join}", at(offset)), 7, "clock");
     }
+    cluster.says(&format!("{} raftkv-cli cert renew --ca out/ca --dir out/n1", at("+1y")), 8, "clock");
     let user = "raftkv-cli user certificate ann --ca-dir out/ca --out ann";
     cluster.says(&format!("{} {user}", at("-5y")), 1, "clock");
     cluster.sh(&format!("{} {user}; raftkv-cli put a 1 --cert ann/client.crt --key ann/client.key", at("+5y")));
@@ -219,7 +220,10 @@ async fn old_copies_neither_derail_a_rotation_nor_bring_an_old_issuer_back() {
     cluster.sh("cp -r out/ca copy; mkdir old; cp out/n1/*.crt old; cp old/issuer.crt .");
     cluster.says("raftkv-cli cert rotate-ca --ca out/ca", 0, "next.key");
     cluster.says("raftkv-cli cert rotate-ca --ca copy", 8, "its new CA is not in copy");
-    cluster.sh("raftkv-cli put color green; raftkv-cli cert rotate-ca --ca out/ca --finish");
+    cluster.sh("raftkv-cli put color green; cp $RAFTKV_CA both; raftkv-cli cert rotate-ca --ca out/ca --finish");
+    // As if it was killed before its last write.
+    cluster.says("cp both $RAFTKV_CA; raftkv-cli cert rotate-ca --ca out/ca --finish", 2, "it is finished");
+    assert_eq!(cluster.sh("grep -c BEGIN $RAFTKV_CA"), "1");
     cluster.says("raftkv-cli cert rotate-ca --ca copy --finish", 2, "another copy");
     cluster.sh("raftkv-cli get color");
     cluster.says("raftkv-cli cert renew --ca out/ca --dir old", 0, "node.crt is of a retired CA");

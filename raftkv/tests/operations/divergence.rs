@@ -38,7 +38,7 @@ async fn a_leader_with_a_flipped_bit_stops_and_is_repaired() {
     cluster.nodes[0].start();
     cluster.until("raftkv-cli leader transfer n1 || ls out/n1/data/DIVERGED").await;
     let load = Load::start(&cluster).await;
-    assert_eq!(cluster.nodes[0].wait().code(), Some(9));
+    assert_eq!(cluster.nodes[0].wait().code(), Some(9), "{}", cluster.logs());
     assert!(cluster.nodes[0].log().contains("differs from that of a majority"));
     load.finish().await;
     cluster.says("raftkv start --dir out/n1", 9, "raftkv repair");

@@ -138,6 +138,21 @@ async fn commands_on_a_full_disk_change_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn commands_on_a_full_disk_leave_no_folder() {
+    let cluster = Cluster::start(1).await;
+    let script = r#"mount -t tmpfs -o size=1m tmpfs full; cat /dev/zero >full/zeros 2>&-
+        raftkv "$@" full/new/folder; code=$?
+        [ "$(ls -A full)" = zeros ] && exit $code; exit 99"#;
+    std::fs::write(cluster.path("on-full-disk"), script).unwrap();
+    let join = cluster.sh("mkdir full; raftkv-cli member add n2 --token");
+    let token = join.rsplit(' ').next().unwrap();
+    for command in [&format!("join {token} --dir"), "backup --dir out/n1 --to"] {
+        cluster.says(&format!("unshare --map-root-user --mount bash on-full-disk {command}"), 1, "No space left");
+    }
+    cluster.sh(&format!("{join} --no-start"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn status_names_two_survivors_that_were_both_recovered() {
     let mut cluster = Cluster::start(2).await;
     cluster.settled().await;

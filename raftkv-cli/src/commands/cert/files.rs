@@ -14,6 +14,9 @@ use std::time::{Duration, SystemTime};
 const NAMES: [&str; 4] = ["node.crt", "api.crt", "issuer.crt", "client.crt"];
 /// A certificate that ended longer ago points to a wrong clock.
 const EXPIRED_FOR_MAX: Duration = Duration::from_secs(180 * 86_400);
+/// The same for a node's certificate that began longer ago. Unlike a client's, the new one would
+/// not work if the clock is ahead.
+const NODE_AGE_MAX: Duration = Duration::from_secs(364 * 86_400);
 
 /// Renews the certificates of a node or a client, and its `ca.crt`.
 pub(super) fn renew_directory(
@@ -26,7 +29,7 @@ pub(super) fn renew_directory(
     let mut renewed = Vec::new();
     for path in paths.iter().filter(|path| path.exists()) {
         match Renewed::of(ca, path, &path.with_extension("key"), lifetime)? {
-            Some(new) if !trusts_clock && is_far_from_now(new.before) => {
+            Some(new) if !trusts_clock && new.doubts_clock() => {
                 let [from, until, now] =
                     [new.before.from, new.before.until, SystemTime::now()].map(|it| date(unix_seconds(it)));
                 let cause = format!(
@@ -74,16 +77,12 @@ fn own(ca: &AuthorityDirectory, globals: &Globals) -> Result<Option<Renewed>, Fa
     Renewed::of(ca, path, globals.key.as_ref().unwrap_or(path), None)
 }
 
-/// Without a node to ask, the old dates are the only check of the clock.
-fn is_far_from_now(Validity { from, until }: Validity) -> bool {
-    !(from..until + EXPIRED_FOR_MAX).contains(&SystemTime::now())
-}
-
 /// The new contents of a file.
 struct Renewed {
     path: PathBuf,
     pem: String,
     before: Validity,
+    holder: Holder,
     /// Its CA is no longer trusted.
     is_retired: bool,
 }
@@ -124,7 +123,14 @@ impl Renewed {
         let pem = pem.map_err(|cause| Failure::other(format!("{}: {cause}", path.display())))?;
         // The file may hold the key too.
         let pem = pem + PrivateKey::from_pem(&text).as_ref().map_or("", PrivateKey::pem);
-        Ok(Some(Renewed { path: path.to_owned(), pem, before, is_retired }))
+        Ok(Some(Renewed { path: path.to_owned(), pem, before, holder, is_retired }))
+    }
+
+    /// Without a node to ask, the old dates are the only check of the clock.
+    fn doubts_clock(&self) -> bool {
+        let (Validity { from, until }, now) = (self.before, SystemTime::now());
+        let is_of_node = matches!(self.holder, Holder::Node(_) | Holder::Https(_));
+        !(from..until + EXPIRED_FOR_MAX).contains(&now) || (is_of_node && now > from + NODE_AGE_MAX)
     }
 
     fn write(&self) -> Result<(), Failure> {

@@ -12,8 +12,8 @@ use std::time::Duration;
 /// more, so a wrong clock changes nothing.
 const OWN_LIFETIME: Duration = Duration::from_secs(3600);
 
-const AGAIN: &str = "the same command again, when every member runs. For a node that does not start: \
-                     raftkv-cli cert renew --ca DIR --dir NODE-DIR";
+const AGAIN: &str = "the same command again, when every member runs. For a node that does not start, if the clock is right: \
+                     raftkv-cli cert renew --ca DIR --dir NODE-DIR --trust-clock";
 
 /// The members of a cluster.
 pub(super) struct Nodes {

@@ -87,6 +87,8 @@ async fn finish(mut ca: AuthorityDirectory, arguments: &RotateArguments, globals
     let dir = quoted(ca.path().as_os_str());
     let first_step = format!("raftkv-cli cert rotate-ca --ca {dir}");
     let Some(next) = ca.next() else {
+        // An earlier attempt may have failed at this last step.
+        files::update_own_trust(&ca, globals)?;
         return Err(Failure::usage(format!(
             "no rotation is under way in {dir}: it is finished, has not begun, or used another copy"
         ))

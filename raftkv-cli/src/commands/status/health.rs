@@ -49,6 +49,10 @@ pub(super) fn remarks(lines: &[MemberStatus]) -> Vec<String> {
                 "{error} (endpoint {})\n  try: no member has this address; take it out of your endpoints",
                 error.endpoint()
             ),
+            (Ok(status), _) if status.role == "removed" => {
+                "it was removed from the cluster\n  try: stop it, delete its data, and take it out of your endpoints"
+                    .to_owned()
+            }
             (Ok(status), None) if line.member.is_none() && status.leader.is_none() => {
                 format!("{} answers, and is no member\n  try: see its log; if it was removed, stop it", status.name)
             }

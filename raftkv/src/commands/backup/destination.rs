@@ -1,14 +1,14 @@
 //! Where backups are kept: a folder, or a bucket with the API of S3. In both, a file appears only
 //! when it is complete.
 
+use crate::commands::new_folder::NewFolder;
 use anyhow::{Context, bail, ensure};
 use client::atomic_file::AtomicFile;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::path::Path as ObjectPath;
 use object_store::{ObjectStore, ObjectStoreExt, RetryConfig, WriteMultipart};
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use tokio::runtime::Handle;
 
@@ -22,7 +22,7 @@ const RETRIES_MAX: usize = 6;
 
 /// See the module. Its methods block, and need the context of a runtime.
 pub(super) enum Destination {
-    Folder { path: PathBuf, _lock: File },
+    Folder { path: PathBuf, _lock: File, _new: NewFolder },
     Bucket { store: AmazonS3, prefix: ObjectPath },
 }
 
@@ -36,11 +36,11 @@ impl Destination {
     }
 
     fn folder(path: PathBuf) -> anyhow::Result<Destination> {
-        DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
+        let new = NewFolder::create(&path)?;
         let lock = File::open(&path)?;
         // With the lock, unfinished files are those of backups that were killed.
         let is_alone = lock.lock().is_ok();
-        let folder = Destination::Folder { path, _lock: lock };
+        let folder = Destination::Folder { path, _lock: lock, _new: new };
         for name in folder.list()?.iter().filter(|name| is_alone && name.starts_with(UNFINISHED)) {
             folder.remove(name)?;
         }
