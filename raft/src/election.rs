@@ -11,14 +11,40 @@
 //! be elected. So it starts an election itself when nobody leads, even if it is no voter in its own
 //! membership.
 //!
+//! When the link to the leader breaks, its process has probably died. Then two heartbeat intervals
+//! of silence take the place of the election timeout, for starting an election and for granting
+//! votes. A node that is wrong about it is refused by those that still hear the leader. With leases
+//! on, the whole timeout is a promise to the leader, and stays.
+//!
 //! A node with a higher term than all others must not remain stuck. So refused pre-votes, refused
 //! votes, and replies to appends and offers of an older term contain the receiver's own term, and a
 //! node that learns of a higher term enters it.
 
 use crate::state::{Core, drop_message};
 use crate::{Actions, AppendOutcome, Body, DropReason, LogIndex, LogPosition, NodeId, Term};
+use core::time::Duration;
 
 impl Core {
+    /// Notes that the link to the leader has broken.
+    pub(crate) fn on_leader_unreachable(&mut self) {
+        if self.is_leader_unreachable || self.config.lease_reads {
+            return;
+        }
+        self.is_leader_unreachable = true;
+        // All followers learn of it at once, so they must not all start at once.
+        let jitter = self.config.heartbeat_interval / 1000 * self.random.below(1000) as u32;
+        let silent_at = self.leader_heard_at + self.election_timeout();
+        self.election_at = self.election_at.min(silent_at.max(self.now) + jitter);
+    }
+
+    /// The timeout in effect. The short one ends when the usual one would have, because it may be
+    /// too short for an election on slow disks.
+    pub(crate) fn election_timeout(&self) -> Duration {
+        let usual = self.config.election_timeout;
+        let is_short = self.is_leader_unreachable && self.now.since(self.leader_heard_at) < usual;
+        if is_short { usual.min(2 * self.config.heartbeat_interval) } else { usual }
+    }
+
     /// Answers a pre-vote: whether this node would vote for the candidate in `term`.
     pub(crate) fn on_pre_vote(&mut self, from: NodeId, term: Term, last: LogPosition, actions: &mut Actions) {
         let free_to_vote = term > self.term()

@@ -104,7 +104,8 @@ pub enum Event {
     /// [`Actions::repaired`](crate::Actions::repaired). From now on it votes and acknowledges
     /// normally.
     Repaired,
-    /// The transport lost the connection to a peer, or dropped messages for it.
+    /// The transport lost the connection to a peer, or dropped messages for it. If that is the
+    /// leader, and it stays silent, an election begins early.
     Unreachable {
         /// The peer.
         peer: NodeId,

@@ -209,6 +209,8 @@ impl Node {
             Event::Unreachable { peer } => {
                 if let RoleState::Leader(leader) = role {
                     leader.on_unreachable(peer);
+                } else if core.leader == Some(peer) {
+                    core.on_leader_unreachable();
                 }
             }
             Event::Repaired => core.on_repaired(),
@@ -315,6 +317,7 @@ impl Node {
         };
         self.core.set_leader(Some(from), actions);
         self.core.leader_heard_at = self.core.now;
+        self.core.is_leader_unreachable = false;
         self.core.postpone_election();
         Some((&mut self.core, follower))
     }

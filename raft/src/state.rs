@@ -48,6 +48,8 @@ pub(crate) struct Core {
     /// The time at which the leader was last heard. Elections by others are ignored until an
     /// election timeout later (thesis §4.2.3).
     pub(crate) leader_heard_at: Instant,
+    /// The link to the leader has broken since then: see `election.rs`.
+    pub(crate) is_leader_unreachable: bool,
     pub(crate) now: Instant,
     pub(crate) random: Random,
 }
@@ -90,6 +92,7 @@ impl Core {
             is_needed: false,
             election_at: now,
             leader_heard_at: now,
+            is_leader_unreachable: false,
             now,
             random,
         };
@@ -127,7 +130,7 @@ impl Core {
 
     /// Restarts the election timeout, with a new random length (Raft §5.2).
     pub(crate) fn postpone_election(&mut self) {
-        let timeout = self.config.election_timeout;
+        let timeout = self.election_timeout();
         let nanos = u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX).max(1);
         let random_part = core::time::Duration::from_nanos(self.random.below(nanos));
         self.election_at = self.now + timeout + random_part;
@@ -139,7 +142,7 @@ impl Core {
     pub(crate) fn is_in_lease(&self) -> bool {
         self.leader == Some(self.id())
             || ((self.leader.is_some() || self.config.lease_reads)
-                && self.now.since(self.leader_heard_at) < self.config.election_timeout)
+                && self.now.since(self.leader_heard_at) < self.election_timeout())
     }
 
     /// Returns whether a write has been pending for an election timeout or longer. The disk then

@@ -1,6 +1,7 @@
 //! The rules of terms and elections: Raft §5.1, §5.2 and §5.4.1.
 
 use super::*;
+use raftkv_raft::{Config, Restored};
 
 // Terms and roles (Raft §5.1).
 
@@ -266,4 +267,45 @@ fn refused_pre_vote_teaches_the_term() {
     behind.durable();
     behind.time_out();
     assert_eq!(behind.actions.send[0].message.term, Term(8));
+}
+
+// Elections after the link to the leader has broken.
+
+fn grants_pre_vote(rig: &mut Rig) -> bool {
+    rig.receive(3, rig.term() + 1, Body::PreVote { last: position(9, 1) });
+    rig.sent_to(3).contains(&&Body::PreVoteReply { granted: true })
+}
+
+#[test]
+fn unreachable_leader_is_replaced_after_two_silent_heartbeats() {
+    let mut rig = Rig::follower(1, &[]);
+    rig.step(Event::Unreachable { peer: NodeId(2) });
+    rig.wait(HEARTBEAT);
+    assert_eq!((rig.role(), grants_pre_vote(&mut rig)), (Role::Follower, false));
+    rig.wait(HEARTBEAT);
+    assert!(grants_pre_vote(&mut rig));
+    rig.wait(HEARTBEAT);
+    assert_eq!((rig.role(), rig.term()), (Role::PreCandidate, 1));
+}
+
+#[test]
+fn unreachable_peer_changes_nothing_unless_it_leads_and_stays_silent() {
+    let (mut heard_again, mut other) = (Rig::follower(1, &[]), Rig::follower(1, &[]));
+    heard_again.step(Event::Unreachable { peer: NodeId(2) });
+    heard_again.append(2, 1, position(0, 0), &[], 0);
+    other.step(Event::Unreachable { peer: NodeId(3) });
+    for mut rig in [heard_again, other] {
+        rig.wait(TIMEOUT - HEARTBEAT);
+        assert_eq!((rig.role(), grants_pre_vote(&mut rig)), (Role::Follower, false));
+    }
+}
+
+#[test]
+fn unreachable_leader_keeps_its_lease() {
+    let config = Config { lease_reads: true, ..common::small_config(NodeId(1)) };
+    let mut rig = Rig::with(config, Restored::new(Membership::new([1, 2, 3].map(NodeId))));
+    rig.append(2, 1, position(0, 0), &[], 0);
+    rig.step(Event::Unreachable { peer: NodeId(2) });
+    rig.wait(TIMEOUT - HEARTBEAT);
+    assert_eq!((rig.role(), grants_pre_vote(&mut rig)), (Role::Follower, false));
 }
