@@ -55,7 +55,8 @@ const OPERATION_TRANSACTION: u8 = 4;
 ///
 /// If no session keeps such an outcome.
 pub(crate) fn encode(outcome: &CommandOutcome) -> Bytes {
-    let mut out = Encoder { bytes: vec![ANSWER_FORMAT] };
+    let mut out = Encoder { bytes: Vec::with_capacity(32) };
+    out.bytes.push(ANSWER_FORMAT);
     out.outcome(outcome);
     out.bytes.into()
 }

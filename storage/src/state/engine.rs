@@ -3,7 +3,8 @@
 //! An engine has four tables of byte strings in key order, batches that are atomic *across* tables,
 //! and snapshots. It separates "written" from "durable": a crash may lose everything written since
 //! the last flush. It then loses whole batches from some point on, never part of a batch, and never
-//! a batch before one that it keeps. The Raft log makes up for the loss.
+//! a batch before one that it keeps. Only rows of `history` and `changes` may outlive their
+//! batches. The Raft log makes up for the loss.
 //!
 //! There are two engines: [`RocksEngine`](super::RocksEngine) for the disk, and
 //! [`MemoryEngine`](super::MemoryEngine) for the simulator.
@@ -12,6 +13,10 @@ use bytes::Bytes;
 use std::fmt::Debug;
 use std::path::PathBuf;
 use thiserror::Error;
+
+/// The most deleted or overwritten rows that a cursor with a skip limit skips at a time. That takes
+/// about a millisecond.
+pub(super) const SKIPPED_ROWS_MAX: u64 = 10_000;
 
 /// The tables. [`content_hash`](super::StateReader::content_hash) reads them in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -151,6 +156,13 @@ pub trait Cursor {
     fn item(&self) -> Option<(&[u8], &[u8])>;
     /// Returns the error that ended reading, if there was one.
     fn check(&self) -> Result<(), EngineError>;
+    /// Like [`Snapshot::with_skip_limit`], for deleted rows in memory. Then "no item" is the end
+    /// only if the cursor has not [given up](Cursor::gave_up).
+    fn limit_skips(&mut self) {}
+    /// Whether the cursor has stopped at that limit.
+    fn gave_up(&self) -> bool {
+        false
+    }
 }
 
 /// An engine operation failed. After a failed write or flush, do not use the engine any more.

@@ -12,6 +12,7 @@
 //! `00 FF`, followed by `00 01`. Escaped keys sort like the keys themselves, and none is a prefix
 //! of another. So the bytes after an escaped key cannot mix two keys up.
 
+use super::engine::Table;
 use bytes::Bytes;
 
 /// The first byte of a record.
@@ -166,6 +167,15 @@ pub(crate) fn split_change_key(change_key: &[u8]) -> Result<(u64, u32), LayoutEr
     let (revision, number) = change_key.split_first_chunk::<8>().ok_or_else(short)?;
     let number = <[u8; 4]>::try_from(number).map_err(|_| short())?;
     Ok((u64::from_be_bytes(*revision), u32::from_be_bytes(number)))
+}
+
+/// Whether a row is of a revision after `newest`, and so was written ahead of its entry.
+pub(crate) fn is_ahead(table: Table, key: &[u8], newest: u64) -> bool {
+    match table {
+        Table::Meta | Table::Current => false,
+        Table::History => split_history_key(key).is_ok_and(|(_, superseded_at)| superseded_at > newest),
+        Table::Changes => split_change_key(key).is_ok_and(|(revision, _)| revision > newest),
+    }
 }
 
 /// Splits a value of `changes` into the kind of change and the user's key.

@@ -303,6 +303,7 @@ impl<E: Engine> StateMachine<E> {
         // then.
         reader.publish_access(run.access());
         *cluster_meta = run.cluster_meta();
+        reader.counts().publish(run.take_key_events());
         *rewritten_bytes += run.rewritten_bytes() as u64;
         work.join(run.work());
         // Before the write: once the compaction is durable, dead rows may be dropped, and no reader

@@ -9,6 +9,7 @@
 //! thousand keys, and for short reads.
 
 use super::engine::{Batch, Cursor, Engine, EngineError, Snapshot, Table};
+use super::layered::{Base, Row, write_rows};
 use super::reclaim::is_dead;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -74,6 +75,15 @@ impl MemoryEngine {
 
     fn lock(&self) -> MutexGuard<'_, Content> {
         self.content.lock().expect("no code panics while it holds the lock: it only changes maps")
+    }
+}
+
+impl Base for MemoryEngine {
+    /// Durable at once, like an ingested file.
+    fn ingest(&self, table: Table, rows: &[&Row]) -> Result<(), EngineError> {
+        write_rows(self, &[(table, rows)])?;
+        self.lock().flushed[table as usize].clear();
+        Ok(())
     }
 }
 

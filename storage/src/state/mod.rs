@@ -8,11 +8,13 @@
 //! | file | contents |
 //! |---|---|
 //! | `engine` | the interface of an ordered key-value engine; `rocks` and `memory` implement it |
+//! | `layered` | recent writes in memory, in front of either |
 //! | `layout`, `meta` | the encoding of keys and values |
 //! | `machine`, `apply` | applying committed entries |
 //! | `access` | users, roles, and what they may do |
 //! | `lease`, `session`, `answer` | leases, sessions, and the answers that sessions keep |
 //! | `reader`, `walk`, `scan` | reads at any revision, while entries are applied |
+//! | `counts` | counting a range without reading all of it |
 //! | `read_budget` | when a read must stop |
 //! | `pin` | keeping the rows that a scan still needs, although a compaction overtakes it |
 //! | `range`, `evaluate` | the semantics of ranges and compares; read-only transactions |
@@ -28,7 +30,7 @@
 //!   revision in the row's key.
 //! - Every change is in `changes` exactly once, at its revision, deletes included.
 //! - All rows of an entry become visible, and durable, together with the entry's position. The only
-//!   exception is `history`: it may already have rows of a revision that is still to come.
+//!   exceptions are `history` and `changes`: they may have rows of future revisions.
 //! - `current` alone answers reads of the newest revision, so their cost does not depend on the
 //!   length of a key's history.
 //! - Compaction sets a revision C. Rows of `history` that were superseded at or before C are dead,
@@ -42,11 +44,13 @@ mod access;
 mod answer;
 mod apply;
 mod changes;
+mod counts;
 mod durable;
 mod engine;
 mod error;
 mod evaluate;
 mod format;
+mod layered;
 mod layout;
 mod lease;
 mod machine;
@@ -74,6 +78,7 @@ pub use engine::{Batch, Cursor, Engine, EngineError, Snapshot, Table};
 pub use error::{CorruptRow, ReadError, StateError};
 pub use evaluate::EvaluationError;
 pub use format::{FORMAT_WITH_ACCESS, FORMAT_WITH_TIME, FORMAT_WITH_TRANSACTIONS, STATE_FORMAT, STATE_FORMAT_OLDEST};
+pub use layered::{Base, Layered, LayeredBatch, LayeredCursor, LayeredSnapshot, Row};
 pub use layout::{KeyValue, LayoutError};
 pub use lease::LeaseStatus;
 pub use machine::{Bootstrap, StateMachine};

@@ -199,14 +199,14 @@ impl<E: Engine> Pin<E> {
         self.check_kept()
     }
 
-    /// Counts the keys of a range by reading all of them.
+    /// Counts the keys of a range.
     pub(super) fn count(&self, range: KeyRange<'_>) -> Result<u64, ReadError> {
-        let mut count = 0;
-        self.walk(range, false, true, &mut |_, _, _| {
-            count += 1;
-            ControlFlow::Continue(())
-        })?;
-        Ok(count)
+        self.reader.counts().count(range, self.revision(), &|gap, visit| {
+            self.walk(gap, false, true, &mut |key, _, _| {
+                visit(key);
+                ControlFlow::Continue(())
+            })
+        })
     }
 
     /// Fails if rows of this revision may have been dropped, which only happens after the pin was

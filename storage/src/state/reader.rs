@@ -17,9 +17,10 @@
 use super::access::Access;
 use super::answer;
 use super::apply::ClusterMeta;
+use super::counts::KeyCounts;
 use super::engine::{Cursor, Engine, EngineError, Snapshot, Table};
 use super::error::{CorruptRow, ReadError, StateError};
-use super::layout::{KeyValue, LayoutError, RecordHeader};
+use super::layout::{KeyValue, LayoutError, RecordHeader, is_ahead};
 use super::lease::{self, LeaseStatus};
 use super::meta::{self, Progress};
 use super::outcome::{CommandOutcome, RangeOutcome};
@@ -56,6 +57,7 @@ struct Shared<E> {
     compacted: AtomicU64,
     /// Revisions that are still being read, even if they are compacted.
     pins: Pins,
+    counts: KeyCounts,
     /// The cluster's time in milliseconds since 1970.
     time_ms: AtomicU64,
     /// Whether access control is on.
@@ -84,9 +86,10 @@ impl<E: Engine> StateReader<E> {
     pub(crate) fn new(engine: E, revision: u64, cluster_meta: ClusterMeta, access: Arc<Access>) -> StateReader<E> {
         let (is_guarded, access) = (AtomicBool::new(access.is_on()), RwLock::new(access));
         let (compacted, time_ms) = (AtomicU64::new(cluster_meta.compacted), AtomicU64::new(cluster_meta.time_ms));
+        let counts = KeyCounts::new(revision);
         let (revision, pins) = (AtomicU64::new(revision), Pins::default());
         StateReader {
-            shared: Arc::new(Shared { engine, revision, compacted, pins, time_ms, is_guarded, access }),
+            shared: Arc::new(Shared { engine, revision, compacted, pins, counts, time_ms, is_guarded, access }),
             budget: None,
         }
     }
@@ -140,6 +143,10 @@ impl<E: Engine> StateReader<E> {
     #[must_use]
     pub fn is_guarded(&self) -> bool {
         self.shared.is_guarded.load(Ordering::Acquire)
+    }
+
+    pub(super) fn counts(&self) -> &KeyCounts {
+        &self.shared.counts
     }
 
     pub(super) fn pins(&self) -> &Pins {
@@ -249,6 +256,10 @@ impl<E: Engine> StateReader<E> {
 
     /// Reads a key, at a revision or now.
     pub fn get(&self, key: &[u8], revision: Option<u64>) -> Result<Option<KeyValue>, ReadError> {
+        self.get_shared(&Bytes::copy_from_slice(key), revision)
+    }
+
+    fn get_shared(&self, key: &Bytes, revision: Option<u64>) -> Result<Option<KeyValue>, ReadError> {
         if let Some(requested) = revision {
             self.check_revision(requested, self.revision())?;
         }
@@ -275,8 +286,13 @@ impl<E: Engine> StateReader<E> {
     /// the newest one at some time during the read. So a client that then asks for all changes
     /// after it misses nothing.
     pub fn get_newest(&self, key: &[u8]) -> Result<(u64, Option<KeyValue>), ReadError> {
+        self.get_newest_shared(&Bytes::copy_from_slice(key))
+    }
+
+    /// The same without a copy of the key.
+    pub fn get_newest_shared(&self, key: &Bytes) -> Result<(u64, Option<KeyValue>), ReadError> {
         let before = self.revision();
-        if let Some(found) = self.get(key, None)? {
+        if let Some(found) = self.get_shared(key, None)? {
             // The key has not changed since its mod revision. If that is older than `before`, the
             // key had the same value at `before`.
             return Ok((before.max(found.mod_revision), Some(found)));
@@ -329,7 +345,7 @@ impl<E: Engine> StateReader<E> {
         Ok((revision, selection.finish()))
     }
 
-    /// Counts the keys of a range, at a revision or now, by reading all of them.
+    /// Counts the keys of a range, at a revision or now.
     pub fn count(&self, range: KeyRange<'_>, revision: Option<u64>) -> Result<u64, ReadError> {
         self.pin(revision)?.count(range)
     }
@@ -358,9 +374,11 @@ impl<E: Engine> StateReader<E> {
     }
 
     /// Makes everything applied so far durable. With `wait` false, only starts the flush, and
-    /// [`flushed`](StateReader::flushed) shows when it is done. It never blocks applying, but may
-    /// itself wait while the engine is short of memory. So do not call it on the thread that
-    /// applies. Afterwards, rows that are dead at the durable compacted revision may be dropped,
+    /// [`flushed`](StateReader::flushed) shows when it is done. Applying goes on until another
+    /// layer is full. The call may wait while the engine is short of memory. So do not call it on
+    /// the thread that applies.
+    ///
+    /// Afterwards, rows that are dead at the durable compacted revision may be dropped,
     /// except pinned ones.
     pub fn flush(&self, wait: bool) -> Result<(), StateError> {
         self.engine().flush(wait)?;
@@ -370,7 +388,7 @@ impl<E: Engine> StateReader<E> {
     /// Hashes every row of every table. Reads the whole state.
     ///
     /// Equal on all nodes at the same applied index. So it leaves out the initial membership, in
-    /// which nodes may differ, and dead rows, which each node drops at its own pace.
+    /// which nodes may differ, dead rows, and rows that were written ahead.
     pub fn content_hash(&self) -> Result<[u8; 16], StateError> {
         loop {
             let snapshot = self.engine().snapshot().in_bulk();
@@ -385,14 +403,15 @@ impl<E: Engine> StateReader<E> {
     }
 }
 
-fn hash_living_rows<S: Snapshot>(snapshot: &S, compacted: u64) -> Result<[u8; 16], EngineError> {
+fn hash_living_rows<S: Snapshot>(snapshot: &S, compacted: u64) -> Result<[u8; 16], StateError> {
+    let newest = progress(snapshot.load(Table::Meta, meta::PROGRESS)?.as_ref())?.revision;
     let mut hasher = Xxh3::new();
     for table in Table::ALL {
         let mut cursor = snapshot.cursor(table, b"", None);
         cursor.seek_first();
         while let Some((key, value)) = cursor.item() {
             let is_own = table == Table::Meta && key == meta::BOOTSTRAP;
-            if !is_own && !is_dead(table, key, compacted) {
+            if !is_own && !is_dead(table, key, compacted) && !is_ahead(table, key, newest) {
                 hasher.update(&[table as u8]);
                 hasher.update(&(key.len() as u64).to_be_bytes());
                 hasher.update(&(value.len() as u64).to_be_bytes());
@@ -432,7 +451,6 @@ pub(crate) fn progress(row: Option<&Bytes>) -> Result<Progress, CorruptRow> {
     Progress::decode(row)
 }
 
-fn key_value(key: &[u8], record: &Bytes) -> Result<KeyValue, CorruptRow> {
-    KeyValue::from_record(Bytes::copy_from_slice(key), record)
-        .map_err(|cause| CorruptRow::new(Table::Current, key, cause))
+fn key_value(key: &Bytes, record: &Bytes) -> Result<KeyValue, CorruptRow> {
+    KeyValue::from_record(key.clone(), record).map_err(|cause| CorruptRow::new(Table::Current, key, cause))
 }

@@ -26,7 +26,7 @@
 //! **Throttling** keeps merges from disturbing clients. Every row of `history` and `changes` that
 //! RocksDB merges passes through the filter, which sleeps for seven eighths of the time. So no
 //! merge keeps a processor busy for long, neither RocksDB's own merges nor those started here. The
-//! filter does not sleep while RocksDB is behind or disk space is short
+//! filter sleeps less the further RocksDB is behind, and not at all while disk space is short
 //! ([`StateReader::pace_merges`]). Besides, each step is small, and the caller pauses between
 //! steps. Files are small and written to disk evenly (`rocks`), because an fsync of the log waits
 //! for other disk traffic. Each node also starts after a delay of its own. Manual compactions run
@@ -44,7 +44,7 @@ use super::engine::{Engine, EngineError, Table};
 use super::error::StateError;
 use super::layout;
 use super::reader::StateReader;
-use super::rocks::{KeySpan, RocksEngine, RocksStatistics};
+use super::rocks::{Database, KeySpan, RocksEngine, RocksStatistics};
 use rocksdb::CompactionDecision;
 use rocksdb::compaction_filter::CompactionFilter;
 use rocksdb::compaction_filter_factory::{CompactionFilterContext, CompactionFilterFactory};
@@ -52,7 +52,7 @@ use std::collections::VecDeque;
 use std::ffi::CStr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// Bytes that one step rewrites or drops, approximately. That is a tenth of a second of one
@@ -79,15 +79,15 @@ const WORK_TIME: Duration = Duration::from_micros(500);
 const SLEEP_FACTOR: u32 = 7;
 /// The longest sleep, whatever made the work before it slow.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
-/// Merges are throttled up to this many files at level 0. RocksDB starts to merge them at 4, and
-/// files that arrive during a merge wait for it.
-const LEVEL0_FILES_THROTTLED_MAX: u64 = 6;
+/// Merges are fully throttled up to this many files at level 0. RocksDB starts to merge them at 8,
+/// and files that arrive during a merge wait for it.
+const LEVEL0_FILES_THROTTLED_MAX: u64 = 10;
 /// Merges are throttled up to this many bytes of pending compaction. RocksDB slows writers down at
 /// 64 GiB.
 const PENDING_BYTES_THROTTLED_MAX: u64 = 4 << 30;
 /// From this many files at level 0 on, the reclaimer adds no work. RocksDB starts to merge them at
-/// 4, and slows writers down at 24.
-const LEVEL0_FILES_BUSY: u64 = 10;
+/// 8, and slows writers down at 24.
+const LEVEL0_FILES_BUSY: u64 = 18;
 /// A pass includes `current` if more than one in this many of its rows is a delete. Rewriting
 /// brings the deletes down to the rows that they delete.
 const DELETED_SHARE: u64 = 64;
@@ -123,20 +123,20 @@ impl Horizon {
     }
 }
 
-/// Whether merges are throttled, shared with the filters. Each row that a merge of `history` or
+/// The sleep factor of merges, shared with the filters. Each row that a merge of `history` or
 /// `changes` reads passes through a filter. At first merges are not throttled.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Throttle(Arc<AtomicBool>);
+pub(super) struct Throttle(Arc<AtomicU32>);
 
 impl Throttle {
-    /// Turns throttling on or off.
-    pub(super) fn set(&self, on: bool) {
-        self.0.store(on, Ordering::SeqCst);
+    /// Zero turns throttling off.
+    pub(super) fn set(&self, sleep_factor: u32) {
+        self.0.store(sleep_factor, Ordering::SeqCst);
     }
 
     /// How long a merge sleeps after it has worked for this long.
     fn sleep_after(&self, worked: Duration) -> Duration {
-        if self.0.load(Ordering::Relaxed) { (worked * SLEEP_FACTOR).min(SLEEP_MAX) } else { Duration::ZERO }
+        (worked * self.0.load(Ordering::Relaxed)).min(SLEEP_MAX)
     }
 }
 
@@ -334,11 +334,11 @@ impl Reclaimer {
         // Steps on `changes` cost almost nothing, so they do not wait for the end of a pass.
         if let Some(drop) = self.drops.pop_front() {
             match drop {
-                DropChanges::UpTo(last) => engine.delete_files(Table::Changes, &last)?,
-                DropChanges::Rest => engine.drop_dead_changes()?,
+                DropChanges::UpTo(last) => engine.database().delete_files(Table::Changes, &last)?,
+                DropChanges::Rest => engine.database().drop_dead_changes()?,
             }
         } else if let Some((table, span)) = self.rewrites.pop_front() {
-            engine.rewrite(table, &span);
+            engine.database().rewrite(table, &span);
         }
         Ok(Reclaimed::Step { rest: self.pause })
     }
@@ -372,7 +372,7 @@ impl Reclaimer {
         if compacted > self.changes_freed {
             self.changes_freed = compacted;
             let dead = last_dead_change(compacted);
-            let ends = engine.spans(Table::Changes, STEP_BYTES)?.into_iter().map(|span| span.last);
+            let ends = engine.database().spans(Table::Changes, STEP_BYTES)?.into_iter().map(|span| span.last);
             let dead_ends = ends.filter(|end| dead.is_some_and(|dead| end[..] <= dead[..]));
             self.drops = dead_ends.map(DropChanges::UpTo).chain([DropChanges::Rest]).collect();
             self.pause = pause_between(self.drops.len() + self.rewrites.len());
@@ -380,14 +380,14 @@ impl Reclaimer {
         if compacted == 0 || !self.rewrites.is_empty() {
             return Ok(());
         }
-        let files = engine.files(Table::History)?;
+        let files = engine.database().files(Table::History)?;
         if self.pass.is_due(now, compacted, reader.revision(), files.bytes) {
             self.pass = Pass { compacted, began_at: now, may_have_left_rows: false };
-            self.push_spans(Table::History, engine.spans(Table::History, STEP_BYTES)?);
-            let current = engine.files(Table::Current)?;
+            self.push_spans(Table::History, engine.database().spans(Table::History, STEP_BYTES)?);
+            let current = engine.database().files(Table::Current)?;
             let is_cheap = current.deletes > 0 && current.bytes <= DELETES_CHEAP_BYTES;
             if is_cheap || current.deletes > current.rows / DELETED_SHARE {
-                self.push_spans(Table::Current, engine.spans(Table::Current, STEP_BYTES)?);
+                self.push_spans(Table::Current, engine.database().spans(Table::Current, STEP_BYTES)?);
             }
             self.pause = pause_between(self.drops.len() + self.rewrites.len());
         }
@@ -424,20 +424,22 @@ impl StateReader<RocksEngine> {
     /// second with current statistics; before the first call merges are not throttled. When disk
     /// space is short, call [`hurry_merges`](Self::hurry_merges) instead.
     pub fn pace_merges(&self, statistics: &RocksStatistics) {
-        self.engine().throttle_merges(may_throttle(statistics));
+        self.engine().database().throttle_merges(sleep_factor(statistics));
     }
 
     /// Stops throttling merges.
     pub fn hurry_merges(&self) {
-        self.engine().throttle_merges(false);
+        self.engine().database().throttle_merges(0);
     }
 }
 
-/// Whether RocksDB keeps up although merges are throttled.
-fn may_throttle(statistics: &RocksStatistics) -> bool {
-    statistics.level0_files_max <= LEVEL0_FILES_THROTTLED_MAX
-        && statistics.compaction_pending_bytes <= PENDING_BYTES_THROTTLED_MAX
-        && !statistics.is_behind()
+/// It falls by one for each further file. A jump to full speed would take a processor from clients.
+fn sleep_factor(statistics: &RocksStatistics) -> u32 {
+    if statistics.compaction_pending_bytes > PENDING_BYTES_THROTTLED_MAX || statistics.is_behind() {
+        return 0;
+    }
+    let further = statistics.level0_files_max.saturating_sub(LEVEL0_FILES_THROTTLED_MAX);
+    SLEEP_FACTOR.saturating_sub(further.try_into().unwrap_or(u32::MAX))
 }
 
 /// Totals over the files of one table.
@@ -448,7 +450,7 @@ pub(super) struct TableFiles {
     pub(super) deletes: u64,
 }
 
-impl RocksEngine {
+impl Database {
     /// Drops the files of `changes` whose rows are all dead, and merges the others that have dead
     /// rows.
     fn drop_dead_changes(&self) -> Result<(), EngineError> {
@@ -495,7 +497,7 @@ mod tests {
     fn a_throttled_merge_sleeps_most_of_the_time() {
         let throttle = Throttle::default();
         assert_eq!(throttle.sleep_after(WORK_TIME), Duration::ZERO, "throttling is off at first");
-        throttle.set(true);
+        throttle.set(SLEEP_FACTOR);
         assert_eq!(throttle.sleep_after(WORK_TIME), WORK_TIME * SLEEP_FACTOR);
         assert_eq!(
             throttle.sleep_after(Duration::from_secs(1)),
@@ -514,18 +516,21 @@ mod tests {
         assert!(begun.elapsed() >= WORK_TIME * SLEEP_FACTOR, "one row in so many is followed by a rest");
         worked(2, BYTES_PER_CHECK);
         assert!(begun.elapsed() >= WORK_TIME * SLEEP_FACTOR * 3, "each of the large ones");
-        throttle.set(false);
+        throttle.set(0);
         assert_eq!(throttle.sleep_after(WORK_TIME), Duration::ZERO);
     }
 
     #[test]
     fn merges_are_throttled_unless_they_fall_behind() {
         let calm = RocksStatistics { level0_files_max: LEVEL0_FILES_THROTTLED_MAX, ..RocksStatistics::default() };
-        assert!(may_throttle(&calm));
-        assert!(!may_throttle(&RocksStatistics { level0_files_max: LEVEL0_FILES_THROTTLED_MAX + 1, ..calm }));
-        assert!(!may_throttle(&RocksStatistics { compaction_pending_bytes: PENDING_BYTES_THROTTLED_MAX + 1, ..calm }));
-        assert!(!may_throttle(&RocksStatistics { delayed_write_bytes_per_second: 1, ..calm }));
-        assert!(!may_throttle(&RocksStatistics { write_stopped: true, ..calm }));
+        let with_files = |level0_files_max| sleep_factor(&RocksStatistics { level0_files_max, ..calm });
+        assert_eq!([0, 10, 11, 16, LEVEL0_FILES_BUSY].map(with_files), [7, 7, 6, 1, 0]);
+        assert_eq!(
+            sleep_factor(&RocksStatistics { compaction_pending_bytes: PENDING_BYTES_THROTTLED_MAX + 1, ..calm }),
+            0
+        );
+        assert_eq!(sleep_factor(&RocksStatistics { delayed_write_bytes_per_second: 1, ..calm }), 0);
+        assert_eq!(sleep_factor(&RocksStatistics { write_stopped: true, ..calm }), 0);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use super::machine::StateMachine;
 use super::meta::{self, Progress};
 use super::reader::progress;
 use super::rocks::{RocksEngine, RocksOptions};
-use super::{access, lease, session};
+use super::{access, layout, lease, session};
 use raft::{LogPosition, Membership};
 use std::path::Path;
 
@@ -108,6 +108,19 @@ impl<E: Engine> StateMachine<E> {
         for key in [lease::NEXT, session::NEXT] {
             let next = engine.load(Table::Meta, key)?.map_or(Ok(1), |row| meta::decode_u64(key, &row))?;
             batch.put(Table::Meta, key, &(next + start.margin).to_be_bytes());
+        }
+        // No log completes these rows any more, and the new revision would reveal them.
+        let snapshot = engine.snapshot().in_bulk();
+        for table in [Table::History, Table::Changes] {
+            let mut cursor = snapshot.cursor(table, b"", None);
+            cursor.seek_first();
+            while let Some((key, _)) = cursor.item() {
+                if layout::is_ahead(table, key, self.revision()) {
+                    batch.delete(table, key);
+                }
+                cursor.next();
+            }
+            cursor.check()?;
         }
         self.leases().write_restarted(&mut batch, self.time_ms());
         engine.write(batch)?;

@@ -86,8 +86,7 @@ impl<E: Engine> Scan<E> {
         self.pin.revision()
     }
 
-    /// Counts the keys of a range at the same revision, by reading all of them. It may be another
-    /// range than that of the scan.
+    /// Counts the keys of a range at the same revision. It need not be that of the scan.
     pub fn count_range(&self, range: KeyRange<'_>) -> Result<u64, ReadError> {
         self.pin.count(range)
     }

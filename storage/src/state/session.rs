@@ -37,7 +37,7 @@ use super::layout::LayoutError;
 use super::meta::{self, take_u32, take_u64};
 use super::outcome::CommandOutcome;
 use crate::command::SessionCall;
-use bytes::Bytes;
+use bytes::{BufMut, Bytes};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The longest answer that is kept in memory and in the session's row.
@@ -75,7 +75,8 @@ enum Answer {
 impl Session {
     /// The part of the row that is hashed at each use: everything but the answers.
     fn encode_header(&self) -> Vec<u8> {
-        let mut row = vec![if self.owner.is_some() { ROW_FORMAT_OWNED } else { ROW_FORMAT }];
+        let mut row = Vec::with_capacity(64);
+        row.push(if self.owner.is_some() { ROW_FORMAT_OWNED } else { ROW_FORMAT });
         for number in [self.ttl_ms, self.ends_at_ms, self.oldest] {
             row.extend_from_slice(&number.to_be_bytes());
         }
@@ -153,13 +154,23 @@ fn length_u32(length: usize) -> u32 {
     u32::try_from(length).expect("answers kept in a row are limited to kilobytes, their number to 32 bits")
 }
 
-fn session_row(id: u64) -> Vec<u8> {
-    meta::numbered(SESSION_PREFIX, id)
+fn session_row(id: u64) -> SessionRow {
+    joined(&[SESSION_PREFIX, &id.to_be_bytes()])
+}
+
+type SessionRow = [u8; SESSION_PREFIX.len() + 8];
+
+/// Every command in a session needs these keys, so they are not allocated.
+fn joined<const BYTES: usize>(parts: &[&[u8]]) -> [u8; BYTES] {
+    let mut key = [0; BYTES];
+    let mut rest = &mut key[..];
+    parts.iter().for_each(|part| rest.put_slice(part));
+    key
 }
 
 /// The key of a long answer's row. The hash covers every answer under this key.
-pub(crate) fn answer_row(session: u64, sequence: u64) -> Vec<u8> {
-    meta::numbered(&meta::numbered(ANSWER_PREFIX, session), sequence)
+pub(crate) fn answer_row(session: u64, sequence: u64) -> [u8; ANSWER_PREFIX.len() + 16] {
+    joined(&[ANSWER_PREFIX, &session.to_be_bytes(), &sequence.to_be_bytes()])
 }
 
 /// How to answer a command in a session.
@@ -352,7 +363,7 @@ impl Sessions {
 
     /// The hashed part of a session: the key of its row, and the row without the answers. `None` if
     /// the session has ended.
-    pub(crate) fn hashed(&self, id: u64) -> (Vec<u8>, Option<Vec<u8>>) {
+    pub(crate) fn hashed(&self, id: u64) -> (SessionRow, Option<Vec<u8>>) {
         (session_row(id), self.sessions.get(&id).map(Session::encode_header))
     }
 

@@ -67,8 +67,7 @@ fn walk_latest<S: Snapshot>(
     budget: Option<&ReadBudget>,
     visit: &mut Visit<'_>,
 ) -> Result<u64, ReadError> {
-    let mut cursor = snapshot.cursor(Table::Current, range.start, range.end);
-    start(&mut cursor, reverse);
+    let mut cursor = current_keys(snapshot, range, reverse, budget);
     let mut passed = 0;
     while let Some((key, record)) = cursor.item() {
         passed += go_past(budget, record)?;
@@ -78,7 +77,7 @@ fn walk_latest<S: Snapshot>(
         }
         advance(&mut cursor, reverse);
     }
-    cursor.check()?;
+    check(&cursor)?;
     Ok(passed)
 }
 
@@ -90,8 +89,7 @@ fn walk_revision<S: Snapshot>(
     budget: Option<&ReadBudget>,
     visit: &mut Visit<'_>,
 ) -> Result<u64, ReadError> {
-    let mut current = snapshot.cursor(Table::Current, range.start, range.end);
-    start(&mut current, reverse);
+    let mut current = current_keys(snapshot, range, reverse, budget);
     let mut history = HistoryWalk::new(snapshot, range, reverse, revision, budget);
     let mut passed = 0;
     loop {
@@ -120,9 +118,29 @@ fn walk_revision<S: Snapshot>(
             history.advance();
         }
     }
-    current.check()?;
+    check(&current)?;
     history.cursor.check()?;
     Ok(passed)
+}
+
+/// A cursor at the first key of a range in `current`.
+fn current_keys<'s, S: Snapshot>(
+    snapshot: &'s S,
+    range: KeyRange<'_>,
+    reverse: bool,
+    budget: Option<&ReadBudget>,
+) -> S::Cursor<'s> {
+    let mut cursor = snapshot.cursor(Table::Current, range.start, range.end);
+    if budget.is_some_and(ReadBudget::is_short) {
+        cursor.limit_skips();
+    }
+    start(&mut cursor, reverse);
+    cursor
+}
+
+fn check(cursor: &impl Cursor) -> Result<(), ReadError> {
+    cursor.check()?;
+    if cursor.gave_up() { Err(ReadError::GivenUp) } else { Ok(()) }
 }
 
 fn start(cursor: &mut impl Cursor, reverse: bool) {

@@ -50,6 +50,7 @@ pub(super) use access::AccessControl;
 pub(super) use decoded::DecodedRun;
 
 use super::access::Access;
+use super::counts::KeyEvent;
 use super::engine::{Batch, Engine, EngineError, Table};
 use super::error::{CorruptRow, StateError};
 use super::lease::Leases;
@@ -257,6 +258,11 @@ impl<'a, E: Engine> Run<'a, E> {
             outcome(*position, results);
         }
         Ok(())
+    }
+
+    /// The keys that the run has created and deleted.
+    pub(crate) fn take_key_events(&mut self) -> Vec<KeyEvent> {
+        std::mem::take(&mut self.writer.key_events)
     }
 
     /// Users and roles after the run.

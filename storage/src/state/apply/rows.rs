@@ -14,6 +14,7 @@
 //! did not exist at any current revision.) Only committed changes are written, so after a crash the
 //! same entries write the same rows again.
 
+use super::super::counts::KeyEvent;
 use super::super::engine::{Batch, Engine, EngineError, Table};
 use super::super::error::StateError;
 use super::super::layout::{self, ChangeKind};
@@ -36,6 +37,7 @@ pub(super) struct Writer<'a, E: Engine> {
     history_bytes_max: usize,
     /// Bytes of all rows of `history` in this run.
     superseded_bytes: u64,
+    pub(super) key_events: Vec<KeyEvent>,
     hasher: Xxh3,
     record: Vec<u8>,
     change: Vec<u8>,
@@ -52,6 +54,7 @@ impl<'a, E: Engine> Writer<'a, E> {
             history_bytes: 0,
             history_bytes_max,
             superseded_bytes: 0,
+            key_events: Vec::new(),
             hasher: Xxh3::new(),
             record: Vec::new(),
             change: Vec::new(),
@@ -105,6 +108,10 @@ impl<'a, E: Engine> Writer<'a, E> {
     /// undone.
     pub(super) fn change(&mut self, change: &Change<'_>, revision: u64, number: u32) -> Result<(), StateError> {
         let key = &change.key[..];
+        let growth = i64::from(change.new.is_some()) - i64::from(change.old.is_some());
+        if growth != 0 {
+            self.key_events.push(KeyEvent { revision, key: key.into(), growth });
+        }
         if let Some(old) = &change.old {
             self.supersede(key, old, revision)?;
         }

@@ -1,4 +1,4 @@
-//! The engine on disk: RocksDB, with one column family for each table.
+//! RocksDB, with one column family for each table.
 //!
 //! **No log of its own.** The Raft log is the write-ahead log; a second one would need another
 //! fdatasync for each write. So a crash loses everything that was not flushed. Two things make that
@@ -6,28 +6,31 @@
 //! the last applied entry is in the same batch as the data. Reads that skip the memtables show what
 //! is durable ([`Engine::load_durable`]).
 //!
-//! **Sized for two cores, and bounded.** [`RocksOptions`] limits the block cache, the memtables
-//! (four generations of each table's write buffer), the open files and the background jobs. New
-//! files are compressed with LZ4. The bottom level, which has most of the data, uses Zstandard.
+//! **Sized for two cores, and bounded.** [`RocksOptions`] limits the block cache, the open files
+//! and the background jobs. Memtables hold rows only during the flush of a layer. New files are
+//! compressed with LZ4. The bottom level of `current`, whose rows live longest, uses Zstandard.
 //!
-//! **Stalls.** RocksDB slows writers down when level 0 has 24 files, and stops them at 48, or when
-//! four memtables wait for a flush. [`RocksStatistics`] shows how close that is.
+//! **Stalls.** RocksDB delays flushes when level 0 has 24 files. [`RocksStatistics`] shows how
+//! close that is.
 //!
 //! **Space.** Merges leave dead rows out. `reclaim` defines which rows are dead, and rewrites files
 //! that RocksDB would not merge on its own.
 //!
 //! **Retirement.** RocksDB opens its files on demand, so a database's directory must stay while
-//! there are readers. Therefore [`RocksEngine::retire`] only marks the directory. It is removed
+//! there are readers. Therefore [`Database::retire`] only marks the directory. It is removed
 //! when the last user drops the engine.
 
-use super::engine::{Batch, Cursor, Engine, EngineError, Snapshot, Table};
-use super::reclaim::{DeadRowFilters, Horizon, TableFiles, Throttle};
+use super::{RocksOptions, RocksStatistics};
+use crate::state::engine::{Batch, Cursor, Engine, EngineError, SKIPPED_ROWS_MAX, Snapshot, Table};
+use crate::state::layered::{Base, Row, prefetching, write_rows};
+use crate::state::reclaim::{DeadRowFilters, Horizon, TableFiles, Throttle};
 use bytes::Bytes;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use rocksdb::{
     BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB,
-    DBCompressionType, DBRawIterator, FlushOptions, LiveFile, Options, ReadOptions, ReadTier, WriteBatch, WriteOptions,
+    DBCompressionType, DBRawIterator, FlushOptions, IngestExternalFileOptions, LiveFile, Options, ReadOptions,
+    ReadTier, SstFileWriter, WriteBatch, WriteOptions,
 };
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -35,13 +38,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The numbers of level-0 files at which RocksDB starts to merge them, slows writers down, and
 /// stops them.
-const LEVEL0_FILES: [i32; 3] = [4, 24, 48];
-/// Generations of a table's write buffer: one is written to, the others wait for their flush.
-const WRITE_BUFFERS_MAX: i32 = 4;
+const LEVEL0_FILES: [i32; 3] = [8, 24, 48];
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
-/// The share of a write buffer that its bloom filter takes. Most keys that are put are not in the
-/// buffer.
-const MEMTABLE_BLOOM_SHARE: f64 = 0.05;
 const BLOCK_BYTES: usize = 8 << 10;
 /// Files are written back to disk in pieces of this size, so that no large write-back delays the
 /// log's fsync.
@@ -54,9 +52,10 @@ const SYNC_STRICTLY: &str = "strict_bytes_per_sync=true";
 /// rows include this many deletes. Range reads have to skip all of them, and short-lived keys under
 /// one prefix, like those of locks, leave many.
 const DELETES_WINDOW: [usize; 2] = [4_096, 2_048];
-/// The most deleted or overwritten rows that a cursor with a skip limit skips at a time. That takes
-/// about a millisecond.
-const SKIPPED_ROWS_MAX: u64 = 10_000;
+/// Fewer rows than this are not worth a file of their own.
+const INGESTED_BYTES_MIN: usize = 256 << 10;
+/// The file that is being written for ingestion.
+const INGESTED: &str = "ingested.tmp";
 /// Merges split files at this size. Deleting a file delays the log's fsync while its blocks are
 /// freed: on ext4 with `discard`, a millisecond for each 6 MiB.
 const FILE_BYTES: u64 = 8 << 20;
@@ -67,74 +66,8 @@ const MERGE_BYTES: u64 = 4 * FILE_BYTES;
 const INFO_LOG_BYTES_MAX: usize = 8 << 20;
 const INFO_LOG_FILES_MAX: usize = 3;
 
-/// Settings of a node. They do not affect the stored data.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RocksOptions {
-    /// Memory for cached blocks, indexes and filters. At least 8 MiB. Default 256 MiB.
-    pub block_cache_bytes: usize,
-    /// Size at which a table's memtable is flushed, together with those of the other tables. In the
-    /// worst case there are four generations of three tables. 1 MiB to 1 GiB. Default 32 MiB.
-    pub write_buffer_bytes: usize,
-    /// The most files kept open. At least 64. Default 1,024.
-    pub open_files_max: u32,
-    /// Threads for flushes and compactions. 2 to 64. Default 2.
-    pub background_jobs: u32,
-}
-
-impl RocksOptions {
-    /// For work that reads a database once, and writes little.
-    pub const SMALL: RocksOptions = RocksOptions {
-        block_cache_bytes: 8 << 20,
-        write_buffer_bytes: 8 << 20,
-        open_files_max: 64,
-        background_jobs: 2,
-    };
-}
-
-impl Default for RocksOptions {
-    fn default() -> RocksOptions {
-        RocksOptions {
-            block_cache_bytes: 256 << 20,
-            write_buffer_bytes: 32 << 20,
-            open_files_max: 1024,
-            background_jobs: 2,
-        }
-    }
-}
-
-/// Statistics of the database.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct RocksStatistics {
-    /// Bytes of all table files.
-    pub disk_bytes: u64,
-    /// Bytes of all memtables, including those that are being flushed.
-    pub memtable_bytes: u64,
-    /// The approximate number of keys.
-    pub keys_estimate: u64,
-    /// Approximate bytes that compaction still has to rewrite.
-    pub compaction_pending_bytes: u64,
-    /// The greatest number of level-0 files of any table. Writers are slowed down at 24 and stopped
-    /// at 48.
-    pub level0_files_max: u64,
-    /// The rate to which writers are slowed down; zero if they are not.
-    pub delayed_write_bytes_per_second: u64,
-    /// Whether writers are stopped until a flush or compaction is done.
-    pub write_stopped: bool,
-    /// Flushes and merges that have failed since the database was opened. If it is not zero, the
-    /// disk is full or broken.
-    pub background_errors: u64,
-}
-
-impl RocksStatistics {
-    /// Whether writers are slowed down or stopped because merges have not kept up.
-    #[must_use]
-    pub fn is_behind(&self) -> bool {
-        self.delayed_write_bytes_per_second > 0 || self.write_stopped
-    }
-}
-
 /// Implements [`Engine`] with RocksDB.
-pub struct RocksEngine {
+pub(in crate::state) struct Database {
     // Dropped before `retirement`, which may remove its directory.
     db: DB,
     retirement: Retirement,
@@ -150,9 +83,9 @@ pub struct RocksEngine {
 /// A span of keys, both ends inclusive. It always has two ends, because RocksDB flushes all tables
 /// before it rewrites an open span.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct KeySpan {
-    pub(super) first: Vec<u8>,
-    pub(super) last: Vec<u8>,
+pub(in crate::state) struct KeySpan {
+    pub(in crate::state) first: Vec<u8>,
+    pub(in crate::state) last: Vec<u8>,
 }
 
 struct Retirement {
@@ -171,58 +104,44 @@ impl Drop for Retirement {
     }
 }
 
-impl fmt::Debug for RocksEngine {
+impl fmt::Debug for Database {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RocksEngine").field("directory", &self.retirement.directory).finish_non_exhaustive()
+        f.debug_struct("Database").field("directory", &self.retirement.directory).finish_non_exhaustive()
     }
 }
 
-enum Access {
+pub(super) enum Access {
     Create,
     Open,
     ReadOnly,
 }
 
-impl RocksEngine {
-    /// Creates an empty database. The directory must not have one; its parent must exist.
-    pub fn create(directory: &Path, options: &RocksOptions) -> Result<RocksEngine, EngineError> {
-        RocksEngine::open_as(directory, options, &Access::Create)
-    }
-
-    /// Opens a database for reading and writing. It must exist, and no other process may have it
-    /// open.
-    pub fn open(directory: &Path, options: &RocksOptions) -> Result<RocksEngine, EngineError> {
-        RocksEngine::open_as(directory, options, &Access::Open)
-    }
-
-    /// Opens a database for reading, without any change on disk. Shows only flushed data, and also
-    /// works while a node is using the database.
-    pub fn open_read_only(directory: &Path, options: &RocksOptions) -> Result<RocksEngine, EngineError> {
-        RocksEngine::open_as(directory, options, &Access::ReadOnly)
-    }
-
+impl Database {
     /// The directory of the database.
-    #[must_use]
-    pub fn directory(&self) -> &Path {
+    pub(super) fn directory(&self) -> &Path {
         &self.retirement.directory
     }
 
     /// Lets the directory be removed when the last user drops the engine. Merges that are still
     /// running are no longer throttled.
-    pub fn retire(&self) {
+    pub(super) fn retire(&self) {
         self.retirement.retired.store(true, Ordering::SeqCst);
-        self.throttle.set(false);
+        self.throttle.set(0);
+    }
+
+    pub(super) fn is_retired(&self) -> bool {
+        self.retirement.retired.load(Ordering::SeqCst)
     }
 
     /// Writes a copy of everything written so far into `directory`, which must not exist. Flushes
     /// first, then links files where possible, and copies the others.
-    pub fn checkpoint(&self, directory: &Path) -> Result<(), EngineError> {
+    pub(super) fn checkpoint(&self, directory: &Path) -> Result<(), EngineError> {
         let checkpoint = Checkpoint::new(&self.db).map_err(|source| self.error("prepare a checkpoint", source))?;
         checkpoint.create_checkpoint(directory).map_err(|source| self.error("write a checkpoint", source))
     }
 
     /// Returns the database's statistics.
-    pub fn statistics(&self) -> Result<RocksStatistics, EngineError> {
+    pub(super) fn statistics(&self) -> Result<RocksStatistics, EngineError> {
         let of_table = |table, property: &str| {
             let value = self.db.property_int_value_cf(self.family(table), property);
             value.map(Option::unwrap_or_default).map_err(|source| self.error("read a property", source))
@@ -249,22 +168,22 @@ impl RocksEngine {
 
     /// Fails with the cause if RocksDB accepts no more writes because a flush or a merge has
     /// failed. RocksDB reports this only to writers, so this writes an empty batch.
-    pub fn check_background_work(&self) -> Result<(), EngineError> {
+    pub(super) fn check_background_work(&self) -> Result<(), EngineError> {
         let written = self.db.write_opt(WriteBatch::default(), &self.write);
         written.map_err(|source| self.error("flush or merge files", source))
     }
 
-    /// Turns the throttling of merges of `history` and `changes` on or off.
-    pub(super) fn throttle_merges(&self, on: bool) {
-        self.throttle.set(on);
+    /// Lets merges of `history` and `changes` sleep so many times as long as they work.
+    pub(in crate::state) fn throttle_merges(&self, sleep_factor: u32) {
+        self.throttle.set(sleep_factor);
         // The engine may have been retired in between.
-        if self.retirement.retired.load(Ordering::SeqCst) {
-            self.throttle.set(false);
+        if self.is_retired() {
+            self.throttle.set(0);
         }
     }
 
     /// Totals over the files of a table.
-    pub(super) fn files(&self, table: Table) -> Result<TableFiles, EngineError> {
+    pub(in crate::state) fn files(&self, table: Table) -> Result<TableFiles, EngineError> {
         let sum = |files: TableFiles, file: LiveFile| TableFiles {
             bytes: files.bytes + file.size as u64,
             rows: files.rows + file.num_entries,
@@ -275,7 +194,7 @@ impl RocksEngine {
 
     /// Splits the files of a table into spans of about this many bytes, at the ends of files.
     /// Ignores files at level 0, because they overlap and are few.
-    pub(super) fn spans(&self, table: Table, bytes: u64) -> Result<Vec<KeySpan>, EngineError> {
+    pub(in crate::state) fn spans(&self, table: Table, bytes: u64) -> Result<Vec<KeySpan>, EngineError> {
         let mut files: Vec<LiveFile> = self.live_files(table)?.collect();
         files.sort_by(|a, b| a.end_key.cmp(&b.end_key));
         let Some(end) = files.last().and_then(|file| file.end_key.clone()) else { return Ok(Vec::new()) };
@@ -303,7 +222,7 @@ impl RocksEngine {
     }
 
     /// Deletes the files below level 0 that have no key after `last`, without reading them.
-    pub(super) fn delete_files(&self, table: Table, last: &[u8]) -> Result<(), EngineError> {
+    pub(in crate::state) fn delete_files(&self, table: Table, last: &[u8]) -> Result<(), EngineError> {
         let dropped = self.db.delete_file_in_range_cf(self.family(table), &[][..], last);
         dropped.map_err(|source| self.error("drop files", source))
     }
@@ -311,7 +230,7 @@ impl RocksEngine {
     /// Merges a span down to the lowest level, and rewrites the lowest level if it may have dead
     /// rows. Runs beside RocksDB's own merges, and blocks until it is done. A failure stops
     /// RocksDB's background work, and the next write reports it.
-    pub(super) fn rewrite(&self, table: Table, span: &KeySpan) {
+    pub(in crate::state) fn rewrite(&self, table: Table, span: &KeySpan) {
         let mut options = CompactOptions::default();
         options.set_exclusive_manual_compaction(false);
         // In a table without a filter, rows that are only at the lowest level stay as they are.
@@ -323,7 +242,7 @@ impl RocksEngine {
         self.db.compact_range_cf_opt(self.family(table), Some(first), Some(last), &options);
     }
 
-    fn open_as(directory: &Path, options: &RocksOptions, access: &Access) -> Result<RocksEngine, EngineError> {
+    pub(super) fn open_as(directory: &Path, options: &RocksOptions, access: &Access) -> Result<Database, EngineError> {
         let cache = Cache::new_lru_cache(options.block_cache_bytes.max(8 << 20));
         let (horizon, throttle) = (Horizon::default(), Throttle::default());
         let families = Table::ALL.map(|table| {
@@ -356,12 +275,16 @@ impl RocksEngine {
                 return Err(EngineError::TableMissing { directory, table });
             }
         }
+        if matches!(access, Access::Open) {
+            // Only a crash leaves one.
+            let _removed = std::fs::remove_file(directory.join(INGESTED));
+        }
         let mut read_durable = ReadOptions::default();
         read_durable.set_read_tier(ReadTier::Persisted);
         let mut write = WriteOptions::default();
         write.disable_wal(true);
         let retirement = Retirement { directory, retired: AtomicBool::new(false) };
-        Ok(RocksEngine { db, retirement, read: ReadOptions::default(), read_durable, write, horizon, throttle })
+        Ok(Database { db, retirement, read: ReadOptions::default(), read_durable, write, horizon, throttle })
     }
 
     fn family(&self, table: Table) -> &ColumnFamily {
@@ -387,8 +310,8 @@ fn database_options(options: &RocksOptions) -> Options {
     let strict = Options::default().get_options_from_string(SYNC_STRICTLY);
     let mut database = strict.expect("RocksDB knows the option");
     database.set_atomic_flush(true);
-    // Only the apply thread writes. Without concurrent writers, a memtable remembers its last
-    // insertion, so that ascending keys (all rows of `changes`) need no search.
+    // Without concurrent writers, a memtable remembers its last insertion, so that ascending keys
+    // need no search.
     database.set_allow_concurrent_memtable_write(false);
     database.set_paranoid_checks(true);
     database.set_max_background_jobs(clamp_i32(options.background_jobs.clamp(2, 64)));
@@ -412,8 +335,7 @@ fn table_options(table: Table, options: &RocksOptions, cache: &Cache) -> Options
         // whole keys does not help.
         blocks.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
         blocks.set_optimize_filters_for_memory(true);
-        family.set_memtable_whole_key_filtering(true);
-        family.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_SHARE);
+        family.set_bottommost_compression_type(DBCompressionType::Zstd);
     }
     if matches!(table, Table::Meta | Table::Current) {
         let [window, deletes] = DELETES_WINDOW;
@@ -421,10 +343,8 @@ fn table_options(table: Table, options: &RocksOptions, cache: &Cache) -> Options
     }
     family.set_block_based_table_factory(&blocks);
     family.set_compression_type(DBCompressionType::Lz4);
-    family.set_bottommost_compression_type(DBCompressionType::Zstd);
     family.set_level_compaction_dynamic_level_bytes(true);
     family.set_write_buffer_size(options.write_buffer_bytes.clamp(1 << 20, 1 << 30));
-    family.set_max_write_buffer_number(WRITE_BUFFERS_MAX);
     family.set_target_file_size_base(FILE_BYTES);
     family.set_max_compaction_bytes(MERGE_BYTES);
     let [compact, slow_down, stop] = LEVEL0_FILES;
@@ -438,12 +358,50 @@ fn clamp_i32(number: u32) -> i32 {
     i32::try_from(number).unwrap_or(i32::MAX)
 }
 
-impl Engine for RocksEngine {
-    type Snapshot<'a> = RocksSnapshot<'a>;
-    type Batch<'a> = RocksBatch<'a>;
+impl Base for Database {
+    fn ingest(&self, table: Table, rows: &[&Row]) -> Result<(), EngineError> {
+        if rows.iter().try_fold(INGESTED_BYTES_MIN, |left, row| left.checked_sub(row.bytes())).is_some() {
+            return write_rows(self, &[(table, rows)]);
+        }
+        let (mut options, mut blocks) = (Options::default(), BlockBasedOptions::default());
+        blocks.set_block_size(BLOCK_BYTES);
+        options.set_block_based_table_factory(&blocks);
+        options.set_compression_type(DBCompressionType::Lz4);
+        let path = self.directory().join(INGESTED);
+        // After a crash the name may be a second link to a file in use, so it is never overwritten.
+        if std::fs::remove_file(&path).is_err_and(|cause| cause.kind() != std::io::ErrorKind::NotFound) {
+            return write_rows(self, &[(table, rows)]);
+        }
+        let write = || {
+            let mut file = SstFileWriter::create(&options);
+            file.open(&path)?;
+            let (same_file, mut synced) = (std::fs::File::open(&path), 0);
+            for row in prefetching(rows) {
+                // This writer ignores `bytes_per_sync`. Its own sync at the end reports failures.
+                if file.file_size() >= synced + SYNC_BYTES {
+                    synced = file.file_size();
+                    let _early = same_file.as_ref().map(std::fs::File::sync_data);
+                }
+                match row.value() {
+                    Some(value) => file.put(row.key(), value)?,
+                    None => file.delete(row.key())?,
+                }
+            }
+            file.finish()?;
+            let mut ingestion = IngestExternalFileOptions::default();
+            ingestion.set_move_files(true);
+            self.db.ingest_external_file_cf_opts(self.family(table), &ingestion, vec![&path])
+        };
+        write().map_err(|source| self.error("flush", source))
+    }
+}
 
-    fn snapshot(&self) -> RocksSnapshot<'_> {
-        RocksSnapshot { engine: self, snapshot: self.db.snapshot(), fills_cache: true, skipped_rows_max: 0 }
+impl Engine for Database {
+    type Snapshot<'a> = DatabaseSnapshot<'a>;
+    type Batch<'a> = DatabaseBatch<'a>;
+
+    fn snapshot(&self) -> DatabaseSnapshot<'_> {
+        DatabaseSnapshot { engine: self, snapshot: self.db.snapshot(), fills_cache: true, skipped_rows_max: 0 }
     }
 
     fn load(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
@@ -468,14 +426,14 @@ impl Engine for RocksEngine {
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
-    fn batch(&self, bytes_hint: usize) -> RocksBatch<'_> {
-        RocksBatch {
+    fn batch(&self, bytes_hint: usize) -> DatabaseBatch<'_> {
+        DatabaseBatch {
             families: Table::ALL.map(|table| self.family(table)),
             batch: WriteBatch::with_capacity_bytes(bytes_hint),
         }
     }
 
-    fn write(&self, batch: RocksBatch<'_>) -> Result<(), EngineError> {
+    fn write(&self, batch: DatabaseBatch<'_>) -> Result<(), EngineError> {
         self.db.write_opt(batch.batch, &self.write).map_err(|source| self.error("write", source))
     }
 
@@ -502,12 +460,12 @@ impl Engine for RocksEngine {
 }
 
 /// Writes that become visible together.
-pub struct RocksBatch<'a> {
+pub(in crate::state) struct DatabaseBatch<'a> {
     families: [&'a ColumnFamily; Table::ALL.len()],
     batch: WriteBatch,
 }
 
-impl Batch for RocksBatch<'_> {
+impl Batch for DatabaseBatch<'_> {
     fn put(&mut self, table: Table, key: &[u8], value: &[u8]) {
         self.batch.put_cf(self.families[table as usize], key, value);
     }
@@ -519,8 +477,8 @@ impl Batch for RocksBatch<'_> {
 
 /// A consistent view of all tables. RocksDB keeps every version that it shows, so use it for one
 /// read, and not for as long as a client is connected.
-pub struct RocksSnapshot<'a> {
-    engine: &'a RocksEngine,
+pub struct DatabaseSnapshot<'a> {
+    engine: &'a Database,
     snapshot: rocksdb::Snapshot<'a>,
     /// Whether the blocks that its cursors read stay in the cache.
     fills_cache: bool,
@@ -528,9 +486,9 @@ pub struct RocksSnapshot<'a> {
     skipped_rows_max: u64,
 }
 
-impl Snapshot for RocksSnapshot<'_> {
+impl Snapshot for DatabaseSnapshot<'_> {
     type Cursor<'a>
-        = RocksCursor<'a>
+        = DatabaseCursor<'a>
     where
         Self: 'a;
 
@@ -550,7 +508,7 @@ impl Snapshot for RocksSnapshot<'_> {
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
-    fn cursor(&self, table: Table, lower: &[u8], upper: Option<&[u8]>) -> RocksCursor<'_> {
+    fn cursor(&self, table: Table, lower: &[u8], upper: Option<&[u8]>) -> DatabaseCursor<'_> {
         let mut options = ReadOptions::default();
         options.fill_cache(self.fills_cache);
         options.set_max_skippable_internal_keys(self.skipped_rows_max);
@@ -559,17 +517,17 @@ impl Snapshot for RocksSnapshot<'_> {
             options.set_iterate_upper_bound(upper);
         }
         let iterator = self.snapshot.raw_iterator_cf_opt(self.engine.family(table), options);
-        RocksCursor { engine: self.engine, iterator }
+        DatabaseCursor { engine: self.engine, iterator }
     }
 }
 
 /// A position in one table.
-pub struct RocksCursor<'a> {
-    engine: &'a RocksEngine,
+pub struct DatabaseCursor<'a> {
+    engine: &'a Database,
     iterator: DBRawIterator<'a>,
 }
 
-impl Cursor for RocksCursor<'_> {
+impl Cursor for DatabaseCursor<'_> {
     fn seek_first(&mut self) {
         self.iterator.seek_to_first();
     }
@@ -611,7 +569,8 @@ mod tests {
     #[test]
     fn merges_write_small_files_and_sync_them_evenly() {
         let parent = tempfile::tempdir().unwrap();
-        let engine = RocksEngine::create(&parent.path().join("state"), &RocksOptions::default()).unwrap();
+        let engine =
+            Database::open_as(&parent.path().join("state"), &RocksOptions::default(), &Access::Create).unwrap();
         let names = std::fs::read_dir(engine.directory()).unwrap().map(|entry| entry.unwrap().path());
         let options = names.filter(|path| path.file_name().unwrap().to_string_lossy().starts_with("OPTIONS"));
         let text = std::fs::read_to_string(options.max().unwrap()).unwrap();
@@ -626,7 +585,7 @@ mod tests {
         }
     }
 
-    fn put(engine: &RocksEngine, key: &str) {
+    fn put(engine: &Database, key: &str) {
         let mut batch = engine.batch(64);
         batch.put(Table::Current, key.as_bytes(), b"value");
         engine.write(batch).unwrap();
@@ -635,7 +594,8 @@ mod tests {
     #[test]
     fn rewriting_a_span_does_not_flush_memtables() {
         let parent = tempfile::tempdir().unwrap();
-        let engine = RocksEngine::create(&parent.path().join("state"), &RocksOptions::default()).unwrap();
+        let engine =
+            Database::open_as(&parent.path().join("state"), &RocksOptions::default(), &Access::Create).unwrap();
         assert_eq!(engine.spans(Table::Current, 1).unwrap(), []);
         for round in 0..3 {
             for key in ["a", "b", "c"] {
