@@ -368,7 +368,7 @@ impl Client {
                 tracing::debug!(round = route.round(), pause_ms = pause.as_millis(), "no node took the request yet");
                 tokio::select! {
                     () = tokio::time::sleep(pause.min(deadline.remaining())) => {}
-                    leader = self.find_leader(None), if waits_for_leader => {
+                    leader = Box::pin(self.find_leader(None)), if waits_for_leader => {
                         route.found(&mut self.directory_mut(), &leader);
                     }
                 }
@@ -401,22 +401,26 @@ impl Client {
     ) -> Result<Done, Failure> {
         let mut redialled = false;
         loop {
-            let connected = self.connect(endpoint, purpose, round, deadline).await?;
+            // Rare work is boxed, or every request would carry and copy a large future.
+            let connected = match endpoint.open() {
+                Ok(connected) => connected,
+                Err(turn) => Box::pin(self.connect(endpoint, turn, purpose, round, deadline)).await?,
+            };
             self.start_learning();
             let timeout = policy::attempt_timeout(purpose, deadline.remaining());
             // Nodes report progress during long scans, so the timeout applies to each reply.
             let altogether = if matches!(work, Work::Call(_)) { timeout } else { CENTURY };
-            let given_up = self.abandoned(&connected, endpoint.address(), purpose, round, altogether);
+            let given_up = std::pin::pin!(self.abandoned(&connected, endpoint.address(), purpose, round, altogether));
             let outcome = match work {
                 Work::Call(request) => call(&connected, request, given_up).await.map(Done::Call),
                 Work::Scan(request) => tokio::select! {
                     biased;
-                    opened = open_scan(&connected, endpoint.address(), request, timeout) => opened,
+                    opened = Box::pin(open_scan(&connected, endpoint.address(), request, timeout)) => opened,
                     after = given_up => Err(Failure::Silent(after)),
                 },
                 Work::Watch(request) => tokio::select! {
                     biased;
-                    opened = open_watch(&connected, endpoint.address(), request, timeout) => opened,
+                    opened = Box::pin(open_watch(&connected, endpoint.address(), request, timeout)) => opened,
                     after = given_up => Err(Failure::Silent(after)),
                 },
             };
@@ -440,6 +444,7 @@ impl Client {
     async fn connect(
         &self,
         endpoint: &Endpoint,
+        turn: usize,
         purpose: Purpose,
         round: u32,
         deadline: Deadline,
@@ -448,7 +453,7 @@ impl Client {
         let dial_timeout = policy::dial_timeout(round, deadline.remaining());
         tokio::select! {
             biased;
-            dialled = endpoint.connection(&self.shared.credentials, dial_timeout) => dialled.map_err(Failure::Connect),
+            dialled = endpoint.dial(turn, &self.shared.credentials, dial_timeout) => dialled.map_err(Failure::Connect),
             leader = self.find_leader(Some(endpoint.address())), if purpose != Purpose::StaleRead => {
                 Err(Failure::LeaderElsewhere { leader: leader.to_string(), after: began.elapsed() })
             }
@@ -470,14 +475,14 @@ impl Client {
     ) -> Duration {
         let began = Instant::now();
         // Most requests end here, so they need only one timer.
-        tokio::time::sleep(timeout.min(USUAL_ANSWER_MAX)).await;
+        tokio::time::sleep_until(began + timeout.min(USUAL_ANSWER_MAX)).await;
         let unresponsive = async {
             connected.connection.unresponsive(policy::silence_timeout(round)).await;
             if purpose == Purpose::Write {
                 self.find_leader(Some(address)).await;
             }
         };
-        match tokio::time::timeout_at(began + timeout, unresponsive).await {
+        match Box::pin(tokio::time::timeout_at(began + timeout, unresponsive)).await {
             Ok(()) => began.elapsed(),
             Err(_) => timeout,
         }
@@ -566,7 +571,7 @@ async fn call(
     if let Some(excess) = connected.limits.excess(request) {
         return Err(Failure::Excess(excess));
     }
-    match connected.connection.call_until(request.clone(), given_up).await {
+    match connected.connection.call_by_reference(request, given_up).await {
         Ok(Response::Error(error)) => Err(Failure::Node(error)),
         Ok(response) => Ok(response),
         Err(CallError::NotSent { cause }) => Err(Failure::NotSent(cause)),

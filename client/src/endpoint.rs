@@ -51,11 +51,25 @@ impl Endpoint {
         credentials: &Credentials,
         timeout: Duration,
     ) -> Result<Arc<Connected>, ConnectError> {
-        let turn = if self.slots.len() == 1 { 0 } else { self.turn.fetch_add(1, Ordering::Relaxed) % self.slots.len() };
-        let slot = &self.slots[turn];
-        if let Some(connected) = lock(&slot.current).clone() {
-            return Ok(connected);
+        match self.open() {
+            Ok(connected) => Ok(connected),
+            Err(turn) => self.dial(turn, credentials, timeout).await,
         }
+    }
+
+    /// The connection whose turn it is, or the number of the slot that has to dial.
+    pub(crate) fn open(&self) -> Result<Arc<Connected>, usize> {
+        let turn = if self.slots.len() == 1 { 0 } else { self.turn.fetch_add(1, Ordering::Relaxed) % self.slots.len() };
+        lock(&self.slots[turn].current).clone().ok_or(turn)
+    }
+
+    pub(crate) async fn dial(
+        &self,
+        turn: usize,
+        credentials: &Credentials,
+        timeout: Duration,
+    ) -> Result<Arc<Connected>, ConnectError> {
+        let slot = &self.slots[turn];
         let failures_before = slot.failures.load(Ordering::Acquire);
         let timed_out = || ConnectError::TimedOut { address: self.address.to_string(), after: timeout };
         let _dialling = tokio::time::timeout(timeout, slot.dialling.lock()).await.map_err(|_| timed_out())?;

@@ -136,9 +136,12 @@ impl Client {
             };
             match standing {
                 Standing::Without => return Ok(None),
-                Standing::ToOpen => self.open_session(shared, deadline).await?,
+                Standing::ToOpen => Box::pin(self.open_session(shared, deadline)).await?,
                 Standing::Ready | Standing::Full => {
-                    let permit = tokio::time::timeout_at(deadline.at, room.acquire()).await;
+                    let permit = match room.try_acquire() {
+                        Ok(permit) => Ok(Ok(permit)),
+                        Err(_) => tokio::time::timeout_at(deadline.at, room.acquire()).await,
+                    };
                     // Closed: the session was replaced meanwhile.
                     let Ok(permit) = permit.map_err(|_| self.crowded())? else { continue };
                     if let Some(taken) = shared.take(&room) {

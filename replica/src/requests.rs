@@ -241,7 +241,7 @@ pub fn check_asked(revision: Option<u64>) -> Result<(), Refused> {
 /// When the revision cannot be read, or the engine fails.
 pub fn get_reply<E: Engine>(reader: &StateReader<E>, request: &wire::GetRequest) -> Result<wire::GetReply, ReadError> {
     let (newest, found) = match request.revision {
-        None => reader.get_newest(&request.key)?,
+        None => reader.get_newest_shared(&request.key)?,
         Some(_) => {
             let found = reader.get(&request.key, request.revision)?;
             (reader.revision(), found)

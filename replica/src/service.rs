@@ -139,7 +139,7 @@ impl<H: ServiceHost> Service<H> {
             Request::SessionOpen(request) => self.write(sender, limits.session_open(request), answer),
             Request::SessionClose(request) => self.write(sender, limits.session_close(request), answer),
             Request::Compact(request) => self.write(sender, limits.compact(request), answer),
-            Request::Get(request) => self.get(sender, request, answer),
+            Request::Get(request) => self.gets(requester, std::iter::once((request, answer))),
             Request::MemberChange(request) => self.govern(sender, answer, move |host, answer| {
                 match change_input(request, host.members().clone(), answer) {
                     Ok(input) => host.submit(input),
@@ -238,21 +238,37 @@ impl<H: ServiceHost> Service<H> {
         );
     }
 
-    fn get(&self, sender: Permissions, request: wire::GetRequest, answer: impl Answer) {
-        let level = self
-            .limits
-            .check_key(&request.key, false)
-            .and_then(|()| check_asked(request.revision))
-            .and_then(|()| ReadLevel::of(request.level(), request.age_ms_max));
-        let level = match level {
-            Ok(level) => level,
-            Err(error) => return answer.send(Response::Error(*error)),
-        };
-        let host = self.host.clone();
-        self.read(
-            level,
-            Box::new(move |allowed| {
-                let reader = host.state().reader();
+    /// Like [`call`](Service::call) for each of them. Neighbours of one level share their waiter.
+    pub fn gets(&self, requester: Requester<'_>, gets: impl Iterator<Item = (wire::GetRequest, impl Answer)>) {
+        let (mut together, mut their_level) = (Vec::with_capacity(gets.size_hint().0), ReadLevel::Linearizable);
+        for (request, answer) in gets {
+            let level = self
+                .limits
+                .check_key(&request.key, false)
+                .and_then(|()| check_asked(request.revision))
+                .and_then(|()| ReadLevel::of(request.level(), request.age_ms_max));
+            match level {
+                Ok(level) if level == their_level || together.is_empty() => their_level = level,
+                Ok(level) => {
+                    self.get(requester, std::mem::replace(&mut their_level, level), std::mem::take(&mut together))
+                }
+                Err(error) => {
+                    answer.send(Response::Error(*error));
+                    continue;
+                }
+            }
+            together.push((request, answer));
+        }
+        if !together.is_empty() {
+            self.get(requester, their_level, together);
+        }
+    }
+
+    fn get(&self, requester: Requester<'_>, level: ReadLevel, gets: Vec<(wire::GetRequest, impl Answer)>) {
+        let (host, sender) = (self.host.clone(), self.permissions(requester));
+        let serve = move |allowed: Result<(), ReadRefusal>| {
+            let reader = host.state().reader();
+            for (request, answer) in gets {
                 let reply = allowed
                     .map_err(|refusal| read_refused(&*host, refusal))
                     .and_then(|()| check_state(level, request.revision_min, reader.revision()))
@@ -262,8 +278,9 @@ impl<H: ServiceHost> Service<H> {
                         sender.read(&reader, may, read)
                     });
                 answer.send(reply.map_or_else(|refused| Response::Error(*refused), Response::Get));
-            }),
-        );
+            }
+        };
+        self.read(level, Box::new(serve));
     }
 
     /// Goes on if the sender may do what is about the whole cluster.

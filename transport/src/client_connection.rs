@@ -16,13 +16,13 @@ use crate::error::{ConnectError, Refusal, RefusalCode};
 use crate::frame::{FrameError, FrameReader, put_frame};
 use crate::identity::Role;
 use crate::proto::client as wire;
-use crate::quic;
+use crate::quic::{self, Endpoint};
 use crate::request::{Request, Response, kind};
 use crate::tls::{self, Credentials, Negotiated, Protocol};
 use crate::watch_stream::{WatchError, WatchStream};
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
-use quinn::{Connection, Endpoint, SendStream};
+use quinn::{Connection, SendStream};
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -221,6 +221,7 @@ impl ClientConnection {
         tokio::spawn(write_requests(inner.clone(), send));
         let ending = EndOnDrop { inner: inner.clone(), cause: "the runtime that it ran on has ended".to_owned() };
         tokio::spawn(read_replies(ending, reader));
+        tokio::spawn(end_with_node(inner.clone(), endpoint.clone()));
         let negotiated = tls::negotiated(&connection, &peer);
         Ok((ClientConnection { inner, negotiated, remote, _endpoint: endpoint }, reply))
     }
@@ -232,7 +233,7 @@ impl ClientConnection {
     /// When no reply can arrive any more. An error sent by the node is returned as
     /// [`Response::Error`].
     pub async fn call(&self, request: Request) -> Result<Response, CallError> {
-        self.carry(request, None, &mut Call { inner: &self.inner, number: None }).await
+        self.carry(&request, None, &mut Call { inner: &self.inner, number: None }).await
     }
 
     /// Like [`call`](ClientConnection::call), with a timeout.
@@ -249,7 +250,7 @@ impl ClientConnection {
     /// # Errors
     /// As there.
     pub async fn call_of_user(&self, user: &str, request: Request, timeout: Duration) -> Result<Response, CallError> {
-        self.carry_until(request, Some(user), over(timeout)).await
+        self.carry_until(&request, Some(user), over(timeout)).await
     }
 
     /// Like [`call`](ClientConnection::call), until `given_up` returns the time that it took.
@@ -261,12 +262,24 @@ impl ClientConnection {
         request: Request,
         given_up: impl Future<Output = Duration>,
     ) -> Result<Response, CallError> {
-        self.carry_until(request, None, given_up).await
+        self.carry_until(&request, None, given_up).await
+    }
+
+    /// The same for a request that the caller may send again.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn call_by_reference(
+        &self,
+        request: &Request,
+        given_up: impl Future<Output = Duration>,
+    ) -> impl Future<Output = Result<Response, CallError>> {
+        self.carry_until(request, None, given_up)
     }
 
     async fn carry_until(
         &self,
-        request: Request,
+        request: &Request,
         user: Option<&str>,
         given_up: impl Future<Output = Duration>,
     ) -> Result<Response, CallError> {
@@ -314,7 +327,7 @@ impl ClientConnection {
         (stats.udp_tx.datagrams, stats.udp_rx.datagrams)
     }
 
-    async fn carry(&self, request: Request, user: Option<&str>, call: &mut Call<'_>) -> Result<Response, CallError> {
+    async fn carry(&self, request: &Request, user: Option<&str>, call: &mut Call<'_>) -> Result<Response, CallError> {
         let inner = &self.inner;
         let bytes = request.encoded_len();
         if bytes > REQUEST_BYTES_MAX {
@@ -519,6 +532,14 @@ impl Drop for EndOnDrop {
     fn drop(&mut self) {
         self.inner.end(&self.cause);
         self.inner.connection.close(RefusalCode::Protocol.code().into(), self.cause.as_bytes());
+    }
+}
+
+/// Ends the connection when the node's process has died.
+async fn end_with_node(inner: Arc<Inner>, endpoint: Endpoint) {
+    tokio::select! {
+        _ = inner.connection.closed() => {}
+        cause = endpoint.socket.port_closed(&inner.connection, Protocol::Client) => drop(EndOnDrop { inner: inner.clone(), cause }),
     }
 }
 

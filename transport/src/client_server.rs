@@ -40,13 +40,13 @@ use crate::frame::{Frame, FrameReader, put_frame};
 use crate::identity::{Identity, Role};
 use crate::peer::StartError;
 use crate::proto::client as wire;
-use crate::quic::{self, Acceptor};
+use crate::quic::{self, Acceptor, Endpoint};
 use crate::request::{Request, Response, kind};
 use crate::tls::{self, Credentials, Protocol};
 use crate::watch::WatchResponder;
 use bytes::BytesMut;
 use prost::Message as _;
-use quinn::{Connection, Endpoint, VarInt};
+use quinn::{Connection, VarInt};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -69,6 +69,13 @@ pub trait ClientService: Send + Sync + 'static {
 
     /// Handles one request. Any thread may answer through the responder, at once or later.
     fn call(&self, client: &Identity, request: Request, responder: Responder);
+
+    /// Handles gets that have arrived together. By default, one by one.
+    fn gets(&self, client: &Identity, gets: Vec<(wire::GetRequest, Responder)>) {
+        for (request, responder) in gets {
+            self.call(client, Request::Get(request), responder);
+        }
+    }
 
     /// Handles one request that a member passes on for a user. By default, refuses it.
     fn call_of_user(&self, user: &str, request: Request, responder: Responder) {
@@ -222,18 +229,18 @@ impl ClientListener {
     /// # Errors
     /// When the operating system does not report it.
     pub fn local_address(&self) -> io::Result<SocketAddr> {
-        self.endpoint.local_addr()
+        self.endpoint.quic.local_addr()
     }
 
     /// Closes every connection, and waits a moment until the clients have been notified.
     pub async fn close(self) {
         self.close_now();
         // A client that misses the notification notices after the idle timeout.
-        let _notified = tokio::time::timeout(Duration::from_millis(500), self.endpoint.wait_idle()).await;
+        let _notified = tokio::time::timeout(Duration::from_millis(500), self.endpoint.quic.wait_idle()).await;
     }
 
     fn close_now(&self) {
-        self.endpoint.close(VarInt::from_u32(RefusalCode::Done.code()), b"the node is shutting down");
+        self.endpoint.quic.close(VarInt::from_u32(RefusalCode::Done.code()), b"the node is shutting down");
     }
 }
 

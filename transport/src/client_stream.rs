@@ -248,7 +248,10 @@ async fn serve_requests(
 ) {
     let replies = Arc::new(Replies { state: Mutex::default(), wake: Notify::new() });
     let writer = tokio::spawn(write_replies(shared.clone(), replies.clone(), send));
-    let outcome = read_requests(&shared, &replies, &mut reader, first).await;
+    let gets = Gets { connection: &shared, gathered: Mutex::default() };
+    let mut reading = pin!(read_requests(&shared, &replies, &gets, &mut reader, first));
+    // No get waits while the reader does.
+    let outcome = poll_fn(|context| (reading.as_mut().poll(context), gets.hand_over()).0).await;
     {
         let mut state = replies.lock();
         state.no_more = true;
@@ -265,6 +268,33 @@ async fn serve_requests(
     drop(writer);
 }
 
+/// Gets that have arrived together, and so can wait for one read index together.
+struct Gets<'a> {
+    connection: &'a ConnectionShared,
+    gathered: Mutex<Vec<(wire::GetRequest, Responder)>>,
+}
+
+impl Gets<'_> {
+    /// One thread serves them all, and each may wait for the disk.
+    const MAX: usize = 32;
+
+    fn push(&self, request: wire::GetRequest, responder: Responder) {
+        let mut gathered = self.gathered.lock().unwrap_or_else(PoisonError::into_inner);
+        gathered.push((request, responder));
+        if gathered.len() >= Gets::MAX {
+            drop(gathered);
+            self.hand_over();
+        }
+    }
+
+    fn hand_over(&self) {
+        let gets = self.gathered.lock().unwrap_or_else(PoisonError::into_inner).split_off(0);
+        if !gets.is_empty() {
+            self.connection.listener.service.gets(&self.connection.client, gets);
+        }
+    }
+}
+
 /// Why a stream of requests was ended.
 #[derive(Debug, thiserror::Error)]
 enum StreamError {
@@ -279,6 +309,7 @@ enum StreamError {
 async fn read_requests(
     shared: &Arc<ConnectionShared>,
     replies: &Arc<Replies>,
+    gets: &Gets<'_>,
     reader: &mut FrameReader,
     mut first: Option<FirstEnvelope>,
 ) -> Result<(), StreamError> {
@@ -292,6 +323,13 @@ async fn read_requests(
             Ok(None) => return Ok(()),
             Ok(Some(envelope)) => {
                 let responder = admit(shared, replies, envelope.request, envelope.length as usize).await;
+                // The service copies a put and soon answers a get, so neither keeps the buffer.
+                if matches!(envelope.kind, kind::GET | kind::PUT)
+                    && let Some(frame) = reader.body_in_place(envelope)
+                {
+                    dispatch(shared, gets, frame, responder);
+                    continue;
+                }
                 let mut body = pin!(reader.body(envelope));
                 // Usually the body has arrived already, and no timer is needed.
                 let frame = match poll_fn(|context| Poll::Ready(body.as_mut().poll(context))).await {
@@ -300,7 +338,7 @@ async fn read_requests(
                         tokio::time::timeout(BODY_TIMEOUT, body).await.map_err(|_| StreamError::SlowBody)??
                     }
                 };
-                dispatch(shared, frame, responder);
+                dispatch(shared, gets, frame, responder);
             }
             Err(FrameError::TooLarge { request, length, limit, .. }) => {
                 if length > SKIPPED_BYTES_MAX {
@@ -334,9 +372,15 @@ fn too_large(length: u64, limit: usize, shared: &ConnectionShared) -> Response {
 async fn admit(shared: &Arc<ConnectionShared>, replies: &Arc<Replies>, request: u64, body_bytes: usize) -> Responder {
     const NEVER_CLOSED: &str = "the semaphore is never closed";
     let charged = u32::try_from(body_bytes + REQUEST_OVERHEAD_BYTES).unwrap_or(u32::MAX);
-    shared.requests.acquire().await.expect(NEVER_CLOSED).forget();
-    shared.request_bytes.acquire_many(charged).await.expect(NEVER_CLOSED).forget();
-    shared.listener.request_bytes.acquire_many(charged).await.expect(NEVER_CLOSED).forget();
+    for (room, permits) in
+        [(&*shared.requests, 1), (&shared.request_bytes, charged), (&shared.listener.request_bytes, charged)]
+    {
+        match room.try_acquire_many(permits) {
+            Ok(taken) => taken.forget(),
+            Err(_) => room.acquire_many(permits).await.expect(NEVER_CLOSED).forget(),
+        }
+    }
+    tokio::task::consume_budget().await;
     replies.lock().outstanding += 1;
     Responder {
         connection: shared.clone(),
@@ -348,7 +392,7 @@ async fn admit(shared: &Arc<ConnectionShared>, replies: &Arc<Replies>, request: 
     }
 }
 
-fn dispatch(shared: &Arc<ConnectionShared>, frame: Frame, mut responder: Responder) {
+fn dispatch(shared: &Arc<ConnectionShared>, gets: &Gets<'_>, frame: Frame, mut responder: Responder) {
     let (frame, user) = match frame.kind {
         kind::OF_USER => match of_user(&shared.client, frame) {
             Ok((frame, user)) => (frame, Some(user)),
@@ -360,6 +404,7 @@ fn dispatch(shared: &Arc<ConnectionShared>, frame: Frame, mut responder: Respond
         Ok(request) if shared.is_removed() && !matches!(request, Request::Status(_)) => {
             responder.answer(Response::Error(shared.removed()));
         }
+        Ok(Request::Get(request)) if user.is_none() => gets.push(request, responder),
         Ok(request) => {
             if request.is_write() {
                 responder.unanswered = Unanswered::Write;

@@ -7,10 +7,10 @@
 
 use crate::error::ConnectError;
 use crate::frame::{Frame, FrameError, FrameReader};
-use crate::quic::SERVER_NAME;
+use crate::quic::{Endpoint, SERVER_NAME};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use quinn::{Connection, Endpoint, ReadError, WriteError};
+use quinn::{Connection, ReadError, WriteError};
 use std::future::Future;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -133,6 +133,7 @@ pub(crate) async fn handshake(
     remote: SocketAddr,
 ) -> Result<Connection, ConnectError> {
     let connecting = endpoint
+        .quic
         .connect_with(config, remote, SERVER_NAME)
         .map_err(|cause| ConnectError::Unreachable { address: address.to_owned(), reason: cause.to_string() })?;
     connecting.await.map_err(|cause| ConnectError::from_connection(address, &cause))
@@ -201,9 +202,9 @@ mod tests {
             Credentials::from_pem(authority.certificate_pem(), &issued.certificate_pem, &issued.key_pem).unwrap();
         let silent = [(); 2].map(|()| UdpSocket::bind(loopback()).unwrap());
         let node = quic::listen(loopback(), Protocol::Peer, &credentials).unwrap();
-        let answers = node.local_addr().unwrap();
+        let answers = node.quic.local_addr().unwrap();
         let accepting = node.clone();
-        tokio::spawn(async move { accepting.accept().await.unwrap().await.unwrap().closed().await });
+        tokio::spawn(async move { accepting.quic.accept().await.unwrap().await.unwrap().closed().await });
 
         let remotes = [silent[0].local_addr().unwrap(), silent[1].local_addr().unwrap(), answers];
         let (dialler, config) = (quic::dialler(answers).unwrap(), quic::dial_config(Protocol::Peer, &credentials));

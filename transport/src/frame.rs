@@ -11,10 +11,11 @@
 //!
 //! The length is checked against the reader's limit before any memory is allocated. Each body gets
 //! an allocation of exactly its size. So a slice of it that is kept, such as a value in a cache,
-//! keeps only its own frame in memory, and never a whole receive buffer.
+//! keeps only its own frame in memory, and never a whole receive buffer. Only gets and puts, which
+//! nobody keeps, are read in place.
 
 use crate::error::RefusalCode;
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 use quinn::{ReadError, RecvStream};
 use std::future::Future;
@@ -106,6 +107,10 @@ impl<S: ChunkSource> FrameReader<S> {
     pub(crate) async fn envelope(&mut self, body_bytes_max: usize) -> Result<Option<Envelope>, FrameError> {
         let mut bytes = [0u8; ENVELOPE_BYTES];
         let mut have = 0;
+        if let Some(chunk) = self.chunks[..self.filled].get_mut(self.position).filter(|it| it.len() > ENVELOPE_BYTES) {
+            chunk.copy_to_slice(&mut bytes);
+            have = ENVELOPE_BYTES;
+        }
         while have < ENVELOPE_BYTES {
             match self.piece(ENVELOPE_BYTES - have).await? {
                 Some(piece) => {
@@ -133,6 +138,19 @@ impl<S: ChunkSource> FrameReader<S> {
             body.put_slice(&piece);
         }
         Ok(Frame { kind: envelope.kind, request: envelope.request, body: body.freeze() })
+    }
+
+    /// Returns the body without a copy, if it has arrived in one piece. It keeps up to 64 KiB of
+    /// received packets in memory.
+    pub(crate) fn body_in_place(&mut self, Envelope { length, kind, request }: Envelope) -> Option<Frame> {
+        let chunk = self.chunks[..self.filled].get_mut(self.position).filter(|chunk| chunk.len() >= length as usize)?;
+        let body = if chunk.len() == length as usize {
+            self.position += 1;
+            std::mem::take(chunk)
+        } else {
+            chunk.split_to(length as usize)
+        };
+        Some(Frame { kind, request, body })
     }
 
     /// Skips a body of `length` bytes without storing it.

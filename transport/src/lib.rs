@@ -37,6 +37,7 @@ mod roster;
 mod snapshot;
 mod snapshot_client;
 mod snapshot_server;
+mod socket;
 mod tls;
 mod verifier;
 mod watch;

@@ -26,12 +26,12 @@
 use crate::error::Refusal;
 use crate::identity::ClusterId;
 use crate::peer_incoming::{self, Incoming};
-use crate::quic::{self, Acceptor};
+use crate::quic::{self, Acceptor, Endpoint};
 use crate::reception::Reception;
 use crate::roster::{PeerSet, Roster};
 use crate::snapshot::SnapshotSource;
 use crate::tls::{Credentials, Protocol};
-use quinn::{Endpoint, VarInt};
+use quinn::VarInt;
 use raft::{Message, NodeId};
 use std::io;
 use std::net::SocketAddr;
@@ -283,7 +283,7 @@ impl PeerLinks {
     /// # Errors
     /// When the operating system does not report it.
     pub fn local_address(&self) -> io::Result<SocketAddr> {
-        self.endpoint.local_addr()
+        self.endpoint.quic.local_addr()
     }
 
     /// Returns whether messages can be sent to this peer at the moment.
@@ -337,15 +337,20 @@ impl PeerLinks {
 
     /// Closes every connection, and waits a moment until the other sides have been notified.
     pub async fn close(self) {
+        self.close_shared().await;
+    }
+
+    /// The same for links that others still hold.
+    pub async fn close_shared(&self) {
         self.close_now();
         // A node that misses the notification notices after the idle timeout.
-        let _notified = tokio::time::timeout(Duration::from_millis(500), self.endpoint.wait_idle()).await;
+        let _notified = tokio::time::timeout(Duration::from_millis(500), self.endpoint.quic.wait_idle()).await;
     }
 
     fn close_now(&self) {
         self.roster.close();
         let done = Refusal::new(crate::error::RefusalCode::Done, "shutting down");
-        self.endpoint.close(VarInt::from_u32(done.code.code()), done.reason.as_bytes());
+        self.endpoint.quic.close(VarInt::from_u32(done.code.code()), done.reason.as_bytes());
     }
 }
 

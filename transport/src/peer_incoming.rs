@@ -8,14 +8,14 @@ use crate::identity::Role;
 use crate::peer::{Inbound, InboundPermit, Shared, kind};
 use crate::peer_outgoing::settings_differ;
 use crate::proto::peer as wire;
-use crate::quic::{self, Acceptor};
+use crate::quic::{self, Acceptor, Endpoint};
 use crate::roster::Roster;
 use crate::snapshot::SnapshotSource;
 use crate::snapshot_server::SnapshotSession;
 use crate::tls;
 use bytes::BytesMut;
 use prost::Message as _;
-use quinn::{Connection, Endpoint, RecvStream};
+use quinn::{Connection, RecvStream};
 use raft::{MEMBERS_MAX, NodeId};
 use std::pin::pin;
 use std::sync::Arc;
@@ -136,6 +136,9 @@ async fn serve(incoming: Arc<Incoming>, greeted: Greeted) {
     let Greeted { connection, place } = greeted;
     let (peer, room) = (place.peer, place.room.clone());
     info!(node = %incoming.shared.id, %peer, remote = %quic::plain(connection.remote_address()), "peer connected");
+    if let Some(link) = incoming.roster.link(peer) {
+        link.peer_is_up.notify_waiters();
+    }
     let session = Arc::new(SnapshotSession::new(peer, incoming.snapshots.clone()));
     let mut dismissed = pin!(incoming.roster.dismissed(peer));
     let cause = loop {

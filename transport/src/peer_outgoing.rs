@@ -12,15 +12,18 @@ use crate::frame::{FrameReader, put_frame};
 use crate::log_limit::LogLimit;
 use crate::peer::{Inbound, PeerLimits, SendError, Shared, kind};
 use crate::proto::peer as wire;
-use crate::quic;
+use crate::quic::{self, Endpoint};
 use crate::reception::Answer;
+use crate::socket::QuicSocket;
 use crate::tls::{self, Negotiated};
 use bytes::BytesMut;
 use prost::Message as _;
-use quinn::{Connection, Endpoint, SendStream};
+use quinn::{Connection, SendStream};
 use raft::{Body, Entry, LogPosition, Message, NodeId};
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -34,7 +37,12 @@ const WRITE_BYTES: usize = 256 << 10;
 /// its retry intervals: a new dial reaches a node that has just started sooner than the fifth retry
 /// of an old one.
 const DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
+/// A dial is not replaced by a new one before this.
+const DIAL_TIME_MIN: Duration = Duration::from_millis(250);
 
+/// A link is probed after so many ticks without a message. Later, QUIC's keep-alives do it.
+const PROBED_TICKS: [u32; 3] = [2, 4, 8];
+const PROBE_TICK: Duration = Duration::from_millis(60);
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
@@ -46,6 +54,8 @@ pub(crate) struct Outgoing {
     bulk: SendQueue,
     open: AtomicBool,
     stop: Notify,
+    /// The peer has connected to this node, so a new dial would reach it.
+    pub(crate) peer_is_up: Notify,
     negotiated: Mutex<Option<Negotiated>>,
 }
 
@@ -110,6 +120,7 @@ impl Outgoing {
             bulk: SendQueue::new(),
             open: AtomicBool::new(false),
             stop: Notify::new(),
+            peer_is_up: Notify::new(),
             negotiated: Mutex::new(None),
         }
     }
@@ -195,8 +206,18 @@ async fn run_until_stopped(link: &Outgoing, shared: &Shared, endpoint: &Endpoint
     let mut backoff = Backoff::new();
     let log = LogLimit::new();
     let mut last_error = String::new();
+    let mut is_replacement = false;
     loop {
-        let dialled = dial_peer(link, shared, endpoint, config).await;
+        // Neither the backoff nor QUIC's growing pauses should keep a restarted peer waiting.
+        let mut redial = pin!(async { tokio::join!(link.peer_is_up.notified(), tokio::time::sleep(DIAL_TIME_MIN)) });
+        let dialled = tokio::select! {
+            dialled = dial_peer(link, shared, endpoint, config) => dialled,
+            // Not twice in a row, or distant peers could keep replacing each other's dials.
+            _ = &mut redial, if !std::mem::take(&mut is_replacement) => {
+                is_replacement = true;
+                continue;
+            }
+        };
         let answer = dialled.as_ref().map(|(_, answer)| *answer);
         shared.reception.send_if_modified(|reception| reception.dialled(link.peer, answer));
         match dialled {
@@ -204,7 +225,7 @@ async fn run_until_stopped(link: &Outgoing, shared: &Shared, endpoint: &Endpoint
                 info!(node = %shared.id, peer = %link.peer, address = link.address, "connected to peer");
                 backoff.reset();
                 last_error.clear();
-                serve(link, shared, &connection).await;
+                serve(link, shared, &connection, &endpoint.socket).await;
             }
             Err(error) => {
                 let text = error.to_string();
@@ -218,7 +239,7 @@ async fn run_until_stopped(link: &Outgoing, shared: &Shared, endpoint: &Endpoint
                 }
             }
         }
-        tokio::time::sleep(backoff.next()).await;
+        let _is_up = tokio::time::timeout(backoff.next(), redial).await;
     }
 }
 
@@ -311,7 +332,7 @@ pub(crate) fn settings_differ(ours: u64, theirs: u64) -> String {
 }
 
 /// Runs the streams of one connection until it ends.
-async fn serve(link: &Outgoing, shared: &Shared, connection: &Connection) {
+async fn serve(link: &Outgoing, shared: &Shared, connection: &Connection, socket: &QuicSocket) {
     let streams =
         async { Ok::<_, quinn::ConnectionError>((connection.open_uni().await?, connection.open_uni().await?)) };
     let Ok((control, bulk)) = streams.await else { return };
@@ -324,6 +345,8 @@ async fn serve(link: &Outgoing, shared: &Shared, connection: &Connection) {
     (shared.handler)(Inbound::Connected(link.peer));
     let cause = tokio::select! {
         cause = connection.closed() => cause.to_string(),
+        cause = socket.port_closed(connection, tls::Protocol::Peer) => cause,
+        never = probe_when_quiet(connection, socket) => match never {},
         cause = write_queue(&link.control, control, shared) => cause,
         cause = write_queue(&link.bulk, bulk, shared) => cause,
     };
@@ -332,6 +355,19 @@ async fn serve(link: &Outgoing, shared: &Shared, connection: &Connection) {
     Refusal::new(RefusalCode::Done, cause.as_str()).close(connection);
     info!(node = %shared.id, peer = %link.peer, cause, lost, "connection to peer ended");
     (shared.handler)(Inbound::Disconnected(link.peer));
+}
+
+/// A follower sends only when its leader has, so it would not find that port closed.
+async fn probe_when_quiet(connection: &Connection, socket: &QuicSocket) -> Infallible {
+    let (mut frames, mut quiet_ticks) = (0, 0_u32);
+    loop {
+        tokio::time::sleep(PROBE_TICK).await;
+        let before = std::mem::replace(&mut frames, connection.stats().frame_tx.stream);
+        quiet_ticks = if frames == before { quiet_ticks.saturating_add(1) } else { 0 };
+        if PROBED_TICKS.contains(&quiet_ticks) {
+            socket.probe(connection.remote_address());
+        }
+    }
 }
 
 async fn write_queue(queue: &SendQueue, mut stream: SendStream, shared: &Shared) -> String {

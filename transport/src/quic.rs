@@ -14,9 +14,9 @@
 //! They suit a LAN. The initial round-trip estimate is 50 ms instead of 333 ms; only loss recovery
 //! during the handshake uses it. Flow-control windows have a few MiB. Keep-alives are sent every
 //! second, and the idle timeout is a few seconds. It is that short because QUIC sends no reset when
-//! a process is killed, so the other side notices only the silence. After a restart, the process
-//! resets connections that it does not know. Migration is off for peers: a node that moves dials
-//! again and is checked again.
+//! a process is killed, and its machine may not tell either (`socket.rs`). After a restart, the
+//! process resets connections that it does not know. Migration is off for peers: a node that moves
+//! dials again and is checked again.
 //!
 //! Not supported: limits for single addresses.
 
@@ -24,8 +24,9 @@ use crate::alert;
 use crate::client_server::WATCHES_MAX;
 use crate::error::{Refusal, RefusalCode};
 use crate::log_limit::LogLimit;
+use crate::socket::QuicSocket;
 use crate::tls::{Credentials, Protocol};
-use quinn::{Connection, Endpoint, EndpointConfig, Incoming, TokioRuntime, TransportConfig, VarInt};
+use quinn::{AckFrequencyConfig, Connection, EndpointConfig, Incoming, TokioRuntime, TransportConfig, VarInt};
 use socket2::{Domain, Socket};
 use std::future::Future;
 use std::io;
@@ -47,6 +48,12 @@ pub const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 const INITIAL_ROUND_TRIP: Duration = Duration::from_millis(50);
 
+/// An acknowledgement waits for more than so many packets, or this long. By default every second
+/// packet is answered with one, and each wakes a thread.
+const UNACKNOWLEDGED_PACKETS: u32 = 16;
+const ACKNOWLEDGEMENT_DELAY: Duration = Duration::from_millis(5);
+/// For paths with jumbo frames. quinn sends ten datagrams in one call, which must fit 64 KiB.
+const DATAGRAM_BYTES_MAX: u16 = 6500;
 /// A chain of two ML-DSA certificates with its signature nearly fills the default.
 const HANDSHAKE_BUFFER_BYTES: usize = 32 << 10;
 
@@ -77,14 +84,30 @@ const CLIENT_STREAMS_MAX: u32 = BIDIRECTIONAL_STREAMS_MAX + WATCHES_MAX as u32;
 /// Unidirectional streams that a peer may have open at once: its streams.
 const UNIDIRECTIONAL_STREAMS_MAX: u32 = 4;
 
-fn transport(protocol: Protocol) -> Arc<TransportConfig> {
-    let (stream_window, window) = match protocol {
+/// Those of a stream and of a connection.
+fn windows(protocol: Protocol) -> (u32, u32) {
+    match protocol {
         Protocol::Peer => (PEER_STREAM_WINDOW_BYTES, PEER_WINDOW_BYTES),
         Protocol::Client => (CLIENT_STREAM_WINDOW_BYTES, CLIENT_WINDOW_BYTES),
-    };
+    }
+}
+
+/// Sends a packet that the other side must acknowledge. quinn has no call for that, but it
+/// announces a window that has grown.
+pub(crate) fn ping(connection: &Connection, protocol: Protocol) {
+    let (_, window) = windows(protocol);
+    connection.set_receive_window((window - 1).into());
+    connection.set_receive_window(window.into());
+}
+
+fn transport(protocol: Protocol) -> Arc<TransportConfig> {
+    let (stream_window, window) = windows(protocol);
     let idle = IDLE_TIMEOUT.try_into().expect("a few seconds fit QUIC's variable-length integer");
     let mut congestion = quinn::congestion::CubicConfig::default();
     congestion.initial_window(INITIAL_CONGESTION_WINDOW_BYTES);
+    let (mut acknowledgements, mut datagrams) = (AckFrequencyConfig::default(), quinn::MtuDiscoveryConfig::default());
+    acknowledgements.ack_eliciting_threshold(UNACKNOWLEDGED_PACKETS.into()).max_ack_delay(Some(ACKNOWLEDGEMENT_DELAY));
+    datagrams.upper_bound(DATAGRAM_BYTES_MAX);
     let mut config = TransportConfig::default();
     config
         .max_idle_timeout(Some(idle))
@@ -102,7 +125,8 @@ fn transport(protocol: Protocol) -> Arc<TransportConfig> {
             Protocol::Peer => UNIDIRECTIONAL_STREAMS_MAX,
             Protocol::Client => 0,
         }))
-        .mtu_discovery_config(Some(quinn::MtuDiscoveryConfig::default()))
+        .mtu_discovery_config(Some(datagrams))
+        .ack_frequency_config(Some(acknowledgements))
         .congestion_controller_factory(Arc::new(congestion))
         .datagram_receive_buffer_size(None)
         .send_fairness(true);
@@ -143,6 +167,22 @@ fn bound(socket: Socket, bind: SocketAddr) -> io::Result<UdpSocket> {
     Ok(socket.into())
 }
 
+/// An endpoint of quinn with its socket.
+#[derive(Clone)]
+pub(crate) struct Endpoint {
+    pub(crate) quic: quinn::Endpoint,
+    pub(crate) socket: Arc<QuicSocket>,
+}
+
+impl Endpoint {
+    fn new(mut config: EndpointConfig, server: Option<quinn::ServerConfig>, socket: UdpSocket) -> io::Result<Endpoint> {
+        config.max_udp_payload_size(DATAGRAM_BYTES_MAX).expect("it is within QUIC's limits");
+        let socket = QuicSocket::new(socket)?;
+        let quic = quinn::Endpoint::new_with_abstract_socket(config, server, socket.clone(), Arc::new(TokioRuntime))?;
+        Ok(Endpoint { quic, socket })
+    }
+}
+
 /// Creates an endpoint that listens and can also dial.
 pub(crate) fn listen(bind: SocketAddr, protocol: Protocol, credentials: &Credentials) -> io::Result<Endpoint> {
     let mut server = quinn::ServerConfig::with_crypto(credentials.server_config(protocol));
@@ -152,12 +192,7 @@ pub(crate) fn listen(bind: SocketAddr, protocol: Protocol, credentials: &Credent
         .max_incoming(INCOMING_MAX)
         .incoming_buffer_size(INCOMING_BUFFER_BYTES)
         .incoming_buffer_size_total(INCOMING_BUFFER_TOTAL_BYTES);
-    Endpoint::new(
-        credentials.endpoint_config(protocol),
-        Some(server),
-        listening_socket(bind, new_socket)?,
-        Arc::new(TokioRuntime),
-    )
+    Endpoint::new(credentials.endpoint_config(protocol), Some(server), listening_socket(bind, new_socket)?)
 }
 
 /// Creates an endpoint that only dials, for the address family of `remote`.
@@ -168,13 +203,13 @@ pub(crate) fn dialler(remote: SocketAddr) -> io::Result<Endpoint> {
         SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0))
     };
     let socket = bound(new_socket(Domain::for_address(unspecified))?, unspecified)?;
-    Endpoint::new(EndpointConfig::default(), None, socket, Arc::new(TokioRuntime))
+    Endpoint::new(EndpointConfig::default(), None, socket)
 }
 
 /// Returns the endpoint from which a node dials `remote`: the one that it listens on, or a new one
 /// if that cannot send to this address family.
 pub(crate) fn dialler_beside(listening: &Endpoint, remote: SocketAddr) -> io::Result<Endpoint> {
-    let reaches = match listening.local_addr()?.ip() {
+    let reaches = match listening.quic.local_addr()?.ip() {
         IpAddr::V4(_) => remote.is_ipv4(),
         IpAddr::V6(own) => remote.is_ipv6() || own.is_unspecified(),
     };
@@ -254,7 +289,7 @@ impl Acceptor {
         Serving: Future<Output = ()> + Send,
         Greeted: Send,
     {
-        while let Some(incoming) = endpoint.accept().await {
+        while let Some(incoming) = endpoint.quic.accept().await {
             let Some((incoming, place, handshake)) = self.admit(incoming) else { continue };
             let (acceptor, greet, serve) = (self.clone(), greet.clone(), serve.clone());
             tokio::spawn(async move {

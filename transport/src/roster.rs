@@ -20,7 +20,7 @@
 use crate::error::{Refusal, RefusalCode};
 use crate::peer::Shared;
 use crate::peer_outgoing::{self, Outgoing};
-use quinn::Endpoint;
+use crate::quic::Endpoint;
 use raft::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};

@@ -14,12 +14,12 @@ use crate::frame::{FrameError, FrameReader, put_frame};
 use crate::peer::kind;
 use crate::peer_outgoing::greet;
 use crate::proto::peer as wire;
-use crate::quic;
+use crate::quic::{self, Endpoint};
 use crate::snapshot::{MANIFEST_BYTES_MAX, PIECE_BYTES, SNAPSHOT_FILES_MAX, checksum, is_file_name};
 use crate::tls::{Credentials, Protocol};
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
-use quinn::{Connection, Endpoint};
+use quinn::Connection;
 use raft::{LogPosition, NodeId};
 use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
@@ -170,7 +170,7 @@ impl SnapshotClient {
         drop(connection);
         // Waits a moment for the close to be sent, so that the other node releases its files at
         // once.
-        let _notified = tokio::time::timeout(Duration::from_millis(200), endpoint.wait_idle()).await;
+        let _notified = tokio::time::timeout(Duration::from_millis(200), endpoint.quic.wait_idle()).await;
         outcome
     }
 
