@@ -9,7 +9,7 @@ use crate::inbox::Inbox;
 use crate::metrics::Metrics;
 use crate::state::NodeState;
 use crate::watches::WatchNotifier;
-use crossbeam_channel::Receiver;
+use flume::Receiver;
 use raft::{LogIndex, LogPosition};
 use replica::apply_worker::ApplyWorker;
 use replica::driver::{ApplyJob, Input, StateFacts};

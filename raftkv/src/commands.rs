@@ -21,7 +21,6 @@ use anyhow::Context;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use raftkv::exit::{CORRUPTION, ExitStatus, OTHER, TLS};
 use std::io::Write;
-use std::process::ExitCode;
 use tokio::runtime::Runtime;
 
 /// An error with an exit code, for errors that have none of their own.
@@ -69,9 +68,9 @@ impl Failure {
 }
 
 /// Prints an error with its causes, and returns its exit code.
-pub(crate) fn report(failure: &Failure) -> ExitCode {
+pub(crate) fn report(failure: &Failure) -> u8 {
     tell(&format!("error: {}", with_causes(&failure.error)));
-    ExitCode::from(failure.status.0)
+    failure.status.0
 }
 
 /// Prints a line for people.

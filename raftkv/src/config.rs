@@ -393,10 +393,13 @@ impl Config {
     pub fn raft(&self) -> raft::Config {
         let value_bytes_max = usize::try_from(self.cluster.value_bytes_max).expect("at most 30 MiB, checked");
         let defaults = raft::Config::new(NodeId(self.node.id));
+        let inflight_bytes_max = defaults.inflight_bytes_max.max(2 * value_bytes_max);
         raft::Config {
             election_timeout: Duration::from_millis(self.cluster.election_timeout_ms),
             heartbeat_interval: Duration::from_millis(self.cluster.heartbeat_interval_ms),
-            inflight_bytes_max: defaults.inflight_bytes_max.max(2 * value_bytes_max),
+            inflight_bytes_max,
+            // A follower that is further behind gets its entries from the log's files.
+            cache_bytes_max: inflight_bytes_max,
             // The waiting entries must not take an election timeout to write, so further ones are
             // refused instead.
             uncommitted_bytes_max: UNCOMMITTED_BYTES_MAX.max(2 * value_bytes_max),

@@ -28,13 +28,18 @@ impl FailureReporter {
         let _ = self.0.send(error);
     }
 
+    /// Reports a panic that drops the result.
+    pub(crate) fn panic_guard(&self, thread: &'static str) -> PanicGuard {
+        PanicGuard { failures: self.clone(), thread }
+    }
+
     /// Starts a named thread whose panic is reported.
     pub(crate) fn spawn(
         &self,
         thread: &'static str,
         body: impl FnOnce() + Send + 'static,
     ) -> std::io::Result<std::thread::JoinHandle<()>> {
-        let guard = PanicGuard { failures: self.clone(), thread };
+        let guard = self.panic_guard(thread);
         std::thread::Builder::new().name(format!("raftkv-{thread}")).spawn(move || {
             let _guard = guard;
             body();
@@ -42,7 +47,7 @@ impl FailureReporter {
     }
 }
 
-struct PanicGuard {
+pub(crate) struct PanicGuard {
     failures: FailureReporter,
     thread: &'static str,
 }

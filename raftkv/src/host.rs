@@ -2,6 +2,7 @@
 
 use crate::apply_thread::StateJob;
 use crate::clock::Freshness;
+use crate::commit_notes::CommitNotes;
 use crate::failure::FailureReporter;
 use crate::inbox::Inbox;
 use crate::leaving::{LEAVE_LINKED, LinkedMembers};
@@ -9,7 +10,7 @@ use crate::log_thread::LogJob;
 use crate::metrics::{Metrics, Proposals};
 use crate::observer::Observer;
 use crate::snapshots::SnapshotFetcher;
-use crossbeam_channel::Sender;
+use flume::Sender;
 use raft::{
     Changed, FetchSnapshot, InstallSnapshot, Instant, Load, LogIndex, LogPosition, Membership, Message, NodeId, Role,
     Term,
@@ -25,7 +26,7 @@ use tokio::sync::watch;
 use transport::PeerTransport;
 
 /// The most reads in one job for a read thread, so that many reads are spread over the threads.
-const READS_PER_JOB: usize = 256;
+const READS_PER_JOB: usize = 64;
 
 /// See the module.
 pub(crate) struct ThreadHost {
@@ -41,6 +42,8 @@ pub(crate) struct ThreadHost {
     pub(crate) shared: Arc<SharedState>,
     /// To the peers.
     pub(crate) links: Arc<dyn PeerTransport>,
+    /// Messages that may wait.
+    pub(crate) commit_notes: CommitNotes,
     /// Back to the driver.
     pub(crate) inbox: Inbox,
     /// Fetches snapshots.
@@ -82,6 +85,7 @@ impl Host for ThreadHost {
     }
 
     fn send(&mut self, to: NodeId, message: Message) {
+        let Some(message) = self.commit_notes.pass(to, message, &self.links) else { return };
         if let Err(error) = self.links.send(to, message) {
             tracing::trace!(%error, "a message was not sent");
             self.inbox.push(Input::Unreachable { peer: to });

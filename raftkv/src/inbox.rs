@@ -1,47 +1,79 @@
 //! The driver's inbox.
 //!
-//! The channel has no limit of its own, because the log thread and the apply thread must never wait
+//! It has no limit of its own, because the log thread and the apply thread must never wait
 //! for the driver while it waits for them. Its senders are limited elsewhere: jobs in progress by
 //! the core, clients' requests by the client port, and peers' messages by their permits.
 
-use crossbeam_channel::{Receiver, SendError, Sender};
 use replica::driver::Input;
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
 
 /// Sends inputs to the driver.
-#[derive(Clone)]
-pub(crate) struct Inbox(Sender<Mail>);
+#[derive(Clone, Default)]
+pub(crate) struct Inbox(Arc<Mutex<Queue>>);
 
-/// A message for the driver's thread.
-pub(crate) enum Mail {
-    /// An input for the driver.
-    Input(Input),
-    /// Ends the driver.
-    Stop,
+#[derive(Default)]
+struct Queue {
+    inputs: VecDeque<Input>,
+    /// Set while the driver waits.
+    waker: Option<Waker>,
+    is_closed: bool,
 }
 
 impl Inbox {
-    /// Creates an inbox and its receiver.
-    pub(crate) fn new() -> (Inbox, Receiver<Mail>) {
-        let (sender, receiver) = crossbeam_channel::unbounded();
-        (Inbox(sender), receiver)
-    }
-
-    /// Sends an input to the driver. If the driver has ended, the node is stopping, and the waiting
-    /// client is told. An input that is lost at that very moment drops its waiter, which answers by
-    /// itself.
+    /// Sends an input to the driver. If the node is stopping, the waiting client is told.
     pub(crate) fn push(&self, input: Input) {
-        if let Err(SendError(Mail::Input(input))) = self.0.send(Mail::Input(input)) {
-            input.refuse();
+        let mut queue = self.lock();
+        if queue.is_closed {
+            drop(queue);
+            return input.refuse();
         }
+        queue.inputs.push_back(input);
+        wake(queue);
     }
 
     /// The number of inputs that the driver has not taken.
     pub(crate) fn len(&self) -> usize {
-        self.0.len()
+        self.lock().inputs.len()
     }
 
-    /// Asks the driver to end.
-    pub(crate) fn stop(&self) {
-        let _ = self.0.send(Mail::Stop);
+    /// Asks the driver to end after the inputs so far.
+    pub(crate) fn close(&self) {
+        let mut queue = self.lock();
+        queue.is_closed = true;
+        wake(queue);
     }
+
+    /// Refuses the waiting inputs and all later ones.
+    pub(crate) fn abandon(&self) {
+        self.close();
+        let waiting = std::mem::take(&mut self.lock().inputs);
+        waiting.into_iter().for_each(Input::refuse);
+    }
+
+    /// Moves up to `count` inputs to `taken`. Returns whether more may follow.
+    pub(crate) fn poll_take(&self, context: &Context<'_>, count: usize, taken: &mut VecDeque<Input>) -> Poll<bool> {
+        let mut queue = self.lock();
+        if queue.inputs.len() > count {
+            taken.extend(queue.inputs.drain(..count));
+        } else if queue.inputs.is_empty() && !queue.is_closed {
+            queue.waker = Some(context.waker().clone());
+            return Poll::Pending;
+        } else {
+            taken.append(&mut queue.inputs);
+            queue.inputs.shrink_to(count);
+        }
+        Poll::Ready(!queue.is_closed || !queue.inputs.is_empty())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn wake(mut queue: MutexGuard<'_, Queue>) {
+    let waker = queue.waker.take();
+    drop(queue);
+    waker.into_iter().for_each(Waker::wake);
 }

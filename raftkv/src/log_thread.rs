@@ -8,7 +8,7 @@
 use crate::failure::FailureReporter;
 use crate::inbox::Inbox;
 use crate::metrics::Metrics;
-use crossbeam_channel::Receiver;
+use flume::Receiver;
 use raft::{InstallSnapshot, LogPosition};
 use replica::driver::PersistJob;
 use replica::failure::FatalError;

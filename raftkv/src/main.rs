@@ -3,7 +3,11 @@
 mod commands;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use std::process::ExitCode;
+use std::io::Write;
+
+/// Most memory is freed by another thread than the one that took it, which is slow in glibc.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// A replicated key-value store for the few keys that everything else depends on.
 #[derive(Parser)]
@@ -42,7 +46,7 @@ enum Command {
     Man(commands::man::Arguments),
 }
 
-fn main() -> ExitCode {
+fn main() {
     let outcome = match Arguments::parse().command {
         Command::Init(arguments) => commands::init::run(&arguments),
         Command::Start(arguments) => commands::start::run(&arguments),
@@ -57,8 +61,8 @@ fn main() -> ExitCode {
         Command::Completions(arguments) => commands::completions::run(&arguments, Arguments::command()),
         Command::Man(arguments) => commands::man::run(&arguments, Arguments::command()),
     };
-    match outcome {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => commands::report(&error),
-    }
+    let code = outcome.map_or_else(|error| commands::report(&error), |()| 0);
+    let _closed = std::io::stdout().flush();
+    // A usual exit destroys RocksDB's static objects, and a thread that still uses one aborts.
+    signal_hook::low_level::exit(code.into());
 }

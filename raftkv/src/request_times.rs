@@ -81,13 +81,25 @@ fn measure(
     if !is_write && !matches!(request, Request::Get(_) | Request::Transaction(_)) {
         return service.call(requester, request, answer);
     }
+    service.call(requester, request, measured(service, answer, is_write, is_final));
+}
+
+/// The same as [`call`] for each of them.
+pub(crate) fn gets(
+    service: &Service<ServerHost>,
+    requester: Requester<'_>,
+    gets: impl Iterator<Item = (wire::GetRequest, impl Answer)>,
+) {
+    service.gets(requester, gets.map(|(request, answer)| (request, measured(service, answer, false, true))));
+}
+
+fn measured<A>(service: &Service<ServerHost>, answer: A, is_write: bool, is_final: bool) -> Measured<A> {
     let host = service.host().clone();
     if is_write {
         host.request_times.writes_in_progress.inc();
     }
     let stands_for = if is_write { Some(1) } else { SAMPLE.with(|sample| sample.next(tick())) };
-    let timed = stands_for.map(|requests| (Instant::now(), requests));
-    service.call(requester, request, Measured { answer, host, is_write, is_final, timed });
+    Measured { answer, host, is_write, is_final, timed: stands_for.map(|requests| (Instant::now(), requests)) }
 }
 
 /// At most this many reads have one measurement.

@@ -16,8 +16,8 @@
 //!                 └────────── serve ────────┘
 //! ```
 //!
-//! In addition, the space thread tells the driver how large the state is, and the reclaim thread
-//! drops compacted data.
+//! Driver and links share a thread. In addition, the space thread tells the driver how large the
+//! state is, and the reclaim thread drops compacted data.
 //!
 //! Each thread owns its data, and threads communicate through channels. The driver never waits for
 //! another thread.
@@ -27,6 +27,7 @@ use crate::applied::AppliedEntries;
 use crate::apply_thread::{ApplyThread, StateJob, run_loader};
 use crate::certificates::Certificates;
 use crate::clock::{Clock, Freshness};
+use crate::commit_notes::CommitNotes;
 use crate::config::{Config, check_new_address};
 use crate::data_directory::{Recovered, open_data_directory};
 use crate::divergence::Comparisons;
@@ -34,10 +35,11 @@ use crate::doors::caller::Caller;
 use crate::doors::http::{ApiListener, HttpDoor, Shown};
 use crate::doors::quic::QuicDoor;
 use crate::downloads::Downloads;
+use crate::driver_thread::DriverThread;
 use crate::failure::FailureReporter;
 use crate::host::ThreadHost;
 use crate::http::{self, StatusPage};
-use crate::inbox::{Inbox, Mail};
+use crate::inbox::Inbox;
 use crate::leader_news::LeaderNews;
 use crate::leaving::LinkedMembers;
 use crate::log_thread::{self, LogJob};
@@ -53,7 +55,7 @@ use crate::snapshots::{LocalSnapshots, SnapshotFetcher};
 use crate::space;
 use crate::status::{NodeStatus, StatusReporter};
 use crate::watches::{WatchHub, WatchNotifier, run_gatherer};
-use crossbeam_channel::{Receiver, Sender, unbounded};
+use flume::{Receiver, Sender, unbounded};
 use raft::{Changed, Node, NodeId, Role};
 use replica::amnesia::{DamageNote, Loss};
 use replica::apply_worker::ApplyWorker;
@@ -83,8 +85,6 @@ use transport::{
 
 /// Several threads serve reads, because a read may wait for the disk.
 const READ_THREADS: usize = 3;
-/// The most inputs that the driver takes before it starts the collected writes and reads.
-const DRAIN_MAX: usize = 4096;
 /// Larger snapshots are not fetched.
 const SNAPSHOT_BYTES_MAX: u64 = 1 << 42;
 /// A snapshot transfer without progress for this long is given up and repeated.
@@ -100,6 +100,7 @@ pub struct Server {
     threads: Vec<JoinHandle<()>>,
     tasks: JoinSet<()>,
     links: Arc<PeerLinks>,
+    driver_thread: DriverThread,
     listener: ClientListener,
     http: Option<oneshot::Sender<()>>,
     api: Option<ApiListener>,
@@ -130,7 +131,8 @@ impl Server {
         let (clock, first_timestamp) = (Clock::start(), rand::random());
         let metrics = Arc::new(Metrics::new(clock, first_timestamp));
         let (failures, failed) = FailureReporter::new();
-        let (inbox, mail) = Inbox::new();
+        let inbox = Inbox::default();
+        let driver_thread = DriverThread::start(inbox.clone(), failures.clone()).map_err(StartError::Thread)?;
         let (role, role_changes) = watch::channel(None);
         let leader_news = LeaderNews::new(role_changes.clone());
         let parts = Parts::new(&config, &recovered, clock, inbox.clone(), failures.clone(), leader_news, certificates);
@@ -139,7 +141,8 @@ impl Server {
 
         let snapshots = LocalSnapshots::new(recovered.shared.clone(), &recovered.outgoing, metrics.clone())
             .map_err(|source| StartError::Directory { path: recovered.outgoing.clone(), source })?;
-        let links = Arc::new(start_links(&config, &credentials, &parts, inbox.clone(), snapshots, metrics.clone())?);
+        let links = || start_links(&config, &credentials, &parts, inbox.clone(), snapshots, metrics.clone());
+        let links = Arc::new(driver_thread.adopt(links)?);
         let refusal = Marker::refused(recovered.disk.clone());
         recall_refusal(&refusal, &links).map_err(|source| StartError::Directory { path: refusal.path(), source })?;
         parts.removal.listen(links.reception());
@@ -190,6 +193,7 @@ impl Server {
             observer,
             freshness: parts.freshness.clone(),
             role,
+            commit_notes: parts.service.host().commit_notes.clone(),
             announced: None,
             metrics: metrics.clone(),
             proposals: Proposals::default(),
@@ -247,7 +251,7 @@ impl Server {
             // Not joined: they end with the last client's connection.
             failures.spawn("reads", move || serve_reads(&jobs)).map_err(StartError::Thread)?;
         }
-        spawn("driver", Box::new(move || drive(driver, &mail, clock)))?;
+        driver_thread.run(driver, clock);
         tracing::info!(
             node = config.node.id,
             name = config.own_member().name,
@@ -263,6 +267,7 @@ impl Server {
             threads,
             tasks: admin.start_tasks(links.clone()),
             links,
+            driver_thread,
             listener,
             http,
             api,
@@ -333,7 +338,7 @@ impl Server {
             // The status page may have failed already.
             let _ = http.send(());
         }
-        self.inbox.stop();
+        self.inbox.close();
         drop(self.space);
         let threads = std::mem::take(&mut self.threads);
         let joined = tokio::task::spawn_blocking(move || {
@@ -347,10 +352,9 @@ impl Server {
         if let Some(api) = self.api {
             api.close().await;
         }
-        match Arc::try_unwrap(self.links) {
-            Ok(links) => links.close().await,
-            Err(shared) => drop(shared),
-        }
+        self.links.close_shared().await;
+        drop(self.links);
+        self.driver_thread.stop().await;
         drop(self.directory);
         self.failures.try_recv().map_or(Ok(()), Err)
     }
@@ -438,6 +442,7 @@ impl Parts {
             removal: removal.clone(),
             reporter: reporter.clone(),
             leader_news,
+            commit_notes: CommitNotes::default(),
             failures,
             passwords: Passwords::default(),
             request_times: RequestTimes::new(),
@@ -627,31 +632,5 @@ fn serve_reads(jobs: &Receiver<Vec<ReadWaiter>>) {
         for waiter in job {
             waiter(Ok(()));
         }
-    }
-}
-
-/// The driver's loop: takes all waiting inputs, then starts the collected writes and reads.
-fn drive(mut driver: Driver<ThreadHost>, mail: &Receiver<Mail>, clock: Clock) {
-    loop {
-        let wait = driver.next_deadline().since(clock.now());
-        let mut next = mail.recv_timeout(wait).ok();
-        let mut taken = 0;
-        while let Some(item) = next {
-            match item {
-                Mail::Input(input) => driver.handle(clock.now(), input),
-                Mail::Stop => {
-                    driver.flush(clock.now());
-                    driver.close();
-                    // Requests keep arriving until the port is closed.
-                    while let Ok(Mail::Input(input)) = mail.try_recv() {
-                        input.refuse();
-                    }
-                    return;
-                }
-            }
-            taken += 1;
-            next = if taken < DRAIN_MAX { mail.try_recv().ok() } else { None };
-        }
-        driver.flush(clock.now());
     }
 }

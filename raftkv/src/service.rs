@@ -4,6 +4,7 @@
 use crate::applied::AppliedEntries;
 use crate::certificates::Certificates;
 use crate::clock::Freshness;
+use crate::commit_notes::CommitNotes;
 use crate::config::{ClusterConfig, MemberConfig};
 use crate::failure::FailureReporter;
 use crate::inbox::Inbox;
@@ -15,7 +16,7 @@ use crate::removal::Removal;
 use crate::request_times::RequestTimes;
 use crate::status::StatusReporter;
 use crate::watches::WatchHub;
-use crossbeam_channel::Sender;
+use flume::Sender;
 use replica::access::Permissions;
 use replica::driver::{Input, ReadWaiter};
 use replica::failure::FatalError;
@@ -54,6 +55,8 @@ pub(crate) struct ServerHost {
     pub(crate) reporter: Arc<StatusReporter>,
     /// Delays status requests until there is a new leader.
     pub(crate) leader_news: LeaderNews,
+    /// Learns which members wait for commits.
+    pub(crate) commit_notes: CommitNotes,
     /// Reports a failure that stops the node.
     pub(crate) failures: FailureReporter,
     /// Answers queries of unknown cost.

@@ -12,7 +12,7 @@
 use crate::failure::FailureReporter;
 use crate::inbox::Inbox;
 use crate::metrics::Metrics;
-use crossbeam_channel::{Receiver, RecvTimeoutError};
+use flume::{Receiver, RecvTimeoutError};
 use replica::driver::{Input, SpaceSample};
 use replica::failure::FatalError;
 use replica::shared_state::SharedState;
@@ -169,10 +169,9 @@ mod tests {
         let (store, machine) =
             StateStore::open(&folder.path().join("state"), RocksOptions::default(), &bootstrap).unwrap();
         let reader = machine.reader();
-        // RocksDB merges four files of a table; the first three are damaged before the fourth is
-        // there.
-        for file in 0..4u8 {
-            if file == 3 {
+        // RocksDB merges eight files of a table; seven are damaged before the last is there.
+        for file in 0..8u8 {
+            if file == 7 {
                 damage_tables(&store.current());
             }
             let mut batch = reader.engine().batch(1 << 16);
@@ -182,12 +181,12 @@ mod tests {
             reader.engine().write(batch).unwrap();
             // The merge may fail before the last flush returns, which then fails too.
             let flushed = reader.engine().flush(true);
-            assert!(file == 3 || flushed.is_ok(), "{flushed:?}");
+            assert!(file == 7 || flushed.is_ok(), "{flushed:?}");
         }
         let shared = Arc::new(SharedState::of(&machine));
-        let (inbox, _mail) = Inbox::new();
+        let inbox = Inbox::default();
         let (failures, mut failed) = FailureReporter::new();
-        let (stop, stopped) = crossbeam_channel::unbounded();
+        let (stop, stopped) = flume::unbounded();
         let thread = std::thread::spawn(move || {
             run(&shared, None, &stopped, &inbox, &failures, &Metrics::new(Clock::start(), 0))
         });

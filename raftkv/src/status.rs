@@ -4,7 +4,7 @@ use crate::config::{Config, MemberConfig};
 use crate::inbox::Inbox;
 use crate::process::disk_free_bytes;
 use crate::removal::Removal;
-use crossbeam_channel::Sender;
+use flume::Sender;
 use raft::Role;
 use replica::driver::{DriverStatus, Input, ReadWaiter};
 use replica::members::Standing;

@@ -188,3 +188,24 @@ async fn what_was_compacted_cannot_be_read_and_what_is_to_come_not_yet() {
     assert_eq!(code(&mut cluster, compact(newest + 1_000)).await, ErrorCode::FutureRevision);
     assert!(matches!(ask(&mut cluster, at(newest)).await, Response::Get(reply) if reply.kv.is_some()));
 }
+
+#[tokio::test]
+async fn gets_that_arrive_together_keep_their_own_keys_levels_and_errors() {
+    let mut cluster = Cluster::start(2).await;
+    for name in ["a", "b"] {
+        ask(&mut cluster, Request::Put(put(name, name))).await;
+    }
+    let leader = cluster.agreed_leader().await;
+    let connection = &cluster.connection(leader).await;
+    // Without a majority, only stale reads are served.
+    cluster.nodes[1 - leader].kill();
+    let gets = (0..200).map(|number| async move {
+        let (name, is_stale) = (["a", "b", ""][number % 3], number % 7 < 4);
+        let level = if is_stale { wire::ReadLevel::Stale } else { wire::ReadLevel::Linearizable }.into();
+        let request = wire::GetRequest { key: name.into(), level, ..wire::GetRequest::default() };
+        let response = connection.call(Request::Get(request)).await.unwrap();
+        let value = if let Response::Get(reply) = response { Some(reply.kv.unwrap().value) } else { None };
+        assert_eq!(value, (is_stale && !name.is_empty()).then(|| name.into()), "get {number}");
+    });
+    tokio::time::timeout(DEADLINE, futures_util::future::join_all(gets)).await.unwrap();
+}

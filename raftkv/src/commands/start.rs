@@ -21,6 +21,8 @@ const CLOCK_INTERVAL: Duration = Duration::from_millis(500);
 /// How much longer systemd is asked to wait each time. Well above the interval, because a booting
 /// machine is busy.
 const CLOCK_EXTENSION: Duration = Duration::from_secs(60);
+/// mimalloc returns free memory only while it is in use, so an idle node has to ask.
+const RELEASE_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(clap::Args)]
 #[command(
@@ -71,6 +73,7 @@ async fn serve(config: Config) -> Result<(), Failure> {
         }
     };
     notify(&[NotifyState::Ready, NotifyState::Status("serving")]);
+    tokio::spawn(release_memory());
     let mut watchdog = Watchdog::new(sd_notify::watchdog_enabled());
     let failure = loop {
         tokio::select! {
@@ -93,6 +96,12 @@ async fn serve(config: Config) -> Result<(), Failure> {
             tracing::info!("stopping");
             Ok(server.stop().await?)
         }
+    }
+}
+
+async fn release_memory() {
+    while tokio::task::spawn_blocking(|| mimalloc::collect(true)).await.is_ok() {
+        tokio::time::sleep(RELEASE_INTERVAL).await;
     }
 }
 

@@ -42,10 +42,19 @@ impl ClientService for QuicDoor {
     }
 
     fn call(&self, client: &Identity, request: Request, responder: Responder) {
+        if client.node_id().is_some() {
+            self.0.host().commit_notes.hurry();
+        }
         request_times::call(self.service(), requester(client), request, QuicAnswer(responder));
     }
 
+    fn gets(&self, client: &Identity, gets: Vec<(wire::GetRequest, Responder)>) {
+        let gets = gets.into_iter().map(|(request, responder)| (request, QuicAnswer(responder)));
+        request_times::gets(self.service(), requester(client), gets);
+    }
+
     fn call_of_user(&self, user: &str, request: Request, responder: Responder) {
+        self.0.host().commit_notes.hurry();
         request_times::call(self.service(), Requester::User(user), request, QuicAnswer(responder));
     }
 

@@ -11,7 +11,7 @@
 //! or the apply thread sees the watcher.
 
 use crate::failure::FailureReporter;
-use crossbeam_channel::{Receiver, Sender};
+use flume::{Receiver, Sender};
 use replica::failure::FatalError;
 use replica::shared_state::SharedState;
 use replica::watch::{Gathered, Step, WatchFilter, WatchTable, WatcherId, watch_event};
@@ -238,7 +238,7 @@ impl WatchNotifier {
     /// Creates the notifier and the gathering thread's receiver. The thread ends when the notifier
     /// is dropped.
     pub(crate) fn new(hub: Arc<WatchHub>) -> (WatchNotifier, Receiver<()>) {
-        let (sender, receiver) = crossbeam_channel::bounded(1);
+        let (sender, receiver) = flume::bounded(1);
         (WatchNotifier { hub, sender }, receiver)
     }
 
