@@ -20,6 +20,7 @@ pub const SOMETIMES: &[&str] = &[
     "process: slow node",
     "process: blackout",
     "process: all nodes down at once",
+    "disk: crash during the flush of a layer",
     "recovery: torn tail dropped",
     "recovery: log longer than what was applied",
     "recovery: state went back at a crash, the log made up for it",

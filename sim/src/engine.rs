@@ -1,43 +1,63 @@
-//! The in-memory engine, with a hook between writing a batch and publishing it.
+//! The server's layers over an engine in memory, with a hook between a write and its publication.
 //!
 //! In a server, read threads see the state while the apply thread writes. The simulator has one
 //! thread, so it runs such reads from this hook.
 
 use bytes::Bytes;
 use std::sync::{Arc, Mutex, PoisonError};
-use storage::state::{Engine, EngineError, MemoryBatch, MemoryEngine, MemorySnapshot, Table};
+use storage::state::{
+    Engine, EngineError, Layered, LayeredBatch, LayeredSnapshot, MemoryEngine, MemorySnapshot, Table,
+};
 
 /// Work for the next such moment.
 type Meanwhile = Box<dyn FnOnce() + Send>;
 
+/// Small, so that every run freezes many layers.
+const LAYER_BYTES: usize = 16 << 10;
+
 /// See the module. Clones share everything.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct SimEngine {
-    inner: MemoryEngine,
+    inner: Arc<Layered<MemoryEngine>>,
     meanwhile: Arc<Mutex<Option<Meanwhile>>>,
 }
 
 impl SimEngine {
     /// An empty engine.
     pub(crate) fn new() -> SimEngine {
-        SimEngine::default()
+        SimEngine::on(MemoryEngine::new())
     }
 
-    /// See [`MemoryEngine::crash`].
-    pub(crate) fn crash(&self) {
+    fn on(base: MemoryEngine) -> SimEngine {
+        SimEngine { inner: Arc::new(Layered::new(base, LAYER_BYTES)), meanwhile: Arc::default() }
+    }
+
+    /// Loses the layers, and all that the base has not flushed.
+    pub(crate) fn crash(&mut self) {
         // The reads are gone with the process.
         *self.meanwhile.lock().unwrap_or_else(PoisonError::into_inner) = None;
-        self.inner.crash();
+        self.inner.base().crash();
+        *self = SimEngine::on(self.inner.base().clone());
     }
 
-    /// See [`MemoryEngine::fork`].
+    /// A checkpoint.
     pub(crate) fn fork(&self) -> SimEngine {
-        SimEngine { inner: self.inner.fork(), meanwhile: Arc::default() }
+        SimEngine::on(self.inner.while_flushed(MemoryEngine::fork).expect("memory does not fail"))
     }
 
     /// See [`MemoryEngine::bytes`].
     pub(crate) fn bytes(&self) -> u64 {
-        self.inner.bytes()
+        self.inner.base().bytes() + self.inner.unflushed_bytes()
+    }
+
+    /// See [`Layered::is_flushing`].
+    pub(crate) fn is_flushing(&self) -> bool {
+        self.inner.is_flushing()
+    }
+
+    /// Stands for a moment of the flush thread.
+    pub(crate) fn flush_step(&self) {
+        self.inner.flush_step().expect("memory does not fail");
     }
 
     /// Runs this once, right after the next batch is written.
@@ -47,10 +67,10 @@ impl SimEngine {
 }
 
 impl Engine for SimEngine {
-    type Snapshot<'a> = MemorySnapshot;
-    type Batch<'a> = MemoryBatch;
+    type Snapshot<'a> = LayeredSnapshot<MemorySnapshot>;
+    type Batch<'a> = LayeredBatch;
 
-    fn snapshot(&self) -> MemorySnapshot {
+    fn snapshot(&self) -> Self::Snapshot<'_> {
         self.inner.snapshot()
     }
 
@@ -62,11 +82,11 @@ impl Engine for SimEngine {
         self.inner.load_durable(table, key)
     }
 
-    fn batch(&self, bytes_hint: usize) -> MemoryBatch {
+    fn batch(&self, bytes_hint: usize) -> LayeredBatch {
         self.inner.batch(bytes_hint)
     }
 
-    fn write(&self, batch: MemoryBatch) -> Result<(), EngineError> {
+    fn write(&self, batch: LayeredBatch) -> Result<(), EngineError> {
         self.inner.write(batch)?;
         let work = self.meanwhile.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(work) = work {

@@ -3,9 +3,11 @@
 use crate::clients::address_of;
 use crate::node::{Found, LogWork, Presence, Process, StateJob};
 use crate::schedule::Time;
+use crate::turns::UNREACHABLE_DELAY;
 use crate::world::{AtClient, AtNode, Event, InProcess, World};
 use client::policy::Failure;
 use raft::Role;
+use replica::driver::Input;
 use replica::error::StartError;
 use std::time::Duration;
 use storage::state::{StateError, StoreError};
@@ -252,11 +254,21 @@ impl World {
                 disk.kill();
             }
         }
-        // RocksDB's memtables are lost with the process.
+        if state.disks.engine.is_flushing() {
+            self.counters.count("disk: crash during the flush of a layer");
+        }
         state.disks.engine.crash();
         self.wake(node);
         if let Some(process) = process {
             self.break_connections(node, process);
+            // The machine says that the port is closed.
+            for other in (0..self.nodes.len()).filter(|_| !power) {
+                if self.nodes[other].process.is_some() && !self.network.is_cut(node, other) {
+                    let (delay, peer) =
+                        (self.random.duration(UNREACHABLE_DELAY.0, UNREACHABLE_DELAY.1), self.nodes[node].id);
+                    self.later(other, delay, InProcess::Input(Input::Unreachable { peer }));
+                }
+            }
         }
     }
 

@@ -14,7 +14,7 @@ use transport::{decode_message, encode_message};
 /// The delay between an input and the driver's run.
 const TURN_DELAY: (Duration, Duration) = (Duration::from_micros(2), Duration::from_micros(100));
 /// How long a link takes to report a lost message.
-const UNREACHABLE_DELAY: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(500));
+pub(crate) const UNREACHABLE_DELAY: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(500));
 /// The wall clocks' reading at the start of a run, in milliseconds since 1970.
 const EPOCH_MS: u64 = 1_800_000_000_000;
 /// The timeout for fetching a snapshot.

@@ -147,7 +147,9 @@ impl World {
             checks.applied(now, node, term, entries, machine.state_hash());
         })?;
         let process = self.nodes[node].process.as_mut().expect("void in later lives");
-        // Sometimes a memtable is full.
+        if self.random.chance(300) {
+            process.machine.reader().engine().flush_step();
+        }
         if self.random.chance(20) {
             process.machine.flush(false).map_err(FatalError::State)?;
         }
@@ -211,7 +213,7 @@ impl World {
 
     pub(crate) fn flush_state(&mut self, node: usize) {
         let process = self.nodes[node].process.as_mut().expect("void in later lives");
-        let flushed = process.machine.flush(false).map_err(FatalError::State);
+        let flushed = process.machine.flush(self.random.chance(700)).map_err(FatalError::State);
         match flushed.and_then(|()| process.machine.flushed().map_err(FatalError::State)) {
             Ok(position) => self.push(node, Input::Flushed { index: position.index }),
             Err(error) => self.fail(node, &error),
