@@ -66,7 +66,7 @@ mutants: toolchain ## Plant bugs in a copy of the tree, one at a time; each must
 model: toolchain ## Go through every state of the core in small configurations (docs/model.md; about eight minutes, up to 12 GiB)
 	cargo test --locked --release --workspace --test model -- --include-ignored --nocapture --test-threads 1
 
-check: setup ## rustfmt, clippy and rustdoc with warnings denied, the crates' dependency arrows, and the page
+check: setup ## rustfmt, clippy and rustdoc with warnings denied, the crates' dependency arrows, the page, and instruction counts
 	@scripts/setup page
 	npm --prefix raftkv/tests/page run check --silent
 	cargo fmt --all --check
@@ -75,8 +75,9 @@ check: setup ## rustfmt, clippy and rustdoc with warnings denied, the crates' de
 	cargo clippy --locked --release --manifest-path raft/freestanding/Cargo.toml -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc --locked --release --workspace --no-deps --document-private-items
 	cargo test --locked --release --workspace --test house
+	cargo bench --locked --workspace --bench instructions
 
-bench: build ## Run the benches, and compare raftkv's own protocol with HTTP
+bench: setup build ## Run the benches, and compare raftkv's own protocol with HTTP
 	cargo bench --locked --workspace --bench '*'
 	$(CARGO_TARGET_DIR)/release/compare --only raftkv --raftkv-http --clients 64 --seconds 5
 

@@ -1,6 +1,7 @@
 //! The command line.
 
 use crate::results::Store;
+use crate::scenarios::Scenario;
 use crate::target::Endpoints;
 use crate::workload::Operation;
 use anyhow::Context;
@@ -11,7 +12,7 @@ const CLIENTS_PER_CONNECTION: usize = 100;
 
 /// Measures puts and linearizable gets of etcd and raftkv, three nodes each on this machine, and
 /// prints a Markdown table
-#[derive(Debug, clap::Parser)]
+#[derive(Debug, Clone, clap::Parser)]
 #[command(
     name = "compare",
     version,
@@ -59,6 +60,18 @@ pub(crate) struct Arguments {
     /// and nothing else
     #[arg(long)]
     pub(crate) memory: bool,
+    /// Further measurements in each round
+    #[arg(long, value_delimiter = ',', conflicts_with = "memory")]
+    pub(crate) scenarios: Vec<Scenario>,
+    /// Measure nothing but these
+    #[arg(long, requires = "scenarios")]
+    pub(crate) scenarios_only: bool,
+    /// The length of the scenario `soak`
+    #[arg(long, default_value_t = 3600, value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    pub(crate) soak_seconds: u64,
+    /// Also plot the ratios to etcd there
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["memory", "only"])]
+    pub(crate) svg: Option<PathBuf>,
     /// Which members etcd's clients connect to
     #[arg(long, default_value = "leader")]
     pub(crate) etcd_endpoints: Endpoints,
@@ -67,7 +80,7 @@ pub(crate) struct Arguments {
     #[arg(long, default_value = "leader")]
     pub(crate) raftkv_endpoints: Endpoints,
     /// The binary etcd [default: the one on PATH]
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, env = "ETCD", value_name = "FILE")]
     pub(crate) etcd_bin: Option<PathBuf>,
     /// The directory of the binary raftkv [default: where this program is]
     #[arg(long, value_name = "DIR")]

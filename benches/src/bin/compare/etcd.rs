@@ -1,4 +1,4 @@
-//! Three members of etcd on loopback, as packaged by Debian.
+//! Three members of etcd on loopback.
 //!
 //! All settings that affect durability and speed are etcd's defaults: fsync on, snapshots every
 //! `--snapshot-count` entries, heartbeat 100 ms, election timeout 1 s. Only the backend quota is
@@ -8,6 +8,7 @@ mod connection;
 mod tls;
 
 use crate::ports;
+use crate::scenarios::Members;
 use crate::supervised::{Supervised, stop_all};
 use crate::target::{Cluster, Endpoints};
 use anyhow::{Context, bail};
@@ -47,7 +48,7 @@ pub(crate) fn find() -> anyhow::Result<PathBuf> {
     let found = std::env::split_paths(&path).map(|folder| folder.join("etcd")).find(|program| program.is_file());
     found.context(
         "etcd is not on PATH. On Debian: apt-get install etcd-server (the service it starts is not needed: \
-         systemctl disable --now etcd). Or name the binary with --etcd-bin FILE, or leave etcd out with --only raftkv",
+         systemctl disable --now etcd). Or build 3.7 with scripts/setup etcd and set ETCD=FILE, or leave etcd out with --only raftkv",
     )
 }
 
@@ -109,6 +110,16 @@ impl Etcd {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+}
+
+impl Members for Etcd {
+    async fn open(&self, node: usize) -> anyhow::Result<EtcdConnection> {
+        EtcdConnection::open(self.client_ports[node], self.tls.as_ref()).await
+    }
+
+    fn processes(&mut self) -> &mut [Supervised] {
+        &mut self.processes
     }
 
     /// Returns the position of the leader on which all members agree.

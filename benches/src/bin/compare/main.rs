@@ -12,6 +12,7 @@ mod arguments;
 mod cpu;
 mod etcd;
 mod generator;
+mod growth;
 mod machine;
 mod measurement;
 mod memory;
@@ -21,6 +22,9 @@ mod raftkv_etcd;
 mod raftkv_http;
 mod report;
 mod results;
+mod scenarios;
+mod scorecard;
+mod stage;
 mod statistics;
 mod supervised;
 mod target;
@@ -36,6 +40,8 @@ use raftkv::Raftkv;
 use raftkv_etcd::RaftkvEtcd;
 use raftkv_http::RaftkvHttp;
 use results::{Cell, Results, Settings, Store};
+use scorecard::Scorecard;
+use stage::Stage;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -44,6 +50,10 @@ use std::time::Duration;
 use target::Cluster;
 use tokio::signal::unix::{SignalKind, signal};
 use workload::Workload;
+
+/// The generator shares the CPUs with both stores, and should leave them as much as it can.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args_os().skip(1);
@@ -74,9 +84,17 @@ fn measure(arguments: &Arguments) -> anyhow::Result<()> {
             _ = terminate.recv() => bail!("terminated; nothing was measured to the end"),
         }
     })?;
-    let table = if arguments.memory { report::memory(&results) } else { report::markdown(&results) };
+    let table = if arguments.memory {
+        report::memory(&results)
+    } else {
+        report::markdown(&results) + &Scorecard::of(&results).markdown()
+    };
     let mut out = std::io::stdout().lock();
     out.write_all(table.as_bytes()).and_then(|()| out.flush()).context("cannot write the table")?;
+    if let Some(path) = &arguments.svg {
+        std::fs::write(path, Scorecard::of(&results).svg())
+            .with_context(|| format!("cannot write {}", path.display()))?;
+    }
     if let Some(path) = &arguments.json {
         let json = serde_json::to_vec_pretty(&results).context("cannot write the results as JSON")?;
         std::fs::write(path, json).with_context(|| format!("cannot write {}", path.display()))?;
@@ -111,10 +129,11 @@ async fn run(arguments: &Arguments) -> anyhow::Result<Results> {
         etcd_endpoints: arguments.etcd_endpoints,
         raftkv_endpoints: arguments.raftkv_endpoints,
     };
-    let mut results = Results { machine, versions, settings, cells: Vec::new(), memory: Vec::new() };
+    let mut results =
+        Results { machine, versions, settings, cells: Vec::new(), memory: Vec::new(), scores: Vec::new() };
     let workload = Arc::new(Workload::new(arguments.keys, arguments.value_bytes));
     for round in 1..=arguments.rounds {
-        for store in &stores {
+        for store in stores.iter().filter(|_| !arguments.scenarios_only) {
             let data = folder.path().join(format!("{round}-{}", store.name().replace(' ', "-")));
             let turn = Turn { arguments, round, store: *store, workload: &workload };
             turn.run(&data, &programs, &mut results).await?;
@@ -122,6 +141,13 @@ async fn run(arguments: &Arguments) -> anyhow::Result<Results> {
             // The kernel writes the rest of this store's data now, so that this does not slow the
             // next store.
             rustix::fs::sync();
+        }
+        for scenario in &arguments.scenarios {
+            say(&format!("round {round} of {}: {scenario:?}\n", arguments.rounds));
+            for score in (Stage { arguments, programs: &programs, folder: folder.path() }).play(*scenario).await? {
+                say(&format!("  {}: {:.1}; {}: {:.1}\n", score.name, score.ours, score.against, score.theirs));
+                results.scores.push(score);
+            }
         }
     }
     folder.close().context("cannot remove the temporary directory")?;

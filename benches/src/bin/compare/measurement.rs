@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 /// The precision of latencies.
 const SIGNIFICANT_DIGITS: u8 = 3;
+const RECENT_MAX: usize = 8192;
 /// An hour, which is longer than any timeout here.
 const LATENCY_US_MAX: u64 = 3_600_000_000;
 
@@ -25,13 +26,16 @@ pub(crate) struct Tally {
     failed: u64,
     first_failure: Option<String>,
     latencies_us: Histogram<u64>,
+    /// Not in the histogram yet. A thousand histograms in use would evict the stores from the
+    /// cache.
+    recent_us: Vec<u64>,
 }
 
 impl Tally {
     pub(crate) fn new() -> Tally {
         // The histogram grows with the longest latency, so a thousand of them stay small.
         let latencies_us = Histogram::new(SIGNIFICANT_DIGITS).expect("three significant digits are possible");
-        Tally { completed: 0, failed: 0, first_failure: None, latencies_us }
+        Tally { completed: 0, failed: 0, first_failure: None, latencies_us, recent_us: Vec::new() }
     }
 
     /// Records an operation that succeeded.
@@ -41,8 +45,18 @@ impl Tally {
         }
         if began >= window.from && began < window.until {
             let latency_us = u64::try_from((ended - began).as_micros()).unwrap_or(LATENCY_US_MAX);
-            self.latencies_us.record(latency_us.clamp(1, LATENCY_US_MAX)).expect("a histogram grows to hold an hour");
+            self.recent_us.push(latency_us.clamp(1, LATENCY_US_MAX));
         }
+        if self.recent_us.len() >= RECENT_MAX {
+            self.latencies_us = self.all_us();
+            self.recent_us.clear();
+        }
+    }
+
+    fn all_us(&self) -> Histogram<u64> {
+        let mut all = self.latencies_us.clone();
+        self.recent_us.iter().for_each(|it| all.record(*it).expect("a histogram grows to hold an hour"));
+        all
     }
 
     /// Records an operation that failed. Failures during warm-up count as well, because they show
@@ -53,10 +67,10 @@ impl Tally {
     }
 
     pub(crate) fn merge(&mut self, other: Tally) {
+        self.latencies_us.add(other.all_us()).expect("a histogram that grows takes every value of another");
         self.completed += other.completed;
         self.failed += other.failed;
         self.first_failure = self.first_failure.take().or(other.first_failure);
-        self.latencies_us.add(&other.latencies_us).expect("a histogram that grows takes every value of another");
     }
 
     pub(crate) fn completed(&self) -> u64 {
@@ -73,12 +87,12 @@ impl Tally {
 
     /// Returns this quantile of the latencies in microseconds, or 0 if there are none.
     pub(crate) fn latency_us(&self, quantile: f64) -> u64 {
-        self.latencies_us.value_at_quantile(quantile)
+        self.all_us().value_at_quantile(quantile)
     }
 
     /// Returns the longest latency in microseconds, or 0 if there are none.
     pub(crate) fn latency_max_us(&self) -> u64 {
-        self.latencies_us.max()
+        self.all_us().max()
     }
 }
 

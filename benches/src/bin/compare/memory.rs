@@ -134,7 +134,7 @@ async fn write_objects(connection: &EtcdConnection) -> anyhow::Result<()> {
 }
 
 /// Makes `count` calls, some at a time.
-async fn in_parallel<T: Send + 'static, F: Future<Output = anyhow::Result<T>> + Send + 'static>(
+pub(crate) async fn in_parallel<T: Send + 'static, F: Future<Output = anyhow::Result<T>> + Send + 'static>(
     count: usize,
     call: impl Fn(usize) -> F,
 ) -> anyhow::Result<Vec<T>> {
@@ -156,12 +156,16 @@ async fn peak(processes: &[u32]) -> anyhow::Result<u64> {
     tokio::time::sleep(SETTLING).await;
     let mut sum = 0;
     for process in processes {
-        let status = fs::read_to_string(format!("/proc/{process}/status")).context("a node has ended")?;
-        let peak =
-            status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse::<u64>().ok());
-        sum += peak.context("the kernel does not tell the peak of the memory")?;
+        sum += status_kib(*process, "VmHWM:")?;
         // Sets the peak back: proc_pid_clear_refs(5).
         fs::write(format!("/proc/{process}/clear_refs"), "5").context("cannot set back the peak of the memory")?;
     }
     Ok(sum)
+}
+
+/// Reads a field of a process's status.
+pub(crate) fn status_kib(process: u32, field: &str) -> anyhow::Result<u64> {
+    let status = fs::read_to_string(format!("/proc/{process}/status")).context("a node has ended")?;
+    let kib = status.lines().find_map(|line| line.strip_prefix(field)?.split_whitespace().next()?.parse().ok());
+    kib.with_context(|| format!("the kernel does not tell {field}"))
 }

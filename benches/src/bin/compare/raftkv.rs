@@ -4,7 +4,9 @@
 //! All settings are those that `raftkv init` writes. Clients use the `client` crate with the
 //! admin's certificate. So all traffic uses QUIC with mutual TLS 1.3, between the nodes as well.
 
+use crate::etcd::{EtcdConnection, TlsFiles};
 use crate::ports;
+use crate::scenarios::Members;
 use crate::supervised::{Supervised, stop_all};
 use crate::target::{Cluster, Endpoints, Target};
 use anyhow::{Context, bail};
@@ -66,8 +68,18 @@ pub(crate) fn find(folder: Option<&Path>) -> anyhow::Result<PathBuf> {
 impl Raftkv {
     /// Creates a cluster in `folder`, starts it, and waits until all nodes know a leader.
     pub(crate) async fn start(folder: &Path, program: &Path, endpoints: Endpoints) -> anyhow::Result<Raftkv> {
+        Raftkv::start_with(NODES, folder, program, endpoints).await
+    }
+
+    /// The same with so many nodes.
+    pub(crate) async fn start_with(
+        nodes: usize,
+        folder: &Path,
+        program: &Path,
+        endpoints: Endpoints,
+    ) -> anyhow::Result<Raftkv> {
         fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
-        let client_ports = ports::free_runs(NODES)?;
+        let client_ports = ports::free_runs(nodes)?;
         let out = folder.join("cluster");
         let mut init = Command::new(program);
         init.args(["init", "--dir"]).arg(&out);
@@ -79,7 +91,7 @@ impl Raftkv {
             bail!("raftkv init failed ({}):\n{}", output.status, String::from_utf8_lossy(&output.stderr));
         }
         let mut raftkv = Raftkv { processes: Vec::new(), client_ports, admin: out.join("admin"), endpoints };
-        for number in 0..NODES {
+        for number in 0..nodes {
             let name = node_name(number);
             let arguments = ["start".into(), "--dir".into(), out.join(&name).into_os_string()];
             let log = folder.join(format!("{name}.log"));
@@ -93,7 +105,7 @@ impl Raftkv {
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
             self.check_running()?;
-            if self.leader().await.is_some() {
+            if self.agreed_leader().await.is_some() {
                 return Ok(());
             }
             if Instant::now() > deadline {
@@ -105,7 +117,7 @@ impl Raftkv {
     }
 
     /// Returns the position of the leader, if all nodes agree on one.
-    async fn leader(&self) -> Option<usize> {
+    async fn agreed_leader(&self) -> Option<usize> {
         let mut statuses = Vec::new();
         for port in &self.client_ports {
             statuses.push(status(port + STATUS_PORT_OFFSET).await?);
@@ -119,13 +131,33 @@ impl Raftkv {
 impl Raftkv {
     /// The client ports that connections go to, in turn.
     pub(crate) async fn ports_from_leader(&self) -> anyhow::Result<Vec<u16>> {
-        let leader = self.leader().await.context("raftkv has lost its leader")?;
+        let leader = self.leader().await?;
         Ok(self.endpoints.choose(&self.client_ports, leader))
+    }
+
+    /// The admin's files, for gRPC.
+    pub(crate) fn tls_files(&self) -> TlsFiles {
+        let file = |name: &str| self.admin.join(name);
+        TlsFiles { authority: file("ca.crt"), certificate: file("client.crt"), key: file("client.key") }
     }
 
     /// The directory with the admin's certificate.
     pub(crate) fn admin(&self) -> &Path {
         &self.admin
+    }
+}
+
+impl Members for Raftkv {
+    async fn leader(&self) -> anyhow::Result<usize> {
+        self.agreed_leader().await.context("raftkv has lost its leader")
+    }
+
+    async fn open(&self, node: usize) -> anyhow::Result<EtcdConnection> {
+        EtcdConnection::open(self.client_ports[node], Some(&self.tls_files())).await
+    }
+
+    fn processes(&mut self) -> &mut [Supervised] {
+        &mut self.processes
     }
 }
 
@@ -151,7 +183,7 @@ impl Cluster for Raftkv {
 
     async fn connect(&self, connections: usize) -> anyhow::Result<Vec<RaftkvConnection>> {
         let mut ports = self.client_ports.clone();
-        let leader = self.leader().await.context("raftkv has lost its leader")?;
+        let leader = self.leader().await?;
         ports.rotate_left(leader);
         let mut opened = Vec::new();
         for _ in 0..connections {
@@ -189,7 +221,7 @@ impl Cluster for Raftkv {
 /// A client of the `client` crate with its own connection. It finds the leader by itself.
 #[derive(Clone)]
 pub(crate) struct RaftkvConnection {
-    client: Client,
+    pub(crate) client: Client,
 }
 
 impl Target for RaftkvConnection {

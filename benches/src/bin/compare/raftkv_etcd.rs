@@ -1,6 +1,6 @@
 //! The same three nodes of raftkv, used as etcd's clients use them.
 
-use crate::etcd::{EtcdConnection, TlsFiles};
+use crate::etcd::EtcdConnection;
 use crate::raftkv::Raftkv;
 use crate::target::Cluster;
 
@@ -12,8 +12,7 @@ impl Cluster for RaftkvEtcd {
 
     async fn connect(&self, connections: usize) -> anyhow::Result<Vec<EtcdConnection>> {
         let ports = self.0.ports_from_leader().await?;
-        let file = |name: &str| self.0.admin().join(name);
-        let tls = TlsFiles { authority: file("ca.crt"), certificate: file("client.crt"), key: file("client.key") };
+        let tls = self.0.tls_files();
         let mut opened = Vec::new();
         for port in ports.iter().cycle().take(connections) {
             opened.push(EtcdConnection::open(*port, Some(&tls)).await?);

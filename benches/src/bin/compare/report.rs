@@ -16,6 +16,9 @@ type Row = (Operation, usize);
 /// unusual.
 pub(crate) fn markdown(results: &Results) -> String {
     let mut text = header(results);
+    if results.cells.is_empty() {
+        return text;
+    }
     text.push('\n');
     text.push_str(&comparison(results));
     text.push_str(
@@ -201,7 +204,7 @@ fn place(cell: &Cell) -> String {
 }
 
 /// Returns a table. The first column is text, and the others are numbers.
-fn table(columns: &[String], rows: impl Iterator<Item = Vec<String>>) -> String {
+pub(crate) fn table(columns: &[String], rows: impl Iterator<Item = Vec<String>>) -> String {
     let mut text = format!("| {} |\n|---{}|\n", columns.join(" | "), "|---:".repeat(columns.len() - 1));
     for row in rows {
         assert_eq!(row.len(), columns.len(), "a row of {} fields in a table of {} columns", row.len(), columns.len());
@@ -211,7 +214,7 @@ fn table(columns: &[String], rows: impl Iterator<Item = Vec<String>>) -> String 
 }
 
 /// Rounds a number and separates its thousands with commas.
-fn grouped(value: f64) -> String {
+pub(crate) fn grouped(value: f64) -> String {
     let digits = format!("{value:.0}");
     let mut text = String::new();
     for (position, digit) in digits.chars().enumerate() {
@@ -267,6 +270,7 @@ mod tests {
             },
             cells,
             memory: Vec::new(),
+            scores: Vec::new(),
         }
     }
 

@@ -3,6 +3,7 @@
 use crate::machine::Machine;
 use crate::measurement::Measurement;
 use crate::memory::Memory;
+use crate::scorecard::Score;
 use crate::target::Endpoints;
 use crate::workload::Operation;
 use serde::Serialize;
@@ -129,6 +130,8 @@ pub(crate) struct Results {
     pub(crate) cells: Vec<Cell>,
     /// With `--memory`: of each store in each round.
     pub(crate) memory: Vec<(Store, Memory)>,
+    /// With `--scenarios`: of each round.
+    pub(crate) scores: Vec<Score>,
 }
 
 impl Results {

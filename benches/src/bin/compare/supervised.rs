@@ -48,6 +48,7 @@ pub(crate) fn become_program(mut arguments: impl Iterator<Item = OsString>) -> a
 pub(crate) struct Supervised {
     name: String,
     log: PathBuf,
+    command: Command,
     child: Child,
 }
 
@@ -62,7 +63,8 @@ impl Supervised {
         let output = fs::File::create(&log).with_context(|| format!("cannot create {}", log.display()))?;
         let errors = output.try_clone().with_context(|| format!("cannot share {}", log.display()))?;
         let own_binary = std::env::current_exe().context("cannot find this binary")?;
-        let child = Command::new(own_binary)
+        let mut command = Command::new(own_binary);
+        let child = command
             .arg(FLAG)
             .arg(std::process::id().to_string())
             .arg(program)
@@ -74,7 +76,20 @@ impl Supervised {
             .process_group(0)
             .spawn()
             .with_context(|| format!("cannot start {name}"))?;
-        Ok(Supervised { name: name.to_owned(), log, child })
+        Ok(Supervised { name: name.to_owned(), log, command, child })
+    }
+
+    /// `kill -9`.
+    pub(crate) fn kill(&mut self) {
+        // This fails only if the process has ended.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+
+    pub(crate) fn start_again(&mut self) -> anyhow::Result<()> {
+        self.kill();
+        self.child = self.command.spawn().with_context(|| format!("cannot start {}", self.name))?;
+        Ok(())
     }
 
     pub(crate) fn id(&self) -> u32 {
@@ -106,9 +121,7 @@ impl Supervised {
 
 impl Drop for Supervised {
     fn drop(&mut self) {
-        // This fails only if the process has ended.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.kill();
     }
 }
 

@@ -70,7 +70,11 @@ impl EtcdConnection {
         self.call("/etcdserverpb.Maintenance/Status", &StatusRequest {}).await
     }
 
-    async fn call<A: Message + Default>(&self, method: &'static str, request: &impl Message) -> anyhow::Result<A> {
+    pub(crate) async fn call<A: Message + Default>(
+        &self,
+        method: &'static str,
+        request: &impl Message,
+    ) -> anyhow::Result<A> {
         let mut uri = self.origin.clone().into_parts();
         uri.path_and_query = Some(PathAndQuery::from_static(method));
         let head = hyper::Request::post(uri)

@@ -1,0 +1,197 @@
+//! Counts the instructions of the hot paths with Callgrind, and fails if one has changed much.
+//! Unlike times, the counts are the same on a busy machine. `make check` runs it.
+//!
+//! After an intended change, or with a compiler that differs that much, copy the new counts here.
+
+#![expect(
+    clippy::unwrap_used,
+    clippy::print_stdout,
+    reason = "a bench stops if it cannot go on, and prints its figures"
+)]
+
+use bytes::Bytes;
+use raft::{
+    Actions, AppendOutcome, Body, Config, Entry, EntryKind, Event, Instant, LogIndex, LogPosition, Membership, Message,
+    Node, NodeId, Restored, Term,
+};
+use std::hint::black_box;
+use std::path::Path;
+use std::process::{self, ExitCode};
+use storage::command::{BatchEncoder, Command, KeyRange, Put};
+use storage::state::{Bootstrap, RocksEngine, RocksOptions, StateMachine};
+use storage::wal::{LogConfig, LogStore, LogWrite, SegmentedLog};
+
+/// The server's.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// Prepares in an empty folder, calls [`counted`], and returns the number of operations.
+type HotPath = fn(&Path) -> u64;
+
+/// With the instructions for one operation on x86-64.
+const PATHS: [(&str, HotPath, u64); 7] = [
+    ("commit an entry", commit, 8_100),
+    ("encode and decode an append", encode, 3_400),
+    ("log a put", log, 196),
+    ("apply a put", apply, 6_780),
+    ("flush a put", flush, 4_810),
+    ("get a key", get, 660),
+    ("count a range", count, 279_000),
+];
+const TOLERANCE: f64 = 0.1;
+/// Names the path that a child process runs.
+const CHILD: &str = "RAFTKV_HOT_PATH";
+const KEYS: u64 = 6400;
+const PUTS_PER_ENTRY: u64 = 64;
+
+fn main() -> ExitCode {
+    if let Ok(wanted) = std::env::var(CHILD) {
+        let (_, path, _) = PATHS.iter().find(|(name, ..)| *name == wanted).unwrap();
+        print!("{}", path(tempfile::tempdir().unwrap().path()));
+        return ExitCode::SUCCESS;
+    }
+    let mut has_changed = false;
+    for (name, _, expected) in PATHS {
+        let found = instructions(name);
+        let change = found as f64 / expected as f64 - 1.0;
+        println!("{name:<28} {found:>8} instructions {:>+6.1} %", 100.0 * change);
+        has_changed |= change.abs() > TOLERANCE;
+    }
+    if has_changed && cfg!(target_arch = "x86_64") {
+        println!(
+            "A count has changed by over {} %. If that is intended, write it into {}.",
+            100.0 * TOLERANCE,
+            file!()
+        );
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
+}
+
+fn instructions(name: &str) -> u64 {
+    let profile = tempfile::NamedTempFile::new().unwrap();
+    let output = process::Command::new("valgrind")
+        .args(["--tool=callgrind", "--toggle-collect=instructions::counted"])
+        .arg(format!("--callgrind-out-file={}", profile.path().display()))
+        .arg(std::env::current_exe().unwrap())
+        .env(CHILD, name)
+        .output()
+        .expect("valgrind is missing; run: make setup");
+    assert!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr));
+    let profile = std::fs::read_to_string(profile.path()).unwrap();
+    let total: u64 = profile.lines().find_map(|line| line.strip_prefix("totals: ")).unwrap().parse().unwrap();
+    total / String::from_utf8(output.stdout).unwrap().parse::<u64>().unwrap()
+}
+
+/// Callgrind counts within this function, and only on its thread.
+#[inline(never)]
+fn counted(work: &mut dyn FnMut()) {
+    black_box(work)();
+    // No tail call.
+    black_box(());
+}
+
+/// A leader of three proposes, writes, and hears from both followers.
+fn commit(_: &Path) -> u64 {
+    const ENTRIES: u64 = 1000;
+    let (config, members) = (Config::new(NodeId(1)), Membership::new([1, 2, 3].map(NodeId)));
+    let (now, mut actions) = (Instant::ORIGIN + 2 * config.election_timeout, Actions::default());
+    let mut node = Node::new(config, Restored::new(members), Instant::ORIGIN, 1);
+    let mut step = |event| {
+        node.step(now, event, &mut actions);
+        if let Some(it) = actions.persist {
+            node.step(now, Event::Durable { mark: it.mark, hard_state_sequence: it.hard_state_sequence }, &mut actions);
+        }
+    };
+    let from = |peer, body| Event::Receive { from: NodeId(peer), message: Message::new(Term(1), body) };
+    step(Event::Wake);
+    step(from(2, Body::PreVoteReply { granted: true }));
+    step(from(2, Body::VoteReply { granted: true }));
+    counted(&mut || {
+        for index in (1..=ENTRIES).map(LogIndex) {
+            for peer in [2, 3] {
+                let outcome = AppendOutcome::Durable { match_index: index };
+                step(from(peer, Body::AppendReply { outcome, read_round: 0, repair: None }));
+            }
+            step(Event::Applied { index });
+            step(Event::Propose { payload: Bytes::from_static(&[0; 300]) });
+        }
+    });
+    assert_eq!(node.status().commit, LogIndex(ENTRIES));
+    ENTRIES
+}
+
+fn encode(_: &Path) -> u64 {
+    let entries = puts(0);
+    counted(&mut || {
+        for entry in &entries {
+            let entries = vec![Entry { payload: entry.payload.slice(..300), ..entry.clone() }];
+            let previous = LogPosition { term: Term(entry.index.0.min(2) - 1), index: LogIndex(entry.index.0 - 1) };
+            let append = Body::Append { previous, commit: previous.index, read_round: 1, entries };
+            black_box(transport::decode_message(transport::encode_message(Message::new(Term(1), append))).unwrap());
+        }
+    });
+    entries.len() as u64
+}
+
+fn log(folder: &Path) -> u64 {
+    let (mut log, _) =
+        SegmentedLog::open(folder, LogConfig { segment_bytes: 8 << 20, ..LogConfig::default() }).unwrap();
+    let writes: Vec<_> =
+        puts(0).into_iter().map(|entry| [LogWrite { hard_state: None, entries: vec![entry] }]).collect();
+    counted(&mut || writes.iter().for_each(|write| log.write(write).unwrap()));
+    KEYS
+}
+
+fn apply(folder: &Path) -> u64 {
+    let (mut machine, entries) = (filled(folder), puts(1));
+    counted(&mut || entries.chunks(1).for_each(|entry| machine.apply(entry, &mut Vec::new()).unwrap()));
+    KEYS
+}
+
+fn flush(folder: &Path) -> u64 {
+    let mut machine = filled(folder);
+    machine.apply(&puts(1), &mut Vec::new()).unwrap();
+    counted(&mut || machine.flush(true).unwrap());
+    2 * KEYS
+}
+
+fn get(folder: &Path) -> u64 {
+    let (reader, keys) = (filled(folder).reader(), (0..KEYS).map(key).collect::<Vec<_>>());
+    counted(&mut || assert!(keys.iter().all(|key| reader.get_newest_shared(key).unwrap().1.is_some())));
+    KEYS
+}
+
+/// One that overlaps an earlier one.
+fn count(folder: &Path) -> u64 {
+    let reader = filled(folder).reader();
+    let count_from = |start| reader.count(KeyRange { start, end: Some(b"key0") }, None).unwrap();
+    assert_eq!(count_from(b"key/"), KEYS);
+    counted(&mut || assert_eq!(count_from(b"key/00000100"), KEYS - 100));
+    1
+}
+
+fn filled(folder: &Path) -> StateMachine {
+    let engine = RocksEngine::create(&folder.join("db"), &RocksOptions::default()).unwrap();
+    let bootstrap = Bootstrap { cluster: "bench".to_owned(), membership: Membership::new([NodeId(1)]) };
+    let mut machine = StateMachine::open(engine, &bootstrap).unwrap();
+    machine.apply(&puts(0), &mut Vec::new()).unwrap();
+    machine
+}
+
+/// Each round writes every key once.
+fn puts(round: u64) -> Vec<Entry> {
+    let (mut encoder, entries) = (BatchEncoder::new(), KEYS / PUTS_PER_ENTRY);
+    let entry = |number| {
+        for put in number * PUTS_PER_ENTRY..(number + 1) * PUTS_PER_ENTRY {
+            encoder.append(&Command::Put(Put::new(&key(put), &[b'v'; 256])));
+        }
+        Entry { term: Term(1), index: LogIndex(number + 1), kind: EntryKind::Command, payload: encoder.take() }
+    };
+    (round * entries..(round + 1) * entries).map(entry).collect()
+}
+
+/// In no order.
+fn key(number: u64) -> Bytes {
+    format!("key/{:08}", number * 7919 % KEYS).into()
+}

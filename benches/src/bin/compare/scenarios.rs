@@ -1,0 +1,146 @@
+//! Measurements beside the closed loop that both stores get: ranges, a leader's death, a restart.
+
+use crate::etcd::EtcdConnection;
+use crate::memory::{in_parallel, status_kib};
+use crate::statistics::median;
+use crate::supervised::Supervised;
+use crate::target::Target;
+use crate::workload::{Choices, Workload};
+use anyhow::{Context, ensure};
+use etcd_api::etcdserverpb::{PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse, request_op};
+use std::time::{Duration, Instant};
+use tokio::time::{sleep, timeout};
+
+pub(crate) const VALUE_BYTES: usize = 256;
+/// etcd allows 128.
+const PUTS_PER_TRANSACTION: u64 = 100;
+/// etcd leaves a write unanswered that it has passed to a dead leader, so its clients try again.
+pub(crate) const ATTEMPT: Duration = Duration::from_millis(100);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
+const RETRY_INTERVAL: Duration = Duration::from_millis(5);
+/// For the work that a load leaves behind.
+pub(crate) const SETTLING: Duration = Duration::from_secs(3);
+
+/// A measurement with a cluster of its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Scenario {
+    /// 500 of 100,000 keys, with the count
+    Range,
+    /// The longest gap in writes after kill -9 of the leader
+    Failover,
+    /// Memory with a million keys, and the time to serve again after kill -9
+    Restart,
+    /// raftkv with ten million keys, beside 100,000; needs 15 GB of disk
+    Keys,
+    /// Five nodes of raftkv, beside three
+    Nodes,
+    /// raftkv with values of 1 MiB, beside the disk
+    Large,
+    /// The longest wait of a put, with raftkv at half its peak rate
+    Soak,
+}
+
+/// The single nodes of a store that speaks etcd's API.
+pub(crate) trait Members {
+    async fn leader(&self) -> anyhow::Result<usize>;
+
+    async fn open(&self, node: usize) -> anyhow::Result<EtcdConnection>;
+
+    fn processes(&mut self) -> &mut [Supervised];
+
+    async fn follower(&self) -> anyhow::Result<usize> {
+        Ok(usize::from(self.leader().await? == 0))
+    }
+}
+
+/// Writes every key of a workload once.
+pub(crate) async fn fill(members: &impl Members, workload: &Workload) -> anyhow::Result<()> {
+    let connection = members.open(members.leader().await?).await?;
+    let write = |part: usize| {
+        let (first, mut choices) = (part as u64 * PUTS_PER_TRANSACTION, Choices::of_client(part));
+        let put =
+            |number| PutRequest { key: Workload::key(number), value: choices.value(workload), ..PutRequest::default() };
+        let puts = (first..workload.keys().min(first + PUTS_PER_TRANSACTION)).map(put);
+        let success = puts.map(|put| RequestOp { request: Some(request_op::Request::RequestPut(put)) }).collect();
+        let (connection, request) = (connection.clone(), TxnRequest { success, ..TxnRequest::default() });
+        async move { connection.call::<TxnResponse>("/etcdserverpb.KV/Txn", &request).await.map(drop) }
+    };
+    in_parallel(workload.keys().div_ceil(PUTS_PER_TRANSACTION).try_into()?, write).await.map(drop)
+}
+
+/// Returns the milliseconds of the first range, and the median of a hundred. Each has another
+/// start, and follows the creation of a key.
+pub(crate) async fn range(members: &impl Members) -> anyhow::Result<[f64; 2]> {
+    const KEYS: u64 = 100_000;
+    fill(members, &Workload::new(KEYS, VALUE_BYTES)).await?;
+    sleep(SETTLING).await;
+    let (connection, mut times) = (members.open(members.leader().await?).await?, Vec::new());
+    for number in 0..100 {
+        connection.put([&Workload::key(1000 * number + 100)[..], b"+"].concat().into(), "new".into()).await?;
+        let request = RangeRequest {
+            key: Workload::key(number + 1),
+            range_end: "key0".into(),
+            limit: 500,
+            ..RangeRequest::default()
+        };
+        let began = Instant::now();
+        let RangeResponse { kvs, count, .. } = connection.call("/etcdserverpb.KV/Range", &request).await?;
+        times.push(milliseconds(began.elapsed()));
+        ensure!((kvs.len(), count.unsigned_abs()) == (500, KEYS), "a range has {} of {count} keys", kvs.len());
+    }
+    Ok([times[0], median(times).context("no range was read")?])
+}
+
+/// Returns the longest time between two answers to one writer, in milliseconds.
+pub(crate) async fn failover(
+    members: &mut impl Members,
+    writer: impl Target,
+    attempt: Duration,
+) -> anyhow::Result<f64> {
+    let leader = members.leader().await?;
+    let put = async || timeout(attempt, writer.put("key".into(), "value".into())).await?;
+    let mut longest = Duration::ZERO;
+    for is_measured in [false, true] {
+        let (began, mut last) = (Instant::now(), Instant::now());
+        if is_measured {
+            members.processes()[leader].kill();
+        }
+        while began.elapsed() < Duration::from_secs(2) {
+            until_done(put).await?;
+            let gap = std::mem::replace(&mut last, Instant::now()).elapsed();
+            longest = if is_measured { longest.max(gap) } else { longest };
+        }
+    }
+    Ok(milliseconds(longest))
+}
+
+/// Returns the resident MiB of the median node, and the milliseconds from a follower's start to
+/// its first linearizable read.
+pub(crate) async fn restart(members: &mut impl Members) -> anyhow::Result<[f64; 2]> {
+    let workload = Workload::new(1_000_000, VALUE_BYTES);
+    fill(members, &workload).await?;
+    sleep(SETTLING).await;
+    let resident = members.processes().iter().map(|node| Ok(status_kib(node.id(), "VmRSS:")? as f64 / 1024.0));
+    let resident = median(resident.collect::<anyhow::Result<Vec<_>>>()?).context("there are no nodes")?;
+    let (node, key) = (members.follower().await?, Workload::key(workload.keys() - 1));
+    members.processes()[node].kill();
+    let began = Instant::now();
+    members.processes()[node].start_again()?;
+    let read = async || workload.check(&key, members.open(node).await?.get(key.clone()).await?.as_ref());
+    until_done(async || timeout(ATTEMPT, read()).await?).await?;
+    Ok([resident, milliseconds(began.elapsed())])
+}
+
+async fn until_done(attempt: impl AsyncFn() -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let began = Instant::now();
+    loop {
+        match attempt().await {
+            Err(_) if began.elapsed() < TIMEOUT => sleep(RETRY_INTERVAL).await,
+            outcome => return outcome,
+        }
+    }
+}
+
+pub(crate) fn milliseconds(time: Duration) -> f64 {
+    time.as_secs_f64() * 1e3
+}

@@ -1,0 +1,117 @@
+//! Starts the clusters that a scenario needs, one at a time, and pairs their figures.
+
+use crate::arguments::Arguments;
+use crate::etcd::{Etcd, EtcdSettings};
+use crate::raftkv::Raftkv;
+use crate::scenarios::{ATTEMPT, Members, Scenario, TIMEOUT, failover, range, restart};
+use crate::scorecard::Goal::{AtLeast, AtMost};
+use crate::scorecard::Score;
+use crate::target::{Cluster, Endpoints};
+use crate::workload::{Operation, Workload};
+use crate::{Programs, growth};
+use anyhow::Context;
+use std::path::Path;
+use std::sync::Arc;
+
+const BOTH: &str = "this scenario needs the other store too; leave --only out";
+
+/// See the module.
+pub(crate) struct Stage<'a> {
+    pub(crate) arguments: &'a Arguments,
+    pub(crate) programs: &'a Programs,
+    pub(crate) folder: &'a Path,
+}
+
+impl Stage<'_> {
+    /// Runs one round.
+    pub(crate) async fn play(&self, scenario: Scenario) -> anyhow::Result<Vec<Score>> {
+        let arguments = self.arguments;
+        let rates = async |nodes, keys| self.raftkv(nodes, async |it| growth::rates(it, keys, arguments).await).await;
+        let of_rates = |name: &str, against, ours: [f64; 2], theirs: [f64; 2]| {
+            let score = |(place, work)| Score {
+                against,
+                ..Score::new(&format!("{work}/s, {name}"), AtLeast(0.7), ours[place], theirs[place])
+            };
+            ["puts", "gets"].into_iter().enumerate().map(score).collect()
+        };
+        Ok(match scenario {
+            Scenario::Range => {
+                let theirs = self.etcd(async |it| range(it).await).await?;
+                let ours = self.raftkv(3, async |it| range(it).await).await?;
+                vec![
+                    Score::new("500 of 100,000 keys with the count, ms", AtMost(0.5), ours[1], theirs[1]),
+                    Score::new("the first such range, ms", AtMost(0.5), ours[0], theirs[0]),
+                ]
+            }
+            Scenario::Failover => {
+                let (theirs, over_grpc) = (self.etcd(at_follower).await?, self.raftkv(3, at_follower).await?);
+                let own = async |it: &mut Raftkv| {
+                    let writer = it.connect(1).await?.remove(0);
+                    failover(it, writer, TIMEOUT).await
+                };
+                vec![
+                    Score::new("gap after kill -9 of the leader, ms", AtMost(0.3), self.raftkv(3, own).await?, theirs),
+                    Score::new("that gap for etcd's clients, ms", AtMost(0.3), over_grpc, theirs),
+                ]
+            }
+            Scenario::Restart => {
+                let (theirs, ours) = (self.etcd(restart).await?, self.raftkv(3, restart).await?);
+                vec![
+                    Score::new("memory with a million keys, MiB", AtMost(0.25), ours[0], theirs[0]),
+                    Score::new("restart with a million keys, ms", AtMost(0.25), ours[1], theirs[1]),
+                ]
+            }
+            Scenario::Keys => {
+                of_rates("ten million keys", "100,000 keys", rates(3, 10_000_000).await?, rates(3, 100_000).await?)
+            }
+            Scenario::Nodes => {
+                of_rates("five nodes", "three nodes", rates(5, arguments.keys).await?, rates(3, arguments.keys).await?)
+            }
+            Scenario::Large => {
+                let (disk, workload) =
+                    (growth::disk_rate(self.folder)?, Arc::new(Workload::new(arguments.keys, 1 << 20)));
+                let ours =
+                    self.raftkv(3, async |it| growth::rate(it, &workload, Operation::Put, 8, arguments).await).await?;
+                vec![Score {
+                    against: "a third of the disk",
+                    ..Score::new("puts/s of 1 MiB", AtLeast(0.3), ours, disk / 3.0)
+                }]
+            }
+            Scenario::Soak => {
+                let ours = self.raftkv(3, async |it| growth::soak(it, arguments).await).await?;
+                let name = format!("longest wait in {} s at half of peak, ms", arguments.soak_seconds);
+                vec![Score { against: "the limit", ..Score::new(&name, AtMost(1.0), ours, 100.0) }]
+            }
+        })
+    }
+
+    async fn etcd<T>(&self, work: impl AsyncFnOnce(&mut Etcd) -> anyhow::Result<T>) -> anyhow::Result<T> {
+        let settings = EtcdSettings {
+            program: self.programs.etcd.clone().context(BOTH)?,
+            endpoints: Endpoints::Leader,
+            tls: false,
+        };
+        let data = self.data()?;
+        work(&mut Etcd::start(data.path(), &settings).await?).await.context("etcd")
+    }
+
+    async fn raftkv<T>(
+        &self,
+        nodes: usize,
+        work: impl AsyncFnOnce(&mut Raftkv) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let (program, data) = (self.programs.raftkv.as_ref().context(BOTH)?, self.data()?);
+        work(&mut Raftkv::start_with(nodes, data.path(), program, Endpoints::Leader).await?).await.context("raftkv")
+    }
+
+    fn data(&self) -> std::io::Result<tempfile::TempDir> {
+        // So that the last cluster's files do not slow this one.
+        rustix::fs::sync();
+        tempfile::tempdir_in(self.folder)
+    }
+}
+
+async fn at_follower(members: &mut impl Members) -> anyhow::Result<f64> {
+    let writer = members.open(members.follower().await?).await?;
+    failover(members, writer, ATTEMPT).await
+}
