@@ -1,0 +1,77 @@
+//! The image: one member of a cluster on an x86_64 machine, without an operating system.
+//!
+//! One processor runs one loop, and sleeps when there is nothing to do. Interrupts only wake it.
+//! Virtual and physical addresses are the same. Whatever stops the machine is named on the serial
+//! console and on the screen, with the next step.
+
+#![no_std]
+#![no_main]
+
+extern crate alloc;
+
+#[macro_use]
+mod console;
+mod block;
+mod clients;
+mod clock;
+mod dma;
+mod entry;
+mod interrupts;
+mod links;
+mod machine;
+mod network;
+mod nic;
+mod pci;
+mod pvh;
+mod runtime;
+
+use block::Block;
+use machine::Machine;
+use network::Network;
+use nic::Nic;
+use raft::RepairId;
+use raftkv_boot::log::{Found, Log};
+use raftkv_boot::replica::Replica;
+use raftkv_boot::settings::Settings;
+use x86_64::instructions::random::RdRand;
+
+/// Called once by `entry.rs`, in long mode, with interrupts off.
+extern "C" fn start(start_info: u32) -> ! {
+    console::init();
+    clock::init();
+    say!("raftkv-boot: a demonstration for a trusted network, without TLS");
+    // SAFETY: the loader has passed this address, and nothing has used memory outside the image.
+    let command_line = unsafe { pvh::take_over(start_info) };
+    interrupts::init();
+    let Settings { identity, address } = Settings::parse(&command_line)
+        .unwrap_or_else(|error| stop!("bad command line: {error}. Start with one like: {}", Settings::EXAMPLE));
+
+    let nic = Nic::find();
+    let (log, found) = Log::open(Block::find(), &identity, RepairId(random())).unwrap_or_else(|error| stop!("{error}"));
+    report_disk(&log, found);
+    let network = Network::new(nic, address, random());
+    let replica = Replica::new(identity.id(), log, clock::now(), random());
+    Machine::new(identity, network, replica).run()
+}
+
+fn report_disk(log: &Log<Block>, found: Found) {
+    let restored = log.restored();
+    match found {
+        Found::Blank => say!("blank disk: this member may have lost a vote and entries"),
+        Found::TornTail => say!("torn tail: ignoring an unfinished or replaced write after the end of the log"),
+        Found::Intact => {}
+    }
+    say!("restored term={} entries={}", restored.hard_state.term, restored.log_last);
+    if restored.repair.is_some() {
+        say!(
+            "this member does not vote until the others have repaired it. Start them. To found a new cluster, make \
+             the disks with raftkv-boot-format."
+        );
+    }
+}
+
+/// The number of a loss must never repeat, so the clock is not good enough as a source.
+fn random() -> u64 {
+    let number = RdRand::new().and_then(|source| (0..10).find_map(|_| source.get_u64()));
+    number.unwrap_or_else(|| stop!("no random numbers: the processor lacks RDRAND. Start QEMU with -cpu max."))
+}
