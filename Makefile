@@ -13,7 +13,13 @@ export CARGO_TARGET_DIR ?= $(HOME)/.cache/raftkv/target
 # rustup installs cargo here. A shell that was started before that does not have it in PATH yet.
 export PATH := $(PATH):$(HOME)/.cargo/bin
 
-.PHONY: help setup toolchain packaging build demo test test-page test-metrics test-conformance test-kubernetes test-upgrade test-long sim mutants model check bench deb tarball test-deploy fmt clean
+# boot/ is a workspace of its own, with its own profile and target directory. Its image is built for
+# the host's target, so other hosts than x86_64 leave it out of their checks.
+BOOT_TARGET_DIR := $(CARGO_TARGET_DIR)/boot
+BOOT := --locked --release --manifest-path boot/Cargo.toml --target-dir $(BOOT_TARGET_DIR)
+IS_X86_64 := $(filter x86_64,$(shell uname -m))
+
+.PHONY: help setup toolchain packaging build demo boot boot-demo boot-run boot-check test test-page test-metrics test-conformance test-kubernetes test-upgrade test-long sim mutants model check bench deb tarball test-deploy fmt clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -29,6 +35,23 @@ build: toolchain ## Build raftkv and raftkv-cli
 
 demo: build ## Start three nodes and give a tour: put, get, kill the leader, catch up
 	@scripts/demo-tour
+
+boot: toolchain ## Build the image that boots without an operating system, and its tools (docs/boot.md)
+	$(if $(IS_X86_64),,$(error the image can be built only on x86_64 Linux))
+	cargo build $(BOOT) --features image
+
+boot-demo: boot ## Boot three machines in QEMU: put, get, reset the leader, reset all, try bad disks
+	@scripts/setup qemu
+	@$(BOOT_TARGET_DIR)/release/raftkv-boot-demo $(BOOT_TARGET_DIR)/release/raftkv-boot
+
+boot-run: boot ## Boot three machines in QEMU, and keep them running until Enter is pressed
+	@scripts/setup qemu
+	@$(BOOT_TARGET_DIR)/release/raftkv-boot-demo $(BOOT_TARGET_DIR)/release/raftkv-boot --hold
+
+boot-check:
+	cargo fmt --manifest-path boot/Cargo.toml --check
+	cargo clippy $(BOOT) $(if $(IS_X86_64),--features image) -- -D warnings
+	cargo clippy $(BOOT) --tests -- -D warnings
 
 test: build ## Run every test
 	@scripts/test
@@ -52,7 +75,7 @@ test-upgrade: build ## Upgrade a cluster of the first release under load, and go
 	@scripts/setup released
 	cargo test --locked --release --workspace --test operations -- --ignored first_release
 
-test-long: build ## Run the tests that take minutes
+test-long: build $(if $(IS_X86_64),boot-demo) ## Run the tests that take minutes
 	cargo test --locked --release --workspace --no-fail-fast --test watches --test etcd --test streaming --test compaction -- --ignored --nocapture --test-threads 1
 
 SEEDS ?= 1000
@@ -73,6 +96,7 @@ check: setup ## rustfmt, clippy and rustdoc with warnings denied, the crates' de
 	cargo fmt --manifest-path raft/freestanding/Cargo.toml --check
 	cargo clippy --locked --release --workspace --all-targets -- -D warnings
 	cargo clippy --locked --release --manifest-path raft/freestanding/Cargo.toml -- -D warnings
+	@$(MAKE) --no-print-directory boot-check
 	RUSTDOCFLAGS="-D warnings" cargo doc --locked --release --workspace --no-deps --document-private-items
 	cargo test --locked --release --workspace --test house
 	cargo bench --locked --workspace --bench instructions
@@ -96,8 +120,10 @@ test-deploy: deb ## Install, found, kill and upgrade a cluster of three Debian m
 fmt: ## Format the code
 	cargo fmt --all
 	cargo fmt --manifest-path raft/freestanding/Cargo.toml
+	cargo fmt --manifest-path boot/Cargo.toml
 	@scripts/setup page
 	npm --prefix raftkv/tests/page run format --silent
 
 clean: ## Remove what was built of raftkv itself; RocksDB and the other dependencies stay
 	cargo clean --release --workspace
+	cargo clean $(BOOT) --package raftkv-boot
