@@ -77,6 +77,7 @@ mod access;
 pub mod admin;
 #[doc(hidden)]
 pub mod atomic_file;
+pub mod audit;
 #[doc(hidden)]
 pub mod authority_directory;
 mod builder;
@@ -138,6 +139,8 @@ pub use lease::{
 pub use lock::{LOCK_TTL_DEFAULT, Lock, LockError, LockGuard};
 pub use member::{MemberChange, MemberEdit, NewMember, NodeConfig, Quorum};
 pub use node_directory::{CertificateAuthority, NodeDirectoryError, check_absent, clean_up};
+/// Checks receipts, checkpoints and votes, without a cluster.
+pub use proof;
 pub use request::{Condition, Delete, Get, Level, Put, Range, Scan, SortBy};
 pub use scan::{ScanStream, ScanSummary};
 pub use status::{Member, MemberStatus, Status};

@@ -8,6 +8,7 @@
 use crate::state::Core;
 use crate::{Actions, Body, Membership, NodeId};
 use alloc::vec::Vec;
+use bytes::Bytes;
 
 /// The state of an election.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,6 +29,8 @@ pub(crate) struct Candidate {
     announced: bool,
     granted: Vec<NodeId>,
     refused: Vec<NodeId>,
+    /// The payload of its first entry, if it wins.
+    pub(crate) certificate: Bytes,
 }
 
 impl Candidate {
@@ -38,7 +41,14 @@ impl Candidate {
         let body = Body::PreVote { last: core.log.last() };
         core.send_to_voters(core.term().next(), &body, actions);
         let granted = Vec::from([core.id()]);
-        Candidate { is_pre: true, transfer: false, announced: true, granted, refused: Vec::new() }
+        Candidate {
+            is_pre: true,
+            transfer: false,
+            announced: true,
+            granted,
+            refused: Vec::new(),
+            certificate: Bytes::new(),
+        }
     }
 
     /// Enters the next term and votes for itself; the rest happens in [`Candidate::announce`].
@@ -46,7 +56,14 @@ impl Candidate {
         core.enter_term(core.term().next(), actions);
         core.vote(core.id());
         core.postpone_election();
-        Candidate { is_pre: false, transfer, announced: false, granted: Vec::new(), refused: Vec::new() }
+        Candidate {
+            is_pre: false,
+            transfer,
+            announced: false,
+            granted: Vec::new(),
+            refused: Vec::new(),
+            certificate: Bytes::new(),
+        }
     }
 
     /// Asks for votes and counts its own, once its term and vote are durable.
@@ -88,7 +105,14 @@ mod tests {
 
     fn candidate() -> Candidate {
         let granted = Vec::from([NodeId(1)]);
-        Candidate { is_pre: false, transfer: false, announced: true, granted, refused: Vec::new() }
+        Candidate {
+            is_pre: false,
+            transfer: false,
+            announced: true,
+            granted,
+            refused: Vec::new(),
+            certificate: Bytes::new(),
+        }
     }
 
     #[test]

@@ -2,8 +2,8 @@
 //! its authority.
 //!
 //! A leader commits by counting copies only for entries of its own term; all earlier entries are
-//! committed with them. Its own copy counts when it is durable, like any other. It first appends an
-//! empty entry, so that it can commit at once and learns how far the log is committed (Raft §8).
+//! committed with them. Its own copy counts when it is durable, like any other. It first appends a
+//! no-op, so that it can commit at once and learns how far the log is committed (Raft §8).
 //!
 //! It steps down when it has not heard from a quorum for an election timeout (Raft §6, thesis
 //! §6.2), and when one of its own writes has been pending for as long. Heartbeats of a leader that
@@ -53,13 +53,13 @@ pub(crate) struct Leader {
     pub(crate) lease: Lease,
     /// Payload bytes proposed in this term and not yet committed.
     uncommitted_bytes: usize,
-    /// The index of the empty entry that began this term.
+    /// The index of the no-op that began this term.
     first_index: LogIndex,
 }
 
 impl Leader {
-    /// Starts to lead: appends the empty entry and sends it.
-    pub(crate) fn start(core: &mut Core, actions: &mut Actions) -> Leader {
+    /// Starts to lead: appends the first entry and sends it.
+    pub(crate) fn start(core: &mut Core, certificate: Bytes, actions: &mut Actions) -> Leader {
         assert!(core.writes.hard_state_is_durable(), "leads in term {} before its vote is durable", core.term());
         assert!(!core.snapshot.is_installing(), "leads while a snapshot replaces its log");
         let next = core.log.last_index().next();
@@ -73,7 +73,7 @@ impl Leader {
             first_index: next,
         };
         leader.follow_membership(core);
-        leader.append(core, EntryKind::Noop, Bytes::new());
+        leader.append(core, EntryKind::Noop, certificate);
         leader.send_all(core, actions);
         leader
     }

@@ -17,6 +17,7 @@ use crate::{
     Actions, Body, ChangeError, Changed, Config, DropReason, Event, FetchSnapshot, InstallSnapshot, Instant,
     LogPosition, Membership, Message, NodeId, ProposeError, Restored, Role, Term, TransferError,
 };
+use bytes::Bytes;
 
 /// Elections alone never reach this term, so a message with a higher one is forged or corrupt. The
 /// limit keeps terms from overflowing.
@@ -65,6 +66,15 @@ impl Node {
         self.leave_if_removed(actions);
         self.release(&before, actions);
         invariants::check(&before, self);
+    }
+
+    /// Sets the payload of the first entry of this term, in case this node wins the election that
+    /// it is in. The bytes are opaque, and decide nothing: a driver may put signed votes there.
+    /// Has no effect unless the role is [`Role::Candidate`], and none on later elections.
+    pub fn set_certificate(&mut self, certificate: Bytes) {
+        if let RoleState::Candidate(candidate) = &mut self.role {
+            candidate.certificate = certificate;
+        }
     }
 
     /// Returns when to call [`Node::step`] with [`Event::Wake`] if nothing else happens. `None` if
@@ -390,8 +400,9 @@ impl Node {
             // earlier run.
             Tally::Won if !candidate.is_announced() => {}
             Tally::Won => {
+                let certificate = core::mem::take(&mut candidate.certificate);
                 self.core.set_leader(Some(self.core.id()), actions);
-                self.role = RoleState::Leader(Leader::start(&mut self.core, actions));
+                self.role = RoleState::Leader(Leader::start(&mut self.core, certificate, actions));
             }
         }
     }

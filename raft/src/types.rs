@@ -142,7 +142,8 @@ pub struct HardState {
 pub enum EntryKind {
     /// A batch of client commands. Opaque to the core.
     Command,
-    /// No payload. A leader appends it first, to learn which entries are committed (Raft §8).
+    /// A leader appends it first, to learn which entries are committed (Raft §8). Empty, or from
+    /// [`Node::set_certificate`](crate::Node::set_certificate).
     Noop,
     /// A membership, encoded by the core.
     Membership,

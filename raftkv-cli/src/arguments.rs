@@ -1,8 +1,8 @@
 //! The command line and its help.
 
 use crate::commands::{
-    auth, bench, cert, compact, completions, context, dashboard, del, elect, export, get, import, leader, lease, lock,
-    login, man, member, put, role, scan, shell, snapshot, status, token, txn, user, watch,
+    audit, auth, bench, cert, compact, completions, context, dashboard, del, elect, export, get, import, leader, lease,
+    lock, login, man, member, put, receipt, role, scan, shell, snapshot, status, token, txn, user, watch,
 };
 use crate::failure::{Code, Failure};
 use crate::habits;
@@ -229,6 +229,13 @@ pub(crate) enum Command {
     /// Save and check backups
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
+    /// Get and check proofs of writes
+    ///
+    /// A receipt shows to anybody, without the cluster, that a majority wrote a value to a key. It
+    /// needs `audit enable`.
+    #[command(subcommand)]
+    Receipt(receipt::ReceiptCommand),
+    Audit(audit::AuditArguments),
     Import(import::ImportArguments),
     Export(export::ExportArguments),
     /// Measure throughput and latency

@@ -17,6 +17,7 @@ mod input;
 mod interrupt;
 mod output;
 mod password;
+mod proof_files;
 mod quoting;
 mod sent_signals;
 mod session;
@@ -28,12 +29,14 @@ mod transaction;
 mod writes;
 
 use arguments::{Arguments, Command, Globals};
+use commands::audit::{AuditArguments, AuditCommand};
 use commands::auth::AuthCommand;
 use commands::cert::CertCommand;
 use commands::context::ContextCommand;
 use commands::leader::LeaderCommand;
 use commands::lease::LeaseCommand;
 use commands::member::MemberCommand;
+use commands::receipt::ReceiptCommand;
 use commands::role::RoleCommand;
 use commands::snapshot::SnapshotCommand;
 use commands::token::TokenCommand;
@@ -74,6 +77,8 @@ async fn run(command: Command, globals: Globals) -> Result<(), Failure> {
             | Command::Man(_)
             | Command::Login(_)
             | Command::Snapshot(SnapshotCommand::Inspect(_) | SnapshotCommand::Verify(_))
+            | Command::Receipt(ReceiptCommand::Verify { .. })
+            | Command::Audit(AuditArguments { command: Some(AuditCommand::Verify { .. }), .. })
     );
     let globals =
         &if is_local || matches!(command, Command::Cert { .. }) { globals } else { settings::complete(globals)? };
@@ -92,6 +97,8 @@ async fn run(command: Command, globals: Globals) -> Result<(), Failure> {
         Command::Cert { command } => commands::cert::run(command.unwrap_or(CertCommand::List), globals).await,
         Command::Login(arguments) => commands::login::run(arguments, globals).await,
         Command::Snapshot(command) => commands::snapshot::run(command, globals).await,
+        Command::Receipt(command) => commands::receipt::run(command, globals).await,
+        Command::Audit(arguments) => commands::audit::run(arguments, globals).await,
         Command::Dashboard(arguments) => commands::dashboard::run(arguments, globals).await,
         Command::Leader { command } => commands::leader::run(command.unwrap_or(LeaderCommand::Show), globals).await,
         Command::Member { command } => commands::member::run(command.unwrap_or(MemberCommand::List), globals).await,

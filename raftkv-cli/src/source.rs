@@ -6,6 +6,7 @@ use crate::failure::Failure;
 use crate::input::{self, Wanted};
 use crate::output::tell;
 use bytes::Bytes;
+use encoding_rs::{Encoding, UTF_16BE, UTF_16LE};
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{IsTerminal, Read};
@@ -104,6 +105,17 @@ pub(crate) fn open(path: &Path) -> Result<File, Failure> {
 /// Removes the byte order mark that some editors put at the beginning of a file.
 pub(crate) fn without_byte_order_mark(text: &str) -> &str {
     text.strip_prefix('\u{feff}').unwrap_or(text)
+}
+
+/// The encoding that the first bytes of a file show, or else the named one, and the length of the
+/// byte order mark. Zero bytes between the letters show UTF-16 without a mark.
+pub(crate) fn encoding_of(start: &[u8], named: Option<&'static Encoding>) -> Option<(&'static Encoding, usize)> {
+    Encoding::for_bom(start).or(match (named, start) {
+        (Some(named), _) => Some((named, 0)),
+        (None, [first, 0, ..]) if *first != 0 => Some((UTF_16LE, 0)),
+        (None, [0, second, ..]) if *second != 0 => Some((UTF_16BE, 0)),
+        (None, _) => None,
+    })
 }
 
 fn read_at_most(input: impl Read, what: &str, bytes_max: u64) -> Result<Bytes, Failure> {

@@ -3,6 +3,7 @@
 //! They are about one node and its files. So they pass the [service](replica::service) by, and
 //! most of them work without a majority.
 
+use crate::audit::{self, Audit};
 use crate::certificates::{Place, keep_renewed};
 use crate::config::check_address;
 use crate::divergence::{self, Comparisons};
@@ -43,6 +44,7 @@ pub(crate) struct Admin {
     pub(crate) log: LogReader,
     /// The data directory, for markers.
     pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) audit: Arc<Audit>,
 }
 
 impl Admin {
@@ -50,6 +52,8 @@ impl Admin {
     pub(crate) fn start_tasks(self: &Arc<Self>, links: Arc<PeerLinks>) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
         tasks.spawn(keep_renewed(self.clone()));
+        tasks.spawn(audit::lead(self.clone()));
+        tasks.spawn(self.audit.votes.keep_saved());
         tasks.spawn(divergence::compare_states(self.clone()));
         tasks.spawn(divergence::watch_chained_hashes(self.clone()));
         tasks.spawn(downloads::remove_abandoned(self.clone()));
@@ -94,6 +98,7 @@ impl Admin {
                 self.comparisons.take_part(round).await?.encode_to_vec()
             }
             Kind::LogEnd(_) => self.log_end().await?.encode_to_vec(),
+            Kind::Audit(request) => audit::answer(self, &client, request.kind.ok_or_else(unknown)?).await?,
         };
         Ok(reply.into())
     }
@@ -143,7 +148,8 @@ impl Admin {
         sender.check(&self.host().shared.reader(), Access::may_govern)
     }
 
-    fn member(&self, client: &Identity) -> Result<Member, Refused> {
+    /// The member with this certificate.
+    pub(crate) fn member(&self, client: &Identity) -> Result<Member, Refused> {
         let member = client.node_id().and_then(|id| self.host().members.view().members.get(&id).cloned());
         member.ok_or_else(|| error(ErrorCode::Permission, format!("this request is for members, and {client} is none")))
     }

@@ -1,5 +1,6 @@
 //! A server's data directory: the log in `wal`, the state in `state`, and small marker files.
 
+use crate::audit::Audit;
 use crate::config::Config;
 use crate::set_aside::set_aside;
 use crate::state::NodeState;
@@ -46,6 +47,8 @@ pub(crate) struct Recovered {
     pub(crate) disk: Arc<dyn Disk>,
     /// Addresses that were given while the node was stopped.
     pub(crate) moves: Vec<Move>,
+    /// The signing key, and the votes that this node was sent.
+    pub(crate) audit: Arc<Audit>,
 }
 
 /// Opens the data directory for `config`, or creates it. See [`recover`]. Blocks.
@@ -72,7 +75,22 @@ pub(crate) fn open_data_directory(config: &Config) -> Result<Recovered, StartErr
     let shared = Arc::new(SharedState::of(&machine));
     let state = NodeState::new(machine, store.clone(), shared.clone(), intent.clone());
     let outgoing = path.join("snapshots");
-    Ok(Recovered { directory, log, state, shared, store, restored, intent, repair, peers, outgoing, disk, moves })
+    let audit = Arc::new(Audit::open(&config.cluster.id, disk.clone(), restored.repair.is_some()).map_err(unusable)?);
+    Ok(Recovered {
+        directory,
+        log,
+        state,
+        shared,
+        store,
+        restored,
+        intent,
+        repair,
+        peers,
+        outgoing,
+        disk,
+        moves,
+        audit,
+    })
 }
 
 struct DataDirectoryStorage<'a> {

@@ -86,7 +86,7 @@ async fn drive(mut driver: Driver<ThreadHost>, inbox: &Inbox, clock: Clock) {
         }
         // Read after all of them have arrived, so a lease is never judged by an earlier time.
         let now = clock.now();
-        inputs.drain(..).for_each(|input| driver.handle(now, input));
+        inputs.drain(..).for_each(|work| work.run(&mut driver, now));
         let now = clock.now();
         driver.flush(now);
         // Most deadlines move on before they come, and an early turn does no harm.

@@ -1,6 +1,7 @@
 //! The driver's host in a server: threads, sockets and files.
 
 use crate::apply_thread::StateJob;
+use crate::audit::Audit;
 use crate::clock::Freshness;
 use crate::commit_notes::CommitNotes;
 use crate::failure::FailureReporter;
@@ -10,7 +11,9 @@ use crate::log_thread::LogJob;
 use crate::metrics::{Metrics, Proposals};
 use crate::observer::Observer;
 use crate::snapshots::SnapshotFetcher;
+use bytes::Bytes;
 use flume::Sender;
+use proof::{SignedVote, Vote};
 use raft::{
     Changed, FetchSnapshot, InstallSnapshot, Instant, Load, LogIndex, LogPosition, Membership, Message, NodeId, Role,
     Term,
@@ -70,6 +73,8 @@ pub(crate) struct ThreadHost {
     pub(crate) metrics: Arc<Metrics>,
     /// The entries to time.
     pub(crate) proposals: Proposals,
+    /// The key for votes.
+    pub(crate) audit: Arc<Audit>,
 }
 
 /// Sending fails only if the thread has ended. It reported the reason, and the node is stopping.
@@ -85,11 +90,20 @@ impl Host for ThreadHost {
     }
 
     fn send(&mut self, to: NodeId, message: Message) {
+        self.send_signed(to, message, Bytes::new());
+    }
+
+    fn send_signed(&mut self, to: NodeId, message: Message, signed_vote: Bytes) {
         let Some(message) = self.commit_notes.pass(to, message, &self.links) else { return };
-        if let Err(error) = self.links.send(to, message) {
+        if let Err(error) = self.links.send_signed(to, message, signed_vote) {
             tracing::trace!(%error, "a message was not sent");
             self.inbox.push(Input::Unreachable { peer: to });
         }
+    }
+
+    fn sign_vote(&mut self, vote: Vote) -> Option<SignedVote> {
+        let key = self.audit.key.existing()?;
+        Some(SignedVote::new(Vote { cluster: self.audit.cluster.clone(), ..vote }, key))
     }
 
     fn apply(&mut self, job: ApplyJob) {
@@ -167,6 +181,7 @@ impl Host for ThreadHost {
         let Changed { role, term, leader } = changed;
         tracing::info!(?role, %term, leader = leader.map(|id| id.0), "role changed");
         self.role.send_replace(Some(changed));
+        self.audit.changes.send_replace(());
         self.proposals.follow(role == Role::Leader);
         self.observer.state_changed(role, term, leader);
         if let Some(leader) = leader
@@ -189,6 +204,7 @@ impl Host for ThreadHost {
 
     fn membership(&mut self, effective: &Membership, committed: &Membership) {
         let view = self.members.follow(effective, committed);
+        self.audit.changes.send_replace(());
         let numbers = |ids: &[NodeId]| ids.iter().map(|id| id.0).collect::<Vec<_>>();
         tracing::info!(
             voters = ?numbers(effective.voters()),

@@ -4,7 +4,9 @@
 //! for the driver while it waits for them. Its senders are limited elsewhere: jobs in progress by
 //! the core, clients' requests by the client port, and peers' messages by their permits.
 
-use replica::driver::Input;
+use crate::host::ThreadHost;
+use raft::Instant;
+use replica::driver::{Driver, Input};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
@@ -13,9 +15,33 @@ use std::task::{Context, Poll, Waker};
 #[derive(Clone, Default)]
 pub(crate) struct Inbox(Arc<Mutex<Queue>>);
 
+/// Work for the driver.
+pub(crate) enum Work {
+    Input(Input),
+    /// A call of one of its methods, with the time. Dropped if the node stops.
+    Call(Call),
+}
+
+type Call = Box<dyn FnOnce(&mut Driver<ThreadHost>, Instant) + Send>;
+
+impl Work {
+    pub(crate) fn run(self, driver: &mut Driver<ThreadHost>, now: Instant) {
+        match self {
+            Work::Input(input) => driver.handle(now, input),
+            Work::Call(call) => call(driver, now),
+        }
+    }
+
+    fn refuse(self) {
+        if let Work::Input(input) = self {
+            input.refuse();
+        }
+    }
+}
+
 #[derive(Default)]
 struct Queue {
-    inputs: VecDeque<Input>,
+    inputs: VecDeque<Work>,
     /// Set while the driver waits.
     waker: Option<Waker>,
     is_closed: bool,
@@ -24,6 +50,15 @@ struct Queue {
 impl Inbox {
     /// Sends an input to the driver. If the node is stopping, the waiting client is told.
     pub(crate) fn push(&self, input: Input) {
+        self.enqueue(Work::Input(input));
+    }
+
+    /// Runs `call` on the driver's thread, in order with the inputs. It must not block.
+    pub(crate) fn run(&self, call: impl FnOnce(&mut Driver<ThreadHost>, Instant) + Send + 'static) {
+        self.enqueue(Work::Call(Box::new(call)));
+    }
+
+    fn enqueue(&self, input: Work) {
         let mut queue = self.lock();
         if queue.is_closed {
             drop(queue);
@@ -49,11 +84,11 @@ impl Inbox {
     pub(crate) fn abandon(&self) {
         self.close();
         let waiting = std::mem::take(&mut self.lock().inputs);
-        waiting.into_iter().for_each(Input::refuse);
+        waiting.into_iter().for_each(Work::refuse);
     }
 
     /// Moves up to `count` inputs to `taken`. Returns whether more may follow.
-    pub(crate) fn poll_take(&self, context: &Context<'_>, count: usize, taken: &mut VecDeque<Input>) -> Poll<bool> {
+    pub(crate) fn poll_take(&self, context: &Context<'_>, count: usize, taken: &mut VecDeque<Work>) -> Poll<bool> {
         let mut queue = self.lock();
         if queue.inputs.len() > count {
             taken.extend(queue.inputs.drain(..count));

@@ -19,6 +19,7 @@
 mod admin;
 mod applied;
 mod apply_thread;
+mod audit;
 mod certificates;
 mod clock;
 mod commit_notes;

@@ -25,6 +25,7 @@
 use crate::admin::Admin;
 use crate::applied::AppliedEntries;
 use crate::apply_thread::{ApplyThread, StateJob, run_loader};
+use crate::audit::Audit;
 use crate::certificates::Certificates;
 use crate::clock::{Clock, Freshness};
 use crate::commit_notes::CommitNotes;
@@ -56,6 +57,7 @@ use crate::space;
 use crate::status::{NodeStatus, StatusReporter};
 use crate::watches::{WatchHub, WatchNotifier, run_gatherer};
 use flume::{Receiver, Sender, unbounded};
+use proof::SignedVote;
 use raft::{Changed, Node, NodeId, Role};
 use replica::amnesia::{DamageNote, Loss};
 use replica::apply_worker::ApplyWorker;
@@ -80,7 +82,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use transport::{
     ClientLimits, ClientListener, Credentials, FetchConfig, Inbound, InboundHandler, PeerConfig, PeerLimits, PeerLinks,
-    SnapshotClient,
+    SnapshotClient, VoteHandler,
 };
 
 /// Several threads serve reads, because a read may wait for the disk.
@@ -141,7 +143,9 @@ impl Server {
 
         let snapshots = LocalSnapshots::new(recovered.shared.clone(), &recovered.outgoing, metrics.clone())
             .map_err(|source| StartError::Directory { path: recovered.outgoing.clone(), source })?;
-        let links = || start_links(&config, &credentials, &parts, inbox.clone(), snapshots, metrics.clone());
+        let audit = recovered.audit.clone();
+        let links =
+            || start_links(&config, &credentials, &parts, inbox.clone(), snapshots, metrics.clone(), audit.clone());
         let links = Arc::new(driver_thread.adopt(links)?);
         let refusal = Marker::refused(recovered.disk.clone());
         recall_refusal(&refusal, &links).map_err(|source| StartError::Directory { path: refusal.path(), source })?;
@@ -153,6 +157,7 @@ impl Server {
             metrics: metrics.clone(),
             log: recovered.log.reader(),
             disk: recovered.disk.clone(),
+            audit: audit.clone(),
         });
         let listener = start_listener(&config, &credentials, admin.clone())?;
         let shown = Arc::new(Shown {
@@ -199,6 +204,7 @@ impl Server {
             proposals: Proposals::default(),
             linked: Arc::new(Mutex::new(LinkedMembers::new(parts.members.view().peers.clone()))),
             members: parts.members.clone(),
+            audit,
         };
         let applied = restored.applied;
         let node = Node::new(config.raft(), restored, clock.now(), rand::random());
@@ -520,7 +526,14 @@ fn start_links(
     inbox: Inbox,
     snapshots: LocalSnapshots,
     metrics: Arc<Metrics>,
+    audit: Arc<Audit>,
 ) -> Result<PeerLinks, StartError> {
+    let to_driver = inbox.clone();
+    let votes: VoteHandler = Arc::new(move |from, bytes| {
+        let Some(signed) = SignedVote::decode(&bytes).filter(|signed| signed.vote().voter == from.0) else { return };
+        audit.votes.keep(signed.clone());
+        to_driver.run(move |driver, _| driver.hear_vote(from, &signed));
+    });
     let handler: InboundHandler = Arc::new(move |inbound| match inbound {
         Inbound::Message { from, message, permit } => {
             metrics.round_trips.heard(from, &message);
@@ -541,7 +554,7 @@ fn start_links(
         limits: peer_limits(config),
         snapshots: Some(Arc::new(snapshots)),
     };
-    PeerLinks::start(peers, handler).map_err(|error| StartError::Listen {
+    PeerLinks::start_with_votes(peers, handler, votes).map_err(|error| StartError::Listen {
         address: config.listen_peer(),
         what: "node.listen_peer, UDP",
         cause: cause_of(&error),

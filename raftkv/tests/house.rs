@@ -9,6 +9,7 @@
 //! raftkv → client, for what it shares with the command line, such as the notation of the HTTP API
 //! raftkv, raftkv-cli → etcd-api, the messages of etcd's clients
 //! raftkv, raftkv-cli → backup, the format of snapshot files
+//! storage, replica, client, raftkv → proof, what a cluster signs
 //! ```
 //!
 //! Arrows are normal and build dependencies. Tests may depend on any crate. Only the core may not:
@@ -23,12 +24,13 @@ use std::process::Command;
 /// Each package with the packages of the workspace it depends on: exactly these.
 const ARROWS: &[(&str, &[&str])] = &[
     ("raftkv-raft", &[]),
-    ("raftkv-storage", &["raftkv-raft"]),
+    ("raftkv-proof", &[]),
+    ("raftkv-storage", &["raftkv-proof", "raftkv-raft"]),
     ("raftkv-transport", &["raftkv-raft"]),
-    ("raftkv-client", &["raftkv-transport"]),
+    ("raftkv-client", &["raftkv-proof", "raftkv-transport"]),
     ("raftkv-backup", &[]),
     ("raftkv-cli", &["raftkv-backup", "raftkv-client", "raftkv-etcd-api"]),
-    ("raftkv-replica", &["raftkv-raft", "raftkv-storage", "raftkv-transport"]),
+    ("raftkv-replica", &["raftkv-proof", "raftkv-raft", "raftkv-storage", "raftkv-transport"]),
     ("raftkv-etcd-api", &[]),
     (
         "raftkv",
@@ -36,6 +38,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "raftkv-backup",
             "raftkv-client",
             "raftkv-etcd-api",
+            "raftkv-proof",
             "raftkv-raft",
             "raftkv-replica",
             "raftkv-storage",

@@ -18,6 +18,7 @@
 //! - A read is served only after its read index is applied.
 
 mod admission;
+mod audit;
 mod compaction;
 mod cost_limits;
 mod expiry;
@@ -30,6 +31,7 @@ mod membership;
 mod quota;
 mod time;
 mod timestamp_echoes;
+mod votes;
 mod waiting;
 mod writes;
 
@@ -47,6 +49,7 @@ pub use waiting::{ReadRefusal, ReadWaiter, WriteOutcome, WriteRefusal, WriteWait
 
 use crate::directory::MemberDirectory;
 use admission::Admission;
+use bytes::Bytes;
 use compaction::Space;
 use cost_limits::CostLimits;
 use expiry::LeaseExpiry;
@@ -62,6 +65,7 @@ use std::time::Duration;
 use storage::command::BatchEncoder;
 use time::ClusterClock;
 use timestamp_echoes::TimestampEchoes;
+use votes::Votes;
 
 /// The most entries in one apply job.
 const APPLY_ENTRIES_MAX: u64 = 4096;
@@ -109,6 +113,15 @@ pub trait Host {
     fn wall_clock_ms(&mut self) -> u64;
     /// Notes durably that this node is repaired. Report with [`Input::Repaired`].
     fn repaired(&mut self);
+    /// Fills in the cluster's name and signs, if this node has a signing key.
+    fn sign_vote(&mut self, _vote: proof::Vote) -> Option<proof::SignedVote> {
+        None
+    }
+    /// Like [`send`](Host::send), with this node's signed vote. The receiver passes that to
+    /// [`Driver::hear_vote`] before the message.
+    fn send_signed(&mut self, to: NodeId, message: Message, _signed_vote: Bytes) {
+        self.send(to, message);
+    }
 }
 
 /// Settings of the driver.
@@ -173,6 +186,7 @@ pub struct Driver<H> {
     timestamp_echoes: TimestampEchoes,
     membership_changes: MembershipChanges,
     formats: Formats,
+    votes: Votes,
     space: Space,
     /// As of `applied`.
     facts: StateFacts,
@@ -259,6 +273,7 @@ impl<H: Host> Driver<H> {
             timestamp_echoes,
             membership_changes: MembershipChanges::default(),
             formats,
+            votes: Votes::default(),
             space,
             facts,
             clock: ClusterClock::new(facts.time_ms),
@@ -419,6 +434,7 @@ impl<H: Host> Driver<H> {
             // A peer that lost its log or vote may have followed another leader before.
             is_answer = repair.is_none_or(|report| report.done);
         }
+        self.note_vote_request(from, &message);
         self.step(now, Event::Receive { from, message });
         if let Some(at) = sent_after.filter(|_| is_answer) {
             self.timestamp_echoes.answered(from, term, at);
@@ -484,6 +500,7 @@ impl<H: Host> Driver<H> {
         }
         if let Some(changed) = actions.changed.take() {
             self.follow_role(changed);
+            self.begin_certificate(changed);
             self.host.changed(changed);
         }
         if let Some(answer) = actions.proposal.take() {
@@ -559,7 +576,10 @@ impl<H: Host> Driver<H> {
         let is_word = matches!(message.body, raft::Body::Append { .. });
         message.marks =
             self.timestamp_echoes.of_message(now, to, if is_word { self.doubt(now) } else { Duration::ZERO });
-        self.host.send(to, message);
+        match self.signed_vote_for(to, &message) {
+            Some(signed_vote) => self.host.send_signed(to, message, signed_vote),
+            None => self.host.send(to, message),
+        }
     }
 
     fn cached(&self, range: LogRange) -> Option<Vec<raft::Entry>> {

@@ -23,6 +23,7 @@ mod writes;
 
 pub(crate) use access::{Unchanged, unchanged_reply};
 pub use leases::{LEASE_TTL_MS_MAX, LEASE_TTL_MS_MIN};
+pub use members::change_refused;
 pub(crate) use members::{change_input, transfer_input};
 pub use ranges::{ScanReplies, check_state, is_filtered, is_sorted};
 pub use sessions::{SESSION_TTL_MS_DEFAULT, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN};

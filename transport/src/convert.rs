@@ -85,7 +85,7 @@ pub(crate) fn to_wire(message: Message) -> wire::Message {
         Body::TimeoutNow => Wire::TimeoutNow(wire::TimeoutNow {}),
     };
     let Timestamps { sent, heard, doubt_nanos } = message.marks;
-    wire::Message { term: message.term.0, sent, heard, doubt_nanos, body: Some(body) }
+    wire::Message { term: message.term.0, sent, heard, doubt_nanos, body: Some(body), signed_vote: Bytes::new() }
 }
 
 pub(crate) fn from_wire(message: wire::Message) -> Result<Message, MalformedMessage> {

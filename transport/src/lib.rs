@@ -60,7 +60,7 @@ pub use memory::{Link, MemoryHub, MemoryTransport, Pending};
 pub use new_directory::{NewDirectory, UNFINISHED};
 pub use peer::{
     Inbound, InboundHandler, InboundPermit, PeerConfig, PeerCounts, PeerLimits, PeerLinks, PeerTransport, SendError,
-    StartError,
+    StartError, VoteHandler,
 };
 pub use pki::{
     AUTHORITY_VALIDITY, Authority, BACKDATED_BY, Holder, IssuedCertificate, LEAF_VALIDITY, PkiError, Validity,

@@ -31,6 +31,7 @@ use crate::reception::Reception;
 use crate::roster::{PeerSet, Roster};
 use crate::snapshot::SnapshotSource;
 use crate::tls::{Credentials, Protocol};
+use bytes::Bytes;
 use quinn::VarInt;
 use raft::{Message, NodeId};
 use std::io;
@@ -59,6 +60,15 @@ pub trait PeerTransport: Send + Sync {
     /// # Errors
     /// When the message was not queued: see [`SendError`].
     fn send(&self, to: NodeId, message: Message) -> Result<(), SendError>;
+
+    /// The same for a request for votes or a granted vote, with the sender's signed vote. A
+    /// transport that cannot carry that sends the message alone.
+    ///
+    /// # Errors
+    /// As [`send`](PeerTransport::send).
+    fn send_signed(&self, to: NodeId, message: Message, _signed_vote: Bytes) -> Result<(), SendError> {
+        self.send(to, message)
+    }
 
     /// Replaces the member list; links are opened and closed accordingly. Never blocks.
     fn set_peers(&self, peers: PeerSet);
@@ -116,6 +126,9 @@ pub enum Inbound {
 
 /// Receives the events. It is called from the runtime's threads and must not block.
 pub type InboundHandler = Arc<dyn Fn(Inbound) + Send + Sync>;
+
+/// Receives a peer's signed vote, just before the message that carries it. Must not block.
+pub type VoteHandler = Arc<dyn Fn(NodeId, Bytes) + Send + Sync>;
 
 /// A share of the memory reserved for one peer's messages. Released when dropped.
 #[derive(Debug)]
@@ -236,6 +249,7 @@ pub(crate) struct Shared {
     pub(crate) address: String,
     pub(crate) limits: PeerLimits,
     pub(crate) handler: InboundHandler,
+    pub(crate) votes: VoteHandler,
     pub(crate) reception: watch::Sender<Reception>,
     pub(crate) counters: Counters,
 }
@@ -253,6 +267,18 @@ impl PeerLinks {
     /// # Errors
     /// When the credentials are not a node's, or the port cannot be bound.
     pub fn start(config: PeerConfig, handler: InboundHandler) -> Result<PeerLinks, StartError> {
+        PeerLinks::start_with_votes(config, handler, Arc::new(|_, _| {}))
+    }
+
+    /// The same, with a receiver for signed votes.
+    ///
+    /// # Errors
+    /// As [`start`](PeerLinks::start).
+    pub fn start_with_votes(
+        config: PeerConfig,
+        handler: InboundHandler,
+        votes: VoteHandler,
+    ) -> Result<PeerLinks, StartError> {
         let identity = config.credentials.identity().clone();
         let id = identity.node_id().ok_or_else(|| StartError::NotANode { identity: identity.to_string() })?;
         let endpoint = quic::listen(config.bind, Protocol::Peer, &config.credentials)
@@ -266,6 +292,7 @@ impl PeerLinks {
             address: config.address,
             limits: config.limits,
             handler,
+            votes,
             reception: watch::Sender::default(),
             counters: Counters::default(),
         });
@@ -362,8 +389,12 @@ impl Drop for PeerLinks {
 
 impl PeerTransport for PeerLinks {
     fn send(&self, to: NodeId, message: Message) -> Result<(), SendError> {
+        self.send_signed(to, message, Bytes::new())
+    }
+
+    fn send_signed(&self, to: NodeId, message: Message, signed_vote: Bytes) -> Result<(), SendError> {
         let link = self.roster.link(to).ok_or(SendError::UnknownPeer { to })?;
-        let outcome = link.push(message, &self.shared.limits);
+        let outcome = link.push((message, signed_vote), &self.shared.limits);
         match outcome {
             Err(SendError::Full { .. }) => self.shared.counters.refused_full.fetch_add(1, Ordering::Relaxed),
             Err(SendError::NotConnected { .. }) => {

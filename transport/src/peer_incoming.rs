@@ -209,7 +209,8 @@ async fn read_messages(
             continue;
         }
         let bytes = frame.body.len();
-        let decoded = wire::Message::decode(frame.body).map_err(MalformedMessage::from)?;
+        let mut decoded = wire::Message::decode(frame.body).map_err(MalformedMessage::from)?;
+        let signed_vote = std::mem::take(&mut decoded.signed_vote);
         let message = convert::from_wire(decoded)?;
         // A message larger than the whole limit takes all permits, and so is processed alone.
         let weight = bytes.max(MESSAGE_WEIGHT_MIN).min(shared.limits.inbound_bytes_max);
@@ -217,6 +218,9 @@ async fn read_messages(
         let permit = room.clone().acquire_many_owned(weight).await.expect("the semaphore is never closed");
         shared.counters.received.fetch_add(1, Ordering::Relaxed);
         shared.counters.received_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        if !signed_vote.is_empty() {
+            (shared.votes)(peer, signed_vote);
+        }
         (shared.handler)(Inbound::Message { from: peer, message, permit: InboundPermit::metered(permit) });
     }
     Ok(())

@@ -16,7 +16,7 @@ use crate::quic::{self, Endpoint};
 use crate::reception::Answer;
 use crate::socket::QuicSocket;
 use crate::tls::{self, Negotiated};
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use prost::Message as _;
 use quinn::{Connection, SendStream};
 use raft::{Body, Entry, LogPosition, Message, NodeId};
@@ -64,9 +64,12 @@ struct SendQueue {
     wake: Notify,
 }
 
+/// A message, and the signed vote that goes with it, which is mostly empty.
+type Queued = (Message, Bytes);
+
 #[derive(Default)]
 struct Queue {
-    messages: VecDeque<Message>,
+    messages: VecDeque<Queued>,
     bytes: usize,
     open: bool,
     /// The last log entry that was queued on this stream since it opened.
@@ -91,21 +94,21 @@ impl SendQueue {
     }
 
     /// Encodes queued messages into `out`, up to [`WRITE_BYTES`]. Returns their number.
-    fn take(&self, batch: &mut Vec<Message>, out: &mut BytesMut) -> usize {
+    fn take(&self, batch: &mut Vec<Queued>, out: &mut BytesMut) -> usize {
         {
             let mut queue = self.lock();
             let mut bytes = 0;
             while bytes < WRITE_BYTES {
-                let Some(message) = queue.messages.pop_front() else { break };
-                bytes += convert::weight(&message);
-                batch.push(message);
+                let Some(queued) = queue.messages.pop_front() else { break };
+                bytes += convert::weight(&queued.0) + queued.1.len();
+                batch.push(queued);
             }
             queue.bytes = queue.bytes.saturating_sub(bytes);
         }
         let count = batch.len();
         // Encoding copies megabytes, so it happens outside the lock that senders need.
-        for message in batch.drain(..) {
-            put_frame(out, kind::MESSAGE, 0, &convert::to_wire(message));
+        for (message, signed_vote) in batch.drain(..) {
+            put_frame(out, kind::MESSAGE, 0, &wire::Message { signed_vote, ..convert::to_wire(message) });
         }
         count
     }
@@ -141,10 +144,10 @@ impl Outgoing {
         self.stop.notify_one();
     }
 
-    pub(crate) fn push(&self, message: Message, limits: &PeerLimits) -> Result<(), SendError> {
+    pub(crate) fn push(&self, (message, signed_vote): Queued, limits: &PeerLimits) -> Result<(), SendError> {
         let to = self.peer;
         let target = self.queue_of(&message);
-        let weight = convert::weight(&message);
+        let weight = convert::weight(&message) + signed_vote.len();
         {
             let mut queue = target.lock();
             if !queue.open {
@@ -157,7 +160,7 @@ impl Outgoing {
             }
             queue.bytes += weight;
             queue.last_entry = last_entry(&message).or(queue.last_entry);
-            queue.messages.push_back(message);
+            queue.messages.push_back((message, signed_vote));
         }
         target.wake.notify_one();
         Ok(())
@@ -449,20 +452,20 @@ mod tests {
         let link = open_link();
         let small = Message::new(Term(1), Body::TimeoutNow);
         for _ in 0..3 {
-            link.push(small.clone(), &LIMITS).unwrap();
+            link.push((small.clone(), Bytes::new()), &LIMITS).unwrap();
         }
-        assert_eq!(link.push(small, &LIMITS), Err(SendError::Full { to: NodeId(2) }));
-        link.push(append(10), &LIMITS).expect("the other stream has its own queue");
+        assert_eq!(link.push((small, Bytes::new()), &LIMITS), Err(SendError::Full { to: NodeId(2) }));
+        link.push((append(10), Bytes::new()), &LIMITS).expect("the other stream has its own queue");
     }
 
     #[test]
     fn queue_is_bounded_in_bytes_but_takes_one_message_of_any_size() {
         let link = open_link();
-        link.push(append(5000), &LIMITS).unwrap();
-        assert_eq!(link.push(append(1), &LIMITS), Err(SendError::Full { to: NodeId(2) }));
+        link.push((append(5000), Bytes::new()), &LIMITS).unwrap();
+        assert_eq!(link.push((append(1), Bytes::new()), &LIMITS), Err(SendError::Full { to: NodeId(2) }));
         let mut out = BytesMut::new();
         assert_eq!(link.bulk.take(&mut Vec::new(), &mut out), 1);
-        link.push(append(1), &LIMITS).unwrap();
+        link.push((append(1), Bytes::new()), &LIMITS).unwrap();
     }
 
     #[test]
@@ -473,24 +476,24 @@ mod tests {
             Message::new(Term(1), Body::Append { previous, commit: LogIndex(0), read_round, entries: Vec::new() })
         };
         let waiting = || (link.control.lock().messages.len(), link.bulk.lock().messages.len());
-        link.push(empty(1, 0), &LIMITS).unwrap();
+        link.push((empty(1, 0), Bytes::new()), &LIMITS).unwrap();
         assert_eq!(waiting(), (1, 0), "no entry was sent yet");
-        link.push(append(10), &LIMITS).unwrap();
-        link.push(empty(0, 0), &LIMITS).unwrap();
-        link.push(empty(1, 7), &LIMITS).unwrap();
+        link.push((append(10), Bytes::new()), &LIMITS).unwrap();
+        link.push((empty(0, 0), Bytes::new()), &LIMITS).unwrap();
+        link.push((empty(1, 7), Bytes::new()), &LIMITS).unwrap();
         assert_eq!(waiting(), (3, 1), "heartbeats pass the entry");
-        link.push(empty(1, 0), &LIMITS).unwrap();
+        link.push((empty(1, 0), Bytes::new()), &LIMITS).unwrap();
         assert_eq!(waiting(), (3, 2));
     }
 
     #[test]
     fn no_message_is_queued_for_a_disconnected_peer() {
         let link = Outgoing::new(NodeId(2), String::new());
-        assert_eq!(link.push(append(1), &LIMITS), Err(SendError::NotConnected { to: NodeId(2) }));
+        assert_eq!(link.push((append(1), Bytes::new()), &LIMITS), Err(SendError::NotConnected { to: NodeId(2) }));
         let link = open_link();
-        link.push(append(1), &LIMITS).unwrap();
+        link.push((append(1), Bytes::new()), &LIMITS).unwrap();
         assert_eq!(link.close(), 1);
-        assert_eq!(link.push(append(1), &LIMITS), Err(SendError::NotConnected { to: NodeId(2) }));
+        assert_eq!(link.push((append(1), Bytes::new()), &LIMITS), Err(SendError::NotConnected { to: NodeId(2) }));
     }
 
     #[test]

@@ -309,3 +309,22 @@ fn unreachable_leader_keeps_its_lease() {
     rig.wait(TIMEOUT - HEARTBEAT);
     assert_eq!((rig.role(), grants_pre_vote(&mut rig)), (Role::Follower, false));
 }
+
+/// Raft §8: a leader begins its term with a no-op. It carries the certificate of that election
+/// alone.
+#[test]
+fn first_entry_carries_the_certificate_of_its_own_election() {
+    let first_entry = |campaigns_again: bool| {
+        let mut rig = Rig::new(3);
+        rig.campaign();
+        rig.node.set_certificate("signed votes".into());
+        if campaigns_again {
+            rig.campaign();
+        }
+        rig.receive(2, rig.term(), Body::VoteReply { granted: true });
+        let entry = rig.node.log().entries(rig.actions.persist.unwrap().entries).unwrap().next().unwrap();
+        (entry.kind, entry.payload.clone())
+    };
+    assert_eq!(first_entry(false), (EntryKind::Noop, "signed votes".into()));
+    assert_eq!(first_entry(true), (EntryKind::Noop, "".into()));
+}

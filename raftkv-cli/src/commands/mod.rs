@@ -1,5 +1,6 @@
 //! One file for each command.
 
+pub(crate) mod audit;
 pub(crate) mod auth;
 pub(crate) mod bench;
 pub(crate) mod cert;
@@ -19,6 +20,7 @@ pub(crate) mod login;
 pub(crate) mod man;
 pub(crate) mod member;
 pub(crate) mod put;
+pub(crate) mod receipt;
 pub(crate) mod role;
 pub(crate) mod scan;
 pub(crate) mod shell;

@@ -1,5 +1,6 @@
 //! `put`: write one key.
 
+use super::receipt::ReceiptFile;
 use crate::arguments::{self, Globals};
 use crate::connect;
 use crate::failure::Failure;
@@ -9,10 +10,12 @@ use crate::source::{Source, bytes_of};
 use bytes::Bytes;
 use clap::Args;
 use client::notation::{self, Parts};
+use client::proof::Attestation;
 use client::{Condition, Put, PutOutcome};
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::io::{self, Write};
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// For the error message if no value is given.
@@ -66,6 +69,9 @@ pub(crate) struct PutArguments {
     /// Print the previous value of the key
     #[arg(long)]
     pub(crate) prev: bool,
+    /// Also create this file with a proof of the write; see `raftkv-cli receipt`
+    #[arg(long, value_name = "FILE")]
+    pub(crate) receipt: Option<PathBuf>,
 }
 
 pub(crate) async fn run(arguments: PutArguments, globals: &Globals) -> Result<(), Failure> {
@@ -73,7 +79,11 @@ pub(crate) async fn run(arguments: PutArguments, globals: &Globals) -> Result<()
     let condition = condition(&arguments).await?;
     let value = Source::of_value(arguments.value.as_deref(), WANTED).read().await?;
     let key = bytes_of(arguments.key.clone());
-    let mut put = Put::new(key.clone(), value);
+    let receipt = match &arguments.receipt {
+        Some(path) => Some(ReceiptFile::begin(&client, path).await?),
+        None => None,
+    };
+    let mut put = Put::new(key.clone(), value.clone());
     if let Some(condition) = condition {
         put = put.only_if(condition);
     }
@@ -88,6 +98,10 @@ pub(crate) async fn run(arguments: PutArguments, globals: &Globals) -> Result<()
     let outcome = client.put(put).await;
     connect::leave(&client, globals).await;
     let outcome = outcome.map_err(|error| Failure::of_write(&error, &arguments.key))?;
+    // Before the output, whose reader may have gone.
+    if let Some(receipt) = receipt {
+        receipt.finish_put(&client, &arguments.key, &Attestation::new(key.clone(), outcome.revision, &value)).await?;
+    }
     let mut output = Output::standard();
     let reader = Reader::of(&output, globals);
     output.write(|out| print(out, &key, &outcome, arguments.prev, globals.output, reader))?;

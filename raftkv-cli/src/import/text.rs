@@ -5,7 +5,8 @@
 //! `--encoding` names it. Without that option, the first byte that is not valid UTF-8 is an error.
 
 use super::{Problem, shown};
-use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use crate::source::encoding_of;
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 use std::io::{self, BufRead, Read};
 
 /// Bytes that are read and decoded at once.
@@ -46,13 +47,7 @@ impl<R: Read> Text<R> {
         if let Some((_, what, next)) = OTHER_FILES.iter().find(|(mark, _, _)| raw.starts_with(mark)) {
             return Err(Problem::new(1, format!("this is {what}")).with_next(*next));
         }
-        let (encoding, mark_bytes) = match (Encoding::for_bom(&raw), named, &raw[..]) {
-            (Some(marked), _, _) => marked,
-            (None, Some(named), _) => (named, 0),
-            (None, None, [first, 0, ..]) if *first != 0 => (UTF_16LE, 0),
-            (None, None, [0, second, ..]) if *second != 0 => (UTF_16BE, 0),
-            (None, None, _) => (UTF_8, 0),
-        };
+        let (encoding, mark_bytes) = encoding_of(&raw, named).unwrap_or((UTF_8, 0));
         raw.drain(..mark_bytes);
         let decoder = encoding.new_decoder_without_bom_handling();
         Ok(Text { input, decoder, raw, is_ended: false, text: String::new(), taken: 0, line: 1, problem: None })

@@ -6,6 +6,7 @@
 mod common;
 
 mod addresses;
+mod audit;
 mod backups;
 mod certificates;
 mod divergence;

@@ -23,6 +23,7 @@ use raft::{
     ChangeError, ChangeInvalid, Event, Instant, LogIndex, LogPosition, MemberRole, Membership, MembershipChange,
     NodeId, PeerProgress, Replication, Role, TransferError,
 };
+use storage::state::AuditSettings;
 
 /// A learner becomes a voter only if it lacks at most this many committed entries.
 const LAG_MAX: u64 = 1024;
@@ -295,11 +296,16 @@ struct Plan {
 
 impl<H: Host> Driver<H> {
     pub(super) fn on_change_request(&mut self, now: Instant, request: ChangeRequest) {
+        self.change_membership(now, request, AuditSettings::of(self.node.status().membership));
+    }
+
+    /// Proposes a membership with these edits and these settings.
+    pub(super) fn change_membership(&mut self, now: Instant, request: ChangeRequest, audit: Option<AuditSettings>) {
         let ChangeRequest { changes, dry_run, waiter } = request;
         // One timeout for the links to change, and one for the silence to show.
         let timeout = self.config.election_timeout;
         self.membership_changes.moved.retain(|(_, at)| now.since(*at) < timeout + timeout);
-        match self.plan(&changes, dry_run) {
+        match self.plan(&changes, audit, dry_run) {
             Err(refusal) => waiter(Err(refusal)),
             Ok(plan) if dry_run => waiter(Ok(plan.report)),
             Ok(Plan { change, proposed, report, moving }) => {
@@ -328,7 +334,12 @@ impl<H: Host> Driver<H> {
 
     /// Plans a change, and checks whether the group can go on with it. A dry run ignores how far a
     /// learner is behind, because that changes by itself.
-    fn plan(&self, edits: &[MemberEdit], dry_run: bool) -> Result<Plan, ChangeRefusal> {
+    fn plan(
+        &self,
+        edits: &[MemberEdit],
+        mut audit: Option<AuditSettings>,
+        dry_run: bool,
+    ) -> Result<Plan, ChangeRefusal> {
         let status = self.node.status();
         if status.role != Role::Leader {
             return Err(ChangeRefusal::NotLeader { leader: status.leader });
@@ -340,6 +351,9 @@ impl<H: Host> Driver<H> {
         }
         let mut directory = MemberDirectory::of(membership, &self.config.founding);
         directory.keep_members_of(membership);
+        if let Some(audit) = &mut audit {
+            audit.keys.retain(|member| membership.contains(NodeId(member.node)));
+        }
         let mut draft = Draft { membership, directory, roles: Vec::new(), added: Vec::new(), moving: Vec::new() };
         for edit in edits {
             draft.edit(edit).map_err(ChangeRefusal::Invalid)?;
@@ -347,12 +361,13 @@ impl<H: Host> Driver<H> {
                 self.refuse_repaired(*node)?;
                 if !dry_run {
                     self.refuse_laggard(*node)?;
+                    refuse_keyless(audit.as_ref(), *node)?;
                 }
             }
         }
         draft.check_updates(edits).map_err(ChangeRefusal::Invalid)?;
         let Draft { roles, directory, added, moving, .. } = draft;
-        let change = MembershipChange { roles, context: Some(directory.to_context()) };
+        let change = MembershipChange { roles, context: Some(AuditSettings::context(&directory.to_context(), audit)) };
         let before = self.quorum(membership);
         let proposed = match membership.changed(&change) {
             Ok(proposed) => proposed,
@@ -647,6 +662,12 @@ impl Draft<'_> {
         self.added.push(NodeId(id));
         Ok(())
     }
+}
+
+/// While auditing is on, a voter must be able to sign. The leader is about to ask for its key.
+fn refuse_keyless(audit: Option<&AuditSettings>, node: NodeId) -> Result<(), ChangeRefusal> {
+    let lacks_key = audit.is_some_and(|audit| audit.is_on() && audit.key_of(node).is_none());
+    if lacks_key { Err(ChangeRefusal::Busy(ChangeBusy::Unheard { node })) } else { Ok(()) }
 }
 
 /// There is no valid membership without a voter to show in the report.

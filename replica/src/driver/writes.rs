@@ -100,13 +100,21 @@ impl<H: Host> Driver<H> {
     /// Proposes a command of the leader's own, without a client, as a separate entry. Returns its
     /// position; `None` if the core refuses it.
     pub(super) fn propose_own(&mut self, now: Instant, command: &Command<'_>) -> Option<LogPosition> {
+        self.propose_apart(now, |driver| {
+            driver.batch.append(command);
+            // The next leader decides from the applied state, so nobody waits for this command.
+            driver.batch_waiters.push(Box::new(|_| {}));
+            driver.propose_batch(now);
+        })
+    }
+
+    /// Lets `propose` make an entry after the collected writes. Returns its position; `None` if the
+    /// core refuses it.
+    pub(super) fn propose_apart(&mut self, now: Instant, propose: impl FnOnce(&mut Driver<H>)) -> Option<LogPosition> {
         self.propose_batch(now);
         let newest = |driver: &Driver<H>| driver.proposed.back().map(|entry| entry.position);
         let before = newest(self);
-        self.batch.append(command);
-        // The next leader decides from the applied state, so nobody waits for this command.
-        self.batch_waiters.push(Box::new(|_| {}));
-        self.propose_batch(now);
+        propose(self);
         newest(self).filter(|position| Some(*position) != before)
     }
 

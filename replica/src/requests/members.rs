@@ -102,7 +102,9 @@ fn numbers(ids: &[NodeId]) -> Vec<u64> {
     ids.iter().map(|id| id.0).collect()
 }
 
-fn change_refused(refusal: &ChangeRefusal, members: &Members) -> Refused {
+/// The error for a client whose change was not made.
+#[must_use]
+pub fn change_refused(refusal: &ChangeRefusal, members: &Members) -> Refused {
     match refusal {
         ChangeRefusal::NotLeader { leader } => not_leader(*leader, &members.view().members),
         // These may succeed a moment later, so the client retries until its deadline.

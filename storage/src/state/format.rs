@@ -15,7 +15,7 @@
 //! | 2 | the first format |
 //! | 3 | the leader's clock in batches; the cluster's time, which is the greatest one applied |
 //! | 4 | transactions, leases, sessions, compaction; time by the leader's monotonic clock |
-//! | 5 | users and roles |
+//! | 5 | users and roles; auditing |
 //!
 //! [`Command::RaiseFormat`]: crate::command::Command::RaiseFormat
 
@@ -33,3 +33,6 @@ pub const FORMAT_WITH_TRANSACTIONS: u32 = 4;
 
 /// The first format with users and roles.
 pub const FORMAT_WITH_ACCESS: u32 = 5;
+
+/// The first format in which auditing can be on.
+pub const FORMAT_WITH_AUDIT: u32 = 5;

@@ -22,6 +22,7 @@
 
 use super::access::Access;
 use super::apply::{AccessControl, ClusterMeta, DecodedRun, InMemory, Run, RunBounds};
+use super::audit::Audit;
 use super::engine::{Batch, Cursor, Engine, EngineError, Snapshot, Table};
 use super::error::{CorruptRow, StateError};
 use super::format::{STATE_FORMAT, STATE_FORMAT_OLDEST};
@@ -57,6 +58,7 @@ pub struct StateMachine<E: Engine = RocksEngine> {
     progress: Progress,
     cluster_meta: ClusterMeta,
     in_memory: InMemory,
+    audit: Audit,
     /// The newest format that this node may use.
     format_max: u32,
     bounds: RunBounds,
@@ -91,6 +93,7 @@ impl<E: Engine> StateMachine<E> {
                     progress: Progress::EMPTY,
                     cluster_meta,
                     in_memory,
+                    audit: Audit::default(),
                     format_max: STATE_FORMAT,
                     bounds: RunBounds::default(),
                     rewritten_bytes: 0,
@@ -294,11 +297,22 @@ impl<E: Engine> StateMachine<E> {
         outcomes: &mut Vec<Applied>,
     ) -> Result<(Progress, Option<Membership>), StateError> {
         let StateMachine {
-            reader, progress, cluster_meta, in_memory, format_max, bounds, rewritten_bytes, work, ..
+            reader,
+            progress,
+            cluster_meta,
+            in_memory,
+            audit,
+            format_max,
+            bounds,
+            rewritten_bytes,
+            work,
+            ..
         } = self;
+        let ((entries, attestation), outcomes_before) = (Audit::begin_run(reader, entries)?, outcomes.len());
         let decoded = DecodedRun::decode(entries, *format_max)?;
         let mut run = Run::start(reader.engine(), *progress, *cluster_meta, in_memory, *bounds, &decoded)?;
         run.apply(&decoded, |position, results| outcomes.push(Applied { index: position.index, results }))?;
+        audit.extend(progress, &entries[..outcomes.len() - outcomes_before], attestation, run.batch());
         // Before the write: whoever reads what it writes must be checked by the permissions of
         // then.
         reader.publish_access(run.access());
@@ -347,8 +361,10 @@ impl<E: Engine> StateMachine<E> {
         let access = AccessControl::new(Access::load(&engine)?);
         let current = access.current.clone();
         let in_memory = InMemory { leases: Leases::load(&engine)?, sessions: Sessions::load(&engine)?, access };
+        let reader = StateReader::new(engine, progress.revision, cluster_meta, current);
         Ok(Loaded::State(Box::new(StateMachine {
-            reader: StateReader::new(engine, progress.revision, cluster_meta, current),
+            audit: Audit::load(&reader, &membership)?,
+            reader,
             cluster,
             membership,
             progress,

@@ -12,6 +12,7 @@
 //! | `layout`, `meta` | the encoding of keys and values |
 //! | `machine`, `apply` | applying committed entries |
 //! | `access` | users, roles, and what they may do |
+//! | `audit` | the log as a Merkle tree, with keys, elections and checkpoints |
 //! | `lease`, `session`, `answer` | leases, sessions, and the answers that sessions keep |
 //! | `reader`, `walk`, `scan` | reads at any revision, while entries are applied |
 //! | `counts` | counting a range without reading all of it |
@@ -43,6 +44,7 @@
 mod access;
 mod answer;
 mod apply;
+mod audit;
 mod changes;
 mod counts;
 mod durable;
@@ -72,12 +74,16 @@ mod work;
 
 pub use access::{Access, Denied, OWN_KEYS, ROOT, Right};
 pub use apply::RunBounds;
+pub use audit::{AuditLog, AuditRecord, AuditSettings, PendingReceipt};
 pub use changes::{Change, ChangePosition, Changes, Interest, PartBounds};
 pub(crate) use durable::{read_sealed, seal, sync_directory, write_durably};
 pub use engine::{Batch, Cursor, Engine, EngineError, Snapshot, Table};
 pub use error::{CorruptRow, ReadError, StateError};
 pub use evaluate::EvaluationError;
-pub use format::{FORMAT_WITH_ACCESS, FORMAT_WITH_TIME, FORMAT_WITH_TRANSACTIONS, STATE_FORMAT, STATE_FORMAT_OLDEST};
+pub use format::{
+    FORMAT_WITH_ACCESS, FORMAT_WITH_AUDIT, FORMAT_WITH_TIME, FORMAT_WITH_TRANSACTIONS, STATE_FORMAT,
+    STATE_FORMAT_OLDEST,
+};
 pub use layered::{Base, Layered, LayeredBatch, LayeredCursor, LayeredSnapshot, Row};
 pub use layout::{KeyValue, LayoutError};
 pub use lease::LeaseStatus;

@@ -3,6 +3,7 @@
 //! A new start is a change that no log has. So it takes a position of its own, the log starts
 //! after it, and other nodes can get it only as a copy of the state.
 
+use super::audit::Audit;
 use super::engine::{Batch, Cursor, Engine, Snapshot, Table};
 use super::error::StateError;
 use super::machine::StateMachine;
@@ -102,6 +103,9 @@ impl<E: Engine> StateMachine<E> {
         batch.put(Table::Meta, meta::PROGRESS, &progress.encode());
         batch.put(Table::Meta, meta::CLUSTER, start.cluster.as_bytes());
         batch.put(Table::Meta, meta::MEMBERSHIP, &start.membership.encode());
+        if start.cluster != self.cluster() {
+            Audit::forget(&mut batch);
+        }
         if start.compact {
             batch.put(Table::Meta, meta::COMPACTED, &revision.to_be_bytes());
         }

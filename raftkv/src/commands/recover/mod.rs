@@ -24,7 +24,7 @@ use raftkv::recovery::reconcile;
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
 use std::time::SystemTime;
-use storage::state::{Bootstrap, RocksOptions, StateMachine, StateStore};
+use storage::state::{AuditSettings, Bootstrap, RocksOptions, StateMachine, StateStore};
 use storage::wal::disk::RealDisk;
 use storage::wal::{LogConfig, LogStore, Preparation, SegmentedLog, holds_log};
 use survivors::{Survey, Survivor};
@@ -196,7 +196,10 @@ impl Storage {
         report: &str,
     ) -> anyhow::Result<()> {
         let Storage { log, store, machine, restored } = self;
-        let membership = Membership::new([NodeId(directory.members[0].id)]).with_context(directory.to_context());
+        // Auditing stays on, so that auditors see the recovery.
+        let audit = AuditSettings::of(restored.memberships.last().map_or(&restored.membership, |(_, newest)| newest));
+        let context = AuditSettings::context(&directory.to_context(), audit);
+        let membership = Membership::new([NodeId(directory.members[0].id)]).with_context(context);
         let last = LogPosition { term: restored.hard_state.term, index: restored.log_last };
         let start = options.after(last, machine.cluster(), membership);
         store.rewrite(machine, |mut copy| {

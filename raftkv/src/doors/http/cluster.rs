@@ -14,6 +14,7 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use storage::command::{BatchDecoder, Command};
+use storage::state::AuditRecord;
 use storage::wal::{LogError, LogReader};
 use transport::proto::client as wire;
 use transport::{Request, Response};
@@ -157,7 +158,9 @@ fn row(entry: &Entry) -> EntryRow {
         EntryKind::Noop => "noop",
         EntryKind::Membership => "membership",
     };
-    if entry.kind == EntryKind::Command {
+    if matches!(AuditRecord::of(entry), Ok(Some(_))) {
+        commands.insert("audit", 1);
+    } else if entry.kind == EntryKind::Command {
         for item in BatchDecoder::new(&entry.payload) {
             *commands.entry(item.map_or("unknown", |item| name(&item.command))).or_default() += 1;
         }

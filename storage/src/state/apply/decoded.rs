@@ -4,6 +4,7 @@
 //! changed anything. So all entries are decoded first. This also collects the keys that the
 //! commands name, so that they can be loaded together.
 
+use super::super::audit::AuditRecord;
 use super::super::error::StateError;
 use crate::command::{BatchDecoder, BatchItem, Command, DecodeError, InvalidCommand};
 use raft::{Entry, EntryKind, LogPosition, Membership, MembershipError};
@@ -33,8 +34,10 @@ impl<'a> DecodedRun<'a> {
         for entry in entries {
             run.payload_bytes += entry.payload.len();
             let (mut membership, mut time_ms) = (None, None);
+            let unknown = |feature| StateError::UnknownFeature { index: entry.index, feature };
             match entry.kind {
                 EntryKind::Noop => {}
+                EntryKind::Command if AuditRecord::of(entry).map_err(unknown)?.is_some() => {}
                 EntryKind::Membership => membership = Some((&entry.payload[..], decode_membership(entry)?)),
                 EntryKind::Command => {
                     let decoder = BatchDecoder::new(&entry.payload);
@@ -46,9 +49,7 @@ impl<'a> DecodedRun<'a> {
                             }
                             Ok(command) => Ok(command),
                             Err(DecodeError::Invalid(invalid)) => Err(invalid),
-                            Err(DecodeError::Unknown(feature)) => {
-                                return Err(StateError::UnknownFeature { index: entry.index, feature });
-                            }
+                            Err(DecodeError::Unknown(feature)) => return Err(unknown(feature)),
                         });
                     }
                 }

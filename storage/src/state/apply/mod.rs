@@ -260,6 +260,11 @@ impl<'a, E: Engine> Run<'a, E> {
         Ok(())
     }
 
+    /// The batch, for rows that follow from the applied entries.
+    pub(crate) fn batch(&mut self) -> &mut E::Batch<'a> {
+        &mut self.writer.batch
+    }
+
     /// The keys that the run has created and deleted.
     pub(crate) fn take_key_events(&mut self) -> Vec<KeyEvent> {
         std::mem::take(&mut self.writer.key_events)

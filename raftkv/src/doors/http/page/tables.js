@@ -10,8 +10,8 @@ const CERTIFICATE_DAYS = 30;
 const GIB = 2 ** 30;
 /** The rows of the log. */
 const ROWS = 12;
-/** What leases write every few seconds. */
-const HOUSEKEEPING = ["expire", "keep lease alive"];
+/** What leases and checkpoints write every few seconds. */
+const HOUSEKEEPING = ["expire", "keep lease alive", "audit"];
 
 /**
  * An entry of `/raft/log`.

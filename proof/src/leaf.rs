@@ -1,0 +1,94 @@
+//! The leaves of the tree: one for each log entry.
+//!
+//! ```text
+//! leaf   salt (32), index u64, term u64, kind u8, and by kind:
+//!        1 command, 2 no-op, 3 membership: SHA-256 of the payload
+//!        4 attestation: revision u64, SHA-256 of the value, key
+//! ```
+//!
+//! The salt is the HMAC-SHA-256 of the index under a secret of the cluster. So the hashes in a
+//! proof cannot be used to guess other entries, and one salt says nothing about the next.
+
+use crate::tree::{Hash, sha256};
+use aws_lc_rs::hmac;
+use bytes::Bytes;
+
+/// Salt, index and term.
+const HEADER_BYTES: usize = 48;
+const KIND_ATTESTATION: u8 = 4;
+
+/// The kind of a log entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EntryKind {
+    /// Commands, or a record for the audit.
+    Command = 1,
+    /// The first entry of a term.
+    Noop = 2,
+    /// A membership.
+    Membership = 3,
+}
+
+/// The statement that a key was given a value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Attestation {
+    /// The key.
+    pub key: Bytes,
+    /// The revision of the write.
+    pub revision: u64,
+    /// The SHA-256 of the value.
+    pub value_hash: Hash,
+}
+
+impl Attestation {
+    /// The statement about this write.
+    #[must_use]
+    pub fn new(key: Bytes, revision: u64, value: &[u8]) -> Attestation {
+        Attestation { key, revision, value_hash: sha256(&[value]) }
+    }
+
+    /// Whether this is the value that was written.
+    #[must_use]
+    pub fn has_value(&self, value: &[u8]) -> bool {
+        self.value_hash == sha256(&[value])
+    }
+
+    /// The statement in a leaf, if it has one.
+    #[must_use]
+    pub fn in_leaf(leaf: &[u8]) -> Option<Attestation> {
+        let body = leaf.get(HEADER_BYTES..)?.strip_prefix(&[KIND_ATTESTATION])?;
+        let (revision, rest) = body.split_first_chunk()?;
+        let (value_hash, key) = rest.split_first_chunk()?;
+        let (key, revision) = (Bytes::copy_from_slice(key), u64::from_be_bytes(*revision));
+        Some(Attestation { key, revision, value_hash: *value_hash })
+    }
+}
+
+/// Makes the leaves of one cluster.
+#[derive(Debug)]
+pub struct LeafWriter(hmac::Key);
+
+impl LeafWriter {
+    /// Salts leaves with this secret.
+    #[must_use]
+    pub fn new(secret: &[u8]) -> LeafWriter {
+        LeafWriter(hmac::Key::new(hmac::HMAC_SHA256, secret))
+    }
+
+    /// The leaf of an entry.
+    #[must_use]
+    pub fn entry(&self, index: u64, term: u64, kind: EntryKind, payload: &[u8]) -> Vec<u8> {
+        self.leaf(index, term, &[&[kind as u8], &sha256(&[payload])])
+    }
+
+    /// The leaf of an entry that asked for this statement.
+    #[must_use]
+    pub fn attestation(&self, index: u64, term: u64, attestation: &Attestation) -> Vec<u8> {
+        let Attestation { key, revision, value_hash } = attestation;
+        self.leaf(index, term, &[&[KIND_ATTESTATION], &revision.to_be_bytes(), value_hash, key])
+    }
+
+    fn leaf(&self, index: u64, term: u64, body: &[&[u8]]) -> Vec<u8> {
+        let (index, term) = (index.to_be_bytes(), term.to_be_bytes());
+        [hmac::sign(&self.0, &index).as_ref(), &index, &term, &body.concat()].concat()
+    }
+}

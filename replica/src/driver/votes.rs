@@ -1,0 +1,94 @@
+//! Signed votes, and the certificate of an election (`docs/decisions/0017-audit.md`).
+//!
+//! A signature travels only with a message that the core sends, and the core sends none before the
+//! vote is durable. So a correct node never signs for two candidates in one term.
+//!
+//! Signatures decide nothing. A vote without one counts, so a lost key cannot stop a cluster; the
+//! auditor then reports a certificate without a majority.
+
+use super::{Driver, Host};
+use bytes::Bytes;
+use proof::{Certificate, SignedVote, Vote};
+use prost::Message as _;
+use raft::{Body, Changed, LogPosition, Message, NodeId, Role, Term};
+use std::collections::BTreeMap;
+use storage::state::AuditSettings;
+
+#[derive(Debug, Default)]
+pub(super) struct Votes {
+    /// The ends of the candidates' logs, from their requests: for the vote that this node has
+    /// given, and for the newest request.
+    requests: Vec<(Term, NodeId, LogPosition)>,
+    /// While this node is a candidate: the signed votes for it, by voter.
+    certificate: BTreeMap<NodeId, Bytes>,
+}
+
+impl<H: Host> Driver<H> {
+    /// Takes a peer's signed vote, before the message that carries it.
+    pub fn hear_vote(&mut self, from: NodeId, signed: &SignedVote) {
+        let (status, Vote { term, candidate, voter, .. }) = (self.node.status(), signed.vote());
+        let is_for_this_election = (*term, *candidate, *voter) == (status.term.0, status.id.0, from.0);
+        if status.role == Role::Candidate && is_for_this_election && status.membership.is_voter(from) {
+            self.certify(from, signed);
+        }
+    }
+
+    /// Called before the core sees a message. It may grant a vote at once, or after a write.
+    pub(super) fn note_vote_request(&mut self, from: NodeId, message: &Message) {
+        let Body::Vote { last, .. } = message.body else { return };
+        let status = self.node.status();
+        let mut requests = std::mem::take(&mut self.votes.requests).into_iter();
+        let granted = requests.find(|(term, candidate, _)| *term == status.term && Some(*candidate) == status.vote);
+        self.votes.requests = granted.into_iter().chain([(message.term, from, last)]).collect();
+    }
+
+    /// A new candidate signs its own vote.
+    pub(super) fn begin_certificate(&mut self, changed: Changed) {
+        self.votes.certificate.clear();
+        if changed.role != Role::Candidate {
+            return;
+        }
+        let status = self.node.status();
+        let term = self.node.log().term(status.log_last).expect("the core knows the term of its last entry");
+        let (own, last) = (status.id, LogPosition { term, index: status.log_last });
+        if let Some(signed) = self.sign(changed.term, own, last) {
+            self.certify(own, &signed);
+        }
+    }
+
+    /// The signed vote that goes with a message. A candidate sends its own, so that others can show
+    /// it if that node also votes for somebody else.
+    pub(super) fn signed_vote_for(&mut self, to: NodeId, message: &Message) -> Option<Bytes> {
+        if matches!(message.body, Body::Vote { .. }) {
+            return self.votes.certificate.get(&self.node.status().id).cloned();
+        }
+        if !matches!(message.body, Body::VoteReply { granted: true }) {
+            return None;
+        }
+        let (_, _, last) = self.votes.requests.iter().find(|(term, from, _)| (*term, *from) == (message.term, to))?;
+        self.sign(message.term, to, *last).map(|signed| signed.encode())
+    }
+
+    fn sign(&mut self, term: Term, candidate: NodeId, last: LogPosition) -> Option<SignedVote> {
+        let status = self.node.status();
+        let numbers = |ids: &[NodeId]| ids.iter().map(|id| id.0).collect();
+        self.host.sign_vote(Vote {
+            cluster: String::new(),
+            voters: numbers(status.membership.voters()),
+            voters_outgoing: numbers(status.membership.voters_outgoing()),
+            term: term.0,
+            candidate: candidate.0,
+            last_term: last.term.0,
+            last_index: last.index.0,
+            voter: status.id.0,
+        })
+    }
+
+    fn certify(&mut self, voter: NodeId, signed: &SignedVote) {
+        self.votes.certificate.insert(voter, signed.encode());
+        if AuditSettings::of(self.node.status().membership).is_some_and(|settings| settings.is_on()) {
+            let certificate = Certificate { votes: self.votes.certificate.values().cloned().collect() };
+            self.node.set_certificate(certificate.encode_to_vec().into());
+        }
+    }
+}
