@@ -68,6 +68,15 @@ fn a_receipt_proves_its_write_and_no_other() {
     assert_eq!(signers, [1, 3].map(|node| Signer { node, time: Some(1_800_000_000) }));
 }
 
+/// A cluster of version 0.1.1 wrote these. They must verify for good.
+#[test]
+fn released_files_verify() {
+    let trust: Trust = include_str!("released/cluster.keys").parse().unwrap();
+    let attestation = verify(include_str!("released/color.receipt"), &trust);
+    assert_eq!(attestation, Ok(Attestation::new("color".into(), 3, b"green")));
+    assert_eq!(include_str!("released/double-vote.txt").parse::<DoubleVote>().unwrap().verify(&trust), Ok(()));
+}
+
 #[test]
 fn no_changed_bit_of_a_receipt_goes_unnoticed() {
     let (text, trust) = (receipt(&[1]).to_string(), trust(&[1]));

@@ -24,11 +24,9 @@ pub(crate) fn read<T: FromStr<Err = ProofError>>(path: &Path) -> Result<T, Failu
     }
     let unmarked = if str::from_utf8(&bytes).is_ok() { UTF_8 } else { WINDOWS_1252 };
     let (encoding, mark_bytes) = encoding_of(&bytes, None).unwrap_or((unmarked, 0));
-    encoding
-        .decode_without_bom_handling(&bytes[mark_bytes..])
-        .0
-        .parse()
-        .map_err(|cause| invalid(path.display(), &cause))
+    // Mail and web pages turn spaces into no-break spaces.
+    let text = encoding.decode_without_bom_handling(&bytes[mark_bytes..]).0.replace('\u{a0}', " ");
+    text.parse().map_err(|cause| invalid(path.display(), &cause))
 }
 
 /// Completes a file.

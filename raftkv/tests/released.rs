@@ -49,9 +49,9 @@ fn unpack(archive: &Path, into: &Path) {
 }
 
 /// Unpacks the node of an archive, with new certificates and free ports.
-fn provision(format: u32) -> Cluster {
+fn provision(name: &str) -> Cluster {
     let unpacked = tempfile::Builder::new().prefix("raftkv-test-").tempdir().unwrap();
-    unpack(&released(format!("format-{format}.tar.zst")), unpacked.path());
+    unpack(&released(format!("{name}.tar.zst")), unpacked.path());
     let text = fs::read_to_string(unpacked.path().join(FILE_NAME)).unwrap();
     let settings: toml::Table = text.parse().unwrap();
     let mut cluster = Cluster::provision_with(1, &["--cluster", settings["cluster"]["id"].as_str().unwrap()]);
@@ -71,12 +71,12 @@ fn provision(format: u32) -> Cluster {
 
 /// Runs the node first with its old configuration, which limits the format, and then without the
 /// limit, as after an upgrade.
-async fn opens_whole(format: u32) {
-    let mut cluster = provision(format);
+async fn opens_whole(name: &str, format: u32) -> Cluster {
+    let mut cluster = provision(name);
     cluster.start_all().await;
     let exported = cluster.cli(&["export"]);
     assert!(exported.status.success(), "{}\n{}", stderr(&exported), cluster.logs());
-    let kept = fs::read(released(format!("format-{format}.ndjson"))).unwrap();
+    let kept = fs::read(released(format!("{name}.ndjson"))).unwrap();
     assert!(exported.stdout == kept, "the export differs:\n{}", String::from_utf8_lossy(&exported.stdout));
     assert_eq!(cluster.nodes[0].status().await.unwrap().format, format);
     cluster.client().put(("a new key", "a new value")).await.unwrap();
@@ -95,25 +95,37 @@ async fn opens_whole(format: u32) {
     let kept: Vec<&[u8]> =
         kept.split_inclusive(|byte| *byte == b'\n').filter(|line| line.starts_with(b"{\"key\":\"k/")).collect();
     assert!(exported.stdout == kept.concat(), "the raise of the format changed something");
+    cluster
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_of_format_2_opens_whole() {
-    opens_whole(2).await;
+    opens_whole("format-2", 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_of_format_3_opens_whole() {
-    opens_whole(3).await;
+    opens_whole("format-3", 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_of_format_4_opens_whole() {
-    opens_whole(4).await;
+    opens_whole("format-4", 4).await;
 }
 
 /// Its state also has users, and access control is on.
 #[tokio::test(flavor = "multi_thread")]
 async fn data_of_format_5_opens_whole() {
-    opens_whole(5).await;
+    opens_whole("format-5", 5).await;
+}
+
+/// Its directory also has the cluster's keys, and a receipt from back then.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_audited_log_of_format_5_goes_on() {
+    let cluster = opens_whole("format-5-audit", 5).await;
+    for line in ["put color green --receipt new", "audit --trust keys --receipt receipt --receipt new"] {
+        let mut cli = cluster.cli_at(&cluster.endpoints());
+        let output = cli.current_dir(cluster.nodes[0].data()).args(line.split(' ')).args(["--timeout", "30s"]).output();
+        assert!(output.as_ref().unwrap().status.success(), "{line}: {}", stderr(&output.unwrap()));
+    }
 }

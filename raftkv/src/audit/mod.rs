@@ -115,10 +115,13 @@ async fn propose(admin: &Admin, record: AuditRecord<'_>) -> Result<LogIndex, Ref
 
 /// Changes the settings in the membership, and waits until that is applied.
 async fn change_settings(admin: &Admin, edit: impl FnOnce(&mut AuditSettings) + Send + 'static) -> Result<(), Refused> {
-    let (answer, changed) = oneshot::channel();
+    let ((answer, changed), (refuse, refused)) = (oneshot::channel(), oneshot::channel());
     // The caller may have gone.
     let waiter = Box::new(move |outcome| drop(answer.send(outcome)));
-    admin.host().inbox.run(move |driver, now| driver.change_audit(now, edit, waiter));
+    admin.host().inbox.run(move |driver, now| drop(refuse.send(driver.change_audit(now, edit, waiter))));
+    if let Ok(Err(pending)) = refused.await {
+        return Err(error(ErrorCode::Unavailable, pending.to_string()));
+    }
     let report = changed.await.unwrap_or(Err(ChangeRefusal::Stopping));
     let report = report.map_err(|refusal| change_refused(&refusal, &admin.host().members))?;
     reach(admin.host(), report.index.unwrap_or_default()).await

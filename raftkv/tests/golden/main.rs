@@ -25,6 +25,7 @@
 mod common;
 
 mod access;
+mod audit;
 mod cluster;
 mod contexts;
 mod coordination;

@@ -6,14 +6,14 @@ use crate::transcript::Transcript;
 use raftkv::ports::free_runs_of_three;
 use std::process::Output;
 
-fn run(cluster: &Cluster, line: &str) -> Output {
+pub(crate) fn run(cluster: &Cluster, line: &str) -> Output {
     let (mut command, folder) = (cluster.cli_at(&cluster.endpoints()), cluster.folder.path());
     command.current_dir(folder).env("RAFTKV_CONTEXTS", folder.join("contexts.toml")).env("RAFTKV_TIMEOUT", "30s");
     command.args(line.split(' ')).output().expect("the command line starts")
 }
 
 /// Records a command without its dates, and without the lines that tell what it waits for.
-fn record(cluster: &Cluster, transcript: &mut Transcript, line: &str) {
+pub(crate) fn record(cluster: &Cluster, transcript: &mut Transcript, line: &str) {
     let mut output = run(cluster, line);
     let said = String::from_utf8_lossy(&output.stderr);
     let said: String = said.split_inclusive('\n').filter(|line| !line.starts_with("waiting: ")).collect();

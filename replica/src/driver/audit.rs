@@ -1,26 +1,27 @@
 //! What a leader proposes for the audit: its settings, and its records.
 
-use super::{ChangeRefusal, ChangeRequest, ChangeWaiter, Driver, Host};
+use super::{ChangeRequest, ChangeWaiter, Driver, FormatPending, Host};
 use bytes::Bytes;
-use raft::{Event, Instant, LogPosition, Role};
+use raft::{Event, Instant, LogPosition};
 use storage::state::{AuditSettings, FORMAT_WITH_AUDIT};
 
 impl<H: Host> Driver<H> {
     /// Proposes a membership with other settings. `edit` gets those in effect, so that it undoes no
-    /// other change. The waiter is called once, as for any change of the membership.
-    pub fn change_audit(&mut self, now: Instant, edit: impl FnOnce(&mut AuditSettings), waiter: ChangeWaiter) {
-        let status = self.node.status();
-        if let Err(pending) = self.check_format(FORMAT_WITH_AUDIT) {
-            return waiter(Err(match status.role {
-                Role::Leader => ChangeRefusal::Invalid(pending.to_string()),
-                Role::Follower | Role::PreCandidate | Role::Candidate => {
-                    ChangeRefusal::NotLeader { leader: status.leader }
-                }
-            }));
-        }
-        let mut settings = AuditSettings::of(status.membership).unwrap_or_default();
+    /// other change.
+    ///
+    /// # Errors
+    /// While the format in effect is too old. Otherwise the waiter is called, as for any change.
+    pub fn change_audit(
+        &mut self,
+        now: Instant,
+        edit: impl FnOnce(&mut AuditSettings),
+        waiter: ChangeWaiter,
+    ) -> Result<(), FormatPending> {
+        self.check_format(FORMAT_WITH_AUDIT)?;
+        let mut settings = AuditSettings::of(self.node.status().membership).unwrap_or_default();
         edit(&mut settings);
         self.change_membership(now, ChangeRequest { changes: Vec::new(), dry_run: false, waiter }, Some(settings));
+        Ok(())
     }
 
     /// Proposes an encoded [`AuditRecord`](storage::state::AuditRecord) as an entry of its own.
