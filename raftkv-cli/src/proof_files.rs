@@ -37,12 +37,21 @@ pub(crate) fn write(mut file: AtomicFile, path: &Path, content: &impl Display) -
 
 /// Begins a file, so that a wrong path shows before the work.
 pub(crate) fn create(path: &Path) -> Result<AtomicFile, Failure> {
+    if path == Path::new("-") {
+        return Err(Failure::usage("this cannot be written to standard output").with_next("the name of a file"));
+    }
     AtomicFile::create(path).map_err(|cause| Failure::named_file(path, &cause))
+}
+
+/// Whether a change of the voters explains it. After voters have left, a true majority is too few
+/// for the older keys.
+pub(crate) fn may_need_newer_keys(cause: &ProofError) -> bool {
+    matches!(cause, ProofError::UnknownMembership { .. } | ProofError::TooFewSignatures { .. })
 }
 
 /// The failure for something that does not verify.
 pub(crate) fn invalid(what: impl Display, cause: &ProofError) -> Failure {
-    let next = if matches!(cause, ProofError::UnknownMembership { .. }) {
+    let next = if may_need_newer_keys(cause) {
         "raftkv-cli receipt keys --trust KEYS > NEW-KEYS, if the members have changed; otherwise do not rely on it"
     } else if matches!(cause, ProofError::OtherCluster { .. }) {
         "--trust with the keys of that cluster"

@@ -51,7 +51,7 @@ pub(crate) enum ReceiptCommand {
     /// Exits with 9 if it does not hold.
     #[command(after_help = "Examples:
   raftkv-cli receipt verify color.receipt --trust cluster.keys
-  raftkv-cli receipt verify photo.receipt --trust cluster.keys --value @photo.jpg")]
+  raftkv-cli receipt verify logo.receipt --trust cluster.keys --value @logo.png")]
     Verify {
         /// A file from `put --receipt` or `receipt save`
         file: PathBuf,
@@ -107,7 +107,7 @@ impl<'a> ReceiptFile<'a> {
         expected: Option<&Attestation>,
     ) -> Result<Attestation, Failure> {
         let receipt = client.receipt(bytes_of(key.to_owned()), revision).await;
-        let receipt = receipt.map_err(|error| Failure::of_read(&error, "--rev"))?.ok_or_else(|| match revision {
+        let receipt = receipt.map_err(|error| failure_of_receipt(&error))?.ok_or_else(|| match revision {
             Some(revision) => Failure::key_not_found_at(key, revision, ""),
             None => Failure::key_not_found(key, ""),
         })?;
@@ -122,18 +122,29 @@ impl<'a> ReceiptFile<'a> {
 
     /// The same after a put. No exit code may say that the put was not applied.
     pub(super) async fn finish_put(self, client: &Client, key: &OsStr, written: &Attestation) -> Result<(), Failure> {
-        let (path, revision) = (self.path, written.revision);
+        // The key may bring a `--`, so the path must not need one.
+        let has_dash = self.path.as_os_str().as_encoded_bytes().starts_with(b"-");
+        let (path, revision) = (Path::new(if has_dash { "." } else { "" }).join(self.path), written.revision);
         self.finish(client, key, Some(revision), Some(written)).await.map(drop).map_err(|failure| Failure {
             code: if failure.code == Code::Corruption { failure.code } else { Code::Other },
             cause: format!("the key is written at revision {revision}, but there is no receipt: {}", failure.cause),
             next: Some(format!(
-                "raftkv-cli receipt save {} {} --rev {revision}",
+                "raftkv-cli receipt save --rev {revision} {} {}",
                 quoted(key),
                 quoted(path.as_os_str())
             )),
             ..failure
         })
     }
+}
+
+fn failure_of_receipt(error: &client::Error) -> Failure {
+    let failure = Failure::of_read(error, "--rev");
+    if matches!(error, client::Error::CompactedRevision { .. }) {
+        // Another revision would prove another write.
+        return failure.with_next("a receipt that was saved earlier; without --rev, one for the value there is now");
+    }
+    failure
 }
 
 async fn keys(earlier: Option<&Path>, globals: &Globals) -> Result<(), Failure> {

@@ -52,7 +52,7 @@ async fn receipts_outlive_compaction_leaders_and_members_while_an_auditor_follow
     cluster.until("grep -A 9 'keys of voters 3, 4, 5 ' audit.log | grep '^checkpoint'").await;
     assert!(auditor.0.try_wait().unwrap().is_none(), "{}", cluster.sh("cat audit.log"));
     cluster.sh("raftkv-cli audit --trust keys --receipt green --receipt blue --receipt white");
-    cluster.says(&format!("raftkv-cli receipt save color again --rev {revision}"), 1, "compacted");
+    cluster.says(&format!("raftkv-cli receipt save color again --rev {revision}"), 1, "saved earlier");
     cluster.sh("raftkv-cli receipt save stays stays --rev $(($(raftkv-cli put stays no) - 1))");
 
     cluster.nodes.iter_mut().for_each(|node| node.kill());
@@ -63,6 +63,16 @@ async fn receipts_outlive_compaction_leaders_and_members_while_an_auditor_follow
     cluster
         .sh("raftkv-cli receipt verify white --trust newer; raftkv-cli receipt verify stays --trust newer --value so");
     cluster.says("raftkv-cli receipt verify white --trust keys", 9, "the keys are older");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_receipt_of_fewer_voters_asks_for_newer_keys() {
+    let mut cluster = Cluster::audited(2).await;
+    let leader = cluster.agreed_leader().await;
+    let follower = &cluster.nodes[1 - leader].name;
+    cluster.sh(&format!("raftkv-cli member remove {follower}; raftkv-cli put color green --receipt green"));
+    cluster.says("raftkv-cli receipt verify green --trust keys", 9, "if the members have changed");
+    cluster.sh("raftkv-cli receipt keys --trust keys > newer; raftkv-cli receipt verify green --trust newer");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -182,6 +192,13 @@ async fn an_auditor_needs_no_role_and_a_receipt_needs_to_read() {
     );
     cluster.says(&as_eve("raftkv-cli put box/letter text --receipt receipt"), 1, "is written at revision");
     cluster.sh("[ ! -e receipt ]; raftkv-cli receipt save box/letter receipt");
+    cluster.sh("raftkv-cli role grant drop write --prefix=-");
+    let hint = cluster.sh(&as_eve("raftkv-cli put --receipt=-file -- -key text 2>&1 | sed -n 's/^ *try: //p' || true"));
+    cluster.sh(&format!("{hint}; raftkv-cli receipt verify ./-file --trust keys --value text"));
+    for path in ["-", "new/"] {
+        cluster.says(&format!("raftkv-cli put unwritten value --receipt {path}"), 2, "try: ");
+        cluster.says("raftkv-cli get unwritten", 3, "not found");
+    }
 
     let shown = cluster.sh("raftkv-cli receipt verify receipt --trust keys");
     for encoding in ["UTF-16", "UTF-16BE", "WINDOWS-1252"] {

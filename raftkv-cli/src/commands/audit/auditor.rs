@@ -9,12 +9,12 @@ use crate::arguments::Globals;
 use crate::connect;
 use crate::failure::{Code, Failure};
 use crate::output::{print_result, tell};
-use crate::proof_files::{self, invalid};
+use crate::proof_files::{self, invalid, may_need_newer_keys};
 use client::Client;
 use client::admin::messages::{AuditBytes, AuditQuery, AuditReport, TreeSizes, audit_request::Kind};
 use client::notation::hexadecimal;
 use client::proof::tree::is_consistent;
-use client::proof::{Checkpoint, DoubleVote, Election, ProofError, Receipt, SignedVote, Tally, Trust, VoteCollector};
+use client::proof::{Checkpoint, DoubleVote, Election, Receipt, SignedVote, Tally, Trust, VoteCollector};
 use serde_json::json;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -203,9 +203,9 @@ impl<'a> Auditor<'a> {
 
     async fn check_log(&mut self, reports: &[Report], trust: &Trust) -> Result<(), Failure> {
         // The nodes may not have the key set that has signed a given file yet.
-        let wrong = |source: &str, cause| match cause {
-            ProofError::UnknownMembership { .. } => unless_behind(reports, invalid(source, &cause)),
-            _ => invalid(source, &cause),
+        let wrong = |source: &str, cause| {
+            let failure = invalid(source, &cause);
+            if may_need_newer_keys(&cause) { unless_behind(reports, failure) } else { failure }
         };
         for (source, checkpoint) in &self.known {
             checkpoint.verify(trust).map_err(|cause| wrong(source, cause))?;
