@@ -91,13 +91,13 @@ fn every_command_has_a_transcript() {
     let folder = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo runs the test"))
         .join("tests/golden/snapshots");
     let entries = fs::read_dir(folder).expect("there are snapshots").map(|entry| entry.expect("it can be read").path());
-    let transcripts: String = entries
+    let transcripts: Vec<String> = entries
         .filter(|path| path.extension().is_some_and(|ending| ending == "snap"))
         .map(|path| fs::read_to_string(path).expect("a snapshot is text"))
         .collect();
     // A successful run shows no exit code.
     let succeeds = |run: &&str| !run.lines().any(|line| line.starts_with("exit "));
-    let runs = transcripts.split("\n$ ").filter(succeeds);
+    let runs = transcripts.iter().flat_map(|text| text.split("\n$ ").skip(1)).filter(succeeds);
     let lines: Vec<&str> = runs.filter_map(|run| run.lines().next()).collect();
     let missing: Vec<String> = pages()
         .into_iter()
