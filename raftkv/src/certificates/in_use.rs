@@ -103,7 +103,8 @@ impl InUse {
     /// Whether clients refuse this node on one of its ports.
     pub(crate) fn has_expired(&self) -> bool {
         let now = unix_seconds(SystemTime::now());
-        self.node.iter().chain(&self.api).any(|certificate| unix_seconds(certificate.validity().until) < now)
+        let mut all = self.node.iter().chain(&self.api).chain(&self.authority);
+        all.any(|certificate| unix_seconds(certificate.validity().until) < now)
     }
 
     /// Whether half the life of a certificate is over, and a new one would last longer.

@@ -1,12 +1,14 @@
 //! Renewal, expiry, and the rotation of the CA.
 
-use crate::common::{Cluster, TestNode, eventually};
+use crate::common::{Cluster, RAFTKV, TestNode, eventually};
 use crate::load::Load;
+use crate::shell::node_options;
 use client::admin::messages::{Empty, Order, OrderReply, PublicKeys, SignedOrder, order, request::Kind};
 use client::notation::unix_seconds;
 use prost::Message;
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, SystemTime};
 use transport::{Algorithm, Authority, Certificate, Validity};
 
@@ -29,6 +31,11 @@ fn end_at(cluster: &Cluster, file: &str, until: SystemTime) {
     let (old, validity) = (certificate(&path), Validity { from: until - 730 * DAY, until });
     let new = authority(cluster, "ca/ca").certify(&old.holder().unwrap(), old.key(), validity).unwrap();
     client::atomic_file::replace(&path, &new).unwrap();
+}
+
+/// The words that run a command with a wrong clock.
+fn at(offset: &str) -> String {
+    format!("env LD_PRELOAD=$(faketime now printenv LD_PRELOAD) FAKETIME={offset} DONT_FAKE_MONOTONIC=1")
 }
 
 fn https(node: &TestNode) -> String {
@@ -143,6 +150,26 @@ async fn expiry_is_announced_and_one_command_mends_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_stopped_cluster_whose_ca_has_expired_gets_a_new_one() {
+    let mut cluster = Cluster { nodes: Vec::new(), folder: tempfile::tempdir().unwrap() };
+    let init = Command::new("bash")
+        .args(["-c", &format!("{} {RAFTKV} init --dir out {}", at("-11y"), node_options(1))])
+        .current_dir(cluster.folder.path())
+        .output();
+    assert!(init.unwrap().status.success());
+    cluster.says("raftkv start --dir out/n1", 7, "--dir out/n1 --trust-clock");
+    cluster.says("raftkv-cli cert renew --ca out/ca --dir out/n1", 8, "--trust-clock");
+    cluster.says("raftkv-cli cert renew --ca out/ca --dir out/n1 --trust-clock", 0, "cert rotate-ca");
+    cluster.adopt("n1");
+    cluster.agreed_leader().await;
+    let health = format!("curl -fsS {}/health", cluster.nodes[0].config.node.listen_http.unwrap());
+    cluster.says(&health, 22, "503");
+    cluster.says("raftkv-cli cert renew --ca out/ca", 0, "cert rotate-ca");
+    cluster.sh("raftkv-cli cert rotate-ca --ca out/ca; raftkv-cli cert rotate-ca --ca out/ca --finish");
+    cluster.sh(&format!("raftkv-cli health; {health}; {}", https(&cluster.nodes[0])));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_keeps_its_certificates_when_new_ones_are_bad_or_cannot_be_stored() {
     let mut cluster = Cluster::provision_with(1, &["--algorithm", "ml-dsa-65"]);
     cluster.start_all().await;
@@ -181,9 +208,6 @@ async fn only_the_key_of_the_ca_gives_orders_and_each_works_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_clock_that_is_years_off_changes_nothing() {
     let mut cluster = Cluster::start(3).await;
-    let at = |offset: &str| {
-        format!("env LD_PRELOAD=$(faketime now printenv LD_PRELOAD) FAKETIME={offset} DONT_FAKE_MONOTONIC=1")
-    };
     let (files, join) = (cluster.sh("cksum out/*/*.*"), cluster.sh("raftkv-cli member add n4 --token"));
     cluster.sh("raftkv-cli snapshot save b");
     let restore = "raftkv restore b --dir new --node n1=127.0.0.1";

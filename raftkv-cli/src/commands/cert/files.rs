@@ -6,7 +6,7 @@ use crate::output::tell;
 use client::atomic_file::replace;
 use client::authority_directory::AuthorityDirectory;
 use client::notation::{date, unix_seconds};
-use client::renewal::{Certificate, Holder, LEAF_VALIDITY, PrivateKey, Validity};
+use client::renewal::{Authority, Certificate, Holder, LEAF_VALIDITY, PrivateKey, Validity};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -27,8 +27,10 @@ pub(super) fn renew_directory(
 ) -> Result<(), Failure> {
     let paths = NAMES.map(|name| dir.join(name));
     let mut renewed = Vec::new();
-    for path in paths.iter().filter(|path| path.exists()) {
-        match Renewed::of(ca, path, &path.with_extension("key"), lifetime)? {
+    // An issuer ends with its CA.
+    let is_renewable = |path: &Path| !(path.ends_with("issuer.crt") && has_expired(ca.signer_for(&Holder::Issuer)));
+    for path in paths.iter().filter(|path| path.exists() && is_renewable(path)) {
+        match Renewed::of(ca, path, &path.with_extension("key"), lifetime, trusts_clock)? {
             Some(new) if !trusts_clock && new.doubts_clock() => {
                 let [from, until, now] =
                     [new.before.from, new.before.until, SystemTime::now()].map(|it| date(unix_seconds(it)));
@@ -74,7 +76,8 @@ pub(super) fn update_own_trust(ca: &AuthorityDirectory, globals: &Globals) -> Re
 
 fn own(ca: &AuthorityDirectory, globals: &Globals) -> Result<Option<Renewed>, Failure> {
     let Some(path) = globals.cert.as_ref().filter(|path| path.is_file()) else { return Ok(None) };
-    Renewed::of(ca, path, globals.key.as_ref().unwrap_or(path), None)
+    // The nodes have accepted this machine's clock.
+    Renewed::of(ca, path, globals.key.as_ref().unwrap_or(path), None, true)
 }
 
 /// The new contents of a file.
@@ -94,6 +97,7 @@ impl Renewed {
         path: &Path,
         key: &Path,
         lifetime: Option<Duration>,
+        trusts_clock: bool,
     ) -> Result<Option<Renewed>, Failure> {
         let text = read(path)?;
         let chain = Certificate::all(&text);
@@ -115,9 +119,12 @@ impl Renewed {
         let is_cut_short = chain.get(1).is_some_and(|issuer| issuer.validity().until == before.until);
         let lifetime = lifetime.or((!is_cut_short).then(|| chain[0].lifetime()));
         let lifetime = lifetime.filter(|_| !matches!(holder, Holder::Client(_))).unwrap_or(LEAF_VALIDITY);
-        let validity = ca.validity_for(&holder, lifetime).ok_or_else(|| {
-            Failure::new(Code::Unsafe, "by this machine's clock the CA does not exist yet, or has expired")
-                .with_next("set the clock; or raftkv-cli cert rotate-ca --ca DIR")
+        // Nodes accept the leaves of an expired CA, and they must run before it can be replaced.
+        let despite_end = || (trusts_clock && has_expired(signer)).then(|| Validity::lasting(lifetime));
+        let validity = ca.validity_for(&holder, lifetime).or_else(despite_end).ok_or_else(|| {
+            Failure::new(Code::Unsafe, "by this machine's clock the CA does not exist yet, or has expired").with_next(
+                "set the clock; if it is right: --trust-clock, start the nodes, and raftkv-cli cert rotate-ca --ca DIR",
+            )
         })?;
         let pem = signer.certify(&holder, chain[0].key(), validity);
         let pem = pem.map_err(|cause| Failure::other(format!("{}: {cause}", path.display())))?;
@@ -140,6 +147,10 @@ impl Renewed {
         tell(&format!("{} is valid from {from} until {until}", self.path.display()));
         Ok(())
     }
+}
+
+pub(super) fn has_expired(authority: &Authority) -> bool {
+    authority.certificate().validity().until <= SystemTime::now()
 }
 
 fn read(path: &Path) -> Result<String, Failure> {

@@ -85,19 +85,27 @@ pub(crate) async fn run(command: CertCommand, globals: &Globals) -> Result<(), F
 
 async fn renew(arguments: &RenewArguments, globals: &Globals) -> Result<(), Failure> {
     let ((ca, globals), lifetime) = (arguments.signing.load(globals)?, arguments.signing.valid_for);
+    let has_expired = files::has_expired(ca.current());
+    let tell_of_end = || {
+        if has_expired {
+            tell(
+                "The CA has expired, so HTTPS clients refuse it. When all nodes run: raftkv-cli cert rotate-ca --ca DIR",
+            );
+        }
+    };
     if !arguments.dirs.is_empty() {
-        return arguments
-            .dirs
-            .iter()
-            .try_for_each(|dir| files::renew_directory(&ca, dir, lifetime, arguments.trust_clock));
+        arguments.dirs.iter().try_for_each(|dir| files::renew_directory(&ca, dir, lifetime, arguments.trust_clock))?;
+        tell_of_end();
+        return Ok(());
     }
     let nodes = Nodes::find(&ca.trusted_pem(), ca.current(), &globals).await?;
     let lifetime = nodes.lifetime(lifetime).await;
     // During a rotation the issuers are those of the new CA.
-    let renewal =
-        Renewal { authority: ca.current(), trusted: None, leaves: Some(lifetime), issuer: ca.next().is_none() };
+    let issuer = ca.next().is_none() && !has_expired;
+    let renewal = Renewal { authority: ca.current(), trusted: None, leaves: Some(lifetime), issuer };
     let renewed = nodes.apply(&renewal, "has new certificates").await;
     files::renew_own(&ca, &globals)?;
+    tell_of_end();
     if !ca.current().certificate().allows_issuers() && ca.next().is_none() {
         tell("With this CA the nodes cannot renew by themselves. They can after: raftkv-cli cert rotate-ca --ca DIR");
     }
