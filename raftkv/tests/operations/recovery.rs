@@ -168,7 +168,7 @@ async fn status_names_an_old_majority_that_has_not_heard_of_the_recovery() {
     cluster.settled().await;
     cluster.nodes.clear();
     cluster.sh(&format!(
-        "raftkv recover --dir out/n1 --yes; raftkv readdress --dir out/n1 {}",
+        "raftkv recover --dir out/n1 --bump-revision 0 --yes; raftkv readdress --dir out/n1 {}",
         crate::shell::node_options(1)
     ));
     ["n1", "n2", "n3"].iter().for_each(|name| cluster.adopt(name));

@@ -143,14 +143,23 @@ pub(super) fn health(lines: &[MemberStatus]) -> Result<(), Failure> {
 
 /// Finds two leaders of groups that have gone separate ways. Returns the error and the next step.
 fn split(lines: &[MemberStatus]) -> Option<(String, &'static str)> {
-    let mut leaders = lines.iter().filter_map(|line| line.status.as_ref().ok()).filter(|it| it.role == "leader");
-    let recovered = leaders.clone().max_by_key(|it| it.revision)?;
+    let answers = || lines.iter().filter_map(|line| line.status.as_ref().ok());
+    let mut leaders: Vec<&Status> = answers().filter(|it| it.role == "leader").collect();
+    leaders.sort_by_key(|it| std::cmp::Reverse(it.revision));
     let lacks = |own: &Status, other: &Status| own.members.iter().all(|member| member.id != other.node);
-    // A leader that was just removed is no such case.
-    let other = leaders.find(|it| {
-        it.node != recovered.node
-            && lacks(recovered, it)
-            && (lacks(it, recovered) || recovered.revision - it.revision >= RECOVERY_GAP_MIN)
+    let has_majority = |leader: &Status| {
+        let follows = |id: u64| answers().any(|it| it.node == id && it.leader == Some(leader.node));
+        let voters = || leader.members.iter().filter(|member| member.kind == "voter");
+        voters().filter(|voter| follows(voter.id)).count() * 2 > voters().count()
+    };
+    // A leader that was just removed is no such case. It lacks itself, or its majority.
+    let goes_on = |old: &Status| !lacks(old, old) && has_majority(old);
+    let mut pairs = leaders.iter().flat_map(|recovered| leaders.iter().map(move |other| (recovered, other)));
+    let (recovered, other) = pairs.find(|(recovered, other)| {
+        let is_far_ahead = recovered.revision.saturating_sub(other.revision) >= RECOVERY_GAP_MIN;
+        other.node != recovered.node
+            && lacks(recovered, other)
+            && (lacks(other, recovered) || goes_on(other) || is_far_ahead)
     })?;
     let cause = format!(
         "{0} and {1} each lead a cluster of their own: {0} was recovered without {1}",
