@@ -47,7 +47,12 @@ enum Command {
 }
 
 fn main() {
-    let outcome = match Arguments::parse().command {
+    let command = Arguments::parse().command;
+    if matches!(command, Command::Backup(_) | Command::Restore(_)) {
+        // They free many large buffers, and promise to stay within 64 MiB.
+        mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
+    }
+    let outcome = match command {
         Command::Init(arguments) => commands::init::run(&arguments),
         Command::Start(arguments) => commands::start::run(&arguments),
         Command::Join(arguments) => commands::join::run(&arguments),
