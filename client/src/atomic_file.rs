@@ -1,20 +1,26 @@
 //! A file that appears as a whole: it is written beside its place, synced, and renamed. A crash
 //! leaves the old file or the new one.
 
+use rustix::fs::{AtFlags, CWD, linkat};
 use std::fs::File;
 use std::io::{self, Write};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 use std::thread::{self, JoinHandle};
-use tempfile::NamedTempFile;
+use tempfile::TempPath;
 
 /// A large file is synced in pieces while it is written, so that the disk works meanwhile.
 const SYNC_BYTES: usize = 16 << 20;
+/// The start of a temporary name.
+const PREFIX: &str = ".raftkv-";
 
 /// A file that gets its name when it is complete. If it is dropped before, it is removed. Only its
 /// owner may read it.
 pub struct AtomicFile {
-    file: NamedTempFile,
+    file: File,
+    /// Its temporary name, if it has one.
+    name: Option<TempPath>,
     path: PathBuf,
     directory: File,
     unsynced_bytes: usize,
@@ -22,26 +28,45 @@ pub struct AtomicFile {
 }
 
 impl AtomicFile {
-    /// Begins the file.
+    /// Begins the file. Where the system allows, it has no name so far, so that not even `kill -9`
+    /// leaves it behind.
     pub fn create(path: &Path) -> io::Result<AtomicFile> {
-        AtomicFile::with_prefix(path, ".raftkv-")
+        // The rename would refuse these, but only after all the work.
+        if [&b"/"[..], b"/.", b"/.."].iter().any(|end| path.as_os_str().as_encoded_bytes().ends_with(end)) {
+            return Err(rustix::io::Errno::ISDIR.into());
+        }
+        match unnamed_file(directory_of(path)) {
+            Some(file) => Ok(AtomicFile::new(file, None, path, File::open(directory_of(path))?)),
+            None => AtomicFile::with_prefix(path, PREFIX),
+        }
     }
 
-    /// The same, with this start of the temporary name.
+    /// Begins the file under a temporary name with this start.
     pub fn with_prefix(path: &Path, prefix: &str) -> io::Result<AtomicFile> {
         let parent = directory_of(path);
         // Opened first, so that an error names the directory and not a temporary file.
         let directory = File::open(parent)?;
-        let file = tempfile::Builder::new().prefix(prefix).tempfile_in(parent)?;
-        Ok(AtomicFile { file, path: path.to_owned(), directory, unsynced_bytes: 0, syncing: None })
+        let (file, name) = tempfile::Builder::new().prefix(prefix).tempfile_in(parent)?.into_parts();
+        Ok(AtomicFile::new(file, Some(name), path, directory))
     }
 
     /// Gives the file its name.
     pub fn publish(mut self) -> io::Result<()> {
         self.finish_sync()?;
-        self.file.as_file().sync_all()?;
-        self.file.persist(&self.path).map_err(|error| error.error)?;
+        self.file.sync_all()?;
+        // A link cannot replace a file, and a rename can.
+        let name = self.name.take().map_or_else(|| self.link(), Ok)?;
+        name.persist(&self.path).map_err(|error| error.error)?;
         self.directory.sync_all()
+    }
+
+    fn new(file: File, name: Option<TempPath>, path: &Path, directory: File) -> AtomicFile {
+        AtomicFile { file, name, path: path.to_owned(), directory, unsynced_bytes: 0, syncing: None }
+    }
+
+    fn link(&self) -> io::Result<TempPath> {
+        let link = |name: &Path| Ok(linkat(CWD, path_in_proc(&self.file), CWD, name, AtFlags::SYMLINK_FOLLOW)?);
+        Ok(tempfile::Builder::new().prefix(PREFIX).make_in(directory_of(&self.path), link)?.into_temp_path())
     }
 
     fn finish_sync(&mut self) -> io::Result<()> {
@@ -53,16 +78,33 @@ impl Write for AtomicFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.unsynced_bytes >= SYNC_BYTES && self.syncing.as_ref().is_none_or(JoinHandle::is_finished) {
             self.finish_sync()?;
-            let file = self.file.as_file().try_clone()?;
+            let file = self.file.try_clone()?;
             self.syncing = Some(thread::Builder::new().spawn(move || file.sync_data())?);
             self.unsynced_bytes = 0;
         }
-        self.file.as_file().write(bytes).inspect(|written| self.unsynced_bytes += written)
+        self.file.write(bytes).inspect(|written| self.unsynced_bytes += written)
     }
 
     fn flush(&mut self) -> io::Result<()> {
         self.file.flush()
     }
+}
+
+/// A file that can get a name later: `O_TMPFILE` in open(2). That needs `/proc`.
+#[cfg(target_os = "linux")]
+fn unnamed_file(directory: &Path) -> Option<File> {
+    use rustix::fs::{Mode, OFlags, open};
+    let file = open(directory, OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR).ok()?;
+    Some(File::from(file)).filter(|file| path_in_proc(file).exists())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn unnamed_file(_directory: &Path) -> Option<File> {
+    None
+}
+
+fn path_in_proc(file: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
 /// Writes a small file as a whole. A file that exists keeps its owner, its mode, and the symbolic
@@ -71,7 +113,7 @@ pub fn replace(path: &Path, text: &str) -> io::Result<()> {
     let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
     let mut new = AtomicFile::create(&path)?;
     if let Ok(old) = path.metadata() {
-        let (file, owner) = (new.file.as_file(), (old.uid(), old.gid()));
+        let (file, owner) = (&new.file, (old.uid(), old.gid()));
         // Only if needed, because a sandbox may forbid the call.
         if file.metadata().map(|own| (own.uid(), own.gid()))? != owner {
             fchown(file, Some(owner.0), Some(owner.1))?;
@@ -95,6 +137,17 @@ mod tests {
 
     fn names(directory: &Path) -> Vec<OsString> {
         std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name()).collect()
+    }
+
+    /// So `kill -9` leaves nothing.
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn an_unfinished_file_has_no_name() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut file = AtomicFile::create(&directory.path().join("backup")).unwrap();
+        file.write_all(b"half").unwrap();
+        let has_support = unnamed_file(directory.path()).is_some();
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), usize::from(!has_support));
     }
 
     #[test]
@@ -121,8 +174,10 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_directory_is_an_error() {
+    fn a_path_that_cannot_be_a_file_is_refused_at_the_start() {
         let directory = tempfile::tempdir().unwrap();
-        assert!(AtomicFile::create(&directory.path().join("none/backup.ndjson")).is_err());
+        for path in ["none/backup.ndjson", "new/", "new/."] {
+            assert!(AtomicFile::create(&directory.path().join(path)).is_err(), "{path}");
+        }
     }
 }

@@ -147,6 +147,8 @@ pub use status::{Member, MemberStatus, Status};
 pub use transaction::{
     Compare, NumberCompare, Operation, OperationOutcome, Transaction, TransactionOutcome, ValueCompare,
 };
+#[doc(hidden)]
+pub use transport::NewFolder;
 pub use transport::{CALLS_MAX, CredentialPaths, Credentials, CredentialsError};
 pub use value::{DeleteOutcome, Found, KeyValue, PutOutcome};
 pub use watch::{PROGRESS_INTERVAL_DEFAULT, PROGRESS_INTERVAL_MIN, Watch, WatchBatch, WatchEvent, WatchStream};

@@ -25,6 +25,7 @@ mod key;
 mod log_limit;
 mod memory;
 mod new_directory;
+mod new_folder;
 mod peer;
 mod peer_incoming;
 mod peer_outgoing;
@@ -58,6 +59,7 @@ pub use identity::{ClusterId, Identity, IdentityError, NAME_BYTES_MAX, Role, Sub
 pub use key::{Algorithm, PrivateKey, PublicKey};
 pub use memory::{Link, MemoryHub, MemoryTransport, Pending};
 pub use new_directory::{NewDirectory, UNFINISHED};
+pub use new_folder::NewFolder;
 pub use peer::{
     Inbound, InboundHandler, InboundPermit, PeerConfig, PeerCounts, PeerLimits, PeerLinks, PeerTransport, SendError,
     StartError, VoteHandler,

@@ -4,6 +4,7 @@
 //! directory may exist already if it is empty. A mount point is such a directory, and nothing can
 //! be renamed over one.
 
+use crate::NewFolder;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -23,8 +24,8 @@ const LOST_AND_FOUND: &str = "lost+found";
 #[derive(Debug)]
 pub struct NewDirectory {
     path: PathBuf,
-    /// The directory did not exist before.
-    is_made: bool,
+    /// The directory and its parents, as far as they did not exist before.
+    _made: NewFolder,
     /// Contents that have been moved up.
     moved: Vec<PathBuf>,
     is_finished: bool,
@@ -51,20 +52,20 @@ impl NewDirectory {
     /// # Errors
     /// When the directory is not free, or cannot be created.
     pub fn begin(path: &Path) -> io::Result<NewDirectory> {
+        let made = NewFolder::missing(path);
         if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             fs::create_dir_all(parent)?;
         }
-        let is_made = match DirBuilder::new().mode(0o700).create(path) {
-            Ok(()) => true,
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => false,
-            Err(error) => return Err(error),
-        };
+        match DirBuilder::new().mode(0o700).create(path) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+            Ok(()) | Err(_) => {}
+        }
         let lock = lock(path)?;
         if !NewDirectory::is_free(path)? {
             return Err(io::ErrorKind::DirectoryNotEmpty.into());
         }
         DirBuilder::new().mode(0o700).create(path.join(UNFINISHED))?;
-        Ok(NewDirectory { path: path.to_owned(), is_made, moved: Vec::new(), is_finished: false, _lock: lock })
+        Ok(NewDirectory { path: path.to_owned(), _made: made, moved: Vec::new(), is_finished: false, _lock: lock })
     }
 
     /// Cleans up after a command that was killed: finishes the directory if its contents were
@@ -135,9 +136,6 @@ impl Drop for NewDirectory {
             let _ = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
         }
         let _ = fs::remove_dir_all(self.unfinished());
-        if self.is_made {
-            let _ = fs::remove_dir(&self.path);
-        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::context::tell_of_environment;
 use crate::arguments::Globals;
-use crate::contexts::{Context, Contexts, create_private_directory};
+use crate::contexts::{Context, Contexts};
 use crate::failure::Failure;
 use crate::output::tell;
 use clap::Args;
@@ -51,7 +51,7 @@ pub(crate) async fn run(arguments: LoginArguments, globals: &Globals) -> Result<
     }
     let private = earlier.map_or_else(|| PrivateKey::generate(invitation.algorithm()), Ok);
     let private = private.map_err(|cause| Failure::other(cause.to_string()))?;
-    create_private_directory(&dir).map_err(|cause| Failure::named_file(&dir, &cause))?;
+    let _new = client::NewFolder::create(&dir).map_err(|cause| Failure::named_file(&dir, &cause))?;
     write(&new_key, private.pem())?;
 
     let request = EnrolRequest { key: private.public().to_der().into(), ..EnrolRequest::default() };
@@ -60,7 +60,7 @@ pub(crate) async fn run(arguments: LoginArguments, globals: &Globals) -> Result<
             return Failure::from(error).with_next("the same command again, when the cluster can be reached over UDP");
         }
         if !is_resumed {
-            let _removed = fs::remove_file(&new_key).and_then(|()| fs::remove_dir(&dir));
+            let _removed = fs::remove_file(&new_key);
         }
         if matches!(error, client::Error::Tls { .. }) {
             return Failure::from(error).with_next("check this machine's clock; if it is right, ask for a new token");

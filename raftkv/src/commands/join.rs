@@ -3,7 +3,6 @@
 //! The keys are on disk before the token is used, and the configuration is written last. So the
 //! same command goes on wherever an earlier one has stopped.
 
-use super::new_folder::NewFolder;
 use super::node::NodeArguments;
 use super::{Failure, runtime, start, tell};
 use anyhow::{Context, anyhow};
@@ -18,6 +17,7 @@ use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use transport::NewFolder;
 use transport::{NewDirectory, PrivateKey};
 
 /// Marks a directory whose files are those of an unfinished join.

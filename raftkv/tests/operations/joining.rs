@@ -2,7 +2,7 @@
 
 use crate::common::Cluster;
 use crate::load::Load;
-use crate::shell::address_options;
+use crate::shell::{address_options, node_options};
 use std::sync::Mutex;
 
 const NO_SETTINGS: &str = "unset RAFTKV_ENDPOINTS RAFTKV_CA RAFTKV_CERT RAFTKV_KEY";
@@ -178,4 +178,36 @@ async fn the_certificate_of_a_removed_node_is_refused() {
     }
     let curl = "curl -fsS --cacert n2/ca.crt --cert n2/node.crt --key n2/node.key";
     cluster.says(&format!("{curl} https://{}/v1/kv/color", cluster.endpoints()), 22, "401");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disk_without_room_leaves_no_member_and_no_folder() {
+    let cluster = Cluster::start(1).await;
+    let login = cluster.sh("raftkv-cli snapshot save backup; raftkv-cli token create ann --login");
+    for command in [
+        format!("raftkv-cli member add n2 {} --ca-dir out/ca --out new/n2", address_options()),
+        format!("{login} --dir new/ann"),
+        format!("raftkv restore backup --dir new/cluster {}", node_options(1)),
+    ] {
+        cluster.sh(&format!("if (trap '' XFSZ; ulimit -f 0; {command}); then exit 1; fi; [ ! -e new ]"));
+    }
+    assert_eq!(cluster.client().member_list().await.unwrap().len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_learner_is_replaced_by_a_learner() {
+    let mut cluster = Cluster::start(1).await;
+    let addresses = address_options();
+    cluster.sh(&format!("raftkv-cli member add n2 {addresses} --ca-dir out/ca"));
+    cluster.says(&format!("raftkv-cli member replace n2 n3 {addresses} --ca-dir out/ca"), 2, "remove it first");
+    let command = format!("raftkv-cli member replace n2 n3 {} --ca-dir out/ca --out out/n3", address_options());
+    let mut replacing = cluster.spawn(&command, "replace.log");
+    cluster.until("grep 'raftkv start' replace.log").await;
+    cluster.adopt("n3");
+    assert!(replacing.0.wait().unwrap().success());
+    let members = cluster.client().member_list().await.unwrap();
+    assert_eq!(
+        members.iter().map(|it| (&*it.name, &*it.kind)).collect::<Vec<_>>(),
+        [("n1", "voter"), ("n3", "learner")]
+    );
 }

@@ -648,7 +648,10 @@ impl Draft<'_> {
             }
             let theirs = [&other.peer_address, &other.client_address];
             if let Some(taken) = theirs.into_iter().find(|it| **it == new.peer_address || **it == new.client_address) {
-                return Err(format!("the address {taken} is that of node {} already", other.id));
+                return Err(format!(
+                    "the address {taken} is that of node {} already; if that is gone for good, remove it first",
+                    other.id
+                ));
             }
         }
         self.directory.add(DirectoryMember {

@@ -17,6 +17,7 @@ use client::notation::{date, unix_seconds};
 use client::{
     CertificateAuthority, Client, Member, MemberChange, MemberEdit, NewMember, NodeDirectoryError, check_absent,
 };
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -101,6 +102,7 @@ pub(super) async fn add_with_directory(
     // Everything that can fail here fails before the cluster is changed.
     check_absent(out).map_err(unwritten)?;
     let authority = CertificateAuthority::load(ca_dir).map_err(unwritten)?;
+    check_room(out)?;
     let now = unix_seconds(SystemTime::now());
     if let Some(node) =
         super::certificates(client).await?.filter(|node| node.now.abs_diff(now) > CLOCK_SKEW_SECONDS_MAX)
@@ -124,6 +126,16 @@ pub(super) async fn add_with_directory(
     let host = new.client_address.rsplit_once(':').map_or(&*new.client_address, |(host, _port)| host);
     authority.write_https_node_directory(out, id, &config, host).map_err(unwritten)?;
     Ok(id)
+}
+
+/// Writes as much as a node's directory takes, into a file without a name.
+fn check_room(out: &Path) -> Result<(), Failure> {
+    const DIRECTORY_BYTES: usize = 64 << 10;
+    let folder = out.ancestors().find(|folder| folder.is_dir()).unwrap_or(Path::new("."));
+    tempfile::tempfile_in(folder).and_then(|mut file| file.write_all(&[0; DIRECTORY_BYTES])).map_err(|cause| {
+        Failure::other(format!("cannot write {}, so no member was added: {cause}", out.display()))
+            .with_next("--out DIR, on a file system with room")
+    })
 }
 
 /// Adds the member, or shows what that would do.

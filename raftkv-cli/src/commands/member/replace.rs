@@ -24,7 +24,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Replace a member with a new one
 ///
 /// Prints the command for the new machine, and waits. When the new node has caught up, it is
-/// promoted and the old member is removed. If this is interrupted, the same command goes on.
+/// promoted, unless the old member is a learner, and the old member is removed. If this is
+/// interrupted, the same command goes on.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   raftkv-cli member replace n2 n4
@@ -75,7 +76,8 @@ pub(super) async fn run(arguments: ReplaceArguments, globals: &Globals) -> Resul
     loop {
         let obstacle = match swap(&client, &old, name, globals).await {
             Ok(()) => {
-                tell(&format!("{name} votes, and {} is no member. Delete its data and its keys.", old.name));
+                let role = if has_vote(&old) { "votes" } else { "is a learner" };
+                tell(&format!("{name} {role}, and {} is no member. Delete its data and its keys.", old.name));
                 return clean_up(&client, &arguments, globals).await;
             }
             Err(failure) if matches!(failure.code, Code::Unavailable | Code::OutcomeUnknown) => failure,
@@ -122,7 +124,7 @@ async fn swap(client: &Client, old: &Member, name: &str, globals: &Globals) -> R
     let members = settled_members(client).await?;
     let new = members.iter().find(|member| member.name == name);
     let new = new.ok_or_else(|| Failure::new(Code::Unavailable, format!("{name} has not joined yet")))?;
-    let promotion = (new.kind != "voter").then_some(MemberEdit::Promote(new.id));
+    let promotion = (has_vote(old) && new.kind != "voter").then_some(MemberEdit::Promote(new.id));
     let removal = members.iter().any(|member| member.id == old.id).then_some(MemberEdit::Remove(old.id));
     let edits: Vec<MemberEdit> = promotion.into_iter().chain(removal).collect();
     if edits.is_empty() {
@@ -133,6 +135,11 @@ async fn swap(client: &Client, old: &Member, name: &str, globals: &Globals) -> R
     }
     let names = names(client).await;
     show(&apply(client, edits, &names, false, globals).await?, &names, globals)
+}
+
+/// A voter is a learner while it is repaired.
+fn has_vote(member: &Member) -> bool {
+    member.kind == "voter" || member.under_repair
 }
 
 /// The members, with every change so far, and none half done.

@@ -1,7 +1,6 @@
 //! Where backups are kept: a folder, or a bucket with the API of S3. In both, a file appears only
 //! when it is complete.
 
-use crate::commands::new_folder::NewFolder;
 use anyhow::{Context, bail, ensure};
 use client::atomic_file::AtomicFile;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
@@ -11,6 +10,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::PathBuf;
 use tokio::runtime::Handle;
+use transport::NewFolder;
 
 /// The start of the name of a file that is being written.
 const UNFINISHED: &str = ".raftkv-backup-";

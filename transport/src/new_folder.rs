@@ -6,14 +6,20 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 /// Dropping it removes the folders that it has created, if they are empty.
-pub(super) struct NewFolder(Vec<PathBuf>);
+#[derive(Debug)]
+pub struct NewFolder(Vec<PathBuf>);
 
 impl NewFolder {
     /// Creates the folder and its parents, unless they exist.
-    pub(super) fn create(path: &Path) -> io::Result<NewFolder> {
-        let missing = NewFolder(path.ancestors().take_while(|it| !it.exists()).map(Path::to_owned).collect());
+    pub fn create(path: &Path) -> io::Result<NewFolder> {
+        let missing = NewFolder::missing(path);
         DirBuilder::new().recursive(true).mode(0o700).create(path)?;
         Ok(missing)
+    }
+
+    /// For a caller that creates them itself.
+    pub(crate) fn missing(path: &Path) -> NewFolder {
+        NewFolder(path.ancestors().take_while(|it| !it.exists()).map(Path::to_owned).collect())
     }
 }
 
