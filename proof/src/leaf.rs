@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! leaf   salt (32), index u64, term u64, kind u8, and by kind:
-//!        1 command, 2 no-op, 3 membership: SHA-256 of the payload
+//!        1 command, 2 no-op, 3 membership: BLAKE3 of the payload
 //!        4 attestation: revision u64, SHA-256 of the value, key
 //! ```
 //!
@@ -77,7 +77,8 @@ impl LeafWriter {
     /// The leaf of an entry.
     #[must_use]
     pub fn entry(&self, index: u64, term: u64, kind: EntryKind, payload: &[u8]) -> Vec<u8> {
-        self.leaf(index, term, &[&[kind as u8], &sha256(&[payload])])
+        // Every byte of the log passes here. SHA-256 is slow where the processor lacks it.
+        self.leaf(index, term, &[&[kind as u8], blake3::hash(payload).as_bytes()])
     }
 
     /// The leaf of an entry that asked for this statement.
@@ -90,5 +91,20 @@ impl LeafWriter {
     fn leaf(&self, index: u64, term: u64, body: &[&[u8]]) -> Vec<u8> {
         let (index, term) = (index.to_be_bytes(), term.to_be_bytes());
         [hmac::sign(&self.0, &index).as_ref(), &index, &term, &body.concat()].concat()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Nodes of all versions must make the same leaf. Salt and hash are from other programs.
+    #[test]
+    fn the_leaf_of_an_entry_keeps_its_bytes() {
+        let leaf = LeafWriter::new(b"secret").entry(7, 2, EntryKind::Command, b"abc");
+        let shown: Vec<String> = leaf.iter().map(|byte| format!("{byte:02x}")).collect();
+        let salt = "e69df0654f500298659757541956ea60d008806c67b200aef465abe62a878421";
+        let hash = "6437b3ac38465133ffb63b75273a8db548c558465d79db03fd359c6cd5bd9d85";
+        assert_eq!(shown.concat(), format!("{salt}{:016x}{:016x}01{hash}", 7, 2));
     }
 }

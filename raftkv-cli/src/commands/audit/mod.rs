@@ -26,7 +26,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 ///
 /// Asks every node for its checkpoint, its elections and the votes it was sent. Reads no key and no
 /// value, and needs no role. Prints a line for each thing that it has checked. Exits with 9 at a
-/// double vote or a rewritten log, after it has saved the evidence; with 4 if auditing was never on.
+/// double vote or a rewritten log, after it has saved the evidence; with 4 if auditing was never
+/// on.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   raftkv-cli audit enable

@@ -1,7 +1,7 @@
 //! The log as a Merkle tree, and what else an auditor asks for (`docs/decisions/0017-audit.md`).
 //!
-//! While the membership has auditing on, each entry becomes a leaf. Only the frontier and the hashes
-//! of whole blocks are kept. So an attestation ends its block: then its path is known at once.
+//! While the membership has auditing on, each entry becomes a leaf. Only the frontier and the
+//! hashes of whole blocks are kept. So an attestation ends its block, and its path is known then.
 //!
 //! | row of `meta` | value |
 //! |---|---|
