@@ -113,8 +113,9 @@ fn text(key: u64, version: u64) -> String {
 /// Writes all these keys at the same time. Returns the newest revision.
 async fn put_texts(client: &client::Client, keys: u64, version: u64) -> u64 {
     let put = |key: u64| {
-        let client = client.clone();
-        tokio::spawn(async move { client.put((format!("k/{key:04}"), text(key, version))).await.unwrap().revision })
+        // Made here, because in the task it would keep the client's own tasks from running.
+        let (client, value) = (client.clone(), text(key, version));
+        tokio::spawn(async move { client.put((format!("k/{key:04}"), value)).await.unwrap().revision })
     };
     let mut newest = 0;
     for written in (0..keys).map(put).collect::<Vec<_>>() {

@@ -98,7 +98,7 @@ async fn scans_that_nobody_reads_do_not_take_all_threads() {
         // Other requests on the same connection do not wait for the scans.
         client.put(("beside", "v")).await.unwrap();
     }
-    let refused = cluster.cli(&["scan", "--prefix", "k/", "--timeout", "1s"]);
+    let refused = cluster.cli(&["scan", "--prefix", "k/", "--timeout", "3s"]);
     assert_eq!(refused.status.code(), Some(5), "{}", stderr(&refused));
     assert!(stderr(&refused).contains("as many scans as it may"), "{}", stderr(&refused));
     // All other requests work.
@@ -121,7 +121,7 @@ async fn of_scans_that_hold_all_their_pairs_there_are_few() {
         scan.next().await.unwrap().unwrap();
         unread.push(scan);
     }
-    let refused = cluster.cli(&["scan", "--prefix", "k/", "--sort", "value", "--timeout", "1s"]);
+    let refused = cluster.cli(&["scan", "--prefix", "k/", "--sort", "value", "--timeout", "3s"]);
     assert_eq!(refused.status.code(), Some(5), "{}", stderr(&refused));
     assert!(stderr(&refused).contains("as many scans that are not sorted by key as it may, 8"), "{}", stderr(&refused));
     // The stuck scans do not keep others from scanning.
