@@ -8,8 +8,9 @@ use raft::{GroupId, HardState, LogIndex, LogRange, NodeId, Term};
 use raftkv_storage::wal::{
     Inspection, LogConfig, LogError, LogStore, LogWrite, OpenError, RecordKind, SegmentedLog, Verdict,
 };
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use wal_common::{Model, entries_write, entry, position, run};
+use wal_common::{FaultDisk, Model, entries_write, entry, position, run};
 
 fn config() -> LogConfig {
     LogConfig { segment_bytes: 64 << 10, record_bytes_max: 4 << 10, ..LogConfig::default() }
@@ -41,6 +42,19 @@ fn all_writes_are_there_after_reopening() {
     assert_eq!(Model::of(&log, &recovered), model);
     assert_eq!(recovered.hard_state, hard_state);
     assert_eq!(recovered.torn_tail, None);
+}
+
+#[test]
+fn writes_do_not_wait_for_blocks_that_left_the_page_cache() {
+    let disk = FaultDisk::new(1);
+    let config = LogConfig { segment_bytes: 256 << 10, ..wal_common::small_config() };
+    let (mut log, _) = SegmentedLog::open_on(Arc::new(disk.clone()), config).unwrap();
+    log.write(&[run(1, 1, 1, 10)]).unwrap();
+    disk.evict();
+    for (index, bytes) in (2..).zip([1, 300, 4096, 5000, 8, 20_000].repeat(6)) {
+        log.write(&[run(1, index, 1, bytes)]).unwrap();
+    }
+    assert_eq!(disk.reads_for_writes(), 1, "only the block that had been begun is read");
 }
 
 #[test]

@@ -15,6 +15,8 @@ use std::ops::Range;
 const COPIED_PAYLOAD_BYTES_MAX: usize = 4096;
 /// Memory that the buffer keeps between writes.
 const BUFFER_KEPT_BYTES: usize = 4 << 20;
+/// The block size of common file systems.
+const BLOCK_BYTES: u64 = 4096;
 
 /// A record to write.
 #[derive(Debug, Clone, Copy)]
@@ -92,6 +94,8 @@ pub(super) fn split<'a>(mut entries: &'a [&'a Entry], record_bytes_max: usize, i
 pub(super) struct Placement {
     pub(super) epoch: u64,
     pub(super) offset: u64,
+    /// The segment's length.
+    pub(super) limit: u64,
     pub(super) group: GroupId,
     pub(super) term: Term,
     pub(super) write_sequence: u64,
@@ -115,7 +119,10 @@ pub(super) struct Encoded<'a> {
 }
 
 impl Encoder {
-    /// Encodes `parts` as one write. Its length is the sum of their spans.
+    /// Encodes `parts` as one write, which takes the sum of their spans.
+    ///
+    /// If it begins a block, zeros follow up to that block's end. Otherwise the kernel would first
+    /// read the block, unless it is still in the page cache, and the commit would wait for that.
     pub(super) fn encode<'a>(&'a mut self, parts: &[Part<'a>], place: Placement) -> Encoded<'a> {
         assert!(
             !parts.is_empty() && place.offset >= FIRST_RECORD,
@@ -150,6 +157,9 @@ impl Encoder {
             let padding = part.span() - (RECORD_HEADER_BYTES + body_bytes) as u64;
             self.buffer.extend((0..padding).map(|_| 0));
             offset += part.span();
+        }
+        if offset > place.offset.next_multiple_of(BLOCK_BYTES) {
+            self.buffer.extend((offset..offset.next_multiple_of(BLOCK_BYTES).min(place.limit)).map(|_| 0));
         }
         pieces.push(Piece::Buffered(buffered_from..self.buffer.len()));
         Encoded { buffer: &self.buffer, pieces }
@@ -219,17 +229,23 @@ mod tests {
     }
 
     #[test]
-    fn encoded_bytes_are_as_long_as_the_spans() {
+    fn encoded_bytes_are_as_long_as_the_spans_or_end_with_a_new_block() {
         for bytes in [0, 1, 7, 8, COPIED_PAYLOAD_BYTES_MAX, COPIED_PAYLOAD_BYTES_MAX + 1, 20_001] {
             let entries = [entry(1, bytes), entry(2, 3), entry(3, bytes)];
             let entries: Vec<&Entry> = entries.iter().collect();
             let parts = [Part::HardState(HardState::default()), Part::Entries(&entries)];
-            let place =
-                Placement { epoch: 1, offset: FIRST_RECORD, group: GroupId::ONLY, term: Term(1), write_sequence: 1 };
-            let mut encoder = Encoder::default();
-            let encoded = encoder.encode(&parts, place);
-            let length: usize = encoded.slices().iter().map(|slice| slice.len()).sum();
-            assert_eq!(length as u64, parts.iter().map(Part::span).sum::<u64>());
+            let spans = parts.iter().map(Part::span).sum::<u64>();
+            let end = |offset, limit| {
+                let place =
+                    Placement { epoch: 1, offset, limit, group: GroupId::ONLY, term: Term(1), write_sequence: 1 };
+                let mut encoder = Encoder::default();
+                offset + encoder.encode(&parts, place).slices().iter().map(|slice| slice.len() as u64).sum::<u64>()
+            };
+            assert_eq!(end(FIRST_RECORD, u64::MAX), (FIRST_RECORD + spans).next_multiple_of(BLOCK_BYTES));
+            assert_eq!(end(FIRST_RECORD, FIRST_RECORD + spans), FIRST_RECORD + spans, "the segment does not grow");
+            if 8 + spans <= BLOCK_BYTES {
+                assert_eq!(end(FIRST_RECORD + 8, u64::MAX), FIRST_RECORD + 8 + spans);
+            }
         }
     }
 }

@@ -112,6 +112,7 @@ impl SegmentedLog {
         let place = Placement {
             epoch: segment.header.epoch,
             offset: self.offset,
+            limit: segment.header.length,
             group: self.config.group,
             term: term.unwrap_or(self.shared.contents().hard_state.term),
             write_sequence: self.write_sequence + 1,

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 const SECTOR: usize = 512;
+const BLOCK: usize = 4096;
 
 #[derive(Clone, Debug)]
 enum NameChange {
@@ -42,6 +43,10 @@ struct Inode {
     durable: Vec<u8>,
     cache: Vec<u8>,
     dirty: BTreeSet<usize>,
+    /// Blocks that are not in the page cache.
+    evicted: BTreeSet<usize>,
+    /// Such blocks that were read because a part of them was written.
+    reads_for_writes: usize,
 }
 
 impl Inode {
@@ -53,6 +58,10 @@ impl Inode {
         self.cache[offset..end].copy_from_slice(bytes);
         if end > offset {
             self.dirty.extend(offset / SECTOR..=(end - 1) / SECTOR);
+            for block in offset / BLOCK..end.div_ceil(BLOCK) {
+                let is_partial = offset > block * BLOCK || end < (block + 1) * BLOCK;
+                self.reads_for_writes += usize::from(self.evicted.remove(&block) && is_partial);
+            }
         }
     }
 
@@ -166,6 +175,20 @@ impl FaultDisk {
         self.state().dead
     }
 
+    /// Empties the page cache.
+    pub fn evict(&self) {
+        for file in &mut self.state().files {
+            file.evicted = (0..file.cache.len().div_ceil(BLOCK)).collect();
+        }
+    }
+
+    /// How many evicted blocks of segments had to be read before they could be written.
+    pub fn reads_for_writes(&self) -> usize {
+        let state = self.state();
+        let segments = state.names.iter().filter(|(name, _)| name.ends_with(".wal"));
+        segments.map(|(_, file)| state.files[*file].reads_for_writes).sum()
+    }
+
     /// Ends the process but not the machine: no data is lost.
     pub fn crash_process(&self) {
         let mut state = self.state();
@@ -209,7 +232,7 @@ impl FaultDisk {
         state.names.clear();
         for (name, bytes) in files {
             let file = state.files.len();
-            state.files.push(Inode { durable: bytes.clone(), cache: bytes.clone(), dirty: BTreeSet::new() });
+            state.files.push(Inode { durable: bytes.clone(), cache: bytes.clone(), ..Inode::default() });
             state.names.insert(name.clone(), file);
         }
         state.durable_names = state.names.clone();
