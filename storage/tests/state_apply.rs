@@ -11,7 +11,7 @@ use raftkv_storage::command::{
     Operation, Put, RangeLimits, RangeRead, Relation, Transaction, UnknownFeature, WorkKind,
 };
 use raftkv_storage::state::{
-    CommandOutcome, MemoryEngine, ReadBudget, ReadError, RunBounds, ScanOptions, StateError, Tally, Work,
+    CommandOutcome, Layered, MemoryEngine, ReadBudget, ReadError, RunBounds, ScanOptions, StateError, Tally, Work,
 };
 use state_support::observed::ObservedEngine;
 use state_support::{
@@ -393,6 +393,34 @@ fn skipping_deleted_rows_counts_as_work() {
     let counted = |budget| machine.reader().with_budget(budget).count(KeyRange::ALL, None);
     assert_eq!(counted(budget.clone()), Ok(0));
     assert_eq!(counted(budget.short()), Err(ReadError::GivenUp));
+}
+
+/// Sorting a full layer takes far longer than gets may wait behind a small read.
+#[test]
+fn a_short_budget_leaves_the_sorting_of_many_new_rows_to_a_longer_one() {
+    let keys: Vec<[u8; 4]> = (0..3_000u32).map(u32::to_be_bytes).collect();
+    let few = KeyRange { start: &keys[10], end: Some(&keys[15]) };
+    let mut machine = open(Layered::new(MemoryEngine::new(), 64 << 20));
+    let overwrite = |machine: &mut _, keys: &[[u8; 4]]| {
+        apply(machine, &[keys.iter().map(|key| put(key, b"v")).collect()]);
+    };
+    let long = machine.reader().with_budget(ReadBudget::while_it(|_| true));
+    let short = machine.reader().with_budget(ReadBudget::while_it(|_| true).short());
+    overwrite(&mut machine, &keys);
+    assert_eq!(short.count(few, None), Err(ReadError::GivenUp));
+    assert_eq!((long.count(few, None), short.count(few, None)), (Ok(5), Ok(5)));
+
+    let old = Some(machine.revision());
+    overwrite(&mut machine, &keys);
+    assert_eq!(long.count(few, None), Ok(5));
+    // Now only the history is not sorted.
+    assert_eq!(short.count(few, old), Err(ReadError::GivenUp));
+    assert_eq!(short.get(&keys[10], old), Err(ReadError::GivenUp));
+    assert_eq!(long.count(few, old), Ok(5));
+
+    overwrite(&mut machine, &keys[..100]);
+    assert_eq!(short.count(few, old), Ok(5), "a few rows are sorted on the way");
+    assert_eq!(short.get(&keys[10], old).unwrap().unwrap().version, 1);
 }
 
 #[test]

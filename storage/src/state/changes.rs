@@ -290,7 +290,7 @@ fn held_at<S: Snapshot>(snapshot: &S, key: &Bytes, revision: u64) -> Result<Opti
             return Ok(Some(kv));
         }
     }
-    let superseded = walk::superseded_value(snapshot, key, revision)?;
+    let superseded = walk::superseded_value(snapshot, key, revision, None)?;
     Ok(superseded.map(|record| pair(Table::History, &record)).transpose()?)
 }
 

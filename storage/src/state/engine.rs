@@ -156,9 +156,9 @@ pub trait Cursor {
     fn item(&self) -> Option<(&[u8], &[u8])>;
     /// Returns the error that ended reading, if there was one.
     fn check(&self) -> Result<(), EngineError>;
-    /// Like [`Snapshot::with_skip_limit`], for deleted rows in memory. Then "no item" is the end
-    /// only if the cursor has not [given up](Cursor::gave_up).
-    fn limit_skips(&mut self) {}
+    /// Like [`Snapshot::with_skip_limit`], for rows in memory that must be skipped or sorted. Then
+    /// "no item" is the end only if the cursor has not [given up](Cursor::gave_up).
+    fn limit_work(&mut self) {}
     /// Whether the cursor has stopped at that limit.
     fn gave_up(&self) -> bool {
         false

@@ -22,8 +22,8 @@ impl ReadBudget {
         ReadBudget { goes_on: Arc::new(goes_on), is_short: false }
     }
 
-    /// Also ends the read where thousands of deleted rows are adjacent, because the engine skips
-    /// those without asking.
+    /// Also ends the read where the engine would skip thousands of deleted rows, or sort thousands
+    /// of new ones, because it does that without asking.
     #[must_use]
     pub fn short(self) -> ReadBudget {
         ReadBudget { is_short: true, ..self }

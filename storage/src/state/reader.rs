@@ -277,7 +277,7 @@ impl<E: Engine> StateReader<E> {
             }
         }
         let Some(revision) = revision else { return Ok(None) };
-        let record = walk::superseded_value(&self.engine().snapshot(), key, revision)?;
+        let record = walk::superseded_value(&self.engine().snapshot(), key, revision, self.budget())?;
         self.check_not_compacted(revision)?;
         Ok(record.map(|record| key_value(key, &record)).transpose()?)
     }

@@ -119,7 +119,7 @@ fn walk_revision<S: Snapshot>(
         }
     }
     check(&current)?;
-    history.cursor.check()?;
+    check(&history.cursor)?;
     Ok(passed)
 }
 
@@ -130,11 +130,16 @@ fn current_keys<'s, S: Snapshot>(
     reverse: bool,
     budget: Option<&ReadBudget>,
 ) -> S::Cursor<'s> {
-    let mut cursor = snapshot.cursor(Table::Current, range.start, range.end);
-    if budget.is_some_and(ReadBudget::is_short) {
-        cursor.limit_skips();
-    }
+    let mut cursor = within(budget, snapshot.cursor(Table::Current, range.start, range.end));
     start(&mut cursor, reverse);
+    cursor
+}
+
+/// Lets a cursor give up if the budget is short. It must be [checked](check).
+fn within<C: Cursor>(budget: Option<&ReadBudget>, mut cursor: C) -> C {
+    if budget.is_some_and(ReadBudget::is_short) {
+        cursor.limit_work();
+    }
     cursor
 }
 
@@ -184,7 +189,7 @@ impl<'p, C: Cursor> HistoryWalk<'p, C> {
             layout::escape(end, &mut upper);
             &upper[..]
         });
-        let cursor = snapshot.cursor(Table::History, &lower, upper);
+        let cursor = within(budget, snapshot.cursor(Table::History, &lower, upper));
         let mut walk =
             HistoryWalk { cursor, budget, reverse, revision, is_settled: false, key: Vec::new(), escaped: Vec::new() };
         start(&mut walk.cursor, reverse);
@@ -252,13 +257,14 @@ pub(crate) fn superseded_value<S: Snapshot>(
     snapshot: &S,
     key: &[u8],
     revision: u64,
+    budget: Option<&ReadBudget>,
 ) -> Result<Option<Bytes>, ReadError> {
     let mut lower = Vec::new();
     layout::history_key(key, revision.saturating_add(1), &mut lower);
     let mut upper = Vec::new();
     layout::escape(key, &mut upper);
     layout::after_all_rows(&mut upper);
-    let mut cursor = snapshot.cursor(Table::History, &lower, Some(&upper));
+    let mut cursor = within(budget, snapshot.cursor(Table::History, &lower, Some(&upper)));
     cursor.seek_first();
     let record = match cursor.item() {
         Some((row, record)) => {
@@ -267,6 +273,6 @@ pub(crate) fn superseded_value<S: Snapshot>(
         }
         None => None,
     };
-    cursor.check()?;
+    check(&cursor)?;
     Ok(record)
 }

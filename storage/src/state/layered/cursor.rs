@@ -10,6 +10,8 @@ use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
 /// Rows are copied out of the layer one at first, and then twice as many each time, up to this.
 const AHEAD_MAX: usize = 128;
+/// A cursor that must be quick sorts at most this many new rows. That takes about a millisecond.
+const UNSORTED_ROWS_MAX: usize = 2_000;
 
 thread_local!(static SKIPPED: Cell<u64> = const { Cell::new(0) });
 
@@ -31,7 +33,7 @@ pub struct LayeredCursor<'a, C> {
     ahead_wanted: usize,
     below: C,
     at: At,
-    skips_max: u64,
+    is_quick: bool,
 }
 
 /// Where the cursor's item is.
@@ -41,7 +43,7 @@ enum At {
     /// In the layer, and it hides the item below.
     Both,
     Below,
-    SkipLimit,
+    GivenUp,
 }
 
 impl<'a, C: Cursor> LayeredCursor<'a, C> {
@@ -57,7 +59,7 @@ impl<'a, C: Cursor> LayeredCursor<'a, C> {
             ahead_wanted: 1,
             below,
             at: At::Below,
-            skips_max: u64::MAX,
+            is_quick: false,
         }
     }
 
@@ -65,6 +67,9 @@ impl<'a, C: Cursor> LayeredCursor<'a, C> {
     fn start(&mut self, from: Bound<&[u8]>, reverse: bool) {
         (self.reverse, self.ahead_wanted) = (reverse, 1);
         self.ahead.clear();
+        if self.is_quick && self.visible > 0 && self.layer.unsorted_rows(self.table) > UNSORTED_ROWS_MAX {
+            return self.at = At::GivenUp;
+        }
         self.read_ahead(from);
         self.settle();
     }
@@ -83,7 +88,7 @@ impl<'a, C: Cursor> LayeredCursor<'a, C> {
 
     /// Goes on to the first key that is not deleted.
     fn settle(&mut self) {
-        for _ in 0..self.skips_max {
+        for _ in 0..if self.is_quick { SKIPPED_ROWS_MAX } else { u64::MAX } {
             let Some(row) = self.ahead.front() else { return self.at = At::Below };
             let order = match self.below.item() {
                 Some((key, _)) if self.reverse => key.cmp(row.key()),
@@ -103,7 +108,7 @@ impl<'a, C: Cursor> LayeredCursor<'a, C> {
             SKIPPED.set(SKIPPED.get() + 1);
             self.pass();
         }
-        self.at = At::SkipLimit;
+        self.at = At::GivenUp;
     }
 
     /// Moves each side that is at the cursor's key.
@@ -169,7 +174,7 @@ impl<C: Cursor> Cursor for LayeredCursor<'_, C> {
         match self.at {
             At::Layer | At::Both => self.ahead.front().and_then(|row| Some((row.key(), row.value()?))),
             At::Below => self.below.item(),
-            At::SkipLimit => None,
+            At::GivenUp => None,
         }
     }
 
@@ -177,12 +182,12 @@ impl<C: Cursor> Cursor for LayeredCursor<'_, C> {
         self.below.check()
     }
 
-    fn limit_skips(&mut self) {
-        self.skips_max = SKIPPED_ROWS_MAX;
-        self.below.limit_skips();
+    fn limit_work(&mut self) {
+        self.is_quick = true;
+        self.below.limit_work();
     }
 
     fn gave_up(&self) -> bool {
-        self.at == At::SkipLimit || self.below.gave_up()
+        self.at == At::GivenUp || self.below.gave_up()
     }
 }

@@ -15,6 +15,7 @@ use hashbrown::hash_table::{Entry, HashTable};
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::ops::Bound;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{RwLock, RwLockReadGuard};
 
 /// Approximate memory for a row beside its key and value.
@@ -34,6 +35,8 @@ pub(super) struct Layer {
     rows: RwLock<Rows>,
     /// Locked before `rows`, and never by a write.
     ordered: [RwLock<Index<BTreeMap<Bytes, u32>>>; Table::ALL.len()],
+    /// The rows in each ordered index. It can be read while another thread sorts.
+    ordered_rows: [AtomicUsize; Table::ALL.len()],
 }
 
 #[derive(Debug, Default)]
@@ -143,6 +146,12 @@ impl Layer {
         out.extend(found.take(count).map(|number| all.tables[table as usize][number].clone()));
     }
 
+    /// How many rows a range would have to sort first, or wait for.
+    pub(super) fn unsorted_rows(&self, table: Table) -> usize {
+        let ordered = self.ordered_rows[table as usize].load(Ordering::Acquire);
+        self.rows().tables[table as usize].len() - ordered
+    }
+
     /// The ordered index, with at least the first `visible` rows.
     fn ordered(&self, table: Table, visible: u32) -> RwLockReadGuard<'_, Index<BTreeMap<Bytes, u32>>> {
         let lock = &self.ordered[table as usize];
@@ -158,6 +167,7 @@ impl Layer {
             let older = index.newest.insert(new[place].shared_key(), number(first + place));
             index.older[first + place] = older.unwrap_or(NO_ROW);
         }
+        self.ordered_rows[table as usize].store(index.older.len(), Ordering::Release);
         drop(index);
         read(lock)
     }
