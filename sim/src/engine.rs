@@ -78,6 +78,10 @@ impl Engine for SimEngine {
         self.inner.load(table, key)
     }
 
+    fn load_many(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, EngineError> {
+        self.inner.load_many(table, keys)
+    }
+
     fn load_durable(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.inner.load_durable(table, key)
     }

@@ -377,7 +377,7 @@ impl DiskFile for Handle {
     fn write_at(&self, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
         let mut state = self.state()?;
         state.spend_power()?;
-        let bytes: Vec<u8> = slices.iter().flat_map(|slice| slice.iter().copied()).collect();
+        let bytes = slices.iter().map(|slice| &slice[..]).collect::<Vec<_>>().concat();
         if offset + bytes.len() as u64 > state.file(self.file).length() {
             state.refuse_if_full()?;
         }
