@@ -44,6 +44,23 @@ fn a_supervised_program_runs_under_its_parent_only() {
 }
 
 #[test]
+fn scenarios_of_raftkv_give_their_rows_and_leave_nothing_behind() {
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let output = compare()
+        .args(["--only", "raftkv", "--rounds", "1", "--seconds", "1", "--warmup", "0", "--keys", "100"])
+        .args(["--scenarios-only", "--scenarios", "nodes,soak", "--soak-seconds", "1", "--dir"])
+        .arg(folder.path())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", stderr(&output));
+    let table = String::from_utf8(output.stdout).unwrap();
+    for row in ["| puts/s, five nodes |", "| gets/s, five nodes |", "| longest wait in 1 s", "| the disk's longest"] {
+        assert!(table.contains(row), "no {row} in\n{table}");
+    }
+    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0, "the data directories are still there");
+}
+
+#[test]
 #[ignore = "needs Debian's etcd-server; run with: cargo test --release --workspace --test compare -- --ignored"]
 fn a_short_run_of_etcd_gives_a_table_and_leaves_nothing_behind() {
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();

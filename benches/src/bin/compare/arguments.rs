@@ -60,7 +60,7 @@ pub(crate) struct Arguments {
     /// and nothing else
     #[arg(long)]
     pub(crate) memory: bool,
-    /// Further measurements in each round
+    /// Further measurements in each round; their clients go to the leader, and etcd has no TLS
     #[arg(long, value_delimiter = ',', conflicts_with = "memory")]
     pub(crate) scenarios: Vec<Scenario>,
     /// Measure nothing but these

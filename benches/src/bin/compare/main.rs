@@ -24,6 +24,7 @@ mod report;
 mod results;
 mod scenarios;
 mod scorecard;
+mod soak;
 mod stage;
 mod statistics;
 mod supervised;

@@ -6,6 +6,7 @@ use crate::raftkv::Raftkv;
 use crate::scenarios::{ATTEMPT, Members, Scenario, TIMEOUT, failover, range, restart};
 use crate::scorecard::Goal::{AtLeast, AtMost};
 use crate::scorecard::Score;
+use crate::soak::soak;
 use crate::target::{Cluster, Endpoints};
 use crate::workload::{Operation, Workload};
 use crate::{Programs, growth};
@@ -78,9 +79,10 @@ impl Stage<'_> {
                 }]
             }
             Scenario::Soak => {
-                let ours = self.raftkv(3, async |it| growth::soak(it, arguments).await).await?;
+                let [ours, disk] = self.raftkv(3, async |it| soak(it, self.folder, arguments).await).await?;
                 let name = format!("longest wait in {} s at half of peak, ms", arguments.soak_seconds);
-                vec![Score { against: "the limit", ..Score::new(&name, AtMost(1.0), ours, 100.0) }]
+                let score = |name, time| Score { against: "the limit", ..Score::new(name, AtMost(1.0), time, 100.0) };
+                vec![score(&name, ours), score("the disk's longest fdatasync meanwhile, ms", disk)]
             }
         })
     }
