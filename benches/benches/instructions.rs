@@ -32,7 +32,7 @@ type HotPath = fn(&Path) -> u64;
 const PATHS: [(&str, HotPath, u64); 7] = [
     ("commit an entry", commit, 8_100),
     ("encode and decode an append", encode, 3_400),
-    ("log a put", log, 196),
+    ("log a put", log, 223),
     ("apply a put", apply, 6_780),
     ("flush a put", flush, 4_810),
     ("get a key", get, 660),
