@@ -10,7 +10,7 @@ use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
 /// Rows are copied out of the layer one at first, and then twice as many each time, up to this.
 const AHEAD_MAX: usize = 128;
-/// A cursor that must be quick sorts at most this many new rows. That takes about a millisecond.
+/// A cursor that must be quick sorts at most this many new rows.
 const UNSORTED_ROWS_MAX: usize = 2_000;
 
 thread_local!(static SKIPPED: Cell<u64> = const { Cell::new(0) });
