@@ -6,7 +6,7 @@
 #![allow(missing_docs, clippy::unwrap_used, reason = "a bench")]
 
 use bytes::Bytes;
-use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
+use criterion::{BatchSize, Criterion, Throughput, criterion_group};
 use raft::{Entry, EntryKind, LogIndex, LogPosition, LogRange, Term};
 use std::cell::RefCell;
 use std::path::PathBuf;
@@ -87,4 +87,8 @@ fn read(criterion: &mut Criterion) {
 }
 
 criterion_group!(benches, append, read);
-criterion_main!(benches);
+fn main() {
+    raftkv_benches::warn_if_unoptimized();
+    benches();
+    Criterion::default().configure_from_args().final_summary();
+}

@@ -8,7 +8,7 @@
 #![expect(clippy::unwrap_used, reason = "a bench that cannot go on should stop")]
 
 use bytes::Bytes;
-use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
+use criterion::{BatchSize, Criterion, Throughput, criterion_group};
 use raft::{Entry, EntryKind, LogIndex, Membership, NodeId, Term};
 use std::hint::black_box;
 use std::time::Duration;
@@ -158,4 +158,8 @@ fn read(criterion: &mut Criterion) {
 }
 
 criterion_group!(benches, apply, overwrite, read);
-criterion_main!(benches);
+fn main() {
+    raftkv_benches::warn_if_unoptimized();
+    benches();
+    Criterion::default().configure_from_args().final_summary();
+}

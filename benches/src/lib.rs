@@ -1,1 +1,9 @@
-//! Empty: the benches are in `benches/`, and the comparison with etcd in `src/bin/compare/`.
+//! Code that the benchmarks in `benches/` share with the comparison with etcd in `src/bin/compare/`.
+
+/// Prints a warning if this is a development build, whose figures are meaningless.
+#[expect(clippy::print_stderr, reason = "only the benchmark programs call this")]
+pub fn warn_if_unoptimized() {
+    if cfg!(debug_assertions) {
+        eprintln!("warning: this benchmark is a development build, so the results are too slow; use `make bench`");
+    }
+}

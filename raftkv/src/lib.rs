@@ -55,6 +55,7 @@ mod snapshots;
 mod space;
 mod state;
 pub mod status;
+mod version;
 mod watches;
 
 /// Losses of disks or data: [`replica::amnesia`], and how a server moves damaged files aside.
@@ -75,3 +76,5 @@ pub use replica::{
     apply_worker, directory, driver, exit, log_worker, marker, members, peers, recovery, requests, watch,
 };
 pub use server::Server;
+#[doc(hidden)]
+pub use version::VERSION;

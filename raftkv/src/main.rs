@@ -11,7 +11,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// A replicated key-value store for the few keys that everything else depends on.
 #[derive(Parser)]
-#[command(name = "raftkv", version, max_term_width = 110)]
+#[command(name = "raftkv", version = raftkv::VERSION, max_term_width = 110)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,

@@ -200,7 +200,7 @@ impl StatusReporter {
             cluster: self.cluster.clone(),
             node: driver.id.0,
             name: self.own.name.clone(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            version: crate::version::VERSION.to_owned(),
             role: role_name(driver.role).to_owned(),
             standing: self.removal.standing().name().to_owned(),
             term: driver.term.0,

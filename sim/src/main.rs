@@ -66,6 +66,9 @@ fn main() -> ExitCode {
         outcome.operations_min.unwrap_or(0),
         outcome.seeds as f64 / took.max(Duration::from_millis(1)).as_secs_f64(),
     );
+    if cfg!(debug_assertions) {
+        eprintln!("warning: this is a development build, which runs fewer seeds a second than `make sim`");
+    }
     // Fewer seeds need not meet every event.
     let missing = if arguments.seeds >= SEEDS_FOR_ALL { outcome.counters.missing() } else { Vec::new() };
     for what in &missing {

@@ -31,7 +31,7 @@ impl ClientService for QuicDoor {
             cluster: self.0.host().reporter.cluster().to_owned(),
             node: own.id,
             name: own.name.clone(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            version: crate::version::VERSION.to_owned(),
             key_bytes_max: limits.key_bytes_max,
             value_bytes_max: limits.value_bytes_max,
         }

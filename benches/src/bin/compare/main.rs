@@ -113,6 +113,12 @@ struct Programs {
 async fn run(arguments: &Arguments) -> anyhow::Result<Results> {
     let stores = arguments.stores();
     let (programs, versions) = find_programs(arguments, &stores)?;
+    raftkv_benches::warn_if_unoptimized();
+    if versions.iter().any(|(_, version)| version.ends_with("+dev")) {
+        say(
+            "warning: raftkv is a development build, so the results are too slow; measure the result of `make build`\n",
+        );
+    }
     let parent = arguments.data_parent()?;
     let machine = Machine::look(&parent)?;
     machine.check_disk(&parent)?;

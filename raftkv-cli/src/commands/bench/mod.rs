@@ -6,6 +6,7 @@
 //! includes all retries of the client library, and the time that an operation waits for a processor
 //! of this machine. Operations that end during the warm-up do not count.
 
+mod builds;
 mod report;
 mod watch;
 
@@ -144,6 +145,7 @@ pub(crate) async fn run(command: BenchCommand, globals: &Globals) -> Result<(), 
     let asks_leader = mix.gets > 0 && !matches!(mix.level, Level::Stale { .. });
     let client =
         if asks_leader { client_for(&load, &with_leader_first(globals).await?)? } else { client_for(&load, globals)? };
+    builds::warn_if_unoptimized(&client).await;
     let keys = keys(&load);
     let values = values(load.value as usize);
     if mix.gets > 0 {
@@ -236,7 +238,11 @@ fn keys(load: &BenchArguments) -> Vec<Bytes> {
 /// Returns random values. Equal bytes would compress to nothing, and real values do not.
 fn values(bytes: usize) -> Vec<Bytes> {
     let count = (VALUES_BYTES_MAX / bytes.max(1)).clamp(1, VALUES);
-    let random = || (0..bytes).map(|_| rand::random::<u8>()).collect::<Vec<u8>>().into();
+    let random = || {
+        let mut value = vec![0_u8; bytes];
+        rand::fill(value.as_mut_slice());
+        value.into()
+    };
     std::iter::repeat_with(random).take(count).collect()
 }
 

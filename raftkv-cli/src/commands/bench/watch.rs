@@ -42,6 +42,7 @@ pub(super) async fn run(load: &BenchArguments, watchers: u32, globals: &Globals)
         .with_next(format!("--value {MOMENT_BYTES}, or more; without it, 256")));
     }
     let client = client_for(load, globals)?;
+    super::builds::warn_if_unoptimized(&client).await;
     let (measured, warmup) = (format_duration(load.seconds), format_duration(load.warmup));
     tell(&format!(
         "{watchers} watchers of the puts of {} clients for {measured}, after {warmup} of warm-up",
