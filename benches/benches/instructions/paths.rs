@@ -1,13 +1,4 @@
-//! Counts the instructions of the hot paths with Callgrind, and fails if one has changed much.
-//! Unlike times, the counts are the same on a busy machine. `make check` runs it.
-//!
-//! After an intended change, or with a compiler that differs that much, copy the new counts here.
-
-#![expect(
-    clippy::unwrap_used,
-    clippy::print_stdout,
-    reason = "a bench stops if it cannot go on, and prints its figures"
-)]
+//! The hot paths whose instructions are counted.
 
 use bytes::Bytes;
 use raft::{
@@ -16,72 +7,24 @@ use raft::{
 };
 use std::hint::black_box;
 use std::path::Path;
-use std::process::{self, ExitCode};
 use storage::command::{BatchEncoder, Command, KeyRange, Put};
 use storage::state::{Bootstrap, RocksEngine, RocksOptions, StateMachine};
 use storage::wal::{LogConfig, LogStore, LogWrite, SegmentedLog};
 
-/// The server's.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 /// Prepares in an empty folder, calls [`counted`], and returns the number of operations.
 type HotPath = fn(&Path) -> u64;
 
-/// With the instructions for one operation on x86-64.
-const PATHS: [(&str, HotPath, u64); 7] = [
-    ("commit an entry", commit, 8_100),
-    ("encode and decode an append", encode, 3_400),
-    ("log a put", log, 223),
-    ("apply a put", apply, 6_780),
-    ("flush a put", flush, 4_810),
-    ("get a key", get, 660),
-    ("count a range", count, 279_000),
+pub(crate) const PATHS: [(&str, HotPath); 7] = [
+    ("commit an entry", commit),
+    ("encode and decode an append", encode),
+    ("log a put", log),
+    ("apply a put", apply),
+    ("flush a put", flush),
+    ("get a key", get),
+    ("count a range", count),
 ];
-const TOLERANCE: f64 = 0.1;
-/// Names the path that a child process runs.
-const CHILD: &str = "RAFTKV_HOT_PATH";
 const KEYS: u64 = 6400;
 const PUTS_PER_ENTRY: u64 = 64;
-
-fn main() -> ExitCode {
-    if let Ok(wanted) = std::env::var(CHILD) {
-        let (_, path, _) = PATHS.iter().find(|(name, ..)| *name == wanted).unwrap();
-        print!("{}", path(tempfile::tempdir().unwrap().path()));
-        return ExitCode::SUCCESS;
-    }
-    let mut has_changed = false;
-    for (name, _, expected) in PATHS {
-        let found = instructions(name);
-        let change = found as f64 / expected as f64 - 1.0;
-        println!("{name:<28} {found:>8} instructions {:>+6.1} %", 100.0 * change);
-        has_changed |= change.abs() > TOLERANCE;
-    }
-    if has_changed && cfg!(target_arch = "x86_64") {
-        println!(
-            "A count has changed by over {} %. If that is intended, write it into {}.",
-            100.0 * TOLERANCE,
-            file!()
-        );
-        return ExitCode::FAILURE;
-    }
-    ExitCode::SUCCESS
-}
-
-fn instructions(name: &str) -> u64 {
-    let profile = tempfile::NamedTempFile::new().unwrap();
-    let output = process::Command::new("valgrind")
-        .args(["--tool=callgrind", "--toggle-collect=instructions::counted"])
-        .arg(format!("--callgrind-out-file={}", profile.path().display()))
-        .arg(std::env::current_exe().unwrap())
-        .env(CHILD, name)
-        .output()
-        .expect("valgrind is missing; run: make setup");
-    assert!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr));
-    let profile = std::fs::read_to_string(profile.path()).unwrap();
-    let total: u64 = profile.lines().find_map(|line| line.strip_prefix("totals: ")).unwrap().parse().unwrap();
-    total / String::from_utf8(output.stdout).unwrap().parse::<u64>().unwrap()
-}
 
 /// Callgrind counts within this function, and only on its thread.
 #[inline(never)]
