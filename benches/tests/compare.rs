@@ -1,8 +1,7 @@
 //! Tests the program `compare`: the arguments that it refuses, how it starts processes, and a short
-//! run if etcd is installed.
+//! run of each store.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
+use crate::cargo::build_beside;
 use std::process::{Command, Output};
 
 fn compare() -> Command {
@@ -45,6 +44,7 @@ fn a_supervised_program_runs_under_its_parent_only() {
 
 #[test]
 fn scenarios_of_raftkv_give_their_rows_and_leave_nothing_behind() {
+    build_beside(env!("CARGO_BIN_EXE_compare"), "raftkv").unwrap();
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let output = compare()
         .args(["--only", "raftkv", "--rounds", "1", "--seconds", "1", "--warmup", "0", "--keys", "100"])
@@ -53,6 +53,9 @@ fn scenarios_of_raftkv_give_their_rows_and_leave_nothing_behind() {
         .output()
         .unwrap();
     assert!(output.status.success(), "{}", stderr(&output));
+    for warning in ["this benchmark is a development build", "raftkv is a development build"] {
+        assert_eq!(stderr(&output).contains(warning), cfg!(debug_assertions), "{}", stderr(&output));
+    }
     let table = String::from_utf8(output.stdout).unwrap();
     for row in ["| puts/s, five nodes |", "| gets/s, five nodes |", "| longest wait in 1 s", "| the disk's longest"] {
         assert!(table.contains(row), "no {row} in\n{table}");
@@ -61,7 +64,7 @@ fn scenarios_of_raftkv_give_their_rows_and_leave_nothing_behind() {
 }
 
 #[test]
-#[ignore = "needs Debian's etcd-server; run with: cargo test --release --workspace --test compare -- --ignored"]
+#[ignore = "needs etcd: make test-all"]
 fn a_short_run_of_etcd_gives_a_table_and_leaves_nothing_behind() {
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let json = folder.path().join("results.json");

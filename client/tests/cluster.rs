@@ -1,11 +1,8 @@
 //! Tests the client against nodes with scripted answers: how it finds a node that answers, and what
 //! it reports about writes without a session.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-mod common;
-
+use crate::common::{Answer, Cluster, DEADLINE, SHORT, Script, credentials, header, silent_address};
 use client::{Error, Get, Level, Part, Put, Range, Scan};
-use common::{Answer, Cluster, DEADLINE, SHORT, Script, credentials, header, silent_address};
 use raft::NodeId;
 use raftkv_client as client;
 use std::net::SocketAddr;

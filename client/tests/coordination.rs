@@ -1,12 +1,9 @@
 //! Tests transactions, leases, locks and elections against nodes with scripted answers.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(clippy::wildcard_enum_match_arm, reason = "a test's node has something to say about few kinds of requests")]
 
-mod common;
-
+use crate::common::{Answer, Cluster, DEADLINE, Decide, Jumps, SHORT, Script, header, success};
 use client::{Compare, Election, Level, Lock, LockError, Operation, OperationOutcome, Put, Range, Scan, Transaction};
 use client::{Error, LeaseLoss};
-use common::{Answer, Cluster, DEADLINE, Decide, Jumps, SHORT, Script, header, success};
 use raftkv_client as client;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};

@@ -10,7 +10,6 @@
 //! - a write that returns "certainly not applied" is never applied, not even by an attempt that
 //!   arrives after everything else,
 //! - the cluster never has to keep more answers for a session than the window has room for.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use client::Error;
 use client::directory::{Address, Directory};

@@ -1,11 +1,8 @@
 //! Tests writes in a session, against nodes that lose answers, forget sessions or do not support
 //! them.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-mod common;
-
+use crate::common::{Answer, Cluster, DEADLINE, Jumps, Opening, SHORT, Script};
 use client::{Delete, Error, Put};
-use common::{Answer, Cluster, DEADLINE, Jumps, Opening, SHORT, Script};
 use raftkv_client as client;
 use std::sync::atomic::Ordering;
 use transport::proto::client as wire;

@@ -1,6 +1,5 @@
 //! Tests watches of the client against nodes with scripted answers, over real QUIC on loopback:
 //! from which revision the client resumes a watch, and which errors end it.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use client::{Client, Error, Range, Scan, Watch, WatchEvent};
 use raft::NodeId;

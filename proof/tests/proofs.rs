@@ -1,5 +1,4 @@
 //! Receipts, keys and votes: each way to be wrong is named for what it is.
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use prost::Message;
 use raftkv_proof::tree::{BLOCK_LEAVES, Frontier};

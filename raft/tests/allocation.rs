@@ -3,7 +3,6 @@
 //! counts only inside [`Node::step`], because the entries of an incoming message have memory of
 //! their own.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 #![expect(unsafe_code, reason = "a global allocator cannot be had without it")]
 
 use raftkv_raft::{

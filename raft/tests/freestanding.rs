@@ -1,8 +1,6 @@
 //! Proves that the core is `no_std`: it runs in a program without std and without libc
 //! (`raft/freestanding`).
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::{env, fs};

@@ -1,12 +1,9 @@
 //! A leader's reaction to a peer that has lost its log without knowing (Raft §5.3: entries
 //! acknowledged in a term stay).
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 #![allow(clippy::wildcard_enum_match_arm, reason = "tests look for one kind of message among many")]
 
-mod common;
-
-use common::rig::{HEARTBEAT, Rig};
+use crate::common::rig::{HEARTBEAT, Rig};
 use raftkv_raft::{
     Actions, AppendOutcome, Body, DropReason, Event, LogIndex, LogPosition, NodeId, PeerProgress, RepairId,
     RepairReport, TransferError,

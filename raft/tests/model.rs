@@ -2,13 +2,10 @@
 //!
 //! These tests take seconds. Those that take minutes are ignored, and run by `make model`.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 #![expect(clippy::print_stdout, reason = "`make model` prints what was covered")]
 
-mod model_support;
-
-use model_support::explorer::{Explored, explore};
-use model_support::world::{Bounds, Change, Disk};
+use crate::model_support::explorer::{Explored, explore};
+use crate::model_support::world::{Bounds, Change, Disk};
 
 const SMALL: Bounds = Bounds {
     voters: 3,

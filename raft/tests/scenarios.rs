@@ -14,26 +14,21 @@
 //! and read the difference:
 //!
 //! ```text
-//! UPDATE=1 cargo test --locked --release -p raftkv-raft --test scenarios
+//! UPDATE=1 cargo test -p raftkv-raft --test integration scenarios::
 //! git diff raft/tests/scenarios
 //! ```
 //!
 //! `SCENARIO=part_of_a_name` runs the files whose names contain it.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
-mod common;
-mod scenarios_support;
-
-use scenarios_support::commands;
-use scenarios_support::script::Script;
+use crate::scenarios_support::commands;
+use crate::scenarios_support::script::Script;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
 /// If there are fewer files, some were lost.
 const SCENARIOS_MIN: usize = 90;
 
-const REPEAT: &str = "UPDATE=1 cargo test --locked --release -p raftkv-raft --test scenarios";
+const REPEAT: &str = "UPDATE=1 cargo test -p raftkv-raft --test integration scenarios::";
 
 /// This package in the checkout where the test runs, which may differ from the one where it was
 /// compiled.

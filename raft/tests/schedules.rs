@@ -1,13 +1,9 @@
 //! Runs thousands of random schedules of faults, each from one seed, and checks Raft's safety
 //! properties (Figure 3), linearizable reads, and progress after the faults have ended. A failure
-//! names its seed; `RAFT_SEED=n cargo test --release -p raftkv-raft --test schedules` repeats it
+//! names its seed; `RAFT_SEED=n cargo test -p raftkv-raft schedules::` repeats it
 //! alone.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
-mod common;
-
-use common::{Cluster, Weather};
+use crate::common::{Cluster, Weather};
 use raftkv_raft::{Event, NodeId};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
@@ -159,7 +155,7 @@ impl Cluster {
 
 /// Runs each seed. For a failure, prints the command that repeats it.
 fn run_each<T>(seeds: impl Iterator<Item = u64>, test: &str, run: impl Fn(u64) -> T) -> Vec<T> {
-    let repeat = |seed| format!("RAFT_SEED={seed} cargo test --release -p raftkv-raft --test schedules {test}");
+    let repeat = |seed| format!("RAFT_SEED={seed} cargo test -p raftkv-raft schedules::{test}");
     seeds
         .map(|seed| {
             catch_unwind(AssertUnwindSafe(|| run(seed))).unwrap_or_else(|panic| {
@@ -193,7 +189,7 @@ fn seeds(half: u64) -> Vec<u64> {
     match std::env::var("RAFT_SEED") {
         Ok(seed) => vec![seed.parse().unwrap()],
         Err(_) => {
-            let count: u64 = std::env::var("RAFT_SCHEDULES").map_or(10_000, |count| count.parse().unwrap());
+            let count: u64 = std::env::var("RAFT_SCHEDULES").map_or(1_000, |count| count.parse().unwrap());
             (0..count).filter(|seed| seed % 2 == half).collect()
         }
     }

@@ -291,6 +291,11 @@ fn code_of(status: ExitStatus) -> u8 {
     u8::try_from(code.unwrap_or(1)).unwrap_or(1)
 }
 
+/// Held by every test that starts a process. Supervision signals and reaps all children of this
+/// process, so it would take those of a concurrent test.
+#[cfg(test)]
+pub(crate) static CHILDREN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
@@ -308,6 +313,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_exit_code_is_passed_on_and_the_environment_is_there() {
+        let _children = CHILDREN.lock().await;
         let never = std::future::pending::<()>();
         let environment = [("RAFTKV_FENCING_TOKEN", "7".into())];
         let ended = run(&shell("exit $RAFTKV_FENCING_TOKEN"), &environment, never, DEADLINE).await.unwrap();
@@ -318,6 +324,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_command_gets_sigterm_when_what_it_needs_is_lost() {
+        let _children = CHILDREN.lock().await;
         let folder = tempfile::tempdir().unwrap();
         let (ready, goodbye) = (folder.path().join("ready"), folder.path().join("goodbye"));
         let script = format!(
@@ -344,6 +351,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_the_command_has_started_ends_with_it() {
+        let _children = CHILDREN.lock().await;
         for script in [
             "sleep 600 & echo $! >PIDS; wait",
             "trap '' TERM; sh -c 'trap \"\" TERM; echo $$ >PIDS; sleep 600; :'; :",
@@ -366,6 +374,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_command_that_does_not_listen_is_killed() {
+        let _children = CHILDREN.lock().await;
         let folder = tempfile::tempdir().unwrap();
         let ready = folder.path().join("ready");
         let script = format!("trap '' TERM; touch {}; while true; do sleep 0.01; done", ready.display());
@@ -380,6 +389,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_grace_ends_while_the_machine_is_suspended() {
+        let _children = CHILDREN.lock().await;
         let folder = tempfile::tempdir().unwrap();
         let (ready, terminated) = (folder.path().join("ready"), folder.path().join("terminated"));
         let script = format!(
@@ -402,6 +412,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_command_that_does_not_exist_is_named() {
+        let _children = CHILDREN.lock().await;
         let missing = ["/nonexistent/program".into()];
         let failure = run(&missing, &[], std::future::pending::<()>(), DEADLINE).await.unwrap_err();
         assert!(failure.cause.contains("/nonexistent/program"), "{failure}");
@@ -410,6 +421,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_there_and_no_command_is_told_apart_from_what_is_not() {
+        let _children = CHILDREN.lock().await;
         let folder = tempfile::tempdir().unwrap();
         let (text, script) = (folder.path().join("text"), folder.path().join("script"));
         fs::write(&text, "exit 3\n").unwrap();

@@ -2,7 +2,7 @@
 //! order.
 //!
 //! ```sh
-//! cargo run --locked --release --workspace --example embedded
+//! cargo run --locked --release --example embedded
 //! ```
 
 #![expect(clippy::print_stdout, reason = "it shows what it does")]

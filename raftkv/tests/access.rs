@@ -1,15 +1,10 @@
 //! Users and roles in a running cluster: every kind of user against every kind of request, on every
 //! port, and what happens to those who are connected when it changes.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod common;
-mod https_client;
-
+use crate::common::https::request_with;
+use crate::common::{Cluster, DEADLINE, eventually, stderr};
 use axum::body::Body;
 use client::{AccessChange, Client, Error, Permission, Put, Range, Watch, WatchEvent};
-use common::{Cluster, DEADLINE, eventually, stderr};
-use https_client::request_with;
 use raftkv::config::FILE_NAME;
 use std::fs;
 use std::path::PathBuf;
@@ -318,7 +313,10 @@ async fn nothing_is_switched_on_before_every_member_knows_users() {
     cluster.start_all().await;
     eventually("format 4", || async { (cluster.nodes[0].status().await?.format == 4).then_some(()) }).await;
     let enable = ["auth", "enable", "--become-root", "--timeout", "2s"];
-    let refused = cluster.cli(&enable);
+    // The command retries until its timeout. If that expires during an attempt, the outcome is unknown.
+    let refused =
+        eventually("a known outcome", async || Some(cluster.cli(&enable)).filter(|it| it.status.code() != Some(6)))
+            .await;
     assert_eq!(refused.status.code(), Some(5), "{}", stderr(&refused));
     assert!(stderr(&refused).contains("node 3 knows format 4"), "{}", stderr(&refused));
     assert!(cluster.cli(&["put", "k", "v"]).status.success());

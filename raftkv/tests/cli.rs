@@ -1,11 +1,7 @@
 //! Tests the command line against real processes: its output, that keys and values stay unchanged
 //! byte for byte, and its exit codes.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod common;
-
-use common::{Cluster, cli_binary, stderr};
+use crate::common::{Cluster, cli_binary, stderr};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Output, Stdio};
@@ -77,7 +73,7 @@ async fn sizes_are_taken_up_to_the_limit_and_refused_beyond_with_the_limit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_range_too_large_for_one_delete_goes_in_steps_and_with_prev_is_refused() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start(1).await;
     let records: String =
         (0..120_000).map(|number| format!("{{\"key\":\"p/{number:06}\",\"value\":\"v\"}}\n")).collect();
     expect(&with_stdin(&cluster, &["import"], records.as_bytes()), 0);

@@ -1,13 +1,11 @@
 //! Tests compaction with real processes: which revisions can be read afterwards, that running scans
 //! continue, that every node frees disk space, and that the leader compacts by itself.
 
-#![expect(clippy::unwrap_used, clippy::print_stderr, reason = "a test that cannot go on fails, and says what it met")]
+#![expect(clippy::print_stderr, reason = "a test that cannot go on fails, and says what it met")]
 
-mod common;
-
+use crate::common::{Cluster, eventually, stderr};
 use bytes::Bytes;
 use client::{Delete, Error, Get, Put, Range, Scan};
-use common::{Cluster, eventually, stderr};
 use raftkv::config::FILE_NAME;
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::MetadataExt;
@@ -47,7 +45,7 @@ fn noise(seed: u64, bytes: usize) -> Bytes {
         state ^= state << 17;
         state.to_be_bytes()
     };
-    (0..bytes / 8).flat_map(|_| next()).collect()
+    (0..bytes / 8).map(|_| next()).collect::<Vec<_>>().into_flattened().into()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -107,7 +105,8 @@ async fn the_leader_lets_go_of_old_revisions_by_itself() {
 /// Returns a value so large that the buffers between a node and a slow reader cannot hold a few
 /// hundred of them.
 fn text(key: u64, version: u64) -> String {
-    noise(key * 2 + version + 1, 32 << 10).iter().map(|byte| format!("{byte:02x}")).collect()
+    let noise = noise(key * 2 + version + 1, 32 << 10);
+    noise.as_chunks().0.iter().map(|word| format!("{:032x}", u128::from_be_bytes(*word))).collect()
 }
 
 /// Writes all these keys at the same time. Returns the newest revision.
@@ -169,7 +168,7 @@ async fn an_export_and_a_scan_go_on_though_compactions_overtake_them() {
 }
 
 /// Takes minutes, because the shortest allowed age is one minute. The rule itself is tested with
-/// simulated clocks in `driver_space.rs`.
+/// simulated clocks in `replica/tests/space.rs`.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes: make test-long"]
 async fn the_leader_lets_go_of_what_is_older_than_an_age() {
@@ -376,6 +375,7 @@ async fn compact_under_writes(cluster: &Cluster, revisions: u64, window: Duratio
 /// so one good round of several is enough. A compaction that really slows writes down does so in
 /// every round.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "measures latency, which needs an idle machine: make test-long"]
 async fn compaction_hardly_slows_writes() {
     const ROUNDS: u32 = 5;
     /// Allowed in addition to the factor of two: other programs on the machine easily add this to a

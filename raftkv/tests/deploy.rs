@@ -1,16 +1,11 @@
 //! Checks the files in `deploy/` with systemd's own tools: the unit must pass verification without
 //! a warning and be as isolated as required here, and the definition of the account must be valid.
 //! `make test-deploy` installs all of them on real machines.
-//!
-//! If a tool is not installed, the test says so on stderr and passes, because raftkv also builds
-//! and runs without systemd.
 
-mod common;
-
-use common::{Cluster, DEADLINE, RAFTKV};
+use crate::common::{Cluster, DEADLINE, RAFTKV};
 use raftkv::config::{Config, LoggingConfig, StorageConfig};
 use std::fs;
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -55,6 +50,7 @@ fn sample_configuration_is_taken_by_the_server_and_says_the_defaults() {
 }
 
 #[test]
+#[ignore = "needs systemd: make test-all"]
 fn units_verify_without_a_word() {
     verify("raftkv.service");
     verify("raftkv-backup.service");
@@ -69,7 +65,7 @@ fn verify(name: &str) {
     let copy = directory.path().join(name);
     fs::write(&copy, unit.replace(INSTALLED_SERVER, env!("CARGO_BIN_EXE_raftkv"))).expect("the copy is writable");
 
-    let Some(output) = run(Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(&copy)) else { return };
+    let output = run(Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(&copy));
     let words = text_of(&output);
     assert!(output.status.success(), "systemd-analyze verify refuses deploy/{name}:\n{words}");
     // To systemd, a misspelt setting is only a warning, so look at the output as well. It also
@@ -79,14 +75,12 @@ fn verify(name: &str) {
 }
 
 #[test]
+#[ignore = "needs systemd: make test-all"]
 fn unit_is_as_closed_as_promised() {
-    let Some(output) = run(Command::new("systemd-analyze")
+    let output = run(Command::new("systemd-analyze")
         .args(["security", "--offline=true", "--no-pager"])
         .arg(format!("--threshold={EXPOSURE_TENTHS_MAX}"))
-        .arg(deploy("raftkv.service")))
-    else {
-        return;
-    };
+        .arg(deploy("raftkv.service")));
     let words = text_of(&output);
     // Compare the number as well: an old systemd that does not know the threshold would always
     // succeed.
@@ -107,10 +101,12 @@ fn account_is_the_one_the_unit_runs_as() {
         definition.lines().any(|line| line.starts_with(&format!("u {account} "))),
         "deploy/raftkv.sysusers does not create {account}, which deploy/raftkv.service runs as:\n{definition}"
     );
+}
 
-    let Some(output) = run(Command::new("systemd-sysusers").arg("--dry-run").arg(deploy("raftkv.sysusers"))) else {
-        return;
-    };
+#[test]
+#[ignore = "needs systemd: make test-all"]
+fn systemd_accepts_the_definition_of_the_account() {
+    let output = run(Command::new("systemd-sysusers").arg("--dry-run").arg(deploy("raftkv.sysusers")));
     let words = text_of(&output);
     assert!(output.status.success(), "systemd-sysusers refuses deploy/raftkv.sysusers:\n{words}");
     assert!(!words.contains("ignoring"), "systemd-sysusers ignores part of deploy/raftkv.sysusers:\n{words}");
@@ -155,22 +151,10 @@ fn exposure_tenths(words: &str) -> Option<u32> {
     Some(whole.parse::<u32>().ok()? * 10 + tenth.parse::<u32>().ok()?)
 }
 
-/// Runs one of systemd's tools, or says that it is not installed and returns `None`.
-fn run(command: &mut Command) -> Option<Output> {
-    match command.env("LC_ALL", "C").output() {
-        Ok(output) => Some(output),
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            skip(&command.get_program().to_string_lossy());
-            None
-        }
-        Err(error) => panic!("{command:?} does not start: {error}"),
-    }
-}
-
-/// Writes directly to stderr, because the test harness hides the output of tests that pass.
-fn skip(tool: &str) {
-    writeln!(io::stderr(), "SKIPPED: {tool} is not installed, so what deploy/ ships is not checked with it")
-        .expect("stderr is open");
+/// Runs one of systemd's tools.
+fn run(command: &mut Command) -> Output {
+    let output = command.env("LC_ALL", "C").output();
+    output.unwrap_or_else(|error| panic!("{command:?} does not start: {error}; run `scripts/setup systemd`"))
 }
 
 fn text_of(output: &Output) -> String {

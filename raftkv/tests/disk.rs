@@ -1,10 +1,6 @@
 //! Tests how a node reacts to the state of its disk when it starts.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod common;
-
-use common::Cluster;
+use crate::common::Cluster;
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -25,12 +21,12 @@ async fn killed_node_with_data() -> Cluster {
 /// Returns the position of each record in the current segment, as `raftkv inspect wal` reports it:
 /// (file, offset, bytes).
 fn records(cluster: &Cluster) -> Vec<(PathBuf, u64, u64)> {
-    let output = std::process::Command::new(common::RAFTKV)
+    let output = std::process::Command::new(crate::common::RAFTKV)
         .args(["inspect", "wal", "-o", "json", "--dir"])
         .arg(cluster.nodes[0].data())
         .output()
         .unwrap();
-    assert!(output.status.success(), "{}", common::stderr(&output));
+    assert!(output.status.success(), "{}", crate::common::stderr(&output));
     String::from_utf8(output.stdout)
         .unwrap()
         .lines()
@@ -120,17 +116,17 @@ async fn a_log_that_lost_acknowledged_records_stops_the_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_process_on_the_same_data_is_refused() {
     let cluster = Cluster::start(1).await;
-    let output = std::process::Command::new(common::RAFTKV)
+    let output = std::process::Command::new(crate::common::RAFTKV)
         .args(["start", "--dir"])
         .arg(&cluster.nodes[0].folder)
         .output()
         .unwrap();
-    assert_eq!(output.status.code(), Some(8), "{}", common::stderr(&output));
+    assert_eq!(output.status.code(), Some(8), "{}", crate::common::stderr(&output));
     let pid = cluster.nodes[0].child.as_ref().unwrap().id();
     assert!(
-        common::stderr(&output).contains(&pid.to_string()),
+        crate::common::stderr(&output).contains(&pid.to_string()),
         "names the process that holds it: {}",
-        common::stderr(&output)
+        crate::common::stderr(&output)
     );
     assert!(cluster.nodes[0].status().await.is_some(), "the first process goes on");
 }
@@ -140,12 +136,12 @@ async fn a_running_nodes_files_are_not_inspected() {
     let mut cluster = Cluster::start(1).await;
     let pid = cluster.nodes[0].child.as_ref().unwrap().id().to_string();
     let inspect = |what: &str, dir: &Path| {
-        std::process::Command::new(common::RAFTKV).args(["inspect", what, "--dir"]).arg(dir).output().unwrap()
+        std::process::Command::new(crate::common::RAFTKV).args(["inspect", what, "--dir"]).arg(dir).output().unwrap()
     };
     let folders = [cluster.nodes[0].folder.clone(), cluster.nodes[0].data()];
     for (what, folder) in ["wal", "state"].iter().flat_map(|what| folders.iter().map(move |folder| (what, folder))) {
         let output = inspect(what, folder);
-        let text = common::stderr(&output);
+        let text = crate::common::stderr(&output);
         assert_eq!((output.status.code(), output.stdout.len()), (Some(8), 0), "{text}");
         for word in [&*pid, "running", "stop it first", "raftkv-cli status"] {
             assert!(text.contains(word), "{word:?} is missing in {text}");
@@ -154,7 +150,7 @@ async fn a_running_nodes_files_are_not_inspected() {
     cluster.nodes[0].stop();
     for what in ["wal", "state"] {
         let output = inspect(what, &folders[0]);
-        assert!(output.status.success(), "{}", common::stderr(&output));
+        assert!(output.status.success(), "{}", crate::common::stderr(&output));
     }
 }
 
@@ -166,15 +162,15 @@ async fn data_of_another_cluster_or_node_is_refused() {
     cluster.nodes[1].stop();
     other.nodes[0].stop();
     for (foreign, what) in [(other.nodes[0].data(), "cluster"), (cluster.nodes[1].data(), "node")] {
-        let output = std::process::Command::new(common::RAFTKV)
+        let output = std::process::Command::new(crate::common::RAFTKV)
             .args(["start", "--dir"])
             .arg(&cluster.nodes[0].folder)
             .arg("--data-dir")
             .arg(&foreign)
             .output()
             .unwrap();
-        assert_eq!(output.status.code(), Some(8), "{}", common::stderr(&output));
-        assert!(common::stderr(&output).contains(what), "{}", common::stderr(&output));
+        assert_eq!(output.status.code(), Some(8), "{}", crate::common::stderr(&output));
+        assert!(crate::common::stderr(&output).contains(what), "{}", crate::common::stderr(&output));
     }
 }
 

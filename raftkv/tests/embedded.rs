@@ -1,14 +1,12 @@
 //! Runs the example of a node inside a program.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
 #[path = "../examples/embedded.rs"]
 #[expect(dead_code, reason = "its `main` is not needed")]
-mod embedded;
+mod program;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_runs_a_node() {
     let folder = tempfile::tempdir().unwrap();
     let port = raftkv::ports::free_runs_of_three(1).unwrap()[0];
-    embedded::example(&folder.path().join("kv"), port).await.unwrap();
+    program::example(&folder.path().join("kv"), port).await.unwrap();
 }

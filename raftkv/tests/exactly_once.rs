@@ -4,12 +4,8 @@
 //! Each write has its own key. If a write was applied twice, its key has version 2. And the
 //! revision in the answer must be the revision of the key, whichever attempt was answered.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod common;
-
+use crate::common::{Cluster, eventually};
 use client::{Range, Scan};
-use common::{Cluster, eventually};
 use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::process::Stdio;

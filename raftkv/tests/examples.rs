@@ -1,13 +1,8 @@
 //! Runs the programs in `client/examples/` against a cluster of real processes.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 #![expect(clippy::duplicate_mod, reason = "every example has the same module to begin with")]
 
-extern crate client as raftkv_client;
-
-mod common;
-
-use common::{Cluster, TestNode};
+use crate::common::{Cluster, TestNode};
 
 #[path = "../../client/examples/compaction.rs"]
 #[expect(dead_code, reason = "the test has a client of its own")]

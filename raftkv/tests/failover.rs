@@ -4,12 +4,10 @@
 //! Delays count from the moment at which a node says that it leads, so the length of the election
 //! does not matter here.
 
-#![expect(clippy::unwrap_used, clippy::print_stderr, reason = "a test that cannot go on fails, and prints its figures")]
+#![expect(clippy::print_stderr, reason = "a test that cannot go on fails, and prints its figures")]
 
-mod common;
-
+use crate::common::{Cluster, eventually, stderr};
 use client::{Builder, Client, Error};
-use common::{Cluster, eventually, stderr};
 use std::time::{Duration, Instant};
 use storage::state::STATE_FORMAT;
 
@@ -107,6 +105,9 @@ async fn requests_continue_as_soon_as_there_is_a_new_leader_whatever_their_timeo
         "median of {KILLS} delays after an election: put and get with timeouts {TIMEOUTS:?}, \
          put without a session, put and get by raftkv-cli: {medians:.0?}"
     );
-    eprintln!("{figures}");
+    eprintln!(
+        "{figures}{}",
+        if cfg!(debug_assertions) { " (too slow, because this is a development build)" } else { "" }
+    );
     assert!(medians.iter().all(|median| *median < DELAY_MAX), "{figures}");
 }

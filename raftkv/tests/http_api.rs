@@ -1,13 +1,8 @@
 //! The HTTPS API of a running cluster.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod common;
-mod https_client;
-
+use crate::common::https::{HttpAnswer, http2, request, request_as_nobody, stream, url};
+use crate::common::{Cluster, DEADLINE, TestNode, eventually};
 use axum::body::{Body, Bytes, HttpBody};
-use common::{Cluster, DEADLINE, TestNode, eventually};
-use https_client::{HttpAnswer, http2, request, request_as_nobody, stream, url};
 use hyper::Request;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -225,7 +220,7 @@ async fn without_a_majority_requests_are_refused_as_unavailable() {
         status["leader"].is_null().then_some(())
     })
     .await;
-    let (_, token, _) = client::token::TokenRow::create("ci".into(), common::DEADLINE);
+    let (_, token, _) = client::token::TokenRow::create("ci".into(), crate::common::DEADLINE);
     let with_token = Request::get("/v1/kv/a").header("authorization", format!("Bearer {token}"));
     let (put, range, get) = tokio::join!(
         send(&cluster, node, "PUT", "/v1/kv/a", &[], b"1"),
@@ -418,7 +413,7 @@ async fn a_token_replaces_the_certificate_until_it_is_revoked() {
     let mut cluster = Cluster::start(3).await;
     cluster.agreed_leader().await;
     let admin = cluster.client();
-    let (id, token, row) = client::token::TokenRow::create("ci".into(), common::DEADLINE);
+    let (id, token, row) = client::token::TokenRow::create("ci".into(), crate::common::DEADLINE);
     admin.put((client::token::key_of(&id), serde_json::to_vec(&row).unwrap())).await.unwrap();
     let ask = |node, token: &str| {
         let request = Request::put("/v1/kv/a").header("authorization", format!("Bearer {token}"));

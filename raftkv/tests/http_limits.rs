@@ -1,14 +1,9 @@
 //! Limits of the HTTPS port that need a cluster. `raftkv/src/doors/http/limits.rs` lists all.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod common;
-mod https_client;
-
+use crate::common::https::{HttpAnswer, http2, request, url};
+use crate::common::{Cluster, DEADLINE, eventually};
 use axum::body::Body;
-use common::{Cluster, DEADLINE, eventually};
 use futures_util::future::join_all;
-use https_client::{HttpAnswer, http2, request, url};
 use hyper::Request;
 use serde_json::Value;
 use std::time::{Duration, Instant};
@@ -78,7 +73,7 @@ async fn a_write_without_a_majority_ends_and_silent_members_delay_nobody() {
     }
     let ask = async |request: Request<Body>| -> (HttpAnswer, Duration) {
         let begun = Instant::now();
-        let answer = https_client::request(&cluster, &cluster.nodes[leader], request);
+        let answer = crate::common::https::request(&cluster, &cluster.nodes[leader], request);
         (tokio::time::timeout(DEADLINE, answer).await.expect("there is an answer"), begun.elapsed())
     };
     let put = Request::put("/v1/kv/a").body("1".into()).unwrap();

@@ -1,18 +1,14 @@
 //! Tests who may connect: only certificates of the cluster's own authority, and each role only on
 //! its own port.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod common;
-
-use common::{Cluster, eventually, stderr};
+use crate::common::{Cluster, eventually, stderr};
 use std::path::Path;
 use std::process::{Command, Output};
 
 /// Writes a key through `endpoint`, with the certificate and key in `pair` and the authority in
 /// `ca`.
 fn put(endpoint: &str, ca: &Path, pair: Option<(&Path, &Path)>) -> Output {
-    let mut command = Command::new(common::cli_binary());
+    let mut command = Command::new(crate::common::cli_binary());
     command.args(["--endpoints", endpoint, "--timeout", "5s"]).arg("--ca").arg(ca);
     if let Some((certificate, key)) = pair {
         command.arg("--cert").arg(certificate).arg("--key").arg(key);

@@ -1,19 +1,14 @@
 //! Imports real data through every node and reads it back from another one, before and after all
 //! processes are killed.
 //!
-//! The data: all installed Debian packages with their versions, and thousands of source files of
-//! the crates that this workspace uses, including binary files.
+//! The data are thousands of source files of the crates that this workspace uses, including binary
+//! files.
 
-#![expect(clippy::unwrap_used, clippy::print_stderr, reason = "a test that cannot go on fails, and says what it met")]
-
-mod common;
-
+use crate::common::Cluster;
 use client::Client;
-use common::Cluster;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Arc;
 
 /// With fewer files the test would prove little.
@@ -29,25 +24,6 @@ type Hash = [u8; 32];
 
 fn sha256(bytes: &[u8]) -> Hash {
     Sha256::digest(bytes).into()
-}
-
-/// Returns all installed packages with their versions. Empty if this is not a Debian machine.
-fn packages() -> Vec<(Vec<u8>, Vec<u8>)> {
-    let output = match Command::new("dpkg-query").arg("-W").output() {
-        Ok(output) => output,
-        Err(error) => {
-            eprintln!("NOTICE: dpkg-query does not run here ({error}); the packages are left out");
-            return Vec::new();
-        }
-    };
-    assert!(output.status.success(), "dpkg-query -W failed");
-    let pairs: Vec<_> = String::from_utf8_lossy(&output.stdout)
-        .lines()
-        .filter_map(|line| line.split_once('\t'))
-        .map(|(name, version)| (format!("package/{name}").into_bytes(), version.as_bytes().to_vec()))
-        .collect();
-    assert!(!pairs.is_empty(), "dpkg-query -W lists no package");
-    pairs
 }
 
 /// Returns files from the sources of the crates: all binary ones first, then an even selection of
@@ -121,12 +97,12 @@ async fn verify(clients: &[Client], expected: &BTreeMap<Vec<u8>, Hash>) {
 async fn real_data_survives_through_every_node_and_a_kill_of_all() {
     let mut cluster = Cluster::start(3).await;
     let clients = [cluster.client_at(0), cluster.client_at(1), cluster.client_at(2)];
-    let mut data = packages();
     let files = files(cluster.nodes[0].config.cluster.value_bytes_max);
     assert!(files.len() >= FILES_MIN, "only {} files under Cargo's registry", files.len());
-    data.extend(
-        files.iter().map(|path| (format!("file{}", path.display()).into_bytes(), std::fs::read(path).unwrap())),
-    );
+    let mut data: Vec<_> = files
+        .iter()
+        .map(|path| (format!("file{}", path.display()).into_bytes(), std::fs::read(path).unwrap()))
+        .collect();
     assert!(data.iter().any(|(_, value)| std::str::from_utf8(value).is_err()), "there are binary files among them");
     let expected: BTreeMap<Vec<u8>, Hash> = data.iter().map(|(key, value)| (key.clone(), sha256(value))).collect();
     // `verify` goes through the keys in the order of the map. With the same order here, it reads
@@ -155,7 +131,7 @@ async fn real_data_survives_through_every_node_and_a_kill_of_all() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_command_line_stores_files_as_they_are() {
     let cluster = Cluster::start(3).await;
-    let binary = std::fs::read(common::cli_binary()).unwrap();
+    let binary = std::fs::read(crate::common::cli_binary()).unwrap();
     let part = &binary[..binary.len().min(4 << 20)];
     let file = cluster.folder.path().join("part");
     std::fs::write(&file, part).unwrap();
@@ -165,8 +141,8 @@ async fn the_command_line_stores_files_as_they_are() {
         .arg(format!("@{}", file.display()))
         .output()
         .unwrap();
-    assert!(put.status.success(), "{}", common::stderr(&put));
+    assert!(put.status.success(), "{}", crate::common::stderr(&put));
     let got = cluster.cli_at(cluster.nodes[2].client_address()).args(["get", "bin/part"]).output().unwrap();
-    assert!(got.status.success(), "{}", common::stderr(&got));
+    assert!(got.status.success(), "{}", crate::common::stderr(&got));
     assert_eq!(sha256(&got.stdout), sha256(part));
 }

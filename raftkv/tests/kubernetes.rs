@@ -3,13 +3,10 @@
 //!
 //! `make test-kubernetes` builds the API server, which takes a quarter of an hour the first time.
 
-#![expect(clippy::unwrap_used, clippy::print_stderr, reason = "a test that cannot go on fails, and says what it met")]
+#![expect(clippy::print_stderr, reason = "a test that cannot go on fails, and says what it met")]
 
-mod common;
-mod https_client;
-
+use crate::common::{Cluster, TestNode, eventually, tool};
 use axum::body::{Body, to_bytes};
-use common::{Cluster, TestNode, eventually, tool};
 use hyper::client::conn::http2::SendRequest;
 use hyper::{Method, Request, StatusCode};
 use raftkv::ports::free_runs_of_three;
@@ -79,7 +76,7 @@ impl ApiServer {
 
     fn request(&self, method: Method, path: &str, body: &Value) -> Request<Body> {
         let body = if body.is_null() { Body::empty() } else { body.to_string().into() };
-        let request = Request::builder().method(method).uri(https_client::url(&self.place, path));
+        let request = Request::builder().method(method).uri(crate::common::https::url(&self.place, path));
         request.header("authorization", "Bearer secret").header("content-type", "application/json").body(body).unwrap()
     }
 
@@ -104,13 +101,13 @@ impl ApiServer {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an API server; make test-kubernetes builds and runs it"]
+#[ignore = "needs an API server: make test-kubernetes"]
 async fn an_api_server_loses_nothing_when_the_leader_is_killed() {
     let mut cluster = Cluster::start(3).await;
     let server = Arc::new(ApiServer::start(&cluster));
     let address = server.place.config.node.listen_api.unwrap();
     eventually("the port of the API server", async || tokio::net::TcpStream::connect(address).await.ok()).await;
-    let mut connection = https_client::http2(&cluster, &server.place).await;
+    let mut connection = crate::common::https::http2(&cluster, &server.place).await;
     eventually("the API server", async || {
         let (status, _) = server.call(&mut connection.clone(), Method::GET, "/readyz", &Value::Null).await.ok()?;
         (status == StatusCode::OK).then_some(())
@@ -184,6 +181,7 @@ async fn an_api_server_loses_nothing_when_the_leader_is_killed() {
     // The API server adds one to each namespace while its controllers run.
     listed.retain(|name| name.starts_with("object-"));
     assert_eq!(listed.len(), OBJECTS);
-    let watched = tokio::time::timeout(common::DEADLINE, watched).await.expect("the watch sees everything").unwrap();
+    let watched =
+        tokio::time::timeout(crate::common::DEADLINE, watched).await.expect("the watch sees everything").unwrap();
     assert!(watched.is_superset(&listed));
 }

@@ -1,12 +1,8 @@
 //! Tests transactions, leases, locks and elections against real processes, through the command line
 //! and the client library.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod common;
-
+use crate::common::{Cluster, DEADLINE, eventually, stderr};
 use client::{Compare, Delete, Election, LeaseLoss, Lock, Operation, Put, Transaction};
-use common::{Cluster, DEADLINE, eventually, stderr};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read, Write};

@@ -1,10 +1,6 @@
 //! Tests how nodes start, stop and hand over leadership.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod common;
-
-use common::{Cluster, DEADLINE, RAFTKV, eventually};
+use crate::common::{Cluster, DEADLINE, RAFTKV, eventually};
 use raftkv::config::Config;
 use raftkv::ports::free_runs_of_three;
 use std::io::{BufRead, BufReader};
@@ -77,12 +73,9 @@ async fn a_write_through_any_node_is_read_through_any_other() {
 async fn a_follower_too_far_behind_gets_a_snapshot() {
     let mut cluster = Cluster::provision(3);
     for node in &mut cluster.nodes {
-        let path = node.folder.join("raftkv.toml");
-        let text = std::fs::read_to_string(&path).unwrap();
-        let text = text.replace("log_segment_mib = 64", "log_segment_mib = 1");
-        let text = text.replace("log_retained_mib = 512", "log_retained_mib = 4");
-        let text = text.replace("write_buffer_mib = 64", "write_buffer_mib = 4");
-        std::fs::write(&path, text).unwrap();
+        node.set_storage("log_segment_mib", 1);
+        node.set_storage("log_retained_mib", 4);
+        node.set_storage("write_buffer_mib", 4);
     }
     cluster.start_all().await;
     let behind = (cluster.agreed_leader().await + 1) % 3;
@@ -115,7 +108,7 @@ async fn a_follower_too_far_behind_gets_a_snapshot() {
     let statuses = cluster.settled().await;
     assert!(statuses.iter().all(|status| status.state_hash == statuses[0].state_hash), "{statuses:#?}");
     assert!(cluster.nodes[behind].log().contains("snapshot is in use"), "{}", cluster.nodes[behind].log());
-    let found = common::get_stale(&cluster.client_at(behind), "key7/1499").await;
+    let found = crate::common::get_stale(&cluster.client_at(behind), "key7/1499").await;
     assert_eq!(found.map(|kv| kv.value.len()), Some(2000));
 }
 
@@ -161,9 +154,10 @@ async fn the_demo_goes_by_the_members_of_its_cluster() {
     let dir = folder.path().join("demo");
     let (demo, _) = start_demo(&dir);
     let cli = |arguments: &str| {
-        let script = format!(". '{}/env' && exec '{}' {arguments}", dir.display(), common::cli_binary().display());
+        let script =
+            format!(". '{}/env' && exec '{}' {arguments}", dir.display(), crate::common::cli_binary().display());
         let output = Command::new("sh").args(["-c", &script]).output().unwrap();
-        assert!(output.status.success(), "{arguments}: {}", common::stderr(&output));
+        assert!(output.status.success(), "{arguments}: {}", crate::common::stderr(&output));
     };
     let port = free_runs_of_three(1).unwrap()[0];
     let (peer, path) = (port + 1, dir.display());
@@ -179,7 +173,7 @@ async fn the_demo_goes_by_the_members_of_its_cluster() {
         let env = std::fs::read_to_string(dir.join("env")).unwrap();
         (env.contains(&format!("127.0.0.1:{port}")) && !env.contains(&first)).then_some(())
     };
-    common::eventually("the env file to follow the members", endpoints).await;
+    crate::common::eventually("the env file to follow the members", endpoints).await;
     interrupt(added);
     interrupt(demo);
 
@@ -254,7 +248,7 @@ fn a_demo_under_nohup_outlives_its_terminal() {
 async fn a_port_in_use_is_named_before_anything_is_written() {
     let mut cluster = Cluster::provision(1);
     let node = &mut cluster.nodes[0];
-    let files = |node: &common::TestNode| {
+    let files = |node: &crate::common::TestNode| {
         let entries =
             std::fs::read_dir(&node.folder).unwrap().chain(std::fs::read_dir(node.data()).into_iter().flatten());
         let names = entries.map(|entry| entry.unwrap().file_name()).filter(|name| name != "log");

@@ -2,13 +2,9 @@
 //! discard its files only if other nodes can repair it. It must find that out even if the best
 //! source for it was lost too.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod common;
-
+use crate::common::{Cluster, TestNode, eventually};
 use client::{CertificateAuthority, MemberEdit, NewMember};
-use common::{Cluster, TestNode, eventually};
-use raftkv::config::{Config, FILE_NAME};
+use raftkv::config::FILE_NAME;
 use raftkv::ports::free_runs_of_three;
 use std::fs;
 
@@ -26,8 +22,7 @@ async fn grow(cluster: &mut Cluster, name: &str) {
     let folder = cluster.out().join(name);
     let authority = CertificateAuthority::load(&cluster.out().join("ca")).unwrap();
     authority.write_node_directory(&folder, id, &config).unwrap();
-    let config = Config::load(&folder.join(FILE_NAME)).unwrap();
-    let mut node = TestNode { name: name.to_owned(), folder, config, child: None };
+    let mut node = TestNode::at(name, folder);
     node.start();
     cluster.nodes.push(node);
     eventually("the new member may vote", || async {

@@ -1,16 +1,12 @@
 //! Changes the members of a cluster of real processes with `raftkv-cli`, as an operator would,
 //! while writes go on.
 
-#![expect(clippy::unwrap_used, clippy::print_stderr, reason = "a test that cannot go on fails, and says what it met")]
+#![expect(clippy::print_stderr, reason = "a test that cannot go on fails, and says what it met")]
 
-mod common;
-mod https_client;
-
+use crate::common::{Cluster, TestNode, eventually, stderr};
 use axum::body::Body;
 use client::{Error, Level, MemberEdit, Range, Scan};
-use common::{Cluster, TestNode, eventually, stderr};
 use hyper::Request;
-use raftkv::config::{Config, FILE_NAME};
 use raftkv::ports::free_runs_of_three;
 use std::collections::BTreeSet;
 use std::process::Output;
@@ -42,8 +38,7 @@ fn add(cluster: &Cluster, name: &str, port: u16, directory: &str) -> TestNode {
         .unwrap();
     assert!(added.status.success(), "{}", stderr(&added));
     assert!(stderr(&added).contains(&format!("raftkv-cli member promote {name}")), "{}", stderr(&added));
-    let config = Config::load(&out.join(FILE_NAME)).unwrap();
-    TestNode { name: name.to_owned(), folder: out, config, child: None }
+    TestNode::at(name, out)
 }
 
 async fn add_and_start(cluster: &mut Cluster, name: &str) {
@@ -154,7 +149,7 @@ async fn write(client: client::Client, writer: u64, load: Arc<Load>) -> Vec<u64>
 /// leader's log but cannot be committed. Returns the name of the killed leader.
 async fn kill_in_the_middle_of_a_promotion(cluster: &mut Cluster, name: &str) -> String {
     let learner = cluster.nodes.iter().find(|node| node.name == name).unwrap().config.node.id;
-    let deadline = std::time::Instant::now() + common::DEADLINE;
+    let deadline = std::time::Instant::now() + crate::common::DEADLINE;
     let led = loop {
         let led = leader(cluster).await;
         let position = cluster.nodes.iter().position(|node| node.name == led).unwrap();
@@ -214,7 +209,7 @@ async fn an_added_node_serves_https_with_a_certificate_of_its_own() {
     assert!(cluster.cli(&["put", "greeting", "hello"]).status.success());
     eventually("the new node knows a leader", || async { cluster.nodes[1].status().await?.leader }).await;
     let request = Request::get("/v1/kv/greeting").body(Body::empty()).unwrap();
-    assert_eq!(https_client::request(&cluster, &cluster.nodes[1], request).await.body, "hello");
+    assert_eq!(crate::common::https::request(&cluster, &cluster.nodes[1], request).await.body, "hello");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -352,12 +347,12 @@ async fn a_removed_node_that_is_started_again_sends_its_clients_away() {
     let range = wire::KeyRange { start: "color".into(), end: None };
     let watch = wire::WatchRequest { range: Some(range), from_revision: Some(1), ..wire::WatchRequest::default() };
     let connection = cluster.connection(position).await;
-    let ended = async { connection.watch(&watch).await?.next(common::DEADLINE).await };
+    let ended = async { connection.watch(&watch).await?.next(crate::common::DEADLINE).await };
     let ended = ended.await.expect_err("nothing happens there any more");
     assert!(ended.to_string().contains("was removed from the cluster"), "{ended}");
 
     // A client that knows other nodes gets its answer from one of them.
-    let found = common::get_stale(&cluster.client_from(position), "color").await;
+    let found = crate::common::get_stale(&cluster.client_from(position), "color").await;
     assert_eq!(found.expect("the others have it").value, "green");
 }
 

@@ -2,11 +2,7 @@
 //!
 //! `scripts/setup prometheus` fetches it.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod common;
-
-use common::{Cluster, RAFTKV, TestNode, eventually, stderr, tool, with_mount};
+use crate::common::{Cluster, RAFTKV, TestNode, eventually, stderr, tool};
 use raft::Membership;
 use raftkv::config::FILE_NAME;
 use raftkv::ports::free_runs_of_three;
@@ -26,6 +22,7 @@ use transport::{Authority, Validity};
 const RULES: &str = "deploy/prometheus/raftkv.rules.yml";
 
 #[test]
+#[ignore = "needs prometheus: make test-all"]
 fn alerts_fire_when_they_should_and_not_before() {
     let tests = path("deploy/prometheus/raftkv.rules.test.yml");
     let tested = Command::new(tool("prometheus", "usr/bin/promtool")).args(["test", "rules", &tests]).output().unwrap();
@@ -33,6 +30,7 @@ fn alerts_fire_when_they_should_and_not_before() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs prometheus: make test-all"]
 async fn alerts_and_dashboard_find_their_metrics() {
     let cluster = Cluster::start(3).await;
     let prometheus = Prometheus::start(&cluster);
@@ -42,6 +40,7 @@ async fn alerts_and_dashboard_find_their_metrics() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs prometheus, strace, mount: make test-all"]
 async fn each_alert_fires_in_its_trouble() {
     let mut cluster = Cluster::provision(3);
     for node in &cluster.nodes {
@@ -54,7 +53,7 @@ async fn each_alert_fires_in_its_trouble() {
     let (small, others) = cluster.nodes.split_first_mut().unwrap();
     others.iter_mut().for_each(TestNode::start);
     issue_for_weeks(small, &cluster.folder.path().join("out/ca"));
-    let has_small_disk = start_on_small_disk(small);
+    start_on_small_disk(small);
     cluster.agreed_leader().await;
     let prometheus = Prometheus::start(&cluster);
     let mut seen = Vec::new();
@@ -64,9 +63,7 @@ async fn each_alert_fires_in_its_trouble() {
     };
 
     sees("RaftkvCertificateExpires").await;
-    if has_small_disk {
-        sees("RaftkvDiskNearlyFull").await;
-    }
+    sees("RaftkvDiskNearlyFull").await;
     for _ in 0..8 {
         let transfer = cluster.cli(&["leader", "transfer"]);
         assert!(transfer.status.success(), "{}", stderr(&transfer));
@@ -139,7 +136,7 @@ async fn each_alert_fires_in_its_trouble() {
     let rules = read(RULES);
     let unseen = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
     let unseen: Vec<&str> = unseen.filter(|alert| !seen.contains(alert)).collect();
-    assert!(unseen.is_empty() || !has_small_disk && unseen == ["RaftkvDiskNearlyFull"], "never fired: {unseen:?}");
+    assert!(unseen.is_empty(), "never fired: {unseen:?}");
 }
 
 /// Gives a node a certificate for HTTPS that ends in less than a month.
@@ -151,19 +148,13 @@ fn issue_for_weeks(node: &TestNode, authority: &Path) {
     fs::write(node.folder.join("api.key"), issued.key_pem).unwrap();
 }
 
-/// Starts a node on a disk with less than a gigabyte. Where mounting is not allowed, starts it as
-/// usual and returns `false`.
-fn start_on_small_disk(node: &mut TestNode) -> bool {
+/// Starts a node on a disk with less than a gigabyte.
+fn start_on_small_disk(node: &mut TestNode) {
     fs::create_dir_all(node.data()).unwrap();
-    if with_mount(&node.data()).is_none() {
-        node.start();
-        return false;
-    }
     let mut command = Command::new("unshare");
     command.args(["--mount", "sh", "-c", r#"mount -t tmpfs -o size=900m tmpfs "$0" && exec "$@""#]);
     command.arg(node.data()).arg(RAFTKV);
     node.start_with(command);
-    true
 }
 
 /// Lets system calls of one thread of a node wait or fail, until it is dropped.
@@ -177,7 +168,7 @@ impl Injection {
         let task = tasks.find(is_thread).unwrap_or_else(|| panic!("there is no thread {thread}"));
         let mut strace = Command::new("strace");
         strace.arg("-p").arg(task.file_name().unwrap()).args(["-o", "/dev/null", "-e", &format!("inject={injected}")]);
-        Injection(strace.stderr(Stdio::null()).spawn().expect("`scripts/setup prometheus` installs strace"))
+        Injection(strace.stderr(Stdio::null()).spawn().expect("`scripts/setup strace` installs strace"))
     }
 }
 
@@ -215,7 +206,7 @@ impl Load {
         let level = wire::ReadLevel::Stale.into();
         let get = wire::GetRequest { key: "key".into(), level, age_ms_max: Some(500), ..wire::GetRequest::default() };
         Load(vec![tokio::spawn(async move {
-            while connection.call_within(transport::Request::Get(get.clone()), common::DEADLINE).await.is_ok() {}
+            while connection.call_within(transport::Request::Get(get.clone()), crate::common::DEADLINE).await.is_ok() {}
         })])
     }
 }

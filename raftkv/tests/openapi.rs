@@ -4,14 +4,11 @@
 //! `scripts/setup schemathesis` installs that program. Event streams have no end, so they are left
 //! out here and tested in `http_api.rs`.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod common;
-
-use common::{Cluster, tool};
+use crate::common::{Cluster, tool};
 use std::process::Command;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs schemathesis: make test-all"]
 async fn the_api_does_what_its_description_says() {
     let cluster = Cluster::start(1).await;
     let admin = cluster.out().join("admin");

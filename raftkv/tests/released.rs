@@ -4,11 +4,7 @@
 //! For each format, `released/` holds the data directory and the configuration of a single node,
 //! and the output of its last `raftkv-cli export`.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod common;
-
-use common::{Cluster, eventually, stderr};
+use crate::common::{Cluster, eventually, stderr};
 use raftkv::config::{Config, FILE_NAME};
 use std::fs::{self, File};
 use std::io::Read;

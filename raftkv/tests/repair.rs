@@ -2,11 +2,7 @@
 //! three nodes loses its log, its state or its whole disk while the others go on. It comes back,
 //! and in the end it votes again.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod common;
-
-use common::{Cluster, TestNode, eventually, get_stale};
+use crate::common::{Cluster, TestNode, eventually, get_stale};
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -22,7 +18,8 @@ async fn write(client: &client::Client, numbers: std::ops::Range<u32>) {
 
 /// Returns the log records of a node that is down: (file, offset, bytes).
 fn records(node: &TestNode) -> Vec<(PathBuf, u64, u64)> {
-    let output = Command::new(common::RAFTKV).args(["inspect", "wal", "-o", "json", "--dir"]).arg(node.data()).output();
+    let output =
+        Command::new(crate::common::RAFTKV).args(["inspect", "wal", "-o", "json", "--dir"]).arg(node.data()).output();
     let text = String::from_utf8(output.unwrap().stdout).unwrap();
     let lines = text.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
     lines
@@ -98,8 +95,9 @@ async fn is_repaired_with(damage: fn(&TestNode), start: fn(&mut TestNode)) {
     assert!(cluster.nodes[victim].log().contains("repaired"), "{}", cluster.nodes[victim].log());
     let statuses = cluster.settled().await;
     assert!(statuses.iter().all(|status| status.state_hash == statuses[0].state_hash), "{statuses:#?}");
+    let repaired = cluster.client_at(victim);
     for number in 0..WRITES + 50 {
-        let found = get_stale(&cluster.client_at(victim), format!("key{number}")).await;
+        let found = get_stale(&repaired, format!("key{number}")).await;
         assert!(found.is_some(), "key{number} is lost on the repaired node");
     }
     // Stop another node, so that every decision needs the vote of the repaired one.
@@ -149,15 +147,12 @@ async fn a_node_whose_log_folder_is_empty_is_repaired() {
 /// The log's folder is a mount point, so it cannot be renamed. The damaged files are kept on the
 /// same disk.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs mount: make test-all"]
 async fn a_node_whose_log_has_a_disk_of_its_own_is_repaired() {
-    let folder = tempfile::tempdir().unwrap();
-    if common::with_mount(folder.path()).is_none() {
-        return;
-    }
     is_repaired_with(flip_a_bit, |node| {
         let log = node.data().join("wal");
-        let mut mounted = common::with_mount(&log).unwrap();
-        mounted.arg(common::RAFTKV);
+        let mut mounted = crate::common::with_mount(&log);
+        mounted.arg(crate::common::RAFTKV);
         node.start_with(mounted);
     })
     .await;
@@ -197,7 +192,7 @@ async fn a_node_without_its_memory_is_no_part_of_a_majority() {
     })
     .await;
     let alone = cluster.cli(&["--timeout", "4s", "put", "key", "value"]);
-    assert!(matches!(alone.status.code(), Some(5 | 6)), "{:?} {}", alone.status, common::stderr(&alone));
+    assert!(matches!(alone.status.code(), Some(5 | 6)), "{:?} {}", alone.status, crate::common::stderr(&alone));
     let status = cluster.nodes[victim].status().await.unwrap();
     assert!(status.under_repair && status.role == "follower", "{status:?}");
 
@@ -227,7 +222,7 @@ async fn a_node_whose_log_folder_is_empty_does_not_vote() {
     })
     .await;
     let alone = cluster.cli(&["--timeout", "4s", "get", "acknowledged"]);
-    assert!(matches!(alone.status.code(), Some(5 | 6)), "{:?} {}", alone.status, common::stderr(&alone));
+    assert!(matches!(alone.status.code(), Some(5 | 6)), "{:?} {}", alone.status, crate::common::stderr(&alone));
 
     cluster.nodes[leader].start();
     eventually("everybody votes again", || async {

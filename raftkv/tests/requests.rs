@@ -3,11 +3,7 @@
 //!
 //! The requests are sent without the client library, which would hide refusals and retry by itself.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod common;
-
-use common::{Cluster, DEADLINE};
+use crate::common::{Cluster, DEADLINE};
 use std::time::{Duration, Instant};
 use transport::proto::client as wire;
 use transport::{Request, Response};

@@ -1,13 +1,9 @@
 //! Tests with real processes the space quota, options of range reads, and stale reads with a
 //! minimum revision.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod common;
-
+use crate::common::{Cluster, DEADLINE, eventually, stderr};
 use bytes::Bytes;
 use client::{Delete, Error, NewLease, Put, Range, Scan, SortBy};
-use common::{Cluster, DEADLINE, eventually, stderr};
 use raftkv::config::FILE_NAME;
 use std::process::Output;
 use transport::proto::client as wire;

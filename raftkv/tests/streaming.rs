@@ -1,13 +1,11 @@
 //! Runs large scans through the command line, and measures memory: how much the node needs above
 //! its idle level, and how much the program needs.
 
-#![expect(clippy::unwrap_used, clippy::print_stderr, reason = "a test that cannot go on fails, and says what it met")]
+#![expect(clippy::print_stderr, reason = "a test that cannot go on fails, and says what it met")]
 
-mod common;
-
+use crate::common::{Cluster, eventually, stderr};
 use bytes::Bytes;
 use client::{Compare, NewLease, Operation, Put, Range, Scan, SortBy, Transaction, Watch, WatchEvent};
-use common::{Cluster, eventually, stderr};
 use std::io::Read;
 use std::process::Stdio;
 use std::time::Duration;

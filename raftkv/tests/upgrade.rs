@@ -3,11 +3,7 @@
 //! the older version refuses to start. The older version is simulated with this one and
 //! `node.format_max`.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod common;
-
-use common::{Cluster, TestNode, eventually};
+use crate::common::{Cluster, TestNode, eventually};
 use raftkv::config::FILE_NAME;
 use std::fs;
 use storage::state::{STATE_FORMAT, STATE_FORMAT_OLDEST};

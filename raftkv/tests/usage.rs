@@ -1,10 +1,6 @@
 //! Tests the server's command line: a usage error ends it with exit code 2 and is reported once.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod common;
-
-use common::{Cluster, RAFTKV, stderr};
+use crate::common::{Cluster, RAFTKV, stderr};
 use raftkv::ports::free_runs_of_three;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant, SystemTime};
@@ -74,10 +70,11 @@ async fn an_address_that_nobody_can_dial_stops_a_node_only_before_its_first_star
 }
 
 #[test]
+#[ignore = "needs mount: make test-all"]
 fn a_cluster_is_provisioned_in_the_root_of_a_new_file_system() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::create_dir(folder.path().join("lost+found")).unwrap();
-    let Some(mut mounted) = common::with_mount(folder.path()) else { return };
+    let mut mounted = crate::common::with_mount(folder.path());
     mounted.args([RAFTKV, "init", "--node", "n1=127.0.0.1:20000", "--dir"]).arg(folder.path());
     let output = mounted.output().unwrap();
     assert!(output.status.success(), "{}", stderr(&output));
@@ -156,7 +153,7 @@ impl Notified {
     /// Waits for a message that contains these words.
     fn wait_for(&self, words: &[&str]) {
         let mut said = Vec::new();
-        let deadline = Instant::now() + common::DEADLINE;
+        let deadline = Instant::now() + crate::common::DEADLINE;
         while Instant::now() < deadline {
             let mut message = [0; 1024];
             let Ok(length) = self.0.recv(&mut message) else { continue };
@@ -208,19 +205,16 @@ async fn a_clock_that_is_behind_is_waited_for() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log_stays_within_its_bound_whatever_the_size_of_its_entries() {
     let mut cluster = Cluster::provision(1);
-    let path = cluster.nodes[0].folder.join("raftkv.toml");
-    let text = std::fs::read_to_string(&path).unwrap();
-    let text = text.replace("log_segment_mib = 64", "log_segment_mib = 4");
-    let text = text.replace("log_retained_mib = 512", "log_retained_mib = 32");
-    let text = text.replace("write_buffer_mib = 64", "write_buffer_mib = 8");
-    std::fs::write(&path, text).unwrap();
+    for (key, value) in [("log_segment_mib", 4), ("log_retained_mib", 32), ("write_buffer_mib", 8)] {
+        cluster.nodes[0].set_storage(key, value);
+    }
     cluster.start_all().await;
     let client = cluster.client();
     for number in 0..200u32 {
         client.put((format!("key{}", number % 10), vec![3; 1 << 20])).await.unwrap();
     }
     // The limit of the log, and six segments that are in use, prepared or spare.
-    common::eventually("the log to shrink to its bound", async || {
+    crate::common::eventually("the log to shrink to its bound", async || {
         let status = cluster.nodes[0].status().await?;
         (status.log_bytes <= (32 + 6 * 4) << 20).then_some(())
     })

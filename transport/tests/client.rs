@@ -1,9 +1,6 @@
 //! The client protocol over real QUIC on loopback.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-mod common;
-
-use common::{DEADLINE, Service, client, get, listener, node, put, until};
+use crate::common::{DEADLINE, Service, client, get, listener, node, put, until};
 use raft::NodeId;
 use raftkv_transport::proto::client as wire;
 use raftkv_transport::proto::client::ErrorCode;
@@ -17,7 +14,7 @@ use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connection_is_tls13_with_hybrid_key_exchange_and_a_proved_peer() {
-    let authority = common::authority("main");
+    let authority = crate::common::authority("main");
     let (_listener, address, _) = listener(&node(&authority, 7), ClientLimits::default());
     let (connection, hello) =
         ClientConnection::connect(&address, &client(&authority, "admin"), DEADLINE).await.unwrap();
@@ -31,7 +28,7 @@ async fn connection_is_tls13_with_hybrid_key_exchange_and_a_proved_peer() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ten_thousand_pipelined_requests_each_get_their_own_answer() {
-    let authority = common::authority("main");
+    let authority = crate::common::authority("main");
     let (_listener, address, _) = listener(&node(&authority, 1), ClientLimits::default());
     let (connection, _) = ClientConnection::connect(&address, &client(&authority, "admin"), DEADLINE).await.unwrap();
     let connection = Arc::new(connection);
@@ -48,8 +45,10 @@ async fn ten_thousand_pipelined_requests_each_get_their_own_answer() {
     }
 }
 
-async fn connected(limits: ClientLimits) -> (raftkv_transport::ClientListener, ClientConnection, Arc<common::Service>) {
-    let authority = common::authority("main");
+async fn connected(
+    limits: ClientLimits,
+) -> (raftkv_transport::ClientListener, ClientConnection, Arc<crate::common::Service>) {
+    let authority = crate::common::authority("main");
     let (listener, address, service) = listener(&node(&authority, 1), limits);
     let (connection, _) = ClientConnection::connect(&address, &client(&authority, "admin"), DEADLINE).await.unwrap();
     (listener, connection, service)
@@ -62,7 +61,7 @@ fn error_of(response: Response) -> wire::Error {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_member_passes_on_requests_of_users() {
-    let authority = common::authority("main");
+    let authority = crate::common::authority("main");
     let (_listener, address, _) = listener(&node(&authority, 1), ClientLimits::default());
     let (member, _) = ClientConnection::connect(&address, &node(&authority, 2), DEADLINE).await.unwrap();
     let Response::Get(reply) = member.call_of_user("ann", get("k"), DEADLINE).await.unwrap() else { panic!("no get") };
@@ -324,7 +323,7 @@ async fn quiet_watch(connection: &ClientConnection) -> WatchStream {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_over_the_limit_is_refused_until_another_ends() {
-    let authority = common::authority("main");
+    let authority = crate::common::authority("main");
     let limits = ClientLimits { watches_max: 2, watches_total_max: 3, ..ClientLimits::default() };
     let (_listener, address, service) = listener(&node(&authority, 1), limits);
     let connect =

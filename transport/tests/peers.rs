@@ -1,10 +1,7 @@
 //! Links between nodes over real QUIC on loopback.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-mod common;
-
+use crate::common::{authority, loopback, node, until};
 use bytes::Bytes;
-use common::{authority, loopback, node, until};
 use raft::{Body, Entry, EntryKind, LogIndex, LogPosition, Message, NodeId, Term};
 use raftkv_transport::{
     Authority, FetchConfig, FetchError, Identity, Inbound, InboundPermit, NamedGroup, OpenSnapshot, PeerConfig,
@@ -78,7 +75,7 @@ fn start(
         limits: setup.limits,
         snapshots: setup.snapshots,
     };
-    let deadline = Instant::now() + common::DEADLINE;
+    let deadline = Instant::now() + crate::common::DEADLINE;
     loop {
         let handler = inbox.clone();
         match PeerLinks::start(config.clone(), Arc::new(move |inbound| handler.take(inbound))) {
@@ -237,7 +234,7 @@ async fn a_node_that_listens_on_ipv4_dials_a_peer_on_ipv6() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_listens_everywhere_has_peers_on_both_address_families() {
     let Some(three) = free_ipv6_port() else { return };
-    let logs = common::Logs::capture().await;
+    let logs = crate::common::Logs::capture().await;
     let authority = authority("main");
     let [one, two] = free_ports();
     let everywhere = SocketAddr::from((std::net::Ipv6Addr::UNSPECIFIED, one.port()));

@@ -1,11 +1,8 @@
 //! Connections that are refused. Each refusal has one line in the server's log and a typed error on
 //! the other side.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-mod common;
-
+use crate::common::{DEADLINE, Logs, authority, client, listener, loopback, node, until};
 use bytes::{BufMut, Bytes, BytesMut};
-use common::{DEADLINE, Logs, authority, client, listener, loopback, node, until};
 use prost::Message as _;
 use raft::NodeId;
 use raftkv_transport::proto::client as wire;
@@ -181,7 +178,7 @@ async fn another_cluster_under_the_same_authority_is_refused_by_name() {
     let logs = Logs::capture().await;
     let main = authority("main");
     let (_listener, address, _) = listener(&node(&main, 1), ClientLimits::default());
-    let (certificate, key) = common::issue_raw(&main, "raftkv://other/client/admin");
+    let (certificate, key) = crate::common::issue_raw(&main, "raftkv://other/client/admin");
     let credentials = Credentials::from_pem(main.certificate_pem(), &certificate, &key).unwrap();
     let error = ClientConnection::connect(&address, &credentials, DEADLINE).await.err().unwrap();
     assert!(matches!(error, ConnectError::WrongPeer { .. }) && error.is_permission(), "{error}");
@@ -240,7 +237,7 @@ async fn no_certificate_an_expired_one_and_a_self_signed_one_are_refused_on_both
     let past = Validity { from: SystemTime::now() - 3 * DAY, until: SystemTime::now() - DAY };
     let expired_client = authority.issue_client("admin", past).unwrap();
     let expired_node = authority.issue_node(NodeId(2), past).unwrap();
-    let own = common::self_signed("raftkv://main/node/2");
+    let own = crate::common::self_signed("raftkv://main/node/2");
     let cases = [
         (&b"raftkv-client/1"[..], None, "it showed no certificate"),
         (b"raftkv-peer/1", None, "it showed no certificate"),
@@ -416,7 +413,7 @@ async fn handshakes_that_never_finish_do_not_hold_the_listener() {
     }
     let (connection, _) =
         ClientConnection::connect(&address, &client(&authority, "admin"), Duration::from_secs(2)).await.unwrap();
-    connection.call(common::put("k", 10)).await.unwrap();
+    connection.call(crate::common::put("k", 10)).await.unwrap();
     assert_eq!(half_open.len(), 600);
 }
 

@@ -9,7 +9,6 @@
 #![allow(unreachable_pub, reason = "a module of tests has no public face")]
 #![allow(dead_code, reason = "every test file uses a part of the harness")]
 #![allow(clippy::wildcard_enum_match_arm, reason = "tests look for one kind of message among many")]
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 pub mod checks;
 pub mod machine;

@@ -1,6 +1,8 @@
 //! Explores all states breadth first. Each state of a machine is stored once, and each step of a
 //! machine is computed once.
 
+#![expect(clippy::print_stdout, reason = "a long exploration reports its progress")]
+
 use super::machine::{Input, Machine};
 use super::world::{Bounds, History, Seen, World, check, inputs};
 use raftkv_raft::{Membership, Message, NodeId};

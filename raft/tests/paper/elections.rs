@@ -81,7 +81,7 @@ fn election_timeouts_are_spread() {
     let deadlines: Vec<u64> = (0..200)
         .map(|seed| {
             let restored = raftkv_raft::Restored::new(Membership::new((1..=3).map(NodeId)));
-            let config = common::small_config(NodeId(1));
+            let config = crate::common::small_config(NodeId(1));
             let node = raftkv_raft::Node::new(config, restored, Instant::ORIGIN, seed);
             node.next_deadline().unwrap().as_nanos() / 1_000_000
         })
@@ -302,7 +302,7 @@ fn unreachable_peer_changes_nothing_unless_it_leads_and_stays_silent() {
 
 #[test]
 fn unreachable_leader_keeps_its_lease() {
-    let config = Config { lease_reads: true, ..common::small_config(NodeId(1)) };
+    let config = Config { lease_reads: true, ..crate::common::small_config(NodeId(1)) };
     let mut rig = Rig::with(config, Restored::new(Membership::new([1, 2, 3].map(NodeId))));
     rig.append(2, 1, position(0, 0), &[], 0);
     rig.step(Event::Unreachable { peer: NodeId(2) });

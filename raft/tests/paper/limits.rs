@@ -142,7 +142,7 @@ fn late_refusal_is_ignored() {
 #[test]
 fn forged_numbers_are_harmless() {
     let numbers = [0, 1, 2, 3, 5, u64::MAX / 2, u64::MAX - 1, u64::MAX];
-    let mut dice = common::Dice::new(3);
+    let mut dice = crate::common::Dice::new(3);
     for _ in 0..3000 {
         let mut candidate = Rig::new(3);
         candidate.campaign();

@@ -1,7 +1,7 @@
 //! The rules of membership changes, repair and leases: Raft §6, thesis §4 and §6.4.1.
 
-use super::common::rig::{HEARTBEAT, Rig, TIMEOUT, entries as log_entries, position};
-use super::common::small_config;
+use crate::common::rig::{HEARTBEAT, Rig, TIMEOUT, entries as log_entries, position};
+use crate::common::small_config;
 use raftkv_raft::{
     AppendOutcome, Body, ChangeError, ChangeInvalid, Config, DropReason, Entry, EntryKind, Event, HardState, LogIndex,
     MemberRole, Membership, MembershipChange, NodeId, ReadReady, RepairId, RepairReport, Replication, Restored, Role,

@@ -300,6 +300,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_command_gets_the_change_and_its_failure_says_how_to_go_on() {
+        let _children = crate::supervise::CHILDREN.lock().await;
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("out");
         let script = format!(

@@ -1,20 +1,22 @@
 //! A cluster of real processes for tests, with real certificates and disks, and with `kill -9`.
 
-#![allow(
-    dead_code,
-    unreachable_pub,
-    clippy::unwrap_used,
-    reason = "each test uses part of this, and a test that cannot go on fails"
-)]
+#![allow(unreachable_pub, reason = "all tests share this module")]
+
+mod cargo;
+pub mod https;
+pub mod load;
+mod programs;
+pub mod shell;
+
+pub use programs::{RAFTKV, cli_binary, tool, with_mount};
 
 use raftkv::config::{Config, FILE_NAME};
 use raftkv::http::fetch_status;
 use raftkv::ports::free_runs_of_three;
 use raftkv::status::NodeStatus;
 use std::fs;
-use std::io::Write;
 use std::os::unix::process::ExitStatusExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -22,59 +24,22 @@ use tempfile::TempDir;
 /// Long enough for a busy machine. A test that reaches it has failed.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
-/// The binary `raftkv`.
-pub const RAFTKV: &str = env!("CARGO_BIN_EXE_raftkv");
-
-/// The binary `raftkv-cli`, which `make test` builds beside it.
-pub fn cli_binary() -> PathBuf {
-    let path = Path::new(RAFTKV).with_file_name("raftkv-cli");
-    assert!(path.exists(), "{} is missing; build it first: cargo build --release --workspace --bins", path.display());
-    path
-}
-
-/// A program that `scripts/setup` has put into a folder of its own.
-pub fn tool(part: &str, program: &str) -> PathBuf {
-    let path = tool_path(part, program);
-    assert!(path.exists(), "{} is missing: run `scripts/setup {part}`", path.display());
-    path
-}
-
-/// Where `scripts/setup` puts a program.
-pub fn tool_path(part: &str, program: &str) -> PathBuf {
-    let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
-    let cache = cache.unwrap_or_else(|| PathBuf::from(std::env::var_os("HOME").unwrap()).join(".cache"));
-    cache.join("raftkv/tools").join(part).join(program)
-}
+/// The longest pause between two checks of a condition. Each check costs the nodes processor time,
+/// which concurrent tests need.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Waits until `condition` returns a value. At the deadline, fails the test and names what it was
 /// waiting for.
 pub async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, mut condition: impl FnMut() -> F) -> T {
-    let deadline = Instant::now() + DEADLINE;
+    let started = Instant::now();
+    let deadline = started + DEADLINE;
     loop {
         if let Some(value) = condition().await {
             return value;
         }
         assert!(Instant::now() < deadline, "after {} s still waiting for {what}", DEADLINE.as_secs());
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        tokio::time::sleep((started.elapsed() / 8).clamp(Duration::from_millis(20), POLL_INTERVAL)).await;
     }
-}
-
-/// Returns a command that runs its arguments while `folder` is a mount point. The folder keeps its
-/// contents. Where mounting is not allowed, returns `None` and says so on stderr, past the test
-/// harness.
-pub fn with_mount(folder: &Path) -> Option<Command> {
-    let script = r#"mount --bind "$0" "$0" && exec "$@""#;
-    let command = || {
-        let mut command = Command::new("unshare");
-        command.args(["--mount", "sh", "-c", script]).arg(folder);
-        command
-    };
-    if command().arg("true").output().is_ok_and(|output| output.status.success()) {
-        return Some(command());
-    }
-    writeln!(std::io::stderr(), "SKIPPED: mounting is not allowed here, so nothing is tried on a mount point")
-        .expect("stderr is open");
-    None
 }
 
 /// A node: its directory and, while it runs, its process.
@@ -86,6 +51,27 @@ pub struct TestNode {
 }
 
 impl TestNode {
+    /// Takes over the directory of a node that is not running.
+    pub fn at(name: &str, folder: PathBuf) -> TestNode {
+        let config = Config::load(&folder.join(FILE_NAME)).unwrap();
+        let mut node = TestNode { name: name.to_owned(), folder, config, child: None };
+        // A new node fills two segments with zeros. With the default size, that would be most of
+        // the suite's disk traffic. Release builds keep the default, because they are measured.
+        if cfg!(debug_assertions) {
+            node.set_storage("log_segment_mib", 4);
+        }
+        node
+    }
+
+    /// Changes a setting in the section `[storage]` of the node's configuration file.
+    pub fn set_storage(&mut self, key: &str, value: i64) {
+        let path = self.folder.join(FILE_NAME);
+        let mut document: toml_edit::DocumentMut = fs::read_to_string(&path).unwrap().parse().unwrap();
+        document["storage"][key] = toml_edit::value(value);
+        fs::write(&path, document.to_string()).unwrap();
+        self.config = Config::load(&path).unwrap();
+    }
+
     pub fn start(&mut self) {
         self.start_with(Command::new(RAFTKV));
     }
@@ -200,6 +186,8 @@ impl Cluster {
 
     /// Provisions a cluster with more arguments for `raftkv init`.
     pub fn provision_with(count: u16, arguments: &[&str]) -> Cluster {
+        // This may compile, which must not happen while a test is waiting for a deadline.
+        cli_binary();
         let folder = tempfile::Builder::new().prefix("raftkv-test-").tempdir().unwrap();
         let out = folder.path().join("out");
         let mut init = Command::new(RAFTKV);
@@ -212,9 +200,7 @@ impl Cluster {
         let nodes = (1..=count)
             .map(|number| {
                 let name = format!("n{number}");
-                let folder = out.join(&name);
-                let config = Config::load(&folder.join(FILE_NAME)).unwrap();
-                TestNode { name, folder, config, child: None }
+                TestNode::at(&name, out.join(&name))
             })
             .collect();
         Cluster { nodes, folder }
@@ -247,7 +233,7 @@ impl Cluster {
                 return leader;
             }
             assert!(Instant::now() < deadline, "no leader that all follow\n{}", self.logs());
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -292,7 +278,7 @@ impl Cluster {
                 return statuses;
             }
             assert!(Instant::now() < deadline, "nodes do not settle: {statuses:#?}\n{}", self.logs());
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -1,8 +1,8 @@
 //! Authentication of etcd's clients, and the calls that each kind of user may make.
 
+use super::{Watches, get, json, put, refusal};
+use crate::common::https::{grpc, open_with, request_with};
 use crate::common::{Cluster, DEADLINE, stderr};
-use crate::https_client::{grpc, open_with, request_with};
-use crate::{Watches, get, json, put, refusal};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use etcd_api::etcdserverpb::auth_client::AuthClient;
 use etcd_api::etcdserverpb::cluster_client::ClusterClient;

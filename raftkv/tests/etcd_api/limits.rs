@@ -1,8 +1,8 @@
 //! Large requests and answers, many calls, and calls that make no sense.
 
+use super::{Watches, get, put, refusal};
+use crate::common::https::{grpc, http2, url};
 use crate::common::{Cluster, DEADLINE, eventually};
-use crate::https_client::{grpc, http2, url};
-use crate::{Watches, get, put, refusal};
 use axum::body::Body;
 use etcd_api::etcdserverpb::kv_client::KvClient;
 use etcd_api::etcdserverpb::watch_client::WatchClient;

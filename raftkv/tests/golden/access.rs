@@ -1,8 +1,8 @@
 //! `user`, `role` and `auth`, as the terminal shows them, and what others are told without a
 //! permission.
 
+use super::transcript::Transcript;
 use crate::common::{Cluster, eventually, stderr};
-use crate::transcript::Transcript;
 use std::process::Command;
 
 /// Starts a cluster and waits until it takes changes of users and roles.

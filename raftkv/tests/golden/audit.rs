@@ -1,8 +1,8 @@
 //! Commands for receipts and audits.
 
+use super::maintenance::{record, run};
+use super::transcript::Transcript;
 use crate::common::Cluster;
-use crate::maintenance::{record, run};
-use crate::transcript::Transcript;
 use std::fs;
 use std::path::PathBuf;
 

@@ -1,8 +1,7 @@
 //! Commands that show the cluster and change its members, on three nodes of which the first leads.
 
+use super::transcript::Transcript;
 use crate::common::{Cluster, TestNode, eventually, stderr};
-use crate::transcript::Transcript;
-use raftkv::config::{Config, FILE_NAME};
 use raftkv::ports::free_runs_of_three;
 
 /// Starts three nodes and makes n1 the leader, so that every run prints the same.
@@ -19,8 +18,7 @@ pub(crate) async fn led_by_the_first() -> Cluster {
 /// Starts the node in `out/n4`, and waits until it follows.
 pub(crate) async fn start_the_fourth(cluster: &mut Cluster) {
     let folder = cluster.out().join("n4");
-    let config = Config::load(&folder.join(FILE_NAME)).expect("the command wrote the directory of the node");
-    let mut node = TestNode { name: "n4".to_owned(), folder, config, child: None };
+    let mut node = TestNode::at("n4", folder);
     node.start();
     cluster.nodes.push(node);
     eventually("the new member follows", || async { cluster.nodes[3].status().await?.leader }).await;
@@ -33,13 +31,13 @@ async fn status_version_and_leader() {
         transcript.run(cluster.cli_at(&cluster.endpoints()), line);
     };
     let mut transcript = Transcript::of(&cluster);
-    transcript.replace(env!("CARGO_PKG_VERSION"), "VERSION");
+    transcript.versions_vary();
     run(&cluster, &mut transcript, &["version"]);
     run(&cluster, &mut transcript, &["version", "-o", "json"]);
     transcript.check("version");
 
     let mut transcript = Transcript::of(&cluster);
-    transcript.replace(env!("CARGO_PKG_VERSION"), "VERSION");
+    transcript.versions_vary();
     transcript.numbers_vary();
     run(&cluster, &mut transcript, &["status"]);
     run(&cluster, &mut transcript, &["status", "-o", "plain"]);

@@ -1,7 +1,7 @@
 //! Contexts: how they are added, chosen and removed, and which settings take precedence.
 
+use super::transcript::Transcript;
 use crate::common::Cluster;
-use crate::transcript::Transcript;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;

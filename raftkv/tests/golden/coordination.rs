@@ -1,10 +1,10 @@
 //! Commands that coordinate programs: transactions, leases, locks, elections, watches and
 //! compaction.
 
+use super::running::Running;
+use super::terminal::{CTRL_C, Terminal};
+use super::transcript::Transcript;
 use crate::common::{Cluster, cli_binary, eventually};
-use crate::running::Running;
-use crate::terminal::{CTRL_C, Terminal};
-use crate::transcript::Transcript;
 use std::process::Command;
 
 /// Starts a cluster and waits until it has raised its format, which takes a second or two.

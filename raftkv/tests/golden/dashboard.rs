@@ -1,8 +1,8 @@
 //! `dashboard`, as the terminal shows it. `raftkv/tests/page/` tests the page behind it.
 
+use super::running::Running;
+use super::transcript::Transcript;
 use crate::common::Cluster;
-use crate::running::Running;
-use crate::transcript::Transcript;
 use std::net::TcpListener;
 use std::process::Command;
 

@@ -1,10 +1,10 @@
 //! Commands that read and write data, on a cluster of one node. There, revisions are the same in
 //! every run.
 
+use super::running::Running;
+use super::transcript::Transcript;
 use crate::common::Cluster;
 use crate::common::eventually;
-use crate::running::Running;
-use crate::transcript::Transcript;
 
 /// Runs command lines, each given as a list of words, and compares their output with the snapshot.
 #[track_caller]
@@ -177,5 +177,10 @@ async fn bench() {
         long.write_down(&mut transcript);
     }
     transcript.run(cluster.cli_at(&cluster.endpoints()), &["bench", "put", "--seconds", "0s"]);
+    let warnings = transcript.remove_line(
+        "! warning: raftkv-cli and the server are development builds, so the results are too slow; \
+         measure the programs of `make build`",
+    );
+    assert_eq!(warnings, if cfg!(debug_assertions) { 7 } else { 0 }, "every measurement of a development build warns");
     transcript.check("bench");
 }

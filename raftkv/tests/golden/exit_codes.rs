@@ -1,9 +1,9 @@
 //! Causes each exit code of the documented table in a real cluster, and records the messages that a
 //! person reads.
 
-use crate::cluster::led_by_the_first;
+use super::cluster::led_by_the_first;
+use super::transcript::Transcript;
 use crate::common::{Cluster, DEADLINE, eventually, stderr};
-use crate::transcript::Transcript;
 use raftkv::ports::free_runs_of_three;
 use sha2::{Digest, Sha256};
 use std::fs;

@@ -3,8 +3,8 @@
 //!
 //! The test finds the commands in the help itself, so it cannot miss one.
 
+use super::transcript::Transcript;
 use crate::common::cli_binary;
-use crate::transcript::Transcript;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};

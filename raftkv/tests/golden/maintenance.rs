@@ -1,8 +1,8 @@
 //! Commands for backups, certificates, and members that move or are replaced.
 
-use crate::cluster::{led_by_the_first, start_the_fourth};
+use super::cluster::{led_by_the_first, start_the_fourth};
+use super::transcript::Transcript;
 use crate::common::{Cluster, stderr};
-use crate::transcript::Transcript;
 use raftkv::ports::free_runs_of_three;
 use std::process::Output;
 
@@ -29,7 +29,7 @@ pub(crate) fn record(cluster: &Cluster, transcript: &mut Transcript, line: &str)
 async fn snapshots_and_certificates() {
     let cluster = Cluster::start(1).await;
     let mut transcript = Transcript::of(&cluster);
-    transcript.replace(env!("CARGO_PKG_VERSION"), "VERSION");
+    transcript.versions_vary();
     transcript.numbers_vary();
     for line in ["put color green", "snapshot save b --check", "snapshot verify b", "snapshot inspect b", "health"] {
         record(&cluster, &mut transcript, line);

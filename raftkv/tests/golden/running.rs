@@ -1,7 +1,7 @@
 //! Commands that run until something happens, or until Ctrl-C.
 
+use super::transcript::{Transcript, quoted};
 use crate::common::DEADLINE;
-use crate::transcript::{Transcript, quoted};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
 use std::io::{BufRead, BufReader, Read};

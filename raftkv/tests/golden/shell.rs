@@ -1,8 +1,8 @@
 //! The interactive shell, with input from a pipe and at a terminal.
 
+use super::terminal::{CTRL_C, CTRL_D, Terminal, UP};
+use super::transcript::Transcript;
 use crate::common::{Cluster, stderr};
-use crate::terminal::{CTRL_C, CTRL_D, Terminal, UP};
-use crate::transcript::Transcript;
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
 
@@ -40,7 +40,7 @@ async fn a_script_runs_until_its_first_failure() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_under_a_lock_takes_no_lines_of_the_script() {
     let cluster = Cluster::start(1).await;
-    let filler = "# a remark that is passed over\n".repeat(5_000);
+    let filler = format!("#{}\n", " a remark".repeat(200)).repeat(100);
     let script = cluster.folder.path().join("script");
     fs::write(&script, format!("lock deploy -- cat\n{filler}put after 1\n")).expect("the folder is ours");
     let input = File::open(&script).expect("it was just written");

@@ -1,7 +1,7 @@
 //! `token`, as the terminal shows it.
 
+use super::transcript::Transcript;
 use crate::common::Cluster;
-use crate::transcript::Transcript;
 use std::process::Output;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -42,6 +42,20 @@ impl Transcript {
         self.replacements.push((from.into(), to.into()));
     }
 
+    /// Replaces the versions of both programs.
+    pub(crate) fn versions_vary(&mut self) {
+        self.replace(raftkv::VERSION, "VERSION");
+        self.replace(env!("CARGO_PKG_VERSION"), "VERSION");
+    }
+
+    /// Removes a line from the transcript so far, and returns how often it occurred.
+    pub(crate) fn remove_line(&mut self, line: &str) -> usize {
+        let line = format!("{line}\n");
+        let count = self.text.matches(&line).count();
+        self.text = self.text.replace(&line, "");
+        count
+    }
+
     /// From here on, also replaces numbers, sizes and hashes in the output, and ignores the width
     /// of columns.
     pub(crate) fn numbers_vary(&mut self) {

@@ -1,7 +1,7 @@
 //! `member update` and `readdress`.
 
 use crate::common::Cluster;
-use crate::shell::{address_options, node_options};
+use crate::common::shell::{address_options, node_options};
 use raftkv::ports::free_runs_of_three;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -22,6 +22,7 @@ async fn one_member_moves_while_a_majority_works() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl: make test-all"]
 async fn all_members_come_back_at_new_addresses() {
     let mut cluster = Cluster::start(2).await;
     cluster.grow("n3").await;

@@ -1,9 +1,9 @@
 //! Receipts and the auditor, with nodes that were made to lie by giving them old copies of their
 //! data.
 
+use crate::common::load::Load;
+use crate::common::shell::Background;
 use crate::common::{Cluster, eventually};
-use crate::load::Load;
-use crate::shell::Background;
 
 const AUDIT: &str = "raftkv-cli audit --trust keys --checkpoint checkpoint";
 

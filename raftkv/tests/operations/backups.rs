@@ -1,8 +1,8 @@
 //! `snapshot save`, `restore`, and `backup` into a folder.
 
+use crate::common::load::Load;
+use crate::common::shell::node_options;
 use crate::common::{Cluster, eventually};
-use crate::load::Load;
-use crate::shell::node_options;
 use age::secrecy::ExposeSecret;
 use client::Watch;
 use client::snapshot::Download;
@@ -113,6 +113,7 @@ async fn a_download_goes_on_after_its_connection_broke() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs strace: make test-all"]
 async fn a_bad_file_or_folder_is_refused_and_nothing_changes() {
     let cluster = Cluster::start(1).await;
     fill(&cluster, 1);
@@ -136,6 +137,7 @@ async fn a_bad_file_or_folder_is_refused_and_nothing_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs strace: make test-all"]
 async fn a_restore_can_be_repeated_after_a_fault_at_any_step() {
     let cluster = Cluster::start(1).await;
     cluster.sh("raftkv-cli put color green; raftkv-cli snapshot save b");
@@ -158,6 +160,7 @@ async fn a_restore_can_be_repeated_after_a_fault_at_any_step() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs strace: make test-all"]
 async fn old_backups_go_only_after_a_good_new_one() {
     let mut cluster = Cluster::start(1).await;
     let backup = format!("raftkv backup --dir out/n1 --to kept --recipient {} --keep", age_key(&cluster));
@@ -170,7 +173,7 @@ async fn old_backups_go_only_after_a_good_new_one() {
 
     cluster.sh(&format!("strace -o /dev/null -e inject=fsync:signal=KILL {backup} 1 || true"));
     cluster.says(&format!("strace -o /dev/null -e inject=fsync:error=ENOSPC {backup} 1"), 1, "none was removed");
-    crate::divergence::flip_bit_on_disk(&cluster.nodes[0]);
+    super::divergence::flip_bit_on_disk(&cluster.nodes[0]);
     // The node may stop before its answer leaves.
     cluster.says(&format!("{backup} 1 && exit 2; [[ $? == [19] ]]"), 0, "error");
     assert_eq!(cluster.nodes[0].wait().code(), Some(9));

@@ -1,8 +1,8 @@
 //! Renewal, expiry, and the rotation of the CA.
 
+use crate::common::load::Load;
+use crate::common::shell::node_options;
 use crate::common::{Cluster, RAFTKV, TestNode, eventually};
-use crate::load::Load;
-use crate::shell::node_options;
 use client::admin::messages::{Empty, Order, OrderReply, PublicKeys, SignedOrder, order, request::Kind};
 use client::notation::unix_seconds;
 use prost::Message;
@@ -46,6 +46,7 @@ fn https(node: &TestNode) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl: make test-all"]
 async fn voters_and_learners_renew_their_certificates_before_they_end() {
     let mut cluster = Cluster::provision_with(3, &["--valid-for", "40s"]);
     cluster.start_all().await;
@@ -70,6 +71,7 @@ async fn voters_and_learners_renew_their_certificates_before_they_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl: make test-all"]
 async fn all_certificates_and_then_the_ca_are_replaced_under_load() {
     let mut cluster = Cluster::start(3).await;
     cluster.sh("touch busy; raftkv-cli user certificate app --ca-dir out/ca --out app; cp -r app forgotten");
@@ -119,6 +121,7 @@ async fn all_certificates_and_then_the_ca_are_replaced_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl: make test-all"]
 async fn expiry_is_announced_and_one_command_mends_it() {
     let mut cluster = Cluster::provision(3);
     cluster.sh("rm out/n?/issuer.*");
@@ -150,6 +153,7 @@ async fn expiry_is_announced_and_one_command_mends_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl, faketime: make test-all"]
 async fn a_stopped_cluster_whose_ca_has_expired_gets_a_new_one() {
     let mut cluster = Cluster { nodes: Vec::new(), folder: tempfile::tempdir().unwrap() };
     let init = Command::new("bash")
@@ -206,6 +210,7 @@ async fn only_the_key_of_the_ca_gives_orders_and_each_works_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs faketime: make test-all"]
 async fn a_clock_that_is_years_off_changes_nothing() {
     let mut cluster = Cluster::start(3).await;
     let (files, join) = (cluster.sh("cksum out/*/*.*"), cluster.sh("raftkv-cli member add n4 --token"));
@@ -222,7 +227,7 @@ async fn a_clock_that_is_years_off_changes_nothing() {
     cluster.says(&format!("{} {user}", at("-5y")), 1, "clock");
     cluster.sh(&format!("{} {user}; raftkv-cli put a 1 --cert ann/client.crt --key ann/client.key", at("+5y")));
     cluster.says(
-        &format!("{} raftkv-cli member add n5 {} --ca-dir out/ca", at("+1y"), crate::shell::address_options()),
+        &format!("{} raftkv-cli member add n5 {} --ca-dir out/ca", at("+1y"), crate::common::shell::address_options()),
         8,
         "clock",
     );
@@ -255,6 +260,7 @@ async fn old_copies_neither_derail_a_rotation_nor_bring_an_old_issuer_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl: make test-all"]
 async fn old_clients_work_throughout_a_rotation_that_is_begun_anew_and_given_up() {
     let mut cluster = Cluster::provision_with(1, &["--valid-for", "90d"]);
     cluster.start_all().await;

@@ -1,8 +1,8 @@
 //! A flipped bit that nobody reads, and `raftkv repair`.
 
-use crate::backups::fill;
+use super::backups::fill;
+use crate::common::load::Load;
 use crate::common::{Cluster, TestNode};
-use crate::load::Load;
 use std::fs;
 use std::os::unix::fs::FileExt;
 use storage::state::{Batch, Bootstrap, Engine, RocksOptions, StateStore, Table};

@@ -1,8 +1,8 @@
 //! A cluster that the programs of the first release have founded: `make test-upgrade`.
 
+use crate::common::load::Load;
+use crate::common::shell::node_options;
 use crate::common::{Cluster, RAFTKV, TestNode, eventually, tool};
-use crate::load::Load;
-use crate::shell::node_options;
 use raftkv::config::{Config, FILE_NAME};
 use std::path::Path;
 use std::process::Command;

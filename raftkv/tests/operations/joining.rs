@@ -1,8 +1,8 @@
 //! Tokens for nodes and users, and `member replace`.
 
 use crate::common::Cluster;
-use crate::load::Load;
-use crate::shell::{address_options, node_options};
+use crate::common::load::Load;
+use crate::common::shell::{address_options, node_options};
 use std::sync::Mutex;
 
 const NO_SETTINGS: &str = "unset RAFTKV_ENDPOINTS RAFTKV_CA RAFTKV_CERT RAFTKV_KEY";
@@ -139,6 +139,7 @@ async fn bad_tokens_are_named_and_leave_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs strace: make test-all"]
 async fn a_join_can_be_repeated_after_a_fault_at_any_step() {
     let (cluster, alone) = (Cluster::start(1).await, Mutex::new(()));
     cluster.at_every_step(|name, fault| {
@@ -166,6 +167,7 @@ async fn a_colleague_logs_in_once_with_the_rights_of_that_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl: make test-all"]
 async fn the_certificate_of_a_removed_node_is_refused() {
     let cluster = Cluster::start(1).await;
     cluster.sh("$(raftkv-cli member add n2 --token) --no-start; raftkv-cli member remove n2");

@@ -95,9 +95,10 @@ async fn a_survivor_hands_its_data_out_without_a_majority() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs strace: make test-all"]
 async fn a_recovery_is_all_or_nothing_and_can_be_repeated_after_a_fault_at_any_step() {
     let mut cluster = Cluster::provision(3);
-    cluster.sh("sed -i 's/log_segment_mib = 64/log_segment_mib = 1/' out/n1/raftkv.toml");
+    cluster.nodes[0].set_storage("log_segment_mib", 1);
     cluster.start_all().await;
     cluster.sh("raftkv-cli put color green");
     cluster.settled().await;
@@ -120,6 +121,7 @@ async fn a_recovery_is_all_or_nothing_and_can_be_repeated_after_a_fault_at_any_s
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs mount: make test-all"]
 async fn commands_on_a_full_disk_change_nothing() {
     let mut cluster = Cluster::start(3).await;
     cluster.nodes[0].stop();
@@ -138,6 +140,7 @@ async fn commands_on_a_full_disk_change_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs mount: make test-all"]
 async fn commands_on_a_full_disk_leave_no_folder() {
     let cluster = Cluster::start(1).await;
     let script = r#"mount -t tmpfs -o size=1m tmpfs full; cat /dev/zero >full/zeros 2>&-
@@ -169,7 +172,7 @@ async fn status_names_an_old_majority_that_has_not_heard_of_the_recovery() {
     cluster.nodes.clear();
     cluster.sh(&format!(
         "raftkv recover --dir out/n1 --bump-revision 0 --yes; raftkv readdress --dir out/n1 {}",
-        crate::shell::node_options(1)
+        crate::common::shell::node_options(1)
     ));
     ["n1", "n2", "n3"].iter().for_each(|name| cluster.adopt(name));
     cluster.until("{ raftkv-cli status 2>&1 || true; } | grep 'n1 was recovered without'").await;

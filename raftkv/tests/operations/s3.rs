@@ -1,20 +1,17 @@
 //! `backup` to a real server with the API of S3: SeaweedFS, on loopback.
 
-use crate::backups::{age_key, fill};
-use crate::common::{Cluster, tool_path};
+use super::backups::{age_key, fill};
+use crate::common::{Cluster, tool};
 use raftkv::ports::free_runs_of_three;
-use std::io::Write;
 
 const USERS: &str = r#"{"identities": [
     {"name": "test", "credentials": [{"accessKey": "key", "secretKey": "secret"}], "actions": ["Admin", "Read", "Write", "List"]}
 ]}"#;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs s3, curl: make test-all"]
 async fn backups_go_to_a_bucket_and_come_back() {
-    let weed = tool_path("s3", "bin/weed");
-    if !weed.exists() {
-        return writeln!(std::io::stderr(), "SKIPPED: no server for S3; run `scripts/setup s3`").unwrap();
-    }
+    let weed = tool("s3", "bin/weed");
     let cluster = Cluster::start(1).await;
     std::fs::write(cluster.path("users.json"), USERS).unwrap();
     let ports = free_runs_of_three(4).unwrap();

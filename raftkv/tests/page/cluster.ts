@@ -2,12 +2,13 @@
 
 import { type ChildProcess, execFileSync, spawn } from "node:child_process";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
-import { homedir, tmpdir } from "node:os";
+import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
+import { fileURLToPath } from "node:url";
 
-const target = process.env.CARGO_TARGET_DIR ?? join(homedir(), ".cache/raftkv/target");
-const binary = (name: string) => join(target, "release", name);
+const target = process.env.CARGO_TARGET_DIR ?? fileURLToPath(new URL("../../../target", import.meta.url));
+const binary = (name: string) => join(target, "debug", name);
 
 /** How long a program may take to start, in milliseconds. */
 const START_TIMEOUT = 60_000;

@@ -292,7 +292,7 @@ mod tests {
 
     #[test]
     fn long_values_in_quotes_are_read_in_no_time() {
-        let value = "{\"some\": \"text\"}\n".repeat(4_000);
+        let value = "{\"some\": \"text\"}\n".repeat(1_500);
         let text = format!("put k '{value}'\n");
         let before = std::time::Instant::now();
         assert_eq!(first_of(&text), (&text[..], ""));

@@ -1,0 +1,7 @@
+//! The integration tests of the benchmark programs.
+
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+
+#[path = "../../raftkv/tests/common/cargo.rs"]
+mod cargo;
+mod compare;

@@ -1,0 +1,44 @@
+//! Finds the programs that tests run.
+//!
+//! A test that needs more than the Rust toolchain is marked with what it needs, for example
+//! `#[ignore = "needs etcd, curl: make test-all"]`. `scripts/test` installs those tools and runs the
+//! test, or reports it as skipped. The test itself always fails when a tool is missing.
+
+use std::env;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::LazyLock;
+
+/// The binary `raftkv`.
+pub const RAFTKV: &str = env!("CARGO_BIN_EXE_raftkv");
+
+/// Returns the binary `raftkv-cli`, which is in the same directory as [`RAFTKV`].
+///
+/// Cargo builds only the binaries of the package under test, so the first call builds this one.
+pub fn cli_binary() -> &'static Path {
+    static BUILT: LazyLock<Result<PathBuf, String>> =
+        LazyLock::new(|| super::cargo::build_beside(RAFTKV, "raftkv-cli"));
+    BUILT.as_deref().unwrap_or_else(|errors| panic!("raftkv-cli does not compile:\n{errors}"))
+}
+
+/// Returns a program that `scripts/setup` has put into a directory of its own.
+pub fn tool(part: &str, program: &str) -> PathBuf {
+    let cache = env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
+    let cache = cache.unwrap_or_else(|| env::home_dir().unwrap().join(".cache"));
+    let path = cache.join("raftkv/tools").join(part).join(program);
+    assert!(path.exists(), "{} is missing: run `scripts/setup {part}`", path.display());
+    path
+}
+
+/// Returns a command that runs its arguments while `folder` is a mount point. The folder keeps its
+/// contents.
+pub fn with_mount(folder: &Path) -> Command {
+    let command = || {
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-c", r#"mount --bind "$0" "$0" && exec "$@""#]).arg(folder);
+        command
+    };
+    let output = command().arg("true").output().unwrap();
+    assert!(output.status.success(), "this test mounts a directory, so it needs root: {}", super::stderr(&output));
+    command()
+}

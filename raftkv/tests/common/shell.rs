@@ -1,0 +1,134 @@
+//! Runs commands as an operator would: in a shell, beside `out`, with the admin's settings.
+
+use crate::common::{Cluster, RAFTKV, TestNode, eventually, stderr};
+use raftkv::ports::free_runs_of_three;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+/// Faults for strace. Each is tried at every call of its kind.
+const FAULTS: [(&str, &str); 3] =
+    [("fsync", "signal=KILL"), ("/^rename", "signal=KILL"), ("/^(write|copy_file_range)$", "error=ENOSPC")];
+/// strace cannot tell a file from the eventfd that wakes tokio, and a fault there may hang the run.
+const DEADLINE: &str = "timeout -s KILL 60";
+/// Runs at a time. They mostly wait.
+const RUNS_AT_ONCE: usize = 6;
+
+impl Cluster {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    pub(crate) fn command(&self, script: &str) -> Command {
+        let path = format!("{}:{}", Path::new(RAFTKV).parent().unwrap().display(), std::env::var("PATH").unwrap());
+        // With a relative name and a changed PATH, Rust would fork this large process.
+        let mut bash = Command::new("/bin/bash");
+        bash.args(["-euo", "pipefail", "-c", script]).current_dir(self.folder.path()).stdin(Stdio::null());
+        bash.envs(self.cli_at(&self.endpoints()).get_envs().filter_map(|(name, value)| Some((name, value?))));
+        bash.env("PATH", path).env("RAFTKV_CONTEXTS", self.path("home/contexts.toml"));
+        bash.env("RAFTKV_TIMEOUT", "30s");
+        bash
+    }
+
+    /// Returns the standard output of a script that succeeds.
+    #[track_caller]
+    pub(crate) fn sh(&self, script: &str) -> String {
+        let output = self.command(script).output().unwrap();
+        assert!(output.status.success(), "{script}: {}\n{}\n{}", output.status, stderr(&output), self.logs());
+        String::from_utf8_lossy(&output.stdout).trim_end().to_owned()
+    }
+
+    /// Checks a script's exit code, and that its standard error has these words.
+    #[track_caller]
+    pub(crate) fn says(&self, script: &str, code: i32, words: &str) {
+        let output = self.command(script).output().unwrap();
+        let said = stderr(&output);
+        assert!(output.status.code() == Some(code) && said.contains(words), "{script}: {}\n{said}", output.status);
+    }
+
+    pub(crate) async fn until(&self, script: &str) {
+        eventually(script, async || self.command(script).output().unwrap().status.success().then_some(())).await;
+    }
+
+    /// Starts one command. Its output goes to the file `log`.
+    pub(crate) fn spawn(&self, command: &str, log: &str) -> Background {
+        let log = fs::File::create(self.path(log)).unwrap();
+        let mut bash = self.command(&format!("exec {command}"));
+        Background(bash.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap())
+    }
+
+    /// Starts the node in `out/NAME`.
+    pub(crate) fn adopt(&mut self, name: &str) {
+        let mut node = TestNode::at(name, self.out().join(name));
+        node.start();
+        self.nodes.push(node);
+    }
+
+    /// Adds a node with a token, and waits for its vote.
+    pub(crate) async fn grow(&mut self, name: &str) {
+        self.sh(&format!("cd out; $(raftkv-cli member add {name} --token) --no-start"));
+        self.adopt(name);
+        self.until_voter(name).await;
+    }
+
+    pub(crate) async fn until_voter(&self, name: &str) {
+        self.until(&format!("raftkv-cli member list -o plain | grep -w {name} | grep -w voter")).await;
+    }
+
+    /// Starts a new cluster from a backup in this one's folder.
+    pub(crate) async fn restored(&self, arguments: &str, count: u16) -> Cluster {
+        let mut new = Cluster { nodes: Vec::new(), folder: tempfile::tempdir().unwrap() };
+        self.sh(&format!("raftkv restore {arguments} --dir {} {}", new.out().display(), node_options(count)));
+        (1..=count).for_each(|number| new.adopt(&format!("n{number}")));
+        new.agreed_leader().await;
+        new
+    }
+
+    /// Kills a command, or fills its disk, at each of its steps. `run` gets a name for its files,
+    /// and the words to put before the command.
+    pub(crate) fn at_every_step(&self, run: impl Fn(&str, &str) + Sync) {
+        for (kind, (calls, fault)) in FAULTS.iter().enumerate() {
+            let is_hit = |step: usize| {
+                let name = format!("run-{kind}-{step}");
+                run(
+                    &name,
+                    &format!(
+                        "{DEADLINE} strace -o {name}.trace -e 'trace={calls}' -e 'inject={calls}:{fault}:when={step}'"
+                    ),
+                );
+                let trace = fs::read_to_string(self.path(&format!("{name}.trace"))).unwrap();
+                trace.contains("INJECTED") || trace.contains("killed by")
+            };
+            let hits: usize = std::thread::scope(|scope| {
+                let lane = |first| {
+                    scope.spawn(move || (first..).step_by(RUNS_AT_ONCE).take_while(|step| is_hit(*step)).count())
+                };
+                let lanes: Vec<_> = (1..=RUNS_AT_ONCE).map(lane).collect();
+                lanes.into_iter().map(|lane| lane.join().unwrap()).sum()
+            });
+            assert!(hits > 0, "no fault at {calls}");
+        }
+    }
+}
+
+/// `--node n1=… --node n2=…` with free ports.
+pub(crate) fn node_options(count: u16) -> String {
+    let ports = free_runs_of_three(count).unwrap().into_iter().zip(1..);
+    ports.map(|(port, number)| format!("--node n{number}=127.0.0.1:{port} ")).collect()
+}
+
+/// `--client … --peer …` with free ports.
+pub(crate) fn address_options() -> String {
+    let port = free_runs_of_three(1).unwrap()[0];
+    format!("--client 127.0.0.1:{port} --peer 127.0.0.1:{}", port + 1)
+}
+
+/// Dropping it is `kill -9`.
+pub(crate) struct Background(pub(crate) Child);
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}

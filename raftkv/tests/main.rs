@@ -1,0 +1,44 @@
+//! The integration tests of `raftkv` and `raftkv-cli`. Most of them start real processes through
+//! the cluster harness in [`common`].
+
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+
+// The examples of the client library use the name that its users see.
+extern crate client as raftkv_client;
+
+mod access;
+mod cli;
+mod common;
+mod compaction;
+mod deploy;
+mod disk;
+mod durability;
+mod embedded;
+mod etcd_api;
+mod etcd_comparison;
+mod exactly_once;
+mod examples;
+mod failover;
+mod golden;
+mod http_api;
+mod http_limits;
+mod identity;
+mod import;
+mod kubernetes;
+mod leases_and_locks;
+mod lifecycle;
+mod lone_voter;
+mod membership;
+mod migration;
+mod monitoring;
+mod openapi;
+mod operations;
+mod released;
+mod repair;
+mod requests;
+mod space;
+mod streaming;
+mod upgrade;
+mod usage;
+mod watches;
+mod workspace;

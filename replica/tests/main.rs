@@ -1,0 +1,11 @@
+//! The integration tests of the driver, without threads, sockets or clocks.
+
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+
+mod format;
+mod freshness;
+mod membership;
+mod space;
+mod time;
+mod world;
+mod writes_and_reads;

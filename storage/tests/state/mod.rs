@@ -1,0 +1,20 @@
+//! Tests of the state machine.
+
+mod access;
+mod apply;
+mod audit;
+mod changes;
+mod compaction;
+mod crash;
+mod directory;
+mod format;
+mod layers;
+mod leases;
+mod membership;
+mod model;
+mod ranges;
+mod reads;
+mod reclaim;
+mod sessions;
+mod support;
+mod transactions;

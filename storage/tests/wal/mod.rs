@@ -1,0 +1,6 @@
+//! Tests of the write-ahead log.
+
+mod crash;
+mod damage;
+mod log;
+mod support;
