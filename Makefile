@@ -1,28 +1,38 @@
 # The entry point for people and for CI. `make` without a target lists all targets.
 #
-# Every cargo call that compiles the workspace uses `--release --workspace`. With one profile and
-# one set of features, RocksDB is compiled only once for build, test, clippy and bench
-# (docs/decisions/0005-one-profile.md).
+# The demo, the tests and the checks use the development profile. Programs that are deployed or
+# measured use the release profile (docs/decisions/0005-builds.md).
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 
-# The target directory is outside the checkout, so that a new clone can use the compiled RocksDB.
-export CARGO_TARGET_DIR ?= $(HOME)/.cache/raftkv/target
+# Development builds share `target/` with plain cargo. Release builds have a fixed place outside the
+# checkout, on which scripts rely. CARGO_TARGET_DIR replaces both.
+RELEASE_TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),$(HOME)/.cache/raftkv/target))
+export CARGO_TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
+RELEASE_TARGETS := build build-compare test-conformance test-kubernetes test-upgrade test-long sim model bench \
+	instructions record-instructions deb tarball test-deploy
+$(RELEASE_TARGETS): export CARGO_TARGET_DIR := $(RELEASE_TARGET_DIR)
+
+# `--workspace` selects the same features as the tests do, so they share the compiled dependencies.
+PROGRAMS := --locked --workspace --bin raftkv --bin raftkv-cli
+RELEASE_TESTS := cargo test --locked --release --workspace --no-fail-fast --test integration --
+TOOLS := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/raftkv/tools
 # rustup installs cargo here. A shell that was started before that does not have it in PATH yet.
 export PATH := $(PATH):$(HOME)/.cargo/bin
 
 # boot/ is a workspace of its own, with its own profile and target directory. Its image is built for
 # the host's target, so other hosts than x86_64 leave it out of their checks.
-BOOT_TARGET_DIR := $(CARGO_TARGET_DIR)/boot
+BOOT_TARGET_DIR := $(RELEASE_TARGET_DIR)/boot
 BOOT := --locked --release --manifest-path boot/Cargo.toml --target-dir $(BOOT_TARGET_DIR)
 IS_X86_64 := $(filter x86_64,$(shell uname -m))
 
-.PHONY: help setup toolchain packaging build demo boot boot-demo boot-run boot-check test test-page test-metrics test-conformance test-kubernetes test-upgrade test-long sim mutants model check bench deb tarball test-deploy fmt clean
+.PHONY: $(RELEASE_TARGETS) help setup toolchain packaging build-dev demo boot boot-demo boot-run boot-check \
+	test test-tools test-all test-page test-metrics mutants lint check fmt clean
 
 help: ## List the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-20s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 setup: ## Install what building, testing and checking need and is missing
 	@scripts/setup compiler lints
@@ -30,11 +40,14 @@ setup: ## Install what building, testing and checking need and is missing
 toolchain:
 	@scripts/setup compiler
 
-build: toolchain ## Build raftkv and raftkv-cli
-	cargo build --locked --release --workspace --bins
+build: toolchain ## Build raftkv and raftkv-cli with the release profile
+	cargo build --release $(PROGRAMS)
 
-demo: build ## Start three nodes and give a tour: put, get, kill the leader, catch up
-	@scripts/demo-tour
+build-dev: toolchain ## Build raftkv and raftkv-cli with the development profile
+	cargo build $(PROGRAMS)
+
+demo: build-dev ## Start three nodes of the development build and give a tour: put, get, kill the leader, catch up
+	@scripts/demo-tour "$(CARGO_TARGET_DIR)/debug"
 
 boot: toolchain ## Build the image that boots without an operating system, and its tools (docs/boot.md)
 	$(if $(IS_X86_64),,$(error the image can be built only on x86_64 Linux))
@@ -53,30 +66,37 @@ boot-check:
 	cargo clippy $(BOOT) $(if $(IS_X86_64),--features image) -- -D warnings
 	cargo clippy $(BOOT) --tests -- -D warnings
 
-test: build ## Run every test
-	@scripts/test
+test: build-dev ## Run every test that needs only the Rust toolchain
+	@scripts/test toolchain
 
-test-page: build ## Test the page in a browser
+test-tools: build-dev ## Install a browser, etcd, Prometheus and other tools, and run the tests that need them
+	@scripts/test tools
+
+test-all: build-dev ## Run `make test` and `make test-tools`
+	@scripts/test toolchain tools
+
+test-page: build-dev ## Test the page in a browser
 	@scripts/setup page browser
 	npm --prefix raftkv/tests/page test --silent
 
-test-metrics: build ## Try the alerts and the dashboard with a real Prometheus and a cluster in trouble
-	@scripts/setup prometheus
-	cargo test --locked --release --workspace --test monitoring
+test-metrics: build-dev ## Try the alerts and the dashboard with a real Prometheus and a cluster in trouble
+	@scripts/setup prometheus strace mount
+	cargo test --locked --workspace --test integration -- --include-ignored monitoring::
 
 test-conformance: build ## Run etcd's own tests and the storage tests of Kubernetes on raftkv (needs Go)
 	@scripts/test-conformance
 
 test-kubernetes: build ## Run a real API server of Kubernetes on a cluster whose leader is killed (the first time a quarter of an hour)
 	@scripts/setup kube-apiserver
-	cargo test --locked --release --workspace --test kubernetes -- --ignored --nocapture
+	$(RELEASE_TESTS) --ignored --nocapture kubernetes::
 
 test-upgrade: build ## Upgrade a cluster of the first release under load, and go back (the first time some minutes)
 	@scripts/setup released
-	cargo test --locked --release --workspace --test operations -- --ignored first_release
+	$(RELEASE_TESTS) --ignored first_release::
 
 test-long: build $(if $(IS_X86_64),boot-demo) ## Run the tests that take minutes
-	cargo test --locked --release --workspace --no-fail-fast --test watches --test etcd --test streaming --test compaction -- --ignored --nocapture --test-threads 1
+	@scripts/setup etcd
+	$(RELEASE_TESTS) --ignored --nocapture --test-threads 1 watches:: streaming:: compaction:: a_hundred_thousand_times
 
 SEEDS ?= 1000
 sim: toolchain ## Run the simulator on SEEDS seeds from SEED on, or from a random one; with SEED alone, that one with its trace
@@ -87,21 +107,33 @@ mutants: toolchain ## Plant bugs in a copy of the tree, one at a time; each must
 	scripts/mutants
 
 model: toolchain ## Go through every state of the core in small configurations (docs/model.md; about eight minutes, up to 12 GiB)
-	cargo test --locked --release --workspace --test model -- --include-ignored --nocapture --test-threads 1
+	cargo test --locked --release -p raftkv-raft --test integration -- --include-ignored --nocapture --test-threads 1 model::
 
-check: setup ## rustfmt, clippy and rustdoc with warnings denied, the crates' dependency arrows, the page, and instruction counts
+check: lint instructions ## Run `make lint` and `make instructions`
+
+lint: setup ## Check formatting, lints, API documentation, dependencies, scripts and workflows
 	@scripts/setup page
 	npm --prefix raftkv/tests/page run check --silent
 	cargo fmt --all --check
 	cargo fmt --manifest-path raft/freestanding/Cargo.toml --check
-	cargo clippy --locked --release --workspace --all-targets -- -D warnings
-	cargo clippy --locked --release --manifest-path raft/freestanding/Cargo.toml -- -D warnings
-	@$(MAKE) --no-print-directory boot-check
-	RUSTDOCFLAGS="-D warnings" cargo doc --locked --release --workspace --no-deps --document-private-items
-	cargo test --locked --release --workspace --test house
+	shellcheck .ci/run scripts/demo-tour scripts/setup scripts/test
+	$(TOOLS)/actionlint/bin/actionlint .github/workflows/*.yml
+	$(TOOLS)/cargo-deny/bin/cargo-deny --locked check licenses bans sources
+	cargo clippy --locked --workspace --all-targets -- -D warnings
+	cargo clippy --locked --manifest-path raft/freestanding/Cargo.toml -- -D warnings
+	@$(MAKE) --no-print-directory boot-check BOOT_TARGET_DIR="$(BOOT_TARGET_DIR)"
+	RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --document-private-items
+
+instructions: setup ## Fail if a hot path needs over 10 % more instructions than were recorded
 	cargo bench --locked --workspace --bench instructions
 
-bench: setup build ## Run the benches, and compare raftkv's own protocol with HTTP
+record-instructions: setup ## Accept the current instruction counts
+	cargo bench --locked --workspace --bench instructions -- --record
+
+build-compare: build ## Build the program that compares raftkv with etcd (docs/benchmarks.md)
+	cargo build --locked --release --workspace --bin compare
+
+bench: setup build-compare ## Run the benches, and compare raftkv's own protocol with HTTP
 	cargo bench --locked --workspace --bench '*'
 	$(CARGO_TARGET_DIR)/release/compare --only raftkv --raftkv-http --clients 64 --seconds 5
 
@@ -125,5 +157,6 @@ fmt: ## Format the code
 	npm --prefix raftkv/tests/page run format --silent
 
 clean: ## Remove what was built of raftkv itself; RocksDB and the other dependencies stay
-	cargo clean --release --workspace
+	cargo clean --workspace
+	cargo clean --release --workspace --target-dir "$(RELEASE_TARGET_DIR)"
 	cargo clean $(BOOT) --package raftkv-boot

@@ -1,0 +1,49 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      # The oldest supported Rust and Debian. Some tests mount file systems and trace processes, and
+      # the tests of process supervision need an init process that reaps orphans.
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The instruction counts may be compared with an earlier commit.
+          fetch-depth: 0
+          persist-credentials: false
+      - name: Trust the checkout, which belongs to the runner's user
+        run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - name: Install Go, which builds etcd
+        uses: actions/setup-go@v5
+        with:
+          go-version: stable
+          cache: false
+      - name: Install micromamba, which provides SeaweedFS, cargo-deny and actionlint
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - uses: actions/cache@v4
+        with:
+          path: |
+            ~/.cache/raftkv/rocksdb
+            ~/.cache/raftkv/tools
+          key: raftkv-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'storage/build/*', 'scripts/setup') }}
+      - run: make check
+      - run: make test
+      - run: make test-tools
