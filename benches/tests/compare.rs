@@ -47,7 +47,7 @@ fn scenarios_of_raftkv_give_their_rows_and_leave_nothing_behind() {
     build_beside(env!("CARGO_BIN_EXE_compare"), "raftkv").unwrap();
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let output = compare()
-        .args(["--only", "raftkv", "--rounds", "1", "--seconds", "1", "--warmup", "0", "--keys", "100"])
+        .args(["--only", "raftkv", "--rounds", "1", "--seconds", "2", "--warmup", "0", "--keys", "100"])
         .args(["--scenarios-only", "--scenarios", "nodes,soak", "--soak-seconds", "1", "--dir"])
         .arg(folder.path())
         .output()

@@ -8,13 +8,26 @@ use std::sync::atomic::Ordering;
 use transport::proto::client as wire;
 use wire::ErrorCode;
 
+/// On a busy machine, the first handshake may be too slow, and a client then uses the next endpoint.
+async fn connected_to_the_first(cluster: &Cluster, endpoints: &[&str], on_first: &Script) -> client::Client {
+    on_first.status.lock().unwrap().name = "first".to_owned();
+    let started = std::time::Instant::now();
+    loop {
+        let client = cluster.client(endpoints, DEADLINE);
+        if client.status().await.unwrap().name == "first" {
+            return client;
+        }
+        assert!(started.elapsed() < DEADLINE, "no client connects to the first endpoint");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_whose_answer_is_lost_goes_again_under_its_number_on_another_node() {
     for answer in [Answer::Drop, Answer::Error(ErrorCode::OutcomeUnknown), Answer::Error(ErrorCode::Internal)] {
         let mut cluster = Cluster::new("main");
         let (first, on_first) = cluster.start(Script::of([answer]));
         let (second, on_second) = cluster.start(Script::default());
-        let client = cluster.client(&[&first, &second], DEADLINE);
+        let client = connected_to_the_first(&cluster, &[&first, &second], &on_first).await;
         assert_eq!(client.put(("k", "v")).await.unwrap().revision, 7);
         assert_eq!((on_first.numbers(), on_second.numbers()), (vec![(1, 1, 1)], vec![(1, 1, 1)]));
     }

@@ -104,6 +104,9 @@ async fn a_follower_too_far_behind_gets_a_snapshot() {
         assert!(started.elapsed() < DEADLINE, "the log is never compacted: {status:#?}");
         client.put(("more", vec![5; 2000])).await.unwrap();
     }
+    // An open session makes the leader append entries. With so small a log, it would discard them
+    // again before a slow follower has installed the snapshot.
+    client.close_session().await;
     cluster.nodes[behind].start();
     let statuses = cluster.settled().await;
     assert!(statuses.iter().all(|status| status.state_hash == statuses[0].state_hash), "{statuses:#?}");

@@ -107,11 +107,14 @@ async fn each_alert_fires_in_its_trouble() {
     // One disk stands still. With more clients, an entry of the log would have many writes.
     let leader = cluster.agreed_leader().await;
     let follower = (leader + 1) % 3;
-    let injection = Injection::start(&cluster.nodes[follower], "raftkv-log", "fdatasync:delay_enter=100000000");
+    let injection = Injection::start(&cluster.nodes[follower], "raftkv-log", "fdatasync:delay_enter=1000000000");
     let load = Load::start(&cluster, 8, 1);
     let commit = async || cluster.nodes[leader].status().await.map_or(0, |status| status.commit);
-    let halfway = commit().await + 5_000;
-    eventually("half of the entries that count as lagging", async || (commit().await > halfway).then_some(())).await;
+    // The alert needs 10,000 entries. Each step has its own deadline, so a slow machine gets there too.
+    let first = commit().await;
+    for entries in (500..=10_000).step_by(500) {
+        eventually("more entries", async || (commit().await > first + entries).then_some(())).await;
+    }
     sees("RaftkvMemberLagging").await;
     drop((load, injection));
 

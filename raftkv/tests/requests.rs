@@ -99,16 +99,16 @@ async fn a_transaction_is_carried_out_one_way_or_the_other_at_one_revision() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lease_that_nobody_keeps_alive_ends_with_its_keys_and_one_that_is_revoked_at_once() {
     let mut cluster = Cluster::start(3).await;
-    let grant = wire::LeaseGrantRequest { id: 0, ttl_ms: 2_000, session: None };
+    let grant = wire::LeaseGrantRequest { id: 0, ttl_ms: 6_000, session: None };
     let Response::LeaseGrant(granted) = ask(&mut cluster, Request::LeaseGrant(grant)).await else { panic!("no lease") };
     let lease = Some(wire::put_request::Lease::LeaseId(granted.id));
     ask(&mut cluster, Request::Put(wire::PutRequest { lease, ..put("by-lease", "v") })).await;
-    let lease = Some(wire::put_request::Lease::TtlMs(2_000));
+    let lease = Some(wire::put_request::Lease::TtlMs(6_000));
     ask(&mut cluster, Request::Put(wire::PutRequest { lease, ..put("by-itself", "v") })).await;
     let show = Request::LeaseShow(wire::LeaseShowRequest { id: granted.id, keys: true });
     let Response::LeaseShow(shown) = ask(&mut cluster, show.clone()).await else { panic!("it is not shown") };
     assert_eq!(shown.keys, ["by-lease"]);
-    assert!(shown.lease.unwrap().remaining_ms <= 2_000);
+    assert!(shown.lease.unwrap().remaining_ms <= 6_000);
     let list = Request::LeaseList(wire::LeaseListRequest::default());
     let Response::LeaseList(listed) = ask(&mut cluster, list).await else { panic!("they are not listed") };
     assert_eq!(listed.leases.len(), 2);
@@ -116,7 +116,7 @@ async fn a_lease_that_nobody_keeps_alive_ends_with_its_keys_and_one_that_is_revo
     // the leader changes.
     let kept = Request::LeaseKeepAlive(wire::LeaseKeepAliveRequest { id: granted.id });
     let begun = Instant::now();
-    while begun.elapsed() < Duration::from_secs(3) {
+    while begun.elapsed() < Duration::from_secs(7) {
         assert!(matches!(ask(&mut cluster, kept.clone()).await, Response::LeaseKeepAlive(_)));
         tokio::time::sleep(Duration::from_millis(200)).await;
     }

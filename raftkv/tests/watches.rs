@@ -375,11 +375,12 @@ async fn one_watcher_is_stuck(watchers: u64, writes: u64) -> u64 {
     grown_mib
 }
 
-/// On a busy machine, memory also depends on how far other threads fall behind, so only the test
-/// below checks it.
+/// On a busy machine, memory also depends on how far other threads fall behind, so the bound is
+/// generous here. The test below checks the exact one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stuck_watcher_costs_the_others_nothing() {
-    one_watcher_is_stuck(25, 2_000).await;
+    let grown_mib = one_watcher_is_stuck(25, 2_000).await;
+    assert!(grown_mib <= 2 * memory_bound_mib(25), "{grown_mib} MiB above idle");
 }
 
 /// `RAFTKV_WATCHERS` and `RAFTKV_WRITES` set the size.

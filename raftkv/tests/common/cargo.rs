@@ -12,7 +12,7 @@ pub(crate) fn build_beside(sibling: &str, name: &str) -> Result<PathBuf, String>
     let profile = directory.file_name().filter(|profile| *profile != "debug").unwrap_or(OsStr::new("dev"));
     let mut cargo = Command::new(env!("CARGO"));
     // With `--workspace`, the features are the same as in the Makefile's builds.
-    cargo.args(["build", "--quiet", "--workspace", "--bin", name, "--profile"]).arg(profile);
+    cargo.args(["build", "--quiet", "--locked", "--workspace", "--bin", name, "--profile"]).arg(profile);
     cargo.arg("--target-dir").arg(directory.parent().unwrap());
     // Cargo sets these for tests. Build scripts that watch them would run again.
     for (variable, _) in env::vars_os() {

@@ -16,6 +16,14 @@ async fn cluster() -> Cluster {
     cluster
 }
 
+/// Returns the administrator's command line. On a busy machine, hashing a password can take longer
+/// than the default timeout.
+fn patient_cli(cluster: &Cluster) -> Command {
+    let mut command = cluster.cli_at(&cluster.endpoints());
+    command.env("RAFTKV_TIMEOUT", "60s");
+    command
+}
+
 /// Returns the command line of a user, who gets a certificate.
 fn cli_of(cluster: &Cluster, name: &str) -> Command {
     let folder = cluster.folder.path().join(name);
@@ -24,7 +32,7 @@ fn cli_of(cluster: &Cluster, name: &str) -> Command {
         let written = cluster.cli(&["user", "certificate", name, "--ca-dir", &ca, "--out", &out]);
         assert!(written.status.success(), "{}", stderr(&written));
     }
-    let mut command = cluster.cli_at(&cluster.endpoints());
+    let mut command = patient_cli(cluster);
     command.env("RAFTKV_CERT", folder.join("client.crt")).env("RAFTKV_KEY", folder.join("client.key"));
     command
 }
@@ -33,7 +41,7 @@ fn cli_of(cluster: &Cluster, name: &str) -> Command {
 async fn users_and_roles() {
     let cluster = cluster().await;
     let mut transcript = Transcript::of(&cluster);
-    let admin = || cluster.cli_at(&cluster.endpoints());
+    let admin = || patient_cli(&cluster);
     for line in [
         &["auth"][..],
         &["role", "add", "web"],

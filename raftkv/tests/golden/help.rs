@@ -176,16 +176,23 @@ fn completions_are_scripts_that_shells_take() {
         let written = Command::new(cli_binary()).args(["completions", shell, path]).env_clear().output();
         assert_eq!(stdout(written.expect("the command line starts")), "");
         assert_eq!(fs::read_to_string(&in_fresh_home).expect("it was just written"), script);
-        // bash is always installed. The other shells are checked only where they are.
-        if let ("bash" | "fish" | "zsh", Ok(path)) = (shell, which(shell)) {
-            let file = folder.path().join(shell);
-            fs::write(&file, &script).expect("there is room");
-            let checked = Command::new(path).arg("-n").arg(&file).output().expect("the shell starts");
-            assert!(checked.status.success(), "{shell}: {}", String::from_utf8_lossy(&checked.stderr));
-        } else {
-            assert_ne!(shell, "bash", "there is no bash to check the script with");
-        }
     }
+    assert_shell_accepts_completions("bash");
+}
+
+#[test]
+#[ignore = "needs fish, zsh: make test-all"]
+fn fish_and_zsh_accept_their_completions() {
+    assert_shell_accepts_completions("fish");
+    assert_shell_accepts_completions("zsh");
+}
+
+fn assert_shell_accepts_completions(shell: &str) {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, stdout(cli(&["completions", shell]))).unwrap();
+    let checked = Command::new(shell).arg("-n").arg(file.path()).output();
+    let checked = checked.unwrap_or_else(|error| panic!("cannot run {shell}: {error}"));
+    assert!(checked.status.success(), "{shell}: {}", String::from_utf8_lossy(&checked.stderr));
 }
 
 /// Lets a real bash complete these lines, as if somebody pressed Tab at their ends.
@@ -221,11 +228,4 @@ fn bash_completes_subcommands_options_and_values() {
         let errors = String::from_utf8_lossy(&completed.stderr);
         assert!(found.lines().any(|word| word == expected), "{line:?}: {found:?} {errors}");
     }
-}
-
-/// Returns the path of a program.
-fn which(program: &str) -> Result<std::path::PathBuf, std::env::VarError> {
-    let path = std::env::var("PATH")?;
-    let found = std::env::split_paths(&path).map(|folder| folder.join(program)).find(|file| file.is_file());
-    found.ok_or(std::env::VarError::NotPresent)
 }

@@ -1,5 +1,5 @@
 //! Transactions: one revision or no change. Tests the semantics that users of etcd rely on, case by
-//! case; `state_model.rs` has random transactions.
+//! case; `model.rs` has random transactions.
 
 use super::support::{NO_LIMITS, apply_at, one_at, only, open, plain};
 use bytes::Bytes;
