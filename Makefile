@@ -34,8 +34,8 @@ IS_X86_64 := $(filter x86_64,$(shell uname -m))
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-20s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-setup: ## Install what building, testing and checking need and is missing
-	@scripts/setup compiler lints
+setup: ## Install the missing tools for building, testing and benchmarking
+	@scripts/setup compiler valgrind
 
 toolchain:
 	@scripts/setup compiler
@@ -94,9 +94,10 @@ test-upgrade: build ## Upgrade a cluster of the first release under load, and go
 	@scripts/setup released
 	$(RELEASE_TESTS) --ignored first_release::
 
-test-long: build $(if $(IS_X86_64),boot-demo) ## Run the tests that take minutes
+test-long: build $(if $(IS_X86_64),boot-demo) ## Run the tests that take minutes; the last one needs Go
+	$(RELEASE_TESTS) --ignored --nocapture --test-threads 1 watches:: streaming:: compaction::
 	@scripts/setup etcd
-	$(RELEASE_TESTS) --ignored --nocapture --test-threads 1 watches:: streaming:: compaction:: a_hundred_thousand_times
+	$(RELEASE_TESTS) --ignored --nocapture a_hundred_thousand_times
 
 SEEDS ?= 1000
 sim: toolchain ## Run the simulator on SEEDS seeds from SEED on, or from a random one; with SEED alone, that one with its trace
@@ -111,8 +112,8 @@ model: toolchain ## Go through every state of the core in small configurations (
 
 check: lint instructions ## Run `make lint` and `make instructions`
 
-lint: setup ## Check formatting, lints, API documentation, dependencies, scripts and workflows
-	@scripts/setup page
+lint: toolchain ## Check formatting, lints, API documentation, dependencies, scripts and workflows
+	@scripts/setup lints page
 	npm --prefix raftkv/tests/page run check --silent
 	cargo fmt --all --check
 	cargo fmt --manifest-path raft/freestanding/Cargo.toml --check
