@@ -28,6 +28,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
 /// Writes keys one by one, then many at the same time, and compares the speed.
 pub(crate) async fn example(client: &Client, builder: &Builder) -> Result<(), Box<dyn Error>> {
+    if cfg!(debug_assertions) {
+        println!("warning: this is a development build, so the results are too slow; use --release");
+    }
     client.delete(Delete::range(Range::prefix(PREFIX))).await?;
     // One connection carries thousands of requests. A second one spreads the work of encryption
     // over more processors.

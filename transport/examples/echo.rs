@@ -124,6 +124,9 @@ async fn messages(authority: &Authority, payload_bytes: usize, duration: Duratio
 
 #[tokio::main]
 async fn main() {
+    if cfg!(debug_assertions) {
+        println!("warning: this is a development build, so the results are too slow; use --release");
+    }
     let seconds = std::env::args().nth(1).and_then(|text| text.parse().ok()).unwrap_or(3);
     let duration = Duration::from_secs(seconds);
     let authority = Authority::create(ClusterId::new("bench").unwrap()).unwrap();
