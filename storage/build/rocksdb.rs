@@ -12,8 +12,13 @@ use std::{fs, io};
 pub(crate) const LIBRARY: &str = "librocksdb.a";
 
 /// Most of the time for a single source file goes into headers that all files share, so files are
-/// compiled in groups of about this size. Larger groups need more memory and keep fewer cores busy.
-const GROUP_BYTES: u64 = 700_000;
+/// compiled in groups of up to about this size. Larger groups need more memory and keep fewer cores busy.
+const GROUP_BYTES_MAX: u64 = 1_000_000;
+
+/// Sources that no read, write, flush or compaction of raftkv spends time in. They are compiled with
+/// `-O1`, which takes less than half as long as `-O2`.
+const RARELY_USED: [&str; 7] =
+    ["options/", "table/cuckoo/", "table/plain/", "test_util/", "tools/", "trace_replay/", "utilities/"];
 
 const DEFINITIONS: [&str; 12] = [
     "NDEBUG",
@@ -40,6 +45,13 @@ const FEATURE_FLAGS: [(&[&str], &str); 6] = [
     (&["lzcnt"], "-mlzcnt"),
     (&["crc", "aes"], "-march=armv8-a+crc+aes+crypto"),
 ];
+
+/// The texts of C++ files that together include every source file.
+#[derive(Hash)]
+struct Groups {
+    often_used: Vec<String>,
+    rarely_used: Vec<String>,
+}
 
 /// The sources of RocksDB, and how to compile them.
 pub(crate) struct RocksDb {
@@ -102,30 +114,53 @@ impl RocksDb {
     pub(crate) fn compile(&self, directory: &Path) -> io::Result<()> {
         let mut build = self.settings.clone();
         build.includes(["rocksdb", "rocksdb/include", "."].map(|path| self.package.join(path)));
-        build.include(&self.lz4_headers).include(&self.zstd_headers);
-        for (number, group) in self.groups()?.iter().enumerate() {
-            let path = directory.join(format!("group-{number}.cc"));
-            fs::write(&path, group)?;
-            build.file(path);
-        }
-        build.out_dir(directory).try_compile("rocksdb").map_err(io::Error::other)
+        build.include(&self.lz4_headers).include(&self.zstd_headers).out_dir(directory);
+        let with_files = |name: &str, groups: &[String]| -> io::Result<cc::Build> {
+            let mut build = build.clone();
+            for (number, group) in groups.iter().enumerate() {
+                let path = directory.join(format!("{name}-{number}.cc"));
+                fs::write(&path, group)?;
+                build.file(path);
+            }
+            Ok(build)
+        };
+        let Groups { often_used, rarely_used } = self.groups()?;
+        let mut objects = with_files("often", &often_used)?.try_compile_intermediates().map_err(io::Error::other)?;
+        // The linker keeps the first copy of each inline function, so the `-O1` copies come last.
+        let mut rest = with_files("rarely", &rarely_used)?;
+        objects.extend(rest.opt_level(1).try_compile_intermediates().map_err(io::Error::other)?);
+        build.objects(objects).try_compile("rocksdb").map_err(io::Error::other)
     }
 
-    /// Returns the text of C++ files that together include every source file.
-    fn groups(&self) -> io::Result<Vec<String>> {
+    fn groups(&self) -> io::Result<Groups> {
         let list = fs::read_to_string(self.package.join("rocksdb_lib_sources.txt"))?;
-        // RocksDB's own build generates this file. The package has a copy at its top.
-        let files = list.split_whitespace().filter(|file| *file != "util/build_version.cc");
-        let (mut groups, mut group, mut bytes) = (Vec::new(), String::new(), 0);
+        let (rarely_used, often_used): (Vec<&str>, Vec<&str>) =
+            list.split_whitespace().partition(|file| RARELY_USED.iter().any(|folder| file.starts_with(folder)));
+        Ok(Groups { often_used: self.group(&often_used)?, rarely_used: self.group(&rarely_used)? })
+    }
+
+    /// Divides `files` into groups of about the same size.
+    fn group(&self, files: &[&str]) -> io::Result<Vec<String>> {
+        let mut sources = Vec::new();
         for file in files {
-            group += &format!("#include \"{file}\"\n");
-            bytes += fs::metadata(self.package.join("rocksdb").join(file))?.len();
-            if bytes >= GROUP_BYTES {
-                groups.push(std::mem::take(&mut group));
-                bytes = 0;
-            }
+            // RocksDB's own build generates this file. The package has a copy at its top.
+            let (file, folder) =
+                if *file == "util/build_version.cc" { ("build_version.cc", ".") } else { (*file, "rocksdb") };
+            sources.push((file, fs::metadata(self.package.join(folder).join(file))?.len()));
         }
-        groups.push(group + "#include \"build_version.cc\"\n");
+        let total: u64 = sources.iter().map(|(_, bytes)| bytes).sum();
+        let group_bytes = total.div_ceil(total.div_ceil(GROUP_BYTES_MAX));
+        let (mut groups, mut bytes_before) = (Vec::new(), 0);
+        for (file, bytes) in sources {
+            if bytes_before >= groups.len() as u64 * group_bytes {
+                groups.push(String::new());
+            }
+            *groups.last_mut().expect("the first file starts a group") += &format!(
+                "#include \"{file}\"
+"
+            );
+            bytes_before += bytes;
+        }
         Ok(groups)
     }
 }
