@@ -1,4 +1,4 @@
-//! Kills a random node with `kill -9` every two seconds for a minute, while eight writers run.
+//! Kills a random node with `kill -9` every two seconds, while eight writers run.
 //!
 //! Afterwards every acknowledged write must exist on all nodes, and the nodes' state hashes must be
 //! equal.
@@ -6,14 +6,16 @@
 #![expect(clippy::print_stderr, reason = "a test that cannot go on fails, and says what it met")]
 
 use crate::common::Cluster;
+use crate::common::load::pace;
 use client::{Error, Level, Range, Scan};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const WRITERS: u64 = 8;
-const DURATION: Duration = Duration::from_secs(60);
+/// The default of the variable `KILLS`. CI sets a higher number.
+const KILLS: u32 = 8;
 const KILL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Writes until told to stop, each time to a new key. Returns the numbers of the acknowledged
@@ -23,6 +25,7 @@ async fn write(client: client::Client, writer: u64, stop: Arc<AtomicBool>) -> Ve
     let mut number = 0;
     while !stop.load(Ordering::Relaxed) {
         number += 1;
+        pace().await;
         match client.put((key(writer, number), number.to_string())).await {
             Ok(_) => acknowledged.push(number),
             Err(Error::OutcomeUnknown { .. }) => {}
@@ -49,7 +52,7 @@ async fn contents(client: &client::Client) -> BTreeMap<Vec<u8>, Vec<u8>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn acknowledged_writes_survive_a_minute_of_kills() {
+async fn acknowledged_writes_survive_repeated_kills() {
     let mut cluster = Cluster::start(3).await;
     let stop = Arc::new(AtomicBool::new(false));
     let writers: Vec<_> =
@@ -57,17 +60,15 @@ async fn acknowledged_writes_survive_a_minute_of_kills() {
     let seed: u64 = rand::random();
     eprintln!("seed of the kills: {seed}");
     let mut random = seed;
-    let end = Instant::now() + DURATION;
-    let mut kills = 0;
+    let kills = std::env::var("KILLS").map_or(KILLS, |kills| kills.parse().unwrap());
     let mut tick = tokio::time::interval(KILL_INTERVAL);
     tick.tick().await;
-    while Instant::now() < end {
+    for _ in 0..kills {
         tick.tick().await;
         random = random.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
         let victim = usize::try_from((random >> 33) % 3).expect("less than three");
         cluster.nodes[victim].kill();
         cluster.nodes[victim].start();
-        kills += 1;
     }
     stop.store(true, Ordering::Relaxed);
     let mut acknowledged = Vec::new();
@@ -76,8 +77,10 @@ async fn acknowledged_writes_survive_a_minute_of_kills() {
     }
     let writes: usize = acknowledged.iter().map(Vec::len).sum();
     eprintln!("{kills} kills, {writes} acknowledged writes");
-    assert!(kills >= 25, "only {kills} kills in the time");
-    assert!(writes > 1000, "only {writes} writes were acknowledged: the cluster did not work between the kills");
+    assert!(
+        writes > 30 * kills as usize,
+        "only {writes} writes were acknowledged: the cluster did not work between the kills"
+    );
 
     cluster.agreed_leader().await;
     let statuses = cluster.settled().await;

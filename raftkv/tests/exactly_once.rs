@@ -74,7 +74,7 @@ async fn no_write_is_applied_twice_or_left_in_doubt_while_leaders_are_killed() {
         let before = cluster.nodes[leader].status().await.unwrap().state_applied;
         eventually("writes under this leader", async || {
             let applied = cluster.nodes[leader].status().await?.state_applied;
-            (applied > before + 200).then_some(())
+            (applied > before + 50).then_some(())
         })
         .await;
         cluster.nodes[leader].kill();

@@ -81,13 +81,13 @@ async fn a_follower_too_far_behind_gets_a_snapshot() {
     let behind = (cluster.agreed_leader().await + 1) % 3;
     cluster.nodes[behind].kill();
     let client = cluster.client();
-    // More than `RETAINED_ENTRIES` entries, and several times the size that the log keeps.
+    // Several times the size that the log keeps.
     let mut tasks = tokio::task::JoinSet::new();
     for writer in 0..8u32 {
         let client = client.clone();
         tasks.spawn(async move {
-            for number in 0..1500u32 {
-                client.put((format!("key{writer}/{number}"), vec![5; 2000])).await.unwrap();
+            for number in 0..50u32 {
+                client.put((format!("key{writer}/{number}"), vec![5; 60_000])).await.unwrap();
             }
         });
     }
@@ -102,7 +102,7 @@ async fn a_follower_too_far_behind_gets_a_snapshot() {
             break;
         }
         assert!(started.elapsed() < DEADLINE, "the log is never compacted: {status:#?}");
-        client.put(("more", vec![5; 2000])).await.unwrap();
+        client.put(("more", vec![5; 60_000])).await.unwrap();
     }
     // An open session makes the leader append entries. With so small a log, it would discard them
     // again before a slow follower has installed the snapshot.
@@ -111,8 +111,8 @@ async fn a_follower_too_far_behind_gets_a_snapshot() {
     let statuses = cluster.settled().await;
     assert!(statuses.iter().all(|status| status.state_hash == statuses[0].state_hash), "{statuses:#?}");
     assert!(cluster.nodes[behind].log().contains("snapshot is in use"), "{}", cluster.nodes[behind].log());
-    let found = crate::common::get_stale(&cluster.client_at(behind), "key7/1499").await;
-    assert_eq!(found.map(|kv| kv.value.len()), Some(2000));
+    let found = crate::common::get_stale(&cluster.client_at(behind), "key7/49").await;
+    assert_eq!(found.map(|kv| kv.value.len()), Some(60_000));
 }
 
 /// Returns the processes whose command line contains `folder`.

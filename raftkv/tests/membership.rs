@@ -131,6 +131,7 @@ async fn write(client: client::Client, writer: u64, load: Arc<Load>) -> Vec<u64>
     let mut number = 0;
     while !load.stop.load(Ordering::Relaxed) {
         number += 1;
+        crate::common::load::pace().await;
         match client.put((format!("writer{writer}/{number:08}"), number.to_string())).await {
             Ok(_) => {
                 acknowledged.push(number);

@@ -20,13 +20,14 @@ const BOUND_MIB: u64 = 150;
 /// Returns bytes that do not compress, different ones for each seed.
 fn noise(seed: u64) -> Bytes {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    let mut next = || {
+    let mut bytes = vec![0; VALUE_BYTES];
+    for word in bytes.as_chunks_mut().0 {
         state ^= state << 13;
         state ^= state >> 7;
         state ^= state << 17;
-        state.to_be_bytes()
-    };
-    (0..VALUE_BYTES / 8).flat_map(|_| next()).collect()
+        *word = state.to_be_bytes();
+    }
+    bytes.into()
 }
 
 /// Returns a field of `/proc/PID/status` in KiB, or `None` if the process has ended.

@@ -3,7 +3,8 @@
 
 #![expect(clippy::print_stderr, reason = "a test that cannot go on fails, and says what it met")]
 
-use crate::common::{Cluster, DEADLINE, TestNode};
+use crate::common::load::pace;
+use crate::common::{Cluster, DEADLINE, TestNode, eventually};
 use client::{Client, Error, KeyValue, Put, Range, Watch, WatchBatch, WatchEvent, WatchStream};
 use std::process::Stdio;
 use std::sync::Arc;
@@ -36,6 +37,7 @@ async fn write(client: Client, writer: u64, stop: Arc<AtomicBool>) -> Vec<(u64, 
         if stop.load(Ordering::Relaxed) {
             break;
         }
+        pace().await;
         let key = format!("w/{writer}/{}", number % 7);
         let outcome = if number % 5 == 4 {
             client
@@ -99,7 +101,8 @@ async fn watchers_miss_nothing_while_nodes_are_killed() {
         tokio::time::sleep(Duration::from_millis(500)).await;
         cluster.nodes[victim].start();
     }
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    let client = cluster.client();
+    eventually("enough writes", async || (client.get("begin").await.ok()?.revision > begin + 550).then_some(())).await;
     stop.store(true, Ordering::Relaxed);
     let mut acknowledged = Vec::new();
     for writer in writers {

@@ -113,11 +113,26 @@ impl Tables {
     }
 }
 
+/// Collects the bytes of a value. Hashing them at once is much faster than field by field.
+struct Collected(Vec<u8>);
+
+impl Hasher for Collected {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0.extend_from_slice(bytes);
+    }
+
+    fn finish(&self) -> u64 {
+        unreachable!("only the bytes are used")
+    }
+}
+
 fn fingerprint(value: &impl Hash) -> u128 {
+    let mut bytes = Collected(Vec::with_capacity(512));
+    value.hash(&mut bytes);
     let half = |salt: u64| {
         let mut hasher = DefaultHasher::new();
         salt.hash(&mut hasher);
-        value.hash(&mut hasher);
+        hasher.write(&bytes.0);
         u128::from(hasher.finish())
     };
     half(1) << 64 | half(2)
@@ -230,18 +245,19 @@ impl Explorer {
             .iter()
             .map(|(to, message)| (NodeId(u64::from(*to)), self.tables.messages[*message as usize].clone()))
             .collect();
-        let taken = next.history.take_in(was, machine, &sent, seen);
-        let machines = next.machines.map(|machine| &self.tables.machines[machine as usize]);
-        if let Err(rule) = taken.and_then(|()| check(machines, &next.history, seen)) {
+        if let Err(rule) = next.history.take_in(was, machine, &sent, seen) {
             return Err(self.counterexample(rule, from, id, input));
         }
-        let to = fingerprint(&next);
-        if let Entry::Vacant(way) = self.ways.entry(to) {
-            way.insert((from, id, input));
-            self.explored.states += 1;
-            self.explored.depth = self.explored.depth.max(depth + 1);
-            self.frontier.push_back((next, depth + 1));
+        // Most transitions lead to a state that has been checked before.
+        let Entry::Vacant(way) = self.ways.entry(fingerprint(&next)) else { return Ok(()) };
+        way.insert((from, id, input));
+        let machines = next.machines.map(|machine| &self.tables.machines[machine as usize]);
+        if let Err(rule) = check(machines, &next.history, seen) {
+            return Err(self.counterexample(rule, from, id, input));
         }
+        self.explored.states += 1;
+        self.explored.depth = self.explored.depth.max(depth + 1);
+        self.frontier.push_back((next, depth + 1));
         Ok(())
     }
 

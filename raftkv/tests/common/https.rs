@@ -64,7 +64,12 @@ pub async fn stream(cluster: &Cluster, node: &TestNode, request: Request<Body>) 
 /// Opens a connection for many requests at a time, with the admin's certificate. Their addresses
 /// are those of [`url`].
 pub async fn http2(cluster: &Cluster, node: &TestNode) -> http2::SendRequest<Body> {
-    let io = connect(node, http2_tls(&cluster.out(), Some(&cluster.out().join("admin")))).await;
+    http2_with(cluster, node, Some(&cluster.out().join("admin"))).await
+}
+
+/// Like [`http2`], with the certificate in this folder, if one is given.
+pub async fn http2_with(cluster: &Cluster, node: &TestNode, client: Option<&Path>) -> http2::SendRequest<Body> {
+    let io = connect(node, http2_tls(&cluster.out(), client)).await;
     let (sender, connection) = http2::handshake(TokioExecutor::new(), io).await.unwrap();
     // The connection ends with its sender and the last answer.
     tokio::spawn(connection);
@@ -101,7 +106,7 @@ pub fn url(node: &TestNode, path: &str) -> String {
 }
 
 /// Like [`request_with`], and returns the answer with an open body.
-pub async fn open_with(
+async fn open_with(
     cluster: &Cluster,
     node: &TestNode,
     client: Option<&Path>,
@@ -119,6 +124,8 @@ pub async fn open_with(
 async fn connect(node: &TestNode, tls: TlsConnector) -> TokioIo<TlsStream<TcpStream>> {
     let address = node.config.node.listen_api.unwrap();
     let stream = TcpStream::connect(address).await.unwrap();
+    // Otherwise the request waits 40 ms for the acknowledgement of the handshake.
+    stream.set_nodelay(true).unwrap();
     TokioIo::new(tls.connect(ServerName::from(address.ip()), stream).await.unwrap())
 }
 

@@ -1,4 +1,4 @@
-//! Clients that read and write without a pause. None of their operations may fail, and their
+//! Clients that read and write continuously. None of their operations may fail, and their
 //! history must be linearizable.
 //!
 //! Each write has a value of its own, and its revision gives the order of writes. A read belongs
@@ -13,8 +13,7 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 const CLIENTS: usize = 3;
-/// Leaves CPU time to the tests that run beside.
-const PAUSE: Duration = Duration::from_millis(10);
+const PAUSE: Duration = Duration::from_millis(25);
 pub(crate) const KEY: &str = "register";
 
 #[derive(Debug, Clone)]
@@ -49,7 +48,7 @@ impl Load {
     /// Waits for more operations.
     pub(crate) async fn goes_on(&self) {
         let count = || self.history.lock().unwrap().len();
-        let enough = count() + 20 * CLIENTS;
+        let enough = count() + 10 * CLIENTS;
         eventually("the load to go on", async || (count() >= enough).then_some(())).await;
     }
 
@@ -59,6 +58,12 @@ impl Load {
         self.clients.join_all().await;
         assert_eq!(violation(self.history.lock().unwrap().clone()), None);
     }
+}
+
+/// Waits between the operations of a client in the background. Without a pause, such clients would
+/// take the processor time of all tests that run at the same time.
+pub(crate) async fn pace() {
+    tokio::time::sleep(PAUSE).await;
 }
 
 async fn work(client: Client, history: Arc<Mutex<Vec<Operation>>>, stopped: Arc<AtomicBool>) {
@@ -74,7 +79,7 @@ async fn work(client: Client, history: Arc<Mutex<Vec<Operation>>>, stopped: Arc<
         history.lock().unwrap().push(Operation { began, ended: Instant::now(), revision, value, is_read });
         // A client learns of new members twice a minute, and these tests replace them faster.
         client.member_list().await.unwrap();
-        tokio::time::sleep(PAUSE).await;
+        pace().await;
     }
 }
 

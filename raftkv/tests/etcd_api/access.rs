@@ -1,7 +1,7 @@
 //! Authentication of etcd's clients, and the calls that each kind of user may make.
 
 use super::{Watches, get, json, put, refusal};
-use crate::common::https::{grpc, open_with, request_with};
+use crate::common::https::{grpc, http2_with, request_with, url};
 use crate::common::{Cluster, DEADLINE, stderr};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use etcd_api::etcdserverpb::auth_client::AuthClient;
@@ -145,14 +145,15 @@ async fn every_user_may_call_what_the_roles_allow_and_nothing_else() {
         senders.push((name, None, Some(log_in(&cluster, name).await)));
     }
     for (number, (name, certificate, token)) in senders.into_iter().enumerate() {
+        let mut connection = http2_with(&cluster, node, certificate.as_deref()).await;
         for (path, body, allowed) in calls(&number.to_string()) {
-            let mut request = hyper::Request::post(format!("/v3/{path}"));
+            let mut request = hyper::Request::post(url(node, &format!("/v3/{path}")));
             if let Some(token) = &token {
                 request = request.header("authorization", token);
             }
             let request = request.body(body.to_string().into()).unwrap();
             let mut answer =
-                open_with(&cluster, node, certificate.as_deref(), request).await.into_body().into_data_stream();
+                axum::body::Body::new(connection.send_request(request).await.unwrap().into_body()).into_data_stream();
             let first = timeout(DEADLINE, answer.next()).await.unwrap().unwrap().unwrap();
             let first = String::from_utf8_lossy(&first);
             let expected = match users.iter().position(|user| *user == name) {

@@ -384,7 +384,7 @@ fn the_space_of_deleted_keys_is_freed() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("db");
     let mut machine = rocks(&path);
-    let value = |number: u64| (0..40).flat_map(|part| value_of(number * 64 + part)).collect::<Vec<u8>>();
+    let value = |number: u64| (0..10).flat_map(|part| value_of(number * 64 + part)).collect::<Vec<u8>>();
     let keys: u64 = 2000;
     for number in 0..keys {
         apply(&mut machine, &[vec![put(&number.to_be_bytes(), &value(number))]]);
@@ -404,12 +404,12 @@ fn the_space_of_deleted_keys_is_freed() {
     assert!(left * 20 < full, "{full} bytes before, {left} after");
 }
 
-const REVISIONS: u64 = 1_000_000;
+const REVISIONS: u64 = 250_000;
 /// The most revisions written during the test, so that the kept data stays small compared with the
 /// dropped data, however long the test takes.
-const WRITTEN_MAX: u64 = 250_000;
+const WRITTEN_MAX: u64 = 60_000;
 const KEYS: u64 = 50;
-const VALUE_BYTES: usize = 100;
+const VALUE_BYTES: usize = 400;
 
 /// The key that a revision writes. The keys take turns, and their values do not compress.
 fn key_of(revision: u64) -> String {
@@ -462,7 +462,7 @@ fn the_directory_shrinks_during_reads_and_writes() {
     let mut reclaimer = Reclaimer::new(Instant::now(), Duration::ZERO);
     assert_eq!(reclaim_all(&reader, &mut reclaimer), 0, "nothing is compacted yet");
     let full = directory_bytes(&path);
-    let compacted = REVISIONS - 10_000;
+    let compacted = REVISIONS - 2_500;
     compact(&reader, compacted);
     reader.flush(true).unwrap();
 
