@@ -362,6 +362,9 @@ impl<E: Engine> StateMachine<E> {
         let current = access.current.clone();
         let in_memory = InMemory { leases: Leases::load(&engine)?, sessions: Sessions::load(&engine)?, access };
         let reader = StateReader::new(engine, progress.revision, cluster_meta, current);
+        // An engine does not remember which rows it has dropped. Watches rely on that limit, and
+        // would take missing rows for revisions without changes.
+        reader.release()?;
         Ok(Loaded::State(Box::new(StateMachine {
             audit: Audit::load(&reader, &membership)?,
             reader,

@@ -30,7 +30,8 @@ struct Content {
     /// For each row written since the last flush, its value at that flush; `None` if it did not
     /// exist.
     flushed: [BTreeMap<Bytes, Option<Bytes>>; Table::ALL.len()],
-    /// Rows that only older revisions need have been dropped.
+    /// Rows that only older revisions need have been dropped. As in RocksDB, this is not stored: it
+    /// is zero after a crash and in a fork.
     discard_before: u64,
 }
 
@@ -45,7 +46,8 @@ impl MemoryEngine {
     /// use the engine any more, because its memory would not match.
     pub fn crash(&self) {
         let mut content = self.lock();
-        let Content { written, flushed, .. } = &mut *content;
+        let Content { written, flushed, discard_before } = &mut *content;
+        *discard_before = 0;
         let image = Arc::make_mut(written);
         for (table, rows) in image.iter_mut().zip(flushed) {
             for (key, value) in std::mem::take(rows) {
@@ -61,9 +63,8 @@ impl MemoryEngine {
     /// of RocksDB.
     #[must_use]
     pub fn fork(&self) -> MemoryEngine {
-        let content = self.lock();
-        let (written, discard_before) = (Arc::clone(&content.written), content.discard_before);
-        MemoryEngine { content: Arc::new(Mutex::new(Content { written, discard_before, ..Content::default() })) }
+        let written = Arc::clone(&self.lock().written);
+        MemoryEngine { content: Arc::new(Mutex::new(Content { written, ..Content::default() })) }
     }
 
     /// Bytes of all keys and values. Reads all of them.

@@ -10,8 +10,8 @@ use super::support::{
 use raft::{Entry, EntryKind, Term};
 use raftkv_storage::command::{BatchEncoder, Command, KeyRange, Put};
 use raftkv_storage::state::{
-    Batch, CommandOutcome, Cursor, Engine, MemoryEngine, PIN_TIME_MAX, ReadError, Reclaimed, Reclaimer, RocksEngine,
-    Scan, ScanOptions, Snapshot, StateMachine, StateReader, Table,
+    Batch, ChangePosition, CommandOutcome, Cursor, Engine, Interest, MemoryEngine, PIN_TIME_MAX, PartBounds, ReadError,
+    Reclaimed, Reclaimer, RocksEngine, RocksOptions, Scan, ScanOptions, Snapshot, StateMachine, StateReader, Table,
 };
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -502,4 +502,23 @@ fn the_directory_shrinks_during_reads_and_writes() {
     );
     let history = rows(&reader, Table::History) as u64;
     assert!(history <= kept, "{history} rows of history for {kept} revisions");
+}
+
+#[test]
+fn a_reopened_state_refuses_the_changes_whose_rows_were_dropped() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("db");
+    let mut machine = rocks(&path);
+    write_up_to(&mut machine, 200);
+    compact(&machine.reader(), 150);
+    machine.flush(true).unwrap();
+    reclaim_all(&machine.reader(), &mut Reclaimer::new(Instant::now(), Duration::ZERO));
+    drop(machine);
+
+    let reader = StateMachine::open_existing(RocksEngine::open(&path, &RocksOptions::SMALL).unwrap()).unwrap().reader();
+    let bounds = PartBounds { bytes: 1 << 20, revision_bytes: 1 << 20 };
+    let read =
+        |first| reader.recent_changes(ChangePosition::start_of(first), 200, bounds, &mut |_, _| Interest::WithPrevious);
+    assert_eq!(read(100), Err(ReadError::Compacted { requested: 100, compacted: 150 }));
+    assert_eq!(read(150).unwrap().changes.len(), 51);
 }
