@@ -179,12 +179,16 @@ impl Watch {
             }
             // Boxed, like the refusal, so that an idle watch does not hold memory for it.
             Step::Disk(revisions) => Box::pin(self.send_from_disk(watching, sender, revisions)).await?,
-            Step::Wait { through } => {
+            Step::Wait { through } if sender.is_progress_due() => {
+                sender.tell_progress(through, &self.host.freshness).await?;
+            }
+            Step::Wait { .. } => {
                 tokio::select! {
                     () = watching.woken() => {}
                     () = sender.sink.closed() => return Err(End::Closed),
                     () = self.host.removal.turned_away() => return Err(End::Removed),
-                    () = until(sender.next_progress) => sender.tell_progress(through, &self.host.freshness).await?,
+                    // Changes of other keys wake nobody, so only the next step knows the progress.
+                    () = until(sender.next_progress) => {}
                 }
             }
         }
@@ -199,6 +203,8 @@ impl Watch {
         revisions: RangeInclusive<u64>,
     ) -> Result<(), End> {
         let (mut from, last) = (ChangePosition::start_of(*revisions.start()), *revisions.end());
+        // The parts of a revision need a last reply, even if no wanted event is left for it.
+        let mut has_parts = false;
         loop {
             let part = self.read(from, last).await?;
             self.permit().map_err(End::Refused)?;
@@ -210,10 +216,11 @@ impl Watch {
                 let reply = sender.part(through, events.iter());
                 drop(events);
                 sender.send(reply).await?;
+                has_parts = true;
                 continue;
             }
             watching.have_read(through);
-            if !events.is_empty() || sender.next_progress.is_some_and(|due| due <= Instant::now()) {
+            if !events.is_empty() || has_parts || sender.is_progress_due() {
                 let reply = sender.reply(through, events.iter());
                 drop(events);
                 sender.send(reply).await?;
@@ -278,6 +285,10 @@ impl<'a, S: WatchSink> Sender<'a, S> {
         self.sink.send(reply).await.map_err(End::closed)?;
         self.next_progress = self.interval.map(|interval| Instant::now() + interval);
         Ok(())
+    }
+
+    fn is_progress_due(&self) -> bool {
+        self.next_progress.is_some_and(|due| due <= Instant::now())
     }
 
     /// Sends no progress while the node hears no leader, so that the client tries another node.

@@ -65,9 +65,14 @@ impl TestNode {
 
     /// Changes a setting in the section `[storage]` of the node's configuration file.
     pub fn set_storage(&mut self, key: &str, value: i64) {
+        self.set("storage", key, value);
+    }
+
+    /// Changes a setting in the configuration file, for the next start.
+    pub fn set(&mut self, table: &str, key: &str, value: i64) {
         let path = self.folder.join(FILE_NAME);
         let mut document: toml_edit::DocumentMut = fs::read_to_string(&path).unwrap().parse().unwrap();
-        document["storage"][key] = toml_edit::value(value);
+        document[table][key] = toml_edit::value(value);
         fs::write(&path, document.to_string()).unwrap();
         self.config = Config::load(&path).unwrap();
     }

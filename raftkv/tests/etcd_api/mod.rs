@@ -3,6 +3,7 @@
 
 mod access;
 mod limits;
+mod watch_order;
 
 use crate::common::https::{grpc, request, request_as_nobody};
 use crate::common::{Cluster, DEADLINE, eventually};

@@ -5,9 +5,15 @@
 //! comes after the end of a watch. It waits while the client takes nothing, and then the watches
 //! wait too, each with one reply.
 //!
-//! The client counts: the answers `created` come in the order of its requests.
+//! etcd's clients rely on the order of the responses on a stream:
+//!
+//! - The responses `created` come in the order of the requests.
+//! - The fragments of a response follow each other directly. The Go client has one buffer for the
+//!   whole stream, and loses events if anything comes in between.
+//! - A progress notification names a revision that exists, and none below a revision that was sent
+//!   before. Clients resume after it, so they would receive events twice.
 
-use super::errors::{permission_denied, status_of, too_many_requests};
+use super::errors::{permission_denied, status_of, stopped, too_many_requests};
 use super::kv::key_value;
 use super::ranges::range_of;
 use super::{EtcdDoor, signed};
@@ -62,6 +68,7 @@ impl Watch for EtcdDoor {
             watches: BTreeMap::new(),
             next_id: 0,
             started: 0,
+            revision_sent: 0,
         };
         self.host().runtime.spawn(async move {
             let answers = stream.answers.clone();
@@ -90,6 +97,8 @@ struct WatchStream {
     watches: BTreeMap<i64, RunningWatch>,
     next_id: i64,
     started: u64,
+    /// The highest revision in a response with events or progress.
+    revision_sent: u64,
 }
 
 /// A watch on its stream. The client may use an id again, so watches are also counted.
@@ -117,6 +126,11 @@ enum Reply {
         events: Vec<Event>,
         is_part: bool,
     },
+    Progress {
+        through: u64,
+    },
+    /// The fragments of one response, up to the last one or to the end of the watch.
+    Fragments(mpsc::Receiver<Reply>),
     /// Boxed, because every watch has room for several replies.
     Ended(Box<wire::Error>),
 }
@@ -164,10 +178,9 @@ impl WatchStream {
                 },
                 _ = ticks.tick(), if asked.is_some() && !self.watches.is_empty() => {
                     match self.progress().filter(|through| asked.is_some_and(|asked| *through >= asked)) {
-                        Some(through) => {
-                            asked = None;
-                            self.tell_progress(through, &mut replies).await
-                        }
+                        Some(through) => self.tell_progress(through, &mut replies).await.map(|is_sent| {
+                            asked = asked.filter(|_| !is_sent);
+                        }),
                         None => Ok(()),
                     }
                 },
@@ -269,6 +282,7 @@ impl WatchStream {
             progress,
             fragment_bytes_max: create.fragment.then_some(self.door.limits.request_bytes_max),
             compacted: self.door.host().shared.reader().compacted_revision(),
+            fragments: None,
             gathered: Vec::new(),
             has_begun: false,
         };
@@ -288,11 +302,31 @@ impl WatchStream {
         if self.watches.get(&origin.id).is_none_or(|watch| watch.number != origin.number) {
             return Ok(());
         }
-        let watch_id = origin.id;
+        let Reply::Fragments(mut fragments) = reply else { return self.respond(origin.id, reply).await };
+        loop {
+            // A response that is neither complete nor canceled would corrupt the next one.
+            let reply = fragments.recv().await.ok_or_else(|| End::Failed(stopped()))?;
+            let is_last = !matches!(reply, Reply::Events { is_part: true, .. });
+            self.respond(origin.id, reply).await?;
+            if is_last {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn respond(&mut self, watch_id: i64, reply: Reply) -> Result<(), End> {
         match reply {
+            Reply::Fragments(_) => unreachable!("fragments are not nested"),
+            Reply::Progress { through } => {
+                self.send_progress(watch_id, through).await?;
+            }
             Reply::Events { through, events, is_part } => {
+                // A part belongs to the revision after the last complete one.
+                let revision = events.last().and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
+                let revision = through.max(revision.unwrap_or(0).unsigned_abs());
+                self.revision_sent = self.revision_sent.max(revision);
                 let response = WatchResponse { watch_id, events, fragment: is_part, ..WatchResponse::default() };
-                self.answer(through, response).await?;
+                self.answer(revision, response).await?;
             }
             Reply::Ended(error) => {
                 self.watches.remove(&watch_id);
@@ -329,13 +363,29 @@ impl WatchStream {
         through.min().flatten()
     }
 
-    async fn tell_progress(&mut self, through: u64, replies: &mut mpsc::Receiver<(Origin, Reply)>) -> Result<(), End> {
+    /// Sends the progress of all watches. Returns whether it was still current.
+    async fn tell_progress(
+        &mut self,
+        through: u64,
+        replies: &mut mpsc::Receiver<(Origin, Reply)>,
+    ) -> Result<bool, End> {
         // Everything up to there is with the client or waits here.
         for _ in 0..replies.len() {
             let Some((origin, reply)) = replies.recv().await else { break };
             self.pass_on(origin, reply).await?;
         }
-        self.answer(through, WatchResponse { watch_id: NO_WATCH, ..WatchResponse::default() }).await
+        self.send_progress(NO_WATCH, through).await
+    }
+
+    /// Sends a progress notification, unless it is outdated or its watch starts in the future.
+    /// Returns whether it was sent.
+    async fn send_progress(&mut self, watch_id: i64, through: u64) -> Result<bool, End> {
+        if through < self.revision_sent || through > self.door.host().shared.reader().revision() {
+            return Ok(false);
+        }
+        self.revision_sent = through;
+        self.answer(through, WatchResponse { watch_id, ..WatchResponse::default() }).await?;
+        Ok(true)
     }
 }
 
@@ -347,7 +397,9 @@ struct Sink {
     progress: Arc<OnceLock<Progress>>,
     /// The longest part, if the client takes the events of a revision in parts.
     fragment_bytes_max: Option<usize>,
-    /// The parts so far, if it does not.
+    /// Takes the remaining fragments of a response that has begun.
+    fragments: Option<mpsc::Sender<Reply>>,
+    /// The parts so far, if the client takes no fragments.
     gathered: Vec<Event>,
     /// The oldest readable revision when the watch was created.
     compacted: u64,
@@ -364,7 +416,22 @@ impl Sink {
         Event { r#type: kind.into(), kv: kv.map(key_value), prev_kv: previous.map(key_value) }
     }
 
-    async fn pass_on(&self, reply: Reply) -> Result<(), &'static str> {
+    /// Hands a reply to the stream's task. Fragments get a channel of their own, which that task
+    /// reads to its end before it sends anything else.
+    async fn pass_on(&mut self, reply: Reply) -> Result<(), &'static str> {
+        let is_part = matches!(reply, Reply::Events { is_part: true, .. });
+        if is_part && self.fragments.is_none() {
+            let (fragments, receiver) = mpsc::channel(1);
+            self.enqueue(Reply::Fragments(receiver)).await?;
+            self.fragments = Some(fragments);
+        }
+        let Some(fragments) = self.fragments.take() else { return self.enqueue(reply).await };
+        fragments.send(reply).await.map_err(|_| "the watch was cancelled, or the client has gone")?;
+        self.fragments = is_part.then_some(fragments);
+        Ok(())
+    }
+
+    async fn enqueue(&self, reply: Reply) -> Result<(), &'static str> {
         tokio::select! {
             biased;
             () = self.closed() => Err("the watch was cancelled"),
@@ -409,6 +476,9 @@ impl WatchSink for Sink {
             return Ok(());
         }
         let Reply::Events { through, mut events, is_part } = reply else { return self.pass_on(reply).await };
+        if events.is_empty() && !is_part && self.gathered.is_empty() && self.fragments.is_none() {
+            return self.pass_on(Reply::Progress { through }).await;
+        }
         let Some(bytes_max) = self.fragment_bytes_max else {
             self.gathered.append(&mut events);
             if is_part {
@@ -436,7 +506,7 @@ impl WatchSink for Sink {
         while is_alive.changed().await.is_ok() {}
     }
 
-    async fn refuse(self, error: wire::Error) {
+    async fn refuse(mut self, error: wire::Error) {
         // A client that is gone does not need the error.
         let _ = self.pass_on(Reply::Ended(Box::new(error))).await;
     }
