@@ -2,6 +2,7 @@
 //! with those of a real etcd, where there is one.
 
 mod access;
+mod bursts;
 mod limits;
 mod watch_order;
 

@@ -134,6 +134,14 @@ pub(crate) fn is_call(request: &Request) -> bool {
     is_grpc(request.headers()) && SERVICES.contains(&service_and_method(request.uri().path()).0)
 }
 
+/// Whether the call at this path takes any number of requests.
+pub(crate) fn has_request_stream(path: &str) -> bool {
+    matches!(
+        service_and_method(path),
+        (watch_server::SERVICE_NAME, "Watch") | (lease_server::SERVICE_NAME, "LeaseKeepAlive")
+    )
+}
+
 /// Whether a request is a call of gRPC.
 pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
@@ -181,7 +189,7 @@ impl EtcdDoor {
         self.check_leader(request.headers())?;
         let uri = request.uri().clone();
         let (service, method) = service_and_method(uri.path());
-        if matches!(method, "Watch" | "LeaseKeepAlive") {
+        if has_request_stream(uri.path()) {
             return Ok(keeping(place, self.dispatch(service, method, request, STREAMED_BYTES_MAX).await?));
         }
 

@@ -9,8 +9,12 @@ use etcd_api::etcdserverpb::{
     LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse,
 };
-use futures_util::future::ready;
-use futures_util::stream::{BoxStream, StreamExt, once, select};
+use futures_util::future::{OptionFuture, ready};
+use futures_util::stream::{BoxStream, Stream, StreamExt, iter, once, poll_fn, select};
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::task::Poll;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Request, Response, Status, Streaming};
 use transport::proto::client as wire;
 use wire::ErrorCode;
@@ -19,7 +23,16 @@ use wire::ErrorCode;
 const TTL_MIN: i64 = 2;
 const TTL_MAX: i64 = 9_000_000_000;
 /// The requests of one stream that are carried out at a time. Their answers keep the order.
-const KEEP_ALIVES_MAX: usize = 64;
+const KEEP_ALIVES_MAX: usize = 1024;
+/// The requests of one stream in which a repeated lease is renewed only once.
+const BATCH_MAX: usize = 1 << 18;
+/// The memory for the batches of all streams.
+pub(super) const BATCH_BYTES_MAX: usize = 128 << 20;
+/// A batch of this length needs no share of that memory, so every stream makes progress.
+const FREE_BATCH: usize = 16;
+/// Estimates of the memory for a renewal in progress, and for a request that waits in a batch.
+const RENEWAL_BYTES: u32 = 4096;
+const WAITING_BYTES: u32 = 64;
 
 #[tonic::async_trait]
 impl Lease for EtcdDoor {
@@ -65,12 +78,12 @@ impl Lease for EtcdDoor {
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let leader = self.leader_of(request.metadata().as_ref());
         let door = self.clone();
-        let answers = request.into_inner().map(move |request| {
-            let door = door.clone();
-            async move { door.keep_alive(request?.id).await }
+        let answers = batches(request.into_inner(), self.keep_alive_bytes.clone()).flat_map(move |batch| match batch {
+            Ok(batch) => door.clone().keep_all_alive(batch).left_stream(),
+            Err(error) => once(ready(Err(error))).right_stream(),
         });
         // The stream ends with that of the client, or with an error.
-        let answers = answers.buffered(KEEP_ALIVES_MAX).map(Some).chain(once(async { None }));
+        let answers = answers.map(Some).chain(once(async { None }));
         let lost = once(async { Some(Err(leader.lost().await)) });
         let answers = select(answers, lost).scan(false, |has_failed, answer| {
             let answer = answer.filter(|_| !*has_failed);
@@ -117,16 +130,75 @@ impl Lease for EtcdDoor {
     }
 }
 
+/// The lease IDs of requests that have arrived together.
+struct Batch {
+    ids: Vec<i64>,
+    memory: OwnedSemaphorePermit,
+}
+
+impl Batch {
+    /// Reserves the memory for one more request.
+    fn reserve(&mut self) -> bool {
+        let bytes = match self.ids.len() {
+            ..FREE_BATCH => return true,
+            FREE_BATCH..KEEP_ALIVES_MAX => RENEWAL_BYTES,
+            KEEP_ALIVES_MAX..BATCH_MAX => WAITING_BYTES,
+            BATCH_MAX.. => return false,
+        };
+        let more = self.memory.semaphore().clone().try_acquire_many_owned(bytes);
+        more.map(|more| self.memory.merge(more)).is_ok()
+    }
+}
+
+fn batches(
+    requests: Streaming<LeaseKeepAliveRequest>,
+    budget: Arc<Semaphore>,
+) -> impl Stream<Item = Result<Batch, Status>> {
+    let (mut requests, mut failure) = (requests.fuse(), None);
+    poll_fn(move |context| {
+        let memory = budget.clone().try_acquire_many_owned(0).expect("the semaphore is never closed");
+        let mut batch = Batch { ids: Vec::new(), memory };
+        while failure.is_none() && batch.reserve() {
+            match requests.poll_next_unpin(context) {
+                Poll::Ready(Some(Ok(request))) => batch.ids.push(request.id),
+                Poll::Ready(Some(Err(error))) => failure = Some(error),
+                Poll::Pending if batch.ids.is_empty() => return Poll::Pending,
+                Poll::Pending | Poll::Ready(None) => break,
+            }
+        }
+        Poll::Ready(if batch.ids.is_empty() { failure.take().map(Err) } else { Some(Ok(batch)) })
+    })
+}
+
 impl EtcdDoor {
-    async fn keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
-        // The revision is one from before the answer: the lease was alive then.
+    /// Responds to each ID in order, but renews each lease once. The Go client repeats every
+    /// unanswered keep-alive twice a second, so a backlog would otherwise keep growing.
+    fn keep_all_alive(
+        self,
+        Batch { ids, memory }: Batch,
+    ) -> impl Stream<Item = Result<LeaseKeepAliveResponse, Status>> {
+        let (mut asked, mut ttls) = (HashSet::new(), HashMap::new());
+        let door = self.clone();
+        let renewals = iter(ids).map(move |id| {
+            let door = asked.insert(id).then(|| door.clone());
+            async move { (id, OptionFuture::from(door.as_ref().map(|door| door.keep_alive(id))).await) }
+        });
+        // The revision is one from before the renewals: the leases were alive then.
         let header = Some(self.newest_header());
+        renewals.buffered(KEEP_ALIVES_MAX).map(move |(id, renewed)| {
+            let _held_until_the_last_response = &memory;
+            let ttl = ttls.entry(id).or_insert_with(|| renewed.expect("the first request for a lease renews it"));
+            Ok(LeaseKeepAliveResponse { header, id, ttl: ttl.clone()? })
+        })
+    }
+
+    /// Renews a lease, and returns its time to live.
+    async fn keep_alive(&self, id: i64) -> Result<i64, Status> {
         let request = wire::LeaseKeepAliveRequest { id: number(id) };
         let response = self.call(transport::Request::LeaseKeepAlive(request)).await;
         // Zero says that there is no such lease.
         let is_unknown = is_error(&response, ErrorCode::LeaseUnknown);
-        let ttl = if is_unknown { 0 } else { signed(reply!(response, LeaseKeepAlive)?.ttl_ms / 1000) };
-        Ok(LeaseKeepAliveResponse { header, id, ttl })
+        Ok(if is_unknown { 0 } else { signed(reply!(response, LeaseKeepAlive)?.ttl_ms / 1000) })
     }
 }
 

@@ -39,7 +39,7 @@ mod transactions;
 mod watch;
 
 pub(super) use errors::{invalid_auth_token, user_empty};
-pub(super) use grpc::{SMALL_BYTES_MAX, is_call, is_grpc, unknown_service};
+pub(super) use grpc::{SMALL_BYTES_MAX, has_request_stream, is_call, is_grpc, unknown_service};
 pub(super) use json::{JSON_PREFIX, JsonAnswer, JsonCalls, refused, with_current_prefix};
 
 use crate::config::Config;
@@ -83,6 +83,7 @@ pub(crate) struct Shared {
     api_port: Option<u16>,
     limits: CallLimits,
     watch_places: Arc<Semaphore>,
+    keep_alive_bytes: Arc<Semaphore>,
     login_places: Arc<Semaphore>,
     progress_interval_ms: u64,
     page_counts: PageCounts,
@@ -115,6 +116,7 @@ impl EtcdDoor {
             api_port: node.listen_api.map(|api| api.port()).filter(|port| *port != config.listen_client().port()),
             limits: CallLimits::new(node.etcd_request_bytes_max.unwrap_or(REQUEST_BYTES_MAX)),
             watch_places: Arc::new(Semaphore::new(WATCHES_MAX)),
+            keep_alive_bytes: Arc::new(Semaphore::new(lease::BATCH_BYTES_MAX)),
             login_places: Arc::new(Semaphore::new(LOGINS_MAX)),
             progress_interval_ms: node.etcd_progress_interval_ms.unwrap_or(PROGRESS_INTERVAL_MS),
             page_counts: PageCounts::default(),

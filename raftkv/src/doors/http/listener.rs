@@ -5,8 +5,10 @@ use super::coalescing::Coalescing;
 use super::limits::{
     CONNECTIONS_MAX, GRACE, HANDSHAKE_TIMEOUT, HEADER_BYTES_MAX, HEADER_TIMEOUT, STREAMS_MAX, WRITE_TIMEOUT,
 };
+use super::read_ahead::{Budget, ReadAhead};
 use super::slow_readers::Untaken;
 use crate::doors::caller::ApiClient;
+use crate::doors::etcd::has_request_stream;
 use axum::body::Body;
 use axum::http::Request;
 use axum::response::Response;
@@ -105,7 +107,7 @@ impl ApiListener {
 }
 
 async fn accept(listener: TcpListener, shared: Shared, mut stopped: oneshot::Receiver<()>) {
-    let most = shared.allowed.connections;
+    let (most, budget) = (shared.allowed.connections, Budget::default());
     let (mut connections, ending) = (JoinSet::new(), GracefulShutdown::new());
     loop {
         let accepted = tokio::select! {
@@ -120,7 +122,7 @@ async fn accept(listener: TcpListener, shared: Shared, mut stopped: oneshot::Rec
                 tracing::warn!("the HTTPS port has {most} connections, and takes no more");
             }
             Ok((stream, _)) => {
-                connections.spawn(serve(stream, shared.clone(), ending.watcher()));
+                connections.spawn(serve(stream, shared.clone(), budget.clone(), ending.watcher()));
             }
             Err(error) => {
                 tracing::warn!(%error, "the HTTPS port cannot accept a connection");
@@ -187,7 +189,7 @@ async fn establish(stream: TcpStream, shared: &Shared) -> io::Result<Established
     }
 }
 
-async fn serve(stream: TcpStream, shared: Shared, watcher: Watcher) {
+async fn serve(stream: TcpStream, shared: Shared, budget: Budget, watcher: Watcher) {
     let Established { stream, is_http2, client } =
         match timeout(shared.allowed.handshake, establish(stream, &shared)).await {
             Ok(Ok(established)) => established,
@@ -198,16 +200,22 @@ async fn serve(stream: TcpStream, shared: Shared, watcher: Watcher) {
     let client = Arc::new(Connection::new(client));
     let untaken = Untaken::default();
     let counted = is_http2.then(|| untaken.clone());
+    let (read_ahead, reading_ahead) = ReadAhead::new(budget);
+    let stream: Box<dyn Socket> =
+        if is_http2 { Box::new(read_ahead.in_turns(Coalescing::new(stream))) } else { stream };
     let service = service_fn(move |request: Request<Incoming>| {
-        let (answer, counted) = (handler(client.clone(), request.map(Body::new)), counted.clone());
+        let is_stream = is_http2 && has_request_stream(request.uri().path());
+        let request = request.map(Body::new).map(|body| if is_stream { read_ahead.of(body) } else { body });
+        let (answer, counted) = (handler(client.clone(), request), counted.clone());
         async move {
             let count = |body: Body| if let Some(counted) = counted { counted.count(body) } else { body };
             Ok::<_, Infallible>(answer.await.map(count))
         }
     });
-    let stream: Box<dyn Socket> = if is_http2 { Box::new(Coalescing::new(stream)) } else { stream };
     let connection = http(is_http2, allowed.header).serve_connection(TokioIo::new(stream), service).into_owned();
     tokio::select! {
+        biased;
+        never = reading_ahead => match never {},
         ended = watcher.watch(connection) => {
             if let Err(error) = ended {
                 tracing::debug!(error, "a connection to the HTTPS port ended with an error");

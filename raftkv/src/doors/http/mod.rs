@@ -4,7 +4,7 @@
 //! | file | contents |
 //! |---|---|
 //! | this one | the routes |
-//! | `listener`, `coalescing`, `slow_readers`, `limits` | connections |
+//! | `listener`, `coalescing`, `read_ahead`, `slow_readers`, `limits` | connections |
 //! | `access` | who may use the routes |
 //! | `parameters`, `body`, `unread`, `stream` | parts of requests and answers |
 //! | `keys` | `/v1/kv/KEY` |
@@ -28,6 +28,7 @@ mod page;
 mod parameters;
 mod problem;
 mod ranges;
+mod read_ahead;
 mod sessions;
 mod slow_readers;
 mod stream;
