@@ -14,6 +14,7 @@ use replica::moves::{Move, MovesNote};
 use replica::peers::PeersNote;
 use replica::recovery::{NodeStorage, Opened, Provisioned, recover};
 use replica::shared_state::SharedState;
+use replica::shutdown_note::ShutdownNote;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use storage::identity::{DataDirectory, Identity};
@@ -35,6 +36,8 @@ pub(crate) struct Recovered {
     pub(crate) store: Arc<Mutex<StateStore>>,
     /// The core's initial state.
     pub(crate) restored: Restored,
+    /// The state may lack entries that this node had applied before.
+    pub(crate) has_gone_back: bool,
     /// Set while a snapshot is being installed.
     pub(crate) intent: InstallIntent,
     /// Set while this node is under repair.
@@ -71,6 +74,7 @@ pub(crate) fn open_data_directory(config: &Config) -> Result<Recovered, StartErr
     let node_storage = DataDirectoryStorage { config, disk: disk.clone() };
     let Opened { log, state: (store, machine), restored, intent, repair, peers } =
         recover(&node_storage, &provisioned, &mut || RepairId(rand::random()))?;
+    let has_gone_back = ShutdownNote::new(disk.clone()).take(&restored).map_err(unusable)?;
     let store = Arc::new(Mutex::new(store));
     let shared = Arc::new(SharedState::of(&machine));
     let state = NodeState::new(machine, store.clone(), shared.clone(), intent.clone());
@@ -83,6 +87,7 @@ pub(crate) fn open_data_directory(config: &Config) -> Result<Recovered, StartErr
         shared,
         store,
         restored,
+        has_gone_back,
         intent,
         repair,
         peers,

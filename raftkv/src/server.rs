@@ -22,7 +22,7 @@
 //! Each thread owns its data, and threads communicate through channels. The driver never waits for
 //! another thread.
 
-use crate::admin::Admin;
+use crate::admin::{Admin, blocking};
 use crate::applied::AppliedEntries;
 use crate::apply_thread::{ApplyThread, StateJob, run_loader};
 use crate::audit::Audit;
@@ -68,6 +68,7 @@ use replica::failure::FatalError;
 use replica::marker::Marker;
 use replica::members::{MemberView, Members};
 use replica::service::Service;
+use replica::shutdown_note::ShutdownNote;
 use rustix::io::Errno;
 use std::convert::Infallible;
 use std::io;
@@ -77,7 +78,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use storage::identity::DataDirectory;
 use storage::wal::LogStore;
-use storage::wal::disk::RealDisk;
+use storage::wal::disk::Disk;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use transport::{
@@ -108,8 +109,8 @@ pub struct Server {
     api: Option<ApiListener>,
     /// Dropping it ends the space and the reclaim thread.
     space: Sender<Infallible>,
-    reporter: Arc<StatusReporter>,
-    members: Arc<Members>,
+    host: Arc<ServerHost>,
+    disk: Arc<dyn Disk>,
     credentials: Credentials,
     /// Released last.
     directory: Arc<DataDirectory>,
@@ -170,7 +171,7 @@ impl Server {
         let http = start_http(&config, page).await?;
         let api = start_api(&config, &credentials, &parts, role_changes.clone(), shown).await?;
 
-        let Recovered { directory, log, state, shared, store, restored, intent, repair, peers, .. } = recovered;
+        let Recovered { directory, log, state, shared, store, restored, intent, repair, peers, disk, .. } = recovered;
         let to_reclaim = shared.clone();
         let (logs, log_jobs) = unbounded::<LogJob>();
         let (states, state_jobs) = unbounded::<StateJob>();
@@ -278,8 +279,8 @@ impl Server {
             http,
             api,
             space,
-            reporter: parts.reporter,
-            members: parts.members,
+            host: parts.service.host().clone(),
+            disk,
             credentials,
             directory,
         })
@@ -297,11 +298,10 @@ impl Server {
     /// Notes damage to the disk for the next start, if `failure` means that and other nodes can
     /// repair this one. Returns whether a restart will help.
     pub fn remember(&self, failure: &FatalError) -> bool {
-        let Some(loss) = Loss::behind_failure(failure).filter(|_| self.members.have_other_voters()) else {
+        let Some(loss) = Loss::behind_failure(failure).filter(|_| self.host.members.have_other_voters()) else {
             return false;
         };
-        let noted =
-            RealDisk::create(self.directory.path()).and_then(|disk| DamageNote::new(Arc::new(disk)).write(loss));
+        let noted = DamageNote::new(self.disk.clone()).write(loss);
         match noted {
             Ok(()) => tracing::error!("the next start sets aside what is damaged, and the other nodes repair this one"),
             Err(ref error) => {
@@ -317,13 +317,13 @@ impl Server {
     /// # Errors
     /// When the node's own address is not one that a client can dial.
     pub fn client(&self) -> Result<client::Client, client::BuildError> {
-        let address = self.reporter.own().client.clone();
+        let address = self.host.reporter.own().client.clone();
         client::Client::builder().endpoints([address]).credentials(self.credentials.clone()).build()
     }
 
     /// The node's status; `None` while it stops.
     pub async fn status(&self) -> Option<NodeStatus> {
-        self.reporter.ask().await
+        self.host.reporter.ask().await
     }
 
     /// Calls back from the driver's thread, and so not while that hangs. The callback must not
@@ -344,6 +344,7 @@ impl Server {
             // The status page may have failed already.
             let _ = http.send(());
         }
+        let is_replaying = self.host.has_gone_back && self.host.freshness.age().is_none();
         self.inbox.close();
         drop(self.space);
         let threads = std::mem::take(&mut self.threads);
@@ -361,8 +362,15 @@ impl Server {
         self.links.close_shared().await;
         drop(self.links);
         self.driver_thread.stop().await;
-        drop(self.directory);
-        self.failures.try_recv().map_or(Ok(()), Err)
+        let outcome = self.failures.try_recv().map_or(Ok(()), Err);
+        if outcome.is_ok() && !is_replaying {
+            let (note, applied) = (ShutdownNote::new(self.disk), self.host.shared.published().applied.index);
+            if let Err(error) = blocking(move || note.write(applied)).await {
+                tracing::warn!(%error, "cannot record the graceful shutdown; the next start assumes a crash");
+            }
+        }
+        drop((self.host, self.directory));
+        outcome
     }
 
     /// Transfers leadership if this node leads, and waits for the result.
@@ -399,7 +407,6 @@ struct Parts {
     freshness: Arc<Freshness>,
     members: Arc<Members>,
     removal: Arc<Removal>,
-    reporter: Arc<StatusReporter>,
     watches: Arc<WatchHub>,
     service: Arc<Service<ServerHost>>,
 }
@@ -441,12 +448,13 @@ impl Parts {
             reads: reads.clone(),
             shared: recovered.shared.clone(),
             freshness: freshness.clone(),
+            has_gone_back: recovered.has_gone_back,
             scans: ScanPlaces::default(),
             watches: watches.clone(),
             applied: Arc::new(AppliedEntries::new(recovered.shared.clone())),
             members: members.clone(),
             removal: removal.clone(),
-            reporter: reporter.clone(),
+            reporter,
             leader_news,
             commit_notes: CommitNotes::default(),
             failures,
@@ -458,7 +466,7 @@ impl Parts {
             long_reads: Arc::new(long_reads),
         };
         let service = Arc::new(Service::new(config.requests(), Arc::new(host)));
-        Parts { reads, read_jobs, freshness, members, removal, reporter, watches, service }
+        Parts { reads, read_jobs, freshness, members, removal, watches, service }
     }
 }
 

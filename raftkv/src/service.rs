@@ -41,6 +41,8 @@ pub(crate) struct ServerHost {
     pub(crate) shared: Arc<SharedState>,
     /// The age of the state.
     pub(crate) freshness: Arc<Freshness>,
+    /// The state may have been older at the start than what this node had served before.
+    pub(crate) has_gone_back: bool,
     /// Limits the number of scans.
     pub(crate) scans: crate::scans::ScanPlaces,
     /// The watchers.
@@ -92,6 +94,10 @@ impl ServiceHost for ServerHost {
 
     fn age(&self) -> Option<Duration> {
         self.freshness.age()
+    }
+
+    fn has_gone_back(&self) -> bool {
+        self.has_gone_back
     }
 
     fn members(&self) -> &Arc<Members> {

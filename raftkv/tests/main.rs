@@ -37,6 +37,7 @@ mod released;
 mod repair;
 mod requests;
 mod space;
+mod stale_reads;
 mod streaming;
 mod upgrade;
 mod usage;

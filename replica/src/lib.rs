@@ -38,4 +38,5 @@ pub mod recovery;
 pub mod requests;
 pub mod service;
 pub mod shared_state;
+pub mod shutdown_note;
 pub mod watch;

@@ -58,6 +58,12 @@ pub trait ServiceHost: Send + Sync + 'static {
     fn state(&self) -> &SharedState<Self::Engine>;
     /// The greatest possible age of the state. `None` if no leader was heard from since the start.
     fn age(&self) -> Option<Duration>;
+    /// Whether the state may have been older at the start than what this node had served before.
+    /// See [`ShutdownNote`](crate::shutdown_note::ShutdownNote).
+    fn has_gone_back(&self) -> bool {
+        false
+    }
+
     /// The members.
     fn members(&self) -> &Arc<Members>;
     /// Whether this node knows that it was removed from the cluster. Then it no longer answers from
@@ -437,10 +443,16 @@ fn read_stale(host: &impl ServiceHost, age_max: Option<Duration>, waiter: ReadWa
         return waiter(Err(ReadRefusal::NotLeader { leader: None }));
     }
     let age = host.age();
-    if age_max.is_some_and(|age_max| age.is_none_or(|age| age > age_max)) {
+    if is_replaying(host) || age_max.is_some_and(|age_max| age.is_none_or(|age| age > age_max)) {
         return waiter(Err(ReadRefusal::TooOld { age }));
     }
     host.serve(waiter);
+}
+
+/// Whether the node still waits for a leader to bring its state back to where it was. A known age
+/// proves that it has applied everything that was committed at its start.
+fn is_replaying(host: &impl ServiceHost) -> bool {
+    host.has_gone_back() && host.age().is_none()
 }
 
 /// Returns the error for the client whose read was refused. A removed node knows no leader, so the
@@ -448,6 +460,11 @@ fn read_stale(host: &impl ServiceHost, age_max: Option<Duration>, waiter: ReadWa
 fn read_refused(host: &impl ServiceHost, refusal: ReadRefusal) -> Refused {
     if refusal == (ReadRefusal::NotLeader { leader: None }) && host.is_removed() {
         return requests::removed(host.members().own());
+    }
+    if refusal == (ReadRefusal::TooOld { age: None }) && host.has_gone_back() {
+        let message = "this node has not caught up with a leader since it crashed or lost its data, so its state lacks \
+            recent writes; if the majority is lost for good, `raftkv recover` rescues the writes in a survivor's log";
+        return error(ErrorCode::Unavailable, message);
     }
     requests::read_refused(refusal, &host.members().view().members)
 }

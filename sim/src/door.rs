@@ -42,6 +42,7 @@ pub(crate) struct Door {
     pub(crate) members: Arc<Members>,
     /// The state's greatest possible age at the moment of the request.
     age: Mutex<Option<Duration>>,
+    has_gone_back: bool,
 }
 
 impl Door {
@@ -51,6 +52,7 @@ impl Door {
         machine: &StateMachine<SimEngine>,
         membership: &Membership,
         founding: MemberDirectory,
+        has_gone_back: bool,
     ) -> Service<Door> {
         let door = Door {
             inputs: Outbox::default(),
@@ -58,6 +60,7 @@ impl Door {
             state: SharedState::of(machine),
             members: Arc::new(Members::new(node, founding, membership)),
             age: Mutex::default(),
+            has_gone_back,
         };
         Service::new(LIMITS, Arc::new(door))
     }
@@ -80,6 +83,10 @@ impl ServiceHost for Door {
 
     fn age(&self) -> Option<Duration> {
         *self.age.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn has_gone_back(&self) -> bool {
+        self.has_gone_back
     }
 
     fn members(&self) -> &Arc<Members> {
@@ -189,6 +196,12 @@ impl World {
         }
         if let ReadLevel::Stale { .. } = level {
             let is_served = !door.reads.is_empty();
+            let (applied, before) = (door.state.published().applied.index, self.nodes[node].applied_ever);
+            assert!(
+                !is_served || applied >= before || !self.settings.ages_hold(),
+                "node {}: a stale read goes back to entry {applied}, after the node had applied {before}",
+                node + 1
+            );
             self.counters.count(if is_served {
                 "client: stale read"
             } else {

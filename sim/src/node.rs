@@ -29,6 +29,7 @@ use replica::marker::InstallIntent;
 use replica::peers::PeersNote;
 use replica::recovery::{Opened, recover};
 use replica::service::Service;
+use replica::shutdown_note::ShutdownNote;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -297,7 +298,10 @@ impl Node {
             under_repair: restored.repair.is_some(),
             lost,
         };
-        let service = Door::open(self.id, &machine, &restored.membership, provisioned.directory.clone());
+        let has_gone_back = ShutdownNote::new(Arc::new(self.disks.data.clone()))
+            .take(&restored)
+            .map_err(|source| StartError::Directory { path: "/simulated".into(), source })?;
+        let service = Door::open(self.id, &machine, &restored.membership, provisioned.directory.clone(), has_gone_back);
         self.clock = Clock::new(now, self.drift);
         let local = self.clock.read(now);
         let host = SimHost::default();

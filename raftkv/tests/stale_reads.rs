@@ -1,0 +1,47 @@
+//! Stale reads at a node that restarts without a majority.
+
+use crate::common::{Cluster, eventually, get_stale};
+
+/// Returns a cluster in which only the first node runs, and has applied the key `precious`.
+async fn last_survivor() -> Cluster {
+    let mut cluster = Cluster::start(3).await;
+    cluster.client().put(("precious", "value")).await.unwrap();
+    let client = cluster.client_at(0);
+    eventually("the first node to apply it", || get_stale(&client, "precious")).await;
+    cluster.nodes[1].kill();
+    cluster.nodes[2].kill();
+    cluster
+}
+
+async fn start_survivor(cluster: &mut Cluster) {
+    cluster.nodes[0].start();
+    eventually("the node to serve", || cluster.nodes[0].status()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_crash_they_are_refused_until_a_leader_has_brought_the_state_back() {
+    let mut cluster = last_survivor().await;
+    cluster.nodes[0].kill();
+    start_survivor(&mut cluster).await;
+    // A graceful shutdown does not make up for the crash before it.
+    assert!(cluster.nodes[0].stop().success());
+    start_survivor(&mut cluster).await;
+    let options = format!("--level stale --timeout 2s --endpoints {}", cluster.nodes[0].client_address());
+    for command in ["export", "snapshot save"] {
+        cluster.says(&format!("raftkv-cli {command} {options} rescued"), 5, "raftkv recover");
+        assert!(!cluster.path("rescued").exists());
+    }
+    cluster.nodes[1].start();
+    assert!(get_stale(&cluster.client_at(0), "precious").await.is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_graceful_shutdown_they_are_served() {
+    let mut cluster = last_survivor().await;
+    // If the survivor leads, this leaves an entry in its log that is never applied.
+    let options = format!("--timeout 1s --endpoints {}", cluster.nodes[0].client_address());
+    cluster.sh(&format!("! raftkv-cli put {options} uncommitted value"));
+    assert!(cluster.nodes[0].stop().success());
+    start_survivor(&mut cluster).await;
+    assert!(get_stale(&cluster.client_at(0), "precious").await.is_some());
+}
