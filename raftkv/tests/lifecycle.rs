@@ -104,13 +104,18 @@ async fn a_follower_too_far_behind_gets_a_snapshot() {
         assert!(started.elapsed() < DEADLINE, "the log is never compacted: {status:#?}");
         client.put(("more", vec![5; 60_000])).await.unwrap();
     }
-    // An open session makes the leader append entries. With so small a log, it would discard them
-    // again before a slow follower has installed the snapshot.
-    client.close_session().await;
+    // The follower stands still during the transfer, as behind a slow link, and writes go on.
     cluster.nodes[behind].start();
+    cluster.nodes[behind].logs("a snapshot has arrived").await;
+    cluster.nodes[behind].pause().await;
+    for _ in 0..100 {
+        client.put(("more", vec![5; 60_000])).await.unwrap();
+        crate::common::load::pace().await;
+    }
+    cluster.nodes[behind].resume();
     let statuses = cluster.settled().await;
+    assert_eq!(cluster.nodes[behind].log().matches("a snapshot has arrived").count(), 1, "{}", cluster.logs());
     assert!(statuses.iter().all(|status| status.state_hash == statuses[0].state_hash), "{statuses:#?}");
-    assert!(cluster.nodes[behind].log().contains("snapshot is in use"), "{}", cluster.nodes[behind].log());
     let found = crate::common::get_stale(&cluster.client_at(behind), "key7/49").await;
     assert_eq!(found.map(|kv| kv.value.len()), Some(60_000));
 }

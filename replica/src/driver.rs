@@ -27,6 +27,7 @@ mod format;
 mod freshness;
 mod input;
 mod jobs;
+mod log_retention;
 mod membership;
 mod quota;
 mod time;
@@ -55,6 +56,7 @@ use cost_limits::CostLimits;
 use expiry::LeaseExpiry;
 use format::Formats;
 use freshness::{FreshnessTracker, LeaderCommit};
+use log_retention::LogRetention;
 use membership::MembershipChanges;
 use raft::{
     Actions, Changed, DropReason, Event, Instant, LogIndex, LogPosition, LogRange, Membership, Message, Node, NodeId,
@@ -73,9 +75,6 @@ const APPLY_ENTRIES_MAX: u64 = 4096;
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the driver does its housekeeping when nothing else happens.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(500);
-/// The log keeps this many entries that RocksDB has flushed, so that a follower that is slightly
-/// behind needs no snapshot.
-const RETAINED_ENTRIES: u64 = 4096;
 
 /// Carries out the driver's requests. No method may block.
 pub trait Host {
@@ -180,6 +179,7 @@ pub struct Driver<H> {
     flushed: LogIndex,
     log_bytes: u64,
     compacting: bool,
+    retention: LogRetention,
     housekeeping_at: Instant,
     dropped_messages: u64,
     freshness: FreshnessTracker,
@@ -267,6 +267,7 @@ impl<H: Host> Driver<H> {
             flushed: applied,
             log_bytes,
             compacting: false,
+            retention: LogRetention::default(),
             housekeeping_at: now + HOUSEKEEPING_INTERVAL,
             dropped_messages: 0,
             freshness: FreshnessTracker::default(),
@@ -670,29 +671,5 @@ impl<H: Host> Driver<H> {
         self.apply_waiting.first = last.next();
         self.apply_under_way = true;
         self.host.apply(ApplyJob { entries, waiters });
-    }
-
-    fn compact_log(&mut self) {
-        if self.log_bytes <= self.config.log_retained_bytes || self.compacting {
-            return;
-        }
-        self.host.request_flush();
-        let status = self.node.status();
-        if status.installing_snapshot {
-            return;
-        }
-        // With large entries fewer are kept, so that they take at most half of the configured log
-        // size.
-        let entries = status.log_last.0 + 1 - status.log_first.0;
-        let in_half = u128::from(entries) * u128::from(self.config.log_retained_bytes / 2) / u128::from(self.log_bytes);
-        let retained = RETAINED_ENTRIES.min(u64::try_from(in_half).unwrap_or(u64::MAX));
-        let up_to = LogIndex(self.flushed.min(self.applied).0.saturating_sub(retained));
-        if up_to < status.log_first {
-            return;
-        }
-        if let Some(term) = self.node.log().term(up_to) {
-            self.compacting = true;
-            self.host.compact(LogPosition { term, index: up_to });
-        }
     }
 }

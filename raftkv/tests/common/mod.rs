@@ -144,6 +144,15 @@ impl TestNode {
         fs::read_to_string(self.folder.join("log")).unwrap_or_default()
     }
 
+    /// Waits until the node's log contains these words.
+    pub async fn logs(&self, words: &str) {
+        let deadline = Instant::now() + DEADLINE;
+        while !self.log().contains(words) {
+            assert!(Instant::now() < deadline, "no \"{words}\" in the log of {}:\n{}", self.name, self.log());
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+
     pub async fn status(&self) -> Option<NodeStatus> {
         fetch_status(self.config.node.listen_http.unwrap()).await
     }

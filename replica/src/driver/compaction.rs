@@ -110,6 +110,7 @@ impl<H: Host> Driver<H> {
     /// Takes a new sample, and compacts if this node leads and a compaction is due.
     pub(super) fn on_space(&mut self, now: Instant, sample: SpaceSample) {
         self.space.quota.sampled(sample.bytes);
+        self.retention.state_bytes = sample.bytes;
         self.space.compaction.note(now, sample.revision);
         let status = self.node.status();
         let (leads, term) = (status.role == Role::Leader, status.term);

@@ -1,0 +1,124 @@
+//! Decides when the beginning of the log is dropped.
+//!
+//! A follower that receives a snapshot needs all entries after it. If the leader dropped them during
+//! a slow transfer, the follower would need one snapshot after another. So the leader keeps its log
+//! until such a follower has caught up, falls silent, or the log exceeds a limit.
+//!
+//! The limit is twice the usual size of the log plus twice the size of the state. A follower can
+//! catch up only if its link is faster than the writes, and then less than the size of the state is
+//! written during the transfer. The factor allows for the compression of the state.
+
+use super::{Driver, Host};
+use raft::{LogIndex, LogPosition, NodeId, PeerProgress, Replication};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The log keeps this many entries that RocksDB has flushed, so that a follower that is slightly
+/// behind needs no snapshot.
+const RETAINED_ENTRIES: u64 = 4096;
+/// A follower that is silent for longer holds back nothing. On a saturated link, its responses can
+/// take much longer than an election timeout.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+
+/// The followers for which the log is kept.
+#[derive(Debug, Default)]
+pub(super) struct LogRetention {
+    /// They needed a snapshot, and have not caught up since.
+    catching_up: BTreeSet<NodeId>,
+    /// The size of the state at the last sample.
+    pub(super) state_bytes: u64,
+}
+
+impl LogRetention {
+    /// Returns the last entry that may be dropped, given that everything up to `unneeded` would be
+    /// dropped without followers that catch up.
+    fn droppable(
+        &mut self,
+        peers: impl Iterator<Item = PeerProgress>,
+        unneeded: LogIndex,
+        heard: Duration,
+    ) -> LogIndex {
+        let (before, mut droppable) = (std::mem::take(&mut self.catching_up), unneeded);
+        for peer in peers.filter(|peer| peer.heard) {
+            let is_known = before.contains(&peer.id);
+            let is_behind = peer.replication == Replication::Snapshot || (is_known && peer.matched < unneeded);
+            if is_behind && peer.silent_for < if is_known { SILENCE_MAX } else { heard } {
+                self.catching_up.insert(peer.id);
+                droppable = droppable.min(peer.matched);
+            }
+        }
+        droppable
+    }
+}
+
+impl<H: Host> Driver<H> {
+    /// Drops the beginning of the log, if the log is too large.
+    pub(super) fn compact_log(&mut self) {
+        let (status, bytes_max) = (self.node.status(), self.config.log_retained_bytes);
+        // With large entries fewer are kept, so that they take at most half of the configured log
+        // size.
+        let entries = status.log_last.0 + 1 - status.log_first.0;
+        let in_half = u128::from(entries) * u128::from(bytes_max / 2) / u128::from(self.log_bytes.max(1));
+        let retained = RETAINED_ENTRIES.min(u64::try_from(in_half).unwrap_or(u64::MAX));
+        let unneeded = LogIndex(self.applied.0.saturating_sub(retained));
+        let droppable = self.retention.droppable(self.node.peer_progress(), unneeded, self.config.election_timeout);
+        if self.log_bytes <= bytes_max || self.compacting {
+            return;
+        }
+        let is_kept = self.log_bytes <= bytes_max.saturating_add(self.retention.state_bytes).saturating_mul(2);
+        // Flushing twice a second for the whole transfer would leave many small files.
+        if is_kept && droppable < unneeded && droppable < status.log_first {
+            return;
+        }
+        self.host.request_flush();
+        let flushed = LogIndex(self.flushed.min(self.applied).0.saturating_sub(retained));
+        let up_to = if is_kept { flushed.min(droppable) } else { flushed };
+        if status.installing_snapshot || up_to < status.log_first {
+            return;
+        }
+        if let Some(term) = self.node.log().term(up_to) {
+            self.compacting = true;
+            self.host.compact(LogPosition { term, index: up_to });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn droppable(retention: &mut LogRetention, replication: Replication, matched: u64, silent_s: u64) -> u64 {
+        let peer = PeerProgress {
+            id: NodeId(2),
+            replication,
+            matched: LogIndex(matched),
+            next: LogIndex(matched + 1),
+            inflight_messages: 0,
+            inflight_bytes: 0,
+            heard: true,
+            silent_for: Duration::from_secs(silent_s),
+            repair: None,
+            lost: false,
+        };
+        retention.droppable([peer].into_iter(), LogIndex(1000), Duration::from_secs(1)).0
+    }
+
+    #[test]
+    fn the_log_is_kept_from_a_snapshot_until_the_follower_has_caught_up() {
+        let retention = &mut LogRetention::default();
+        assert_eq!(droppable(retention, Replication::Replicate, 10, 0), 1000, "it is only slow");
+        assert_eq!(droppable(retention, Replication::Snapshot, 10, 0), 10);
+        assert_eq!(droppable(retention, Replication::Snapshot, 10, 20), 10, "its link is saturated");
+        assert_eq!(droppable(retention, Replication::Replicate, 600, 0), 600);
+        assert_eq!(droppable(retention, Replication::Replicate, 1200, 0), 1000);
+        assert_eq!(droppable(retention, Replication::Replicate, 900, 0), 1000, "it had caught up");
+    }
+
+    #[test]
+    fn nothing_is_kept_for_a_follower_that_is_down() {
+        let retention = &mut LogRetention::default();
+        assert_eq!(droppable(retention, Replication::Snapshot, 10, 2), 1000);
+        assert_eq!(droppable(retention, Replication::Snapshot, 10, 0), 10);
+        assert_eq!(droppable(retention, Replication::Snapshot, 10, 30), 1000);
+    }
+}
