@@ -246,7 +246,14 @@ impl Observer {
     /// Reads the leader, with a watch in place for later changes.
     async fn look(&mut self) -> Result<Option<Elected>, Error> {
         if self.watch.is_none() {
-            self.watch = Some(self.client.watch(Watch::range(Range::prefix(self.prefix.clone()))).await?);
+            let watch = match self.client.watch(Watch::range(queue::all_places(&self.prefix))).await {
+                // A role may cover only `NAME/@`.
+                Err(Error::Permission { .. }) => {
+                    self.client.watch(Watch::range(Range::prefix(self.prefix.clone()))).await
+                }
+                watch => watch,
+            };
+            self.watch = Some(watch?);
         }
         Ok(queue::first(&self.client, &self.prefix).await?.map(Elected::from))
     }

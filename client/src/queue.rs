@@ -7,20 +7,26 @@
 //! that a deletion wakes one client and not all. A key is deleted with its lease, so a client that
 //! hangs is skipped after its time to live.
 //!
+//! etcd's clients stand in the same queue: see [`reading`].
+//!
 //! The `create_revision` is also the *fencing token*. Whoever comes first later has a greater one.
 //! So a service that receives a token with each command can reject those of an earlier client that
 //! does not know yet that its lease is lost.
 
+mod reading;
+
+pub(crate) use reading::all_places;
+
 use crate::client::Client;
 use crate::error::Error;
 use crate::lease::{Lease, LeaseLoss};
-use crate::request::{Put, Range};
-use crate::transaction::{Compare, Operation, OperationOutcome, Transaction};
+use crate::request::Put;
+use crate::transaction::{Compare, Operation, Transaction};
 use crate::value::KeyValue;
 use crate::waiting::{Pauses, wait_for_change};
 use bytes::{Bytes, BytesMut};
+use reading::{Found, Wanted, find};
 use std::time::Duration;
-use transport::proto::client as wire;
 
 /// How long to ask for the reason when a place is lost. Its holder has to stop soon, whatever the
 /// reason.
@@ -158,8 +164,7 @@ pub(crate) fn is_passing(error: &Error) -> bool {
 
 /// The first in the queue: the pair created first.
 pub(crate) async fn first(client: &Client, prefix: &Bytes) -> Result<Option<KeyValue>, Error> {
-    let outcome = client.transaction(Transaction::new().then(oldest_of(prefix))).await?;
-    Ok(outcome.operations.into_iter().next().and_then(first_pair))
+    Ok(find(client, prefix, Wanted::First).await?.place)
 }
 
 /// Joins the queue and waits to be first. If `given_up` returns first, leaves the queue and returns
@@ -236,18 +241,12 @@ impl Place {
 
     /// Finds the predecessor: the newest of the keys created earlier.
     pub(crate) async fn ahead(&self) -> Result<Predecessor, Error> {
-        let before = self.create_revision - 1;
-        let transaction =
-            Transaction::new().then(Operation::get(self.key.clone())).then(newest_of(&self.prefix, before));
-        let outcome = self.client.transaction(transaction).await?;
-        let [own, ahead] = <[OperationOutcome; 2]>::try_from(outcome.operations).map_err(|operations| {
-            let cause = format!("{} outcomes of 2 operations", operations.len());
-            Error::Internal { endpoint: String::new(), cause }
-        })?;
-        if own.pairs().first().is_none_or(|kv| kv.create_revision != self.create_revision) {
+        let wanted = Wanted::Before { key: &self.key, create_revision: self.create_revision };
+        let Found { place, own } = find(&self.client, &self.prefix, wanted).await?;
+        if own.is_none_or(|kv| kv.create_revision != self.create_revision) {
             return Ok(Predecessor::PlaceGone);
         }
-        Ok(first_pair(ahead).map_or(Predecessor::Nobody, Predecessor::Somebody))
+        Ok(place.map_or(Predecessor::Nobody, Predecessor::Somebody))
     }
 
     /// Finds out why the key was deleted or replaced. A key that is deleted with its lease looks
@@ -297,33 +296,6 @@ impl Place {
                 }
             }
         }
-    }
-}
-
-fn oldest_of(prefix: &Bytes) -> Operation {
-    by_creation(prefix, false, None)
-}
-
-fn newest_of(prefix: &Bytes, create_revision_max: u64) -> Operation {
-    by_creation(prefix, true, Some(create_revision_max))
-}
-
-/// Finds one pair under a prefix: the one created first, or the last one created up to a revision.
-fn by_creation(prefix: &Bytes, descending: bool, create_revision_max: Option<u64>) -> Operation {
-    Operation::scan(wire::ScanRequest {
-        range: Some(Range::prefix(prefix.clone()).into_wire()),
-        limit: 1,
-        sort_by: wire::SortBy::CreateRevision.into(),
-        descending,
-        create_revision_max,
-        ..wire::ScanRequest::default()
-    })
-}
-
-fn first_pair(outcome: OperationOutcome) -> Option<KeyValue> {
-    match outcome {
-        OperationOutcome::Range { pairs, .. } => pairs.into_iter().next(),
-        OperationOutcome::Put { .. } | OperationOutcome::Delete { .. } | OperationOutcome::Transaction { .. } => None,
     }
 }
 

@@ -37,6 +37,12 @@ fn kept_alive(ttl: Duration) -> Response {
     Response::LeaseKeepAlive(wire::LeaseKeepAliveReply { header: Some(header()), ttl_ms })
 }
 
+/// The response to a read of a queue in which none of etcd's clients stands.
+fn queue(mut ranges: Vec<wire::OperationOutcome>) -> Response {
+    ranges.extend([found(Vec::new()), found(Vec::new())]);
+    outcome(true, ranges)
+}
+
 /// Answers like the queue of a lock: accepts new places, and says who is ahead of them.
 fn line(ahead: impl Fn() -> Vec<wire::OperationOutcome> + Send + Sync + 'static) -> Decide {
     Box::new(move |request| match request {
@@ -50,7 +56,7 @@ fn line(ahead: impl Fn() -> Vec<wire::OperationOutcome> + Send + Sync + 'static)
                 }],
             )
         }
-        Request::Transaction(_) => outcome(true, ahead()),
+        Request::Transaction(_) => queue(ahead()),
         other => success(other.clone()),
     })
 }
@@ -343,8 +349,8 @@ async fn a_lock_waits_for_the_place_before_its_own_and_looks_again() {
     let (looks, reads) = (looked.clone(), read.clone());
     // First another client is ahead, then one that was further ahead, then nobody.
     let places = line(move || match looks.fetch_add(1, Ordering::SeqCst) {
-        0 => vec![own(), found(vec![pair("backup/b", 6)])],
-        1 => vec![own(), found(vec![pair("backup/a", 5)])],
+        0 => vec![own(), found(vec![pair("backup/@b", 6)])],
+        1 => vec![own(), found(vec![pair("backup/@a", 5)])],
         _ => vec![own(), found(Vec::new())],
     });
     let decide: Decide = Box::new(move |request| match request {
@@ -352,7 +358,7 @@ async fn a_lock_waits_for_the_place_before_its_own_and_looks_again() {
             let times = reads.fetch_add(1, Ordering::SeqCst);
             // The first key still exists when the watch begins. The second was deleted and created
             // anew meanwhile, so nobody is left in that place.
-            let kv = if times == 0 { pair("backup/b", 6) } else { pair("backup/a", 9) };
+            let kv = if times == 0 { pair("backup/@b", 6) } else { pair("backup/@a", 9) };
             assert_eq!(get.key, kv.key);
             let kv = Some(kv);
             Response::Get(wire::GetReply { header: Some(header()), kv })
@@ -398,8 +404,8 @@ async fn a_place_that_went_with_its_lease_says_so() {
 async fn waiting_for_a_lock_ends_when_the_lease_of_the_place_is_lost() {
     let decide: Decide = Box::new(|request| match request {
         Request::LeaseKeepAlive(_) => Response::error(ErrorCode::LeaseUnknown, "it is over"),
-        Request::Get(_) => Response::Get(wire::GetReply { header: Some(header()), kv: Some(pair("backup/a", 5)) }),
-        Request::Transaction(_) if !request.is_write() => outcome(true, vec![own(), found(vec![pair("backup/a", 5)])]),
+        Request::Get(_) => Response::Get(wire::GetReply { header: Some(header()), kv: Some(pair("backup/@a", 5)) }),
+        Request::Transaction(_) if !request.is_write() => queue(vec![own(), found(vec![pair("backup/@a", 5)])]),
         other => success(other.clone()),
     });
     let mut cluster = Cluster::new("main");
@@ -413,9 +419,9 @@ async fn waiting_for_a_lock_ends_when_the_lease_of_the_place_is_lost() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whoever_does_not_want_to_wait_any_longer_leaves_the_line() {
     let mut cluster = Cluster::new("main");
-    let places = line(|| vec![own(), found(vec![pair("backup/a", 5)])]);
+    let places = line(|| vec![own(), found(vec![pair("backup/@a", 5)])]);
     let decide: Decide = Box::new(move |request| match request {
-        Request::Get(_) => Response::Get(wire::GetReply { header: Some(header()), kv: Some(pair("backup/a", 5)) }),
+        Request::Get(_) => Response::Get(wire::GetReply { header: Some(header()), kv: Some(pair("backup/@a", 5)) }),
         other => places(other),
     });
     let (address, script) = cluster.start(Script { decide: Some(decide), ..Script::default() });
@@ -446,7 +452,7 @@ async fn whoever_gives_up_while_entering_the_line_leaves_nothing_behind() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn trying_a_lock_that_somebody_has_takes_no_place() {
     let mut cluster = Cluster::new("main");
-    let decide = line(|| vec![found(vec![pair("backup/a", 5)])]);
+    let decide = line(|| vec![found(vec![pair("backup/@a", 5)])]);
     let (address, script) = cluster.start(Script { decide: Some(decide), ..Script::default() });
     let client = cluster.client(&[&address], DEADLINE);
     assert!(client.try_lock(Lock::new("backup")).await.unwrap().is_none());
@@ -473,8 +479,8 @@ async fn an_observer_is_told_of_each_leader_once() {
     let looked = Arc::new(AtomicUsize::new(0));
     let decide = line(move || match looked.fetch_add(1, Ordering::SeqCst) {
         0 => vec![found(Vec::new())],
-        1 | 2 => vec![found(vec![pair("backup/a", 5)])],
-        _ => vec![found(vec![pair("backup/b", 6)])],
+        1 | 2 => vec![found(vec![pair("backup/@a", 5)])],
+        _ => vec![found(vec![pair("backup/@b", 6)])],
     });
     let mut cluster = Cluster::new("main");
     let (address, _) = cluster.start(Script { decide: Some(decide), ..Script::default() });

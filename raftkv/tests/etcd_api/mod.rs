@@ -4,6 +4,7 @@
 mod access;
 mod bursts;
 mod limits;
+mod mixed_locks;
 mod watch_order;
 
 use crate::common::https::{grpc, request, request_as_nobody};
