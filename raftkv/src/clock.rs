@@ -54,6 +54,11 @@ impl Freshness {
         self.fresh_at.store(at.as_nanos(), Ordering::Relaxed);
     }
 
+    /// The time since the node's start.
+    pub(crate) fn uptime(&self) -> Duration {
+        Duration::from_nanos(self.clock.now().as_nanos())
+    }
+
     /// The state's greatest possible age; `None` until a leader is heard.
     pub(crate) fn age(&self) -> Option<Duration> {
         match self.fresh_at.load(Ordering::Relaxed) {

@@ -56,6 +56,7 @@ async fn health(State(page): State<StatusPage>) -> Result<&'static str, Refusal>
     let refused = |why| Err((StatusCode::SERVICE_UNAVAILABLE, why));
     match page.host.reporter.ask().await {
         Some(status) if status.is_removed() => refused("this node was removed from the cluster\n"),
+        Some(_) if page.host.draining.has_begun() => Err(STOPPING),
         Some(_) if page.host.certificates.in_use().has_expired() => refused(crate::certificates::EXPIRED),
         Some(status) if status.leader.is_some() => Ok("ok\n"),
         Some(_) => refused("no leader is known\n"),

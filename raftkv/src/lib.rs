@@ -28,6 +28,7 @@ mod data_directory;
 mod divergence;
 mod doors;
 mod downloads;
+mod draining;
 mod driver_thread;
 mod failure;
 mod host;

@@ -36,6 +36,7 @@ use crate::doors::caller::Caller;
 use crate::doors::http::{ApiListener, HttpDoor, Shown};
 use crate::doors::quic::QuicDoor;
 use crate::downloads::Downloads;
+use crate::draining::{DRAIN_TIME_MAX, Draining};
 use crate::driver_thread::DriverThread;
 use crate::failure::FailureReporter;
 use crate::host::ThreadHost;
@@ -57,6 +58,7 @@ use crate::space;
 use crate::status::{NodeStatus, StatusReporter};
 use crate::watches::{WatchHub, WatchNotifier, run_gatherer};
 use flume::{Receiver, Sender, unbounded};
+use futures_util::future::OptionFuture;
 use proof::SignedVote;
 use raft::{Changed, Node, NodeId, Role};
 use replica::amnesia::{DamageNote, Loss};
@@ -332,14 +334,15 @@ impl Server {
         self.inbox.push(Input::Status(Box::new(|_| answered())));
     }
 
-    /// Stops in order: transfers leadership, refuses new requests, finishes those in progress, and
-    /// flushes.
+    /// Shuts down gracefully: transfers leadership, sends clients to other nodes, finishes open
+    /// requests, and flushes.
     ///
     /// # Errors
     /// When a thread has failed. Everything acknowledged is on disk all the same.
     pub async fn stop(mut self) -> Result<(), FatalError> {
         self.tasks.shutdown().await;
         self.hand_over().await;
+        self.drain().await;
         if let Some(http) = self.http.take() {
             // The status page may have failed already.
             let _ = http.send(());
@@ -356,9 +359,6 @@ impl Server {
         });
         joined.await.expect("joining threads does not panic");
         self.listener.close().await;
-        if let Some(api) = self.api {
-            api.close().await;
-        }
         self.links.close_shared().await;
         drop(self.links);
         self.driver_thread.stop().await;
@@ -371,6 +371,17 @@ impl Server {
         }
         drop((self.host, self.directory));
         outcome
+    }
+
+    /// Sends clients to other nodes, and waits for the open requests.
+    async fn drain(&mut self) {
+        // Connections are told first, so that clients do not open their streams here again.
+        let api = self.api.take().map(ApiListener::close);
+        self.host.draining.begin();
+        self.host.watches.wake_all();
+        OptionFuture::from(api).await;
+        // Only now: if this node still leads, a slow HTTPS client must not stall the other members.
+        self.listener.drain(DRAIN_TIME_MAX).await;
     }
 
     /// Transfers leadership if this node leads, and waits for the result.
@@ -454,6 +465,7 @@ impl Parts {
             applied: Arc::new(AppliedEntries::new(recovered.shared.clone())),
             members: members.clone(),
             removal: removal.clone(),
+            draining: Draining::default(),
             reporter,
             leader_news,
             commit_notes: CommitNotes::default(),

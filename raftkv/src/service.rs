@@ -6,6 +6,7 @@ use crate::certificates::Certificates;
 use crate::clock::Freshness;
 use crate::commit_notes::CommitNotes;
 use crate::config::{ClusterConfig, MemberConfig};
+use crate::draining::Draining;
 use crate::failure::FailureReporter;
 use crate::inbox::Inbox;
 use crate::leader_news::LeaderNews;
@@ -53,6 +54,8 @@ pub(crate) struct ServerHost {
     pub(crate) members: Arc<Members>,
     /// Whether this node is still one of them.
     pub(crate) removal: Arc<Removal>,
+    /// Whether the node is shutting down.
+    pub(crate) draining: Draining,
     /// The node's status.
     pub(crate) reporter: Arc<StatusReporter>,
     /// Delays status requests until there is a new leader.

@@ -12,6 +12,7 @@ mod common;
 mod compaction;
 mod deploy;
 mod disk;
+mod draining;
 mod durability;
 mod embedded;
 mod etcd_api;

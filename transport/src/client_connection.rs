@@ -8,7 +8,8 @@
 //! yet handed to QUIC was not applied ([`CallError::NotSent`]). The outcome of any other request is
 //! unknown ([`CallError::OutcomeUnknown`]). The same holds when a call times out: a request that
 //! was not yet handed to QUIC is withdrawn and never leaves. So an overloaded node or network
-//! leaves few calls in doubt. This file never repeats a request.
+//! leaves few calls in doubt. A node that shuts down gracefully leaves none, because it says that it
+//! has not applied the requests without a reply. This file never repeats a request.
 
 use crate::admin::{self, AdminError};
 use crate::dial::{self, TimeLimit, hello_reply, hello_write_error};
@@ -17,12 +18,12 @@ use crate::frame::{FrameError, FrameReader, put_frame};
 use crate::identity::Role;
 use crate::proto::client as wire;
 use crate::quic::{self, Endpoint};
-use crate::request::{Request, Response, kind};
+use crate::request::{DRAINED, Request, Response, kind};
 use crate::tls::{self, Credentials, Negotiated, Protocol};
 use crate::watch_stream::{WatchError, WatchStream};
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
-use quinn::{Connection, SendStream};
+use quinn::{Connection, SendStream, WriteError};
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -127,6 +128,8 @@ struct State {
     /// Requests up to this number have been handed to QUIC, or are being handed over.
     sent_through: u64,
     waiting: HashMap<u64, Answer>,
+    /// The node has replied to every request that it will ever carry out.
+    is_drained: bool,
     /// The cause; set once, when the connection ends.
     ended: Option<String>,
 }
@@ -505,7 +508,7 @@ impl Inner {
             }
             state.out = BytesMut::new();
             state.unwritten.clear();
-            (state.sent_through, std::mem::take(&mut state.waiting))
+            (if state.is_drained { 0 } else { state.sent_through }, std::mem::take(&mut state.waiting))
         };
         self.calls.close();
         self.unwritten_bytes.close();
@@ -538,6 +541,7 @@ impl Drop for EndOnDrop {
 /// Ends the connection when the node's process has died.
 async fn end_with_node(inner: Arc<Inner>, endpoint: Endpoint) {
     tokio::select! {
+        biased;
         _ = inner.connection.closed() => {}
         cause = endpoint.socket.port_closed(&inner.connection, Protocol::Client) => drop(EndOnDrop { inner: inner.clone(), cause }),
     }
@@ -562,7 +566,10 @@ async fn write_requests(inner: Arc<Inner>, mut stream: SendStream) {
             continue;
         }
         if let Err(error) = stream.write_chunk(out.freeze()).await {
-            inner.end(&explain(&inner, &error));
+            // After a lost connection the reader ends the calls, once it has read what has arrived.
+            if !matches!(error, WriteError::ConnectionLost(_)) {
+                inner.end(&explain(&inner, &error));
+            }
             return;
         }
         inner.unwritten_bytes.add_permits(charged);
@@ -576,6 +583,10 @@ async fn read_replies(mut ending: EndOnDrop, mut reader: FrameReader) {
             Ok(Some(frame)) => {
                 let number = frame.request;
                 match Response::decode(frame) {
+                    Ok(Response::Error(error)) if number == DRAINED => {
+                        inner.lock().is_drained = true;
+                        break error.message;
+                    }
                     Ok(response) => {
                         if let Some(answer) = inner.lock().waiting.remove(&number) {
                             // Fails if the caller has gone.

@@ -28,6 +28,12 @@
 //! A frame over the limit is answered with `TOO_LARGE`, and its body is skipped without being
 //! stored. A body that does not decode, or that has an unknown kind, gets an error reply with its
 //! number. In both cases the stream continues. An unknown envelope version ends the connection.
+//!
+//! # Draining
+//!
+//! A node that shuts down stops reading requests, and sends the replies to those that it has read.
+//! Then it sends an error with the number 0, which no request has, and ends the stream. So the
+//! client knows that its other requests were not applied, and sends them to another node.
 
 use crate::admin::{self, AdminReply};
 use crate::answer_stream::Unread;
@@ -51,7 +57,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 pub use crate::answer_stream::AnswerClosed;
 pub use crate::client_stream::{Interest, Responder, ScanResponder};
@@ -104,6 +110,9 @@ pub trait ClientService: Send + Sync + 'static {
 /// The most watches on one connection. QUIC allows this many streams in addition to those for
 /// requests and scans.
 pub(crate) const WATCHES_MAX: usize = 1024;
+
+/// The reason that clients are given when the listener drains or closes.
+pub(crate) const SHUTTING_DOWN: &str = "the node is shutting down";
 
 /// Limits of the client port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -183,10 +192,13 @@ pub(crate) struct ListenerShared {
     pub(crate) watches: Arc<Semaphore>,
     /// Replies that wait for clients to read them.
     pub(crate) unread: Arc<Unread>,
+    /// Whether the listener drains. Each stream of requests has a receiver until it has ended.
+    pub(crate) draining: watch::Sender<bool>,
 }
 
 /// The client port. Dropping it closes every connection.
 pub struct ClientListener {
+    draining: watch::Sender<bool>,
     endpoint: Endpoint,
 }
 
@@ -210,7 +222,9 @@ impl ClientListener {
         let request_bytes = Semaphore::new(limits.request_bytes_total_max.max(limits.frame_bytes_max()));
         let watches = Arc::new(Semaphore::new(limits.watches_total_max));
         let unread = Arc::new(Unread::new(limits.not_taken_max, limits.unread_bytes_max));
+        let draining = watch::Sender::new(false);
         let shared = Arc::new(ListenerShared {
+            draining: draining.clone(),
             credentials: credentials.clone(),
             enrolments: Arc::new(Semaphore::new(ENROLMENTS_MAX)),
             limits,
@@ -221,7 +235,7 @@ impl ClientListener {
         });
         let acceptor = Acceptor::new("client", limits.connections_max);
         tokio::spawn(run(acceptor, shared, endpoint.clone()));
-        Ok(ClientListener { endpoint })
+        Ok(ClientListener { draining, endpoint })
     }
 
     /// Returns the bound address, with the port that was chosen if the configuration said 0.
@@ -232,6 +246,14 @@ impl ClientListener {
         self.endpoint.quic.local_addr()
     }
 
+    /// Accepts no more requests, and waits until the clients have the replies to the open ones, but
+    /// no longer than `time_max`.
+    pub async fn drain(&self, time_max: Duration) {
+        self.draining.send_replace(true);
+        // The outcome of the remaining writes is unknown to their clients.
+        let _drained = tokio::time::timeout(time_max, self.draining.closed()).await;
+    }
+
     /// Closes every connection, and waits a moment until the clients have been notified.
     pub async fn close(self) {
         self.close_now();
@@ -240,7 +262,7 @@ impl ClientListener {
     }
 
     fn close_now(&self) {
-        self.endpoint.quic.close(VarInt::from_u32(RefusalCode::Done.code()), b"the node is shutting down");
+        self.endpoint.quic.close(VarInt::from_u32(RefusalCode::Done.code()), SHUTTING_DOWN.as_bytes());
     }
 }
 
@@ -302,9 +324,13 @@ async fn hello(shared: &ListenerShared, connection: &Connection, client: Identit
         return Err(protocol("the first frame is not Hello".to_owned()));
     };
     let hello = wire::Hello::decode(body).map_err(|cause| protocol(cause.to_string()))?;
+    let draining = shared.draining.subscribe();
+    if *draining.borrow() {
+        return Err(Refusal::new(RefusalCode::Done, SHUTTING_DOWN));
+    }
     let mut out = BytesMut::new();
     put_frame(&mut out, kind::HELLO_REPLY, 0, &shared.service.hello(&client));
     send.write_chunk(out.freeze()).await.map_err(|cause| protocol(cause.to_string()))?;
     tracing::debug!(%client, agent = hello.agent, remote = %quic::plain(connection.remote_address()), "client connected");
-    Ok(Greeted { connection: connection.clone(), client, send, reader })
+    Ok(Greeted { connection: connection.clone(), client, send, reader, draining })
 }

@@ -2,14 +2,14 @@
 
 use crate::admin;
 use crate::answer_stream::{AnswerClosed, AnswerStream};
-use crate::client_server::ListenerShared;
+use crate::client_server::{ListenerShared, SHUTTING_DOWN};
 use crate::error::{Refusal, RefusalCode};
 use crate::frame::{Envelope, Frame, FrameError, FrameReader, put_frame};
 use crate::identity::{Identity, Role};
 use crate::proto::client as wire;
 use crate::proto::client::ErrorCode;
 use crate::quic;
-use crate::request::{BodyError, Request, Response, kind};
+use crate::request::{BodyError, DRAINED, Request, Response, kind};
 use crate::watch::WatchResponder;
 use bytes::{Buf, Bytes, BytesMut};
 use prost::Message as _;
@@ -20,11 +20,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, watch};
 
 /// A body must arrive within this time, because its bytes are reserved meanwhile.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long a draining node waits for a client to acknowledge the last reply. It may have vanished.
+const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A longer body is not skipped; it ends the connection.
 const SKIPPED_BYTES_MAX: u64 = 256 << 20;
 
@@ -45,6 +47,7 @@ pub(crate) struct Greeted {
     pub(crate) client: Identity,
     pub(crate) send: SendStream,
     pub(crate) reader: FrameReader,
+    pub(crate) draining: watch::Receiver<bool>,
 }
 
 /// Shared by the streams of one connection.
@@ -109,7 +112,7 @@ impl Replies {
 
 /// Serves one connection until it ends.
 pub(crate) async fn serve_connection(listener: Arc<ListenerShared>, greeted: Greeted) {
-    let Greeted { connection, client, send, reader } = greeted;
+    let Greeted { connection, client, send, reader, draining } = greeted;
     let limits = listener.limits;
     let shared = Arc::new(ConnectionShared {
         listener,
@@ -120,7 +123,7 @@ pub(crate) async fn serve_connection(listener: Arc<ListenerShared>, greeted: Gre
         watches: Arc::new(Semaphore::new(limits.watches_max)),
         admin: Arc::new(Semaphore::new(ADMIN_REQUESTS_MAX)),
     });
-    tokio::spawn(serve_requests(shared.clone(), connection.clone(), send, reader, None));
+    tokio::spawn(serve_requests(shared.clone(), connection.clone(), send, reader, None, draining));
     loop {
         match connection.accept_bi().await {
             Ok((send, receive)) => {
@@ -158,7 +161,10 @@ async fn serve_stream(shared: Arc<ConnectionShared>, connection: Connection, sen
         }
         Ok(Some(envelope)) if envelope.kind == kind::SCAN => serve_scan(shared, send, reader, envelope).await,
         Ok(Some(envelope)) if envelope.kind == kind::WATCH => serve_watch(shared, send, reader, envelope).await,
-        first => serve_requests(shared, connection, send, reader, Some(first)).await,
+        first => {
+            let draining = shared.listener.draining.subscribe();
+            serve_requests(shared, connection, send, reader, Some(first), draining).await;
+        }
     }
 }
 
@@ -245,13 +251,20 @@ async fn serve_requests(
     send: SendStream,
     mut reader: FrameReader,
     first: Option<FirstEnvelope>,
+    mut draining: watch::Receiver<bool>,
 ) {
     let replies = Arc::new(Replies { state: Mutex::default(), wake: Notify::new() });
     let writer = tokio::spawn(write_replies(shared.clone(), replies.clone(), send));
     let gets = Gets { connection: &shared, gathered: Mutex::default() };
-    let mut reading = pin!(read_requests(&shared, &replies, &gets, &mut reader, first));
-    // No get waits while the reader does.
-    let outcome = poll_fn(|context| (reading.as_mut().poll(context), gets.hand_over()).0).await;
+    let (outcome, is_drained) = {
+        let mut reading = pin!(read_requests(&shared, &replies, &gets, &mut reader, first));
+        tokio::select! {
+            biased;
+            _ = draining.wait_for(|is_draining| *is_draining) => (Ok(()), true),
+            // No get waits while the reader does.
+            outcome = poll_fn(|context| (reading.as_mut().poll(context), gets.hand_over()).0) => (outcome, false),
+        }
+    };
     {
         let mut state = replies.lock();
         state.no_more = true;
@@ -264,8 +277,22 @@ async fn serve_requests(
         tracing::warn!(client = %shared.client, remote = %quic::plain(connection.remote_address()), %error, "client broke the protocol; its connection is closed");
         Refusal::new(RefusalCode::Protocol, error.to_string()).close(&connection);
     }
-    // The writer ends by itself, so nothing needs to wait for it.
-    drop(writer);
+    let Ok(Some(mut send)) = writer.await else { return };
+    if is_drained {
+        let mut out = BytesMut::new();
+        put_frame(&mut out, kind::ERROR, DRAINED, &stream_error(ErrorCode::Unavailable, SHUTTING_DOWN.to_owned()));
+        // Fails if the client has disconnected, and then nobody waits for it.
+        let _written = send.write_chunk(out.freeze()).await;
+    }
+    // Fails only if the client has stopped the stream, and then it expects no end.
+    let _finished = send.finish();
+    if is_drained {
+        // Closing the connection would discard what has not been acknowledged.
+        let _acknowledged = tokio::time::timeout(ACKNOWLEDGEMENT_TIMEOUT, send.stopped()).await;
+        drop(draining);
+        // Dropping the reader would make the client's next write fail before it has read all this.
+        connection.closed().await;
+    }
 }
 
 /// Gets that have arrived together, and so can wait for one read index together.
@@ -576,8 +603,12 @@ fn value_bytes(response: &Response) -> usize {
 }
 
 /// Writes the replies of one stream until no more can come. Replies that are ready together are
-/// written together.
-async fn write_replies(shared: Arc<ConnectionShared>, replies: Arc<Replies>, mut stream: SendStream) {
+/// written together. Returns the stream unless a write has failed.
+async fn write_replies(
+    shared: Arc<ConnectionShared>,
+    replies: Arc<Replies>,
+    mut stream: SendStream,
+) -> Option<SendStream> {
     loop {
         let (out, answered, last) = {
             let mut state = replies.lock();
@@ -596,13 +627,11 @@ async fn write_replies(shared: Arc<ConnectionShared>, replies: Arc<Replies>, mut
                     let _reset = stream.reset(RefusalCode::NotTaken.code().into());
                 }
                 give_up(&shared, &replies);
-                return;
+                return None;
             }
         } else if last {
-            // Fails only if the client has stopped the stream, and then it expects no end.
-            let _finished = stream.finish();
             give_up(&shared, &replies);
-            return;
+            return Some(stream);
         } else {
             replies.wake.notified().await;
         }

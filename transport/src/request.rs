@@ -57,6 +57,9 @@ pub(crate) mod kind {
     pub(crate) const ADMIN_REPLY: u8 = 48;
 }
 
+/// The number of the error that ends a drained stream. Requests are numbered from 1.
+pub(crate) const DRAINED: u64 = 0;
+
 /// A request with a single reply. Scans and watches have many replies, and streams of their own.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Request {

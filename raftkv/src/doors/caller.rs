@@ -9,7 +9,7 @@ use crate::service::{ServerHost, readable};
 use raft::{Changed, NodeId, Role};
 use replica::access::Requester;
 use replica::members::Standing;
-use replica::requests::{ReadLevel, error};
+use replica::requests::{ReadLevel, error, removed};
 use replica::service::{Answer, Interest, Service};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -139,6 +139,10 @@ impl Caller {
             if !may_pass(refused) || refused.code() == ErrorCode::NotLeader && !to_leader {
                 return answer;
             }
+            // It may still know a leader, which takes no more requests from it.
+            if self.service.host().removal.is_known() {
+                return Response::Error(*removed(self.service.host().members.own()));
+            }
             // It was switched on while the request was under way. Trying again would not help.
             if requester == Requester::Unnamed && self.is_guarded() {
                 return Response::error(ErrorCode::Permission, "access control is on, and this request names no user");
@@ -264,8 +268,12 @@ impl Caller {
 /// Whether the same request may be taken a moment later: there may be no leader yet, it may have
 /// too much to do, or a new cluster may not be ready. A node that was removed stays so.
 pub(super) fn may_pass(refused: &wire::Error) -> bool {
-    let is_removed = refused.leader.as_ref().is_some_and(|leader| leader.kind == Standing::Removed.name());
-    matches!(refused.code(), ErrorCode::NotLeader | ErrorCode::Unavailable) && !is_removed
+    matches!(refused.code(), ErrorCode::NotLeader | ErrorCode::Unavailable) && !is_from_removed_node(refused)
+}
+
+/// Whether the node that refuses a request was removed from the cluster.
+pub(super) fn is_from_removed_node(refused: &wire::Error) -> bool {
+    refused.leader.as_ref().is_some_and(|leader| leader.kind == Standing::Removed.name())
 }
 
 fn not_committed() -> Response {

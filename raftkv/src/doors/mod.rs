@@ -7,6 +7,7 @@
 pub(crate) mod caller;
 pub(crate) mod etcd;
 pub(crate) mod http;
+mod leaderless;
 mod parts;
 pub(crate) mod quic;
 mod room;

@@ -98,7 +98,7 @@ impl WatchHub {
     }
 
     /// Wakes every watcher.
-    fn wake_all(&self) {
+    pub(crate) fn wake_all(&self) {
         self.lock().tasks.values().for_each(|task| task.waker.notify_one());
     }
 

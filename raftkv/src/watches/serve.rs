@@ -8,7 +8,8 @@ use super::hub::{Progress, Watching};
 use crate::clock::Freshness;
 use crate::service::{ServerHost, readable};
 use replica::access::{Permissions, Requester};
-use replica::requests::{ReadLevel, Refused, removed};
+use replica::driver::WriteRefusal;
+use replica::requests::{ReadLevel, Refused, error, removed};
 use replica::service::{Service, read_failed};
 use replica::watch::{Step, WatchFilter, first_revision, watch_event, watch_filter};
 use std::convert::Infallible;
@@ -95,8 +96,9 @@ pub(crate) fn run_watch(
             End::Failed(cause) => read_failed(&*watch.host, cause),
             End::Removed => removed(watch.host.members.own()),
             End::Refused(refused) => refused,
+            End::Stopping => error(wire::ErrorCode::Unavailable, WriteRefusal::Stopping.to_string()),
             // Dropping the sink breaks the stream off.
-            End::Closed | End::Stopping => return,
+            End::Closed => return,
         };
         Box::pin(sink.refuse(*refused)).await;
     });
@@ -165,6 +167,9 @@ impl Watch {
     async fn advance(&self, watching: &Watching, sender: &mut Sender<'_, impl WatchSink>) -> Result<(), End> {
         if self.host.removal.is_known() {
             return Err(End::Removed);
+        }
+        if self.host.draining.has_begun() {
+            return Err(End::Stopping);
         }
         let step = watching.step(BATCH_BYTES);
         self.permit().map_err(End::Refused)?;

@@ -13,10 +13,8 @@ use std::time::{Duration, SystemTime};
 use transport::{Algorithm, Authority, Certificate, Validity};
 
 const DAY: Duration = Duration::from_secs(86_400);
-/// New connections over QUIC, as long as the file `busy` exists. This reads, because a single write
-/// has an unknown outcome if its node shuts down before responding. `Load` checks the writes.
-const DIALLING: &str =
-    "bash -ec 'raftkv-cli put dialled x; while [ -e busy ]; do raftkv-cli get dialled; sleep 0.05; done'";
+/// New connections over QUIC, as long as the file `busy` exists.
+const DIALLING: &str = "bash -ec 'while [ -e busy ]; do raftkv-cli put dialled x; sleep 0.05; done'";
 
 fn certificate(path: &Path) -> Certificate {
     Certificate::first(&fs::read_to_string(path).unwrap()).unwrap()

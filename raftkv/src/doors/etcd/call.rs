@@ -42,7 +42,19 @@ impl EtcdDoor {
     /// Waits until this node has applied a write. Returns the header of its answer.
     pub(super) async fn applied(&self, header: Option<wire::Header>) -> Result<ResponseHeader, Status> {
         let wire::Header { revision, index } = header.unwrap_or_default();
-        timeout(CALL_TIMEOUT, self.host().applied.reached(LogIndex(index))).await.map_err(|_| timed_out())?;
+        let host = self.host();
+        // A removed member receives no more entries. The write is committed all the same.
+        let removed = async {
+            host.draining.begun().await;
+            if !host.removal.is_known() {
+                std::future::pending::<()>().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            reached = timeout(CALL_TIMEOUT, host.applied.reached(LogIndex(index))) => reached.map_err(|_| timed_out())?,
+            () = removed => {}
+        }
         Ok(self.header(revision))
     }
 }

@@ -1,5 +1,6 @@
 //! Errors, in etcd's words. Clients go by code and text.
 
+use crate::doors::caller::is_from_removed_node;
 use replica::driver::WriteRefusal;
 use tonic::{Code, Status};
 use transport::proto::client as wire;
@@ -58,6 +59,12 @@ errors! {
     timed_out = Unavailable "request timed out";
 }
 
+/// The error for a request that this member has certainly not applied and never will. The Go client
+/// sends a write to another member only after an error with exactly this text.
+pub(super) fn try_another_member() -> Status {
+    Status::unavailable("there is no connection available")
+}
+
 /// An error of the service in etcd's words. One that etcd does not know keeps its own.
 pub(super) fn status_of(error: &wire::Error) -> Status {
     match error.code() {
@@ -71,6 +78,7 @@ pub(super) fn status_of(error: &wire::Error) -> Status {
         ErrorCode::TooLarge => request_too_large(),
         ErrorCode::Permission => permission_denied(),
         ErrorCode::Corrupt => corrupt(),
+        ErrorCode::NotLeader if is_from_removed_node(error) => try_another_member(),
         ErrorCode::NotLeader => no_leader(),
         ErrorCode::OutcomeUnknown | ErrorCode::Timeout => timed_out(),
         // The protocol has one code for all of these.

@@ -186,14 +186,16 @@ impl EtcdDoor {
         let is_anonymous = is_login || request.extensions().get::<NotAdmitted>().is_some();
         let places = if is_anonymous { &limits.anonymous_calls } else { &limits.calls };
         let place = places.clone().try_acquire_owned().map_err(|_| too_many_requests())?;
-        self.check_leader(request.headers())?;
-        let uri = request.uri().clone();
+        let (head, body) = request.into_parts();
+        self.check_leader(&head.headers).await?;
+        let uri = head.uri.clone();
         let (service, method) = service_and_method(uri.path());
         if has_request_stream(uri.path()) {
-            return Ok(keeping(place, self.dispatch(service, method, request, STREAMED_BYTES_MAX).await?));
+            return Ok(keeping(
+                place,
+                self.dispatch(service, method, Request::from_parts(head, body), STREAMED_BYTES_MAX).await?,
+            ));
         }
-
-        let (head, body) = request.into_parts();
         let bytes_max = if is_login { SMALL_BYTES_MAX } else { limits.request_bytes_max + EXCESS_BYTES_MAX };
         let read = tokio::time::timeout(REQUEST_TIMEOUT, limits.read(body, bytes_max));
         let (message, _room) = read.await.map_err(|_| timed_out())??;

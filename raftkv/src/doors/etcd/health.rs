@@ -42,7 +42,7 @@ async fn health(State(door): State<Arc<EtcdDoor>>, uri: Uri) -> (StatusCode, Jso
 impl EtcdDoor {
     /// Why clients are not served, in etcd's words.
     async fn obstacle(&self, stale: bool, full: bool) -> Option<String> {
-        let Some(status) = self.host().reporter.ask().await else {
+        let Some(status) = self.host().reporter.ask().await.filter(|_| !self.host().draining.has_begun()) else {
             return Some("RANGE ERROR:etcdserver: server stopped".to_owned());
         };
         if self.host().certificates.in_use().has_expired() {

@@ -1,56 +1,58 @@
-//! Clients that ask, with `hasleader: true` in the metadata, to hear of it when there is no leader.
+//! Calls at a member that has no leader or shuts down.
+//!
+//! With `hasleader: true` in its metadata, a client asks for the error `no leader`. That is the only
+//! error on which the Go client gives a watch up instead of trying another member, so a shutdown, a
+//! removal or a quick election must never cause it.
 
 use super::EtcdDoor;
-use super::errors::no_leader;
+use super::errors::{no_leader, stopped, try_another_member};
+use crate::doors::leaderless::{has_leader, leaderless};
 use axum::http::HeaderMap;
-use raft::Changed;
+use futures_util::future::BoxFuture;
 use std::time::Duration;
-use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::Status;
 
-/// As in etcd, a stream ends after so many election timeouts without a leader.
-const TIMEOUTS: u32 = 3;
-
-/// Tells a stream when it has to end.
-pub(super) struct Leader {
-    role: watch::Receiver<Option<Changed>>,
-    timeout: Duration,
-    is_needed: bool,
-}
+/// A call waits for an election until the leader has been silent for this many election timeouts.
+const ELECTION_TIMEOUTS: u32 = 3;
 
 impl EtcdDoor {
     /// Refuses a call that needs a leader while there is none.
-    pub(super) fn check_leader(&self, metadata: &HeaderMap) -> Result<(), Status> {
-        if needs_leader(metadata) && self.leader_id().is_none() { Err(no_leader()) } else { Ok(()) }
+    pub(super) async fn check_leader(&self, metadata: &HeaderMap) -> Result<(), Status> {
+        if !needs_leader(metadata) || self.leader_id().is_some() {
+            return Ok(());
+        }
+        let (host, mut role) = (self.host(), self.role.clone());
+        // A node that has just started has not heard from its leader yet.
+        let silence = host.freshness.age().unwrap_or_else(|| host.freshness.uptime());
+        let patience = (ELECTION_TIMEOUTS * self.election_timeout()).saturating_sub(silence);
+        if !host.removal.is_known() && matches!(Box::pin(timeout(patience, role.wait_for(has_leader))).await, Ok(Ok(_)))
+        {
+            return Ok(());
+        }
+        Err(if host.removal.is_known() { try_another_member() } else { no_leader() })
     }
 
-    /// Follows the leader for a stream with this metadata.
-    pub(super) fn leader_of(&self, metadata: &HeaderMap) -> Leader {
-        let election_timeout = Duration::from_millis(self.host().cluster.election_timeout_ms);
-        Leader { role: self.role.clone(), timeout: TIMEOUTS * election_timeout, is_needed: needs_leader(metadata) }
+    /// Returns a future with the error that ends a stream with this metadata.
+    pub(super) fn end_of_stream(&self, metadata: &HeaderMap) -> BoxFuture<'static, Status> {
+        let (host, needs_leader) = (self.host().clone(), needs_leader(metadata));
+        let leaderless = leaderless(self.role.clone(), self.election_timeout());
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                () = host.draining.begun() => stopped(),
+                () = leaderless, if needs_leader => if host.removal.is_known() { stopped() } else { no_leader() },
+            }
+        })
     }
 
     /// The member that leads, as far as this one knows.
     pub(super) fn leader_id(&self) -> Option<u64> {
         self.role.borrow().and_then(|changed| changed.leader).map(|leader| leader.0)
     }
-}
 
-impl Leader {
-    /// Waits until there has been no leader for too long.
-    pub(super) async fn lost(mut self) -> Status {
-        if !self.is_needed {
-            return std::future::pending().await;
-        }
-        // The sender ends with the node.
-        while self.role.wait_for(|changed| changed.is_none_or(|changed| changed.leader.is_none())).await.is_ok() {
-            let found = self.role.wait_for(|changed| changed.is_some_and(|changed| changed.leader.is_some()));
-            if timeout(self.timeout, found).await.is_err() {
-                break;
-            }
-        }
-        no_leader()
+    fn election_timeout(&self) -> Duration {
+        Duration::from_millis(self.host().cluster.election_timeout_ms)
     }
 }
 

@@ -76,7 +76,7 @@ impl Lease for EtcdDoor {
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let leader = self.leader_of(request.metadata().as_ref());
+        let ended = self.end_of_stream(request.metadata().as_ref());
         let door = self.clone();
         let answers = batches(request.into_inner(), self.keep_alive_bytes.clone()).flat_map(move |batch| match batch {
             Ok(batch) => door.clone().keep_all_alive(batch).left_stream(),
@@ -84,7 +84,7 @@ impl Lease for EtcdDoor {
         });
         // The stream ends with that of the client, or with an error.
         let answers = answers.map(Some).chain(once(async { None }));
-        let lost = once(async { Some(Err(leader.lost().await)) });
+        let lost = once(async { Some(Err(ended.await)) });
         let answers = select(answers, lost).scan(false, |has_failed, answer| {
             let answer = answer.filter(|_| !*has_failed);
             *has_failed = matches!(answer, Some(Err(_)));

@@ -36,6 +36,8 @@ pub(super) struct Place {
     /// The revision at which the key was created.
     pub(super) created: i64,
     pub(super) lease: i64,
+    /// The caller has brought the lease, so it can find this place again through another member.
+    is_resumable: bool,
 }
 
 /// The prefix of a queue's keys.
@@ -78,6 +80,7 @@ impl EtcdDoor {
     /// Takes a place at the end of the queue, or finds the one that the lease has. Returns the
     /// value that it has.
     pub(super) async fn join(&self, name: &[u8], lease: i64, value: Bytes) -> Result<(Place, Bytes), Status> {
+        let is_resumable = lease != 0;
         let lease = if lease == 0 {
             let grant = LeaseGrantRequest { ttl: TTL, id: 0 };
             self.lease_grant(Request::new(grant)).await?.into_inner().id
@@ -95,15 +98,15 @@ impl EtcdDoor {
             .await?;
         if joined.succeeded {
             let created = joined.header.unwrap_or_default().revision;
-            return Ok((Place { key, created, lease }, value));
+            return Ok((Place { key, created, lease, is_resumable }, value));
         }
         let existing = first_key(joined).ok_or_else(lease_not_found)?;
-        Ok((Place { key, created: existing.create_revision, lease }, existing.value))
+        Ok((Place { key, created: existing.create_revision, lease, is_resumable }, existing.value))
     }
 
     /// Waits until everybody who came before has left. If the caller gives up, so is the place.
     pub(super) async fn wait_for_turn(&self, name: &[u8], place: &Place) -> Result<(), Status> {
-        let mut waiting = Waiting { door: self, key: Some(place.key.clone()) };
+        let mut waiting = Waiting { door: self, key: Some(place.key.clone()), is_resumable: place.is_resumable };
         let key = Bytes::from(prefix(name));
         loop {
             let last_before = RangeRequest {
@@ -155,11 +158,17 @@ impl EtcdDoor {
 struct Waiting<'a> {
     door: &'a EtcdDoor,
     key: Option<Bytes>,
+    is_resumable: bool,
 }
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         let Some(key) = self.key.take() else { return };
+        // The caller continues at another member. A late delete could remove its key after it has
+        // got its turn there.
+        if self.is_resumable && (self.door.host().draining.has_begun() || self.door.host().removal.is_known()) {
+            return;
+        }
         let door = self.door.clone();
         self.door.host().runtime.spawn(async move {
             let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };

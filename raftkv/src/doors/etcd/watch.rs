@@ -56,7 +56,7 @@ impl Watch for EtcdDoor {
     type WatchStream = BoxStream<'static, Result<WatchResponse, Status>>;
 
     async fn watch(&self, request: Request<Streaming<WatchRequest>>) -> Result<Response<Self::WatchStream>, Status> {
-        let leader = self.leader_of(request.metadata().as_ref());
+        let ended = self.end_of_stream(request.metadata().as_ref());
         let (answers, mut receiver) = mpsc::channel(REPLIES_MAX);
         let (replies, from_watches) = mpsc::channel(REPLIES_MAX);
         let refusal = request.extensions().get().map(|NotAdmitted(why)| reason(why));
@@ -74,7 +74,7 @@ impl Watch for EtcdDoor {
             let answers = stream.answers.clone();
             let end = tokio::select! {
                 end = stream.run(request.into_inner(), from_watches) => end,
-                end = leader.lost() => Some(end),
+                end = ended => Some(end),
                 () = answers.closed() => None,
             };
             if let Some(end) = end {

@@ -57,4 +57,4 @@ pub(super) const LOG_ENTRIES_MAX: u64 = 500;
 /// About the most bytes of the log that are read for one answer.
 pub(super) const LOG_BYTES_MAX: usize = 4 << 20;
 /// How long open requests may take when the node stops.
-pub(super) const GRACE: Duration = Duration::from_secs(2);
+pub(super) const GRACE: Duration = crate::draining::DRAIN_TIME_MAX;

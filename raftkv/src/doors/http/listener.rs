@@ -18,6 +18,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
+use rustix::net::sockopt;
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
@@ -35,6 +36,8 @@ use transport::{ClusterId, https_client};
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How often the client on an idle HTTP/2 connection is asked for a sign of life.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
+/// The unanswered TCP keep-alive probes after which a connection is closed.
+const KEEP_ALIVE_PROBES: u32 = 3;
 // Otherwise idle connections would end.
 const _: () = assert!(PING_INTERVAL.as_secs() < HEADER_TIMEOUT.as_secs());
 
@@ -98,11 +101,13 @@ impl ApiListener {
         ApiListener { stop, task: tokio::spawn(accept(listener, shared, stopped)) }
     }
 
-    /// Closes the port, and gives open requests a moment to end.
-    pub(crate) async fn close(self) {
+    /// Closes the port at once, and sends GOAWAY. The future waits for the open requests.
+    pub(crate) fn close(self) -> impl Future<Output = ()> {
         // The task ends only here.
         let _ = self.stop.send(());
-        let _ = self.task.await;
+        async {
+            let _ = self.task.await;
+        }
     }
 }
 
@@ -131,7 +136,7 @@ async fn accept(listener: TcpListener, shared: Shared, mut stopped: oneshot::Rec
         }
     }
     drop(listener);
-    // Event streams would go on for ever. They end when `connections` is dropped.
+    // Whatever takes longer ends when `connections` is dropped.
     let _ = timeout(shared.allowed.grace, ending.shutdown()).await;
 }
 
@@ -157,9 +162,19 @@ struct Established {
     client: ApiClient,
 }
 
+/// Lets the kernel close the connection of a client whose machine has vanished. A stream over
+/// HTTP/1.1 has no other way to notice that while there is nothing to send.
+fn keep_alive(stream: &TcpStream) -> io::Result<()> {
+    sockopt::set_tcp_keepidle(stream, PING_INTERVAL)?;
+    sockopt::set_tcp_keepintvl(stream, PING_INTERVAL / KEEP_ALIVE_PROBES)?;
+    sockopt::set_tcp_keepcnt(stream, KEEP_ALIVE_PROBES)?;
+    Ok(sockopt::set_socket_keepalive(stream, true)?)
+}
+
 /// Finds out what the client speaks, and does the handshake.
 async fn establish(stream: TcpStream, shared: &Shared) -> io::Result<Established> {
     stream.set_nodelay(true)?;
+    keep_alive(&stream)?;
     // If nothing comes, the handshake fails.
     let mut first = [TLS_HANDSHAKE; HTTP2_PREFACE.len()];
     stream.peek(&mut first).await?;

@@ -40,7 +40,7 @@ pub(super) async fn is_alive() -> &'static str {
 pub(super) async fn is_ready(State(door): State<Arc<HttpDoor>>) -> (StatusCode, &'static str) {
     let host = door.caller.service().host();
     let age = host.freshness.age();
-    let obstacle = match door.status().await {
+    let obstacle = match door.status().await.filter(|_| !host.draining.has_begun() || host.removal.is_known()) {
         None => "the node is stopping\n",
         Some(status) if status.standing == Standing::Removed.name() => "this node was removed from the cluster\n",
         Some(status) if status.standing == Standing::Joining.name() => "this node has not joined the cluster yet\n",
@@ -100,6 +100,7 @@ impl Feed {
                     let changed = *self.role.borrow_and_update();
                     changed.into_iter().for_each(|changed| self.report(changed));
                 }
+                () = self.door.caller.service().host().draining.begun() => return None,
                 _ = self.ticks.tick() => {
                     let commit = self.door.driver_status().await?.commit;
                     if commit > self.commit {

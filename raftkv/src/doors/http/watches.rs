@@ -10,6 +10,7 @@ use super::parameters::Parameters;
 use super::problem::Problem;
 use super::stream::{BrokenOff, body_of};
 use crate::doors::caller::ApiClient;
+use crate::doors::leaderless::leaderless;
 use crate::doors::parts::{Begun, Gone, Part, Parts, begin};
 use crate::watches::{WatchSink, run_watch};
 use axum::extract::{Extension, State};
@@ -18,6 +19,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use client::Watch;
 use client::notation::{event_json, event_of};
+use futures_util::future::BoxFuture;
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +49,9 @@ pub(super) async fn watch(
     let service = door.caller.service().clone();
     let watch = |events| run_watch(&service, client.requester(), request.clone(), Events(events));
     let Begun { first, rest } = begin(watch).await?;
-    let body = body_of(first, Some((rest, place)), next);
+    let election_timeout = Duration::from_millis(service.host().cluster.election_timeout_ms);
+    let leaderless = Box::pin(leaderless(door.role.clone(), election_timeout));
+    let body = body_of(first, Some(Rest { events: rest, leaderless, _place: place }), next);
     let about = [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-cache")];
     Ok((about, body).into_response())
 }
@@ -70,18 +74,26 @@ fn request(uri: &Uri, headers: &HeaderMap) -> Result<Watch, Problem> {
     Ok(watch)
 }
 
-type Rest = Option<(mpsc::Receiver<Part<Bytes>>, OwnedSemaphorePermit)>;
+/// A watch after its first event.
+struct Rest {
+    events: mpsc::Receiver<Part<Bytes>>,
+    /// A client cannot tell a node that is cut off from a prefix without changes.
+    leaderless: BoxFuture<'static, ()>,
+    _place: OwnedSemaphorePermit,
+}
 
-async fn next(rest: Rest) -> Option<(Result<Bytes, BrokenOff>, Rest)> {
-    let (mut events, place) = rest?;
-    match events.recv().await? {
-        Ok(text) => Some((Ok(text), Some((events, place)))),
-        // The status was sent long ago, so the error is the last event.
-        Err(error) => {
-            let problem = format!("event: problem\ndata: {}\n\n", Problem::from(error).json());
-            Some((Ok(problem.into()), None))
-        }
-    }
+async fn next(rest: Option<Rest>) -> Option<(Result<Bytes, BrokenOff>, Option<Rest>)> {
+    let mut rest = rest?;
+    let problem = tokio::select! {
+        biased;
+        part = rest.events.recv() => match part? {
+            Ok(text) => return Some((Ok(text), Some(rest))),
+            Err(error) => Problem::from(error),
+        },
+        () = &mut rest.leaderless => Problem::unavailable("this node has no leader; resume the watch at another node"),
+    };
+    // The status was sent long ago, so the error is the last event.
+    Some((Ok(format!("event: problem\ndata: {}\n\n", problem.json()).into()), None))
 }
 
 struct Events(Parts<Bytes>);
