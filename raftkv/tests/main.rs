@@ -26,6 +26,7 @@ mod http_limits;
 mod identity;
 mod import;
 mod kubernetes;
+mod large_requests;
 mod leases_and_locks;
 mod lifecycle;
 mod lone_voter;

@@ -31,7 +31,7 @@ fn noise(seed: u64) -> Bytes {
 }
 
 /// Returns a field of `/proc/PID/status` in KiB, or `None` if the process has ended.
-fn memory_kib(pid: u32, field: &str) -> Option<u64> {
+pub(crate) fn memory_kib(pid: u32, field: &str) -> Option<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))?;
     line.trim().trim_end_matches(" kB").parse().ok()

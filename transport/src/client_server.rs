@@ -73,6 +73,15 @@ pub trait ClientService: Send + Sync + 'static {
         false
     }
 
+    /// Checks the number of compares and operations in a transaction before it is decoded. By
+    /// default, accepts any number.
+    ///
+    /// # Errors
+    /// The reply to a transaction that has too many.
+    fn check_transaction_parts(&self, _parts: usize) -> Result<(), Box<wire::Error>> {
+        Ok(())
+    }
+
     /// Handles one request. Any thread may answer through the responder, at once or later.
     fn call(&self, client: &Identity, request: Request, responder: Responder);
 

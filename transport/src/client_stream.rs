@@ -3,6 +3,7 @@
 use crate::admin;
 use crate::answer_stream::{AnswerClosed, AnswerStream};
 use crate::client_server::{ListenerShared, SHUTTING_DOWN};
+use crate::counting::{count_transaction_parts, field};
 use crate::error::{Refusal, RefusalCode};
 use crate::frame::{Envelope, Frame, FrameError, FrameReader, put_frame};
 use crate::identity::{Identity, Role};
@@ -36,6 +37,9 @@ const WRITTEN_BYTES_MAX: usize = 64 << 10;
 /// A reply to a write is always sent if it is no longer than this.
 const SHORT_ANSWER_BYTES: usize = 4 << 10;
 
+/// The most edits in a change of members, and the most roles of a new user, that are decoded. The
+/// service allows fewer.
+const LIST_ELEMENTS_MAX: usize = 1024;
 /// Maintenance requests at a time on one connection. Further ones wait.
 const ADMIN_REQUESTS_MAX: usize = 8;
 /// Permits that a request takes in addition to the length of its body.
@@ -427,6 +431,9 @@ fn dispatch(shared: &Arc<ConnectionShared>, gets: &Gets<'_>, frame: Frame, mut r
         },
         _ => (frame, None),
     };
+    if let Err(error) = check_counts(&shared.listener, &frame) {
+        return responder.answer(Response::Error(*error));
+    }
     match Request::decode(frame) {
         Ok(request) if shared.is_removed() && !matches!(request, Request::Status(_)) => {
             responder.answer(Response::Error(shared.removed()));
@@ -451,6 +458,24 @@ fn dispatch(shared: &Arc<ConnectionShared>, gets: &Gets<'_>, frame: Frame, mut r
             responder.answer(Response::error(ErrorCode::Unsupported, text));
         }
     }
+}
+
+/// Refuses a request whose lists would take far more memory than its bytes.
+fn check_counts(listener: &ListenerShared, frame: &Frame) -> Result<(), Box<wire::Error>> {
+    const NEW_USER_ROLES: u32 = 3;
+    // The transaction, the edits of members and the new user are each the first field.
+    let first = field(&frame.body, 1);
+    let elements = match frame.kind {
+        kind::TRANSACTION => return listener.service.check_transaction_parts(first.map(count_transaction_parts).sum()),
+        kind::MEMBER_CHANGE => first.count(),
+        kind::ACCESS_CHANGE => first.map(|user| field(user, NEW_USER_ROLES).count()).sum(),
+        _ => 0,
+    };
+    if elements <= LIST_ELEMENTS_MAX {
+        return Ok(());
+    }
+    let text = format!("the request has a list of {elements} elements; at most {LIST_ELEMENTS_MAX} are allowed");
+    Err(Box::new(stream_error(ErrorCode::TooLarge, text)))
 }
 
 /// Unpacks a request that a member passes on, and the user whose it is.

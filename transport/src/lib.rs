@@ -15,6 +15,7 @@ mod client_connection;
 mod client_server;
 mod client_stream;
 mod convert;
+mod counting;
 mod dial;
 mod enrolment;
 mod error;
@@ -51,6 +52,7 @@ pub use client_server::{
     AnswerClosed, ClientLimits, ClientListener, ClientService, Interest, Responder, ScanResponder,
 };
 pub use convert::{MalformedMessage, decode_message, encode_message};
+pub use counting::count_transaction_parts;
 pub use enrolment::{EnrolError, enrol};
 pub use error::{ConnectError, RefusalCode};
 pub use frame::{ENVELOPE_BYTES, FRAME_VERSION};

@@ -18,7 +18,7 @@ pub use outcome::{asked_parts, branch, outcome_json};
 pub use pairs::{Parts, event_json, key_field, pair_json, value_field, write_event, write_line};
 pub use printable::{columns_of, hexadecimal, printable};
 pub use time::{date, expiry, unix_seconds};
-pub use transaction::{parse_operation, parse_transaction};
+pub use transaction::{count_json_parts, parse_operation, parse_transaction};
 
 use crate::{
     Compare, LEASE_TTL_MAX, LEASE_TTL_MIN, Level, NumberCompare, Range, SortBy, TransactionOutcome, ValueCompare,
@@ -32,6 +32,17 @@ use transport::proto::client as wire;
 /// The deepest nesting of transactions, the outermost included. Clusters refuse deeper ones, and
 /// the limit bounds the stack.
 pub const DEPTH_MAX: usize = 4;
+
+/// The most compares and operations in a transaction that a cluster can be configured to accept.
+#[doc(hidden)]
+pub const PARTS_MAX: usize = 16_384;
+
+/// Returns the error message for a transaction with more than [`PARTS_MAX`] parts.
+#[doc(hidden)]
+#[must_use]
+pub fn too_many_parts() -> String {
+    format!("the transaction has more than {PARTS_MAX} compares and operations, which no cluster accepts; split it")
+}
 
 /// Leases have numbers from 1 to this one.
 pub const LEASE_ID_MAX: u64 = i64::MAX.unsigned_abs();

@@ -22,8 +22,8 @@
 //! place.
 
 use super::{
-    DEPTH_MAX, KEY_IS_EMPTY, LEASE_ID_MAX, Problem, QUOTED_MAX, Relation, SORTS, compare_number, compare_value,
-    not_empty, printable, quoted, sort_by, ttl,
+    DEPTH_MAX, KEY_IS_EMPTY, LEASE_ID_MAX, PARTS_MAX, Problem, QUOTED_MAX, Relation, SORTS, compare_number,
+    compare_value, not_empty, printable, quoted, sort_by, too_many_parts, ttl,
 };
 use crate::{Compare, Delete, NumberCompare, Operation, Put, Range, Scan, Transaction};
 use base64::Engine as _;
@@ -59,7 +59,27 @@ pub fn parse_operation(input: &str) -> Result<Operation, Problem> {
     row.into_operation(0).map_err(|message| Problem { line: 1, column: 1, message })
 }
 
+/// Returns the number of compares and operations in a transaction, without parsing it and without
+/// allocating. Each of them is an object within an object.
+#[doc(hidden)]
+#[must_use]
+pub fn count_json_parts(input: &str) -> usize {
+    let (mut objects, mut is_quoted, mut bytes) = (0_usize, false, input.bytes());
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'\\' if is_quoted => drop(bytes.next()),
+            b'"' => is_quoted = !is_quoted,
+            b'{' if !is_quoted => objects += 1,
+            _ => {}
+        }
+    }
+    objects.saturating_sub(1) / 2
+}
+
 fn parse<'i, T: Deserialize<'i>>(input: &'i str) -> Result<T, Problem> {
+    if count_json_parts(input) > PARTS_MAX {
+        return Err(Problem { line: 1, column: 1, message: too_many_parts() });
+    }
     serde_json::from_str(input).map_err(|error| {
         let message = error.to_string();
         // The position is shown before the message, as in all errors.

@@ -63,19 +63,22 @@ impl Token {
 }
 
 /// Splits the input into tokens. The last one is [`Token::End`].
-pub(super) fn tokens(input: &str) -> Result<Vec<(Token, Position)>, Problem> {
-    let mut lexer = Lexer { rest: input.chars().peekable(), position: Position { line: 1, column: 1 } };
-    let mut tokens = Vec::new();
-    loop {
-        lexer.skip_blanks();
-        let position = lexer.position;
-        let token = lexer.token()?;
-        let is_end = token == Token::End;
-        tokens.push((token, position));
-        if is_end {
-            return Ok(tokens);
-        }
-    }
+///
+/// The input is read twice, once here to find errors and once by the iterator, because a list of
+/// all tokens would take many times its size.
+pub(super) fn tokens(input: &str) -> Result<impl Iterator<Item = (Token, Position)>, Problem> {
+    let read = || {
+        let mut lexer = Some(Lexer { rest: input.chars().peekable(), position: Position { line: 1, column: 1 } });
+        std::iter::from_fn(move || {
+            let mut current = lexer.take()?;
+            current.skip_blanks();
+            let (position, token) = (current.position, current.token());
+            lexer = token.as_ref().is_ok_and(|token| *token != Token::End).then_some(current);
+            Some(token.map(|token| (token, position)))
+        })
+    };
+    read().try_for_each(|token| token.map(drop))?;
+    Ok(read().flatten())
 }
 
 /// Returns bytes as a word on one line that [`tokens`] reads back as the same bytes.
@@ -234,7 +237,7 @@ mod tests {
     use super::*;
 
     fn kinds(input: &str) -> Vec<Token> {
-        tokens(input).unwrap().into_iter().map(|(token, _)| token).collect()
+        tokens(input).unwrap().map(|(token, _)| token).collect()
     }
 
     #[test]
@@ -294,7 +297,7 @@ mod tests {
 
     #[test]
     fn places_count_characters() {
-        let found = tokens("ü { \"é\" }\n  x").unwrap();
+        let found: Vec<_> = tokens("ü { \"é\" }\n  x").unwrap().collect();
         let places: Vec<_> = found.iter().map(|(_, position)| (position.line, position.column)).collect();
         assert_eq!(places, [(1, 1), (1, 3), (1, 5), (1, 9), (1, 10), (2, 3), (2, 4)]);
     }
@@ -310,7 +313,7 @@ mod tests {
             ("put 'k' v", 1, 5, "double quotes"),
             ("a ! b", 1, 3, "double quotes"),
         ] {
-            let problem = tokens(input).unwrap_err();
+            let problem = tokens(input).err().unwrap();
             assert_eq!((problem.line, problem.column), (line, column), "{input}: {problem}");
             assert!(problem.message.contains(wanted), "{input}: {problem}");
         }

@@ -25,14 +25,16 @@
 use super::lexer::{Position, Token, tokens};
 use bytes::Bytes;
 use client::notation::{
-    DEPTH_MAX, KEY_IS_EMPTY, LEASE_ID_MAX, Problem, Relation, SORTS, compare_number, compare_value, not_empty, quoted,
-    sort_by, ttl,
+    DEPTH_MAX, KEY_IS_EMPTY, LEASE_ID_MAX, PARTS_MAX, Problem, Relation, SORTS, compare_number, compare_value,
+    not_empty, quoted, sort_by, too_many_parts, ttl,
 };
 use client::{Compare, Delete, Operation, Put, Range, Scan, SortBy, Transaction};
 
 /// Parses a transaction.
 pub(super) fn parse(input: &str) -> Result<Transaction, Problem> {
-    let mut parser = Parser { tokens: tokens(input)?, at: 0 };
+    let mut tokens = tokens(input)?;
+    let current = tokens.next().expect("the last token is the end");
+    let mut parser = Parser { rest: &mut tokens, current, parts: 0 };
     let transaction = parser.transaction(1)?;
     match parser.peek() {
         (Token::End, _) => Ok(transaction),
@@ -42,9 +44,11 @@ pub(super) fn parse(input: &str) -> Result<Transaction, Problem> {
     }
 }
 
-struct Parser {
-    tokens: Vec<(Token, Position)>,
-    at: usize,
+struct Parser<'t> {
+    current: (Token, Position),
+    rest: &'t mut dyn Iterator<Item = (Token, Position)>,
+    /// The compares and operations so far.
+    parts: usize,
 }
 
 /// The keys of an operation or a compare.
@@ -63,24 +67,21 @@ impl Keys {
     }
 }
 
-impl Parser {
+impl Parser<'_> {
     fn peek(&self) -> (&Token, Position) {
-        let (token, position) = &self.tokens[self.at];
+        let (token, position) = &self.current;
         (token, *position)
     }
 
     /// Returns the next token, and the end again and again once it is reached.
     fn next(&mut self) -> (Token, Position) {
-        let next = self.tokens[self.at].clone();
-        if next.0 != Token::End {
-            self.at += 1;
-        }
-        next
+        let following = self.rest.next().unwrap_or_else(|| self.current.clone());
+        std::mem::replace(&mut self.current, following)
     }
 
     fn skip_separators(&mut self) {
         while *self.peek().0 == Token::Separator {
-            self.at += 1;
+            self.next();
         }
     }
 
@@ -130,7 +131,11 @@ impl Parser {
                 Ok(false)
             }
             (Token::End, position) => Err(position.problem("a \"}\" is missing")),
-            _ => Ok(true),
+            (_, position) if self.parts == PARTS_MAX => Err(position.problem(too_many_parts())),
+            _ => {
+                self.parts += 1;
+                Ok(true)
+            }
         }
     }
 

@@ -41,6 +41,11 @@ impl ClientService for QuicDoor {
         client.node_id().is_some_and(|id| !self.0.host().members.view().peers.admits(id))
     }
 
+    fn check_transaction_parts(&self, parts: usize) -> Result<(), Box<wire::Error>> {
+        let checked = self.service().limits().check_transaction_parts(parts);
+        checked.inspect_err(|error| self.0.host().request_times.count(error))
+    }
+
     fn call(&self, client: &Identity, request: Request, responder: Responder) {
         if client.node_id().is_some() {
             self.0.host().commit_notes.hurry();

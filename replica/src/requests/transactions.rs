@@ -56,6 +56,14 @@ impl RequestLimits {
         Ok(transaction)
     }
 
+    /// Checks the number of compares and operations in a transaction that is not decoded yet.
+    ///
+    /// # Errors
+    /// When there are too many.
+    pub fn check_transaction_parts(&self, parts: usize) -> Result<(), Refused> {
+        if parts <= self.transaction_operations_max { Ok(()) } else { Err(self.too_many_operations()) }
+    }
+
     fn checked_transaction<'a>(
         &self,
         sent: &'a wire::Transaction,

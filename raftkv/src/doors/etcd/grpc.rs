@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`CALLS_MAX`], [`ANONYMOUS_CALLS_MAX`], [`REQUESTS_BYTES_MAX`] | `too many requests` |
 //! | `node.etcd_request_bytes_max` | `request is too large`; far past it, gRPC's own error |
-//! | [`SMALL_BYTES_MAX`] for a login, [`STREAMED_BYTES_MAX`] on a stream | gRPC's own error |
+//! | [`SMALL_BYTES_MAX`] for a login or a new address, [`STREAMED_BYTES_MAX`] on a stream | gRPC's own error |
 //! | [`REQUEST_TIMEOUT`] | `request timed out` |
 //! | [`ANSWERS_BYTES_MAX`] | a range is read as the client takes it; else `request timed out` |
 //!
@@ -196,7 +196,9 @@ impl EtcdDoor {
                 self.dispatch(service, method, Request::from_parts(head, body), STREAMED_BYTES_MAX).await?,
             ));
         }
-        let bytes_max = if is_login { SMALL_BYTES_MAX } else { limits.request_bytes_max + EXCESS_BYTES_MAX };
+        // Only these calls of members have a list in their request, which grows when it is decoded.
+        let is_small = is_login || matches!(method, "MemberAdd" | "MemberUpdate");
+        let bytes_max = if is_small { SMALL_BYTES_MAX } else { limits.request_bytes_max + EXCESS_BYTES_MAX };
         let read = tokio::time::timeout(REQUEST_TIMEOUT, limits.read(body, bytes_max));
         let (message, _room) = read.await.map_err(|_| timed_out())??;
         if message.len() - PREFIX_BYTES > limits.request_bytes_max {
@@ -215,6 +217,7 @@ impl EtcdDoor {
                 encode(self.put(tonic::Request::new(decode(message)?)).await?.get_ref())?
             }
             (kv_server::SERVICE_NAME, "Txn") => {
+                self.check_transaction_parts(transport::count_transaction_parts(&message[PREFIX_BYTES..]))?;
                 encode(self.txn(tonic::Request::new(decode(message)?)).await?.get_ref())?
             }
             _ => {

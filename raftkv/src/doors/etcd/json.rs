@@ -12,6 +12,7 @@ use axum::body::Body;
 use axum::http::uri::PathAndQuery;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use client::notation::count_json_parts;
 use futures_util::stream::{BoxStream, StreamExt, iter, once};
 use prost::Message;
 use prost_reflect::{
@@ -115,6 +116,10 @@ impl JsonCalls {
     /// Carries out the call of a path below [`JSON_PREFIX`].
     pub(crate) async fn call(&self, client: ApiClient, path: &str, text: &str) -> Result<JsonAnswer, Status> {
         let method = self.methods.get(path).ok_or_else(|| Status::not_found("Not Found"))?;
+        if method.name() == "Txn" {
+            // This counts each compare as half a part. The exact number is checked later.
+            self.door.check_transaction_parts(count_json_parts(text))?;
+        }
         let messages = read(method, text)?;
         let full_name = format!("/{}/{}", method.parent_service().full_name(), method.name());
         let full_name = PathAndQuery::try_from(full_name).expect("names of services are paths");
@@ -154,8 +159,9 @@ fn methods() -> HashMap<&'static str, MethodDescriptor> {
 fn read(method: &MethodDescriptor, text: &str) -> Result<Vec<DynamicMessage>, Status> {
     let invalid = |error: serde_json::Error| Status::invalid_argument(format!("the JSON is not understood: {error}"));
     let options = DeserializeOptions::new().deny_unknown_fields(false);
-    // Keys and values are base64, so hardly any other brace is counted.
-    if text.bytes().filter(|byte| *byte == b'{').count() > OBJECTS_MAX {
+    // Keys and values are base64, so hardly any other brace or comma is counted.
+    let count = |sign: u8| text.bytes().filter(|byte| *byte == sign).count();
+    if count(b'{') > OBJECTS_MAX || count(b',') > 4 * OBJECTS_MAX {
         return Err(request_too_large());
     }
     let mut messages = Vec::new();

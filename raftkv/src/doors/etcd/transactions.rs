@@ -23,6 +23,11 @@ use wire::ErrorCode;
 const OPERATIONS_MAX: usize = 128;
 
 impl EtcdDoor {
+    /// Checks the number of compares and operations before they are decoded.
+    pub(super) fn check_transaction_parts(&self, parts: usize) -> Result<(), Status> {
+        self.caller.service().limits().check_transaction_parts(parts).map_err(|_| too_many_operations())
+    }
+
     pub(super) async fn transact(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
         let level = if is_serializable(&request) { wire::ReadLevel::Stale } else { wire::ReadLevel::Linearizable };
         let transaction = transaction(request, OPERATIONS_MAX)?;

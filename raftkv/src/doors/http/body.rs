@@ -42,13 +42,15 @@ impl Room {
         bytes_max: u64,
     ) -> Result<(String, OwnedSemaphorePermit), Problem> {
         let (bytes, room) = self.read(body, "JSON", bytes_max, BODY_TIMEOUT).await?;
-        let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
-        let text = std::str::from_utf8(text).map_err(|_| {
+        let mut text = String::from_utf8(bytes.into()).map_err(|_| {
             Problem::invalid(
                 "the JSON is not UTF-8; keys and values that are no text are written as key_base64 and value_base64",
             )
         })?;
-        Ok((text.to_owned(), room))
+        if text.starts_with('\u{feff}') {
+            text.remove(0);
+        }
+        Ok((text, room))
     }
 
     /// Reads a body, once there is room for it.

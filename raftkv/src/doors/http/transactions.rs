@@ -9,12 +9,13 @@ use axum::body::Body;
 use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-use client::notation::{NOTHING_TO_DO, outcome_json, outcome_of, parse_operation, parse_transaction};
+use client::notation::{NOTHING_TO_DO, count_json_parts, outcome_json, outcome_of, parse_operation, parse_transaction};
 use client::{Transaction, TransactionOutcome};
 use raft::{LogIndex, LogRange, Role};
 use serde_json::Value;
 use std::sync::Arc;
 use storage::wal::LogError;
+use tokio::sync::OwnedSemaphorePermit;
 use transport::Request;
 use transport::proto::client as wire;
 
@@ -29,7 +30,7 @@ pub(super) async fn transact(
     let mut parameters = Parameters::of(&uri)?;
     let level = parameters.level()?;
     parameters.finish()?;
-    let (text, _room) = door.json(body).await?;
+    let (text, _room) = door.transaction_json(body).await?;
     let transaction = parse_transaction(&text).map_err(|problem| Problem::invalid(problem.to_string()))?;
     if transaction == Transaction::new() {
         return Err(Problem::invalid(NOTHING_TO_DO));
@@ -51,7 +52,7 @@ pub(super) async fn propose(
     body: Body,
 ) -> Result<Response, Problem> {
     Parameters::of(&uri)?.finish()?;
-    let (text, _room) = door.json(body).await?;
+    let (text, _room) = door.transaction_json(body).await?;
     let operation = parse_operation(&text).map_err(|problem| Problem::invalid(problem.to_string()))?;
     let transaction = operation.nested().unwrap_or_else(|| Transaction::new().then(operation));
     let request = request(transaction.clone(), &headers)?;
@@ -77,6 +78,16 @@ pub(super) fn outcome(response: transport::Response) -> Result<TransactionOutcom
 }
 
 impl HttpDoor {
+    /// Reads a transaction, and checks the number of its parts before they take any memory.
+    async fn transaction_json(&self, body: Body) -> Result<(String, OwnedSemaphorePermit), Problem> {
+        let ((text, room), service) = (self.json(body).await?, self.caller.service());
+        let checked = service.limits().check_transaction_parts(count_json_parts(&text));
+        checked
+            .inspect_err(|error| service.host().request_times.count(error))
+            .map_err(|error| Problem::from(*error))?;
+        Ok((text, room))
+    }
+
     fn json_answer(&self, json: &Value, is_write: bool) -> Result<Response, Problem> {
         let kind = [(header::CONTENT_TYPE, "application/json")];
         match self.answer(json.to_string()) {
