@@ -2,6 +2,7 @@
 
 use crate::audit::Audit;
 use crate::config::Config;
+use crate::descriptors::Descriptors;
 use crate::set_aside::set_aside;
 use crate::state::NodeState;
 use raft::{LogIndex, LogPosition, Membership, NodeId, RepairId, Restored};
@@ -116,6 +117,7 @@ impl DataDirectoryStorage<'_> {
         RocksOptions {
             block_cache_bytes: mib(self.config.storage.block_cache_mib),
             write_buffer_bytes: mib(self.config.storage.write_buffer_mib),
+            open_files_max: Descriptors::of_process(&self.config.storage).database_files,
             ..RocksOptions::default()
         }
     }

@@ -5,6 +5,7 @@
 //! port, for a collector on this machine. Without TLS the page must not write, return values, or
 //! leave the machine, so the configuration accepts loopback addresses only.
 
+use crate::descriptors::STATUS_CONNECTIONS_MAX;
 use crate::doors::http::{MetricsPage, Shown, metrics_page};
 use crate::service::ServerHost;
 use crate::status::NodeStatus;
@@ -12,15 +13,27 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto;
 use std::future::Future;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tower::Service;
 
 /// The total timeout of [`fetch_status`].
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a connection may take to begin its request.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
+/// How long a connection may last.
+const CONNECTION_TIME_MAX: Duration = Duration::from_secs(30);
+/// The pause after a failed `accept`.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The most bytes that [`fetch_status`] reads.
 const ANSWER_BYTES_MAX: u64 = 64 << 10;
 
@@ -43,9 +56,34 @@ pub(crate) async fn serve(listener: TcpListener, page: StatusPage, stopped: impl
         .route("/health", get(health))
         .route("/metrics", get(metrics))
         .with_state(page);
-    if let Err(error) = axum::serve(listener, router).with_graceful_shutdown(stopped).await {
-        tracing::warn!("the status page failed: {error}");
+    let (mut connections, mut stopped) = (JoinSet::new(), pin!(stopped));
+    loop {
+        tokio::select! {
+            biased;
+            () = &mut stopped => return,
+            Some(_) = connections.join_next() => {}
+            // Further clients wait in the kernel's queue, where they take no descriptor.
+            accepted = listener.accept(), if connections.len() < STATUS_CONNECTIONS_MAX => match accepted {
+                Ok((stream, _)) => drop(connections.spawn(serve_connection(stream, router.clone()))),
+                Err(error) => {
+                    tracing::warn!(%error, "the status page cannot accept a connection");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            },
+        }
     }
+}
+
+/// Serves one request, so that idle connections keep nobody out.
+async fn serve_connection(stream: TcpStream, router: Router) {
+    if tokio::time::timeout(SILENCE_MAX, stream.peek(&mut [0])).await.is_err() {
+        return;
+    }
+    let service = service_fn(move |request| router.clone().call(request));
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    builder.http1().keep_alive(false);
+    // A client that is too slow or disconnects needs no response.
+    let _ = tokio::time::timeout(CONNECTION_TIME_MAX, builder.serve_connection(TokioIo::new(stream), service)).await;
 }
 
 async fn status(State(page): State<StatusPage>) -> Result<Json<NodeStatus>, Refusal> {

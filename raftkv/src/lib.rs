@@ -25,6 +25,7 @@ mod clock;
 mod commit_notes;
 pub mod config;
 mod data_directory;
+mod descriptors;
 mod divergence;
 mod doors;
 mod downloads;

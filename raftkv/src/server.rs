@@ -31,6 +31,7 @@ use crate::clock::{Clock, Freshness};
 use crate::commit_notes::CommitNotes;
 use crate::config::{Config, check_new_address};
 use crate::data_directory::{Recovered, open_data_directory};
+use crate::descriptors::Descriptors;
 use crate::divergence::Comparisons;
 use crate::doors::caller::Caller;
 use crate::doors::http::{ApiListener, HttpDoor, Shown};
@@ -645,6 +646,7 @@ async fn start_api(
         config.node.api_plaintext,
         credentials.identity().cluster.clone(),
         handler,
+        Descriptors::of_process(&config.storage).api_connections,
     )))
 }
 

@@ -33,6 +33,7 @@ mod lone_voter;
 mod membership;
 mod migration;
 mod monitoring;
+mod open_files;
 mod openapi;
 mod operations;
 mod released;

@@ -9,7 +9,7 @@ use raftkv::amnesia::FIRST_START;
 use raftkv::config::{Config, LogFormat};
 use raftkv::exit::{OTHER, USAGE};
 use raftkv::{FatalError, NoObserver, Server, StartError};
-use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit};
 use sd_notify::NotifyState;
 use std::time::{Duration, SystemTime};
 use tokio::signal::unix::{SignalKind, signal};
@@ -51,6 +51,7 @@ pub(super) fn run_node(node: &NodeArguments) -> Result<(), Failure> {
     }
     start_logging(&config)?;
     abort_on_panic();
+    raise_open_files_limit();
     runtime()?.block_on(serve(config))
 }
 
@@ -123,6 +124,14 @@ fn tell_clock_is_behind(cause: &CredentialsError, has_warned: &mut bool) {
 pub(super) fn notify(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
         tracing::warn!("cannot notify the service manager: {error}");
+    }
+}
+
+/// The usual soft limit of 1,024 exists for programs that use `select`. Others are meant to raise it.
+fn raise_open_files_limit() {
+    let limit = getrlimit(Resource::Nofile);
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
+        tracing::warn!(%error, "cannot raise the limit on open files");
     }
 }
 

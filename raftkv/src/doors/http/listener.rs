@@ -84,15 +84,22 @@ impl Default for Allowed {
 }
 
 impl ApiListener {
-    /// Serves a port that is already bound.
+    /// Serves a port that is already bound. Its connections may take this many `descriptors`.
     pub(crate) fn start(
         listener: TcpListener,
         tls: watch::Receiver<Arc<rustls::ServerConfig>>,
         plaintext: bool,
         cluster: ClusterId,
         handler: Handler,
+        descriptors: usize,
     ) -> ApiListener {
-        let shared = Shared { tls, plaintext, cluster: Arc::new(cluster), handler, allowed: Allowed::default() };
+        if descriptors < CONNECTIONS_MAX {
+            tracing::warn!(
+                "the limit on open files allows only {descriptors} connections to the HTTPS port; raise it (`ulimit -n`, LimitNOFILE)"
+            );
+        }
+        let allowed = Allowed { connections: descriptors.min(CONNECTIONS_MAX), ..Allowed::default() };
+        let shared = Shared { tls, plaintext, cluster: Arc::new(cluster), handler, allowed };
         ApiListener::start_with(listener, shared)
     }
 
