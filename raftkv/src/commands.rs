@@ -19,6 +19,7 @@ mod watchdog;
 use anyhow::Context;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use raftkv::exit::{CORRUPTION, ExitStatus, OTHER, TLS};
+use raftkv::log_output::LogOutput;
 use std::io::Write;
 use tokio::runtime::Runtime;
 
@@ -75,7 +76,7 @@ pub(crate) fn report(failure: &Failure) -> u8 {
 /// Prints a line for people.
 fn tell(text: &str) {
     // If stderr is broken, there is nowhere to report it.
-    let _ = writeln!(std::io::stderr(), "{text}");
+    let _ = LogOutput.write_all(format!("{text}\n").as_bytes());
 }
 
 /// A bar on the terminal, if there is one. It vanishes when it is dropped.

@@ -38,6 +38,8 @@ mod inbox;
 mod joining;
 mod leader_news;
 mod leaving;
+#[doc(hidden)]
+pub mod log_output;
 mod log_thread;
 mod long_reads;
 mod metrics;

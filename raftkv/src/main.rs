@@ -67,7 +67,7 @@ fn main() {
         Command::Man(arguments) => commands::man::run(&arguments, Arguments::command()),
     };
     let code = outcome.map_or_else(|error| commands::report(&error), |()| 0);
-    let _closed = std::io::stdout().flush();
+    let _closed = (std::io::stdout().flush(), raftkv::log_output::LogOutput.flush());
     // A usual exit destroys RocksDB's static objects, and a thread that still uses one aborts.
     signal_hook::low_level::exit(code.into());
 }

@@ -55,7 +55,7 @@ async fn is_a_voter_again(cluster: &mut Cluster) {
         (status.voters == [1, 2, 3] && !status.under_repair && status.leader.is_some()).then_some(())
     })
     .await;
-    assert!(cluster.nodes[0].log().contains("repaired"), "{}", cluster.nodes[0].log());
+    cluster.nodes[0].logs("repaired").await;
     let statuses = cluster.settled().await;
     assert!(statuses.iter().all(|status| status.state_hash == statuses[0].state_hash), "{statuses:#?}");
 }

@@ -29,6 +29,7 @@ mod kubernetes;
 mod large_requests;
 mod leases_and_locks;
 mod lifecycle;
+mod log_output;
 mod lone_voter;
 mod membership;
 mod migration;

@@ -501,5 +501,5 @@ async fn a_learner_that_lost_its_log_is_repaired_by_the_only_voter() {
     cluster.nodes[1].start();
     promote(&cluster, "n2");
     voters_are(&cluster, &["n1", "n2"]).await;
-    assert!(cluster.nodes[1].log().contains("this node is repaired"), "{}", cluster.nodes[1].log());
+    cluster.nodes[1].logs("this node is repaired").await;
 }

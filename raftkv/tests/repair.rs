@@ -92,7 +92,7 @@ async fn is_repaired_with(damage: fn(&TestNode), start: fn(&mut TestNode)) {
     damage(&cluster.nodes[victim]);
     start(&mut cluster.nodes[victim]);
     all_vote_again(&cluster, victim).await;
-    assert!(cluster.nodes[victim].log().contains("repaired"), "{}", cluster.nodes[victim].log());
+    cluster.nodes[victim].logs("repaired").await;
     let statuses = cluster.settled().await;
     assert!(statuses.iter().all(|status| status.state_hash == statuses[0].state_hash), "{statuses:#?}");
     let repaired = cluster.client_at(victim);
@@ -247,5 +247,5 @@ async fn a_group_of_one_that_lost_its_disk_does_not_start() {
     remove_everything(&cluster.nodes[0]);
     cluster.nodes[0].start();
     assert_eq!(cluster.nodes[0].wait().code(), Some(9), "{}", cluster.nodes[0].log());
-    assert!(cluster.nodes[0].log().contains("FIRST_START"), "names the next step: {}", cluster.nodes[0].log());
+    cluster.nodes[0].logs("FIRST_START").await;
 }

@@ -8,9 +8,11 @@ use client::hang_up::HangUps;
 use raftkv::amnesia::FIRST_START;
 use raftkv::config::{Config, LogFormat};
 use raftkv::exit::{OTHER, USAGE};
+use raftkv::log_output::{self, LogOutput};
 use raftkv::{FatalError, NoObserver, Server, StartError};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit};
 use sd_notify::NotifyState;
+use std::io::Write;
 use std::time::{Duration, SystemTime};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
@@ -151,7 +153,8 @@ fn start_logging(config: &Config) -> Result<(), Failure> {
             format!("logging.level: `{level}` is not a level or filter; write error, warn, info, debug or trace");
         Failure::new(USAGE, anyhow!(error).context(what))
     })?;
-    let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    log_output::start().context("cannot start the thread that writes the log")?;
+    let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| LogOutput);
     match config.logging.format {
         LogFormat::Text => subscriber.with_ansi(false).init(),
         LogFormat::Json => subscriber.json().init(),
@@ -174,6 +177,7 @@ fn abort_on_panic() {
     std::panic::set_hook(Box::new(|panic| {
         let backtrace = std::backtrace::Backtrace::force_capture();
         tracing::error!("panic, the node stops: {panic}\n{backtrace}");
+        let _flushed = LogOutput.flush();
         std::process::abort();
     }));
 }

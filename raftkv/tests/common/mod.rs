@@ -82,9 +82,14 @@ impl TestNode {
     }
 
     /// Starts the node with a command that accepts the server's arguments.
-    pub fn start_with(&mut self, mut command: Command) {
-        assert!(self.child.is_none(), "{} runs already", self.name);
+    pub fn start_with(&mut self, command: Command) {
         let log = fs::OpenOptions::new().create(true).append(true).open(self.folder.join("log")).unwrap();
+        self.start_logging_to(command, log.into());
+    }
+
+    /// Like [`start_with`](Self::start_with), with another destination for standard error.
+    pub fn start_logging_to(&mut self, mut command: Command, log: Stdio) {
+        assert!(self.child.is_none(), "{} runs already", self.name);
         let child = command
             .args(["start", "--dir"])
             .arg(&self.folder)

@@ -18,10 +18,12 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, watch};
-use tokio::time::{Interval, MissedTickBehavior, interval};
+use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
 
 /// The commit index is reported this often at most.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(100);
+/// The driver never waits for a disk or a peer, so even an overloaded one responds much sooner.
+const DRIVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node whose state is older has not caught up. An overloaded cluster takes 2.5 s for a write,
 /// and its nodes have to stay ready.
 const AGE_MAX: Duration = Duration::from_secs(3);
@@ -31,9 +33,12 @@ pub(super) async fn status(State(door): State<Arc<HttpDoor>>, uri: Uri) -> Resul
     door.status().await.map(Json).ok_or_else(Problem::stopping)
 }
 
-/// The process answers.
-pub(super) async fn is_alive() -> &'static str {
-    "ok\n"
+/// Fails if the driver is stuck, which only a restart cures.
+pub(super) async fn is_alive(State(door): State<Arc<HttpDoor>>) -> (StatusCode, &'static str) {
+    match timeout(DRIVER_TIMEOUT, door.driver_status()).await {
+        Ok(_) => (StatusCode::OK, "ok\n"),
+        Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "the node's Raft thread is stuck; restart the node\n"),
+    }
 }
 
 /// Whether clients should be sent to this node; otherwise why not.

@@ -1,0 +1,96 @@
+//! Writes log lines to standard error from a thread of its own.
+//!
+//! The reader of standard error may stall or go away, and its disk may be full. None of that may
+//! stop the node. So lines wait in a bounded queue, and those that do not fit or cannot be written
+//! are dropped and counted.
+
+use std::collections::VecDeque;
+use std::io::{self, Write};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// The most bytes of lines that wait.
+const QUEUE_BYTES_MAX: usize = 1 << 20;
+/// How long a process that exits waits for its last lines to be written.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+static QUEUE: Mutex<Queue> = Mutex::new(Queue { is_started: false, lines: VecDeque::new(), bytes: 0, dropped: 0 });
+static CHANGED: Condvar = Condvar::new();
+
+struct Queue {
+    is_started: bool,
+    lines: VecDeque<Vec<u8>>,
+    /// Includes the line that is being written.
+    bytes: usize,
+    dropped: u64,
+}
+
+/// Standard error, through the queue once [`start`] was called. Each write must be whole lines.
+pub struct LogOutput;
+
+impl Write for LogOutput {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let mut queue = lock();
+        if !queue.is_started {
+            drop(queue);
+            return io::stderr().write(line);
+        }
+        if queue.bytes + line.len() > QUEUE_BYTES_MAX {
+            queue.dropped += 1;
+        } else {
+            queue.bytes += line.len();
+            queue.lines.push_back(line.to_vec());
+            CHANGED.notify_all();
+        }
+        Ok(line.len())
+    }
+
+    /// Waits until the queue is empty, but not for long.
+    fn flush(&mut self) -> io::Result<()> {
+        drop(CHANGED.wait_timeout_while(lock(), FLUSH_TIMEOUT, |queue| queue.bytes > 0));
+        Ok(())
+    }
+}
+
+/// Starts the thread that writes the lines.
+///
+/// # Errors
+/// When the thread cannot be started.
+pub fn start() -> io::Result<()> {
+    std::thread::Builder::new().name("raftkv-stderr".to_owned()).spawn(write_lines)?;
+    lock().is_started = true;
+    Ok(())
+}
+
+/// Returns the number of lines that were dropped since the process started.
+pub(crate) fn dropped_lines() -> u64 {
+    lock().dropped
+}
+
+fn write_lines() {
+    let mut reported = 0;
+    loop {
+        let mut queue =
+            CHANGED.wait_while(lock(), |queue| queue.lines.is_empty()).unwrap_or_else(PoisonError::into_inner);
+        let line = queue.lines.pop_front().expect("the queue is not empty");
+        drop(queue);
+        let is_written = io::stderr().write_all(&line).is_ok();
+        let mut queue = lock();
+        queue.bytes -= line.len();
+        queue.dropped += u64::from(!is_written);
+        let (dropped, has_recovered) = (queue.dropped, is_written && queue.lines.is_empty());
+        drop(queue);
+        CHANGED.notify_all();
+        if has_recovered && dropped > reported {
+            tracing::warn!(
+                lines = dropped - reported,
+                "log lines were dropped because standard error did not take them"
+            );
+            reported = dropped;
+        }
+    }
+}
+
+fn lock() -> MutexGuard<'static, Queue> {
+    QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
+}

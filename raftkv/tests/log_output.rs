@@ -1,0 +1,55 @@
+//! A node whose standard error takes no log lines, and a node that is stuck.
+
+use crate::common::https::{request, request_as_nobody};
+use crate::common::{Cluster, RAFTKV, eventually};
+use axum::body::Body;
+use std::io::Write;
+use std::process::{Command, Stdio};
+
+fn get(path: &str) -> hyper::Request<Body> {
+    hyper::Request::get(path).body(Body::empty()).unwrap()
+}
+
+/// Checks that a node serves and shuts down, and returns the number of lines that it has dropped.
+async fn serve_with(log: Stdio) -> u64 {
+    let mut cluster = Cluster::provision(1);
+    cluster.nodes[0].start_logging_to(Command::new(RAFTKV), log);
+    cluster.agreed_leader().await;
+    cluster.client().put(("key", "value")).await.unwrap();
+    let metrics = request(&cluster, &cluster.nodes[0], get("/metrics")).await.body;
+    assert!(cluster.nodes[0].stop().success());
+    let metrics = String::from_utf8_lossy(&metrics).into_owned();
+    metrics.lines().find_map(|line| line.strip_prefix("raftkv_dropped_log_lines_total ")).unwrap().parse().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lines_are_dropped_and_counted_when_the_reader_is_gone_or_the_disk_is_full() {
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    assert!(serve_with(writer.into()).await > 0);
+    assert!(serve_with(std::fs::File::create("/dev/full").unwrap().into()).await > 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reader_that_stalls_does_not_stop_the_node() {
+    let (_reader, mut writer) = std::io::pipe().unwrap();
+    let flags = rustix::fs::fcntl_getfl(&writer).unwrap();
+    rustix::fs::fcntl_setfl(&writer, flags | rustix::fs::OFlags::NONBLOCK).unwrap();
+    while writer.write(&[0; 4096]).is_ok() {}
+    rustix::fs::fcntl_setfl(&writer, flags).unwrap();
+    assert_eq!(serve_with(writer.into()).await, 0, "a few lines fit into the queue");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn livez_fails_while_the_driver_is_stuck() {
+    let cluster = Cluster::provision(1);
+    let node = &cluster.nodes[0];
+    let server = raftkv::Server::start(node.config.clone(), Box::new(raftkv::NoObserver)).await.unwrap();
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    server.ask_driver(move || assert!(released.recv().is_err()));
+    assert_eq!(request_as_nobody(&cluster, node, get("/livez")).await.status, 503);
+    drop(release);
+    eventually("/livez", async || (request_as_nobody(&cluster, node, get("/livez")).await.status == 200).then_some(()))
+        .await;
+    server.stop().await.unwrap();
+}
