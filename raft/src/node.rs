@@ -77,6 +77,13 @@ impl Node {
         }
     }
 
+    /// Ends the repair of a node that has turned out never to have run, and so has lost nothing.
+    /// Panics if it has entered a term, because a leader may then be repairing it.
+    pub fn cancel_repair(&mut self) {
+        assert!(self.core.term() == Term(0), "the repair is canceled in term {}", self.core.term());
+        self.core.repair = None;
+    }
+
     /// Returns when to call [`Node::step`] with [`Event::Wake`] if nothing else happens. `None` if
     /// there is nothing to wait for.
     #[must_use]

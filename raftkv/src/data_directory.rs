@@ -3,6 +3,7 @@
 use crate::audit::Audit;
 use crate::config::Config;
 use crate::descriptors::Descriptors;
+use crate::introductions::Directories;
 use crate::set_aside::set_aside;
 use crate::state::NodeState;
 use raft::{LogIndex, LogPosition, Membership, NodeId, RepairId, Restored};
@@ -10,10 +11,11 @@ use replica::amnesia::{Loss, RepairMarker};
 use replica::directory::MemberDirectory;
 use replica::error::StartError;
 use replica::failure::Diverged;
+use replica::incarnation::{self, Incarnations};
 use replica::marker::{InstallIntent, Marker};
 use replica::moves::{Move, MovesNote};
 use replica::peers::PeersNote;
-use replica::recovery::{NodeStorage, Opened, Provisioned, recover};
+use replica::recovery::{NodeStorage, Opened, Provisioned, recover_with};
 use replica::shared_state::SharedState;
 use replica::shutdown_note::ShutdownNote;
 use std::path::{Path, PathBuf};
@@ -39,6 +41,8 @@ pub(crate) struct Recovered {
     pub(crate) restored: Restored,
     /// The state may lack entries that this node had applied before.
     pub(crate) has_gone_back: bool,
+    /// The incarnations of this node and its peers.
+    pub(crate) directories: Directories,
     /// Set while a snapshot is being installed.
     pub(crate) intent: InstallIntent,
     /// Set while this node is under repair.
@@ -55,8 +59,8 @@ pub(crate) struct Recovered {
     pub(crate) audit: Arc<Audit>,
 }
 
-/// Opens the data directory for `config`, or creates it. See [`recover`]. Blocks.
-pub(crate) fn open_data_directory(config: &Config) -> Result<Recovered, StartError> {
+/// Opens the data directory for `config`, or creates it. See [`recover_with`]. Blocks.
+pub(crate) fn open_data_directory(config: &Config, bootstrap: incarnation::Bootstrap) -> Result<Recovered, StartError> {
     let path = &config.node.data_dir;
     let identity = Identity { cluster: config.cluster.id.clone(), node: NodeId(config.node.id) };
     let directory = Arc::new(DataDirectory::open_or_create(path, &identity)?);
@@ -74,8 +78,11 @@ pub(crate) fn open_data_directory(config: &Config) -> Result<Recovered, StartErr
     };
     let node_storage = DataDirectoryStorage { config, disk: disk.clone() };
     let Opened { log, state: (store, machine), restored, intent, repair, peers } =
-        recover(&node_storage, &provisioned, &mut || RepairId(rand::random()))?;
+        recover_with(&node_storage, &provisioned, bootstrap, &mut || RepairId(rand::random()))?;
     let has_gone_back = ShutdownNote::new(disk.clone()).take(&restored).map_err(unusable)?;
+    let incarnations = Incarnations::open(disk.clone(), &restored).map_err(unusable)?;
+    let confirmations = incarnations.confirmations(provisioned.node, &restored);
+    let directories = Directories::new(incarnations, confirmations, repair.clone());
     let store = Arc::new(Mutex::new(store));
     let shared = Arc::new(SharedState::of(&machine));
     let state = NodeState::new(machine, store.clone(), shared.clone(), intent.clone());
@@ -89,6 +96,7 @@ pub(crate) fn open_data_directory(config: &Config) -> Result<Recovered, StartErr
         store,
         restored,
         has_gone_back,
+        directories,
         intent,
         repair,
         peers,
@@ -206,10 +214,11 @@ mod tests {
         config.node.data_dir = folder.path().join("data");
         fs::create_dir(&config.node.data_dir).unwrap();
         fs::write(config.node.data_dir.join(FIRST_START), "").unwrap();
-        drop(open_data_directory(&config).unwrap());
+        drop(open_data_directory(&config, incarnation::Bootstrap::Marker).unwrap());
         let former = folder.path().join("former");
         copy(&config.node.data_dir.join("wal"), &former);
-        let Recovered { directory: _lock, mut log, mut state, .. } = open_data_directory(&config).unwrap();
+        let Recovered { directory: _lock, mut log, mut state, .. } =
+            open_data_directory(&config, incarnation::Bootstrap::Marker).unwrap();
         let entry = |index| Entry {
             term: Term(1),
             index: LogIndex(index),
@@ -239,7 +248,7 @@ mod tests {
 
     /// The number of the unrepaired loss that a start finds.
     fn loss_at_start(config: &Config) -> Option<RepairId> {
-        open_data_directory(config).unwrap().restored.repair
+        open_data_directory(config, incarnation::Bootstrap::Marker).unwrap().restored.repair
     }
 
     /// A second loss during a repair leaves a log that opens. Earlier reports under the first
@@ -270,7 +279,7 @@ mod tests {
         for file in fs::read_dir(&log).unwrap() {
             fs::remove_file(file.unwrap().path()).unwrap();
         }
-        let refused = open_data_directory(&config).err().unwrap();
+        let refused = open_data_directory(&config, incarnation::Bootstrap::Marker).err().unwrap();
         assert!(
             matches!(&refused, StartError::NoPeers { cause, .. } if matches!(**cause, StartError::LogMissing { .. })),
             "{refused}"

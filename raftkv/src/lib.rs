@@ -35,6 +35,7 @@ mod failure;
 mod host;
 pub mod http;
 mod inbox;
+mod introductions;
 mod joining;
 mod leader_news;
 mod leaving;
@@ -76,6 +77,7 @@ pub use observer::{NoObserver, Observer};
 pub use raft::{LogIndex, NodeId, Role, Term};
 pub use replica::error::StartError;
 pub use replica::failure::{Diverged, FatalError, InstallError};
+pub use replica::incarnation::Bootstrap;
 pub use replica::{
     apply_worker, directory, driver, exit, log_worker, marker, members, peers, recovery, requests, watch,
 };

@@ -43,6 +43,7 @@ use crate::failure::FailureReporter;
 use crate::host::ThreadHost;
 use crate::http::{self, StatusPage};
 use crate::inbox::Inbox;
+use crate::introductions::PeerJudge;
 use crate::leader_news::LeaderNews;
 use crate::leaving::LinkedMembers;
 use crate::log_thread::{self, LogJob};
@@ -68,6 +69,7 @@ use replica::directory::MemberDirectory;
 use replica::driver::{Driver, DriverConfig, Input, ReadWaiter, RestoredDisk, TransferRefusal};
 use replica::error::StartError;
 use replica::failure::FatalError;
+use replica::incarnation::Bootstrap;
 use replica::marker::Marker;
 use replica::members::{MemberView, Members};
 use replica::service::Service;
@@ -127,13 +129,26 @@ impl Server {
     /// See [`StartError`]. Each error names its cause and the next step, and
     /// [`StartError::exit_status`] gives the exit code.
     pub async fn start(config: Config, observer: Box<dyn Observer>) -> Result<Server, StartError> {
+        Server::start_with(config, observer, Bootstrap::Marker).await
+    }
+
+    /// Like [`start`](Server::start), with a choice of how a new cluster is recognized.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn start_with(
+        config: Config,
+        observer: Box<dyn Observer>,
+        bootstrap: Bootstrap,
+    ) -> Result<Server, StartError> {
         let certificates = Arc::new(Certificates::load(&config)?);
         let credentials = certificates.credentials().clone();
         check_ports(&config)?;
-        let (config, recovered) =
-            tokio::task::spawn_blocking(move || open_data_directory(&config).map(|recovered| (config, recovered)))
-                .await
-                .expect("recovery does not panic, and the runtime does not stop meanwhile")?;
+        let (config, recovered) = tokio::task::spawn_blocking(move || {
+            open_data_directory(&config, bootstrap).map(|recovered| (config, recovered))
+        })
+        .await
+        .expect("recovery does not panic, and the runtime does not stop meanwhile")?;
         let (clock, first_timestamp) = (Clock::start(), rand::random());
         let metrics = Arc::new(Metrics::new(clock, first_timestamp));
         let (failures, failed) = FailureReporter::new();
@@ -148,8 +163,10 @@ impl Server {
         let snapshots = LocalSnapshots::new(recovered.shared.clone(), &recovered.outgoing, metrics.clone())
             .map_err(|source| StartError::Directory { path: recovered.outgoing.clone(), source })?;
         let audit = recovered.audit.clone();
-        let links =
-            || start_links(&config, &credentials, &parts, inbox.clone(), snapshots, metrics.clone(), audit.clone());
+        let directories = recovered.directories.clone();
+        let judge =
+            PeerJudge { directories, role: role_changes.clone(), inbox: inbox.clone(), failures: failures.clone() };
+        let links = || start_links(&config, &credentials, &parts, judge, snapshots, metrics.clone(), audit.clone());
         let links = Arc::new(driver_thread.adopt(links)?);
         let refusal = Marker::refused(recovered.disk.clone());
         recall_refusal(&refusal, &links).map_err(|source| StartError::Directory { path: refusal.path(), source })?;
@@ -301,6 +318,9 @@ impl Server {
     /// Notes damage to the disk for the next start, if `failure` means that and other nodes can
     /// repair this one. Returns whether a restart will help.
     pub fn remember(&self, failure: &FatalError) -> bool {
+        if failure.is_reinstalled() {
+            return true;
+        }
         let Some(loss) = Loss::behind_failure(failure).filter(|_| self.host.members.have_other_voters()) else {
             return false;
         };
@@ -544,12 +564,12 @@ fn start_links(
     config: &Config,
     credentials: &Credentials,
     parts: &Parts,
-    inbox: Inbox,
+    judge: PeerJudge,
     snapshots: LocalSnapshots,
     metrics: Arc<Metrics>,
     audit: Arc<Audit>,
 ) -> Result<PeerLinks, StartError> {
-    let to_driver = inbox.clone();
+    let (inbox, to_driver) = (judge.inbox.clone(), judge.inbox.clone());
     let votes: VoteHandler = Arc::new(move |from, bytes| {
         let Some(signed) = SignedVote::decode(&bytes).filter(|signed| signed.vote().voter == from.0) else { return };
         audit.votes.keep(signed.clone());
@@ -575,10 +595,8 @@ fn start_links(
         limits: peer_limits(config),
         snapshots: Some(Arc::new(snapshots)),
     };
-    PeerLinks::start_with_votes(peers, handler, votes).map_err(|error| StartError::Listen {
-        address: config.listen_peer(),
-        what: "node.listen_peer, UDP",
-        cause: cause_of(&error),
+    PeerLinks::start_with_introductions(peers, handler, votes, Some(Arc::new(judge))).map_err(|error| {
+        StartError::Listen { address: config.listen_peer(), what: "node.listen_peer, UDP", cause: cause_of(&error) }
     })
 }
 

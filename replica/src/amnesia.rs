@@ -17,7 +17,7 @@
 //! An empty data directory is a loss too, unless it has the file [`FIRST_START`]. `raftkv init`
 //! creates that file once, and the first start removes it. A joining node has no such file, because
 //! its directory could be created twice, and the second time it would have forgotten its votes. So
-//! it joins by way of a repair.
+//! it joins by way of a repair. If the file is copied again, the peers notice (`incarnation.rs`).
 //!
 //! Caveat: an old copy of a data directory has forgotten recent votes and entries, and nothing in
 //! the copy shows it. Never restore one; remove the node from the group and add a new one.

@@ -397,6 +397,11 @@ impl<H: Host> Driver<H> {
         &self.node
     }
 
+    /// See [`Node::cancel_repair`].
+    pub(crate) fn cancel_repair(&mut self) {
+        self.node.cancel_repair();
+    }
+
     /// Refuses everything that still waits. Call it before dropping the driver.
     pub fn close(&mut self) {
         for waiter in self.batch_waiters.drain(..) {

@@ -47,6 +47,19 @@ pub enum FatalError {
 }
 
 impl FatalError {
+    /// Returns the error of a node that `peer` knows with another data directory. `path` is the
+    /// file that records this.
+    #[must_use]
+    pub fn reinstalled(peer: NodeId, path: PathBuf) -> FatalError {
+        FatalError::Marker { path, source: io::Error::other(Reinstalled { peer }) }
+    }
+
+    /// Returns whether the node was installed again, and only has to restart to be repaired.
+    #[must_use]
+    pub fn is_reinstalled(&self) -> bool {
+        matches!(self, FatalError::Marker { source, .. } if is_reinstalled(source))
+    }
+
     /// The exit code for a process that ends with this error.
     #[must_use]
     pub fn exit_status(&self) -> ExitStatus {
@@ -65,8 +78,21 @@ impl FatalError {
     }
 }
 
+/// Travels inside an [`io::Error`], like [`Diverged`].
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "node {peer} knows this node with another data directory, so it was installed again; start it again to have it repaired"
+)]
+struct Reinstalled {
+    peer: NodeId,
+}
+
+fn is_reinstalled(source: &io::Error) -> bool {
+    source.get_ref().is_some_and(|cause| cause.is::<Reinstalled>())
+}
+
 fn of_marker(path: &Path, source: &io::Error) -> String {
-    if Diverged::is_cause_of(source) {
+    if Diverged::is_cause_of(source) || is_reinstalled(source) {
         return format!("the node stops: {source}");
     }
     format!("cannot change {}, so the node stops: {source}; check the disk, then start the node again", path.display())

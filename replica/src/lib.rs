@@ -28,6 +28,7 @@ pub mod driver;
 pub mod error;
 pub mod exit;
 pub mod failure;
+pub mod incarnation;
 pub mod log_worker;
 pub mod login;
 pub mod marker;

@@ -14,10 +14,11 @@
 use crate::amnesia::{DamageNote, FIRST_START, Loss, RepairMarker};
 use crate::directory::MemberDirectory;
 use crate::error::StartError;
+use crate::incarnation::{Bootstrap, Incarnations, Origin};
 use crate::marker::InstallIntent;
 use crate::members::Standing;
 use crate::peers::{PeersNote, others_can_repair};
-use raft::{HardState, LogIndex, LogPosition, LogRange, Membership, NodeId, RepairId, Restored};
+use raft::{HardState, LogIndex, LogPosition, LogRange, Membership, NodeId, RepairId, Restored, Term};
 use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -109,6 +110,19 @@ pub fn recover<P: NodeStorage>(
     provisioned: &Provisioned,
     number: &mut dyn FnMut() -> RepairId,
 ) -> Result<Opened<P>, StartError> {
+    recover_with(node_storage, provisioned, Bootstrap::Marker, number)
+}
+
+/// Like [`recover`], with a choice of how an empty data directory is known to be new.
+///
+/// # Errors
+/// As there.
+pub fn recover_with<P: NodeStorage>(
+    node_storage: &P,
+    provisioned: &Provisioned,
+    bootstrap: Bootstrap,
+    number: &mut dyn FnMut() -> RepairId,
+) -> Result<Opened<P>, StartError> {
     let peers = PeersNote::open(node_storage.disk(), provisioned.node, provisioned.joining)
         .map_err(|source| StartError::Directory { path: node_storage.path().to_owned(), source })?;
     let recovery = Recovery { node_storage, provisioned, repair: RepairMarker::new(node_storage.disk()), peers };
@@ -117,6 +131,10 @@ pub fn recover<P: NodeStorage>(
     if let Some(loss) = noted.filter(|loss| recovery.has_peers(*loss)) {
         recovery.begin_repair(number(), loss, &"it was found damaged while the node ran")?;
         note.remove().map_err(|source| recovery.unusable(source))?;
+    }
+    recovery.discard_if_replaced(number)?;
+    if bootstrap == Bootstrap::Unanimous {
+        recovery.await_confirmations(number)?;
     }
     recovery.note_lost_disk(number)?;
     let error = match recovery.open(number) {
@@ -175,11 +193,53 @@ impl<P: NodeStorage> Recovery<'_, P> {
         Ok(self.names()?.iter().any(|found| found == name))
     }
 
+    fn incarnations(&self) -> Result<Incarnations, StartError> {
+        Incarnations::read(self.node_storage.disk()).map_err(|source| self.unusable(source))
+    }
+
+    fn set_origin(&self, origin: Origin) -> Result<(), StartError> {
+        self.incarnations()?.set_origin(origin).map_err(|source| self.unusable(source))
+    }
+
+    /// A reinstalled node may have formed a cluster of its own, so its log cannot be continued.
+    fn discard_if_replaced(&self, number: &mut dyn FnMut() -> RepairId) -> Result<(), StartError> {
+        if self.incarnations()?.origin() != Origin::Replaced {
+            return Ok(());
+        }
+        let cause = "this node was installed again: a peer knows it with another data directory";
+        if !self.has_peers(Loss::LogAndState) {
+            let cause = Box::new(self.unusable(io::Error::other(cause)));
+            return Err(StartError::NoPeers { cause, note: self.peers.path() });
+        }
+        self.begin_repair(number(), Loss::LogAndState, &cause)?;
+        self.set_origin(Origin::Established)
+    }
+
+    /// Starts an empty initial member under repair, until all others have confirmed that they are
+    /// new too.
+    fn await_confirmations(&self, number: &mut dyn FnMut() -> RepairId) -> Result<(), StartError> {
+        let Provisioned { node, membership, joining, .. } = self.provisioned;
+        if *joining || !others_can_repair(*node, membership) || self.is_marked(IN_USE)? || !self.is_empty()? {
+            return Ok(());
+        }
+        let id = number();
+        self.set_origin(Origin::Empty(id))?;
+        self.repair.begin(id).map_err(|source| self.unusable(source))?;
+        tracing::info!(
+            "the data directory is empty: this node does not vote until all initial members have confirmed that the cluster is new, or a leader has repaired it"
+        );
+        Ok(())
+    }
+
+    fn is_empty(&self) -> Result<bool, StartError> {
+        Ok(!self.has_log()? && !self.node_storage.has_state())
+    }
+
     /// An empty data directory belongs to a new node only if provisioning says so, once. Otherwise
     /// the disk was lost, and with it the node's vote and log.
     fn note_lost_disk(&self, number: &mut dyn FnMut() -> RepairId) -> Result<(), StartError> {
         let is_marked = self.is_marked(IN_USE)? || self.is_marked(FIRST_START)?;
-        let is_empty = !is_marked && !self.has_log()? && !self.node_storage.has_state();
+        let is_empty = !is_marked && self.is_empty()?;
         if !is_empty || self.repair.pending(number()).map_err(|source| self.unusable(source))?.is_some() {
             return Ok(());
         }
@@ -275,6 +335,12 @@ impl<P: NodeStorage> Recovery<'_, P> {
         let directory = MemberDirectory::of(&membership, &provisioned.directory);
         if Standing::of(provisioned.node, &membership, &directory) == Standing::Removed {
             return Err(StartError::Removed { node: provisioned.node.0, path: node_storage.path().to_owned() });
+        }
+        // An operator may supply the marker after a start without it.
+        let is_new = !self.is_marked(IN_USE)? || (self.is_marked(FIRST_START)? && found.hard_state.term == Term(0));
+        let has_no_id = matches!(self.incarnations()?.origin(), Origin::Established | Origin::Empty(_));
+        if under_repair.is_none() && is_new && has_no_id {
+            self.set_origin(Origin::Provisioned(number().0))?;
         }
         self.mark_in_use()?;
         let intent = InstallIntent::new(node_storage.disk());

@@ -83,6 +83,9 @@ impl World {
             }
         };
         self.nodes[node].damage.lost = true;
+        if !self.nodes[node].disks.has_log_folder && !self.nodes[node].disks.has_state && self.random.chance(700) {
+            self.reinstall(node);
+        }
         self.counters.count(what);
         if leads {
             self.counters.count("disk: a leader's disk lost");
@@ -164,7 +167,8 @@ impl World {
         state.damage.hidden = false;
         state.damage.forgotten = false;
         state.damage.dark = false;
-        state.damage.lost = found.under_repair;
+        state.damage.reinstalled &= !found.under_repair;
+        state.damage.lost = found.under_repair || state.damage.reinstalled;
         if found.lost.is_some() {
             self.counters.count("repair: a damaged log was set aside");
         }

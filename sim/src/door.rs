@@ -198,7 +198,7 @@ impl World {
             let is_served = !door.reads.is_empty();
             let (applied, before) = (door.state.published().applied.index, self.nodes[node].applied_ever);
             assert!(
-                !is_served || applied >= before || !self.settings.ages_hold(),
+                !is_served || applied >= before || !self.settings.ages_hold() || self.nodes[node].damage.reinstalled,
                 "node {}: a stale read goes back to entry {applied}, after the node had applied {before}",
                 node + 1
             );

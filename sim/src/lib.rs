@@ -42,6 +42,7 @@ mod engine;
 pub mod faults;
 mod host;
 mod injection;
+mod introductions;
 mod lifecycle;
 pub mod network;
 mod node;

@@ -51,7 +51,10 @@ impl World {
             InProcess::Serve(reads) => self.serve(node, reads),
             InProcess::Flush => self.flush_state(node),
             InProcess::Repaired => self.repaired(node),
-            InProcess::Space => self.look_at_space(node),
+            InProcess::Space => {
+                self.look_at_space(node);
+                self.introduce(node);
+            }
             InProcess::GatherWatched => self.gather_watched(node),
             InProcess::PublishWatched(part) => self.publish_watched(node, part),
             InProcess::WatchStep(id) => self.watch_step(node, id),
@@ -81,7 +84,7 @@ impl World {
         self.change_program(node);
         self.nodes[node].life += 1;
         let seed = self.random.next();
-        let started = self.nodes[node].start(now, &self.settings, seed);
+        let started = self.nodes[node].start(now, &self.settings, self.bootstrap, seed);
         if let Err(StartError::Removed { .. }) = started {
             return self.leave(node);
         }

@@ -24,10 +24,11 @@ use replica::driver::{
     StateFacts,
 };
 use replica::error::StartError;
+use replica::incarnation::{self, Confirmations, Incarnations};
 use replica::log_worker::LogWorker;
 use replica::marker::InstallIntent;
 use replica::peers::PeersNote;
-use replica::recovery::{Opened, recover};
+use replica::recovery::{Opened, recover_with};
 use replica::service::Service;
 use replica::shutdown_note::ShutdownNote;
 use std::cell::{Cell, RefCell};
@@ -54,6 +55,8 @@ pub(crate) struct Node {
     pub(crate) damage: Damage,
     /// The number of starts so far.
     pub(crate) life: u64,
+    /// The incarnation ID that it showed in each life.
+    pub(crate) incarnations: BTreeMap<u64, Option<u64>>,
     pub(crate) process: Option<Process>,
     pub(crate) clock: Clock,
     pub(crate) drift: i64,
@@ -94,6 +97,8 @@ pub(crate) struct Damage {
     pub(crate) forgotten: bool,
     /// The power failed, and the node has not started since: its high-water mark is a lower bound.
     pub(crate) dark: bool,
+    /// It has lost its disk, and has not noticed because it was provisioned again.
+    pub(crate) reinstalled: bool,
     /// The disk is full.
     pub(crate) full: bool,
 }
@@ -134,6 +139,8 @@ pub(crate) struct Process {
     pub(crate) role: Role,
     pub(crate) repair: RepairMarker,
     pub(crate) peers: PeersNote,
+    pub(crate) incarnations: Incarnations,
+    pub(crate) confirmations: Option<Confirmations>,
     pub(crate) operator_answers: Outbox<OperatorAnswer>,
     /// A membership change that an operator waits for.
     pub(crate) change_asked: Option<MembershipChange>,
@@ -253,6 +260,7 @@ impl Node {
             // An empty directory without the marker of a new node counts as lost.
             damage: Damage { lost: index >= founders, ..Damage::default() },
             life: 0,
+            incarnations: BTreeMap::new(),
             process: None,
             clock: Clock::new(Time::START, 0),
             drift: 0,
@@ -266,7 +274,13 @@ impl Node {
     }
 
     /// Starts the process: the production recovery, then the driver.
-    pub(crate) fn start(&mut self, now: Time, settings: &Settings, seed: u64) -> Result<Found, StartError> {
+    pub(crate) fn start(
+        &mut self,
+        now: Time,
+        settings: &Settings,
+        bootstrap: incarnation::Bootstrap,
+        seed: u64,
+    ) -> Result<Found, StartError> {
         assert!(self.process.is_none(), "node {} runs already", self.id);
         let provisioned = settings.provisioned(self.id, self.told_to_join);
         let node_storage = SimStorage {
@@ -287,7 +301,7 @@ impl Node {
         let intent = InstallIntent::new(Arc::new(node_storage.disks.borrow().data.clone()));
         let unfinished_install = matches!(intent.unfinished(), Ok(Some(_)));
         let mut numbers = Random::new(seed);
-        let opened = recover(&node_storage, &provisioned, &mut || RepairId(numbers.next()))?;
+        let opened = recover_with(&node_storage, &provisioned, bootstrap, &mut || RepairId(numbers.next()))?;
         let (lost, torn_tail) = (node_storage.set_aside.get(), node_storage.torn_tail.get());
         let Opened { log, state: machine, restored, intent, repair, peers } = opened;
         let found = Found {
@@ -298,9 +312,12 @@ impl Node {
             under_repair: restored.repair.is_some(),
             lost,
         };
-        let has_gone_back = ShutdownNote::new(Arc::new(self.disks.data.clone()))
-            .take(&restored)
-            .map_err(|source| StartError::Directory { path: "/simulated".into(), source })?;
+        let data: Arc<dyn Disk> = Arc::new(self.disks.data.clone());
+        let unusable = |source| StartError::Directory { path: "/simulated".into(), source };
+        let has_gone_back = ShutdownNote::new(data.clone()).take(&restored).map_err(unusable)?;
+        let incarnations = Incarnations::open(data, &restored).map_err(unusable)?;
+        let confirmations = incarnations.confirmations(self.id, &restored);
+        self.incarnations.insert(self.life, incarnations.own());
         let service = Door::open(self.id, &machine, &restored.membership, provisioned.directory.clone(), has_gone_back);
         self.clock = Clock::new(now, self.drift);
         let local = self.clock.read(now);
@@ -348,6 +365,8 @@ impl Node {
             role: Role::Follower,
             repair,
             peers,
+            incarnations,
+            confirmations,
             operator_answers: Outbox::default(),
             change_asked: None,
             connected: BTreeMap::new(),

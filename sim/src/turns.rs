@@ -9,7 +9,7 @@ use raft::{Changed, FetchSnapshot, Membership, Message, NodeId, Role};
 use replica::driver::Input;
 use std::time::Duration;
 use transport::InboundPermit;
-use transport::{decode_message, encode_message};
+use transport::{Verdict, decode_message, encode_message};
 
 /// The delay between an input and the driver's run.
 const TURN_DELAY: (Duration, Duration) = (Duration::from_micros(2), Duration::from_micros(100));
@@ -153,7 +153,7 @@ impl World {
 
     /// Whether a node accepts connections with another: members, unknown newer nodes, and recently
     /// removed members.
-    fn speaks_to(&self, node: usize, other: NodeId) -> bool {
+    pub(crate) fn speaks_to(&self, node: usize, other: NodeId) -> bool {
         let Some(process) = &self.nodes[node].process else { return false };
         process.service.host().members.view().peers.admits(other)
             || process.leaving.get(&other).is_some_and(|until| *until > self.schedule.now())
@@ -212,6 +212,9 @@ impl World {
         }
         if !self.speaks_to(node, self.nodes[from].id) {
             return self.counters.count("membership: a message of a removed node refused");
+        }
+        if self.judge(node, from, from_life).is_none_or(|verdict| verdict == Verdict::Replaced) {
+            return;
         }
         if from_life != self.nodes[from].life {
             self.counters.count("network: message of a former life of its sender");

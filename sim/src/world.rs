@@ -10,6 +10,7 @@
 //!   watching.rs   watchers, and nodes that send them changes
 //!   injection.rs  faults
 //!   damage.rs     disks that lose data
+//!   introductions.rs  incarnations, and nodes that are installed again
 //!   operator.rs   membership changes
 //!   upgrade.rs    programs that support one format less
 //! ```
@@ -41,6 +42,7 @@ use bytes::Bytes;
 use client::policy::Failure;
 use raft::{FetchSnapshot, Load, Message};
 use replica::driver::{Input, ReadWaiter};
+use replica::incarnation::Bootstrap;
 use replica::watch::WatcherId;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -210,6 +212,7 @@ pub(crate) enum Phase {
 /// See the module.
 pub(crate) struct World {
     pub(crate) settings: Settings,
+    pub(crate) bootstrap: Bootstrap,
     pub(crate) random: Random,
     pub(crate) schedule: Schedule<Event>,
     pub(crate) network: Network,
@@ -268,7 +271,12 @@ impl World {
         let mut random = Random::new(seed);
         let settings = Settings::draw(&mut random);
         let network = Network::new(settings.network.clone(), random.fork(), settings.nodes(), settings.clients);
-        let nodes = (0..settings.nodes()).map(|index| Node::new(index, settings.founders, &mut random)).collect();
+        let is_unanimous = settings.founders > 1 && random.chance(250);
+        let bootstrap = if is_unanimous { Bootstrap::Unanimous } else { Bootstrap::Marker };
+        let mut nodes: Vec<Node> =
+            (0..settings.nodes()).map(|index| Node::new(index, settings.founders, &mut random)).collect();
+        // They start under repair.
+        nodes.iter_mut().for_each(|node| node.damage.lost |= is_unanimous);
         let origin = std::time::Instant::now();
         let clients = (0..settings.clients)
             .map(|number| {
@@ -279,6 +287,7 @@ impl World {
         let watchers = (0..settings.watchers).map(|_| Watcher::new(&settings, &mut random)).collect();
         World {
             watchers,
+            bootstrap,
             random,
             schedule: Schedule::new(),
             network,

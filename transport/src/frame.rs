@@ -208,6 +208,13 @@ pub(crate) fn put_frame(out: &mut BytesMut, kind: u8, request: u64, body: &impl 
     body.encode_raw(out);
 }
 
+/// Appends a frame whose body has the fields of both messages.
+pub(crate) fn put_extended_frame(out: &mut BytesMut, kind: u8, body: &impl Message, extension: &impl Message) {
+    put_envelope(out, body.encoded_len() + extension.encoded_len(), kind, 0);
+    body.encode_raw(out);
+    extension.encode_raw(out);
+}
+
 /// Appends an envelope alone; its body follows in other pieces.
 pub(crate) fn put_envelope(out: &mut BytesMut, length: usize, kind: u8, request: u64) {
     let length = u32::try_from(length).expect("limits keep a body below 4 GiB");

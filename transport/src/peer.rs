@@ -25,6 +25,7 @@
 
 use crate::error::Refusal;
 use crate::identity::ClusterId;
+use crate::introduction::Introductions;
 use crate::peer_incoming::{self, Incoming};
 use crate::quic::{self, Acceptor, Endpoint};
 use crate::reception::Reception;
@@ -250,6 +251,7 @@ pub(crate) struct Shared {
     pub(crate) limits: PeerLimits,
     pub(crate) handler: InboundHandler,
     pub(crate) votes: VoteHandler,
+    pub(crate) introductions: Option<Arc<dyn Introductions>>,
     pub(crate) reception: watch::Sender<Reception>,
     pub(crate) counters: Counters,
 }
@@ -279,6 +281,19 @@ impl PeerLinks {
         handler: InboundHandler,
         votes: VoteHandler,
     ) -> Result<PeerLinks, StartError> {
+        PeerLinks::start_with_introductions(config, handler, votes, None)
+    }
+
+    /// The same, with a judge of the peers' data directories. Without one, all are accepted.
+    ///
+    /// # Errors
+    /// As [`start`](PeerLinks::start).
+    pub fn start_with_introductions(
+        config: PeerConfig,
+        handler: InboundHandler,
+        votes: VoteHandler,
+        introductions: Option<Arc<dyn Introductions>>,
+    ) -> Result<PeerLinks, StartError> {
         let identity = config.credentials.identity().clone();
         let id = identity.node_id().ok_or_else(|| StartError::NotANode { identity: identity.to_string() })?;
         let endpoint = quic::listen(config.bind, Protocol::Peer, &config.credentials)
@@ -293,6 +308,7 @@ impl PeerLinks {
             limits: config.limits,
             handler,
             votes,
+            introductions,
             reception: watch::Sender::default(),
             counters: Counters::default(),
         });

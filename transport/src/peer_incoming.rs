@@ -3,8 +3,9 @@
 use crate::convert::{self, MalformedMessage};
 use crate::dial::HELLO_BYTES_MAX;
 use crate::error::{Refusal, RefusalCode};
-use crate::frame::{Frame, FrameError, FrameReader, put_frame};
+use crate::frame::{Frame, FrameError, FrameReader, put_extended_frame};
 use crate::identity::Role;
+use crate::introduction::{Introduction, IntroductionReply, Verdict};
 use crate::peer::{Inbound, InboundPermit, Shared, kind};
 use crate::peer_outgoing::settings_differ;
 use crate::proto::peer as wire;
@@ -108,12 +109,20 @@ async fn hello(incoming: &Incoming, connection: &Connection, peer: NodeId) -> Re
     let Some(Frame { kind: kind::HELLO, body, .. }) = frame else {
         return Err(protocol("the first frame is not Hello".to_owned()));
     };
+    let introduction = Introduction::decode(body.clone()).map_err(|cause| protocol(cause.to_string()))?;
     let hello = wire::Hello::decode(body).map_err(|cause| protocol(cause.to_string()))?;
     let shared = &incoming.shared;
     if hello.settings_digest != shared.settings_digest {
         let reason = settings_differ(shared.settings_digest, hello.settings_digest);
         return Err(Refusal::new(RefusalCode::SettingsDiffer, reason));
     }
+    // A connection for a snapshot gives no address, and carries no messages.
+    let verdict = match shared.introductions.as_ref().filter(|_| !hello.address.is_empty()) {
+        Some(introductions) => introductions.judge(peer, introduction.incarnation).await.map_err(|cause| {
+            Refusal::new(RefusalCode::NotTaken, format!("node {} cannot record its peers: {cause}", shared.id))
+        })?,
+        None => Verdict::Accepted,
+    };
     let reply = wire::HelloReply {
         cluster: shared.cluster.as_str().to_owned(),
         node: shared.id.0,
@@ -125,8 +134,14 @@ async fn hello(incoming: &Incoming, connection: &Connection, peer: NodeId) -> Re
     let room = incoming.roster.enter(peer, &hello.address)?;
     let place = Place { roster: incoming.roster.clone(), peer, room };
     let mut out = BytesMut::new();
-    put_frame(&mut out, kind::HELLO_REPLY, 0, &reply);
+    put_extended_frame(&mut out, kind::HELLO_REPLY, &reply, &IntroductionReply::from(verdict));
     send.write_all(&out).await.map_err(|cause| protocol(cause.to_string()))?;
+    if verdict == Verdict::Replaced {
+        // The peer closes the connection when it has read the reply, or the Hello times out.
+        connection.closed().await;
+        let reason = format!("node {peer} was installed again and has forgotten its log; it must be repaired first");
+        return Err(Refusal::new(RefusalCode::NotTaken, reason));
+    }
     (shared.handler)(Inbound::Format { peer, format_max: hello.format_max });
     debug!(node = %shared.id, %peer, agent = hello.agent, address = hello.address, "peer said Hello");
     Ok(place)

@@ -8,7 +8,8 @@
 use crate::convert;
 use crate::dial::{self, TimeLimit};
 use crate::error::{ConnectError, Refusal, RefusalCode};
-use crate::frame::{FrameReader, put_frame};
+use crate::frame::{FrameReader, put_extended_frame, put_frame};
+use crate::introduction::{Introduction, IntroductionReply, Verdict};
 use crate::log_limit::LogLimit;
 use crate::peer::{Inbound, PeerLimits, SendError, Shared, kind};
 use crate::proto::peer as wire;
@@ -290,7 +291,15 @@ pub(crate) async fn check_and_greet(
         address: shared.address.clone(),
         format_max: shared.format_max,
     };
-    let reply = greet(connection, &hello, address, peer).await?;
+    let incarnation = shared.introductions.as_ref().and_then(|introductions| introductions.incarnation());
+    let (reply, verdict) = greet(connection, &hello, Introduction { incarnation }, address, peer).await?;
+    if let Some(introductions) = &shared.introductions {
+        introductions.judged(peer, verdict);
+    }
+    if verdict == Verdict::Replaced {
+        let reason = "it knows this node with another data directory".to_owned();
+        return Err(ConnectError::Refused { address: address.to_owned(), code: RefusalCode::NotTaken, reason });
+    }
     (shared.handler)(Inbound::Format { peer, format_max: reply.format_max });
     Ok(if reply.removed { Answer::Removed } else { Answer::Member })
 }
@@ -300,9 +309,10 @@ pub(crate) async fn check_and_greet(
 pub(crate) async fn greet(
     connection: &Connection,
     hello: &wire::Hello,
+    introduction: Introduction,
     address: &str,
     peer: NodeId,
-) -> Result<wire::HelloReply, ConnectError> {
+) -> Result<(wire::HelloReply, Verdict), ConnectError> {
     let found = tls::identity_of(connection)
         .map_err(|cause| ConnectError::PeerIdentity { address: address.to_owned(), cause })?;
     if !tls::is_node(&found, peer) || found.cluster.as_str() != hello.cluster {
@@ -312,11 +322,13 @@ pub(crate) async fn greet(
     let lost = |cause| ConnectError::from_connection(address, &cause);
     let (mut send, receive) = connection.open_bi().await.map_err(lost)?;
     let mut out = BytesMut::new();
-    put_frame(&mut out, kind::HELLO, 0, hello);
+    put_extended_frame(&mut out, kind::HELLO, hello, &introduction);
     send.write_all(&out).await.map_err(|cause| dial::hello_write_error(address, &cause))?;
     let reply = dial::hello_reply(address, &mut FrameReader::new(receive), kind::HELLO_REPLY).await?;
-    let reply = wire::HelloReply::decode(reply.body)
-        .map_err(|cause| ConnectError::Protocol { address: address.to_owned(), reason: cause.to_string() })?;
+    let malformed =
+        |cause: prost::DecodeError| ConnectError::Protocol { address: address.to_owned(), reason: cause.to_string() };
+    let verdict = IntroductionReply::decode(reply.body.clone()).map_err(malformed)?.into();
+    let reply = wire::HelloReply::decode(reply.body).map_err(malformed)?;
     if reply.settings_digest != hello.settings_digest {
         return Err(ConnectError::Refused {
             address: address.to_owned(),
@@ -325,7 +337,7 @@ pub(crate) async fn greet(
         });
     }
     debug!(%peer, agent = reply.agent, "peer answered");
-    Ok(reply)
+    Ok((reply, verdict))
 }
 
 pub(crate) fn settings_differ(ours: u64, theirs: u64) -> String {

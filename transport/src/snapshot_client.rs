@@ -11,6 +11,7 @@ use crate::convert;
 use crate::dial::{self, TimeLimit};
 use crate::error::ConnectError;
 use crate::frame::{FrameError, FrameReader, put_frame};
+use crate::introduction::Introduction;
 use crate::peer::kind;
 use crate::peer_outgoing::greet;
 use crate::proto::peer as wire;
@@ -199,7 +200,7 @@ impl SnapshotClient {
         let endpoint = quic::dialler(remote).map_err(|cause| ConnectError::socket(address, &cause))?;
         let config = quic::dial_config(Protocol::Peer, &self.config.credentials);
         let connection = dial::handshake(&endpoint, config, address, remote).await?;
-        greet(&connection, hello, address, peer).await?;
+        greet(&connection, hello, Introduction::default(), address, peer).await?;
         Ok((endpoint, connection))
     }
 }

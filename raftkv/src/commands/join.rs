@@ -74,7 +74,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         tell(&format!("Start it: raftkv start --dir {}", dir.display()));
     } else {
         tell(&format!("It starts now. The next time: raftkv start --dir {}", dir.display()));
-        return start::run_node(&node);
+        return start::run_node(&node, raftkv::Bootstrap::Marker);
     }
     Ok(())
 }

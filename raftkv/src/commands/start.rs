@@ -9,10 +9,12 @@ use raftkv::amnesia::FIRST_START;
 use raftkv::config::{Config, LogFormat};
 use raftkv::exit::{OTHER, USAGE};
 use raftkv::log_output::{self, LogOutput};
-use raftkv::{FatalError, NoObserver, Server, StartError};
+use raftkv::{Bootstrap, FatalError, NoObserver, Server, StartError};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit};
 use sd_notify::NotifyState;
 use std::io::Write;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
 use std::time::{Duration, SystemTime};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
@@ -33,20 +35,36 @@ const RELEASE_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) struct Arguments {
     #[command(flatten)]
     node: NodeArguments,
+    /// How an initial member with an empty data directory knows that the cluster is new
+    #[arg(long, value_name = "MODE", value_enum, default_value_t, env = "RAFTKV_BOOTSTRAP")]
+    bootstrap: BootstrapMode,
     /// End when the process with this id, which must be the parent, ends
     #[arg(long, value_name = "PID", hide = true)]
     exit_with_parent: Option<i32>,
+}
+
+#[derive(Clone, Copy, Default, clap::ValueEnum)]
+enum BootstrapMode {
+    /// From the file FIRST_START; a majority of the initial members is enough to start
+    #[default]
+    Marker,
+    /// All other initial members confirm that they are empty too; only a single node needs FIRST_START
+    Unanimous,
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     if let Some(parent) = arguments.exit_with_parent {
         die_with_parent(parent)?;
     }
-    run_node(&arguments.node)
+    let bootstrap = match arguments.bootstrap {
+        BootstrapMode::Marker => Bootstrap::Marker,
+        BootstrapMode::Unanimous => Bootstrap::Unanimous,
+    };
+    run_node(&arguments.node, bootstrap)
 }
 
 /// Runs a node until it is stopped.
-pub(super) fn run_node(node: &NodeArguments) -> Result<(), Failure> {
+pub(super) fn run_node(node: &NodeArguments, bootstrap: Bootstrap) -> Result<(), Failure> {
     let config = node.load()?;
     if config.node.data_dir.join(FIRST_START).exists() {
         config.check_new(&node.path()).map_err(|error| Failure::new(USAGE, error))?;
@@ -54,16 +72,16 @@ pub(super) fn run_node(node: &NodeArguments) -> Result<(), Failure> {
     start_logging(&config)?;
     abort_on_panic();
     raise_open_files_limit();
-    runtime()?.block_on(serve(config))
+    runtime()?.block_on(serve(config, bootstrap))
 }
 
-async fn serve(config: Config) -> Result<(), Failure> {
+async fn serve(config: Config, bootstrap: Bootstrap) -> Result<(), Failure> {
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;
     let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
     let mut hang_ups = HangUps::listen().context("cannot listen for SIGHUP")?;
     let mut has_warned = false;
     let mut server = loop {
-        let cause = match Server::start(config.clone(), Box::new(NoObserver)).await {
+        let cause = match Server::start_with(config.clone(), Box::new(NoObserver), bootstrap).await {
             Err(StartError::Credentials(cause @ CredentialsError::NotYetValid { .. })) => cause,
             started => break started?,
         };
@@ -87,6 +105,12 @@ async fn serve(config: Config) -> Result<(), Failure> {
             () = watchdog.due() => watchdog.send_word(&server),
         }
     };
+    if failure.as_ref().is_some_and(FatalError::is_reinstalled) {
+        tracing::warn!("a peer knows this node with another data directory, so it restarts to be repaired");
+        // It has nothing that must be flushed, and peers may have reported the same meanwhile.
+        let _stopped = server.stop().await;
+        return Err(restart().into());
+    }
     notify(&[NotifyState::Stopping]);
     match failure {
         // The next start repairs this by itself. An ordinary failure makes systemd start the node
@@ -100,6 +124,17 @@ async fn serve(config: Config) -> Result<(), Failure> {
             Ok(server.stop().await?)
         }
     }
+}
+
+/// Replaces the process with a new run of the same command. It keeps its ID, so a supervisor is not
+/// needed and notices nothing. Returns only after an error.
+fn restart() -> anyhow::Error {
+    let _flushed = LogOutput.flush();
+    let error = match std::env::current_exe() {
+        Ok(program) => Command::new(program).args(std::env::args_os().skip(1)).exec(),
+        Err(error) => error,
+    };
+    anyhow!(error).context("cannot restart the node; start it again to have it repaired")
 }
 
 async fn release_memory() {

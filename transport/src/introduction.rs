@@ -1,0 +1,64 @@
+//! Lets a node judge a peer's data directory when the peer connects. The rules are the caller's.
+//!
+//! The fields follow those of `Hello` and `HelloReply` in the same frames, where older versions skip
+//! them.
+
+use futures_util::future::BoxFuture;
+use raft::NodeId;
+use std::io;
+
+/// A node's response to the incarnation ID of a peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Verdict {
+    /// The peer's messages are accepted.
+    Accepted,
+    /// They are accepted, and the node confirms that it has never taken part in a cluster.
+    AcceptedByNewNode,
+    /// The node knows the peer with another data directory, and accepts no message from it.
+    Replaced,
+}
+
+/// Decides about the peers that connect, and learns what they decide about this node.
+pub trait Introductions: Send + Sync + 'static {
+    /// Returns the incarnation ID of this node, if it has one.
+    fn incarnation(&self) -> Option<u64>;
+
+    /// Judges a peer before any of its messages is read. After an error the connection is closed.
+    fn judge(&self, peer: NodeId, incarnation: Option<u64>) -> BoxFuture<'static, io::Result<Verdict>>;
+
+    /// Receives a peer's verdict on this node. Must not block.
+    fn judged(&self, by: NodeId, verdict: Verdict);
+}
+
+/// Follows `Hello`.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct Introduction {
+    #[prost(fixed64, optional, tag = "7")]
+    pub(crate) incarnation: Option<u64>,
+}
+
+/// Follows `HelloReply`.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct IntroductionReply {
+    #[prost(bool, tag = "7")]
+    is_replaced: bool,
+    #[prost(bool, tag = "8")]
+    is_new: bool,
+}
+
+impl From<Verdict> for IntroductionReply {
+    fn from(verdict: Verdict) -> IntroductionReply {
+        IntroductionReply { is_replaced: verdict == Verdict::Replaced, is_new: verdict == Verdict::AcceptedByNewNode }
+    }
+}
+
+impl From<IntroductionReply> for Verdict {
+    fn from(reply: IntroductionReply) -> Verdict {
+        match reply {
+            IntroductionReply { is_replaced: true, .. } => Verdict::Replaced,
+            IntroductionReply { is_new: true, .. } => Verdict::AcceptedByNewNode,
+            IntroductionReply { .. } => Verdict::Accepted,
+        }
+    }
+}
