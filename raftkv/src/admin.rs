@@ -122,7 +122,7 @@ impl Admin {
 
     /// Sends a maintenance request to another member.
     pub(crate) async fn ask<Reply: Message + Default>(&self, member: &Member, kind: Kind) -> anyhow::Result<Reply> {
-        let connection = self.caller.connection(&member.client_address, CONNECT_TIMEOUT).await;
+        let connection = self.caller.connection(member, CONNECT_TIMEOUT).await;
         let connection = connection.map_err(anyhow::Error::msg)?;
         let found = &connection.negotiated().peer;
         anyhow::ensure!(

@@ -116,7 +116,7 @@ pub(crate) async fn watch_chained_hashes(admin: Arc<Admin>) {
         let others = if admin.caller.leads() { admin.others() } else { continue };
         let differences = others.iter().map(async |member| {
             let request = Request::Status(StatusRequest::default());
-            let answer = admin.caller.call_member(&member.client_address, request, PATIENCE).await;
+            let answer = admin.caller.call_member(member, request, PATIENCE).await;
             // Other metrics tell of a member that does not answer.
             let Ok(Response::Status(status)) = answer else { return false };
             admin.metrics.state_hashes.compare(NodeId(member.id), status.applied, &status.state_hash)

@@ -181,6 +181,7 @@ impl Server {
             audit: audit.clone(),
         });
         let listener = start_listener(&config, &credentials, admin.clone())?;
+        links.serve_members(&listener);
         let shown = Arc::new(Shown {
             log: recovered.log.reader(),
             metrics: metrics.clone(),

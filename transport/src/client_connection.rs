@@ -183,9 +183,31 @@ impl ClientConnection {
         credentials: &Credentials,
         timeout: Duration,
     ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
+        ClientConnection::connect_to_port(Protocol::Client, address, credentials, timeout).await
+    }
+
+    /// Like [`connect`](ClientConnection::connect), for a member that dials the peer address of
+    /// another member.
+    ///
+    /// # Errors
+    /// As there. Older versions refuse the connection.
+    pub async fn connect_as_member(
+        address: &str,
+        credentials: &Credentials,
+        timeout: Duration,
+    ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
+        ClientConnection::connect_to_port(Protocol::Peer, address, credentials, timeout).await
+    }
+
+    async fn connect_to_port(
+        port: Protocol,
+        address: &str,
+        credentials: &Credentials,
+        timeout: Duration,
+    ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
         let limit = TimeLimit::new(timeout);
         let remotes = limit.run(address, dial::resolve(address)).await?;
-        let attempt = |remote| ClientConnection::connect_one(address, remote, credentials);
+        let attempt = |remote| ClientConnection::connect_one(port, address, remote, credentials);
         let used = credentials.current();
         match dial::side_by_side(address, &remotes, limit, attempt).await {
             Err(ConnectError::Tls { .. }) if credentials.reload(&used) => {
@@ -196,19 +218,21 @@ impl ClientConnection {
     }
 
     async fn connect_one(
+        port: Protocol,
         address: &str,
         remote: SocketAddr,
         credentials: &Credentials,
     ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
         let endpoint = quic::dialler(remote).map_err(|cause| ConnectError::socket(address, &cause))?;
-        let config = quic::dial_config(Protocol::Client, credentials);
+        let config = quic::dial_config(port, credentials);
         let connection = dial::handshake(&endpoint, config, address, remote).await?;
         let peer = check_node(&connection, credentials, address)?;
         let lost = |cause| ConnectError::from_connection(address, &cause);
         let (mut send, receive) = connection.open_bi().await.map_err(lost)?;
         let mut out = BytesMut::new();
         let agent = concat!("raftkv ", env!("CARGO_PKG_VERSION")).to_owned();
-        put_frame(&mut out, kind::HELLO, 0, &wire::Hello { agent });
+        let hello = if port == Protocol::Peer { crate::peer::kind::CLIENT_HELLO } else { kind::HELLO };
+        put_frame(&mut out, hello, 0, &wire::Hello { agent });
         send.write_chunk(out.freeze()).await.map_err(|cause| hello_write_error(address, &cause))?;
         let mut reader = FrameReader::new(receive);
         let frame = hello_reply(address, &mut reader, kind::HELLO_REPLY).await?;
@@ -224,7 +248,7 @@ impl ClientConnection {
         tokio::spawn(write_requests(inner.clone(), send));
         let ending = EndOnDrop { inner: inner.clone(), cause: "the runtime that it ran on has ended".to_owned() };
         tokio::spawn(read_replies(ending, reader));
-        tokio::spawn(end_with_node(inner.clone(), endpoint.clone()));
+        tokio::spawn(end_with_node(inner.clone(), endpoint.clone(), port));
         let negotiated = tls::negotiated(&connection, &peer);
         Ok((ClientConnection { inner, negotiated, remote, _endpoint: endpoint }, reply))
     }
@@ -539,11 +563,11 @@ impl Drop for EndOnDrop {
 }
 
 /// Ends the connection when the node's process has died.
-async fn end_with_node(inner: Arc<Inner>, endpoint: Endpoint) {
+async fn end_with_node(inner: Arc<Inner>, endpoint: Endpoint, port: Protocol) {
     tokio::select! {
         biased;
         _ = inner.connection.closed() => {}
-        cause = endpoint.socket.port_closed(&inner.connection, Protocol::Client) => drop(EndOnDrop { inner: inner.clone(), cause }),
+        cause = endpoint.socket.port_closed(&inner.connection, port) => drop(EndOnDrop { inner: inner.clone(), cause }),
     }
 }
 

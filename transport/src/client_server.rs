@@ -50,13 +50,15 @@ use crate::quic::{self, Acceptor, Endpoint};
 use crate::request::{Request, Response, kind};
 use crate::tls::{self, Credentials, Protocol};
 use crate::watch::WatchResponder;
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
+use futures_util::future::{BoxFuture, FutureExt};
 use prost::Message as _;
-use quinn::{Connection, VarInt};
+use quinn::{Connection, SendStream, VarInt};
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 pub use crate::answer_stream::AnswerClosed;
@@ -205,8 +207,33 @@ pub(crate) struct ListenerShared {
     pub(crate) draining: watch::Sender<bool>,
 }
 
+/// Serves connections of members that arrive at the peer port.
+#[derive(Clone)]
+pub(crate) struct ClientPort {
+    shared: Weak<ListenerShared>,
+    /// Requests must not run on the thread of the peer links.
+    runtime: Handle,
+}
+
+impl ClientPort {
+    /// Replies to a member's Hello. The returned future serves the connection.
+    pub(crate) async fn greet(
+        &self,
+        connection: &Connection,
+        member: Identity,
+        stream: (SendStream, FrameReader),
+        hello: Bytes,
+    ) -> Result<BoxFuture<'static, ()>, Refusal> {
+        let shared = self.shared.upgrade().ok_or_else(|| Refusal::new(RefusalCode::Done, SHUTTING_DOWN))?;
+        let greeted = reply_to_hello(&shared, connection, member, stream, hello).await?;
+        let serving = self.runtime.spawn(client_stream::serve_connection(shared, greeted));
+        Ok(Box::pin(serving.map(drop)))
+    }
+}
+
 /// The client port. Dropping it closes every connection.
 pub struct ClientListener {
+    port: ClientPort,
     draining: watch::Sender<bool>,
     endpoint: Endpoint,
 }
@@ -243,8 +270,13 @@ impl ClientListener {
             unread,
         });
         let acceptor = Acceptor::new("client", limits.connections_max);
+        let port = ClientPort { shared: Arc::downgrade(&shared), runtime: Handle::current() };
         tokio::spawn(run(acceptor, shared, endpoint.clone()));
-        Ok(ClientListener { draining, endpoint })
+        Ok(ClientListener { port, draining, endpoint })
+    }
+
+    pub(crate) fn port(&self) -> ClientPort {
+        self.port.clone()
     }
 
     /// Returns the bound address, with the port that was chosen if the configuration said 0.
@@ -312,7 +344,7 @@ async fn greet(shared: Arc<ListenerShared>, connection: Connection) -> Result<Ad
         let newcomer = Newcomer::greet(connection, authorities).await;
         return Ok(Admitted::Newcomer(Box::new(newcomer.map_err(|cause| format!("enrolment: {cause}"))?), place));
     }
-    // Nodes pass requests on to their leader.
+    // Nodes of older versions forward requests to this port.
     let outcome =
         match tls::check_peer(&connection, &shared.credentials.identity().cluster, &[Role::Client, Role::Node]) {
             Ok(client) => hello(&shared, &connection, client).await,
@@ -326,12 +358,23 @@ async fn greet(shared: Arc<ListenerShared>, connection: Connection) -> Result<Ad
 
 async fn hello(shared: &ListenerShared, connection: &Connection, client: Identity) -> Result<Greeted, Refusal> {
     let protocol = |reason: String| Refusal::new(RefusalCode::Protocol, reason);
-    let (mut send, receive) = connection.accept_bi().await.map_err(|cause| protocol(cause.to_string()))?;
+    let (send, receive) = connection.accept_bi().await.map_err(|cause| protocol(cause.to_string()))?;
     let mut reader = FrameReader::new(receive);
     let frame = reader.next(HELLO_BYTES_MAX).await.map_err(|cause| protocol(cause.to_string()))?;
     let Some(Frame { kind: kind::HELLO, body, .. }) = frame else {
         return Err(protocol("the first frame is not Hello".to_owned()));
     };
+    reply_to_hello(shared, connection, client, (send, reader), body).await
+}
+
+async fn reply_to_hello(
+    shared: &ListenerShared,
+    connection: &Connection,
+    client: Identity,
+    (mut send, reader): (SendStream, FrameReader),
+    body: Bytes,
+) -> Result<Greeted, Refusal> {
+    let protocol = |reason: String| Refusal::new(RefusalCode::Protocol, reason);
     let hello = wire::Hello::decode(body).map_err(|cause| protocol(cause.to_string()))?;
     let draining = shared.draining.subscribe();
     if *draining.borrow() {

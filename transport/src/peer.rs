@@ -23,6 +23,7 @@
 //! Messages from one peer on one stream of one connection arrive in order, each at most once. There
 //! is no other guarantee: any message may be lost.
 
+use crate::client_server::{ClientListener, ClientPort};
 use crate::error::Refusal;
 use crate::identity::ClusterId;
 use crate::introduction::Introductions;
@@ -37,8 +38,8 @@ use quinn::VarInt;
 use raft::{Message, NodeId};
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
@@ -51,6 +52,8 @@ pub(crate) mod kind {
     pub(crate) const SNAPSHOT_MANIFEST: u8 = 5;
     pub(crate) const SNAPSHOT_REFUSED: u8 = 6;
     pub(crate) const SNAPSHOT_FILE_REQUEST: u8 = 7;
+    /// In place of `HELLO`: the Hello of the client protocol, which the connection then speaks.
+    pub(crate) const CLIENT_HELLO: u8 = 8;
 }
 
 /// Sends the core's messages to other nodes.
@@ -252,6 +255,8 @@ pub(crate) struct Shared {
     pub(crate) handler: InboundHandler,
     pub(crate) votes: VoteHandler,
     pub(crate) introductions: Option<Arc<dyn Introductions>>,
+    /// Serves the requests that other members forward.
+    pub(crate) clients: OnceLock<ClientPort>,
     pub(crate) reception: watch::Sender<Reception>,
     pub(crate) counters: Counters,
 }
@@ -309,6 +314,7 @@ impl PeerLinks {
             handler,
             votes,
             introductions,
+            clients: OnceLock::new(),
             reception: watch::Sender::default(),
             counters: Counters::default(),
         });
@@ -319,6 +325,12 @@ impl PeerLinks {
         let acceptor = Acceptor::new("peer", peer_incoming::CONNECTIONS_MAX);
         tokio::spawn(peer_incoming::run(acceptor, Arc::new(incoming), endpoint.clone()));
         Ok(PeerLinks { shared, roster, endpoint })
+    }
+
+    /// Lets other members send requests to `listener` through the peer port, because a firewall may
+    /// keep them from the client port. Only the first call has an effect.
+    pub fn serve_members(&self, listener: &ClientListener) {
+        self.shared.clients.get_or_init(|| listener.port());
     }
 
     /// Returns the bound address, with the port that was chosen if the configuration said 0.

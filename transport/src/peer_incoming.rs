@@ -14,9 +14,10 @@ use crate::roster::Roster;
 use crate::snapshot::SnapshotSource;
 use crate::snapshot_server::SnapshotSession;
 use crate::tls;
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
 use prost::Message as _;
-use quinn::{Connection, RecvStream};
+use quinn::{Connection, RecvStream, SendStream};
 use raft::{MEMBERS_MAX, NodeId};
 use std::pin::pin;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use std::sync::atomic::Ordering;
 use tokio::sync::Semaphore;
 use tracing::{debug, info, warn};
 
-/// Connections for each peer: its link, a snapshot, and connections from before its last restarts,
+/// Connections for each peer: its link, a snapshot, forwarded requests, and connections from before its last restarts,
 /// which last until the idle timeout.
 const CONNECTIONS_PER_PEER_MAX: usize = 16;
 
@@ -52,9 +53,13 @@ impl Incoming {
     }
 }
 
-struct Greeted {
-    connection: Connection,
-    place: Place,
+enum Greeted {
+    Peer {
+        connection: Connection,
+        place: Place,
+    },
+    /// A member that sends requests, and the future that serves them.
+    Client(BoxFuture<'static, ()>),
 }
 
 /// One connection of a peer, registered in the roster until it is dropped.
@@ -83,32 +88,42 @@ pub(crate) async fn run(acceptor: Arc<Acceptor>, incoming: Arc<Incoming>, endpoi
 }
 
 async fn greet(incoming: Arc<Incoming>, connection: Connection) -> Result<Greeted, String> {
-    let outcome = match check(&incoming, &connection) {
-        Ok(peer) => hello(&incoming, &connection, peer).await,
-        Err(refusal) => Err(refusal),
-    };
-    match outcome {
-        Ok(place) => Ok(Greeted { connection, place }),
-        Err(refusal) => {
-            refusal.close(&connection);
-            Err(refusal.reason)
+    read_first_frame(&incoming, &connection).await.map_err(|refusal| {
+        refusal.close(&connection);
+        refusal.reason
+    })
+}
+
+async fn read_first_frame(incoming: &Incoming, connection: &Connection) -> Result<Greeted, Refusal> {
+    let identity = tls::check_peer(connection, &incoming.shared.cluster, &[Role::Node])?;
+    let peer = identity.node_id().expect("only nodes pass the check above");
+    incoming.roster.objection(peer).map_or(Ok(()), Err)?;
+    let (send, receive) = connection.accept_bi().await.map_err(|cause| protocol(cause.to_string()))?;
+    let mut reader = FrameReader::new(receive);
+    let frame = reader.next(HELLO_BYTES_MAX).await.map_err(|cause| protocol(cause.to_string()))?;
+    match (frame, incoming.shared.clients.get()) {
+        (Some(Frame { kind: kind::HELLO, body, .. }), _) => {
+            let place = hello(incoming, connection, peer, send, body).await?;
+            Ok(Greeted::Peer { connection: connection.clone(), place })
         }
+        (Some(Frame { kind: kind::CLIENT_HELLO, body, .. }), Some(clients)) => {
+            clients.greet(connection, identity, (send, reader), body).await.map(Greeted::Client)
+        }
+        _ => Err(protocol("the first frame is not Hello".to_owned())),
     }
 }
 
-fn check(incoming: &Incoming, connection: &Connection) -> Result<NodeId, Refusal> {
-    let identity = tls::check_peer(connection, &incoming.shared.cluster, &[Role::Node])?;
-    let peer = identity.node_id().expect("only nodes pass the check above");
-    incoming.roster.objection(peer).map_or(Ok(peer), Err)
+fn protocol(reason: String) -> Refusal {
+    Refusal::new(RefusalCode::Protocol, reason)
 }
 
-async fn hello(incoming: &Incoming, connection: &Connection, peer: NodeId) -> Result<Place, Refusal> {
-    let protocol = |reason: String| Refusal::new(RefusalCode::Protocol, reason);
-    let (mut send, receive) = connection.accept_bi().await.map_err(|cause| protocol(cause.to_string()))?;
-    let frame = FrameReader::new(receive).next(HELLO_BYTES_MAX).await.map_err(|cause| protocol(cause.to_string()))?;
-    let Some(Frame { kind: kind::HELLO, body, .. }) = frame else {
-        return Err(protocol("the first frame is not Hello".to_owned()));
-    };
+async fn hello(
+    incoming: &Incoming,
+    connection: &Connection,
+    peer: NodeId,
+    mut send: SendStream,
+    body: Bytes,
+) -> Result<Place, Refusal> {
     let introduction = Introduction::decode(body.clone()).map_err(|cause| protocol(cause.to_string()))?;
     let hello = wire::Hello::decode(body).map_err(|cause| protocol(cause.to_string()))?;
     let shared = &incoming.shared;
@@ -148,7 +163,10 @@ async fn hello(incoming: &Incoming, connection: &Connection, peer: NodeId) -> Re
 }
 
 async fn serve(incoming: Arc<Incoming>, greeted: Greeted) {
-    let Greeted { connection, place } = greeted;
+    let (connection, place) = match greeted {
+        Greeted::Peer { connection, place } => (connection, place),
+        Greeted::Client(serving) => return serving.await,
+    };
     let (peer, room) = (place.peer, place.room.clone());
     info!(node = %incoming.shared.id, %peer, remote = %quic::plain(connection.remote_address()), "peer connected");
     if let Some(link) = incoming.roster.link(peer) {

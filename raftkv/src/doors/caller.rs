@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 use transport::proto::client as wire;
-use transport::{CallError, ClientConnection, Credentials, Request, Response};
+use transport::{CallError, ClientConnection, ConnectError, Credentials, Request, Response};
 use wire::ErrorCode;
 
 /// How long a request waits for a leader, and a write for a majority. If only this node cannot
@@ -52,7 +52,7 @@ impl ApiClient {
 pub(crate) struct Caller {
     service: Arc<Service<ServerHost>>,
     credentials: Credentials,
-    /// Connections to other members, by their addresses.
+    /// Connections to other members, by their peer addresses.
     members: Mutex<HashMap<String, Dialled>>,
     /// Role, term and leader of this node.
     role: watch::Receiver<Option<Changed>>,
@@ -183,7 +183,7 @@ impl Caller {
         request: &Request,
         deadline: Instant,
     ) -> Option<Response> {
-        let connection = match self.connection(&leader.client_address, CONNECT_TIMEOUT).await {
+        let connection = match self.connection(leader, CONNECT_TIMEOUT).await {
             Ok(connection) => connection,
             Err(error) => {
                 tracing::debug!(%error, "the leader cannot be reached");
@@ -233,18 +233,22 @@ impl Caller {
     /// Sends a read to another member. The error says why there is no answer.
     pub(crate) async fn call_member(
         &self,
-        address: &str,
+        member: &wire::Member,
         request: Request,
         timeout: Duration,
     ) -> Result<Response, String> {
-        let connection = self.connection(address, timeout).await?;
+        let connection = self.connection(member, timeout).await?;
         connection.call_within(request, timeout).await.map_err(|error| error.to_string())
     }
 
     /// Returns the connection to a member. The time counts for every request, whoever dials: if a
     /// member is dead, those that wait must not try it one after the other.
-    pub(crate) async fn connection(&self, address: &str, timeout: Duration) -> Result<Arc<ClientConnection>, String> {
-        let deadline = Instant::now() + timeout;
+    pub(crate) async fn connection(
+        &self,
+        member: &wire::Member,
+        timeout: Duration,
+    ) -> Result<Arc<ClientConnection>, String> {
+        let (address, deadline) = (member.peer_address.as_str(), Instant::now() + timeout);
         let dialled = {
             let mut members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
             // Members come and go, but there are never many.
@@ -258,8 +262,16 @@ impl Caller {
         if let Some(connection) = dialled.as_ref().filter(|connection| !connection.is_closed()) {
             return Ok(connection.clone());
         }
-        let remaining = deadline.saturating_duration_since(Instant::now());
-        let connected = Box::pin(ClientConnection::connect(address, &self.credentials, remaining)).await;
+        let remaining = || deadline.saturating_duration_since(Instant::now());
+        let connected =
+            match Box::pin(ClientConnection::connect_as_member(address, &self.credentials, remaining())).await {
+                // Older versions take requests only at their client port, and so does every version from a
+                // node that was removed.
+                Err(ConnectError::Refused { .. }) => {
+                    Box::pin(ClientConnection::connect(&member.client_address, &self.credentials, remaining())).await
+                }
+                connected => connected,
+            };
         let (connection, _) = connected.map_err(|error| error.to_string())?;
         Ok(dialled.insert(Arc::new(connection)).clone())
     }

@@ -69,7 +69,7 @@ impl TestNode {
     }
 
     /// Changes a setting in the configuration file, for the next start.
-    pub fn set(&mut self, table: &str, key: &str, value: i64) {
+    pub fn set(&mut self, table: &str, key: &str, value: impl Into<toml_edit::Value>) {
         let path = self.folder.join(FILE_NAME);
         let mut document: toml_edit::DocumentMut = fs::read_to_string(&path).unwrap().parse().unwrap();
         document[table][key] = toml_edit::value(value);

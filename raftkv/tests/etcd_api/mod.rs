@@ -3,6 +3,7 @@
 
 mod access;
 mod bursts;
+mod forwarding;
 mod limits;
 mod mixed_locks;
 mod watch_order;

@@ -96,7 +96,7 @@ impl HttpDoor {
         let answer = if is_here {
             Ok(self.caller.call_here(Requester::Node, request).await)
         } else {
-            self.caller.call_member(&member.client_address, request, STATUS_TIMEOUT).await
+            self.caller.call_member(&member, request, STATUS_TIMEOUT).await
         };
         let (status, problem) = match answer {
             Ok(Response::Status(reply)) => (Some(reply.into()), None),
