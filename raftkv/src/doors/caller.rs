@@ -1,8 +1,10 @@
 //! Carries out one request: here, or at the leader.
 //!
 //! "Not the leader" and "unavailable" mean that a request was certainly not applied. So it may go
-//! on to the leader, and may be sent again. A write whose answer is lost on the way is not sent
-//! again, because it may have been applied.
+//! on to the leader, and may be sent again. A write whose answer is lost on the way may have been
+//! applied, so it is sent again only in a session (`sessions`).
+
+mod sessions;
 
 use crate::request_times;
 use crate::service::{ServerHost, readable};
@@ -11,6 +13,7 @@ use replica::access::Requester;
 use replica::members::Standing;
 use replica::requests::{ReadLevel, error, removed};
 use replica::service::{Answer, Interest, Service};
+use sessions::UserSessions;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -58,6 +61,7 @@ pub(crate) struct Caller {
     role: watch::Receiver<Option<Changed>>,
     /// The member that a request was last passed on to.
     last_leader: Mutex<Option<(NodeId, Arc<ClientConnection>)>>,
+    sessions: UserSessions,
 }
 
 /// The connection to one member. The first request that needs it dials, and the others wait.
@@ -69,7 +73,14 @@ impl Caller {
         credentials: Credentials,
         role: watch::Receiver<Option<Changed>>,
     ) -> Caller {
-        Caller { service, credentials, members: Mutex::default(), role, last_leader: Mutex::default() }
+        Caller {
+            service,
+            credentials,
+            members: Mutex::default(),
+            role,
+            last_leader: Mutex::default(),
+            sessions: UserSessions::default(),
+        }
     }
 
     /// The leader, if this node knows one.
@@ -107,8 +118,13 @@ impl Caller {
     }
 
     /// Offers a request, and counts it if it fails.
-    async fn offer(&self, requester: Requester<'_>, request: Request, to_leader: bool) -> Response {
-        let answer = self.offer_until_taken(requester, request, to_leader).await;
+    async fn offer(&self, requester: Requester<'_>, mut request: Request, to_leader: bool) -> Response {
+        let deadline = Instant::now() + CALL_TIMEOUT;
+        let answer = if to_leader && request.is_write() && request.session_mut().is_some() && !self.leads() {
+            Box::pin(self.write_once(requester, request, deadline)).await
+        } else {
+            self.offer_until_taken(requester, request, to_leader, deadline).await
+        };
         if let Response::Error(error) = &answer {
             self.service.host().request_times.count(error);
         }
@@ -116,14 +132,19 @@ impl Caller {
     }
 
     /// Offers a request to this node, and perhaps to the leader, until one of them takes it.
-    async fn offer_until_taken(&self, requester: Requester<'_>, request: Request, to_leader: bool) -> Response {
-        let deadline = Instant::now() + CALL_TIMEOUT;
+    async fn offer_until_taken(
+        &self,
+        requester: Requester<'_>,
+        request: Request,
+        to_leader: bool,
+        deadline: Instant,
+    ) -> Response {
         // The driver would only name the leader. Boxed, or every request would carry a large
         // future.
         if to_leader
             && request.is_write()
-            && let Some(leader) = self.connected_leader()
-            && let Some(answer) = Box::pin(self.pass_on(&leader, requester, &request, deadline)).await
+            && let Some((leader, connection)) = self.connected_leader()
+            && let Some(answer) = Box::pin(self.pass_on(leader, &connection, requester, &request, deadline)).await
         {
             return answer;
         }
@@ -169,10 +190,10 @@ impl Caller {
     }
 
     /// The connection to the leader, if that is another member and was dialled before.
-    fn connected_leader(&self) -> Option<Arc<ClientConnection>> {
+    fn connected_leader(&self) -> Option<(NodeId, Arc<ClientConnection>)> {
         let leader = self.role.borrow().filter(|changed| changed.role == Role::Follower)?.leader?;
         let last = self.last_leader.lock().unwrap_or_else(PoisonError::into_inner);
-        last.as_ref().filter(|(id, _)| *id == leader).map(|(_, connection)| connection.clone())
+        last.as_ref().filter(|(id, _)| *id == leader).cloned()
     }
 
     /// Sends a request to the leader. `None` if it may be sent again.
@@ -192,12 +213,13 @@ impl Caller {
         };
         *self.last_leader.lock().unwrap_or_else(PoisonError::into_inner) =
             Some((NodeId(leader.id), connection.clone()));
-        self.pass_on(&connection, requester, request, deadline).await
+        self.pass_on(NodeId(leader.id), &connection, requester, request, deadline).await
     }
 
     /// Sends a request on the connection to the leader. `None` if it may be sent again.
     async fn pass_on(
         &self,
+        leader: NodeId,
         connection: &ClientConnection,
         requester: Requester<'_>,
         request: &Request,
@@ -206,10 +228,26 @@ impl Caller {
         let remaining = deadline.saturating_duration_since(Instant::now());
         // Members that run an older version know no users, and then access control is off.
         let is_guarded = self.is_guarded() || matches!(request, Request::AccessChange(_));
-        let answer = match requester {
-            Requester::User(user) if is_guarded => connection.call_of_user(user, request.clone(), remaining).await,
-            Requester::User(_) | Requester::Unnamed | Requester::Node => {
-                connection.call_within(request.clone(), remaining).await
+        let call = async {
+            match requester {
+                Requester::User(user) if is_guarded => connection.call_of_user(user, request.clone(), remaining).await,
+                Requester::User(_) | Requester::Unnamed | Requester::Node => {
+                    connection.call_within(request.clone(), remaining).await
+                }
+            }
+        };
+        // A leader whose machine has failed closes no connection.
+        let replaced = async {
+            let mut role = self.role.clone();
+            role.wait_for(|changed| changed.and_then(|changed| changed.leader).is_some_and(|now| now != leader))
+                .await
+                .is_ok()
+        };
+        let answer = tokio::select! {
+            biased;
+            answer = call => answer,
+            true = replaced, if request.session().is_some() || !request.is_write() => {
+                Err(CallError::OutcomeUnknown { cause: "another member has become the leader".to_owned() })
             }
         };
         let cause = match answer {
@@ -227,7 +265,7 @@ impl Caller {
             Err(CallError::OutcomeUnknown { cause }) => cause,
             Err(CallError::NoAnswer { after }) => format!("the leader did not answer within {} ms", after.as_millis()),
         };
-        Some(Response::error(ErrorCode::OutcomeUnknown, format!("the outcome of the write is unknown: {cause}")))
+        Some(outcome_unknown(&cause))
     }
 
     /// Sends a read to another member. The error says why there is no answer.
@@ -289,8 +327,11 @@ pub(super) fn is_from_removed_node(refused: &wire::Error) -> bool {
 }
 
 fn not_committed() -> Response {
-    let text = format!("the outcome of the write is unknown: it was not committed within {} s", CALL_TIMEOUT.as_secs());
-    Response::error(ErrorCode::OutcomeUnknown, text)
+    outcome_unknown(&format!("it was not committed within {} s", CALL_TIMEOUT.as_secs()))
+}
+
+fn outcome_unknown(cause: &str) -> Response {
+    Response::error(ErrorCode::OutcomeUnknown, format!("the outcome of the write is unknown: {cause}"))
 }
 
 /// The end of a request for the service.
