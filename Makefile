@@ -11,7 +11,7 @@ SHELL := /bin/bash
 # checkout, on which scripts rely. CARGO_TARGET_DIR replaces both.
 RELEASE_TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),$(HOME)/.cache/raftkv/target))
 export CARGO_TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
-RELEASE_TARGETS := build build-compare test-conformance test-kubernetes test-upgrade test-long sim model bench \
+RELEASE_TARGETS := build build-compare test-conformance test-kubernetes test-robustness test-upgrade test-long sim model bench \
 	instructions record-instructions deb tarball test-deploy
 $(RELEASE_TARGETS): export CARGO_TARGET_DIR := $(RELEASE_TARGET_DIR)
 
@@ -90,6 +90,11 @@ test-kubernetes: build ## Run a real API server of Kubernetes on a cluster whose
 	@scripts/setup kube-apiserver
 	$(RELEASE_TESTS) --ignored --nocapture kubernetes::
 
+MINUTES ?= 10
+test-robustness: build ## Check the guarantees with etcd's Go client while nodes fail, for MINUTES minutes (needs Go and root)
+	@scripts/setup go network
+	scripts/test-robustness "$(CARGO_TARGET_DIR)/release" -seconds $$((60 * $(MINUTES))) -leases 100000
+
 test-upgrade: build ## Upgrade a cluster of the first release under load, and go back (the first time some minutes)
 	@scripts/setup released
 	$(RELEASE_TESTS) --ignored first_release::
@@ -117,7 +122,7 @@ lint: toolchain ## Check formatting, lints, API documentation, dependencies, scr
 	npm --prefix raftkv/tests/page run check --silent
 	cargo fmt --all --check
 	cargo fmt --manifest-path raft/freestanding/Cargo.toml --check
-	shellcheck .ci/run scripts/demo-tour scripts/setup scripts/test
+	shellcheck .ci/run scripts/demo-tour scripts/setup scripts/test scripts/test-robustness
 	$(TOOLS)/actionlint/bin/actionlint .github/workflows/*.yml
 	$(TOOLS)/cargo-deny/bin/cargo-deny --locked check licenses bans sources
 	cargo clippy --locked --workspace --all-targets -- -D warnings

@@ -41,6 +41,7 @@ mod reinstalling;
 mod released;
 mod repair;
 mod requests;
+mod robustness;
 mod space;
 mod stale_reads;
 mod streaming;

@@ -1,0 +1,97 @@
+package robustness
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// A fault hits one node, or all of them, and is over when its function returns.
+type fault struct {
+	name   string
+	inject func(*cluster, *node)
+}
+
+var faults = []fault{
+	{"kill -9", func(c *cluster, n *node) { c.restart(n, syscall.SIGKILL, outage) }},
+	{"SIGTERM", func(c *cluster, n *node) { c.restart(n, syscall.SIGTERM, outage) }},
+	{"SIGSTOP", (*cluster).freeze},
+	{"partition", (*cluster).isolate},
+	{"wipe", func(c *cluster, n *node) { c.restart(n, syscall.SIGKILL, func() { c.wipe(n) }) }},
+	{"reinstall", (*cluster).reinstall},
+	{"replace", (*cluster).replace},
+	{"kill -9 of all", (*cluster).killAll},
+}
+
+// outage lasts for up to six seconds, which is often long enough to need a snapshot.
+func outage() { time.Sleep(rand.N(6 * time.Second)) }
+
+func (c *cluster) restart(n *node, signal syscall.Signal, meanwhile func()) {
+	c.stop(n, signal)
+	meanwhile()
+	c.start(n)
+}
+
+func (c *cluster) freeze(n *node) {
+	c.check(n.process.Process.Signal(syscall.SIGSTOP))
+	outage()
+	c.check(n.process.Process.Signal(syscall.SIGCONT))
+}
+
+// isolate cuts a node off from its peers. Its clients still reach it.
+func (c *cluster) isolate(n *node) {
+	nft := func(script string) {
+		if output, err := exec.Command("nft", script).CombinedOutput(); err != nil {
+			c.t.Fatalf("nft: %v: %s", err, output)
+		}
+	}
+	nft(fmt.Sprintf("add table inet partition; add chain inet partition input { type filter hook input priority 0; }; "+
+		"add rule inet partition input udp dport %[1]d drop; add rule inet partition input udp sport %[1]d drop", n.port+1))
+	defer nft("delete table inet partition")
+	time.Sleep(2 * time.Second)
+	outage()
+}
+
+func (c *cluster) wipe(n *node) {
+	c.check(os.RemoveAll(c.path(n.name, "data")))
+	c.check(os.Mkdir(c.path(n.name, "data"), 0o700))
+}
+
+func (c *cluster) reinstall(n *node) {
+	c.restart(n, syscall.SIGKILL, func() {
+		c.wipe(n)
+		if n.isInitial {
+			c.check(os.WriteFile(c.path(n.name, "data", "FIRST_START"), nil, 0o600))
+		}
+	})
+}
+
+func (c *cluster) remove(n *node) {
+	c.must(c.run("raftkv-cli", "member", "remove", n.name, "--timeout", "60s"))
+	c.check(c.wait(n))
+}
+
+// replace removes a member, and adds a new one at the same address.
+func (c *cluster) replace(n *node) {
+	c.remove(n)
+	c.added++
+	n.name, n.isInitial = fmt.Sprintf("n%d", c.added), false
+	invitation := strings.Fields(c.must(c.run("raftkv-cli", "member", "add", n.name, "--token", "--timeout", "60s")))
+	token := invitation[len(invitation)-1]
+	c.must(c.run("raftkv", "join", "--dir", c.path(n.name), "--address", n.address(), "--no-start", token))
+	c.configure(n)
+	c.start(n)
+}
+
+func (c *cluster) killAll(*node) {
+	for _, n := range c.nodes {
+		c.stop(n, syscall.SIGKILL)
+	}
+	for _, n := range c.nodes {
+		c.start(n)
+	}
+}

@@ -1,0 +1,159 @@
+package robustness
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+var (
+	seconds = flag.Int("seconds", 0, "how long to inject faults; each kind is injected at least once")
+	leases  = flag.Int("leases", 5000, "how many leases one client keeps alive during maintenance")
+)
+
+// Each round has a new cluster, which bounds the size of its history.
+func TestGuaranteesHoldUnderFaults(t *testing.T) {
+	end := time.Now().Add(time.Duration(*seconds) * time.Second)
+	for round := 0; round == 0 || time.Now().Before(end) && !t.Failed(); round++ {
+		size := []int{3, 5}[round%2]
+		t.Run(fmt.Sprintf("round %d with %d nodes", round+1, size), func(t *testing.T) {
+			c := startCluster(t, size)
+			h := startHistory(c)
+			load := startTraffic(c, h)
+			for _, index := range rand.Perm(len(faults)) {
+				time.Sleep(rand.N(2 * time.Second))
+				victim := c.nodes[rand.N(size)]
+				t.Logf("%s %s: %s", time.Now().UTC().Format(time.TimeOnly), faults[index].name, victim.name)
+				faults[index].inject(c, victim)
+				c.waitHealthy()
+			}
+			load.finish()
+			verify(c, h)
+		})
+	}
+}
+
+// verify checks the history, once its record of changes has reached the present.
+func verify(c *cluster, h *history) {
+	now, err := c.client(c.nodes...).Get(c.t.Context(), "none")
+	c.check(err)
+	c.eventually("the watch of all keys", func() bool { return h.last() >= now.Header.Revision })
+	finished := &history{operations: h.operations, watches: h.watches, first: h.first, compacted: h.compacted}
+	h.update(func() { finished.revisions = slices.Clone(h.revisions) })
+	c.check(check(finished))
+
+	answered, events := map[kind]int{}, 0
+	for _, o := range h.operations {
+		if !o.failed {
+			answered[o.kind]++
+		}
+	}
+	for _, w := range h.watches {
+		for _, r := range w.responses {
+			events += len(r.events)
+		}
+	}
+	c.t.Logf("checked %d operations and %d events of %d watches", len(h.operations), events, len(h.watches))
+	if len(answered) != int(lock)+1 || events == 0 || h.compacted == 0 {
+		c.t.Errorf("the traffic has not covered everything: %v, %d events, compacted %d", answered, events, h.compacted)
+	}
+}
+
+func TestMaintenanceIsInvisible(t *testing.T) {
+	c := startCluster(t, 3)
+	h, client := startHistory(c), c.client(c.nodes...)
+	ctx, stop := context.WithCancel(clientv3.WithRequireLeader(t.Context()))
+	var running sync.WaitGroup
+	defer running.Wait()
+	defer stop()
+	renewed := keepLeasesAlive(ctx, t, c.client(c.nodes...), &running)
+	c.eventually("a renewal of every lease", func() bool { return renewed.Load() == int64(*leases) || t.Failed() })
+
+	for range 2 * len(c.nodes) {
+		// Each watch is on a stream of its own, and some of them are on each member.
+		watcher := clientv3.NewWatcher(client)
+		running.Go(func() {
+			var last clientv3.WatchResponse
+			for last = range watcher.Watch(ctx, objectPrefix, clientv3.WithPrefix()) {
+			}
+			if ctx.Err() == nil {
+				t.Errorf("a watch has ended: %v", last.Err())
+			}
+		})
+	}
+	writing, stopWriting := context.WithCancel(ctx)
+	load := &traffic{history: h, stop: stopWriting}
+	for range 8 {
+		update := load.updater(client)
+		// Only the pauses are interrupted, so that no request fails because the test ends.
+		load.repeat(writing, 5*time.Millisecond, func(context.Context) { update(ctx) })
+	}
+	for _, n := range c.nodes {
+		c.restart(n, syscall.SIGTERM, func() {})
+		c.waitHealthy()
+	}
+	c.remove(c.nodes[0])
+	c.nodes = c.nodes[1:]
+	before := h.last()
+	c.eventually("more writes", func() bool { return h.last() > before+50 })
+	load.finish()
+	for _, o := range h.operations {
+		if o.failed {
+			t.Errorf("a request has failed: %v at %v", o.failure, o.returned.UTC())
+		}
+	}
+	remaining, err := client.Leases(ctx)
+	c.check(err)
+	if len(remaining.Leases) != *leases {
+		t.Errorf("%d of %d leases are left", len(remaining.Leases), *leases)
+	}
+	t.Logf("%d requests", len(h.operations))
+}
+
+// keepLeasesAlive returns the number of leases that have been renewed at least once.
+func keepLeasesAlive(ctx context.Context, t *testing.T, client *clientv3.Client, running *sync.WaitGroup) *atomic.Int64 {
+	const granters = 100
+	ids := make([]clientv3.LeaseID, *leases)
+	var granting sync.WaitGroup
+	for first := range granters {
+		granting.Go(func() {
+			for index := first; index < len(ids); index += granters {
+				granted, err := client.Grant(ctx, 60)
+				if err != nil {
+					t.Error(err)
+					return
+				}
+				ids[index] = granted.ID
+			}
+		})
+	}
+	granting.Wait()
+	var renewed atomic.Int64
+	var lost sync.Once
+	for _, id := range ids {
+		renewals, err := client.KeepAlive(ctx, id)
+		if err != nil {
+			t.Fatal(err)
+		}
+		running.Go(func() {
+			if <-renewals != nil {
+				renewed.Add(1)
+			}
+			for range renewals {
+			}
+			if ctx.Err() == nil {
+				lost.Do(func() { t.Errorf("the client has given up lease %x", id) })
+			}
+		})
+	}
+	return &renewed
+}

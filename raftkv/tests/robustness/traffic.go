@@ -1,0 +1,257 @@
+package robustness
+
+import (
+	"context"
+	cryptorand "crypto/rand"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/concurrency"
+)
+
+const (
+	dataPrefix   = "/data/"
+	objectPrefix = dataPrefix + "objects/"
+	leasedPrefix = dataPrefix + "leased/"
+	// Large values, whose deletion is sent in fragments and which make the log overflow.
+	blobPrefix = dataPrefix + "blobs/"
+
+	objects        = 30
+	requestTimeout = 10 * time.Second
+	// The revisions that a compaction keeps.
+	keptRevisions = 100
+)
+
+// traffic sends requests like those of Kubernetes, and records them.
+type traffic struct {
+	*history
+	values  atomic.Int64
+	stop    context.CancelFunc
+	running sync.WaitGroup
+}
+
+// repeat calls step until the context ends, with a pause before each call.
+func (t *traffic) repeat(ctx context.Context, pause time.Duration, step func(context.Context)) {
+	t.running.Go(func() {
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(rand.N(2 * pause)):
+				request, cancel := context.WithTimeout(ctx, requestTimeout)
+				step(request)
+				cancel()
+			}
+		}
+	})
+}
+
+// startTraffic uses one client for all members, and one for each single member.
+func startTraffic(c *cluster, h *history) *traffic {
+	ctx, stop := context.WithCancel(context.Background())
+	t := &traffic{history: h, stop: stop}
+	c.t.Cleanup(t.finish)
+	all := c.client(c.nodes...)
+	clients := []*clientv3.Client{all}
+	for _, n := range c.nodes {
+		clients = append(clients, c.client(n))
+	}
+	for _, client := range clients {
+		for range 2 {
+			t.repeat(ctx, 40*time.Millisecond, t.updater(client))
+		}
+		t.repeat(ctx, 300*time.Millisecond, func(ctx context.Context) { t.listInPages(ctx, client) })
+		t.repeat(ctx, time.Second, func(ctx context.Context) { t.useLease(ctx, client) })
+		t.repeat(ctx, time.Second, func(ctx context.Context) { t.useLock(ctx, client) })
+		t.repeat(ctx, 200*time.Millisecond, func(ctx context.Context) { _ = client.RequestProgress(ctx) })
+		for _, prefix := range []string{objectPrefix, leasedPrefix, blobPrefix, dataPrefix} {
+			t.running.Go(func() { t.follow(ctx, client, prefix) })
+		}
+	}
+	t.repeat(ctx, 100*time.Millisecond, func(ctx context.Context) { t.writeBlob(ctx, all) })
+	t.repeat(ctx, 2*time.Second, func(ctx context.Context) { t.compact(ctx, all) })
+	return t
+}
+
+func (t *traffic) finish() {
+	t.stop()
+	t.running.Wait()
+}
+
+// record times a request, which fills in its response.
+func (t *traffic) record(o operation, request func(*operation) error) operation {
+	o.called = time.Now()
+	o.failure = request(&o)
+	o.failed, o.returned = o.failure != nil, time.Now()
+	t.update(func() { t.operations = append(t.operations, o) })
+	return o
+}
+
+// value returns a unique value that does not compress.
+func (t *traffic) value(size int) []byte {
+	value := make([]byte, size)
+	cryptorand.Read(value)
+	copy(value, fmt.Sprintf("%024d", t.values.Add(1)))
+	return value
+}
+
+func (t *traffic) updater(client *clientv3.Client) func(context.Context) {
+	known := map[string]int64{}
+	key := objectPrefix + "0"
+	return func(ctx context.Context) {
+		value := t.value(2000)
+		change := clientv3.OpPut(key, string(value))
+		if known[key] != 0 && rand.N(8) == 0 {
+			value, change = nil, clientv3.OpDelete(key)
+		}
+		done := t.record(operation{kind: swap, key: key, value: short(value), expected: known[key]}, func(o *operation) error {
+			isCurrent := clientv3.Compare(clientv3.ModRevision(key), "=", o.expected)
+			response, err := client.Txn(ctx).If(isCurrent).Then(change).Else(clientv3.OpGet(key)).Commit()
+			if err == nil {
+				o.revision, o.succeeded = response.Header.Revision, response.Succeeded
+				o.pairs = pairsOf(response.Responses[0].GetResponseRange().GetKvs())
+			}
+			return err
+		})
+		// Like Kubernetes, it retries a conflict with the revision that it has read.
+		if !done.succeeded {
+			known[key] = append(done.pairs, pair{})[0].mod
+			return
+		}
+		known[key] = done.revision
+		key = fmt.Sprint(objectPrefix, rand.N(objects))
+	}
+}
+
+func (t *traffic) listInPages(ctx context.Context, client *clientv3.Client) {
+	page := operation{kind: list, key: objectPrefix, end: clientv3.GetPrefixRangeEnd(objectPrefix), limit: 10}
+	for {
+		done := t.record(page, func(o *operation) error {
+			response, err := client.Get(ctx, o.key, clientv3.WithRange(o.end), clientv3.WithLimit(o.limit), clientv3.WithRev(o.at))
+			if err == nil {
+				o.revision, o.count, o.pairs = response.Header.Revision, response.Count, pairsOf(response.Kvs)
+			}
+			return err
+		})
+		if done.failed || done.count <= done.limit {
+			return
+		}
+		if page.at == 0 {
+			page.at = done.revision
+		}
+		page.key = done.pairs[len(done.pairs)-1].key + "\x00"
+	}
+}
+
+func (t *traffic) put(ctx context.Context, client *clientv3.Client, key string, size int, lease clientv3.LeaseID) {
+	value := t.value(size)
+	t.record(operation{kind: put, key: key, value: short(value), lease: int64(lease)}, func(o *operation) error {
+		response, err := client.Put(ctx, key, string(value), clientv3.WithLease(lease))
+		if err == nil {
+			o.revision = response.Header.Revision
+		}
+		return err
+	})
+}
+
+func (t *traffic) writeBlob(ctx context.Context, client *clientv3.Client) {
+	t.put(ctx, client, fmt.Sprint(blobPrefix, rand.N(40)), 100_000, clientv3.NoLease)
+	if rand.N(40) == 0 {
+		// The watches show whether it was applied.
+		_, _ = client.Delete(ctx, blobPrefix, clientv3.WithPrefix())
+	}
+}
+
+// useLease attaches a key to a new lease, which is revoked or left to expire.
+func (t *traffic) useLease(ctx context.Context, client *clientv3.Client) {
+	granted, err := client.Grant(ctx, 3)
+	if err != nil {
+		return
+	}
+	key := fmt.Sprint(leasedPrefix, rand.N(objects))
+	t.put(ctx, client, key, 100, granted.ID)
+	if rand.N(2) == 0 {
+		t.record(operation{kind: revoke, key: key, lease: int64(granted.ID)}, func(o *operation) error {
+			response, err := client.Revoke(ctx, granted.ID)
+			if err == nil {
+				o.revision = response.Header.Revision
+			}
+			return err
+		})
+	}
+}
+
+func (t *traffic) useLock(ctx context.Context, client *clientv3.Client) {
+	const name = "/lock"
+	session, err := concurrency.NewSession(client, concurrency.WithTTL(3), concurrency.WithContext(ctx))
+	if err != nil {
+		return
+	}
+	defer session.Close()
+	mutex := concurrency.NewMutex(session, name)
+	// After a failure, Lock retries its clean-up for as long as its member is down.
+	locked := make(chan error, 1)
+	t.record(operation{kind: lock, key: name}, func(o *operation) error {
+		go func() { locked <- mutex.Lock(ctx) }()
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case err := <-locked:
+			if err == nil {
+				o.value, o.revision = mutex.Key(), mutex.Header().Revision
+			}
+			return err
+		}
+	})
+}
+
+// compact keeps everything that is not recorded yet, so the history has no gap.
+func (t *traffic) compact(ctx context.Context, client *clientv3.Client) {
+	if revision := t.last() - keptRevisions; revision > t.first {
+		t.update(func() { t.compacted = revision })
+		// The next one makes up for a failure.
+		_, _ = client.Compact(ctx, revision)
+	}
+}
+
+// follow watches a prefix until the context ends. After a compaction, it starts a new watch.
+func (t *traffic) follow(ctx context.Context, client *clientv3.Client, prefix string) {
+	for ctx.Err() == nil {
+		w := &watch{prefix: prefix, from: max(t.first, t.last()-rand.N[int64](keptRevisions))}
+		t.update(func() { t.watches = append(t.watches, w) })
+		responses := client.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithRev(w.from),
+			clientv3.WithPrevKV(), clientv3.WithFragment(), clientv3.WithProgressNotify())
+		for received := range responses {
+			if received.Err() == nil {
+				w.responses = append(w.responses, response{eventsOf(received.Events), received.Header.Revision, time.Now()})
+			}
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
+}
+
+// startHistory records the changes of all keys with one watch, which must never end.
+func startHistory(c *cluster) *history {
+	client := c.client(c.nodes...)
+	now, err := client.Get(c.t.Context(), "none")
+	c.check(err)
+	h := &history{first: now.Header.Revision + 1}
+	responses := client.Watch(c.t.Context(), "", clientv3.WithPrefix(), clientv3.WithRev(h.first))
+	go func() {
+		for received := range responses {
+			h.update(func() {
+				for _, e := range eventsOf(received.Events) {
+					for h.first+int64(len(h.revisions)) <= e.mod {
+						h.revisions = append(h.revisions, nil)
+					}
+					h.revisions[e.mod-h.first] = append(h.revisions[e.mod-h.first], e)
+				}
+			})
+		}
+	}()
+	return h
+}
