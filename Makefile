@@ -113,7 +113,7 @@ mutants: toolchain ## Plant bugs in a copy of the tree, one at a time; each must
 	scripts/mutants
 
 model: toolchain ## Go through every state of the core in small configurations (docs/model.md; about eight minutes, up to 12 GiB)
-	cargo test --locked --release -p raftkv-raft --test integration -- --include-ignored --nocapture --test-threads 1 model::
+	FULL_TESTS=1 cargo test --locked --release -p raftkv-raft --test integration -- --include-ignored --nocapture --test-threads 1 model::
 
 check: lint instructions ## Run `make lint` and `make instructions`
 

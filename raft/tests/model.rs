@@ -19,6 +19,11 @@ const SMALL: Bounds = Bounds {
     disk: Disk::Honest { at_once: true },
 };
 
+/// Whether the two largest of the small configurations have their full bounds.
+fn is_full() -> bool {
+    std::env::var_os("FULL_TESTS").is_some()
+}
+
 fn covers(name: &str, bounds: Bounds) -> Explored {
     let began = std::time::Instant::now();
     let explored = explore(bounds).unwrap_or_else(|counterexample| panic!("{name}: {counterexample}"));
@@ -42,8 +47,9 @@ fn two_candidates_and_an_entry() {
 
 #[test]
 fn a_crash_with_writes_under_way() {
-    let bounds = Bounds { timeouts: 2, proposals: 0, crashes: 1, disk: Disk::Honest { at_once: false }, ..SMALL };
-    let explored = covers("two candidates, a crash, writes under way", bounds);
+    let (timeouts, candidates) = if is_full() { (2, "two candidates") } else { (1, "one candidate") };
+    let bounds = Bounds { timeouts, proposals: 0, crashes: 1, disk: Disk::Honest { at_once: false }, ..SMALL };
+    let explored = covers(&format!("{candidates}, a crash, writes under way"), bounds);
     explored.requires(&["elected", "committed", "crashed after a vote", "crashed with a write under way"]);
 }
 
@@ -89,8 +95,9 @@ fn a_disk_that_lies_about_flushes_is_found_out() {
 /// Everything at once, within the time for a normal test.
 #[test]
 fn a_change_and_a_crash_of_one_leader() {
+    let heartbeats = is_full().into();
     let bounds =
-        Bounds { timeouts: 1, proposals: 1, heartbeats: 1, crashes: 1, change: Some(Change::RemoveLast), ..SMALL };
+        Bounds { timeouts: 1, proposals: 1, heartbeats, crashes: 1, change: Some(Change::RemoveLast), ..SMALL };
     let explored = covers("one candidate, an entry, a crash, a voter removed", bounds);
     explored.requires(&["elected", "committed", "crashed after a vote", "membership changed"]);
 }

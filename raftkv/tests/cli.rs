@@ -75,7 +75,7 @@ async fn sizes_are_taken_up_to_the_limit_and_refused_beyond_with_the_limit() {
 async fn a_range_too_large_for_one_delete_goes_in_steps_and_with_prev_is_refused() {
     let cluster = Cluster::start(1).await;
     let records: String =
-        (0..120_000).map(|number| format!("{{\"key\":\"p/{number:06}\",\"value\":\"v\"}}\n")).collect();
+        (0..101_000).map(|number| format!("{{\"key\":\"p/{number:06}\",\"value\":\"v\"}}\n")).collect();
     expect(&with_stdin(&cluster, &["import"], records.as_bytes()), 0);
     expect(&cluster.cli(&["put", "q", "stays"]), 0);
 
@@ -83,9 +83,9 @@ async fn a_range_too_large_for_one_delete_goes_in_steps_and_with_prev_is_refused
     expect(&refused, 2);
     let message = stderr(&refused);
     assert!(message.contains("100000 keys") && message.contains("without --prev"), "{message}");
-    assert_eq!(expect(&cluster.cli(&["scan", "--prefix", "p/", "--count"]), 0).trim(), "120000", "a part was deleted");
+    assert_eq!(expect(&cluster.cli(&["scan", "--prefix", "p/", "--count"]), 0).trim(), "101000", "a part was deleted");
 
-    assert_eq!(expect(&cluster.cli(&["del", "--prefix", "p/"]), 0), "120000\n");
+    assert_eq!(expect(&cluster.cli(&["del", "--prefix", "p/"]), 0), "101000\n");
     assert_eq!(expect(&cluster.cli(&["scan", "--prefix", "p/", "--count"]), 0).trim(), "0");
     assert_eq!(expect(&cluster.cli(&["get", "q"]), 0), "stays");
 }

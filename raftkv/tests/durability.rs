@@ -14,8 +14,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 const WRITERS: u64 = 8;
-/// The default of the variable `KILLS`. CI sets a higher number.
-const KILLS: u32 = 8;
 const KILL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Writes until told to stop, each time to a new key. Returns the numbers of the acknowledged
@@ -60,7 +58,7 @@ async fn acknowledged_writes_survive_repeated_kills() {
     let seed: u64 = rand::random();
     eprintln!("seed of the kills: {seed}");
     let mut random = seed;
-    let kills = std::env::var("KILLS").map_or(KILLS, |kills| kills.parse().unwrap());
+    let kills = crate::common::quick_or_full::<u32>(8, 30);
     let mut tick = tokio::time::interval(KILL_INTERVAL);
     tick.tick().await;
     for _ in 0..kills {

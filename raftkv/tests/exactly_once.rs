@@ -16,7 +16,6 @@ use transport::proto::client as wire;
 use transport::{Request, Response};
 
 const WRITERS: u64 = 8;
-const KILLS: usize = 5;
 
 /// Writes until told to stop. Returns the revision in the answer to each write.
 async fn write(client: client::Client, writer: u64, stop: Arc<AtomicBool>) -> BTreeMap<String, u64> {
@@ -69,7 +68,7 @@ async fn no_write_is_applied_twice_or_left_in_doubt_while_leaders_are_killed() {
     let stop = Arc::new(AtomicBool::new(false));
     let writers: Vec<_> =
         (0..WRITERS).map(|writer| tokio::spawn(write(cluster.client(), writer, stop.clone()))).collect();
-    for _ in 0..KILLS {
+    for _ in 0..crate::common::quick_or_full(3, 5) {
         let leader = cluster.agreed_leader().await;
         let before = cluster.nodes[leader].status().await.unwrap().state_applied;
         eventually("writes under this leader", async || {

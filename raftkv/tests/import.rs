@@ -11,16 +11,17 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// With fewer files the test would prove little.
-const FILES_MIN: usize = 2_000;
-/// More files would take minutes.
-const FILES_MAX: usize = 2_500;
 /// Files with these endings are rarely text.
 const BINARY_ENDINGS: [&str; 9] = ["a", "lib", "png", "der", "bin", "gz", "o", "zst", "ico"];
 /// The number of requests in progress at a time.
 const CONCURRENCY: usize = 32;
 
 type Hash = [u8; 32];
+
+/// More files would take minutes.
+fn files_max() -> usize {
+    crate::common::quick_or_full(600, 2_500)
+}
 
 fn sha256(bytes: &[u8]) -> Hash {
     Sha256::digest(bytes).into()
@@ -37,10 +38,10 @@ fn files(value_bytes_max: u64) -> Vec<PathBuf> {
         |path: &Path| path.extension().is_some_and(|ending| BINARY_ENDINGS.iter().any(|binary| ending == *binary));
     found.sort();
     let (binary, text): (Vec<_>, Vec<_>) = found.into_iter().partition(|path| is_binary(path));
-    let step = (text.len() / FILES_MAX).max(1);
-    let binary_step = (binary.len() / (FILES_MAX / 5)).max(1);
-    let binary = binary.into_iter().step_by(binary_step).take(FILES_MAX / 5);
-    binary.chain(text.into_iter().step_by(step)).take(FILES_MAX).collect()
+    let step = (text.len() / files_max()).max(1);
+    let binary_step = (binary.len() / (files_max() / 5)).max(1);
+    let binary = binary.into_iter().step_by(binary_step).take(files_max() / 5);
+    binary.chain(text.into_iter().step_by(step)).take(files_max()).collect()
 }
 
 fn collect(folder: &Path, bytes_max: u64, found: &mut Vec<PathBuf>) {
@@ -98,7 +99,7 @@ async fn real_data_survives_through_every_node_and_a_kill_of_all() {
     let mut cluster = Cluster::start(3).await;
     let clients = [cluster.client_at(0), cluster.client_at(1), cluster.client_at(2)];
     let files = files(cluster.nodes[0].config.cluster.value_bytes_max);
-    assert!(files.len() >= FILES_MIN, "only {} files under Cargo's registry", files.len());
+    assert!(files.len() >= files_max() * 4 / 5, "only {} files under Cargo's registry", files.len());
     let mut data: Vec<_> = files
         .iter()
         .map(|path| (format!("file{}", path.display()).into_bytes(), std::fs::read(path).unwrap()))

@@ -189,7 +189,7 @@ async fn a_clock_that_is_behind_is_waited_for() {
     cluster.nodes[0].child = start();
     let waiting = ["STATUS=waiting for the clock", "EXTEND_TIMEOUT_USEC="];
     notified.wait_for(&waiting);
-    assert!(cluster.nodes[0].log().contains("not valid yet; check this machine's clock"), "{}", cluster.nodes[0].log());
+    cluster.nodes[0].logs("not valid yet; check this machine's clock").await;
     assert!(cluster.nodes[0].stop().success(), "{}", cluster.nodes[0].log());
 
     cluster.nodes[0].child = start();

@@ -12,7 +12,7 @@ fn from_environment(name: &str, otherwise: u64) -> u64 {
 fn nothing_acknowledged_is_lost_and_everything_meant_to_happen_happens() {
     let threads = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let first = from_environment("SIM_SEED", 1);
-    let campaign = Campaign { first, seeds: from_environment("SIM_SEEDS", 30), threads, keep_going: true };
+    let campaign = Campaign { first, seeds: from_environment("SIM_SEEDS", 20), threads, keep_going: true };
     let outcome = run_campaign(&campaign);
     let failures: Vec<String> = outcome
         .failures

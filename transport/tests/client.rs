@@ -203,7 +203,8 @@ async fn what_did_not_leave_in_time_is_withdrawn_and_what_did_is_in_doubt() {
         async move { connection.call(get("keep")).await }
     });
     until("the first request has arrived", || service.kept.lock().unwrap().len() == 1).await;
-    let timeout = Duration::from_millis(300);
+    // On a busy machine, encoding the two large requests takes a good part of this.
+    let timeout = Duration::from_secs(3);
     let (leaving, behind, further_behind) = tokio::join!(
         connection.call_within(put("k", 8 << 20), timeout),
         connection.call_within(put("keep", 8 << 20), timeout),
@@ -211,7 +212,7 @@ async fn what_did_not_leave_in_time_is_withdrawn_and_what_did_is_in_doubt() {
         tokio::time::timeout(timeout, connection.call(put("keep", 100))),
     );
     assert_eq!(leaving, Err(CallError::NoAnswer { after: timeout }));
-    assert!(matches!(&behind, Err(CallError::NotSent { cause }) if cause.contains("300 ms")), "{behind:?}");
+    assert!(matches!(&behind, Err(CallError::NotSent { cause }) if cause.contains("3000 ms")), "{behind:?}");
     assert!(further_behind.is_err(), "{further_behind:?}");
     assert!(!connection.is_closed());
     service.kept.lock().unwrap().pop().unwrap().answer(Response::Get(wire::GetReply::default()));

@@ -130,7 +130,8 @@ async fn expiry_is_announced_and_one_command_mends_it() {
     cluster.start_all().await;
     cluster.says("raftkv-cli status", 0, "n2: its certificate \"node\" expires in 28 days");
     cluster.says("raftkv-cli health", 7, "cert renew");
-    assert!(cluster.nodes[1].log().contains("expires in 2") && !cluster.nodes[2].log().contains("expires in"));
+    cluster.nodes[1].logs("expires in 2").await;
+    assert!(!cluster.nodes[2].log().contains("expires in"));
 
     let end = SystemTime::now() + Duration::from_secs(8);
     ["n1/node.crt", "n2/node.crt", "n3/node.crt"].iter().for_each(|file| end_at(&cluster, file, end));

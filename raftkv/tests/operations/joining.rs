@@ -59,7 +59,7 @@ async fn a_cluster_grows_replaces_every_node_and_shrinks_with_a_linearizable_his
     let mut cluster = Cluster::start(1).await;
     cluster.sh("rm -r out/ca; raftkv-cli auth enable --become-root");
     let load = Load::start(&cluster).await;
-    for name in ["n2", "n3", "n4", "n5"] {
+    for name in crate::common::quick_or_full(&["n2", "n3"][..], &["n2", "n3", "n4", "n5"]) {
         cluster.grow(name).await;
     }
     let kills = [
@@ -73,9 +73,9 @@ async fn a_cluster_grows_replaces_every_node_and_shrinks_with_a_linearizable_his
         replace_first(&mut cluster, name, kill).await;
         load.goes_on().await;
     }
-    cluster.says("raftkv-cli member replace a b", 2, "replaces nobody");
-    for name in ["a", "b"] {
-        cluster.sh(&format!("raftkv-cli member remove {name}"));
+    cluster.says("raftkv-cli member replace c d", 2, "replaces nobody");
+    while cluster.nodes.len() > 3 {
+        cluster.sh(&format!("raftkv-cli member remove {}", cluster.nodes[0].name));
         cluster.nodes.remove(0);
     }
     load.finish().await;
