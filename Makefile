@@ -66,7 +66,7 @@ boot-check:
 	cargo clippy $(BOOT) $(if $(IS_X86_64),--features image) -- -D warnings
 	cargo clippy $(BOOT) --tests -- -D warnings
 
-test: build-dev ## Run every test that needs only the Rust toolchain
+test: build-dev ## Run the tests that need only the Rust toolchain, except the long ones
 	@scripts/test toolchain
 
 test-tools: build-dev ## Install a browser, etcd, Prometheus and other tools, and run the tests that need them

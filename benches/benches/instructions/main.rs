@@ -41,6 +41,10 @@ fn main() -> anyhow::Result<()> {
         print!("{}", path(tempfile::tempdir()?.path()));
         return Ok(());
     }
+    // `cargo test --all-targets` runs benchmarks too, without this argument.
+    if !env::args().any(|argument| argument == "--bench") {
+        return Ok(());
+    }
     ensure!(!cfg!(debug_assertions), "a development build has other counts; run this with `cargo bench`");
     let measured =
         PATHS.iter().map(|(name, _)| Ok(((*name).to_owned(), measure(name)?))).collect::<anyhow::Result<Counts>>()?;

@@ -378,12 +378,12 @@ impl Cluster {
     }
 }
 
-/// Returns what a command wrote to stderr, for messages of assertions.
 /// Chooses how much a test does. CI and `make test-all` set `FULL_TESTS`.
 pub fn quick_or_full<T>(quick: T, full: T) -> T {
     if std::env::var_os("FULL_TESTS").is_some() { full } else { quick }
 }
 
+/// Returns what a command wrote to stderr, for messages of assertions.
 pub fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
