@@ -369,7 +369,7 @@ impl Server {
             // The status page may have failed already.
             let _ = http.send(());
         }
-        let is_replaying = self.host.has_gone_back && self.host.freshness.age().is_none();
+        let is_replaying = self.host.is_replaying();
         self.inbox.close();
         drop(self.space);
         let threads = std::mem::take(&mut self.threads);

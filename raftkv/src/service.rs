@@ -78,6 +78,13 @@ pub(crate) struct ServerHost {
     pub(crate) runtime: tokio::runtime::Handle,
 }
 
+impl ServerHost {
+    /// Whether the state may still be older than what this node served before it crashed.
+    pub(crate) fn is_replaying(&self) -> bool {
+        self.has_gone_back && self.freshness.age().is_none()
+    }
+}
+
 impl ServiceHost for ServerHost {
     type Engine = RocksEngine;
 

@@ -1,6 +1,11 @@
 //! Stale reads at a node that restarts without a majority.
 
+use crate::common::https::{grpc, request_as_nobody};
 use crate::common::{Cluster, eventually, get_stale};
+use axum::body::Body;
+use etcd_api::etcdserverpb::watch_client::WatchClient;
+use etcd_api::etcdserverpb::watch_request::RequestUnion;
+use etcd_api::etcdserverpb::{WatchCreateRequest, WatchRequest};
 
 /// Returns a cluster in which only the first node runs, and has applied the key `precious`.
 async fn last_survivor() -> Cluster {
@@ -44,4 +49,26 @@ async fn after_a_graceful_shutdown_they_are_served() {
     assert!(cluster.nodes[0].stop().success());
     start_survivor(&mut cluster).await;
     assert!(get_stale(&cluster.client_at(0), "precious").await.is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_crash_tokens_allow_monitoring_and_no_watch_starts_in_the_past() {
+    let mut cluster = Cluster::start(3).await;
+    let token = cluster.sh("raftkv-cli token create prometheus");
+    cluster.settled().await;
+    cluster.nodes[1].kill();
+    cluster.nodes[2].kill();
+    // The graceful shutdown flushes the token.
+    assert!(cluster.nodes[0].stop().success());
+    start_survivor(&mut cluster).await;
+    cluster.nodes[0].kill();
+    start_survivor(&mut cluster).await;
+
+    let scrape = hyper::Request::get("/metrics").header("authorization", format!("Bearer {}", token.trim()));
+    assert_eq!(request_as_nobody(&cluster, &cluster.nodes[0], scrape.body(Body::empty()).unwrap()).await.status, 200);
+
+    let create = RequestUnion::CreateRequest(WatchCreateRequest { key: "k".into(), ..Default::default() });
+    let mut client = WatchClient::new(grpc(&cluster, &cluster.nodes[0], true).await);
+    let responses = client.watch(tokio_stream::once(WatchRequest { request_union: Some(create) })).await;
+    assert_eq!(responses.unwrap().into_inner().message().await.unwrap_err().code(), tonic::Code::Unavailable);
 }

@@ -203,6 +203,13 @@ impl WatchStream {
     }
 
     async fn create(&mut self, create: WatchCreateRequest) -> Result<(), End> {
+        // After a crash, "now" would be the last flush, and old changes would arrive as new ones.
+        if create.start_revision == 0 && self.door.host().is_replaying() {
+            self.door.caller.catch_up().await;
+            if self.door.host().is_replaying() {
+                return Err(End::Failed(super::errors::try_another_member()));
+            }
+        }
         // A client that is not let in does not learn the revision.
         let newest = if self.refusal.is_some() { 0 } else { self.newest() };
         let created = WatchResponse { created: true, ..WatchResponse::default() };

@@ -4,6 +4,7 @@
 
 use super::HttpDoor;
 use super::problem::Problem;
+use crate::admin::blocking;
 use crate::clock::wall_clock_ms;
 use crate::doors::caller::ApiClient;
 use crate::doors::etcd::{
@@ -24,6 +25,8 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use tonic::Status;
 
+/// Routes that describe the node and show no keys.
+const MONITORING_PATHS: [&str; 4] = ["/metrics", "/raft/events", "/raft/members", "/raft/status"];
 /// The client of a connection, and its login.
 pub(crate) struct Connection {
     client: ApiClient,
@@ -160,7 +163,7 @@ impl HttpDoor {
                 return Err(Refusal::Etcd(user_empty()));
             }
         }
-        Ok(Some(self.check_token(&head.headers).await.map_err(Refusal::Problem)?.into()))
+        Ok(Some(self.check_token(&head.headers, path).await.map_err(Refusal::Problem)?.into()))
     }
 
     /// The user who has logged in. `None` while access control is off: then logins count for
@@ -180,7 +183,7 @@ impl HttpDoor {
     }
 
     /// Checks the token of a request, and returns its name.
-    async fn check_token(&self, headers: &HeaderMap) -> Result<String, Problem> {
+    async fn check_token(&self, headers: &HeaderMap, path: &str) -> Result<String, Problem> {
         let refused = |detail: &str| Err(Problem::new(StatusCode::UNAUTHORIZED, "permission", detail));
         let Some(authorization) = headers.get(header::AUTHORIZATION) else {
             return refused(
@@ -193,6 +196,18 @@ impl HttpDoor {
         let Some((id, secret)) = token.and_then(parse) else {
             return refused("Authorization is `Bearer TOKEN`, with a token from `raftkv-cli token create`");
         };
+        let name_in = |value: &[u8]| {
+            let row = serde_json::from_slice::<TokenRow>(value).ok().filter(|row| row.is_of(secret));
+            row.map_or_else(|| refused("this token is wrong"), |row| Ok(row.name))
+        };
+        let host = self.caller.service().host();
+        // A node refuses stale reads after a crash, but monitoring must work during an outage.
+        if host.is_replaying() && MONITORING_PATHS.contains(&path) {
+            let (reader, key) = (host.shared.reader(), key_of(id));
+            if let Ok(Some(kv)) = blocking(move || reader.get(key.as_ref(), None)).await {
+                return name_in(&kv.value);
+            }
+        }
         // This node may not have heard of a new token yet.
         for level in [Level::Stale { age_max: None }, Level::Linearizable] {
             let get = Get::new(key_of(id)).level(level).into_wire();
@@ -200,8 +215,7 @@ impl HttpDoor {
             // Without a leader nobody knows whether a token is valid. 401 would say that it is not.
             let transport::Response::Get(reply) = response else { return Err(Problem::refused(response)) };
             if let Some(kv) = reply.kv {
-                let row = serde_json::from_slice::<TokenRow>(&kv.value).ok().filter(|row| row.is_of(secret));
-                return row.map_or_else(|| refused("this token is wrong"), |row| Ok(row.name));
+                return name_in(&kv.value);
             }
         }
         refused(
