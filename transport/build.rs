@@ -3,6 +3,8 @@
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
+    // For the example that measures throughput. This crate has no debug assertions in either profile.
+    println!("cargo:rustc-env=RAFTKV_PROFILE={}", std::env::var("PROFILE")?);
     let descriptors = protox::compile(["proto/admin.proto", "proto/client.proto", "proto/peer.proto"], ["proto"])?;
     prost_build::Config::new().bytes(["."]).compile_fds(descriptors)?;
     Ok(())

@@ -124,7 +124,7 @@ async fn messages(authority: &Authority, payload_bytes: usize, duration: Duratio
 
 #[tokio::main]
 async fn main() {
-    if cfg!(debug_assertions) {
+    if env!("RAFTKV_PROFILE") != "release" {
         println!("warning: this is a development build, so the results are too slow; use --release");
     }
     let seconds = std::env::args().nth(1).and_then(|text| text.parse().ok()).unwrap_or(3);
