@@ -98,7 +98,7 @@ async fn a_waiting_candidate_keeps_its_place_when_its_member_shuts_down() {
     let mut cluster = Cluster::start(3).await;
     let follower = (cluster.agreed_leader().await + 1) % 3;
     let client = cluster.client();
-    client.put(("vote/1", "the leader")).await.unwrap();
+    client.put(("vote/first", "the leader")).await.unwrap();
     let lease = client.create_lease(client::NewLease::new(10 * DEADLINE)).await.unwrap().id;
     let key = format!("vote/{lease:x}");
     let mut election = ElectionClient::new(grpc(&cluster, &cluster.nodes[follower], true).await);
@@ -106,6 +106,7 @@ async fn a_waiting_candidate_keeps_its_place_when_its_member_shuts_down() {
     let campaign = tokio::spawn(async move { election.campaign(request).await });
     eventually("the candidate's key", async || client.get(key.clone()).await.ok()?.kv).await;
     assert!(cluster.nodes[follower].stop().success());
-    assert_eq!(campaign.await.unwrap().unwrap_err().code(), Code::Unavailable);
+    let error = campaign.await.unwrap().unwrap_err();
+    assert_eq!(error.code(), Code::Unavailable, "{error:?}");
     assert!(client.get(key).await.unwrap().kv.is_some());
 }

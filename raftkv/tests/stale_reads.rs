@@ -1,7 +1,7 @@
 //! Stale reads at a node that restarts without a majority.
 
 use crate::common::https::{grpc, request_as_nobody};
-use crate::common::{Cluster, eventually, get_stale};
+use crate::common::{Cluster, TestNode, eventually, get_stale};
 use axum::body::Body;
 use etcd_api::etcdserverpb::watch_client::WatchClient;
 use etcd_api::etcdserverpb::watch_request::RequestUnion;
@@ -56,12 +56,12 @@ async fn after_a_crash_tokens_allow_monitoring_and_no_watch_starts_in_the_past()
     let mut cluster = Cluster::start(3).await;
     let token = cluster.sh("raftkv-cli token create prometheus");
     cluster.settled().await;
-    cluster.nodes[1].kill();
-    cluster.nodes[2].kill();
-    // The graceful shutdown flushes the token.
+    // The graceful shutdown flushes the token, and the crash loses the write after it.
     assert!(cluster.nodes[0].stop().success());
-    start_survivor(&mut cluster).await;
-    cluster.nodes[0].kill();
+    cluster.nodes[0].start();
+    cluster.client().put(("k", "unflushed")).await.unwrap();
+    cluster.settled().await;
+    cluster.nodes.iter_mut().for_each(TestNode::kill);
     start_survivor(&mut cluster).await;
 
     let scrape = hyper::Request::get("/metrics").header("authorization", format!("Bearer {}", token.trim()));

@@ -73,7 +73,7 @@ async fn a_leader_of_etcd_is_observed_among_other_keys_with_the_same_prefix() {
 #[tokio::test(flavor = "multi_thread")]
 async fn locks_work_with_three_operations_in_a_transaction() {
     let mut cluster = Cluster::provision(1);
-    cluster.nodes[0].set("cluster", "transaction_operations_max", 3);
+    cluster.sh(r"printf '[cluster.limits]\ntransaction_operations_max = 3\n' >>out/n1/raftkv.toml");
     cluster.start_all().await;
     assert_eq!(cluster.sh("raftkv-cli lock y -- echo alone").trim(), "alone");
 }
