@@ -188,7 +188,7 @@ pub struct Changed {
 /// Why a proposal was refused (Raft §5.3, §8). Nothing entered the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProposeError {
-    /// Another node leads, or none does.
+    /// Another node leads, or none does, or this leader is being removed.
     NotLeader {
         /// The leader, as far as known.
         leader: Option<NodeId>,

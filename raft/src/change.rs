@@ -10,7 +10,8 @@
 //! of its own term. Otherwise a change by its predecessor could be pending without its knowledge
 //! (erratum of thesis §4.1). The leader at the time when a joint membership is committed leaves it
 //! by itself. A leader that is not in the new membership leads until that is committed, without
-//! counting itself. Then it asks a voter to take over and steps down (thesis §4.2.2).
+//! counting itself or accepting proposals. Then it asks a voter to take over and steps down
+//! (thesis §4.2.2).
 //!
 //! A removed member gets messages until its removal is committed and for an election timeout after
 //! that, so that it usually learns of it.

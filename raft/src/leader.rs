@@ -89,6 +89,11 @@ impl Leader {
         if let Some(transfer) = self.transfer {
             return Err(ProposeError::Transferring { target: transfer.target });
         }
+        // Once its removal is committed, this node gets no more entries. It would never learn the
+        // outcome of an entry after that one.
+        if !core.membership().contains(core.id()) {
+            return Err(ProposeError::NotLeader { leader: None });
+        }
         let with_it = self.uncommitted_bytes.saturating_add(payload.len());
         if self.uncommitted_bytes > 0 && with_it > core.config.uncommitted_bytes_max {
             return Err(ProposeError::Overloaded);

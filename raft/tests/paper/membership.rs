@@ -4,8 +4,8 @@ use crate::common::rig::{HEARTBEAT, Rig, TIMEOUT, entries as log_entries, positi
 use crate::common::small_config;
 use raftkv_raft::{
     AppendOutcome, Body, ChangeError, ChangeInvalid, Config, DropReason, Entry, EntryKind, Event, HardState, LogIndex,
-    MemberRole, Membership, MembershipChange, NodeId, ReadReady, RepairId, RepairReport, Replication, Restored, Role,
-    Term, TransferError,
+    MemberRole, Membership, MembershipChange, NodeId, ProposeError, ReadReady, RepairId, RepairReport, Replication,
+    Restored, Role, Term, TransferError,
 };
 
 const VOTER: MemberRole = MemberRole::Voter;
@@ -278,6 +278,18 @@ fn removed_leader_leads_until_its_removal_is_committed() {
     assert!(notified[0] ^ notified[1], "one voter is told to campaign: {notified:?}");
     rig.time_out();
     assert_eq!((rig.role(), rig.actions.send.len()), (Role::Follower, 0));
+}
+
+#[test]
+fn removed_leader_appends_nothing_after_its_removal() {
+    let (mut rig, _) = leader();
+    rig.step(change(&[(1, REMOVED)]));
+    assert!(rig.propose("during the joint membership").proposal.is_some_and(|answer| answer.is_ok()));
+    rig.durable();
+    rig.acknowledge(2, 2, 0);
+    rig.acknowledge(3, 2, 0);
+    assert_eq!((rig.role(), voters(&rig)), (Role::Leader, (vec![2, 3], vec![])));
+    assert_eq!(rig.propose("after the removal").proposal, Some(Err(ProposeError::NotLeader { leader: None })));
 }
 
 /// Thesis §4.2.2: a voter whose removal is not committed may have to lead once more, because the
