@@ -22,7 +22,9 @@
 //! Each thread owns its data, and threads communicate through channels. The driver never waits for
 //! another thread.
 
-use crate::admin::{Admin, blocking};
+mod stopping;
+
+use crate::admin::Admin;
 use crate::applied::AppliedEntries;
 use crate::apply_thread::{ApplyThread, StateJob, run_loader};
 use crate::audit::Audit;
@@ -37,7 +39,7 @@ use crate::doors::caller::Caller;
 use crate::doors::http::{ApiListener, HttpDoor, Shown};
 use crate::doors::quic::QuicDoor;
 use crate::downloads::Downloads;
-use crate::draining::{DRAIN_TIME_MAX, Draining};
+use crate::draining::Draining;
 use crate::driver_thread::DriverThread;
 use crate::failure::FailureReporter;
 use crate::host::ThreadHost;
@@ -60,20 +62,19 @@ use crate::space;
 use crate::status::{NodeStatus, StatusReporter};
 use crate::watches::{WatchHub, WatchNotifier, run_gatherer};
 use flume::{Receiver, Sender, unbounded};
-use futures_util::future::OptionFuture;
 use proof::SignedVote;
-use raft::{Changed, Node, NodeId, Role};
+use raft::{Changed, Node, NodeId};
 use replica::amnesia::{DamageNote, Loss};
 use replica::apply_worker::ApplyWorker;
 use replica::directory::MemberDirectory;
-use replica::driver::{Driver, DriverConfig, Input, ReadWaiter, RestoredDisk, TransferRefusal};
+use replica::driver::{Driver, DriverConfig, Input, ReadWaiter, RestoredDisk};
 use replica::error::StartError;
 use replica::failure::FatalError;
 use replica::incarnation::Bootstrap;
 use replica::marker::Marker;
 use replica::members::{MemberView, Members};
 use replica::service::Service;
-use replica::shutdown_note::ShutdownNote;
+use replica::shutdown::shut_down;
 use rustix::io::Errno;
 use std::convert::Infallible;
 use std::io;
@@ -81,6 +82,7 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
+use stopping::Stopping;
 use storage::identity::DataDirectory;
 use storage::wal::LogStore;
 use storage::wal::disk::Disk;
@@ -363,73 +365,7 @@ impl Server {
     /// When a thread has failed. Everything acknowledged is on disk all the same.
     pub async fn stop(mut self) -> Result<(), FatalError> {
         self.tasks.shutdown().await;
-        self.hand_over().await;
-        self.drain().await;
-        if let Some(http) = self.http.take() {
-            // The status page may have failed already.
-            let _ = http.send(());
-        }
-        let is_replaying = self.host.is_replaying();
-        self.inbox.close();
-        drop(self.space);
-        let threads = std::mem::take(&mut self.threads);
-        let joined = tokio::task::spawn_blocking(move || {
-            for thread in threads {
-                // The thread's guard has reported a panic.
-                let _ = thread.join();
-            }
-        });
-        joined.await.expect("joining threads does not panic");
-        self.listener.close().await;
-        self.links.close_shared().await;
-        drop(self.links);
-        self.driver_thread.stop().await;
-        let outcome = self.failures.try_recv().map_or(Ok(()), Err);
-        if outcome.is_ok() && !is_replaying {
-            let (note, applied) = (ShutdownNote::new(self.disk), self.host.shared.published().applied.index);
-            if let Err(error) = blocking(move || note.write(applied)).await {
-                tracing::warn!(%error, "cannot record the graceful shutdown; the next start assumes a crash");
-            }
-        }
-        drop((self.host, self.directory));
-        outcome
-    }
-
-    /// Sends clients to other nodes, and waits for the open requests.
-    async fn drain(&mut self) {
-        // Connections are told first, so that clients do not open their streams here again.
-        let api = self.api.take().map(ApiListener::close);
-        self.host.draining.begin();
-        self.host.watches.wake_all();
-        OptionFuture::from(api).await;
-        // Only now: if this node still leads, a slow HTTPS client must not stall the other members.
-        self.listener.drain(DRAIN_TIME_MAX).await;
-    }
-
-    /// Transfers leadership if this node leads, and waits for the result.
-    async fn hand_over(&mut self) {
-        let leads = self.role.borrow().is_some_and(|changed| changed.role == Role::Leader);
-        if !leads {
-            return;
-        }
-        tracing::info!("handing leadership over");
-        let (answer, outcome) = oneshot::channel();
-        let waiter = Box::new(move |outcome| {
-            // The receiver may have timed out.
-            let _ = answer.send(outcome);
-        });
-        self.inbox.push(Input::TransferLeadership { target: None, waiter });
-        match tokio::time::timeout(2 * self.election_timeout, outcome).await {
-            Ok(Ok(Ok(leader))) => tracing::info!(%leader, "leadership is handed over"),
-            // A group of one.
-            Ok(Ok(Err(TransferRefusal::NobodyElse))) => {}
-            Ok(Ok(Err(refusal))) => {
-                tracing::warn!(%refusal, "leadership was not handed over; the others elect a leader by themselves");
-            }
-            Ok(Err(_)) | Err(_) => {
-                tracing::warn!("nobody took leadership over in time; the others elect a leader by themselves");
-            }
-        }
+        shut_down(Stopping(self)).await
     }
 }
 

@@ -57,7 +57,7 @@ const EDGES: &[(&str, &[&str])] = &[
 ];
 
 /// The parts of `transport` that `replica` may use: messages and their parts, but no sockets.
-const MESSAGES: &[&str] = &["CredentialsError", "InboundPermit", "PeerSet", "Request", "Response", "proto", "Verdict"];
+const MESSAGES: &[&str] = &["CallError", "CredentialsError", "InboundPermit", "PeerSet", "Request", "Response", "proto", "Verdict"];
 
 /// The external crates that the core may use in its code. Its tests may use more.
 const CORE_DEPENDENCIES: &[&str] = &["bytes"];

@@ -8,11 +8,14 @@
 //! | module | what it does |
 //! |---|---|
 //! | [`service`] | handles client requests of all protocols |
+//! | [`forwarding`] | sends requests on to the leader, and repeats them when that is safe |
 //! | [`access`], [`login`] | who sends a request, and whether they may |
 //! | [`requests`] | what each request means, and how its outcome reads on the wire |
 //! | [`driver`] | owns the protocol state: feeds the Raft core, and has done what it asks for |
 //! | [`log_worker`], [`apply_worker`] | one write to the log, one run of entries applied |
 //! | [`recovery`], [`amnesia`], [`marker`], [`peers`] | preparing the disk at the start |
+//! | [`incarnation`] | recognizes a member that was installed again |
+//! | [`shutdown`], [`shutdown_note`] | the order of a graceful shutdown, and its record on disk |
 //! | [`members`], [`directory`], [`address`] | who the members are, and where they are reached |
 //! | [`shared_state`], [`watch`] | what readers and watchers see of the state |
 //! | [`error`], [`failure`], [`exit`] | why a node does not start, or stops |
@@ -28,6 +31,7 @@ pub mod driver;
 pub mod error;
 pub mod exit;
 pub mod failure;
+pub mod forwarding;
 pub mod incarnation;
 pub mod log_worker;
 pub mod login;
@@ -39,5 +43,6 @@ pub mod recovery;
 pub mod requests;
 pub mod service;
 pub mod shared_state;
+pub mod shutdown;
 pub mod shutdown_note;
 pub mod watch;

@@ -1,7 +1,8 @@
 //! Answers of many parts. A task makes them, and waits while the client is not ready for more.
 
-use super::caller::{CALL_TIMEOUT, RETRY_INTERVAL, may_pass};
+use super::caller::{CALL_TIMEOUT, RETRY_INTERVAL};
 use crate::scans::ScanSink;
+use replica::forwarding::may_pass;
 use replica::requests::error;
 use std::fmt;
 use tokio::sync::mpsc;

@@ -57,3 +57,18 @@ async fn forwarded_writes_succeed_exactly_once_when_the_leader_fails() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_beyond_the_window_of_a_session_also_outlast_the_leader() {
+    const WRITES: i64 = client::session::WINDOW as i64 + 100;
+    let mut cluster = Cluster::start(3).await;
+    let leader = cluster.agreed_leader().await;
+    let follower = &cluster.nodes[(leader + 1) % 3];
+    eventually("sessions", async || follower.status().await.filter(|status| status.format >= 4)).await;
+    let mut kv = KvClient::new(grpc(&cluster, follower, true).await);
+    kv.put(put("opens the session", "")).await.unwrap();
+    cluster.nodes[leader].pause().await;
+    let writes = (0..WRITES).map(|_| kv.clone()).map(async |mut kv| kv.put(put("key", "")).await);
+    futures_util::future::try_join_all(writes).await.unwrap();
+    assert_eq!(kv.range(get("key")).await.unwrap().into_inner().kvs[0].version, WRITES);
+}

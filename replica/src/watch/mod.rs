@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `request` | a watch's options, and its events in wire format |
 //! | `table` | each watcher's position and next events; the ring of recent events |
+//! | `progress` | the progress notifications of a stream with several watches |
 //! | `interests`, `ranges` | the watchers of a key |
 //!
 //! `docs/decisions/0010-watches.md` has the reasons.
@@ -12,10 +13,12 @@
 //! node that is behind sends them late, and reports no progress while it hears no leader.
 
 mod interests;
+mod progress;
 mod ranges;
 mod request;
 mod table;
 
+pub use progress::StreamProgress;
 pub use ranges::WatchedRange;
 pub use request::{first_revision, watch_event, watch_filter};
 pub use table::{Gathered, Step, WatchFilter, WatchTable, WatcherId};

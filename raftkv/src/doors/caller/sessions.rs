@@ -1,20 +1,20 @@
-//! Gives forwarded writes a session, so that they can be sent again when the leader fails.
+//! The sessions in which this node forwards writes.
 //!
-//! etcd's clients have no sessions and never repeat a write. But the member that forwards a write
-//! outlives the leader's failure, so it can repeat the write for them. It has one session for each
-//! user, because the responses in a session belong to the user who opened it.
-//!
-//! A write goes without a session when the cluster has none to give or the session has too many
-//! open writes. Its outcome is then unknown if the leader fails.
+//! There is one session for each user, because the responses in a session belong to the user who
+//! opened it. While a session has [`WINDOW`] open writes, further writes wait. A write goes without
+//! a session only when the cluster has none to give; its outcome is then unknown if the leader fails.
 
-use super::{Caller, RETRY_INTERVAL, may_pass, outcome_unknown};
+use super::forwarder::{LeaderLink, OneCall};
 use client::session::{Number, Sessions, Standing, WINDOW};
 use replica::access::Requester;
+use replica::forwarding::Forwarder;
 use std::collections::HashMap;
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use storage::state::FORMAT_WITH_TRANSACTIONS;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::sync::Notify;
+use tokio::time::Instant;
 use transport::proto::client as wire;
 use transport::{Request, Response};
 use wire::ErrorCode;
@@ -32,19 +32,31 @@ pub(super) struct UserSessions(Mutex<HashMap<String, Arc<UserSession>>>);
 
 struct UserSession {
     numbers: Mutex<Sessions>,
+    /// Wakes the writes that wait for a number.
+    released: Notify,
     /// Locked by the write that opens the session. Holds the time of the last refusal.
     opening: tokio::sync::Mutex<Option<Instant>>,
 }
 
 /// The number of one write. Dropping it lets the cluster forget the response.
-struct Numbered {
+pub(super) struct Numbered {
     session: Arc<UserSession>,
     number: Number,
 }
 
+impl Numbered {
+    pub(super) fn forget_session(self) {
+        lock(&self.session.numbers).forget(self.number.session());
+        self.session.released.notify_waiters();
+    }
+}
+
 impl Drop for Numbered {
     fn drop(&mut self) {
-        lock(&self.session.numbers).release(self.number);
+        let released = lock(&self.session.numbers).release(self.number);
+        for _ in 0..released {
+            self.session.released.notify_one();
+        }
     }
 }
 
@@ -57,118 +69,91 @@ impl UserSessions {
         if users.len() >= USERS_MAX {
             users.retain(|_, session| Arc::strong_count(session) > 1);
         }
-        let session =
-            UserSession { numbers: Mutex::new(Sessions::new(WINDOW)), opening: tokio::sync::Mutex::default() };
+        let session = UserSession {
+            numbers: Mutex::new(Sessions::new(WINDOW)),
+            released: Notify::new(),
+            opening: tokio::sync::Mutex::default(),
+        };
         users.entry(user.to_owned()).or_insert(Arc::new(session)).clone()
     }
 }
 
 impl UserSession {
-    /// Returns a number, or the reason why there is none.
-    fn take(self: &Arc<Self>) -> Result<(Numbered, wire::SessionCall), Standing> {
-        let (mut numbers, now) = (lock(&self.numbers), std::time::Instant::now());
-        let standing = numbers.standing(now);
-        if standing != Standing::Ready {
-            return Err(standing);
+    /// Waits for a number. Returns `None` if the session must be opened first.
+    async fn take(self: &Arc<Self>) -> Option<(Numbered, wire::SessionCall)> {
+        loop {
+            let mut released = std::pin::pin!(self.released.notified());
+            {
+                let (mut numbers, now) = (lock(&self.numbers), std::time::Instant::now());
+                match numbers.standing(now) {
+                    Standing::Ready => {
+                        let number = numbers.take(now);
+                        let call = numbers.call(number).expect("the number belongs to the open session");
+                        return Some((Numbered { session: self.clone(), number }, call));
+                    }
+                    Standing::ToOpen | Standing::Without => return None,
+                    // Registered under the lock, so that no release is missed.
+                    Standing::Full => released.as_mut().enable(),
+                };
+            }
+            released.await;
         }
-        let number = numbers.take(now);
-        let call = numbers.call(number).expect("the number belongs to the open session");
-        Ok((Numbered { session: self.clone(), number }, call))
     }
 }
 
-impl Caller {
-    /// Carries out a write that has a field for a session, whether its client has set it or not.
-    pub(super) async fn write_once(
+impl OneCall<'_> {
+    /// See [`Forwarder::number`].
+    pub(super) async fn take_number(
         &self,
-        requester: Requester<'_>,
-        mut request: Request,
-        deadline: Instant,
-    ) -> Response {
-        if request.session().is_some() {
-            return self.repeat(requester, &request, deadline).await;
-        }
-        loop {
-            let numbered = match timeout_at(deadline, self.number(requester, deadline)).await {
-                Ok(Ok(numbered)) => numbered,
-                Ok(Err(refused)) => return Response::Error(*refused),
-                Err(_) => return Response::error(ErrorCode::NotLeader, "no leader has accepted the write in time"),
-            };
-            *request.session_mut().expect("the caller has checked this") = numbered.as_ref().map(|(_, call)| *call);
-            let Some((numbered, call)) = numbered else {
-                return self.offer_until_taken(requester, request, true, deadline).await;
-            };
-            let response = self.repeat(requester, &request, deadline).await;
-            if !matches!(&response, Response::Error(error) if error.code() == ErrorCode::SessionUnknown) {
-                return response;
-            }
-            // It has expired, or access control was switched on. The write was not applied.
-            lock(&numbered.session.numbers).forget(call.session);
-        }
-    }
-
-    /// Sends a write in a session until its outcome is known or the time is over.
-    async fn repeat(&self, requester: Requester<'_>, request: &Request, deadline: Instant) -> Response {
-        let mut may_be_applied = false;
-        loop {
-            let response = self.offer_until_taken(requester, request.clone(), true, deadline).await;
-            let Response::Error(error) = &response else { return response };
-            if error.code() == ErrorCode::OutcomeUnknown && Instant::now() + RETRY_INTERVAL < deadline {
-                may_be_applied = true;
-                sleep(RETRY_INTERVAL).await;
-                continue;
-            }
-            // These are about the last attempt only. Other errors are the write's recorded outcome.
-            let is_about_attempt = matches!(
-                error.code(),
-                ErrorCode::NotLeader
-                    | ErrorCode::Unavailable
-                    | ErrorCode::NoSpace
-                    | ErrorCode::Permission
-                    | ErrorCode::SessionUnknown
-                    | ErrorCode::AnswerForgotten
-            );
-            return if may_be_applied && is_about_attempt { outcome_unknown(&error.message) } else { response };
-        }
-    }
-
-    /// Takes a number in the user's session, which it opens if necessary. The error says that no
-    /// leader can be reached.
-    async fn number(
-        &self,
-        requester: Requester<'_>,
-        deadline: Instant,
-    ) -> Result<Option<(Numbered, wire::SessionCall)>, Box<wire::Error>> {
-        let session = self.sessions.of(match requester {
-            Requester::User(user) if self.is_guarded() => user,
+        leader: &LeaderLink,
+    ) -> ControlFlow<(), Option<(Numbered, wire::SessionCall)>> {
+        let session = self.caller.sessions.of(match self.requester {
+            Requester::User(user) if self.caller.is_guarded() => user,
             Requester::User(_) | Requester::Unnamed | Requester::Node => "",
         });
-        match session.take() {
-            Err(Standing::ToOpen) => {}
-            taken => return Ok(taken.ok()),
+        loop {
+            if let Some(numbered) = session.take().await {
+                return Continue(Some(numbered));
+            }
+            if !self.open(&session, leader).await? {
+                return Continue(None);
+            }
         }
-        let status = self.service.host().reporter.ask_driver().await;
+    }
+
+    /// Opens the session, unless another write has done so. Returns whether it is open.
+    async fn open(&self, session: &UserSession, leader: &LeaderLink) -> ControlFlow<(), bool> {
+        let status = self.caller.service.host().reporter.ask_driver().await;
         if status.is_none_or(|status| status.format < FORMAT_WITH_TRANSACTIONS) {
-            return Ok(None);
+            return Continue(false);
         }
         let mut refused_at = session.opening.lock().await;
-        match session.take() {
-            Err(Standing::ToOpen) if refused_at.is_none_or(|at| at.elapsed() >= PAUSE) => {}
-            taken => return Ok(taken.ok()),
-        }
         let (ttl_ms, asked_at) = (TTL.as_secs() * 1000, std::time::Instant::now());
-        let open = Request::SessionOpen(wire::SessionOpenRequest { ttl_ms });
-        let response = self.offer_until_taken(requester, open, true, deadline).await;
-        if let Response::SessionOpen(reply) = response {
-            lock(&session.numbers).opened(reply.session, TTL, asked_at);
-        } else if let Response::Error(error) = response
-            && may_pass(&error)
-        {
-            return Err(error.into());
-        } else {
-            *refused_at = Some(Instant::now());
+        if lock(&session.numbers).standing(asked_at) != Standing::ToOpen {
+            return Continue(true);
         }
-        Ok(session.take().ok())
+        if refused_at.is_some_and(|at| at.elapsed() < PAUSE) {
+            return Continue(false);
+        }
+        match self.send(leader, &Request::SessionOpen(wire::SessionOpenRequest { ttl_ms }), true).await {
+            Ok(Response::SessionOpen(reply)) => {
+                lock(&session.numbers).opened(reply.session, TTL, asked_at);
+                Continue(true)
+            }
+            Ok(Response::Error(error))
+                if matches!(
+                    error.code(),
+                    ErrorCode::NotLeader | ErrorCode::Unavailable | ErrorCode::OutcomeUnknown
+                ) =>
+            {
+                Break(())
+            }
+            Ok(_) => {
+                *refused_at = Some(Instant::now());
+                Continue(false)
+            }
+            Err(_) => Break(()),
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Errors, in etcd's words. Clients go by code and text.
 
-use crate::doors::caller::is_from_removed_node;
 use replica::driver::WriteRefusal;
+use replica::forwarding::is_from_removed_node;
 use tonic::{Code, Status};
 use transport::proto::client as wire;
 use wire::ErrorCode;

@@ -10,8 +10,7 @@
 //! - The responses `created` come in the order of the requests.
 //! - The fragments of a response follow each other directly. The Go client has one buffer for the
 //!   whole stream, and loses events if anything comes in between.
-//! - A progress notification names a revision that exists, and none below a revision that was sent
-//!   before. Clients resume after it, so they would receive events twice.
+//! - Progress notifications follow the rules of [`StreamProgress`].
 
 use super::errors::{permission_denied, status_of, stopped, too_many_requests};
 use super::kv::key_value;
@@ -26,6 +25,7 @@ use etcd_api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use etcd_api::mvccpb::{Event, event::EventType};
 use futures_util::stream::{BoxStream, StreamExt, poll_fn};
 use prost::Message;
+use replica::watch::StreamProgress;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -68,7 +68,7 @@ impl Watch for EtcdDoor {
             watches: BTreeMap::new(),
             next_id: 0,
             started: 0,
-            revision_sent: 0,
+            progress: StreamProgress::default(),
         };
         self.host().runtime.spawn(async move {
             let answers = stream.answers.clone();
@@ -97,8 +97,7 @@ struct WatchStream {
     watches: BTreeMap<i64, RunningWatch>,
     next_id: i64,
     started: u64,
-    /// The highest revision in a response with events or progress.
-    revision_sent: u64,
+    progress: StreamProgress,
 }
 
 /// A watch on its stream. The client may use an id again, so watches are also counted.
@@ -151,7 +150,7 @@ impl WatchStream {
     ) -> Option<Status> {
         let mut ticks = interval(PROGRESS_CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut is_open, mut asked) = (true, None);
+        let mut is_open = true;
         loop {
             let handled = tokio::select! {
                 Some((origin, reply)) = replies.recv() => self.pass_on(origin, reply).await,
@@ -160,11 +159,8 @@ impl WatchStream {
                         RequestUnion::CreateRequest(create) => self.create(create).await,
                         RequestUnion::CancelRequest(cancel) => self.cancel(cancel.watch_id).await,
                         RequestUnion::ProgressRequest(_) => {
-                            // As in etcd, there is no answer without watches, or if one begins
-                            // later.
                             let newest = self.newest();
-                            let first = self.watches.values().map(|watch| watch.from).max();
-                            asked = first.is_some_and(|first| first <= newest + 1).then_some(newest);
+                            self.progress.request(self.watches.values().map(|watch| watch.from), newest);
                             Ok(())
                         }
                     },
@@ -176,13 +172,8 @@ impl WatchStream {
                         Ok(())
                     }
                 },
-                _ = ticks.tick(), if asked.is_some() && !self.watches.is_empty() => {
-                    match self.progress().filter(|through| asked.is_some_and(|asked| *through >= asked)) {
-                        Some(through) => self.tell_progress(through, &mut replies).await.map(|is_sent| {
-                            asked = asked.filter(|_| !is_sent);
-                        }),
-                        None => Ok(()),
-                    }
+                _ = ticks.tick(), if self.progress.is_requested() && !self.watches.is_empty() => {
+                    self.respond_to_progress_request(&mut replies).await
                 },
             };
             match handled {
@@ -200,6 +191,11 @@ impl WatchStream {
 
     fn newest(&self) -> u64 {
         self.door.host().shared.published().revision
+    }
+
+    /// The newest revision that watches can have read. It can be ahead of the published one.
+    fn applied(&self) -> u64 {
+        self.door.host().shared.reader().revision()
     }
 
     async fn create(&mut self, create: WatchCreateRequest) -> Result<(), End> {
@@ -325,13 +321,15 @@ impl WatchStream {
         match reply {
             Reply::Fragments(_) => unreachable!("fragments are not nested"),
             Reply::Progress { through } => {
-                self.send_progress(watch_id, through).await?;
+                if self.progress.notify(through, self.applied()) {
+                    self.answer(through, WatchResponse { watch_id, ..WatchResponse::default() }).await?;
+                }
             }
             Reply::Events { through, events, is_part } => {
                 // A part belongs to the revision after the last complete one.
                 let revision = events.last().and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
                 let revision = through.max(revision.unwrap_or(0).unsigned_abs());
-                self.revision_sent = self.revision_sent.max(revision);
+                self.progress.events_sent(revision);
                 let response = WatchResponse { watch_id, events, fragment: is_part, ..WatchResponse::default() };
                 self.answer(revision, response).await?;
             }
@@ -356,43 +354,23 @@ impl WatchStream {
         Ok(())
     }
 
-    /// The revision up to which all watches have been told everything. `None` if one is behind or
-    /// begins in the future, or if there are none.
-    fn progress(&self) -> Option<u64> {
+    /// Sends the progress of all watches, if they have reached the requested revision.
+    async fn respond_to_progress_request(&mut self, replies: &mut mpsc::Receiver<(Origin, Reply)>) -> Result<(), End> {
         let newest = self.newest();
-        let through = self.watches.values().map(|watch| {
-            let sent = match &watch.progress {
-                None => Some(newest),
-                Some(progress) => progress.get().and_then(Progress::sent),
-            };
-            sent.filter(|_| watch.from <= newest + 1)
+        let watches = self.watches.values().map(|watch| match &watch.progress {
+            None => (watch.from, Some(newest)),
+            Some(progress) => (watch.from, progress.get().and_then(Progress::sent)),
         });
-        through.min().flatten()
-    }
-
-    /// Sends the progress of all watches. Returns whether it was still current.
-    async fn tell_progress(
-        &mut self,
-        through: u64,
-        replies: &mut mpsc::Receiver<(Origin, Reply)>,
-    ) -> Result<bool, End> {
+        let Some(through) = self.progress.reached(watches) else { return Ok(()) };
         // Everything up to there is with the client or waits here.
         for _ in 0..replies.len() {
             let Some((origin, reply)) = replies.recv().await else { break };
             self.pass_on(origin, reply).await?;
         }
-        self.send_progress(NO_WATCH, through).await
-    }
-
-    /// Sends a progress notification, unless it is outdated or its watch starts in the future.
-    /// Returns whether it was sent.
-    async fn send_progress(&mut self, watch_id: i64, through: u64) -> Result<bool, End> {
-        if through < self.revision_sent || through > self.door.host().shared.reader().revision() {
-            return Ok(false);
+        if self.progress.respond(through, self.applied()) {
+            self.answer(through, WatchResponse { watch_id: NO_WATCH, ..WatchResponse::default() }).await?;
         }
-        self.revision_sent = through;
-        self.answer(through, WatchResponse { watch_id, ..WatchResponse::default() }).await?;
-        Ok(true)
+        Ok(())
     }
 }
 

@@ -1,0 +1,119 @@
+//! The connections and timers with which [`replica::forwarding`] carries out one request.
+
+use super::sessions::Numbered;
+use super::{CONNECT_TIMEOUT, Caller, RETRY_INTERVAL};
+use raft::{NodeId, Role};
+use replica::access::Requester;
+use replica::forwarding::{Forwarder, outcome_unknown};
+use replica::requests::{Refused, error, removed};
+use std::ops::ControlFlow;
+use std::sync::{Arc, PoisonError};
+use tokio::time::{Instant, sleep, timeout_at};
+use transport::proto::client as wire;
+use transport::{CallError, ClientConnection, Request, Response};
+use wire::ErrorCode;
+
+/// A connection to the member that was the leader when it was dialled.
+#[derive(Clone)]
+pub(super) struct LeaderLink {
+    id: NodeId,
+    connection: Arc<ClientConnection>,
+}
+
+/// The circumstances of one request.
+pub(super) struct OneCall<'a> {
+    pub(super) caller: &'a Caller,
+    pub(super) requester: Requester<'a>,
+    pub(super) may_forward: bool,
+    pub(super) deadline: Instant,
+}
+
+impl Forwarder for OneCall<'_> {
+    type Link = LeaderLink;
+    type Number = Numbered;
+
+    async fn call_here(&self, request: Request) -> Response {
+        let is_write = request.is_write();
+        let response = self.caller.call_here(self.requester, request);
+        // Expensive reads have a limit of their own.
+        if !is_write {
+            return response.await;
+        }
+        let late = |_| outcome_unknown(&format!("it was not committed within {} s", super::CALL_TIMEOUT.as_secs()));
+        timeout_at(self.deadline, response).await.unwrap_or_else(late)
+    }
+
+    fn may_forward(&self) -> bool {
+        self.may_forward
+    }
+
+    fn objection(&self) -> Option<Refused> {
+        let host = self.caller.service.host();
+        // It may still know a leader, which accepts no more requests from it.
+        if host.removal.is_known() {
+            return Some(removed(host.members.own()));
+        }
+        // Access control was switched on while the request was in progress.
+        (self.requester == Requester::Unnamed && self.caller.is_guarded())
+            .then(|| error(ErrorCode::Permission, "access control is on, and this request names no user"))
+    }
+
+    fn connected_leader(&self) -> Option<LeaderLink> {
+        let leader = self.caller.role.borrow().filter(|changed| changed.role == Role::Follower)?.leader?;
+        let last = self.caller.last_leader.lock().unwrap_or_else(PoisonError::into_inner);
+        last.as_ref().filter(|link| link.id == leader).cloned()
+    }
+
+    async fn connect(&self, leader: &wire::Member) -> Option<LeaderLink> {
+        let connected = self.caller.connection(leader, CONNECT_TIMEOUT).await;
+        let connection = connected.inspect_err(|error| tracing::debug!(%error, "the leader cannot be reached")).ok()?;
+        let link = LeaderLink { id: NodeId(leader.id), connection };
+        *self.caller.last_leader.lock().unwrap_or_else(PoisonError::into_inner) = Some(link.clone());
+        Some(link)
+    }
+
+    async fn send(&self, leader: &LeaderLink, request: &Request, is_repeatable: bool) -> Result<Response, CallError> {
+        let remaining = self.deadline.saturating_duration_since(Instant::now());
+        // Members that run an older version know no users, and then access control is off.
+        let is_guarded = self.caller.is_guarded() || matches!(request, Request::AccessChange(_));
+        let call = async {
+            match self.requester {
+                Requester::User(user) if is_guarded => {
+                    leader.connection.call_of_user(user, request.clone(), remaining).await
+                }
+                Requester::User(_) | Requester::Unnamed | Requester::Node => {
+                    leader.connection.call_within(request.clone(), remaining).await
+                }
+            }
+        };
+        let replaced = async {
+            let mut role = self.caller.role.clone();
+            role.wait_for(|changed| changed.and_then(|changed| changed.leader).is_some_and(|now| now != leader.id))
+                .await
+                .is_ok()
+        };
+        tokio::select! {
+            biased;
+            response = call => response,
+            true = replaced, if is_repeatable => {
+                Err(CallError::OutcomeUnknown { cause: "another member has become the leader".to_owned() })
+            }
+        }
+    }
+
+    async fn number(&self, leader: &LeaderLink) -> ControlFlow<(), Option<(Numbered, wire::SessionCall)>> {
+        timeout_at(self.deadline, self.take_number(leader)).await.unwrap_or(ControlFlow::Break(()))
+    }
+
+    fn forget_session(&self, number: Numbered) {
+        number.forget_session();
+    }
+
+    async fn pause(&self) -> bool {
+        let has_time = Instant::now() + RETRY_INTERVAL < self.deadline;
+        if has_time {
+            sleep(RETRY_INTERVAL).await;
+        }
+        has_time
+    }
+}

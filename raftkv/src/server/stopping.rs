@@ -1,0 +1,92 @@
+//! The steps of a graceful shutdown. [`replica::shutdown`] decides their order.
+
+use super::Server;
+use crate::admin::blocking;
+use crate::doors::http::ApiListener;
+use crate::draining::DRAIN_TIME_MAX;
+use futures_util::future::OptionFuture;
+use raft::Role;
+use replica::driver::{Input, TransferRefusal};
+use replica::failure::FatalError;
+use replica::shutdown::ShuttingDown;
+use replica::shutdown_note::ShutdownNote;
+use tokio::sync::oneshot;
+
+/// A server that shuts down.
+pub(super) struct Stopping(pub(super) Server);
+
+impl ShuttingDown for Stopping {
+    type Outcome = Result<(), FatalError>;
+
+    fn leads(&self) -> bool {
+        self.0.role.borrow().is_some_and(|changed| changed.role == Role::Leader)
+    }
+
+    fn is_replaying(&self) -> bool {
+        self.0.host.is_replaying()
+    }
+
+    async fn hand_over(&mut self) {
+        tracing::info!("handing leadership over");
+        let (answer, outcome) = oneshot::channel();
+        let waiter = Box::new(move |outcome| {
+            // The receiver may have timed out.
+            let _ = answer.send(outcome);
+        });
+        self.0.inbox.push(Input::TransferLeadership { target: None, waiter });
+        match tokio::time::timeout(2 * self.0.election_timeout, outcome).await {
+            Ok(Ok(Ok(leader))) => tracing::info!(%leader, "leadership is handed over"),
+            // A group of one.
+            Ok(Ok(Err(TransferRefusal::NobodyElse))) => {}
+            Ok(Ok(Err(refusal))) => {
+                tracing::warn!(%refusal, "leadership was not handed over; the others elect a leader by themselves");
+            }
+            Ok(Err(_)) | Err(_) => {
+                tracing::warn!("nobody took leadership over in time; the others elect a leader by themselves");
+            }
+        }
+    }
+
+    async fn drain_forwarding(&mut self) {
+        // Connections are told first, so that clients do not open their streams here again.
+        let api = self.0.api.take().map(ApiListener::close);
+        self.0.host.draining.begin();
+        self.0.host.watches.wake_all();
+        OptionFuture::from(api).await;
+    }
+
+    async fn drain_all(&mut self) {
+        self.0.listener.drain(DRAIN_TIME_MAX).await;
+    }
+
+    async fn stop(self, is_complete: bool) -> Result<(), FatalError> {
+        let Stopping(mut server) = self;
+        if let Some(http) = server.http.take() {
+            // The status page may have failed already.
+            let _ = http.send(());
+        }
+        server.inbox.close();
+        drop(server.space);
+        let threads = std::mem::take(&mut server.threads);
+        let joined = tokio::task::spawn_blocking(move || {
+            for thread in threads {
+                // The thread's guard has reported a panic.
+                let _ = thread.join();
+            }
+        });
+        joined.await.expect("joining threads does not panic");
+        server.listener.close().await;
+        server.links.close_shared().await;
+        drop(server.links);
+        server.driver_thread.stop().await;
+        let outcome = server.failures.try_recv().map_or(Ok(()), Err);
+        if outcome.is_ok() && is_complete {
+            let (note, applied) = (ShutdownNote::new(server.disk), server.host.shared.published().applied.index);
+            if let Err(error) = blocking(move || note.write(applied)).await {
+                tracing::warn!(%error, "cannot record the graceful shutdown; the next start assumes a crash");
+            }
+        }
+        drop((server.host, server.directory));
+        outcome
+    }
+}
