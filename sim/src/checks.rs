@@ -31,6 +31,11 @@ impl Checks {
         self.history.invoke(client, now, ask)
     }
 
+    /// See [`History::sent_in_session`].
+    pub(crate) fn sent_in_session(&mut self, operation: OperationId, session: Option<wire::SessionCall>) -> bool {
+        self.history.sent_in_session(operation, session)
+    }
+
     pub(crate) fn answered(&mut self, operation: OperationId, now: Time, reply: &Reply) {
         self.history.done(operation, now, Outcome::Answered(Box::new(reply.clone())));
     }

@@ -31,6 +31,8 @@ pub(crate) struct Client {
     pub(crate) attempts: u64,
     /// Starts no new operations.
     pub(crate) stopped: bool,
+    /// Like a client of etcd, it has no session, and relies on nodes to forward its writes.
+    pub(crate) is_forwarded: bool,
     /// Its session; some clients have none.
     sessions: Option<Sessions>,
     /// The current operation's number in the session.
@@ -91,6 +93,7 @@ impl Client {
         let directory = Directory::new(known.into_iter().map(|node| address_of(node).into()).collect());
         let sessions = random.chance(600).then(|| Sessions::new(WINDOW));
         Client {
+            is_forwarded: sessions.is_none() && number.is_multiple_of(2),
             sessions,
             number: None,
             opens_session: false,
@@ -219,7 +222,8 @@ impl Client {
         current
     }
 
-    fn std_time(&self, now: Time) -> std::time::Instant {
+    /// Converts a simulated time for the library.
+    pub(crate) fn std_time(&self, now: Time) -> std::time::Instant {
         self.origin + Duration::from_nanos(now.0)
     }
 }

@@ -1,5 +1,6 @@
 //! The simulated nodes' side of client requests: the production service, with queues around it.
 
+use crate::check::OperationId;
 use crate::clients::Reply;
 use crate::engine::SimEngine;
 use crate::node::{Outbox, Pending, StateJob};
@@ -42,7 +43,7 @@ pub(crate) struct Door {
     pub(crate) members: Arc<Members>,
     /// The state's greatest possible age at the moment of the request.
     age: Mutex<Option<Duration>>,
-    has_gone_back: bool,
+    pub(crate) has_gone_back: bool,
 }
 
 impl Door {
@@ -155,20 +156,41 @@ impl Answer for Answering {
 }
 
 impl World {
-    /// A request arrives at a node.
-    pub(crate) fn asked(&mut self, node: usize, client: usize, attempt: u64, ask: Ask) {
-        if self.network.is_client_cut(client, node) {
-            return;
+    /// A client's request arrives at a node.
+    pub(crate) fn asked(&mut self, node: usize, operation: OperationId, pending: Pending) {
+        let is_cut = self.network.is_client_cut(pending.client, node);
+        let Some(process) = self.nodes[node].process.as_mut().filter(|_| !is_cut) else { return };
+        let forwarded = match &pending.ask {
+            Ask::Call(request) if self.clients[pending.client].is_forwarded && pending.ask.purpose().is_write() => {
+                Some(request.clone())
+            }
+            Ask::Call(_) | Ask::Scan(_) => None,
+        };
+        if process.refuses_all() || (forwarded.is_some() && process.refuses_forwarding()) {
+            let number = process.register(pending);
+            self.send_answer(
+                node,
+                number,
+                Reply::Call(Response::error(ErrorCode::Unavailable, "the node is stopping")),
+            );
+        } else if let Some(request) = forwarded {
+            let number = process.register(pending);
+            self.forward(node, number, operation, request);
+        } else {
+            self.accept(node, pending);
         }
+    }
+
+    /// Hands a request to the node's service.
+    pub(crate) fn accept(&mut self, node: usize, pending: Pending) {
         let local = self.nodes[node].clock.read(self.schedule.now());
-        let Some(process) = &mut self.nodes[node].process else { return };
-        process.request_number += 1;
-        let number = process.request_number;
+        let process = self.nodes[node].process.as_mut().expect("the request has just arrived");
+        let (client, ask) = (pending.client, pending.ask.clone());
+        let number = process.register(pending);
         let level = level_of(&ask);
         if level == ReadLevel::Lease && self.settings.raft.lease_reads && process.role == raft::Role::Leader {
             self.counters.count("client: lease read at a leader");
         }
-        process.requests.insert(number, Pending { client, attempt, ask: ask.clone() });
         let answers = process.answers.clone();
         let door = process.service.host().clone();
         *door.age.lock().unwrap_or_else(PoisonError::into_inner) = process.host.age(local);
@@ -256,14 +278,18 @@ impl World {
         }
     }
 
-    fn send_answer(&mut self, node: usize, number: u64, reply: Reply) {
+    pub(crate) fn send_answer(&mut self, node: usize, number: u64, reply: Reply) {
         let Some(process) = &mut self.nodes[node].process else { return };
-        let Pending { client, attempt, ask } = process.requests.remove(&number).expect("a request is answered once");
+        let Pending { client, attempt, ask, forwarder } =
+            process.requests.remove(&number).expect("a request is answered once");
         if let Reply::Call(Response::Error(error)) = &reply {
             let is_good = !matches!(error.code(), ErrorCode::Invalid | ErrorCode::Internal | ErrorCode::Unsupported);
             assert!(is_good, "node {}: a good request is refused: {ask:?}: {error:?}", node + 1);
         }
-        if let Some(delay) = self.network.client_delay(client, node) {
+        if let Some(waiter) = forwarder {
+            let Reply::Call(response) = reply else { unreachable!("scans are not forwarded") };
+            self.respond_to_member(node, waiter, Ok(response));
+        } else if let Some(delay) = self.network.client_delay(client, node) {
             let delay = delay * self.nodes[node].slowness;
             let what = AtClient::Answered { attempt, node, reply };
             self.schedule.after(delay, Event::Client { client, what });

@@ -42,7 +42,7 @@ pub enum FaultKind {
     ClockJumps,
     /// A disk blocks all requests for a while.
     DiskStall,
-    /// Leadership is handed over.
+    /// Leadership is handed over, or a node is restarted gracefully.
     Transfers,
     /// Snapshot transfers fail.
     SnapshotFailures,
@@ -157,8 +157,12 @@ impl FaultPlan {
     /// Chooses the kinds for a cluster of this size.
     #[must_use]
     pub fn draw(random: &mut Random, nodes: usize) -> FaultPlan {
-        // A few runs have none: they show that the rest of the simulator is sound.
+        // A few runs have only planned maintenance, or no faults at all. The latter show that the rest of
+        // the simulator is sound.
         let per_mille = *random.pick(&[0, 150, 300, 300, 500, 700]);
+        if per_mille == 0 && nodes > 1 && random.chance(800) {
+            return FaultPlan { on: vec![*random.pick(&[FaultKind::Transfers, FaultKind::MembershipChanges])] };
+        }
         let alone = |kind: FaultKind| {
             matches!(
                 kind,
@@ -173,6 +177,11 @@ impl FaultPlan {
     #[must_use]
     pub fn is_on(&self, kind: FaultKind) -> bool {
         self.on.contains(&kind)
+    }
+
+    /// Whether the run has one kind of planned maintenance and no failures.
+    pub(crate) fn is_maintenance(&self) -> bool {
+        matches!(self.on[..], [FaultKind::Transfers | FaultKind::MembershipChanges])
     }
 
     /// All kinds that can happen.

@@ -49,6 +49,7 @@ impl World {
                 self.nodes[node].stalled_until = self.schedule.now() + stall;
                 self.say(format_args!("node {}: the disk stalls for {stall:?}", node + 1));
             }
+            FaultKind::Transfers if self.random.chance(500) => self.restart(node),
             FaultKind::Transfers => self.transfer(),
             FaultKind::DiskLoss => self.lose_disk(node),
             FaultKind::BitRot => self.rot(node),

@@ -4,8 +4,8 @@
 //!
 //! A run is one thread, one seed and a queue of events. It has a cluster of three or five nodes and
 //! a few clients. The nodes run the production code of `replica`, `raft` and `storage`: the core,
-//! the driver, the log with its recovery, the state machine on its in-memory engine, and the
-//! service for clients. The clients run the production library's directory, routes and retry
+//! the driver, the log with its recovery, the state machine on its in-memory engine, the
+//! service for clients, forwarding and the order of a shutdown. The clients run the production library's directory, routes and retry
 //! policy. Only their surroundings are simulated: disks, network, clocks, and the threads that a
 //! server divides its work between. The seed decides when each job of such a thread ends.
 //!
@@ -40,6 +40,7 @@ mod disks;
 mod door;
 mod engine;
 pub mod faults;
+mod forwarding;
 mod host;
 mod injection;
 mod introductions;
@@ -51,7 +52,9 @@ pub mod random;
 pub mod schedule;
 mod serving;
 pub mod settings;
+mod shutdown;
 mod space;
+mod task;
 pub mod trace;
 mod turns;
 mod upgrade;

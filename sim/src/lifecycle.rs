@@ -27,7 +27,8 @@ impl World {
             AtNode::Deliver { from, from_life, to_life, message, late } => {
                 self.deliver(node, from, (from_life, to_life), message, late);
             }
-            AtNode::Ask { client, attempt, ask } => self.asked(node, client, attempt, ask),
+            AtNode::Ask { operation, pending } => self.asked(node, operation, pending),
+            AtNode::Forwarded { life, pending } => self.forwarded(node, life, pending),
             AtNode::Watch { watcher, stream, request } => self.watch_asked(node, watcher, stream, &request),
             AtNode::Unwatch { watcher, stream } => self.unwatch(node, watcher, stream),
             AtNode::OpenSnapshot { peer, peer_life, fetch, number } => {
@@ -61,6 +62,8 @@ impl World {
             InProcess::WatchRead(id, from, last) => self.watch_read(node, id, from, last),
             InProcess::WatchProgress(id) => self.watch_progress(node, id),
             InProcess::Input(input) => self.push(node, input),
+            InProcess::Attempted(waiter, result) => self.attempted(waiter, *result),
+            InProcess::Shutdown => self.continue_shutdown(node),
             InProcess::FetchTimedOut { number } => self.snapshot_failed(node, number),
             InProcess::SnapshotArrived { fetch, from, from_life, engine } => {
                 self.snapshot_arrived(node, fetch, from, from_life, engine);
@@ -278,6 +281,10 @@ impl World {
     /// Clients notice that their requests are lost, or wait in vain.
     fn break_connections(&mut self, node: usize, process: Process) {
         for pending in process.requests.values() {
+            if let Some(waiter) = pending.forwarder {
+                self.lose_forwarded(node, waiter);
+                continue;
+            }
             let Some(delay) = self.network.client_delay(pending.client, node) else { continue };
             if self.random.chance(700) {
                 let failure = Failure::Lost(format!("the connection to {} broke", address_of(node)));

@@ -9,10 +9,12 @@ use crate::disk::SimDisk;
 use crate::disks::{Disks, SimStorage};
 use crate::door::Door;
 use crate::engine::SimEngine;
+use crate::forwarding::{Forwarding, Waiter};
 use crate::host::SimHost;
 use crate::random::Random;
 use crate::schedule::Time;
 use crate::settings::Settings;
+use crate::shutdown::Shutdown;
 use crate::watching::Watches;
 use crate::workload::Ask;
 use crate::world::Event;
@@ -136,6 +138,8 @@ pub(crate) struct Process {
     /// publishing it.
     pub(crate) reading: Vec<ReadWaiter>,
     pub(crate) service: Service<Door>,
+    pub(crate) forwarding: Forwarding,
+    pub(crate) shutdown: Option<Shutdown>,
     pub(crate) role: Role,
     pub(crate) repair: RepairMarker,
     pub(crate) peers: PeersNote,
@@ -157,6 +161,8 @@ pub(crate) struct Pending {
     pub(crate) client: usize,
     pub(crate) attempt: u64,
     pub(crate) ask: Ask,
+    /// Set if the response goes to a member that forwards the request, which may be this node.
+    pub(crate) forwarder: Option<Waiter>,
 }
 
 /// The result of an operator's request.
@@ -362,6 +368,8 @@ impl Node {
             request_number: 0,
             answers: Outbox::default(),
             reading: Vec::new(),
+            forwarding: Forwarding::default(),
+            shutdown: None,
             role: Role::Follower,
             repair,
             peers,
@@ -390,6 +398,13 @@ fn terms_of(core: &raft::Node) -> BTreeMap<LogIndex, Term> {
 }
 
 impl Process {
+    /// Keeps a request until it is answered. Returns its number.
+    pub(crate) fn register(&mut self, pending: Pending) -> u64 {
+        self.request_number += 1;
+        self.requests.insert(self.request_number, pending);
+        self.request_number
+    }
+
     /// Entries were written to the log. Returns the position before them, if known, and whether
     /// they replaced others.
     pub(crate) fn note_written(&mut self, entries: &[Entry]) -> (Option<LogPosition>, bool) {

@@ -1,6 +1,7 @@
 //! The clients' operations: attempts, answers, and the next step.
 
 use crate::clients::{Reply, Step, address_of};
+use crate::node::Pending;
 use crate::schedule::Time;
 use crate::workload::{Ask, is_read_transaction};
 use crate::world::{AtClient, AtNode, Event, World};
@@ -106,7 +107,8 @@ impl World {
         // Connecting costs three more message delays.
         let delay = if connected { delay } else { delay * 4 };
         self.connections.insert((client, node), life);
-        self.schedule.after(delay, Event::Node { node, what: AtNode::Ask { client, attempt, ask } });
+        let (operation, pending) = (self.operations[&client], Pending { client, attempt, ask, forwarder: None });
+        self.schedule.after(delay, Event::Node { node, what: AtNode::Ask { operation, pending } });
         fail(self, timeout, Failure::Silent(timeout));
     }
 

@@ -134,6 +134,9 @@ impl World {
         if let Some(process) = &mut self.nodes[node].process {
             process.role = role;
         }
+        if let Some(leader) = leader {
+            self.leader_replaced(node, index_of(leader));
+        }
         if role == Role::Leader {
             self.counters.count("elections: a leader changed");
         }

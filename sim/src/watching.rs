@@ -4,6 +4,8 @@
 //! Each reply is compared with the log at once, so a missed event shows with the first reply that
 //! covers its revision. An event that never comes shows at the end, when every watcher must have
 //! everything.
+//!
+//! For progress notifications, all watches of a process count as one stream of etcd's API.
 
 use crate::network::Network;
 use crate::node::index_of;
@@ -13,8 +15,10 @@ use crate::settings::Settings;
 use crate::world::{AtNode, Event, InProcess, Phase, World};
 use bytes::Bytes;
 use client::position::WatchPosition;
-use replica::requests::read_failed;
-use replica::watch::{Gathered, Step, WatchFilter, WatchTable, WatcherId, first_revision, watch_event, watch_filter};
+use replica::requests::{error, read_failed};
+use replica::watch::{
+    Gathered, Step, StreamProgress, WatchFilter, WatchTable, WatcherId, first_revision, watch_event, watch_filter,
+};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use storage::state::{ChangePosition, PartBounds, ReadError};
@@ -93,12 +97,17 @@ pub(crate) struct Watches {
     streams: BTreeMap<WatcherId, Stream>,
     /// A part is being gathered.
     is_gathering: bool,
+    progress: StreamProgress,
+    /// The highest revision of an event or a notification so far, for the check of `progress`.
+    revision_told: u64,
 }
 
 struct Stream {
     watcher: usize,
     number: u64,
     filter: WatchFilter,
+    /// Its first revision.
+    from: u64,
     /// Its next step is scheduled.
     is_busy: bool,
     /// When the last reply arrives: a stream keeps its order.
@@ -120,7 +129,13 @@ pub(crate) enum Part {
 impl Watches {
     pub(crate) fn new(revision: u64, settings: &Settings) -> Watches {
         let table = WatchTable::new(revision, settings.watch_ring_bytes);
-        Watches { table, streams: BTreeMap::new(), is_gathering: false }
+        Watches {
+            table,
+            streams: BTreeMap::new(),
+            is_gathering: false,
+            progress: StreamProgress::default(),
+            revision_told: 0,
+        }
     }
 }
 
@@ -213,6 +228,10 @@ impl World {
         let first = state.position.next();
         let reply = match reply {
             Ok(reply) => reply,
+            Err(error) if error.code() == ErrorCode::Unavailable => {
+                self.counters.count("watch: ended by a shutdown");
+                return self.close_stream(watcher);
+            }
             Err(error) => {
                 assert_eq!(error.code(), ErrorCode::Compacted, "a watch is refused: {error:?}");
                 let compacted = error.compacted.expect("the error says what can be read");
@@ -246,10 +265,11 @@ impl World {
         let Some(process) = &mut self.nodes[node].process else { return };
         let (filter, _) = watch_filter(request).unwrap_or_else(|error| panic!("a good watch is refused: {error:?}"));
         let reader = process.machine.reader();
-        let from = match first_revision(request.from_revision, &reader) {
+        let from = first_revision(request.from_revision, &reader).map_err(|cause| read_failed(&cause));
+        let from = match if process.refuses_forwarding() { Err(stopping()) } else { from } {
             Ok(from) => from,
-            Err(cause) => {
-                let what = AtWatcher::Reply { stream, reply: Err(read_failed(&cause)) };
+            Err(refused) => {
+                let what = AtWatcher::Reply { stream, reply: Err(refused) };
                 let delay = self.network.client_delay(self.watchers[watcher].client, node);
                 if let Some(delay) = delay {
                     self.schedule.after(delay, Event::Watcher { watcher, what });
@@ -261,7 +281,8 @@ impl World {
             self.counters.count("watch: begun at a revision that the node has not reached");
         }
         let id = process.watches.table.add(filter.clone(), from, reader.revision());
-        let stream = Stream { watcher, number: stream, filter, is_busy: true, arrives: Time::START, parts: Vec::new() };
+        let stream =
+            Stream { watcher, number: stream, filter, from, is_busy: true, arrives: Time::START, parts: Vec::new() };
         process.watches.streams.insert(id, stream);
         self.tell(node, id, from - 1, Vec::new());
         self.next_watch_step(node, id);
@@ -277,6 +298,18 @@ impl World {
             let id = *id;
             self.end_stream(node, id);
         }
+    }
+
+    /// The node shuts down, and sends its watchers to other nodes.
+    pub(crate) fn end_watches(&mut self, node: usize) {
+        for id in self.watches_of(node).streams.keys().copied().collect::<Vec<_>>() {
+            self.send_watch(node, id, Err(stopping()));
+            self.end_stream(node, id);
+        }
+    }
+
+    fn watches_of(&mut self, node: usize) -> &mut Watches {
+        &mut self.nodes[node].process.as_mut().expect("void in later lives").watches
     }
 
     fn end_stream(&mut self, node: usize, id: WatcherId) {
@@ -437,16 +470,53 @@ impl World {
             && hears_a_leader
             && let Step::Wait { through } = process.watches.table.step(id, self.settings.watch_part_bytes)
         {
-            self.counters.count("watch: progress told");
-            self.tell(node, id, through, Vec::new());
+            if process.watches.progress.notify(through, process.machine.revision()) {
+                self.counters.count("watch: progress told");
+                self.tell_progress(node, id, through);
+            } else {
+                self.counters.count("watch: an invalid progress notification was withheld");
+            }
         }
+        self.request_progress(node);
         self.later(node, PROGRESS_INTERVAL, InProcess::WatchProgress(id));
     }
 
+    /// Answers a request for the progress of all watches, or sometimes makes a new one.
+    fn request_progress(&mut self, node: usize) {
+        let process = self.nodes[node].process.as_mut().expect("void in later lives");
+        let (newest, Watches { table, streams, progress, .. }) = (process.machine.revision(), &mut process.watches);
+        let reached = progress.reached(streams.iter().map(|(id, stream)| (stream.from, table.taken(*id))));
+        if let Some(through) = reached.filter(|through| progress.respond(*through, newest)) {
+            self.counters.count("watch: a progress request was answered");
+            for id in streams.keys().copied().collect::<Vec<_>>() {
+                self.tell_progress(node, id, through);
+            }
+        } else if self.random.chance(200) {
+            progress.request(streams.values().map(|stream| stream.from), newest);
+        }
+    }
+
+    fn tell_progress(&mut self, node: usize, id: WatcherId, through: u64) {
+        let process = self.nodes[node].process.as_mut().expect("void in later lives");
+        let (newest, watches) = (process.machine.revision(), &mut process.watches);
+        let least = watches.revision_told.max(watches.streams[&id].from - 1);
+        assert!(
+            (least..=newest).contains(&through),
+            "node {}: a progress notification names revision {through}, and not one of {least} to {newest}",
+            node + 1
+        );
+        watches.revision_told = through;
+        self.tell(node, id, through, Vec::new());
+    }
+
     fn tell(&mut self, node: usize, id: WatcherId, through: u64, mut events: Vec<wire::WatchEvent>) {
-        let process = self.nodes[node].process.as_ref().expect("whoever tells is there");
+        let watches = self.watches_of(node);
+        if !events.is_empty() {
+            watches.progress.events_sent(through);
+            watches.revision_told = watches.revision_told.max(through);
+        }
         // Another watcher may have wanted previous values.
-        if process.watches.streams.get(&id).is_some_and(|stream| !stream.filter.previous) {
+        if watches.streams.get(&id).is_some_and(|stream| !stream.filter.previous) {
             events.iter_mut().for_each(|event| event.previous = None);
         }
         let header = wire::Header { revision: through, ..wire::Header::default() };
@@ -480,4 +550,8 @@ impl World {
         };
         self.watchers.iter().map(describe).collect::<Vec<_>>().join("; ")
     }
+}
+
+fn stopping() -> Box<wire::Error> {
+    error(ErrorCode::Unavailable, "the node is stopping")
 }

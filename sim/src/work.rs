@@ -120,13 +120,13 @@ impl World {
         }
         self.forward_answers(node);
         if self.is_removed(node) {
-            return self.leave(node);
+            self.shut_down(node);
         }
         self.start_state_job(node);
     }
 
     /// Whether the applied membership has removed the node.
-    fn is_removed(&self, node: usize) -> bool {
+    pub(crate) fn is_removed(&self, node: usize) -> bool {
         let Some(process) = &self.nodes[node].process else { return false };
         process.service.host().members.removes_this_node(process.machine.membership())
     }

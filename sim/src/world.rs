@@ -4,6 +4,8 @@
 //!   turns.rs      running a driver, and carrying out its requests
 //!   work.rs       log, state machine, snapshots: jobs that take simulated time
 //!   lifecycle.rs  starts, crashes, pauses
+//!   shutdown.rs   graceful shutdowns
+//!   forwarding.rs nodes that forward writes to the leader
 //!   serving.rs    clients: attempts, answers, next steps
 //!   door.rs       the nodes' service for clients
 //!   space.rs      the size of the state, and dropping old revisions
@@ -25,19 +27,20 @@
 //! - *Agreement*: everything is healed, and the clients finish their operations. All nodes must
 //!   reach the same state within a time limit.
 
+use crate::check::OperationId;
 use crate::checks::Checks;
 use crate::clients::{Client, Reply};
 use crate::counters::Counters;
 use crate::engine::SimEngine;
 use crate::faults::FaultKind;
+use crate::forwarding::{Attempted, Waiter};
 use crate::network::Network;
-use crate::node::{Node, index_of};
+use crate::node::{Node, Pending, index_of};
 use crate::random::Random;
 use crate::schedule::{Schedule, Time};
 use crate::settings::Settings;
 use crate::trace::{Sink, Trace};
 use crate::watching::{AtWatcher, Part, Watcher};
-use crate::workload::Ask;
 use bytes::Bytes;
 use client::policy::Failure;
 use raft::{FetchSnapshot, Load, Message};
@@ -111,9 +114,13 @@ pub(crate) enum AtNode {
     },
     /// A client's request arrives.
     Ask {
-        client: usize,
-        attempt: u64,
-        ask: Ask,
+        operation: OperationId,
+        pending: Pending,
+    },
+    /// A request arrives from another member, which has connected to this life of the node.
+    Forwarded {
+        life: u64,
+        pending: Pending,
     },
     /// A watcher opens a stream.
     Watch {
@@ -153,6 +160,8 @@ pub(crate) enum InProcess {
     WatchRead(WatcherId, ChangePosition, u64),
     WatchProgress(WatcherId),
     Input(Input),
+    Attempted(Waiter, Box<Attempted>),
+    Shutdown,
     /// Fetching a snapshot has taken too long.
     FetchTimedOut {
         number: u64,

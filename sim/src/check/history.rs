@@ -85,6 +85,15 @@ impl History {
         self.operations.len() as u64
     }
 
+    /// A node makes an attempt at a client's write, in a session of its own or in none. Only the last
+    /// session counts, so a write that is also applied in an earlier one is found. Returns whether the
+    /// previous attempt had the same number.
+    pub(crate) fn sent_in_session(&mut self, operation: OperationId, session: Option<wire::SessionCall>) -> bool {
+        let place = usize::try_from(operation).expect("few operations") - 1;
+        let Ask::Call(request) = &mut self.operations[place].ask else { unreachable!("scans are not forwarded") };
+        request.session_mut().is_some_and(|field| std::mem::replace(field, session) == session && session.is_some())
+    }
+
     /// The operation has ended.
     pub(crate) fn done(&mut self, operation: OperationId, now: Time, outcome: Outcome) {
         let place = usize::try_from(operation).expect("few operations") - 1;

@@ -1,0 +1,47 @@
+//! Runs an `async` function of the production code in simulated time.
+//!
+//! The function waits only through its [`Port`]. Each wait gives an order to the world, which
+//! resumes the task with the result in a later event.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::ops::ControlFlow;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+
+/// Connects a task to the world. Orders have the type `O`, and their results the type `R`.
+pub(crate) struct Port<O, R> {
+    order: Cell<Option<O>>,
+    result: Cell<Option<R>>,
+}
+
+impl<O, R> Port<O, R> {
+    /// Gives an order, and waits for its result.
+    pub(crate) async fn ask(&self, order: O) -> R {
+        self.order.set(Some(order));
+        poll_fn(|_| self.result.take().map_or(Poll::Pending, Poll::Ready)).await
+    }
+}
+
+/// A function in progress, which returns a `T`.
+pub(crate) struct Task<O, R, T> {
+    future: Pin<Box<dyn Future<Output = T>>>,
+    port: Rc<Port<O, R>>,
+}
+
+impl<O, R, T> Task<O, R, T> {
+    pub(crate) fn new<F: Future<Output = T> + 'static>(function: impl FnOnce(Rc<Port<O, R>>) -> F) -> Task<O, R, T> {
+        let port = Rc::new(Port { order: Cell::new(None), result: Cell::new(None) });
+        Task { future: Box::pin(function(port.clone())), port }
+    }
+
+    /// Runs until the next order or the end. `result` is `None` at the start.
+    pub(crate) fn resume(&mut self, result: Option<R>) -> ControlFlow<T, O> {
+        self.port.result.set(result);
+        match self.future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(output) => ControlFlow::Break(output),
+            Poll::Pending => ControlFlow::Continue(self.port.order.take().expect("a task waits only for its port")),
+        }
+    }
+}
