@@ -3,6 +3,7 @@
 
 mod access;
 mod bursts;
+mod elections;
 mod forwarding;
 mod limits;
 mod mixed_locks;

@@ -25,8 +25,8 @@ impl Election for EtcdDoor {
         if existing != value {
             self.proclaim_as(&leader, value).await?;
         }
-        self.wait_for_turn(&name, &place).await?;
-        Ok(Response::new(CampaignResponse { header: Some(self.newest_header()), leader: Some(leader) }))
+        let header = self.wait_for_turn(&name, &place).await?.ok_or_else(not_leader)?;
+        Ok(Response::new(CampaignResponse { header: Some(header), leader: Some(leader) }))
     }
 
     async fn proclaim(&self, request: Request<ProclaimRequest>) -> Result<Response<ProclaimResponse>, Status> {
@@ -68,6 +68,10 @@ fn no_key() -> Status {
     Status::unknown("\"leader\" field must be provided")
 }
 
+fn not_leader() -> Status {
+    Status::unknown("election: not leader")
+}
+
 impl EtcdDoor {
     async fn proclaim_as(&self, leader: &LeaderKey, value: Bytes) -> Result<Option<ResponseHeader>, Status> {
         let put = PutRequest { key: leader.key.clone(), value, lease: leader.lease, ..PutRequest::default() };
@@ -78,7 +82,7 @@ impl EtcdDoor {
                 failure: Vec::new(),
             })
             .await?;
-        if proclaimed.succeeded { Ok(proclaimed.header) } else { Err(Status::unknown("election: not leader")) }
+        if proclaimed.succeeded { Ok(proclaimed.header) } else { Err(not_leader()) }
     }
 
     /// The one who came first, at a revision; 0 is the newest.

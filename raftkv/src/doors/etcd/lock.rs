@@ -1,7 +1,6 @@
 //! The service `Lock`.
 
 use super::EtcdDoor;
-use super::queue::get;
 use etcd_api::etcdserverpb::DeleteRangeRequest;
 use etcd_api::etcdserverpb::kv_server::Kv;
 use etcd_api::v3lockpb::lock_server::Lock;
@@ -13,13 +12,9 @@ impl Lock for EtcdDoor {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
         let LockRequest { name, lease } = request.into_inner();
         let (place, _) = self.join(&name, lease, bytes::Bytes::new()).await?;
-        self.wait_for_turn(&name, &place).await?;
-        // The lease may have ended meanwhile.
-        let own = self.answer_range(get(&place.key)).await?;
-        if own.kvs.is_empty() {
-            return Err(Status::unknown("mutex: session is expired"));
-        }
-        Ok(Response::new(LockResponse { header: own.header, key: place.key }))
+        let header =
+            self.wait_for_turn(&name, &place).await?.ok_or_else(|| Status::unknown("mutex: session is expired"))?;
+        Ok(Response::new(LockResponse { header: Some(header), key: place.key }))
     }
 
     async fn unlock(&self, request: Request<UnlockRequest>) -> Result<Response<UnlockResponse>, Status> {

@@ -13,8 +13,8 @@ use etcd_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use etcd_api::etcdserverpb::request_op::Request as Asked;
 use etcd_api::etcdserverpb::response_op::Response as Answered;
 use etcd_api::etcdserverpb::{
-    Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
-    TxnResponse,
+    Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseHeader,
+    TxnRequest, TxnResponse,
 };
 use etcd_api::mvccpb::KeyValue;
 use std::time::Duration;
@@ -104,8 +104,10 @@ impl EtcdDoor {
         Ok((Place { key, created: existing.create_revision, lease, is_resumable }, existing.value))
     }
 
-    /// Waits until everybody who came before has left. If the caller gives up, so is the place.
-    pub(super) async fn wait_for_turn(&self, name: &[u8], place: &Place) -> Result<(), Status> {
+    /// Waits until all earlier keys are gone. Returns the header of the read that proves it, or
+    /// `None` if the caller's own key is gone too, because its lease has expired. If the caller gives
+    /// up, its key is deleted.
+    pub(super) async fn wait_for_turn(&self, name: &[u8], place: &Place) -> Result<Option<ResponseHeader>, Status> {
         let mut waiting = Waiting { door: self, key: Some(place.key.clone()), is_resumable: place.is_resumable };
         let key = Bytes::from(prefix(name));
         loop {
@@ -125,8 +127,10 @@ impl EtcdDoor {
             let only = range_of(last.key, Bytes::new())?;
             self.wait_for_change(only, revision, Wanted::Delete).await?;
         }
+        let own = self.answer_range(get(&place.key)).await?;
         waiting.key = None;
-        Ok(())
+        // A key that was created again belongs to a later call, which has its own turn.
+        Ok(own.header.filter(|_| own.kvs.first().is_some_and(|kv| kv.create_revision == place.created)))
     }
 
     /// Waits until a key in this range changes after this revision. Returns the revision of the
