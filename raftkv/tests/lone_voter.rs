@@ -92,6 +92,24 @@ async fn an_operator_tells_a_founder_of_those_who_joined() {
     is_a_voter_again(&mut cluster).await;
 }
 
+/// With the marker and a configuration without peers, it would be a second cluster of the same name.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reinstalled_founder_of_one_stops_when_a_member_connects() {
+    let mut cluster = founder_that_is_down().await;
+    let data = cluster.nodes[0].data();
+    fs::remove_dir_all(&data).unwrap();
+    fs::create_dir(&data).unwrap();
+    fs::write(data.join("FIRST_START"), "").unwrap();
+    cluster.nodes[0].start();
+    assert!(!cluster.nodes[0].wait().success());
+    let log = cluster.nodes[0].log();
+    assert!(log.contains("was installed again") && log.contains("joining = true"), "{log}");
+    is_told_to_join(&cluster.nodes[0]);
+    cluster.nodes[0].start();
+    is_a_voter_again(&mut cluster).await;
+    assert!(cluster.client().get("after").await.unwrap().kv.is_some());
+}
+
 /// Removes all members except the node `voter`, then kills it and damages its state.
 async fn shrunk_to(voter: usize, cluster: &mut Cluster) {
     let client = cluster.client();
