@@ -38,6 +38,7 @@ func TestGuaranteesHoldUnderFaults(t *testing.T) {
 			}
 			load.finish()
 			verify(c, h)
+			requireCoverage(c, h)
 		})
 	}
 }
@@ -50,7 +51,10 @@ func verify(c *cluster, h *history) {
 	finished := &history{operations: h.operations, watches: h.watches, first: h.first, compacted: h.compacted}
 	h.update(func() { finished.revisions = slices.Clone(h.revisions) })
 	c.check(check(finished))
+}
 
+// requireCoverage fails if the traffic has left out a kind of operation, whose check would then prove nothing.
+func requireCoverage(c *cluster, h *history) {
 	answered, events := map[kind]int{}, 0
 	for _, o := range h.operations {
 		if !o.failed {
@@ -101,6 +105,8 @@ func TestMaintenanceIsInvisible(t *testing.T) {
 		c.restart(n, syscall.SIGTERM, func() {})
 		c.waitHealthy()
 	}
+	// Writes that are open at the leader are the hardest case of a removal.
+	c.must(c.run("raftkv-cli", "leader", "transfer", c.nodes[0].name, "--timeout", "60s"))
 	c.remove(c.nodes[0])
 	c.nodes = c.nodes[1:]
 	before := h.last()
@@ -111,6 +117,7 @@ func TestMaintenanceIsInvisible(t *testing.T) {
 			t.Errorf("a request has failed: %v at %v", o.failure, o.returned.UTC())
 		}
 	}
+	verify(c, h)
 	remaining, err := client.Leases(ctx)
 	c.check(err)
 	if len(remaining.Leases) != *leases {
