@@ -44,8 +44,15 @@ impl Election for EtcdDoor {
     type ObserveStream = BoxStream<'static, Result<LeaderResponse, Status>>;
 
     async fn observe(&self, request: Request<LeaderRequest>) -> Result<Response<Self::ObserveStream>, Status> {
+        let ended = self.end_of_stream(request.metadata().as_ref());
         let observer = Observer { door: self.clone(), name: request.into_inner().name, seen: None, sent: 0 };
-        let leaders = try_unfold(observer, |mut observer| async { Ok(Some((observer.next().await?, observer))) });
+        let leaders = try_unfold((observer, ended), |(mut observer, mut ended)| async {
+            let leader = tokio::select! {
+                leader = observer.next() => leader?,
+                end = &mut ended => return Err(end),
+            };
+            Ok(Some((leader, (observer, ended))))
+        });
         Ok(Response::new(leaders.boxed()))
     }
 
