@@ -35,18 +35,21 @@ pub(crate) fn wall_clock_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The age of the state. The driver updates it, and any thread may read it.
+/// The age of the state, and the time without a leader. The driver updates them, and any thread may
+/// read them.
 #[derive(Debug)]
 pub(crate) struct Freshness {
     clock: Clock,
     /// Nanoseconds on the clock; `u64::MAX` until a leader is heard.
     fresh_at: AtomicU64,
+    /// When the node last lost its leader, in nanoseconds on the clock. Zero is the node's start.
+    leader_lost_at: AtomicU64,
 }
 
 impl Freshness {
     /// Starts with an unknown age.
     pub(crate) fn new(clock: Clock) -> Freshness {
-        Freshness { clock, fresh_at: AtomicU64::new(u64::MAX) }
+        Freshness { clock, fresh_at: AtomicU64::new(u64::MAX), leader_lost_at: AtomicU64::new(0) }
     }
 
     /// The state is as of this moment, or newer.
@@ -54,9 +57,14 @@ impl Freshness {
         self.fresh_at.store(at.as_nanos(), Ordering::Relaxed);
     }
 
-    /// The time since the node's start.
-    pub(crate) fn uptime(&self) -> Duration {
-        Duration::from_nanos(self.clock.now().as_nanos())
+    /// Records that the node has just lost its leader.
+    pub(crate) fn lose_leader(&self) {
+        self.leader_lost_at.store(self.clock.now().as_nanos(), Ordering::Relaxed);
+    }
+
+    /// The time since the node last lost its leader, or since its start.
+    pub(crate) fn since_leader_lost(&self) -> Duration {
+        self.clock.now().since(Instant::from_nanos(self.leader_lost_at.load(Ordering::Relaxed)))
     }
 
     /// The state's greatest possible age; `None` until a leader is heard.

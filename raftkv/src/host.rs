@@ -180,6 +180,9 @@ impl Host for ThreadHost {
     fn changed(&mut self, changed: Changed) {
         let Changed { role, term, leader } = changed;
         tracing::info!(?role, %term, leader = leader.map(|id| id.0), "role changed");
+        if leader.is_none() && self.role.borrow().is_some_and(|before| before.leader.is_some()) {
+            self.freshness.lose_leader();
+        }
         self.role.send_replace(Some(changed));
         self.audit.changes.send_replace(());
         self.proposals.follow(role == Role::Leader);

@@ -34,6 +34,10 @@ impl Forwarder for OneCall<'_> {
 
     async fn call_here(&self, request: Request) -> Response {
         let is_write = request.is_write();
+        // The time was spent waiting for a session. An attempt now would leave the outcome unknown.
+        if is_write && Instant::now() >= self.deadline {
+            return Response::error(ErrorCode::Unavailable, "no leader has accepted the write in time");
+        }
         let response = self.caller.call_here(self.requester, request);
         // Expensive reads have a limit of their own.
         if !is_write {

@@ -54,6 +54,8 @@ impl EtcdDoor {
             biased;
             reached = timeout(CALL_TIMEOUT, host.applied.reached(LogIndex(index))) => reached.map_err(|_| timed_out())?,
             () = removed => {}
+            // It was too far behind to find the removal in its log.
+            () = host.removal.turned_away() => {}
         }
         Ok(self.header(revision))
     }

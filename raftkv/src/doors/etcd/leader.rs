@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tonic::Status;
 
-/// A call waits for an election until the leader has been silent for this many election timeouts.
+/// A call waits for an election until the node has had no leader for this many election timeouts.
 const ELECTION_TIMEOUTS: u32 = 3;
 
 impl EtcdDoor {
@@ -23,9 +23,7 @@ impl EtcdDoor {
             return Ok(());
         }
         let (host, mut role) = (self.host(), self.role.clone());
-        // A node that has just started has not heard from its leader yet.
-        let silence = host.freshness.age().unwrap_or_else(|| host.freshness.uptime());
-        let patience = (ELECTION_TIMEOUTS * self.election_timeout()).saturating_sub(silence);
+        let patience = (ELECTION_TIMEOUTS * self.election_timeout()).saturating_sub(host.freshness.since_leader_lost());
         if !host.removal.is_known() && matches!(Box::pin(timeout(patience, role.wait_for(has_leader))).await, Ok(Ok(_)))
         {
             return Ok(());
