@@ -29,6 +29,9 @@ pub(super) const POSITION_BODY_BYTES: usize = 16;
 pub(super) const TABLE_LINE_BYTES: usize = 16;
 /// The most entries in one record.
 pub(super) const RECORD_ENTRIES_MAX: usize = 4096;
+/// No log reaches a higher index or write sequence number. Refusing them keeps the arithmetic on
+/// recovered numbers from overflowing.
+const NUMBER_MAX: u64 = u64::MAX / 2;
 
 const _: () = assert!(FIRST_RECORD.is_multiple_of(ALIGNMENT) && FIRST_RECORD >= FILE_HEADER_BYTES as u64);
 const _: () = assert!((RECORD_HEADER_BYTES as u64).is_multiple_of(ALIGNMENT));
@@ -241,7 +244,7 @@ impl Head {
             previous: SegmentEnd {
                 epoch: u64_at(body, 56),
                 offset: u64_at(body, 64),
-                write_sequence: u64_at(body, 72),
+                write_sequence: number_at(body, 72)?,
             },
         })
     }
@@ -274,7 +277,13 @@ pub(super) fn decode_position(body: &[u8]) -> Result<LogPosition, Damage> {
     if body.len() != POSITION_BODY_BYTES {
         return Err(Damage::Malformed { reason: "wrong length of a position" });
     }
-    Ok(LogPosition { term: Term(u64_at(body, 0)), index: LogIndex(u64_at(body, 8)) })
+    Ok(LogPosition { term: Term(u64_at(body, 0)), index: LogIndex(number_at(body, 8)?) })
+}
+
+fn number_at(body: &[u8], at: usize) -> Result<u64, Damage> {
+    Some(u64_at(body, at))
+        .filter(|number| *number <= NUMBER_MAX)
+        .ok_or(Damage::Malformed { reason: "impossible number" })
 }
 
 /// A line of the table at the start of an `Entries` body. The payloads follow the table in the same
@@ -412,5 +421,20 @@ mod tests {
         assert!(decode_table(&body, 0).is_err());
         assert!(decode_table(&body, 2).is_err());
         assert!(decode_table(&body, u32::MAX).is_err());
+    }
+
+    #[test]
+    fn numbers_that_cannot_be_incremented_are_damage() {
+        let end = LogPosition { term: Term(1), index: LogIndex(u64::MAX) };
+        let previous = SegmentEnd { write_sequence: u64::MAX, ..SegmentEnd::default() };
+        for head in [
+            Head { start: end, ..Head::default() },
+            Head { last: end, ..Head::default() },
+            Head { previous, ..Head::default() },
+        ] {
+            let mut body = Vec::new();
+            head.encode(&mut body);
+            assert_eq!(Head::decode(&body), Err(Damage::Malformed { reason: "impossible number" }), "{head:?}");
+        }
     }
 }
