@@ -34,9 +34,10 @@ var smallBuffers = map[string]string{
 }
 
 type cluster struct {
-	t     *testing.T
-	dir   string
-	nodes []*node
+	electionTimeout time.Duration
+	t               *testing.T
+	dir             string
+	nodes           []*node
 	// The number of members that were ever added, for their names.
 	added int
 }
@@ -58,8 +59,8 @@ type status struct {
 
 func (n *node) address() string { return fmt.Sprintf("127.0.0.1:%d", n.port) }
 
-func startCluster(t *testing.T, size int) *cluster {
-	c := &cluster{t: t, dir: t.TempDir(), added: size}
+func startCluster(t *testing.T, size int, electionTimeout time.Duration) *cluster {
+	c := &cluster{t: t, dir: t.TempDir(), added: size, electionTimeout: electionTimeout}
 	arguments := []string{"init", "--dir", c.dir}
 	for i := range size {
 		n := &node{name: fmt.Sprintf("n%d", i+1), port: 7410 + 10*i, isInitial: true}
@@ -102,6 +103,28 @@ func (c *cluster) run(program string, arguments ...string) (string, error) {
 	return string(output), nil
 }
 
+// insist repeats a command of the CLI. On a busy machine, a member can be silent for so long that a
+// change of members or of the leader is refused.
+func (c *cluster) insist(arguments ...string) {
+	c.t.Helper()
+	c.eventually(strings.Join(arguments, " "), func() bool {
+		_, err := c.run("raftkv-cli", arguments...)
+		return err == nil
+	})
+}
+
+// countInLogs returns how often all nodes together have logged these words.
+func (c *cluster) countInLogs(words string) (count int) {
+	paths, err := filepath.Glob(c.path("*.log"))
+	c.check(err)
+	for _, path := range paths {
+		log, err := os.ReadFile(path)
+		c.check(err)
+		count += strings.Count(string(log), words)
+	}
+	return count
+}
+
 func (c *cluster) must(output string, err error) string {
 	c.t.Helper()
 	c.check(err)
@@ -122,6 +145,8 @@ func (c *cluster) configure(n *node) {
 	for pattern, line := range smallBuffers {
 		text = regexp.MustCompile(pattern).ReplaceAll(text, []byte(line))
 	}
+	timeout := fmt.Appendf(nil, "election_timeout_ms = %d", c.electionTimeout.Milliseconds())
+	text = regexp.MustCompile(`(?m)^election_timeout_ms = .*`).ReplaceAll(text, timeout)
 	c.check(os.WriteFile(path, text, 0o600))
 }
 

@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"os/exec"
+	"regexp"
 	"strings"
 	"syscall"
 	"time"
@@ -71,7 +72,19 @@ func (c *cluster) reinstall(n *node) {
 }
 
 func (c *cluster) remove(n *node) {
-	c.must(c.run("raftkv-cli", "member", "remove", n.name, "--timeout", "60s"))
+	isListed := regexp.MustCompile(`\b` + n.name + `\b`).MatchString
+	c.eventually("the removal of "+n.name, func() bool {
+		if _, err := c.run("raftkv-cli", "member", "remove", n.name); err == nil {
+			return true
+		}
+		// The outcome may have been unknown.
+		members, err := c.run("raftkv-cli", "member", "list", "-o", "plain")
+		return err == nil && !isListed(members)
+	})
+	// A member that is far behind does not find the removal in its log, and its operator stops it.
+	process := n.process.Process
+	operator := time.AfterFunc(15*time.Second, func() { _ = process.Signal(syscall.SIGTERM) })
+	defer operator.Stop()
 	c.check(c.wait(n))
 }
 

@@ -26,7 +26,7 @@ func TestGuaranteesHoldUnderFaults(t *testing.T) {
 	for round := 0; round == 0 || time.Now().Before(end) && !t.Failed(); round++ {
 		size := []int{3, 5}[round%2]
 		t.Run(fmt.Sprintf("round %d with %d nodes", round+1, size), func(t *testing.T) {
-			c := startCluster(t, size)
+			c := startCluster(t, size, time.Second)
 			h := startHistory(c)
 			load := startTraffic(c, h)
 			for _, index := range rand.Perm(len(faults)) {
@@ -36,6 +36,7 @@ func TestGuaranteesHoldUnderFaults(t *testing.T) {
 				faults[index].inject(c, victim)
 				c.waitHealthy()
 			}
+			load.awaitWatches(c)
 			load.finish()
 			verify(c, h)
 			requireCoverage(c, h)
@@ -55,7 +56,7 @@ func verify(c *cluster, h *history) {
 
 // requireCoverage fails if the traffic has left out a kind of operation, whose check would then prove nothing.
 func requireCoverage(c *cluster, h *history) {
-	answered, events := map[kind]int{}, 0
+	answered, events, notifications := map[kind]int{}, 0, 0
 	for _, o := range h.operations {
 		if !o.failed {
 			answered[o.kind]++
@@ -64,16 +65,21 @@ func requireCoverage(c *cluster, h *history) {
 	for _, w := range h.watches {
 		for _, r := range w.responses {
 			events += len(r.events)
+			if len(r.events) == 0 {
+				notifications++
+			}
 		}
 	}
-	c.t.Logf("checked %d operations and %d events of %d watches", len(h.operations), events, len(h.watches))
-	if len(answered) != int(lock)+1 || events == 0 || h.compacted == 0 {
+	c.t.Logf("checked %d operations, and %d events and %d progress notifications of %d watches, with %d snapshots",
+		len(h.operations), events, notifications, len(h.watches), c.countInLogs("sending a snapshot"))
+	if len(answered) != int(lock)+1 || events == 0 || notifications == 0 || h.compacted == 0 {
 		c.t.Errorf("the traffic has not covered everything: %v, %d events, compacted %d", answered, events, h.compacted)
 	}
 }
 
 func TestMaintenanceIsInvisible(t *testing.T) {
-	c := startCluster(t, 3)
+	// With the default, a busy machine could add a failure to the maintenance.
+	c := startCluster(t, 3, 3*time.Second)
 	h, client := startHistory(c), c.client(c.nodes...)
 	ctx, stop := context.WithCancel(clientv3.WithRequireLeader(t.Context()))
 	var running sync.WaitGroup
@@ -105,12 +111,18 @@ func TestMaintenanceIsInvisible(t *testing.T) {
 		c.restart(n, syscall.SIGTERM, func() {})
 		c.waitHealthy()
 	}
-	// Writes that are open at the leader are the hardest case of a removal.
-	c.must(c.run("raftkv-cli", "leader", "transfer", c.nodes[0].name, "--timeout", "60s"))
-	c.remove(c.nodes[0])
-	c.nodes = c.nodes[1:]
-	before := h.last()
-	c.eventually("more writes", func() bool { return h.last() > before+50 })
+	moreWrites := func() {
+		before := h.last()
+		c.eventually("more writes", func() bool { return h.last() > before+50 })
+	}
+	// The leader is removed first, and then a follower.
+	for _, leader := range []*node{c.nodes[0], c.nodes[2]} {
+		c.insist("leader", "transfer", leader.name)
+		moreWrites()
+		c.remove(c.nodes[0])
+		c.nodes = c.nodes[1:]
+	}
+	moreWrites()
 	load.finish()
 	for _, o := range h.operations {
 		if o.failed {

@@ -32,6 +32,8 @@ type traffic struct {
 	values  atomic.Int64
 	stop    context.CancelFunc
 	running sync.WaitGroup
+	// For each watched prefix of each client, the newest revision in a response.
+	reached []*atomic.Int64
 }
 
 // repeat calls step until the context ends, with a pause before each call.
@@ -69,12 +71,22 @@ func startTraffic(c *cluster, h *history) *traffic {
 		t.repeat(ctx, time.Second, func(ctx context.Context) { t.useLock(ctx, client) })
 		t.repeat(ctx, 200*time.Millisecond, func(ctx context.Context) { _ = client.RequestProgress(ctx) })
 		for _, prefix := range []string{objectPrefix, leasedPrefix, blobPrefix, dataPrefix} {
-			t.running.Go(func() { t.follow(ctx, client, prefix) })
+			reached := new(atomic.Int64)
+			t.reached = append(t.reached, reached)
+			t.running.Go(func() { t.follow(ctx, client, prefix, reached) })
 		}
 	}
 	t.repeat(ctx, 100*time.Millisecond, func(ctx context.Context) { t.writeBlob(ctx, all) })
 	t.repeat(ctx, 2*time.Second, func(ctx context.Context) { t.compact(ctx, all) })
 	return t
+}
+
+// awaitWatches fails if a watch has stalled. The checker only sees what a watch has delivered.
+func (t *traffic) awaitWatches(c *cluster) {
+	newest := t.last()
+	for _, reached := range t.reached {
+		c.eventually("a watch to catch up", func() bool { return reached.Load() >= newest })
+	}
 }
 
 func (t *traffic) finish() {
@@ -219,7 +231,7 @@ func (t *traffic) compact(ctx context.Context, client *clientv3.Client) {
 }
 
 // follow watches a prefix until the context ends. After a compaction, it starts a new watch.
-func (t *traffic) follow(ctx context.Context, client *clientv3.Client, prefix string) {
+func (t *traffic) follow(ctx context.Context, client *clientv3.Client, prefix string, reached *atomic.Int64) {
 	for ctx.Err() == nil {
 		w := &watch{prefix: prefix, from: max(t.first, t.last()-rand.N[int64](keptRevisions))}
 		t.update(func() { t.watches = append(t.watches, w) })
@@ -228,6 +240,7 @@ func (t *traffic) follow(ctx context.Context, client *clientv3.Client, prefix st
 		for received := range responses {
 			if received.Err() == nil {
 				w.responses = append(w.responses, response{eventsOf(received.Events), received.Header.Revision, time.Now()})
+				reached.Store(received.Header.Revision)
 			}
 		}
 		time.Sleep(100 * time.Millisecond)
