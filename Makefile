@@ -29,7 +29,7 @@ BOOT := --locked --release --manifest-path boot/Cargo.toml --target-dir $(BOOT_T
 IS_X86_64 := $(filter x86_64,$(shell uname -m))
 
 .PHONY: $(RELEASE_TARGETS) help setup toolchain packaging build-dev demo boot boot-demo boot-run boot-check \
-	test test-tools test-all test-page test-metrics mutants lint check fmt clean
+	test test-tools test-all test-page test-metrics test-power-loss mutants fuzz lint check fmt clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-20s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -83,6 +83,10 @@ test-metrics: build-dev ## Try the alerts and the dashboard with a real Promethe
 	@scripts/setup prometheus strace mount
 	cargo test --locked --workspace --test integration -- --include-ignored monitoring::
 
+test-power-loss: build-dev ## Cut the power of a node in QEMU under load, and check its acknowledged writes (needs Debian)
+	@scripts/setup guest
+	cargo test --locked --workspace --test integration -- --ignored --nocapture --test-threads 1 power_loss::
+
 test-conformance: build ## Run etcd's own tests and the storage tests of Kubernetes on raftkv (needs Go)
 	@scripts/test-conformance
 
@@ -112,6 +116,10 @@ sim: toolchain ## Run the simulator on SEEDS seeds from SEED on, or from a rando
 mutants: toolchain ## Plant bugs in a copy of the tree, one at a time; each must be caught (takes up to an hour)
 	scripts/mutants
 
+fuzz: toolchain ## Fuzz each parser, or those in TARGETS, for MINUTES minutes
+	@scripts/setup fuzz
+	scripts/fuzz $(MINUTES) $(TARGETS)
+
 model: toolchain ## Go through every state of the core in small configurations (docs/model.md; about eight minutes, up to 12 GiB)
 	FULL_TESTS=1 cargo test --locked --release -p raftkv-raft --test integration -- --include-ignored --nocapture --test-threads 1 model::
 
@@ -122,10 +130,10 @@ lint: toolchain ## Check formatting, lints, API documentation, dependencies, scr
 	npm --prefix raftkv/tests/page run check --silent
 	cargo fmt --all --check
 	cargo fmt --manifest-path raft/freestanding/Cargo.toml --check
-	shellcheck .ci/run scripts/demo-tour scripts/setup scripts/test scripts/test-robustness
+	shellcheck .ci/run scripts/demo-tour scripts/fuzz scripts/setup scripts/test scripts/test-robustness raftkv/tests/power_loss/init
 	$(TOOLS)/actionlint/bin/actionlint .github/workflows/*.yml
 	$(TOOLS)/cargo-deny/bin/cargo-deny --locked check licenses bans sources
-	cargo clippy --locked --workspace --all-targets -- -D warnings
+	cargo clippy --locked --workspace --all-targets --features raftkv-fuzz/libfuzzer -- -D warnings
 	cargo clippy --locked --manifest-path raft/freestanding/Cargo.toml -- -D warnings
 	@$(MAKE) --no-print-directory boot-check BOOT_TARGET_DIR="$(BOOT_TARGET_DIR)"
 	RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --document-private-items

@@ -47,17 +47,32 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// Packages on which no other depends. They may depend on any of these, but need not use them all.
+/// Packages that are not part of the product. They may depend on any of these, but need not use them all.
 const EDGES: &[(&str, &[&str])] = &[
     (
         "raftkv-benches",
         &["raftkv", "raftkv-client", "raftkv-etcd-api", "raftkv-raft", "raftkv-storage", "raftkv-transport"],
     ),
+    (
+        "raftkv-fuzz",
+        &[
+            "raftkv-backup",
+            "raftkv-cli",
+            "raftkv-client",
+            "raftkv-proof",
+            "raftkv-raft",
+            "raftkv-replica",
+            "raftkv-sim",
+            "raftkv-storage",
+            "raftkv-transport",
+        ],
+    ),
     ("raftkv-sim", &["raftkv-client", "raftkv-raft", "raftkv-replica", "raftkv-storage", "raftkv-transport"]),
 ];
 
 /// The parts of `transport` that `replica` may use: messages and their parts, but no sockets.
-const MESSAGES: &[&str] = &["CallError", "CredentialsError", "InboundPermit", "PeerSet", "Request", "Response", "proto", "Verdict"];
+const MESSAGES: &[&str] =
+    &["CallError", "CredentialsError", "InboundPermit", "PeerSet", "Request", "Response", "proto", "Verdict"];
 
 /// The external crates that the core may use in its code. Its tests may use more.
 const CORE_DEPENDENCIES: &[&str] = &["bytes"];

@@ -20,6 +20,8 @@ mod dial;
 mod enrolment;
 mod error;
 mod frame;
+#[doc(hidden)]
+pub mod fuzzing;
 mod https;
 mod identity;
 mod introduction;

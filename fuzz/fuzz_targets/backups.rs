@@ -1,0 +1,7 @@
+//! Runs [`raftkv_fuzz::backups`] under libFuzzer.
+
+#![no_main]
+
+use raftkv_fuzz::backups::{check, samples};
+
+libfuzzer_sys::fuzz_target!(init: raftkv_fuzz::seed_corpus(samples()), |input: &[u8]| check(input));

@@ -1,0 +1,21 @@
+//! The parsers, for the fuzz targets in `fuzz/`.
+
+use bytes::Bytes;
+use client::Transaction;
+use client::notation::Problem;
+use std::io::Read;
+
+/// Reads a file as `import` does. Passes on the line, key and value of each pair. An error has its
+/// line and its message.
+pub fn import(input: impl Read, mut take: impl FnMut(u64, Bytes, Bytes)) -> Result<(), (u64, String)> {
+    let mut take = |line, pair: crate::import::Pair| {
+        take(line, pair.key, pair.value);
+        true
+    };
+    crate::import::read(input, None, &mut take).map(drop).map_err(|problem| (problem.line, problem.to_string()))
+}
+
+/// Parses a transaction as `txn` does.
+pub fn transaction(input: &[u8]) -> Result<Transaction, Problem> {
+    crate::transaction::parse(input)
+}
