@@ -37,6 +37,7 @@ mod monitoring;
 mod open_files;
 mod openapi;
 mod operations;
+mod power_loss;
 mod reinstalling;
 mod released;
 mod repair;
