@@ -1,6 +1,10 @@
 //! Initial members that are installed again, and clusters that start without a marker.
 
-use crate::common::{Cluster, RAFTKV, TestNode, eventually};
+use crate::common::https::grpc;
+use crate::common::{Cluster, DEADLINE, RAFTKV, TestNode, eventually};
+use etcd_api::etcdserverpb::watch_client::WatchClient;
+use etcd_api::etcdserverpb::watch_request::RequestUnion;
+use etcd_api::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use std::process::Command;
 
 /// Gives a stopped node the data directory that `raftkv init` had written.
@@ -65,6 +69,28 @@ async fn a_member_that_is_reinstalled_twice_under_a_leader_is_repaired_each_time
         cluster.client().put(("key", "value")).await.unwrap();
         until_all_vote(&mut cluster).await;
     }
+}
+
+/// Its open requests cannot finish, so it would look like a working member for the whole drain.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recognized_member_restarts_without_draining() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.client().put(("key", "value")).await.unwrap();
+    until_all_vote(&mut cluster).await;
+    cluster.nodes.iter_mut().for_each(TestNode::kill);
+    install_again(&cluster.nodes[0]);
+    cluster.nodes[0].start();
+    eventually("the start", || cluster.nodes[0].status()).await;
+    let create = RequestUnion::CreateRequest(WatchCreateRequest { key: "unused".into(), ..Default::default() });
+    let mut client = WatchClient::new(grpc(&cluster, &cluster.nodes[0], true).await);
+    let mut watch =
+        client.watch(tokio_stream::once(WatchRequest { request_union: Some(create) })).await.unwrap().into_inner();
+    assert!(watch.message().await.unwrap().unwrap().created);
+
+    cluster.nodes[1..].iter_mut().for_each(TestNode::start);
+    let error = tokio::time::timeout(DEADLINE, watch.message()).await.unwrap().unwrap_err();
+    assert!(!error.message().contains("etcdserver"), "the node has ended the stream itself: {error:?}");
+    until_all_vote(&mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

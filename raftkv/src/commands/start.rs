@@ -107,8 +107,8 @@ async fn serve(config: Config, bootstrap: Bootstrap) -> Result<(), Failure> {
     };
     if failure.as_ref().is_some_and(FatalError::is_reinstalled) {
         tracing::warn!("a peer knows this node with another data directory, so it restarts to be repaired");
-        // It has nothing that must be flushed, and peers may have reported the same meanwhile.
-        let _stopped = server.stop().await;
+        // There is no graceful shutdown. The node has nothing to flush, and while it drained, it would
+        // go on voting and look healthy.
         return Err(restart().into());
     }
     notify(&[NotifyState::Stopping]);
