@@ -88,3 +88,19 @@ async fn a_write_without_a_majority_ends_and_silent_members_delay_nobody() {
     let problems: Vec<&Value> = silent.map(|member| &member["problem"]).collect();
     assert!(problems.len() == 2 && problems.iter().all(|problem| problem.is_string()), "{members}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_kernel_probes_an_idle_connection() {
+    let cluster = Cluster::start(1).await;
+    let _connection = http2(&cluster, &cluster.nodes[0]).await;
+    let local = format!(":{:04X}", cluster.nodes[0].config.node.listen_api.unwrap().port());
+    // The columns are the number, both addresses, the state, the queues and the timer (proc_net(5)).
+    let has_keep_alive_timer = |line: &str| {
+        let columns: Vec<&str> = line.split_whitespace().collect();
+        columns[1].ends_with(&local) && columns[3] == "01" && columns[5].starts_with("02:")
+    };
+    eventually("the keep-alive timer", async || {
+        std::fs::read_to_string("/proc/net/tcp").unwrap().lines().any(has_keep_alive_timer).then_some(())
+    })
+    .await;
+}

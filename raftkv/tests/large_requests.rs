@@ -38,6 +38,15 @@ async fn too_many_operations_are_refused_before_they_are_decoded() {
         })
         .await;
     }
+    let body = format!(r#"{{"success":[{}]}}"#, vec!["{}"; COUNT].join(","));
+    assert_bounded(&cluster, body.len(), async {
+        let post = hyper::Request::post("/v3/kv/txn").body(body.clone().into()).unwrap();
+        assert_eq!(
+            request(&cluster, node, post).await.json()["message"],
+            "etcdserver: too many operations in txn request"
+        );
+    })
+    .await;
     assert_bounded(&cluster, 2 * COUNT, async {
         let transaction = TxnRequest { success: vec![RequestOp::default(); COUNT], ..TxnRequest::default() };
         let error = KvClient::new(grpc(&cluster, node, true).await).txn(transaction).await.unwrap_err();

@@ -69,3 +69,14 @@ async fn it_is_upgraded_under_load_and_goes_back_before_the_new_format() {
     cluster.nodes[0].stop();
     cluster.says(&format!("{} start --dir out/n1", old.display()), 8, "nothing was changed");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the first release: make test-upgrade"]
+async fn its_locks_and_those_of_this_version_exclude_each_other() {
+    let (cluster, old) = (Cluster::start(1).await, tool("released", "raftkv-cli").display().to_string());
+    for (holder, other) in [(old.as_str(), "raftkv-cli"), ("raftkv-cli", &old)] {
+        let try_lock = format!("{other} lock y --try -- echo held");
+        assert_eq!(cluster.sh(&format!("{holder} lock y -- sh -c '! {try_lock}'")), "");
+        assert_eq!(cluster.sh(&try_lock), "held");
+    }
+}
