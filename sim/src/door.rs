@@ -230,9 +230,6 @@ impl World {
                 "client: stale read refused, the state is too old"
             });
         }
-        for input in door.inputs.take() {
-            self.push(node, input);
-        }
         self.forward_answers(node);
     }
 
@@ -253,10 +250,14 @@ impl World {
         self.forward_answers(node);
     }
 
-    /// Sends waiting answers, and schedules the reads that the service asked for.
+    /// Sends waiting answers, and passes on the reads and inputs that the service has asked for.
     pub(crate) fn forward_answers(&mut self, node: usize) {
         let Some(process) = &self.nodes[node].process else { return };
         let (answers, reads) = (process.answers.take(), process.service.host().reads.take());
+        // A change of users submits its write only after its read.
+        for input in process.service.host().inputs.take() {
+            self.push(node, input);
+        }
         if !reads.is_empty() {
             let delay = self.random.latency(READ_TIME.0, READ_TIME.1);
             self.later_at_its_speed(node, delay, InProcess::Serve(reads));
