@@ -4,10 +4,11 @@
 //!
 //! A run is one thread, one seed and a queue of events. It has a cluster of three or five nodes and
 //! a few clients. The nodes run the production code of `replica`, `raft` and `storage`: the core,
-//! the driver, the log with its recovery, the state machine on its in-memory engine, the
-//! service for clients, forwarding and the order of a shutdown. The clients run the production library's directory, routes and retry
-//! policy. Only their surroundings are simulated: disks, network, clocks, and the threads that a
-//! server divides its work between. The seed decides when each job of such a thread ends.
+//! the driver, the log with its recovery, the state machine on its in-memory engine, the service
+//! for clients, forwarding and the order of a shutdown. The clients run the production library's
+//! directory, routes and retry policy. Only their surroundings are simulated: disks, network,
+//! clocks, and the threads that a server divides its work between. The seed decides when each job
+//! of such a thread ends.
 //!
 //! So a fault can happen at any moment, and every failure can be repeated: the same seed gives the
 //! same run, to the last message.
