@@ -194,6 +194,27 @@ fn unseal(text: &str) -> Option<(Origin, BTreeMap<NodeId, Option<u64>>)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use raft::{HardState, Membership};
+    use storage::wal::disk::RealDisk;
+
+    #[test]
+    fn only_a_node_that_never_took_part_confirms_a_new_cluster() -> io::Result<()> {
+        let new = Restored::new(Membership::new([1, 2, 3].map(NodeId)));
+        let has_voted = Restored { hard_state: HardState { term: Term(1), vote: None }, ..new.clone() };
+        let has_lost_its_log = Restored { repair: Some(RepairId(7)), ..new.clone() };
+        for (restored, term, verdict) in [
+            (&new, Term(0), Verdict::AcceptedByNewNode),
+            (&new, Term(1), Verdict::Accepted),
+            // The driver has not reported the restored term yet.
+            (&has_voted, Term(0), Verdict::Accepted),
+            (&has_lost_its_log, Term(0), Verdict::Accepted),
+        ] {
+            let directory = tempfile::tempdir()?;
+            let mut incarnations = Incarnations::open(Arc::new(RealDisk::create(directory.path())?), restored)?;
+            assert_eq!(incarnations.judge(NodeId(2), None, term)?, verdict, "{restored:?} in term {term}");
+        }
+        Ok(())
+    }
 
     #[test]
     fn the_file_keeps_its_format_and_damage_is_noticed() {
