@@ -5,7 +5,7 @@ use client::Transaction;
 use client::notation::Problem;
 use std::io::Read;
 
-/// Reads a file as `import` does. Passes on the line, key and value of each pair. An error has its
+/// Reads a file as `import` does. Calls `take` with each line number, key and value. An error has its
 /// line and its message.
 pub fn import(input: impl Read, mut take: impl FnMut(u64, Bytes, Bytes)) -> Result<(), (u64, String)> {
     let mut take = |line, pair: crate::import::Pair| {

@@ -250,7 +250,7 @@ impl World {
         self.forward_answers(node);
     }
 
-    /// Sends waiting answers, and passes on the reads and inputs that the service has asked for.
+    /// Sends waiting responses, and schedules the reads and inputs that the service has submitted.
     pub(crate) fn forward_answers(&mut self, node: usize) {
         let Some(process) = &self.nodes[node].process else { return };
         let (answers, reads) = (process.answers.take(), process.service.host().reads.take());
