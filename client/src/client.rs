@@ -2,18 +2,21 @@
 
 use crate::builder::Builder;
 use crate::error::{Error, Part};
+use crate::kv::outcome::{DeleteOutcome, Found, PutOutcome};
 use crate::kv::scan::ScanStream;
-use crate::kv::watch::{Watch, WatchStream};
+use crate::kv::watch::WatchStream;
 use crate::kv::watch_task::watch_failure;
-use crate::request::{Delete, Excess, Get, Level, Put, Scan};
 use crate::routing::clock::Clock;
 use crate::routing::directory::{Address, Directory};
 use crate::routing::endpoint::{Connected, Endpoint};
 use crate::routing::find_leader::LastFound;
+use crate::routing::limits::Excess;
 use crate::routing::policy::{self, Failure, Purpose, judge};
 use crate::routing::route::Route;
 use crate::routing::writing::SharedSession;
-use crate::value::{DeleteOutcome, Found, PutOutcome, header};
+use protocol::kv::Watch;
+use protocol::kv::header;
+use protocol::kv::{Delete, Get, Level, Put, Scan};
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};

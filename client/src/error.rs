@@ -1,7 +1,8 @@
 //! The client's errors, and what each error says about whether a write was applied.
 
 use crate::admin::member::MemberChange;
-use crate::value::KeyValue;
+use protocol::kv::KeyValue;
+use protocol::session::OpenRefusal;
 use std::fmt;
 use std::time::Duration;
 
@@ -104,7 +105,7 @@ pub enum Error {
         bytes_max: u64,
     },
     /// The write's condition did not hold; nothing was written.
-    #[error("the condition did not hold: {}", describe(existing.as_deref()))]
+    #[error("{}", protocol::kv::condition_failed(existing.as_deref()))]
     PreconditionFailed {
         /// The node that responded.
         endpoint: String,
@@ -336,17 +337,22 @@ impl Error {
     }
 }
 
+impl From<&Error> for OpenRefusal {
+    fn from(error: &Error) -> OpenRefusal {
+        if matches!(error, Error::Unsupported { .. }) {
+            OpenRefusal::Unsupported
+        } else if matches!(error, Error::TooMany { .. }) {
+            OpenRefusal::TooMany
+        } else {
+            OpenRefusal::Other
+        }
+    }
+}
+
 fn too_large(part: Part, bytes: Option<u64>, limit: u64) -> String {
     match bytes {
         Some(bytes) => format!("the {part} is too large: {bytes} bytes, the limit is {limit} bytes"),
         None => format!("the {part} is too large: the limit is {limit} bytes"),
-    }
-}
-
-fn describe(existing: Option<&KeyValue>) -> String {
-    match existing {
-        Some(kv) => format!("the key exists with mod_revision {} and version {}", kv.mod_revision, kv.version),
-        None => "the key does not exist".to_owned(),
     }
 }
 

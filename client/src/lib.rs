@@ -79,53 +79,53 @@ mod builder;
 mod client;
 mod coordination;
 mod error;
-mod files;
 #[doc(hidden)]
 pub mod hang_up;
-mod holder;
 mod kv;
-#[doc(hidden)]
-pub mod notation;
-mod request;
 mod routing;
-mod value;
 
 pub use admin::access::{AccessChange, AccessError, AccessStatus, Permission, Role, User};
 pub use admin::audit;
 #[doc(hidden)]
 pub use admin::invitation;
-pub use admin::member::{MemberChange, MemberEdit, NewMember, NodeConfig, Quorum};
+pub use admin::member::{MemberChange, MemberEdit, NewMember, Quorum};
 #[doc(hidden)]
 pub use admin::renewal;
 #[doc(hidden)]
 pub use admin::snapshot;
 pub use admin::status::{Member, MemberStatus, Status};
-#[doc(hidden)]
-pub use admin::token;
 pub use builder::{BuildError, Builder, CONNECTIONS_MAX, TIMEOUT_DEFAULT};
 pub use client::Client;
 pub use coordination::election::{Elected, Election, ElectionError, Leadership, Observer};
-pub use coordination::lease::{
-    GrantedLease, LEASE_TTL_MAX, LEASE_TTL_MIN, Lease, LeaseInfo, LeaseList, LeaseLoss, NewLease, RevokedLease,
-};
+pub use coordination::lease::{GrantedLease, Lease, LeaseInfo, LeaseList, LeaseLoss, NewLease, RevokedLease};
 pub use coordination::lock::{LOCK_TTL_DEFAULT, Lock, LockError, LockGuard};
 pub use error::{Error, Part};
-#[doc(hidden)]
-pub use files::atomic_file;
-#[doc(hidden)]
-pub use files::authority_directory;
-pub use files::node_directory::{CertificateAuthority, NodeDirectoryError, check_absent, clean_up};
-pub use holder::describe_holder;
+pub use kv::outcome::{DeleteOutcome, Found, PutOutcome};
 #[doc(hidden)]
 pub use kv::position;
 pub use kv::scan::{ScanStream, ScanSummary};
-pub use kv::transaction::{
-    Compare, NumberCompare, Operation, OperationOutcome, Transaction, TransactionOutcome, ValueCompare,
-};
-pub use kv::watch::{PROGRESS_INTERVAL_DEFAULT, PROGRESS_INTERVAL_MIN, Watch, WatchBatch, WatchEvent, WatchStream};
+pub use kv::watch::{WatchBatch, WatchStream};
+#[doc(hidden)]
+pub use pki::atomic_file;
+#[doc(hidden)]
+pub use pki::authority_directory;
+#[doc(hidden)]
+pub use pki::token;
+pub use pki::{CertificateAuthority, NodeConfig, NodeDirectoryError, check_absent, clean_up, describe_holder};
 /// Checks receipts, checkpoints and votes, without a cluster.
 pub use proof;
-pub use request::{Condition, Delete, Get, Level, Put, Range, Scan, SortBy};
+#[doc(hidden)]
+pub use protocol::formats;
+/// The released name of [`formats`].
+#[doc(hidden)]
+pub use protocol::formats as notation;
+pub use protocol::kv::{
+    Compare, Condition, Delete, Get, KeyValue, LEASE_TTL_MAX, LEASE_TTL_MIN, Level, NumberCompare, Operation,
+    OperationOutcome, PROGRESS_INTERVAL_DEFAULT, PROGRESS_INTERVAL_MIN, Put, Range, Scan, SortBy, Transaction,
+    TransactionOutcome, ValueCompare, Watch, WatchEvent,
+};
+#[doc(hidden)]
+pub use protocol::session;
 #[doc(hidden)]
 pub use routing::clock;
 #[doc(hidden)]
@@ -136,8 +136,5 @@ pub use routing::policy;
 #[doc(hidden)]
 pub use routing::route;
 #[doc(hidden)]
-pub use routing::session;
-#[doc(hidden)]
 pub use transport::NewFolder;
 pub use transport::{CALLS_MAX, CredentialPaths, Credentials, CredentialsError};
-pub use value::{DeleteOutcome, Found, KeyValue, PutOutcome};

@@ -1,6 +1,6 @@
 //! Transactions as JSON, which the HTTP API and `raftkv-cli txn` read, and in the CLI's text form.
 
-use client::notation::{parse_operation, parse_transaction};
+use client::formats::{parse_operation, parse_transaction};
 
 /// Checks that the API and the CLI agree on JSON, and that an error names a place in the input
 /// without repeating control characters from it.

@@ -5,8 +5,7 @@ use crate::authority::{BACKDATED_BY, Holder, ORDER_CONTEXT, Validity};
 use crate::crypto::without_bom;
 use crate::identity::{Identity, Subject};
 use crate::key::PublicKey;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use pem::{EncodeConfig, LineEnding, Pem};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use std::net::IpAddr;
@@ -14,9 +13,6 @@ use std::time::{Duration, UNIX_EPOCH};
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::time::ASN1Time;
-
-/// The number of DER bytes that are encoded in one line of PEM.
-const LINE_BYTES: usize = 48;
 
 /// A well-formed certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -132,8 +128,7 @@ impl Certificate {
 }
 
 pub(crate) fn pem(label: &str, der: &[u8]) -> String {
-    let lines: String = der.chunks(LINE_BYTES).map(|line| STANDARD.encode(line) + "\n").collect();
-    format!("-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
+    pem::encode_config(&Pem::new(label, der), EncodeConfig::new().set_line_ending(LineEnding::LF))
 }
 
 fn host_of(name: &GeneralName<'_>) -> Option<String> {

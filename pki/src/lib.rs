@@ -10,10 +10,15 @@ mod authority;
 mod certificate;
 mod credentials_error;
 mod crypto;
+mod files;
 mod identity;
+#[doc(hidden)]
+pub mod invitation;
 mod key;
-mod new_directory;
-mod new_folder;
+mod lifetime;
+mod process_description;
+#[doc(hidden)]
+pub mod token;
 
 pub use authority::{
     AUTHORITY_VALIDITY, Authority, BACKDATED_BY, Holder, IssuedCertificate, LEAF_VALIDITY, PkiError, Validity,
@@ -22,7 +27,13 @@ pub use certificate::Certificate;
 pub use credentials_error::CredentialsError;
 #[doc(hidden)]
 pub use crypto::{provider, without_bom};
+pub use files::new_directory::{NewDirectory, UNFINISHED};
+pub use files::new_folder::NewFolder;
+pub use files::node_directory::{CertificateAuthority, NodeConfig, NodeDirectoryError, check_absent, clean_up};
+#[doc(hidden)]
+pub use files::{atomic_file, authority_directory};
 pub use identity::{ClusterId, Identity, IdentityError, NAME_BYTES_MAX, Role, Subject};
 pub use key::{Algorithm, PrivateKey, PublicKey};
-pub use new_directory::{NewDirectory, UNFINISHED};
-pub use new_folder::NewFolder;
+#[doc(hidden)]
+pub use lifetime::{WARNING_PERIOD, lifetime};
+pub use process_description::describe_holder;

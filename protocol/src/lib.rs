@@ -5,10 +5,16 @@
 
 #![forbid(unsafe_code)]
 
+pub mod audit;
 mod call_error;
+#[doc(hidden)]
+pub mod formats;
+pub mod kv;
 mod peer;
 pub mod proto;
 mod request;
+#[doc(hidden)]
+pub mod session;
 
 pub use call_error::CallError;
 pub use peer::{InboundPermit, PeerSet, Verdict};

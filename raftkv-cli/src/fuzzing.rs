@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use client::Transaction;
-use client::notation::Problem;
+use client::formats::Problem;
 use std::io::Read;
 
 /// Reads a file as `import` does. Calls `take` with each line number, key and value. An error

@@ -5,7 +5,7 @@ use crate::quoting::quoted;
 use bytes::Bytes;
 use clap::builder::{OsStringValueParser, PossibleValue, TypedValueParser};
 use clap::{Arg, Args};
-use client::notation::{LEASE_ID_MAX, level};
+use client::formats::{LEASE_ID_MAX, level};
 use client::{LEASE_TTL_MAX, LEASE_TTL_MIN, Level, Range};
 use humantime::format_duration;
 use std::ffi::{OsStr, OsString};

@@ -9,7 +9,7 @@ use std::fmt::Display;
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
 use terminal_size::Width;
 
-pub(crate) use client::notation::{columns_of, printable};
+pub(crate) use client::formats::{columns_of, printable};
 
 /// The size of the output buffer.
 const BUFFER_BYTES: usize = 64 << 10;

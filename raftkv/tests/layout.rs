@@ -150,3 +150,16 @@ fn no_folder_is_a_long_flat_list() {
     let crowded: Vec<PathBuf> = folders.filter(|folder| modules(folder) > ENTRIES_MAX).collect();
     assert!(crowded.is_empty(), "group the modules of these folders by subject: {crowded:?}");
 }
+
+#[test]
+fn the_server_uses_the_client_only_for_embedding_and_commands() {
+    let root = source_root("raftkv");
+    let is_exempt = |file: &Path| file.starts_with(root.join("commands")) || file == root.join("server/mod.rs");
+    let uses_client = |file: &Path| {
+        let source = fs::read_to_string(file).unwrap();
+        source.match_indices("client::").any(|(start, _)| !source[..start].ends_with([':', '_']))
+    };
+    let files = descendants(&root).into_iter().filter(|file| is_rust(file) && !is_exempt(file));
+    let users: Vec<PathBuf> = files.filter(|file| uses_client(file)).collect();
+    assert!(users.is_empty(), "move what these files share with the client to protocol or pki: {users:?}");
+}

@@ -6,7 +6,7 @@
 //! ```text
 //! raftkv-cli → client → transport → protocol, pki → raft        storage → raft
 //! raftkv → replica → storage, protocol, pki, raft        sim → replica
-//! raftkv → client, for what it shares with the command line, such as the notation of the HTTP API
+//! raftkv → client, only for `Server::client` and for commands that act as a client
 //! raftkv, raftkv-cli → etcd-api, the messages of etcd's clients
 //! raftkv, raftkv-cli → backup, the format of snapshot files
 //! storage, replica, client, raftkv → proof, what a cluster signs
@@ -29,7 +29,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("raftkv-protocol", &["raftkv-raft"]),
     ("raftkv-pki", &["raftkv-raft"]),
     ("raftkv-transport", &["raftkv-pki", "raftkv-protocol", "raftkv-raft"]),
-    ("raftkv-client", &["raftkv-proof", "raftkv-transport"]),
+    ("raftkv-client", &["raftkv-pki", "raftkv-proof", "raftkv-protocol", "raftkv-transport"]),
     ("raftkv-backup", &[]),
     ("raftkv-cli", &["raftkv-backup", "raftkv-client", "raftkv-etcd-api"]),
     ("raftkv-replica", &["raftkv-pki", "raftkv-proof", "raftkv-protocol", "raftkv-raft", "raftkv-storage"]),
@@ -40,7 +40,9 @@ const ARROWS: &[(&str, &[&str])] = &[
             "raftkv-backup",
             "raftkv-client",
             "raftkv-etcd-api",
+            "raftkv-pki",
             "raftkv-proof",
+            "raftkv-protocol",
             "raftkv-raft",
             "raftkv-replica",
             "raftkv-storage",
@@ -117,11 +119,8 @@ fn crates_see_only_what_the_design_lets_them_see() {
 fn core_sees_nobody() {
     let packages = packages();
     let core = &packages["raftkv-raft"];
-    let house: Vec<&String> = core.sees.iter().chain(&core.tests_see).filter(|to| packages.contains_key(*to)).collect();
-    assert!(
-        house.is_empty(),
-        "raft sees {house:?}; the design lets the core see no crate of ours, in its tests neither"
-    );
+    let ours: Vec<&String> = core.sees.iter().chain(&core.tests_see).filter(|to| packages.contains_key(*to)).collect();
+    assert!(ours.is_empty(), "raft sees {ours:?}; the design lets the core see no crate of ours, in its tests neither");
     let allowed: BTreeSet<&str> = CORE_DEPENDENCIES.iter().copied().collect();
     let extra: Vec<&String> = core.sees.iter().filter(|to| !allowed.contains(to.as_str())).collect();
     assert!(

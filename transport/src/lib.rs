@@ -20,6 +20,8 @@ pub use client::enrolment::{EnrolError, enrol};
 pub use client::listener::{
     AnswerClosed, ClientLimits, ClientListener, ClientService, Interest, Responder, ScanResponder,
 };
+#[doc(hidden)]
+pub use client::renewal::Renewal;
 pub use client::watch::{EncodedWatchEvent, WatchFrame, WatchResponder};
 pub use client::watch_stream::{REVISION_BYTES_MAX, WatchError, WatchStream};
 pub use peer::acceptance::Reception;

@@ -8,9 +8,9 @@
 
 use crate::client::{Client, unexpected_response};
 use crate::error::Error;
-use crate::request::Range;
 use crate::routing::directory::Address;
 use crate::routing::policy::Purpose;
+use protocol::kv::Range;
 use transport::proto::client as wire;
 use transport::{Request, Response};
 use wire::AccessRefusal;

@@ -9,14 +9,10 @@ use crate::routing::policy::{Failure, Purpose};
 use bytes::Bytes;
 use proof::{Endorsement, KeySet, Receipt, Trust};
 use prost::Message;
+pub use protocol::audit::{INTERVAL_MAX, INTERVAL_MIN};
 use std::time::Duration;
 use transport::proto::client as wire;
 use transport::{Request, Response};
-
-/// The shortest interval between checkpoints. A request for a receipt triggers a checkpoint sooner.
-pub const INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// The longest time between checkpoints.
-pub const INTERVAL_MAX: Duration = Duration::from_secs(3600);
 
 /// Enough for ten thousand changes of seven voters.
 const KEY_SETS_BYTES_MAX: usize = 256 << 20;

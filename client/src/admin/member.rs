@@ -4,6 +4,7 @@ use crate::admin::status::Member;
 use crate::client::{Client, unexpected_response};
 use crate::error::Error;
 use crate::routing::policy::Purpose;
+use pki::NodeConfig;
 use transport::proto::client as wire;
 use transport::{Request, Response};
 
@@ -56,15 +57,6 @@ pub struct MemberChange {
     pub index: Option<u64>,
     /// The IDs of the added members, in the order of the request.
     pub added: Vec<u64>,
-}
-
-/// The files that a new member needs to start, apart from its certificates.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NodeConfig {
-    /// The cluster's name.
-    pub cluster: String,
-    /// Paths relative to the node's directory, and the text of each file.
-    pub files: Vec<(String, String)>,
 }
 
 impl From<wire::Quorum> for Quorum {

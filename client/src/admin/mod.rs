@@ -8,7 +8,6 @@ pub(crate) mod member;
 pub mod renewal;
 pub mod snapshot;
 pub(crate) mod status;
-pub mod token;
 
 use crate::client::Client;
 use crate::error::Error;

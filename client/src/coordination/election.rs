@@ -12,10 +12,11 @@ use crate::coordination::lock::LOCK_TTL_DEFAULT;
 use crate::coordination::queue::{self, QueueEntry, QueueError};
 use crate::coordination::waiting::Backoff;
 use crate::error::Error;
-use crate::kv::watch::{Watch, WatchStream};
-use crate::request::Range;
-use crate::value::KeyValue;
+use crate::kv::watch::WatchStream;
 use bytes::Bytes;
+use protocol::kv::KeyValue;
+use protocol::kv::Range;
+use protocol::kv::Watch;
 use std::time::Duration;
 
 /// An election to take part in.

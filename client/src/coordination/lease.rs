@@ -24,21 +24,16 @@
 
 use crate::client::{Client, Deadline, unexpected_response};
 use crate::error::{Error, Human};
-use crate::request::milliseconds;
 use crate::routing::clock::Clock;
 use crate::routing::policy::Purpose;
-use crate::value::header;
 use bytes::Bytes;
+use protocol::kv::header;
+use protocol::kv::milliseconds;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use transport::proto::client as wire;
 use transport::{Request, Response};
-
-/// The shortest time to live that nodes accept.
-pub const LEASE_TTL_MIN: Duration = Duration::from_secs(1);
-/// The longest time to live: 285 years, as in etcd.
-pub const LEASE_TTL_MAX: Duration = Duration::from_secs(9_000_000_000);
 
 /// The number of keep-alives per time to live. Two of them may be lost.
 const KEEP_ALIVES: u32 = 3;
@@ -55,8 +50,8 @@ pub struct NewLease {
 }
 
 impl NewLease {
-    /// A lease with this time to live, in whole milliseconds from [`LEASE_TTL_MIN`] to
-    /// [`LEASE_TTL_MAX`]. It gets the next free ID.
+    /// A lease with this time to live, in whole milliseconds from [`LEASE_TTL_MIN`](crate::LEASE_TTL_MIN) to
+    /// [`LEASE_TTL_MAX`](crate::LEASE_TTL_MAX). It gets the next free ID.
     #[must_use]
     pub fn new(ttl: Duration) -> NewLease {
         NewLease { id: 0, ttl }

@@ -11,8 +11,8 @@ use crate::client::Client;
 use crate::coordination::lease::{LeaseLoss, RevokedLease};
 use crate::coordination::queue::{self, Predecessor, QueueEntry, QueueError};
 use crate::error::Error;
-use crate::holder::describe_holder;
 use bytes::Bytes;
+use pki::describe_holder;
 use std::time::Duration;
 
 /// The default time to live of a lock.

@@ -2,10 +2,10 @@
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::kv::watch::{Watch, WatchEvent};
-use crate::request::Get;
-use crate::value::KeyValue;
 use bytes::Bytes;
+use protocol::kv::Get;
+use protocol::kv::KeyValue;
+use protocol::kv::{Watch, WatchEvent};
 use std::time::Duration;
 
 /// The first pause between two attempts.

@@ -1,6 +1,7 @@
 //! Scans, transactions and watches. Requests for single keys are methods of
 //! [`Client`](crate::Client).
 
+pub(crate) mod outcome;
 pub mod position;
 pub(crate) mod scan;
 pub(crate) mod transaction;

@@ -1,8 +1,9 @@
 //! The position of a watch, which determines the revisions that its next reply may contain and
 //! where it resumes. This module does no I/O, so the simulator's watchers use it too.
 
-use crate::kv::watch::{WatchBatch, WatchEvent};
-use crate::value::header;
+use crate::kv::watch::WatchBatch;
+use protocol::kv::WatchEvent;
+use protocol::kv::header;
 use transport::proto::client as wire;
 
 /// The position of one watch.

@@ -11,10 +11,10 @@
 
 use crate::client::{Client, Deadline, Done, OpenScan, Work, read_purpose, scan_failure, unexpected_response};
 use crate::error::Error;
-use crate::request::{Level, Scan, SortBy, successor};
 use crate::routing::policy::{Failure, Verdict, Weight, judge};
-use crate::value::{KeyValue, header};
 use bytes::Bytes;
+use protocol::kv::{KeyValue, header};
+use protocol::kv::{Level, Scan, SortBy, successor};
 use transport::proto::client as wire;
 
 /// How many times in a row a scan may resume on another node without receiving any keys.
@@ -215,7 +215,7 @@ fn rest_of(scan: &Scan, revision: u64, received: u64, last_key: Option<&Bytes>) 
 mod tests {
     #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
-    use crate::request::Range;
+    use protocol::kv::Range;
 
     #[test]
     fn a_scan_goes_on_after_the_last_key_at_the_same_revision() {

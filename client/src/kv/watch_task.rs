@@ -13,8 +13,9 @@
 use crate::client::{Client, Deadline, Done, OpenWatch, Work, unexpected_response};
 use crate::error::Error;
 use crate::kv::position::WatchPosition;
-use crate::kv::watch::{Watch, WatchBatch};
+use crate::kv::watch::WatchBatch;
 use crate::routing::policy::{Failure, Purpose, Verdict, judge, pause};
+use protocol::kv::Watch;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::timeout;

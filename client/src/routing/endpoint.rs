@@ -5,8 +5,8 @@
 //! a slot, one dials and the others share the result, so a node that is down delays each request by
 //! only one dial.
 
-use crate::request::Limits;
 use crate::routing::directory::Address;
+use crate::routing::limits::Limits;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

@@ -4,7 +4,7 @@ pub mod clock;
 pub mod directory;
 pub(crate) mod endpoint;
 pub(crate) mod find_leader;
+pub(crate) mod limits;
 pub mod policy;
 pub mod route;
-pub mod session;
 pub(crate) mod writing;

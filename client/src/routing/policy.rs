@@ -6,7 +6,7 @@
 //! later attempt might avoid.
 //!
 //! Some writes are idempotent: writes with a sequence number in a session
-//! ([`session`](crate::routing::session)), and writes such as keep-alives, which are harmless to
+//! ([`session`](protocol::session)), and writes such as keep-alives, which are harmless to
 //! repeat. They are retried even if an attempt may have arrived. That failure is still
 //! [`Error::OutcomeUnknown`], and [`route`](crate::routing::route) reports it unless a later
 //! attempt gets a response.
@@ -14,7 +14,7 @@
 //! This file does no I/O. Times and randomness are arguments.
 
 use crate::error::{Error, Human, Part};
-use crate::request::Excess;
+use crate::routing::limits::Excess;
 use std::time::Duration;
 use transport::ConnectError;
 use transport::proto::client as wire;

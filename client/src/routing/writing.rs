@@ -1,7 +1,7 @@
 //! Sends writes, either in a session, where they can be retried, or without a session, where they
 //! are sent once.
 //!
-//! [`session`](crate::routing::session) assigns the sequence numbers. This file waits for a free
+//! [`session`](protocol::session) assigns the sequence numbers. This file waits for a free
 //! slot in the window, and for a session to be opened. All clones of a client share one session.
 //! The first write opens it, and a later write opens a new session if the cluster no longer knows
 //! it.
@@ -11,7 +11,7 @@ use crate::error::{Error, Human};
 use crate::routing::clock::Clock;
 use crate::routing::directory::Address;
 use crate::routing::policy::Purpose;
-use crate::routing::session::{Number, Sessions, Standing, WINDOW};
+use protocol::session::{Number, Sessions, Standing, WINDOW};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Semaphore;

@@ -10,10 +10,12 @@ use crate::api::http::{Diagnostics, MetricsPage, metrics_page};
 use crate::node::disk::descriptors::STATUS_CONNECTIONS_MAX;
 use crate::node::status::NodeStatus;
 use crate::service::ServerHost;
+use axum::body::{Body, to_bytes};
 use axum::extract::State;
-use axum::http::StatusCode;
+use axum::http::{Request, StatusCode, header};
 use axum::routing::get;
 use axum::{Json, Router};
+use hyper::client::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
@@ -22,7 +24,6 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tower::Service;
@@ -36,7 +37,7 @@ const CONNECTION_TIME_MAX: Duration = Duration::from_secs(30);
 /// The pause after a failed `accept`.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The maximum number of bytes that [`fetch_status`] reads.
-const ANSWER_BYTES_MAX: u64 = 64 << 10;
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 /// The status code and message of an error response.
 type Refusal = (StatusCode, &'static str);
@@ -111,12 +112,15 @@ async fn metrics(State(page): State<StatusPage>) -> Result<MetricsPage, Refusal>
 /// respond.
 pub async fn fetch_status(address: SocketAddr) -> Option<NodeStatus> {
     let fetch = async {
-        let mut stream = TcpStream::connect(address).await.ok()?;
-        stream.write_all(b"GET /status HTTP/1.0\r\nHost: localhost\r\n\r\n").await.ok()?;
-        let mut answer = Vec::new();
-        stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer).await.ok()?;
-        let body_at = answer.windows(4).position(|window| window == b"\r\n\r\n")? + 4;
-        serde_json::from_slice(&answer[body_at..]).ok()
+        let stream = TokioIo::new(TcpStream::connect(address).await.ok()?);
+        let (mut sender, connection) = http1::handshake(stream).await.ok()?;
+        let exchange = async move {
+            let request = Request::get("/status").header(header::HOST, "localhost").body(Body::empty()).ok()?;
+            let body = Body::new(sender.send_request(request).await.ok()?.into_body());
+            serde_json::from_slice(&to_bytes(body, RESPONSE_BYTES_MAX).await.ok()?).ok()
+        };
+        // The connection ends when the exchange has dropped the sender.
+        tokio::join!(exchange, connection).0
     };
     tokio::time::timeout(FETCH_TIMEOUT, fetch).await.ok().flatten()
 }

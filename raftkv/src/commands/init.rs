@@ -40,7 +40,7 @@ pub(crate) struct FoundingArguments {
     #[arg(long, default_value_t)]
     algorithm: Algorithm,
     /// The lifetime of the nodes' certificates. The nodes renew them halfway through it
-    #[arg(long, value_name = "DURATION", default_value = "730d", value_parser = client::renewal::lifetime)]
+    #[arg(long, value_name = "DURATION", default_value = "730d", value_parser = pki::lifetime)]
     valid_for: Duration,
 }
 

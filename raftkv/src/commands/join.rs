@@ -138,7 +138,7 @@ fn public_key(dir: &Path, name: &str, invitation: &Invitation) -> anyhow::Result
 fn write(dir: &Path, name: &str, text: &str) -> anyhow::Result<()> {
     let path = dir.join(name);
     let write = || {
-        client::atomic_file::replace(&path, text)?;
+        pki::atomic_file::replace(&path, text)?;
         if dir == Path::new(PACKAGED) {
             // The service reads the files as a member of the directory's group.
             chown(&path, None, Some(dir.metadata()?.gid()))?;

@@ -54,7 +54,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let earlier = note.read()?;
     let kept = earlier.iter().filter(|old| moves.iter().all(|new| new.name != old.name));
     write_note(&note, data, &kept.chain(&moves).cloned().collect::<Vec<_>>()).with_context(|| again(data))?;
-    if let Err(cause) = client::atomic_file::replace(&path, &text) {
+    if let Err(cause) = pki::atomic_file::replace(&path, &text) {
         // If this rollback fails too, the next attempt still fixes both files.
         let _undone = write_note(&note, data, &earlier);
         return Err(cause).context(again(&path))?;

@@ -113,7 +113,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             )?;
     }
     fs::remove_dir_all(&unpacked)?;
-    let noted = client::atomic_file::replace(&directory.unfinished().join(RECORD), &record);
+    let noted = pki::atomic_file::replace(&directory.unfinished().join(RECORD), &record);
     noted.and_then(|()| directory.finish()).with_context(|| format!("cannot create {}", out.display()))?;
     drop(bar);
 

@@ -64,7 +64,7 @@ impl LimitsConfig {
     /// Checks the bounds. An error names the key and the allowed values.
     pub(super) fn check(&self) -> Result<(), (&'static str, String)> {
         let operations_max = self.transaction_operations_max.into();
-        within("cluster.limits.transaction_operations_max", operations_max, 1, client::notation::PARTS_MAX as u64)?;
+        within("cluster.limits.transaction_operations_max", operations_max, 1, protocol::formats::PARTS_MAX as u64)?;
         within("cluster.limits.leases_max", self.leases_max.into(), 1, 10_000_000)?;
         within("cluster.limits.lease_keys_max", self.lease_keys_max.into(), 1, 100_000)?;
         within("cluster.limits.sessions_max", self.sessions_max.into(), 1, 1_000_000)?;

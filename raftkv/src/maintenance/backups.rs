@@ -8,7 +8,7 @@ use crate::node::blocking::blocking;
 use crate::node::failure::FailureReporter;
 use backup::{Contents, Source};
 use bytes::Bytes;
-use client::notation::{date, unix_seconds};
+use protocol::formats::{date, unix_seconds};
 use replica::failure::FatalError;
 use replica::requests::{Refused, error};
 use replica::shared_state::SharedState;

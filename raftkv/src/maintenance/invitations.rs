@@ -1,4 +1,4 @@
-//! The leader's side of [invitations](client::invitation): it issues certificates in exchange for a
+//! The leader's side of [invitations](pki::invitation): it issues certificates in exchange for a
 //! token, and promotes the nodes that joined with a token.
 //!
 //! A token is first bound to the keys that were presented with it. Every later step can be retried
@@ -10,10 +10,10 @@ use crate::node::blocking::blocking;
 use crate::node::certificates::Certificates;
 use crate::service::caller::Caller;
 use bytes::Bytes;
-use client::invitation::{InvitationRow, InvitedMember, NO_JOIN_DURING_ROTATION, key_of};
-use client::notation::{hexadecimal, unix_seconds};
-use client::{Delete, Get, Put};
+use pki::invitation::{InvitationRow, InvitedMember, NO_JOIN_DURING_ROTATION, key_of};
 use prost::Message;
+use protocol::formats::unix_seconds;
+use protocol::kv::{Delete, Get, Put};
 use raft::NodeId;
 use replica::access::Requester;
 use replica::driver::WriteRefusal;
@@ -103,7 +103,7 @@ struct Invitation<'a> {
 impl<'a> Invitation<'a> {
     async fn find(invitations: &'a Invitations, token: &str) -> Result<Invitation<'a>, Refused> {
         let unknown = || error(ErrorCode::Permission, "the token has expired or was revoked; ask for a new one");
-        let (id, secret) = client::token::parse(token).ok_or_else(unknown)?;
+        let (id, secret) = pki::token::parse(token).ok_or_else(unknown)?;
         let found =
             call!(invitations, Requester::Node, Get(Get::new(key_of(id)).into_wire()))?.kv.ok_or_else(unknown)?;
         let row = serde_json::from_slice(&found.value).ok().filter(|row: &InvitationRow| {
@@ -119,7 +119,7 @@ impl<'a> Invitation<'a> {
     /// Binds the row to these keys in memory, without storing it. Returns whether the token was
     /// unused.
     fn bind(&mut self, keys: &[&PublicKey]) -> Result<bool, Refused> {
-        let hash: String = keys.iter().map(|key| hexadecimal(&key.sha256())).collect();
+        let hash: String = keys.iter().map(|key| hex::encode(key.sha256())).collect();
         match self.row.used_by.replace(hash.clone()) {
             Some(other) if other != hash => {
                 Err(error(ErrorCode::Permission, "the token was used already, and works only once; ask for a new one"))

@@ -248,10 +248,8 @@ impl NodeStatus {
     pub(crate) fn into_reply(self, mut members: Vec<wire::Member>) -> wire::StatusReply {
         let is_removed = self.is_removed();
         members.retain(|member| !is_removed || member.id != self.node);
-        let hash = (0..self.state_hash.len() / 2)
-            .map(|at| u8::from_str_radix(&self.state_hash[2 * at..2 * at + 2], 16).expect("the hash is hexadecimal"));
         wire::StatusReply {
-            state_hash: hash.collect(),
+            state_hash: hex::decode(&self.state_hash).expect("the hash is hexadecimal").into(),
             cluster: self.cluster,
             node: self.node,
             name: self.name,

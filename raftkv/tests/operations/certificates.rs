@@ -4,7 +4,7 @@ use crate::common::load::Load;
 use crate::common::shell::node_options;
 use crate::common::{Cluster, RAFTKV, TestNode, eventually};
 use client::admin::messages::{Empty, Order, OrderReply, PublicKeys, SignedOrder, order, request::Kind};
-use client::notation::unix_seconds;
+use client::formats::unix_seconds;
 use prost::Message;
 use std::fs;
 use std::path::Path;

@@ -6,6 +6,7 @@ pub(crate) mod connection;
 pub(crate) mod counting;
 pub(crate) mod enrolment;
 pub(crate) mod listener;
+pub(crate) mod renewal;
 pub(crate) mod requests;
 pub(crate) mod response_stream;
 pub(crate) mod watch;

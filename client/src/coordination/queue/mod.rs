@@ -21,10 +21,10 @@ use crate::client::Client;
 use crate::coordination::lease::{Lease, LeaseLoss};
 use crate::coordination::waiting::{Backoff, wait_for_change};
 use crate::error::Error;
-use crate::kv::transaction::{Compare, Operation, Transaction};
-use crate::request::Put;
-use crate::value::KeyValue;
 use bytes::{Bytes, BytesMut};
+use protocol::kv::KeyValue;
+use protocol::kv::Put;
+use protocol::kv::{Compare, Operation, Transaction};
 use reading::{Found, Wanted, find};
 use std::time::Duration;
 

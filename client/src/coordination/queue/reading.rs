@@ -7,10 +7,10 @@
 use super::SEPARATOR;
 use crate::client::Client;
 use crate::error::Error;
-use crate::kv::transaction::{Operation, OperationOutcome, Transaction};
-use crate::request::Range;
-use crate::value::KeyValue;
 use bytes::Bytes;
+use protocol::kv::KeyValue;
+use protocol::kv::Range;
+use protocol::kv::{Operation, OperationOutcome, Transaction};
 use std::sync::Once;
 use transport::proto::client as wire;
 

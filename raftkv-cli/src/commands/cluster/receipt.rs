@@ -15,7 +15,7 @@ use clap::Subcommand;
 use client::Client;
 use client::atomic_file::AtomicFile;
 use client::audit::KeySets;
-use client::notation::{date, hexadecimal, key_field};
+use client::formats::{date, key_field};
 use client::proof::{Attestation, Receipt, Signer, Trust};
 use serde_json::json;
 use std::ffi::{OsStr, OsString};
@@ -192,7 +192,7 @@ fn print(cluster: &str, attestation: &Attestation, signers: &[Signer], globals: 
     let Attestation { key, revision, value_hash } = attestation;
     // Use the latest signing time, so that a minority cannot make a write look older.
     let signed = signers.iter().try_fold(0, |latest, signer| Some(signer.time?.max(latest))).map(date);
-    let (voters, value_hash) = (signers.iter().map(|signer| signer.node).collect::<Vec<_>>(), hexadecimal(value_hash));
+    let (voters, value_hash) = (signers.iter().map(|signer| signer.node).collect::<Vec<_>>(), hex::encode(value_hash));
     let (field, text) = key_field(key);
     let object = json!({
         "cluster": cluster, field: text, "revision": revision, "value_sha256": value_hash, "signers": voters, "signed": signed

@@ -11,7 +11,7 @@ use crate::process::interrupt;
 use crate::quoting::quoted;
 use bytes::Bytes;
 use clap::Args;
-use client::notation;
+use client::formats;
 use client::{Client, Elected, Election, ElectionError, Error, Leadership, describe_holder};
 use serde_json::{Value, json};
 use std::ffi::OsString;
@@ -174,8 +174,8 @@ fn print(out: &mut dyn Write, elected: Option<&Elected>, format: Format) -> io::
 }
 
 fn to_json(elected: &Elected) -> Value {
-    let (key_name, key) = notation::key_field(&elected.key);
-    let (value_name, value) = notation::value_field(&elected.value);
+    let (key_name, key) = formats::key_field(&elected.key);
+    let (value_name, value) = formats::value_field(&elected.value);
     json!({ key_name: key, value_name: value, "token": elected.token })
 }
 

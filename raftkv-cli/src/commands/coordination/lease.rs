@@ -9,7 +9,7 @@ use crate::output::{Output, print_result, printable, table, tell, write_table};
 use crate::process::interrupt;
 use bytes::Bytes;
 use clap::Subcommand;
-use client::notation;
+use client::formats;
 use client::{Client, LeaseInfo, NewLease, RevokedLease};
 use serde_json::{Value, json};
 use std::io::{self, Write};
@@ -168,7 +168,7 @@ fn print_one(out: &mut dyn Write, lease: &LeaseInfo, keys: &[Bytes], format: For
             object["key_names"] = keys
                 .iter()
                 .map(|key| {
-                    let (name, key) = notation::key_field(key);
+                    let (name, key) = formats::key_field(key);
                     json!({ name: key })
                 })
                 .collect();

@@ -11,7 +11,7 @@ use crate::process::interrupt;
 use crate::process::supervise::{self, Ended};
 use crate::quoting::quoted;
 use clap::Args;
-use client::notation;
+use client::formats;
 use client::{Client, Error, Lock, LockError, LockGuard};
 use serde_json::json;
 use std::ffi::{OsStr, OsString};
@@ -204,7 +204,7 @@ async fn hold(guard: &LockGuard, what: &str, globals: &Globals) -> Result<(), Fa
 fn print(out: &mut dyn Write, key: &[u8], token: u64, format: Option<Format>) -> io::Result<()> {
     match format {
         Some(Format::Json) => {
-            let (name, key) = notation::key_field(key);
+            let (name, key) = formats::key_field(key);
             writeln!(out, "{}", json!({ name: key, "token": token }))
         }
         Some(Format::Table | Format::Plain) | None => writeln!(out, "{token}"),

@@ -9,7 +9,7 @@ use crate::options::KeysArguments;
 use crate::output::Output;
 use crate::process::interrupt;
 use clap::Args;
-use client::notation::{self, Parts};
+use client::formats::{self, Parts};
 use client::{Client, Delete, DeleteOutcome, Error};
 use serde_json::json;
 use std::io::{self, Write};
@@ -82,7 +82,7 @@ fn print(out: &mut dyn Write, outcome: &DeleteOutcome, prev: bool, format: Optio
     if prev {
         for kv in &outcome.previous {
             if is_json {
-                notation::write_line(out, kv, Parts::KeyAndValue)?;
+                formats::write_line(out, kv, Parts::KeyAndValue)?;
             } else {
                 out.write_all(&kv.key)?;
                 out.write_all(b"\t")?;

@@ -11,7 +11,7 @@ use crate::output::{Output, tell};
 use crate::process::interrupt;
 use clap::Args;
 use client::atomic_file::AtomicFile;
-use client::notation::{self, Parts};
+use client::formats::{self, Parts};
 use client::{Range, Scan, ScanStream};
 use indicatif::{ProgressBar, ProgressState, ProgressStyle};
 use std::ffi::OsString;
@@ -96,7 +96,7 @@ pub(crate) async fn run(arguments: ExportArguments, globals: &Globals) -> Result
 async fn to_standard_output(mut scan: ScanStream) -> Result<(), Failure> {
     let mut output = Output::standard();
     while let Some(kv) = scan.next().await.map_err(|error| Failure::of_broken_scan(&error))? {
-        output.write(|out| notation::write_line(out, &kv, Parts::KeyAndValue))?;
+        output.write(|out| formats::write_line(out, &kv, Parts::KeyAndValue))?;
     }
     output.finish()
 }
@@ -108,7 +108,7 @@ async fn to_file(path: &Path, mut scan: ScanStream) -> Result<(u64, u64), Failur
     let bar = progress();
     let mut exported = 0;
     while let Some(kv) = scan.next().await.map_err(|error| Failure::of_broken_scan(&error))? {
-        notation::write_line(destination.out(), &kv, Parts::KeyAndValue).map_err(failed)?;
+        formats::write_line(destination.out(), &kv, Parts::KeyAndValue).map_err(failed)?;
         exported += 1;
         if exported % PROGRESS_EVERY == 0 {
             bar.set_position(exported);

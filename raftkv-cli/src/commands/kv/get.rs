@@ -11,7 +11,7 @@ use crate::output::{
 };
 use crate::quoting::quoted;
 use clap::Args;
-use client::notation::{self, Parts};
+use client::formats::{self, Parts};
 use client::{Get, KeyValue};
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -97,7 +97,7 @@ fn print(
     width: Option<usize>,
 ) -> io::Result<()> {
     match format {
-        Some(Format::Json) => notation::write_line(out, kv, Parts::KeyAndValue),
+        Some(Format::Json) => formats::write_line(out, kv, Parts::KeyAndValue),
         Some(Format::Table) => {
             let numbers = [
                 kv.create_revision.to_string(),

@@ -12,7 +12,7 @@ use crate::process::input::Wanted;
 use crate::process::source::Source;
 use bytes::Bytes;
 use clap::Args;
-use client::notation::{self, Parts};
+use client::formats::{self, Parts};
 use client::proof::Attestation;
 use client::{Condition, Put, PutOutcome};
 use serde_json::{Value, json};
@@ -141,11 +141,11 @@ fn print(
 ) -> io::Result<()> {
     match (format, &outcome.previous) {
         (Some(Format::Json), previous) => {
-            let (name, key) = notation::key_field(key);
+            let (name, key) = formats::key_field(key);
             let mut object = json!({ name: key, "revision": outcome.revision, "index": outcome.index });
             if prev {
                 object["previous"] =
-                    previous.as_ref().map_or(Value::Null, |kv| notation::pair_json(kv, Parts::KeyAndValue));
+                    previous.as_ref().map_or(Value::Null, |kv| formats::pair_json(kv, Parts::KeyAndValue));
             }
             writeln!(out, "{object}")
         }

@@ -10,7 +10,7 @@ use crate::output::{Output, columns_of, printable, table, tell, text_room, write
 use crate::quoting::quoted;
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
-use client::notation::{self, Parts};
+use client::formats::{self, Parts};
 use client::{KeyValue, Range, Scan, SortBy};
 use serde_json::json;
 use std::ffi::{OsStr, OsString};
@@ -183,7 +183,7 @@ impl NextPage {
         if format == Format::Json {
             let mut object = json!({ "more": true });
             if is_by_key {
-                let (name, key) = notation::key_field(key);
+                let (name, key) = formats::key_field(key);
                 object[format!("{}{}", &flag[2..], &name["key".len()..])] = key.into();
             }
             object["revision"] = json!(revision);
@@ -298,7 +298,7 @@ impl Printer {
 
     fn print(&mut self, out: &mut dyn Write, kv: KeyValue) -> io::Result<()> {
         match self.format {
-            Format::Json => notation::write_line(out, &kv, self.parts),
+            Format::Json => formats::write_line(out, &kv, self.parts),
             Format::Plain => {
                 out.write_all(&kv.key)?;
                 if self.parts == Parts::KeyAndValue {

@@ -11,7 +11,7 @@ use crate::process::input::Wanted;
 use crate::process::source::Source;
 use bytes::Bytes;
 use clap::Args;
-use client::notation::{Parts, asked_parts, branch, outcome_json};
+use client::formats::{Parts, asked_parts, branch, outcome_json};
 use client::{Error, KeyValue, Level, OperationOutcome, Transaction, TransactionOutcome};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -227,7 +227,7 @@ fn print_pair(out: &mut dyn Write, kv: &KeyValue, parts: Parts, form: Format, in
 mod tests {
     #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
-    use client::{Compare, Delete, Operation, Put, Range, Scan, notation};
+    use client::{Compare, Delete, Operation, Put, Range, Scan, formats};
 
     fn outcome() -> TransactionOutcome {
         let kv = |key: &'static [u8], value: &'static [u8]| KeyValue {
@@ -345,7 +345,7 @@ mod tests {
     fn json_has_its_fields_in_the_order_of_a_scan() {
         let outcome = outcome();
         let mut line = Vec::new();
-        notation::write_line(&mut line, &outcome.operations[0].pairs()[0], Parts::KeyAndValue).unwrap();
+        formats::write_line(&mut line, &outcome.operations[0].pairs()[0], Parts::KeyAndValue).unwrap();
         let pair = String::from_utf8(line).unwrap();
         let object = outcome_json(&transaction(), &outcome).to_string();
         assert!(object.contains(&format!("{{\"put\":{{\"previous\":{}}}}}", pair.trim())), "{object}");

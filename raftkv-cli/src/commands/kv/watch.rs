@@ -8,7 +8,7 @@ use crate::options::KeysArguments;
 use crate::output::{Output, printable, tell};
 use crate::quoting::quoted;
 use clap::{Args, ValueEnum};
-use client::notation;
+use client::formats;
 use client::{Watch, WatchEvent};
 use serde_json::json;
 use std::ffi::{OsStr, OsString};
@@ -163,7 +163,7 @@ fn print(out: &mut dyn Write, format: Format, event: &WatchEvent) -> io::Result<
     }
     columns.extend(previous);
     match format {
-        Format::Json => notation::write_event(out, event),
+        Format::Json => formats::write_event(out, event),
         Format::Plain => {
             out.write_all(&columns.join(&b'\t'))?;
             out.write_all(b"\n")

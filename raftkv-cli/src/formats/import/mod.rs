@@ -224,7 +224,7 @@ mod tests {
     use super::*;
     use bytes::Bytes;
     use client::KeyValue;
-    use client::notation::{Parts, write_line};
+    use client::formats::{Parts, write_line};
 
     type Pairs = Vec<(u64, String, String)>;
 

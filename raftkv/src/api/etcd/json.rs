@@ -12,12 +12,12 @@ use axum::body::Body;
 use axum::http::uri::PathAndQuery;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use client::notation::count_json_parts;
 use futures_util::stream::{BoxStream, StreamExt, iter, once};
 use prost::Message;
 use prost_reflect::{
     DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions,
 };
+use protocol::formats::count_json_parts;
 use serde_json::value::RawValue;
 use serde_json::{Deserializer, json};
 use std::collections::HashMap;

@@ -160,7 +160,7 @@ pub(super) fn login_token<'h>(path: &str, headers: &'h HeaderMap) -> Option<&'h 
     let value = headers.get("token").or_else(|| headers.get(header::AUTHORIZATION))?.to_str().ok()?;
     let token = value.split_once(' ').map_or(value, |(_scheme, token)| token.trim());
     // The value may instead be a bearer token from `raftkv-cli token create`.
-    client::token::parse(token).is_none().then_some(token)
+    pki::token::parse(token).is_none().then_some(token)
 }
 
 /// Converts a number to etcd's signed type. raftkv's numbers stay below 2^63.

@@ -5,8 +5,8 @@
 use super::problem::Problem;
 use axum::http::Uri;
 use bytes::Bytes;
-use client::notation::{KEY_IS_EMPTY, LEVELS, level, not_empty, quoted};
-use client::{Level, Range};
+use protocol::formats::{KEY_IS_EMPTY, LEVELS, level, not_empty, quoted};
+use protocol::kv::{Level, Range};
 
 /// The query parameters of one request. A route removes the parameters that it knows, and any
 /// remaining parameter is an error.
@@ -96,27 +96,13 @@ impl<'u> Parameters<'u> {
 
 /// Decodes `%XX`.
 pub(super) fn unescaped(escaped: &str) -> Result<Bytes, Problem> {
-    let mut bytes = Vec::with_capacity(escaped.len());
-    let mut rest = escaped.as_bytes();
-    while let [first, after @ ..] = rest {
-        rest = after;
-        bytes.push(match first {
-            b'%' => {
-                let byte = after.get(..2).and_then(|digits| {
-                    let digit = |at: usize| char::from(digits[at]).to_digit(16);
-                    u8::try_from(digit(0)? << 4 | digit(1)?).ok()
-                });
-                rest = after.get(2..).unwrap_or_default();
-                byte.ok_or_else(|| {
-                    let escaped = quoted(escaped.as_bytes());
-                    let rule = "% must be followed by two hexadecimal digits; write a literal % as %25";
-                    Problem::invalid(format!("{escaped} has an invalid escape sequence: {rule}"))
-                })?
-            }
-            other => *other,
-        });
+    // The library would keep a malformed escape sequence as text, which would name another key.
+    let begins_with_byte = |text: &str| text.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    if !escaped.split('%').skip(1).all(begins_with_byte) {
+        let rule = "% must be followed by two hexadecimal digits; write a literal % as %25";
+        return Err(Problem::invalid(format!("{} has an invalid escape sequence: {rule}", quoted(escaped.as_bytes()))));
     }
-    Ok(bytes.into())
+    Ok(percent_encoding::percent_decode_str(escaped).collect())
 }
 
 #[cfg(test)]

@@ -2,10 +2,10 @@
 //! when it is complete.
 
 use anyhow::{Context, bail, ensure};
-use client::atomic_file::AtomicFile;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::path::Path as ObjectPath;
 use object_store::{ObjectStore, ObjectStoreExt, RetryConfig, WriteMultipart};
+use pki::atomic_file::AtomicFile;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::PathBuf;

@@ -12,7 +12,7 @@ use super::new_start::NewStartArguments;
 use super::node::{NodeArguments, StoppedNode, become_owner, require_disk_space};
 use super::{Failure, tell};
 use anyhow::{Context, anyhow};
-use client::notation::{date, unix_seconds};
+use protocol::formats::{date, unix_seconds};
 use raft::{LogPosition, LogRange, Membership, NodeId, RepairId, Restored};
 use raftkv::StartError;
 use raftkv::amnesia::{DamageNote, RepairMarker};
@@ -212,7 +212,7 @@ impl Storage {
             ApplyWorker::new(log.reader()).apply(&mut copy, ApplyJob { entries, waiters: Vec::new() }, |_, _| {})?;
             let (kept, revision) = (copy.revision(), copy.start_anew(&start)?);
             let result = format!("The last revision kept is {kept}. Revisions go on from {revision}.");
-            let (when, who) = (date(unix_seconds(SystemTime::now())), client::describe_holder());
+            let (when, who) = (date(unix_seconds(SystemTime::now())), pki::describe_holder());
             let record =
                 format!("Recovery into epoch {} at {when} by {who}\n\n{report}\n{result}\n", directory.epoch());
             Marker::new(disk.clone(), PENDING_RECORD).write(&record)?;

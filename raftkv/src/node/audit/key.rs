@@ -51,7 +51,7 @@ impl OwnKey {
         if let Some(key) = self.key.get() {
             return Ok(key);
         }
-        let (seed, mut file) = (rand::random(), client::atomic_file::AtomicFile::create(&self.path)?);
+        let (seed, mut file) = (rand::random(), pki::atomic_file::AtomicFile::create(&self.path)?);
         let key = SigningKey::from_seed(&seed);
         file.write_all(&seed).and_then(|()| file.publish())?;
         Ok(self.key.get_or_init(|| key))

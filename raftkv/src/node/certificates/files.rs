@@ -6,7 +6,7 @@
 //! allowed to write. Files that were replaced externally take precedence over the journal.
 
 use crate::config::Config;
-use client::atomic_file::replace;
+use pki::atomic_file::replace;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,8 +1,8 @@
 //! A validated set of certificates, and when each certificate needs attention.
 
 use super::files::{CertificateFiles, Part, Texts};
-use client::notation::unix_seconds;
-use client::renewal::WARNING_PERIOD;
+use pki::WARNING_PERIOD;
+use protocol::formats::unix_seconds;
 use replica::error::StartError;
 use rustls::ServerConfig;
 use std::sync::Arc;

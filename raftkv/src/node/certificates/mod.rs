@@ -12,9 +12,9 @@ pub(crate) use in_use::InUse;
 
 use crate::config::Config;
 use anyhow::{Context, ensure};
-use client::notation::unix_seconds;
 use files::CertificateFiles;
 use prost::Message;
+use protocol::formats::unix_seconds;
 use replica::error::StartError;
 use rustls::ServerConfig;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -191,7 +191,7 @@ impl Certificates {
             port.send_replace(config);
         }
         tracing::info!(
-            expires = client::notation::date(self.credentials.expires_unix_seconds()),
+            expires = protocol::formats::date(self.credentials.expires_unix_seconds()),
             authorities = self.credentials.authorities().len(),
             issuer = checked.issuer.is_some(),
             "new certificates are in use"

@@ -6,7 +6,7 @@
 //! leader fails.
 
 use super::forwarder::{LeaderLink, OneCall};
-use client::session::{Number, Sessions, Standing, WINDOW};
+use protocol::session::{Number, Sessions, Standing, WINDOW};
 use replica::access::Requester;
 use replica::forwarding::Forwarder;
 use std::collections::HashMap;

@@ -12,7 +12,6 @@ use crate::formats::proof_files::{self, invalid, may_need_newer_keys};
 use crate::output::{print_result, tell};
 use client::Client;
 use client::admin::messages::{AuditBytes, AuditQuery, AuditReport, TreeSizes, audit_request::Kind};
-use client::notation::hexadecimal;
 use client::proof::tree::is_consistent;
 use client::proof::{Checkpoint, DoubleVote, Election, Receipt, SignedVote, Tally, Trust, VoteCollector};
 use serde_json::json;
@@ -277,7 +276,7 @@ impl<'a> Auditor<'a> {
         if let Some(path) = &self.arguments.checkpoint {
             proof_files::write(proof_files::create(path)?, path, newest)?;
         }
-        let (size, root) = (newest.size, hexadecimal(&newest.root));
+        let (size, root) = (newest.size, hex::encode(newest.root));
         let earlier: Vec<u64> = self.known.iter().map(|(_, old)| old.size).collect();
         let continued = if earlier.is_empty() { String::new() } else { format!("; it continues {}", nodes(&earlier)) };
         let line = format!("checkpoint of size {size}, signed by {}{continued}", nodes(signers));
@@ -288,7 +287,7 @@ impl<'a> Auditor<'a> {
     }
 
     fn save_checkpoints<'c>(&self, checkpoints: impl Iterator<Item = &'c Checkpoint>) -> String {
-        let save = |it: &Checkpoint| self.save(&format!("checkpoint-{}-{}", it.size, hexadecimal(&it.root[..4])), it);
+        let save = |it: &Checkpoint| self.save(&format!("checkpoint-{}-{}", it.size, hex::encode(&it.root[..4])), it);
         checkpoints.map(save).collect::<Vec<_>>().join(", ")
     }
 

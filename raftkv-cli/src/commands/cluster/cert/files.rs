@@ -6,7 +6,7 @@ use crate::failure::{Code, Failure};
 use crate::output::tell;
 use client::atomic_file::replace;
 use client::authority_directory::AuthorityDirectory;
-use client::notation::{date, unix_seconds};
+use client::formats::{date, unix_seconds};
 use client::renewal::{Authority, Certificate, Holder, LEAF_VALIDITY, PrivateKey, Validity};
 use std::fs;
 use std::path::{Path, PathBuf};

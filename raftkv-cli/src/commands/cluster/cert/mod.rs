@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::output::{Output, table, tell, write_table};
 use clap::{Args, Subcommand};
 use client::authority_directory::AuthorityDirectory;
-use client::notation::date;
+use client::formats::date;
 use client::renewal::{Renewal, lifetime};
 use nodes::Nodes;
 use serde_json::json;

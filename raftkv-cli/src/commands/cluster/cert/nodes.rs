@@ -78,7 +78,7 @@ impl Nodes {
     pub(super) async fn apply(&self, renewal: &Renewal<'_>, done: &str) -> Result<(), Failure> {
         let mut failed = Vec::new();
         for Node { id, name, address } in &self.members {
-            match renewal.apply(&self.client, *id, address).await {
+            match self.client.apply_renewal(renewal, *id, address).await {
                 Ok(()) => tell(&format!("{name} {done}")),
                 Err(error) => {
                     tell(&format!("{name}: {error} (endpoint {address})"));

@@ -10,7 +10,6 @@
 //! - `Origin` and `Sec-Fetch-Site`, which browsers add, name no other site. Browsers send cookies
 //!   to all ports of a host, so requests from pages on other ports would carry the cookie too.
 
-use client::notation::hexadecimal;
 use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::{Method, Request, StatusCode, Uri};
 
@@ -38,7 +37,7 @@ pub(super) enum Verdict {
 impl Guard {
     /// Creates a guard with a random secret.
     pub(super) fn new(port: u16, is_read_only: bool) -> Guard {
-        Guard { port, secret: hexadecimal(&rand::random::<[u8; SECRET_BYTES]>()), is_read_only }
+        Guard { port, secret: hex::encode(rand::random::<[u8; SECRET_BYTES]>()), is_read_only }
     }
 
     /// Returns the URL to open in the browser.

@@ -5,7 +5,7 @@ use crate::connection::connect;
 use crate::connection::globals::Globals;
 use crate::failure::{Code, Failure};
 use client::admin::messages::{Certificate, CertificateStatus};
-use client::notation::{date, expiry, unix_seconds};
+use client::formats::{date, expiry, unix_seconds};
 use client::renewal::WARNING_PERIOD;
 use client::{Client, Error, MemberStatus};
 use std::collections::BTreeMap;

@@ -4,7 +4,6 @@
 use super::title;
 use crate::failure::{Code, Failure};
 use crate::output::human_bytes;
-use client::notation::hexadecimal;
 use client::{MemberStatus, Status};
 use std::collections::BTreeMap;
 
@@ -184,7 +183,7 @@ fn disagreement(lines: &[MemberStatus]) -> Option<(String, &'static str)> {
         if let Ok(status) = &line.status
             && !status.state_hash.is_empty()
         {
-            states.entry(status.applied).or_default().entry(hexadecimal(&status.state_hash)).or_default().push(line);
+            states.entry(status.applied).or_default().entry(hex::encode(&status.state_hash)).or_default().push(line);
         }
     }
     let (applied, hashes) = states.into_iter().find(|(_, hashes)| hashes.len() > 1)?;

@@ -10,7 +10,6 @@ use crate::failure::Failure;
 use crate::output::{Output, PADDING, columns_of, human_bytes, printable, table, tell, write_table};
 use certificates::Expiry;
 use clap::Args;
-use client::notation::hexadecimal;
 use client::{MemberStatus, Status};
 use health::{health, is_under_repair, tolerance, warnings};
 use serde_json::json;
@@ -168,7 +167,7 @@ fn row(line: &MemberStatus, size: impl Fn(u64) -> String) -> Vec<String> {
             size(status.log_bytes),
             size(status.state_bytes),
             status.version.clone(),
-            hexadecimal(&status.state_hash).chars().take(HASH_DIGITS).collect(),
+            hex::encode(&status.state_hash).chars().take(HASH_DIGITS).collect(),
         ]),
         Err(_) => {
             row.push("unreachable".to_owned());
@@ -198,7 +197,7 @@ fn object(line: &MemberStatus) -> serde_json::Value {
             "commit": commit,
             "flushed": flushed,
             "revision": revision,
-            "state_hash": hexadecimal(&status.state_hash),
+            "state_hash": hex::encode(&status.state_hash),
             "log_first": status.log_first,
             "log_last": status.log_last,
             "log_bytes": status.log_bytes,

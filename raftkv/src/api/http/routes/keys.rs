@@ -14,9 +14,10 @@ use axum::body::{Body, Bytes};
 use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-use client::notation::{quoted, ttl};
-use client::{
-    Compare, Condition, Delete, Error, Get, KeyValue, Operation, OperationOutcome, Put, Range, Scan, Transaction,
+use protocol::formats::{quoted, ttl};
+use protocol::kv::{
+    Compare, Condition, Delete, Get, KeyValue, Operation, OperationOutcome, Put, Range, Scan, Transaction,
+    condition_failed,
 };
 use serde::Serialize;
 use std::sync::Arc;
@@ -169,8 +170,7 @@ fn revision_of(header: Option<wire::Header>) -> u64 {
 }
 
 fn precondition_failed(existing: Option<KeyValue>) -> Problem {
-    let error = Error::PreconditionFailed { endpoint: String::new(), existing: existing.map(Box::new) };
-    Problem::new(StatusCode::PRECONDITION_FAILED, "precondition_failed", error.to_string())
+    Problem::new(StatusCode::PRECONDITION_FAILED, "precondition_failed", condition_failed(existing.as_ref()))
 }
 
 #[cfg(test)]

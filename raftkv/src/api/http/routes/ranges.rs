@@ -11,8 +11,8 @@ use axum::extract::{Extension, State};
 use axum::http::{Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use client::notation::{self, SORTS, sort_by, write_line};
-use client::{KeyValue, Scan};
+use protocol::formats::{self, SORTS, sort_by, write_line};
+use protocol::kv::{KeyValue, Scan};
 use std::fmt::Write as _;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -37,7 +37,7 @@ pub(crate) async fn range(
     Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
 }
 
-fn scan(uri: &Uri) -> Result<(Scan, notation::Parts), Problem> {
+fn scan(uri: &Uri) -> Result<(Scan, formats::Parts), Problem> {
     let mut parameters = Parameters::of(uri)?;
     let mut scan = Scan::new(parameters.range()?).level(parameters.level()?);
     if let Some(limit) = parameters.number("limit")? {
@@ -60,12 +60,12 @@ fn scan(uri: &Uri) -> Result<(Scan, notation::Parts), Problem> {
     }
     let keys_only = parameters.flag("keys_only")?;
     parameters.finish()?;
-    Ok(if keys_only { (scan.keys_only(), notation::Parts::KeyOnly) } else { (scan, notation::Parts::KeyAndValue) })
+    Ok(if keys_only { (scan.keys_only(), formats::Parts::KeyOnly) } else { (scan, formats::Parts::KeyAndValue) })
 }
 
 /// Writes the JSON response piece by piece.
 struct RangeWriter {
-    parts: notation::Parts,
+    parts: formats::Parts,
     is_first: bool,
     is_complete: bool,
 }

@@ -9,8 +9,10 @@ use axum::body::Body;
 use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-use client::notation::{NOTHING_TO_DO, count_json_parts, outcome_json, outcome_of, parse_operation, parse_transaction};
-use client::{Transaction, TransactionOutcome};
+use protocol::formats::{
+    NOTHING_TO_DO, count_json_parts, outcome_json, outcome_of, parse_operation, parse_transaction,
+};
+use protocol::kv::{Transaction, TransactionOutcome};
 use raft::{LogIndex, LogRange, Role};
 use serde_json::Value;
 use std::sync::Arc;

@@ -4,13 +4,22 @@
 //! The directory is written as `UNFINISHED.tmp` and then renamed, so a crash leaves nothing that
 //! looks complete. Nothing is overwritten.
 
-use crate::admin::member::NodeConfig;
 use crate::files::authority_directory::{AuthorityDirectory, unusable};
+use crate::{Holder, LEAF_VALIDITY, NewDirectory};
+use raft::NodeId;
 use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Component, Path, PathBuf};
-use transport::{Holder, LEAF_VALIDITY, NewDirectory, NodeId};
+
+/// The files that a new member needs to start, apart from its certificates.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeConfig {
+    /// The cluster's name.
+    pub cluster: String,
+    /// Paths relative to the node's directory, and the text of each file.
+    pub files: Vec<(String, String)>,
+}
 
 /// Why a node's directory was not written. Nothing is left behind.
 #[derive(Debug, thiserror::Error)]
@@ -202,7 +211,7 @@ fn write_file(path: &Path, text: &str, mode: u32) -> Result<(), NodeDirectoryErr
 mod tests {
     #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
-    use transport::Authority;
+    use crate::Authority;
 
     fn authority(folder: &Path) -> CertificateAuthority {
         let created = Authority::create("test".parse().unwrap()).unwrap();
@@ -242,12 +251,11 @@ mod tests {
         let error = authority.write_client_directory(&out, "Ann Example").unwrap_err();
         assert!(error.to_string().contains("a-z") && !out.exists(), "{error}");
         authority.write_client_directory(&out, "ann").unwrap();
-        let credentials = transport::Credentials::load(&transport::CredentialPaths {
-            authority: out.join("ca.crt"),
-            certificate: out.join("client.crt"),
-            key: out.join("client.key"),
-        });
-        assert_eq!(credentials.unwrap().identity().to_string(), "raftkv://test/client/ann");
+        let read = |name| fs::read_to_string(out.join(name)).unwrap();
+        let certificate = crate::Certificate::first(&read("client.crt")).unwrap();
+        assert_eq!(certificate.holder(), Some(Holder::Client("ann".to_owned())));
+        assert_eq!(crate::PrivateKey::from_pem(&read("client.key")).unwrap().public(), certificate.key());
+        assert_eq!(read("ca.crt"), authority.0.trusted_pem());
     }
 
     #[test]

@@ -8,7 +8,7 @@
 //! A key or value that is not UTF-8 is written as `key_base64` or `value_base64` (RFC 4648 §4, with
 //! padding). `raftkv-cli import` reads these lines.
 
-use crate::{KeyValue, WatchEvent};
+use crate::kv::{KeyValue, WatchEvent};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;

@@ -11,12 +11,11 @@
 
 use crate::files::atomic_file::replace;
 use crate::files::node_directory::NodeDirectoryError;
-use crate::notation::hexadecimal;
+use crate::{Algorithm, Authority, Certificate, Holder, PkiError, Validity};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
-use transport::{Algorithm, Authority, Certificate, Holder, PkiError, Validity};
 
 /// A loaded CA directory, with the current CA and, during a rotation, the new CA.
 pub struct AuthorityDirectory {
@@ -163,7 +162,7 @@ impl AuthorityDirectory {
 }
 
 fn retired_name(authority: &Certificate) -> String {
-    format!("retired-{}", hexadecimal(&authority.key().sha256()[..4]))
+    format!("retired-{}", hex::encode(&authority.key().sha256()[..4]))
 }
 
 fn read(folder: &Path, certificate: &str, key: &str) -> Result<Authority, NodeDirectoryError> {

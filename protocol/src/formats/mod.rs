@@ -1,4 +1,4 @@
-//! The JSON format of keys, key-value pairs and transactions, which the CLI and the HTTP API share.
+//! The JSON and text formats of keys, key-value pairs and transactions, which the CLI and the HTTP API share.
 //!
 //! | File | Contents |
 //! |---|---|
@@ -16,18 +16,18 @@ mod transaction;
 
 pub use outcome::{asked_parts, branch, outcome_json};
 pub use pairs::{Parts, event_json, key_field, pair_json, value_field, write_event, write_line};
-pub use printable::{columns_of, hexadecimal, printable};
+pub use printable::{columns_of, printable};
 pub use time::{date, expiry, unix_seconds};
 pub use transaction::{count_json_parts, parse_operation, parse_transaction};
 
-use crate::{
+use crate::kv::{
     Compare, LEASE_TTL_MAX, LEASE_TTL_MIN, Level, NumberCompare, Range, SortBy, TransactionOutcome, ValueCompare,
     WatchEvent,
 };
+use crate::proto::client as wire;
 use bytes::Bytes;
 use std::fmt;
 use std::time::Duration;
-use transport::proto::client as wire;
 
 /// The maximum nesting depth of transactions, including the outermost transaction. Clusters reject
 /// deeper nesting, and the limit bounds the stack.

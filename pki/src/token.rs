@@ -3,12 +3,11 @@
 //! A token has the form `raftkv_ID_SECRET`. For each token, the store keeps a row with a hash of
 //! the secret, under a key with the prefix [`KEYS`]. The token expires with the row's lease.
 
-use crate::holder::describe_holder;
-use crate::notation::{hexadecimal, unix_seconds};
+use crate::describe_holder;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The prefix of the keys.
 pub const KEYS: &str = ".raftkv/tokens/";
@@ -61,9 +60,9 @@ impl TokenRow {
     /// Creates a token. Returns its ID, the token itself, and its row.
     #[must_use]
     pub fn create(name: String, ttl: Duration) -> (String, String, TokenRow) {
-        let id = hexadecimal(&rand::random::<[u8; ID_BYTES]>());
-        let secret = hexadecimal(&rand::random::<[u8; SECRET_BYTES]>());
-        let expires = unix_seconds(SystemTime::now() + ttl);
+        let id = hex::encode(rand::random::<[u8; ID_BYTES]>());
+        let secret = hex::encode(rand::random::<[u8; SECRET_BYTES]>());
+        let expires = (SystemTime::now() + ttl).duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         // A token outlives the process that creates it.
         let created_by = describe_holder().split(", process ").next().unwrap_or_default().to_owned();
         (id.clone(), format!("{MARK}_{id}_{secret}"), TokenRow { name, created_by, expires, sha256: hash(&secret) })
@@ -78,7 +77,7 @@ impl TokenRow {
 }
 
 fn hash(secret: &str) -> String {
-    hexadecimal(&Sha256::digest(secret))
+    hex::encode(Sha256::digest(secret))
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ use super::{
     DEPTH_MAX, KEY_IS_EMPTY, LEASE_ID_MAX, PARTS_MAX, Problem, QUOTED_MAX, Relation, SORTS, compare_number,
     compare_value, not_empty, printable, quoted, sort_by, too_many_parts, ttl,
 };
-use crate::{Compare, Delete, NumberCompare, Operation, Put, Range, Scan, Transaction};
+use crate::kv::{Compare, Delete, NumberCompare, Operation, Put, Range, Scan, Transaction};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -516,7 +516,7 @@ mod tests {
             .then(Operation::range(Scan::new(Range::prefix("")).count_only()))
             .then(Operation::range(
                 Scan::new(Range::prefix("a"))
-                    .sort_by(crate::SortBy::Version)
+                    .sort_by(crate::kv::SortBy::Version)
                     .min_mod_revision(2)
                     .max_mod_revision(9)
                     .min_create_revision(1)

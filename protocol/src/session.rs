@@ -17,7 +17,7 @@
 //!   until its own deadline.
 //! - A session that the cluster does not know is dropped, with all its numbers. The write that
 //!   discovered this may be retried in a new session only if none of its attempts may have arrived.
-//!   [`route`](crate::routing::route) tracks the attempts and makes that decision.
+//!   The caller tracks the attempts and makes that decision.
 //! - If the cluster cannot open a session (older software, an older format, or too many sessions),
 //!   the client tries again after a pause. Until then, writes have no sequence number and follow
 //!   the retry rules for writes without a session.
@@ -25,12 +25,12 @@
 //!   because it may have expired. Otherwise, if the response that reports the expiry were lost, the
 //!   outcome of the write would be unknown unnecessarily.
 //!
-//! This file does no I/O and never waits. The time is an argument. `writing.rs` opens and closes
+//! This file does no I/O and never waits. The time is an argument. The caller opens and closes
 //! the sessions.
 
+use crate::proto::client as wire;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
-use transport::proto::client as wire;
 
 /// The maximum number of writes in one session from the oldest pending write to the newest. The
 /// cluster caches that many responses per session.
@@ -72,6 +72,17 @@ pub enum Standing {
     ToOpen,
     /// Send the write without a sequence number.
     Without,
+}
+
+/// The reason why the cluster did not open a session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OpenRefusal {
+    /// A member's software or the cluster's format is too old for sessions.
+    Unsupported,
+    /// The cluster has its maximum number of sessions.
+    TooMany,
+    /// Any other reason.
+    Other,
 }
 
 /// The session of one client.
@@ -135,13 +146,11 @@ impl Sessions {
 
     /// Records that no session can be opened right now. Drops any previous session, which was about
     /// to be replaced.
-    pub fn refused(&mut self, refusal: &crate::Error, now: Instant) {
-        let pause = if matches!(refusal, crate::Error::Unsupported { .. }) {
-            PAUSE_UNSUPPORTED
-        } else if matches!(refusal, crate::Error::TooMany { .. }) {
-            PAUSE_TOO_MANY
-        } else {
-            PAUSE_OTHERWISE
+    pub fn refused(&mut self, refusal: impl Into<OpenRefusal>, now: Instant) {
+        let pause = match refusal.into() {
+            OpenRefusal::Unsupported => PAUSE_UNSUPPORTED,
+            OpenRefusal::TooMany => PAUSE_TOO_MANY,
+            OpenRefusal::Other => PAUSE_OTHERWISE,
         };
         self.open = None;
         self.without_until = Some(now + pause);
@@ -209,7 +218,6 @@ impl Open {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
-    use crate::Error;
 
     const TTL: Duration = Duration::from_secs(60);
 
@@ -281,14 +289,9 @@ mod tests {
         let now = Instant::now();
         let mut sessions = Sessions::new(8);
         assert_eq!(sessions.standing(now), Standing::ToOpen);
-        let cause = || (String::from("n1:1"), String::from("because"));
-        let refusals = [
-            (|(endpoint, cause)| Error::Unsupported { endpoint, cause }) as fn((String, String)) -> Error,
-            |(endpoint, cause)| Error::TooMany { endpoint, cause },
-            |(endpoint, cause)| Error::Unavailable { endpoint, cause },
-        ];
+        let refusals = [OpenRefusal::Unsupported, OpenRefusal::TooMany, OpenRefusal::Other];
         for (refusal, pause) in refusals.into_iter().zip([PAUSE_UNSUPPORTED, PAUSE_TOO_MANY, PAUSE_OTHERWISE]) {
-            sessions.refused(&refusal(cause()), now);
+            sessions.refused(refusal, now);
             assert_eq!(sessions.standing(now), Standing::Without);
             assert_eq!(sessions.standing(now + pause), Standing::ToOpen);
         }
@@ -304,7 +307,7 @@ mod tests {
         let _ = sessions.take(later);
         assert_eq!(sessions.standing(later + TTL / 2), Standing::Ready, "a write uses it");
         assert_eq!(sessions.standing(later + TTL), Standing::ToOpen);
-        sessions.refused(&Error::Unavailable { endpoint: "n1:1".into(), cause: "no leader".into() }, later + TTL);
+        sessions.refused(OpenRefusal::Other, later + TTL);
         assert_eq!(sessions.standing(later + TTL), Standing::Without, "it is not asked for again at once");
         sessions.opened(6, Duration::ZERO, now);
         assert_eq!(sessions.standing(now + TTL * 1000), Standing::Ready, "nothing is known of how long it lives");

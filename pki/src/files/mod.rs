@@ -2,4 +2,6 @@
 
 pub mod atomic_file;
 pub mod authority_directory;
+pub(crate) mod new_directory;
+pub(crate) mod new_folder;
 pub(crate) mod node_directory;

@@ -1,7 +1,7 @@
 //! The outcome of a transaction as JSON.
 
 use super::{Parts, pair_json};
-use crate::{KeyValue, Operation, OperationOutcome, Transaction, TransactionOutcome};
+use crate::kv::{KeyValue, Operation, OperationOutcome, Transaction, TransactionOutcome};
 use serde_json::{Value, json};
 
 /// Returns the name of the branch that was executed.

@@ -40,12 +40,6 @@ pub fn printable(bytes: &[u8], columns_max: usize) -> String {
     shown
 }
 
-/// Returns bytes as hexadecimal digits.
-#[must_use]
-pub fn hexadecimal(bytes: &[u8]) -> String {
-    hex::encode(bytes)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
