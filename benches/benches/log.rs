@@ -1,7 +1,7 @@
-//! The log: one durable write, and reading entries back.
+//! Benchmarks the log: a durable write, and reading entries back.
 //!
-//! `cargo bench -p raftkv-benches --bench log`. Set `RAFTKV_BENCH_DIR` to a directory on the disk
-//! to measure. The default is the system's directory for temporary files.
+//! Run it with `cargo bench -p raftkv-benches --bench log`. Set `RAFTKV_BENCH_DIR` to a directory
+//! on the disk to measure. The default is the system's directory for temporary files.
 
 #![allow(missing_docs, clippy::unwrap_used, reason = "a bench")]
 
@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use storage::wal::{LogConfig, LogStore, LogWrite, SegmentedLog};
 
-/// Small segments, so that the log uses recycled ones, as in a node that has run for a while.
+/// Segments are small, so that the log recycles them, as in a node that has run for a while.
 const SEGMENT_BYTES: u64 = 16 << 20;
 /// The log is compacted each time this much has been written.
 const COMPACTED_EVERY_BYTES: u64 = 8 << 20;

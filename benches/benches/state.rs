@@ -1,11 +1,11 @@
-//! The state machine on RocksDB: applying entries, point reads, scans.
+//! Benchmarks the state machine on RocksDB: applying entries, point reads and scans.
 //!
 //! Applying writes values of 300 bytes under new keys in random order, with 64 commands in each log
 //! entry. As in a node, RocksDB flushes and compacts in the background meanwhile. Reads use a state
 //! of 200,000 keys, most of which are in files.
 
 #![allow(missing_docs, reason = "the benches' entry points are made by a macro")]
-#![expect(clippy::unwrap_used, reason = "a bench that cannot go on should stop")]
+#![expect(clippy::unwrap_used, reason = "a benchmark should stop on an error")]
 
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group};

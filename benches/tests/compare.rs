@@ -1,4 +1,4 @@
-//! Tests the program `compare`: the arguments that it refuses, how it starts processes, and a short
+//! Tests the program `compare`: the arguments that it rejects, how it starts processes, and a short
 //! run of each store.
 
 use crate::cargo::build_beside;
@@ -60,6 +60,7 @@ fn scenarios_of_raftkv_give_their_rows_and_leave_nothing_behind() {
     for row in ["| puts/s, five nodes |", "| gets/s, five nodes |", "| longest wait in 1 s", "| the disk's longest"] {
         assert!(table.contains(row), "no {row} in\n{table}");
     }
+    assert!(table.contains("|  | raftkv | compared with | ratio (lowest–highest) |\n"), "{table}");
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0, "the data directories are still there");
 }
 

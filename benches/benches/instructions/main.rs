@@ -2,15 +2,16 @@
 //! Unlike times, the counts are the same on a busy machine. `make check` runs this benchmark.
 //!
 //! `counts.txt` has the accepted counts. Counts also depend on the compiler, the C library and the
-//! processor, so exceeding one is only a suspicion. The benchmark then builds the commit that last
-//! changed `counts.txt` on this machine, and fails only if the path is also slower than it is there.
+//! processor, so a higher count does not prove a regression. The benchmark then builds the commit
+//! that last changed `counts.txt` on this machine, and fails only if the path is also slower than
+//! at that commit.
 //!
 //! To accept new counts, run `make record-instructions` and commit the file.
 
 #![expect(
     clippy::unwrap_used,
     clippy::print_stdout,
-    reason = "a bench stops if it cannot go on, and prints its figures"
+    reason = "a benchmark stops on an error and prints its results"
 )]
 
 mod baseline;
@@ -22,17 +23,17 @@ use std::collections::BTreeMap;
 use std::process::Command;
 use std::{env, fs};
 
-/// The server's.
+/// The allocator that the server uses.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The instructions for one operation, by the name of the path.
+/// The number of instructions per operation, keyed by the name of the path.
 type Counts = BTreeMap<String, u64>;
 
 /// The accepted counts, relative to this package, which is the working directory of a benchmark.
 const COUNTS_FILE: &str = "benches/instructions/counts.txt";
 const TOLERANCE_PERCENT: u64 = 10;
-/// Names the path that a child process runs.
+/// The environment variable that names the path that a child process runs.
 const CHILD: &str = "RAFTKV_HOT_PATH";
 
 fn main() -> anyhow::Result<()> {
@@ -45,7 +46,7 @@ fn main() -> anyhow::Result<()> {
     if !env::args().any(|argument| argument == "--bench") {
         return Ok(());
     }
-    ensure!(!cfg!(debug_assertions), "a development build has other counts; run this with `cargo bench`");
+    ensure!(!cfg!(debug_assertions), "a development build has different instruction counts; run this with `cargo bench`");
     let measured =
         PATHS.iter().map(|(name, _)| Ok(((*name).to_owned(), measure(name)?))).collect::<anyhow::Result<Counts>>()?;
     if env::args().any(|argument| argument == "--record") {

@@ -11,7 +11,7 @@ use storage::command::{BatchEncoder, Command, KeyRange, Put};
 use storage::state::{Bootstrap, RocksEngine, RocksOptions, StateMachine};
 use storage::wal::{LogConfig, LogStore, LogWrite, SegmentedLog};
 
-/// Prepares in an empty folder, calls [`counted`], and returns the number of operations.
+/// Sets up in an empty directory, calls [`counted`], and returns the number of operations.
 type HotPath = fn(&Path) -> u64;
 
 pub(crate) const PATHS: [(&str, HotPath); 7] = [
@@ -30,11 +30,11 @@ const PUTS_PER_ENTRY: u64 = 64;
 #[inline(never)]
 fn counted(work: &mut dyn FnMut()) {
     black_box(work)();
-    // No tail call.
+    // This prevents a tail call.
     black_box(());
 }
 
-/// A leader of three proposes, writes, and hears from both followers.
+/// The leader of three nodes proposes an entry, persists it, and receives both acknowledgements.
 fn commit(_: &Path) -> u64 {
     const ENTRIES: u64 = 1000;
     let (config, members) = (Config::new(NodeId(1)), Membership::new([1, 2, 3].map(NodeId)));
@@ -105,7 +105,7 @@ fn get(folder: &Path) -> u64 {
     KEYS
 }
 
-/// One that overlaps an earlier one.
+/// Counts the keys in a range that overlaps a range that was counted earlier.
 fn count(folder: &Path) -> u64 {
     let reader = filled(folder).reader();
     let count_from = |start| reader.count(KeyRange { start, end: Some(b"key0") }, None).unwrap();
@@ -134,7 +134,7 @@ fn puts(round: u64) -> Vec<Entry> {
     (round * entries..(round + 1) * entries).map(entry).collect()
 }
 
-/// In no order.
+/// Returns the key for a number. Consecutive numbers do not give consecutive keys.
 fn key(number: u64) -> Bytes {
     format!("key/{:08}", number * 7919 % KEYS).into()
 }

@@ -19,32 +19,32 @@ const CLIENTS_PER_CONNECTION: usize = 100;
     after_help = "Example:\n  compare --rounds 5 --seconds 10 --json compare.json > table.md"
 )]
 pub(crate) struct Arguments {
-    /// Measured seconds of each cell
+    /// Duration of each measurement, in seconds
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
     pub(crate) seconds: u64,
-    /// Seconds of the same work before each measurement
+    /// Duration of the warm-up before each measurement, in seconds
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(0..=600))]
     pub(crate) warmup: u64,
-    /// How often each store is started afresh and measured; the stores take turns
+    /// Number of rounds; in each round, the stores are started with empty data and measured in turn
     #[arg(long, default_value_t = 3, value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..=100))]
     pub(crate) rounds: usize,
-    /// Numbers of clients, each waiting for its answer before it asks again
+    /// Numbers of concurrent clients; each client waits for a response before its next request
     #[arg(long, value_delimiter = ',', default_value = "1,64,1000",
           value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..=20_000))]
     pub(crate) clients: Vec<usize>,
     /// The operations to measure
     #[arg(long, value_delimiter = ',', default_value = "put,get")]
     pub(crate) operations: Vec<Operation>,
-    /// Length of every value
+    /// Size of each value, in bytes
     #[arg(long, default_value_t = 256, value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..=1_000_000))]
     pub(crate) value_bytes: usize,
-    /// How many keys are written and read
+    /// Number of keys to write and read
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     pub(crate) keys: u64,
-    /// Connections to either store [default: one for every hundred clients or fewer]
+    /// Number of connections to each store [default: one per 100 clients, rounded up]
     #[arg(long, value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..=1000))]
     pub(crate) connections: Option<usize>,
-    /// Measure this store alone
+    /// Measure only this store
     #[arg(long)]
     pub(crate) only: Option<Only>,
     /// Measure etcd with mutual TLS as well
@@ -53,23 +53,24 @@ pub(crate) struct Arguments {
     /// Measure raftkv through its HTTPS port as well
     #[arg(long)]
     pub(crate) raftkv_http: bool,
-    /// Measure raftkv as etcd's clients use it as well
+    /// Measure raftkv through its etcd API as well
     #[arg(long)]
     pub(crate) raftkv_etcd: bool,
     /// Measure the memory of both stores under 10,000 watches, 10,000 leases and a list of 100 MiB,
     /// and nothing else
     #[arg(long)]
     pub(crate) memory: bool,
-    /// Further measurements in each round; their clients go to the leader, and etcd has no TLS
+    /// Additional scenarios to run in each round; their clients connect to the leader, and etcd
+    /// runs without TLS
     #[arg(long, value_delimiter = ',', conflicts_with = "memory")]
     pub(crate) scenarios: Vec<Scenario>,
-    /// Measure nothing but these
+    /// Run only the scenarios
     #[arg(long, requires = "scenarios")]
     pub(crate) scenarios_only: bool,
-    /// The length of the scenario `soak`
+    /// Duration of the `soak` scenario, in seconds
     #[arg(long, default_value_t = 3600, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub(crate) soak_seconds: u64,
-    /// Also plot the ratios to etcd there
+    /// Also plot the ratios to etcd in this SVG file
     #[arg(long, value_name = "FILE", conflicts_with_all = ["memory", "only"])]
     pub(crate) svg: Option<PathBuf>,
     /// Which members etcd's clients connect to
@@ -79,22 +80,22 @@ pub(crate) struct Arguments {
     /// by itself
     #[arg(long, default_value = "leader")]
     pub(crate) raftkv_endpoints: Endpoints,
-    /// The binary etcd [default: the one on PATH]
+    /// Path of the etcd binary [default: etcd on PATH]
     #[arg(long, env = "ETCD", value_name = "FILE")]
     pub(crate) etcd_bin: Option<PathBuf>,
-    /// The directory of the binary raftkv [default: where this program is]
+    /// Directory of the raftkv binary [default: the directory of this program]
     #[arg(long, value_name = "DIR")]
     pub(crate) raftkv_bin: Option<PathBuf>,
-    /// Where the temporary data directories of both stores go; must be on a disk [default: where
-    /// this program was built]
+    /// Parent of the temporary data directories; must be on a disk [default: the directory of this
+    /// program]
     #[arg(long)]
     pub(crate) dir: Option<PathBuf>,
-    /// Also write every cell of every round there
+    /// Also write the raw results of every round to this JSON file
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
 }
 
-/// One of the two.
+/// The store that `--only` selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Only {
     /// etcd
@@ -108,7 +109,7 @@ impl Arguments {
     pub(crate) fn stores(&self) -> Vec<Store> {
         let mut stores = Vec::new();
         if self.memory {
-            // The same calls, secured in the same way.
+            // Both stores receive the same gRPC calls over mutual TLS.
             stores.extend((self.only != Some(Only::Raftkv)).then_some(Store::EtcdTls));
             stores.extend((self.only != Some(Only::Etcd)).then_some(Store::RaftkvEtcd));
             return stores;
@@ -142,7 +143,7 @@ impl Arguments {
             return Ok(folder.clone());
         }
         let own_binary = std::env::current_exe().context("cannot find this binary")?;
-        Ok(own_binary.parent().context("a binary lies in a directory")?.to_owned())
+        Ok(own_binary.parent().context("the path of this binary has no parent directory")?.to_owned())
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 /// supports.
 const TICK_MS: u64 = 10;
 
-/// The CPU time used until one moment.
+/// The CPU time used up to a point in time.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CpuClock(CpuUse);
 
@@ -22,7 +22,7 @@ impl CpuClock {
         }
         let path = "/proc/stat";
         let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {path}"))?;
-        let machine = machine_time(&text).with_context(|| format!("cannot make sense of {path}"))?;
+        let machine = machine_time(&text).with_context(|| format!("cannot parse {path}"))?;
         Ok(CpuClock(CpuUse { store, generator: process_time("self")?, machine }))
     }
 
@@ -39,8 +39,8 @@ impl CpuClock {
 
 fn process_time(process: &str) -> anyhow::Result<Duration> {
     let path = format!("/proc/{process}/stat");
-    let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {path}: has the process ended?"))?;
-    parse_process(&text).with_context(|| format!("cannot make sense of {path}"))
+    let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {path}: has the process exited?"))?;
+    parse_process(&text).with_context(|| format!("cannot parse {path}"))
 }
 
 /// Returns user plus system time, which are fields 14 and 15, counted from 1. The name in field 2
@@ -51,8 +51,8 @@ fn parse_process(text: &str) -> Option<Duration> {
     Some(Duration::from_millis(ticks.checked_mul(TICK_MS)?))
 }
 
-/// Returns the time of all work. This excludes idle time, waiting for disks, and time taken by a
-/// hypervisor.
+/// Returns the machine's total busy time. This excludes idle time, waiting for disks, and time
+/// taken by a hypervisor.
 fn machine_time(text: &str) -> Option<Duration> {
     let fields: Vec<u64> = text
         .lines()

@@ -1,4 +1,4 @@
-//! Three members of etcd on loopback.
+//! A three-member etcd cluster on loopback.
 //!
 //! All settings that affect durability and speed are etcd's defaults: fsync on, snapshots every
 //! `--snapshot-count` entries, heartbeat 100 ms, election timeout 1 s. Only the backend quota is
@@ -127,12 +127,12 @@ impl Members for Etcd {
         let mut members = Vec::new();
         for port in &self.client_ports {
             let status = EtcdConnection::open(*port, self.tls.as_ref()).await?.status().await?;
-            let header = status.header.context("etcd answered without a header")?;
+            let header = status.header.context("etcd's response has no header")?;
             members.push((header.member_id, status.leader));
         }
         let (_, leader) = members[0];
         if leader == 0 || members.iter().any(|(_, other)| *other != leader) {
-            bail!("the members do not follow one leader: {members:?}");
+            bail!("the members do not agree on a leader: {members:?}");
         }
         members.iter().position(|(member, _)| *member == leader).context("the leader is not among the members")
     }

@@ -1,4 +1,4 @@
-//! raftkv against itself and its machine: more keys, more nodes, large values.
+//! Measures how raftkv scales with more keys, more nodes and large values.
 
 use crate::arguments::Arguments;
 use crate::generator::{self, Plan};
@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 pub(crate) const CLIENTS: usize = 1000;
 
-/// Returns the operations a second of a closed loop.
+/// Returns the throughput of a closed loop, in operations per second.
 pub(crate) async fn rate(
     nodes: &Raftkv,
     workload: &Arc<Workload>,
@@ -31,7 +31,7 @@ pub(crate) async fn rate(
     Ok(tally.completed() as f64 / measured.as_secs_f64())
 }
 
-/// Returns the puts and the gets a second with so many keys.
+/// Returns the puts and the gets per second with the given number of keys.
 pub(crate) async fn rates(nodes: &Raftkv, keys: u64, arguments: &Arguments) -> anyhow::Result<[f64; 2]> {
     let workload = Arc::new(Workload::new(keys, arguments.value_bytes));
     fill(nodes, &workload).await?;
@@ -40,7 +40,7 @@ pub(crate) async fn rates(nodes: &Raftkv, keys: u64, arguments: &Arguments) -> a
     Ok([puts, rate(nodes, &workload, Operation::Get, CLIENTS, arguments).await?])
 }
 
-/// Returns the MiB a second that one file takes, with a sync after every four.
+/// Returns the write throughput of one file in MiB per second, with a sync after every 4 MiB.
 pub(crate) fn disk_rate(folder: &Path) -> anyhow::Result<f64> {
     const WRITES: u32 = 256;
     let (mut file, mut block) = (tempfile::tempfile_in(folder)?, vec![0_u8; 4 << 20]);

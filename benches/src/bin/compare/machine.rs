@@ -20,7 +20,7 @@ pub(crate) struct Machine {
 
 impl Machine {
     /// Collects the description. `data` is the directory in which the data directories will be.
-    pub(crate) fn look(data: &Path) -> anyhow::Result<Machine> {
+    pub(crate) fn detect(data: &Path) -> anyhow::Result<Machine> {
         let cpus = std::thread::available_parallelism().context("cannot count CPUs")?.get();
         let cpu_info = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
         let model = cpu_info.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
@@ -51,7 +51,7 @@ impl Machine {
 }
 
 /// Returns the type of the file system that contains `path`: that of the deepest mount point above
-/// it. If two are mounted at the same place, the later one counts.
+/// it. If two are mounted at the same path, the later mount takes precedence.
 fn file_system_of(path: &Path, mounts: &str) -> Option<String> {
     let mut found: Option<(usize, &str)> = None;
     for line in mounts.lines() {

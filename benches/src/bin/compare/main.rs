@@ -1,4 +1,4 @@
-//! `compare`: raftkv and etcd on the same machine, in one run.
+//! `compare` benchmarks raftkv and etcd on the same machine, in one run.
 //!
 //! The program starts three nodes of a store, measures them in a closed loop, and stops them. Then
 //! it does the same with the other store, and repeats both for each round. Only one store runs at a
@@ -52,7 +52,7 @@ use target::Cluster;
 use tokio::signal::unix::{SignalKind, signal};
 use workload::Workload;
 
-/// The generator shares the CPUs with both stores, and should leave them as much as it can.
+/// The load generator shares the CPUs with the stores, so it uses a fast allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -81,8 +81,8 @@ fn measure(arguments: &Arguments) -> anyhow::Result<()> {
         // A signal drops the future, and with it the nodes and the temporary directory.
         tokio::select! {
             results = run(arguments) => results,
-            _ = interrupt.recv() => bail!("interrupted; nothing was measured to the end"),
-            _ = terminate.recv() => bail!("terminated; nothing was measured to the end"),
+            _ = interrupt.recv() => bail!("interrupted; the run is incomplete, so there are no results"),
+            _ = terminate.recv() => bail!("terminated; the run is incomplete, so there are no results"),
         }
     })?;
     let table = if arguments.memory {
@@ -120,12 +120,12 @@ async fn run(arguments: &Arguments) -> anyhow::Result<Results> {
         );
     }
     let parent = arguments.data_parent()?;
-    let machine = Machine::look(&parent)?;
+    let machine = Machine::detect(&parent)?;
     machine.check_disk(&parent)?;
     let folder = tempfile::Builder::new()
         .prefix("compare-")
         .tempdir_in(&parent)
-        .with_context(|| format!("cannot make a directory in {}; choose another with --dir", parent.display()))?;
+        .with_context(|| format!("cannot create a directory in {}; choose another with --dir", parent.display()))?;
     let settings = Settings {
         rounds: arguments.rounds,
         warm_up_seconds: arguments.warmup,
@@ -151,7 +151,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<Results> {
         }
         for scenario in &arguments.scenarios {
             say(&format!("round {round} of {}: {scenario:?}\n", arguments.rounds));
-            for score in (Stage { arguments, programs: &programs, folder: folder.path() }).play(*scenario).await? {
+            for score in (Stage { arguments, programs: &programs, folder: folder.path() }).run_scenario(*scenario).await? {
                 say(&format!("  {}: {:.1}; {}: {:.1}\n", score.name, score.ours, score.against, score.theirs));
                 results.scores.push(score);
             }
@@ -177,7 +177,7 @@ fn find_programs(arguments: &Arguments, stores: &[Store]) -> anyhow::Result<(Pro
     Ok((programs, versions))
 }
 
-/// One store in one round.
+/// The run of one store in one round.
 struct Turn<'a> {
     arguments: &'a Arguments,
     round: usize,
@@ -215,7 +215,7 @@ impl Turn<'_> {
                 }
                 self.measure(nodes, cells).await
             }
-            (store, _, _) => bail!("{} was to be measured and was not looked for", store.name()),
+            (store, _, _) => bail!("internal error: the binary of {} was not located", store.name()),
         }
         .with_context(|| format!("round {} of {}", self.round, self.store.name()))
     }

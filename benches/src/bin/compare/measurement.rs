@@ -26,8 +26,8 @@ pub(crate) struct Tally {
     failed: u64,
     first_failure: Option<String>,
     latencies_us: Histogram<u64>,
-    /// Not in the histogram yet. A thousand histograms in use would evict the stores from the
-    /// cache.
+    /// Latencies that are not in the histogram yet. Updating a thousand histograms during the run
+    /// would evict the stores' data from the CPU cache.
     recent_us: Vec<u64>,
 }
 
@@ -99,11 +99,11 @@ impl Tally {
 /// The CPU time used during the window, summed over threads and cores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CpuUse {
-    /// By the store's processes.
+    /// The time used by the store's processes.
     pub(crate) store: Duration,
-    /// By this program.
+    /// The time used by this program.
     pub(crate) generator: Duration,
-    /// By everything on the machine, including the store and this program.
+    /// The time used by everything on the machine, including the store and this program.
     pub(crate) machine: Duration,
 }
 

@@ -1,5 +1,5 @@
-//! Memory under three loads of etcd's clients that hold much at a time: watches, leases, and a
-//! large list.
+//! Measures memory usage under three memory-intensive workloads on the etcd API: watches, leases,
+//! and a large list.
 
 use crate::etcd::EtcdConnection;
 use crate::target::{Cluster, Target};
@@ -23,11 +23,11 @@ const STREAMS: usize = 100;
 const WATCHES_PER_STREAM: usize = 100;
 const LEASES: usize = 10_000;
 const LEASE_SECONDS: i64 = 600;
-/// How often each lease is kept alive.
+/// The number of keep-alives for each lease.
 const KEEP_ALIVES: usize = 3;
 const OBJECTS: usize = 10_000;
 const OBJECT_BYTES: usize = 10 << 10;
-/// How many calls run at a time.
+/// The number of concurrent calls.
 const CALLS: usize = 64;
 /// A node may allocate memory for a load a moment later.
 const SETTLING: Duration = Duration::from_secs(2);
@@ -41,7 +41,7 @@ pub(crate) struct Memory {
     pub(crate) list: u64,
 }
 
-/// Loads a new cluster step by step.
+/// Applies the workloads to a new cluster one after another, and measures the peak of each.
 pub(crate) async fn measure<C: Cluster<Target = EtcdConnection>>(cluster: &C) -> anyhow::Result<Memory> {
     let processes = cluster.process_ids();
     let connection = cluster.connect(1).await?.remove(0);
@@ -51,7 +51,7 @@ pub(crate) async fn measure<C: Cluster<Target = EtcdConnection>>(cluster: &C) ->
     for stream in 0..STREAMS {
         streams.push(watch(&connection, stream).await.context("cannot open the watches")?);
     }
-    notify(&connection, &mut streams).await.context("the watches do not get their events")?;
+    notify(&connection, &mut streams).await.context("the watches did not receive their events")?;
     let watches = peak(&processes).await?;
     drop(streams);
 
@@ -67,7 +67,7 @@ pub(crate) async fn measure<C: Cluster<Target = EtcdConnection>>(cluster: &C) ->
     Ok(Memory { idle, watches, leases, list })
 }
 
-/// Opens a stream with its watches. They end with the stream.
+/// Opens a stream and creates its watches. Closing the stream cancels them.
 async fn watch(connection: &EtcdConnection, stream: usize) -> anyhow::Result<Streaming<WatchResponse>> {
     let requests = (0..WATCHES_PER_STREAM).map(move |number| {
         let key = watched(stream * WATCHES_PER_STREAM + number);
@@ -98,7 +98,7 @@ async fn notify(connection: &EtcdConnection, streams: &mut [Streaming<WatchRespo
     for stream in streams {
         for _ in 0..WATCHES_PER_STREAM {
             let answer = stream.message().await?.context("the stream has ended")?;
-            anyhow::ensure!(answer.events.len() == 1, "an answer has {} events", answer.events.len());
+            anyhow::ensure!(answer.events.len() == 1, "a response has {} events", answer.events.len());
         }
     }
     Ok(())
@@ -133,7 +133,7 @@ async fn write_objects(connection: &EtcdConnection) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Makes `count` calls, some at a time.
+/// Makes `count` calls with limited concurrency.
 pub(crate) async fn in_parallel<T: Send + 'static, F: Future<Output = anyhow::Result<T>> + Send + 'static>(
     count: usize,
     call: impl Fn(usize) -> F,
@@ -141,7 +141,7 @@ pub(crate) async fn in_parallel<T: Send + 'static, F: Future<Output = anyhow::Re
     let (mut running, mut answers) = (JoinSet::new(), Vec::new());
     for number in 0..count {
         if running.len() >= CALLS {
-            answers.push(running.join_next().await.context("no call runs")???);
+            answers.push(running.join_next().await.context("no call is in progress")???);
         }
         running.spawn(call(number));
     }
@@ -157,7 +157,7 @@ async fn peak(processes: &[u32]) -> anyhow::Result<u64> {
     let mut sum = 0;
     for process in processes {
         sum += status_kib(*process, "VmHWM:")?;
-        // Sets the peak back: proc_pid_clear_refs(5).
+        // This resets the peak; see proc_pid_clear_refs(5).
         fs::write(format!("/proc/{process}/clear_refs"), "5").context("cannot set back the peak of the memory")?;
     }
     Ok(sum)
@@ -165,7 +165,7 @@ async fn peak(processes: &[u32]) -> anyhow::Result<u64> {
 
 /// Reads a field of a process's status.
 pub(crate) fn status_kib(process: u32, field: &str) -> anyhow::Result<u64> {
-    let status = fs::read_to_string(format!("/proc/{process}/status")).context("a node has ended")?;
+    let status = fs::read_to_string(format!("/proc/{process}/status")).context("a node has exited")?;
     let kib = status.lines().find_map(|line| line.strip_prefix(field)?.split_whitespace().next()?.parse().ok());
-    kib.with_context(|| format!("the kernel does not tell {field}"))
+    kib.with_context(|| format!("the kernel does not report {field}"))
 }

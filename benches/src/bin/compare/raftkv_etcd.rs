@@ -1,4 +1,4 @@
-//! The same three nodes of raftkv, used as etcd's clients use them.
+//! A three-node raftkv cluster, accessed through its etcd API.
 
 use crate::etcd::EtcdConnection;
 use crate::raftkv::Raftkv;

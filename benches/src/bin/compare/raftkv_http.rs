@@ -1,4 +1,4 @@
-//! The same three nodes of raftkv, used through their HTTPS port with HTTP/2.
+//! A three-node raftkv cluster, accessed through its HTTPS port with HTTP/2.
 
 use crate::raftkv::Raftkv;
 use crate::target::{Cluster, Target};
@@ -72,7 +72,7 @@ impl HttpConnection {
         stream.set_nodelay(true)?;
         let stream = tls.connect(ServerName::from(std::net::IpAddr::from(Ipv4Addr::LOCALHOST)), stream).await?;
         let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
-        // It ends with the last sender. Its errors reach the requests.
+        // The task exits when the last sender is dropped. The requests report its errors.
         tokio::spawn(connection);
         Ok(HttpConnection { port, sender })
     }

@@ -1,4 +1,4 @@
-//! The results as Markdown.
+//! Formats the results as Markdown.
 
 use crate::memory::Memory;
 use crate::results::{Cell, Results, Store};
@@ -7,13 +7,13 @@ use crate::target::Endpoints;
 use crate::workload::Operation;
 use std::fmt::Write;
 
-/// If other programs used more CPUs than this during a cell, its figures are doubtful.
+/// If other programs used more CPUs than this during a cell, its figures are unreliable.
 const ELSEWHERE_CPUS_MAX: f64 = 0.25;
 
 type Row = (Operation, usize);
 
-/// Returns the report: a sentence about the run, the table, the CPU time, and remarks on anything
-/// unusual.
+/// Returns the report: a sentence about the run, the table, the CPU time, and warnings about
+/// anything unusual.
 pub(crate) fn markdown(results: &Results) -> String {
     let mut text = header(results);
     if results.cells.is_empty() {
@@ -22,10 +22,10 @@ pub(crate) fn markdown(results: &Results) -> String {
     text.push('\n');
     text.push_str(&comparison(results));
     text.push_str(
-        "\nCPU time for one operation, in µs, medians: of the three nodes together, and of the generator.\n\n",
+        "\nMedian CPU time per operation in µs, for the three nodes together and for the load generator.\n\n",
     );
     text.push_str(&cpu(results));
-    text.push_str(&remarks(results));
+    text.push_str(&warnings(results));
     text
 }
 
@@ -103,7 +103,8 @@ fn comparison(results: &Results) -> String {
     let stores: Vec<Store> = results.versions.iter().map(|(store, _)| *store).collect();
     let mut pairs = Vec::new();
     for ours in [Store::Raftkv, Store::RaftkvEtcd].into_iter().filter(|ours| stores.contains(ours)) {
-        // Each pair once: raftkv's own protocol with everything else, gRPC with etcd.
+        // Each pair appears once: raftkv's native protocol is compared with every other store, and
+        // its etcd API is compared with etcd.
         let rivals =
             stores.iter().copied().filter(|store| *store != ours && (ours == Store::Raftkv || !store.is_raftkv()));
         pairs.extend(rivals.map(|rival| (ours, rival)));
@@ -113,7 +114,7 @@ fn comparison(results: &Results) -> String {
     columns.extend(pairs.iter().map(|(ours, rival)| format!("{} ÷ {} (lowest–highest)", ours.name(), rival.name())));
     columns.extend(stores.iter().map(|store| format!("{} p50 / p99 ms", store.name())));
     let rows = results.rows().into_iter().map(|row| {
-        let mut fields = named(row);
+        let mut fields = row_labels(row);
         fields.extend(stores.iter().map(|store| throughput(results, *store, row)));
         fields.extend(pairs.iter().map(|(ours, rival)| ratio(results, *ours, *rival, row)));
         fields.extend(stores.iter().map(|store| latency(results, *store, row)));
@@ -128,7 +129,7 @@ fn cpu(results: &Results) -> String {
     columns
         .extend(stores.iter().flat_map(|store| [store.name().to_owned(), format!("generator for {}", store.name())]));
     let rows = results.rows().into_iter().map(|row| {
-        let mut fields = named(row);
+        let mut fields = row_labels(row);
         for store in &stores {
             fields.push(figure(results, *store, row, |cell| cell.store_cpu_us_per_operation, 0));
             fields.push(figure(results, *store, row, |cell| cell.generator_cpu_us_per_operation, 0));
@@ -138,7 +139,7 @@ fn cpu(results: &Results) -> String {
     table(&columns, rows)
 }
 
-fn named((operation, clients): Row) -> Vec<String> {
+fn row_labels((operation, clients): Row) -> Vec<String> {
     vec![operation.to_string(), grouped(clients as f64)]
 }
 
@@ -170,11 +171,11 @@ fn ratio(results: &Results, ours: Store, rival: Store, row: Row) -> String {
 }
 
 /// Returns warnings about anything that makes the figures less reliable.
-fn remarks(results: &Results) -> String {
+fn warnings(results: &Results) -> String {
     let mut text = String::new();
     for cell in results.cells.iter().filter(|cell| cell.failures > 0) {
         let cause = cell.first_failure.as_deref().unwrap_or("unknown");
-        let _ = writeln!(text, "- {}: {} operations failed, the first with: {cause}", place(cell), cell.failures);
+        let _ = writeln!(text, "- {}: {} operations failed, the first with: {cause}", describe(cell), cell.failures);
     }
     let disturbed: Vec<&Cell> =
         results.cells.iter().filter(|cell| cell.cpus_used_elsewhere > ELSEWHERE_CPUS_MAX).collect();
@@ -183,17 +184,17 @@ fn remarks(results: &Results) -> String {
     {
         let _ = writeln!(
             text,
-            "- In {} of {} measurements more than {ELSEWHERE_CPUS_MAX} CPUs were busy with something else; most, {:.1}, in: {}",
+            "- In {} of {} measurements more than {ELSEWHERE_CPUS_MAX} CPUs were used by other programs; the maximum was {:.1}, in: {}",
             disturbed.len(),
             results.cells.len(),
             worst.cpus_used_elsewhere,
-            place(worst)
+            describe(worst)
         );
     }
-    if text.is_empty() { text } else { format!("\nOut of the ordinary:\n\n{text}") }
+    if text.is_empty() { text } else { format!("\nWarnings:\n\n{text}") }
 }
 
-fn place(cell: &Cell) -> String {
+fn describe(cell: &Cell) -> String {
     format!(
         "{} {} with {} clients, round {}",
         cell.store.name(),
@@ -293,7 +294,7 @@ mod tests {
             ),
             "{text}"
         );
-        assert!(!text.contains("Out of the ordinary"), "{text}");
+        assert!(!text.contains("Warnings"), "{text}");
     }
 
     #[test]
@@ -305,11 +306,11 @@ mod tests {
 
     #[test]
     fn failures_and_a_busy_machine_are_told() {
-        let mut doubtful = cell(2, Store::Raftkv, Operation::Put, 1000, 5);
-        doubtful.failures = 3;
-        doubtful.first_failure = Some("overloaded".to_owned());
-        doubtful.cpus_used_elsewhere = 0.8;
-        let text = markdown(&results(&[Store::Raftkv], vec![doubtful]));
+        let mut unreliable = cell(2, Store::Raftkv, Operation::Put, 1000, 5);
+        unreliable.failures = 3;
+        unreliable.first_failure = Some("overloaded".to_owned());
+        unreliable.cpus_used_elsewhere = 0.8;
+        let text = markdown(&results(&[Store::Raftkv], vec![unreliable]));
         assert!(
             text.contains(
                 "- raftkv put with 1,000 clients, round 2: 3 operations failed, the first with: overloaded\n"
@@ -317,7 +318,7 @@ mod tests {
             "{text}"
         );
         assert!(
-            text.contains("In 1 of 1 measurements more than 0.25 CPUs were busy with something else; most, 0.8, in: raftkv put with 1,000 clients, round 2\n"),
+            text.contains("In 1 of 1 measurements more than 0.25 CPUs were used by other programs; the maximum was 0.8, in: raftkv put with 1,000 clients, round 2\n"),
             "{text}"
         );
     }

@@ -24,13 +24,13 @@ pub(crate) enum Store {
     /// raftkv through its HTTPS port.
     #[serde(rename = "raftkv-http")]
     RaftkvHttp,
-    /// raftkv through the calls of etcd.
+    /// raftkv through its etcd API.
     #[serde(rename = "raftkv-etcd")]
     RaftkvEtcd,
 }
 
 impl Store {
-    /// Returns its name for tables.
+    /// Returns the name that tables show for the store.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Store::Etcd => "etcd",
@@ -41,7 +41,7 @@ impl Store {
         }
     }
 
-    /// Returns whether its nodes are those of raftkv.
+    /// Returns whether the store is raftkv, through any of its APIs.
     pub(crate) fn is_raftkv(self) -> bool {
         matches!(self, Store::Raftkv | Store::RaftkvHttp | Store::RaftkvEtcd)
     }
@@ -55,7 +55,7 @@ pub(crate) struct Settings {
     pub(crate) seconds: u64,
     pub(crate) keys: u64,
     pub(crate) value_bytes: usize,
-    /// `None`: one connection for every hundred clients or fewer.
+    /// `None` means one connection per 100 clients, rounded up.
     pub(crate) connections: Option<usize>,
     pub(crate) etcd_endpoints: Endpoints,
     pub(crate) raftkv_endpoints: Endpoints,
@@ -77,11 +77,11 @@ pub(crate) struct Cell {
     pub(crate) max_us: u64,
     pub(crate) failures: u64,
     pub(crate) first_failure: Option<String>,
-    /// CPU time for each operation, summed over all three nodes.
+    /// CPU time per operation, summed over all three nodes.
     pub(crate) store_cpu_us_per_operation: f64,
-    /// CPU time for each operation in this program.
+    /// CPU time per operation in this program.
     pub(crate) generator_cpu_us_per_operation: f64,
-    /// The number of CPUs used by neither: by other programs and the kernel's own threads.
+    /// The number of CPUs used by other programs and by the kernel's own threads.
     pub(crate) cpus_used_elsewhere: f64,
 }
 
@@ -128,9 +128,9 @@ pub(crate) struct Results {
     pub(crate) versions: Vec<(Store, String)>,
     pub(crate) settings: Settings,
     pub(crate) cells: Vec<Cell>,
-    /// With `--memory`: of each store in each round.
+    /// The results of `--memory`, for each store in each round.
     pub(crate) memory: Vec<(Store, Memory)>,
-    /// With `--scenarios`: of each round.
+    /// The results of `--scenarios`, for each round.
     pub(crate) scores: Vec<Score>,
 }
 

@@ -1,4 +1,5 @@
-//! Measurements beside the closed loop that both stores get: ranges, a leader's death, a restart.
+//! Scenarios that run on both stores in addition to the closed loop: range reads, leader failover
+//! and restart.
 
 use crate::etcd::EtcdConnection;
 use crate::memory::{in_parallel, status_kib};
@@ -12,35 +13,36 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
 pub(crate) const VALUE_BYTES: usize = 256;
-/// etcd allows 128.
+/// etcd allows at most 128 operations in a transaction.
 const PUTS_PER_TRANSACTION: u64 = 100;
-/// etcd leaves a write unanswered that it has passed to a dead leader, so its clients try again.
+/// The timeout of one attempt. etcd does not respond to a write that it has forwarded to a dead
+/// leader, so its clients must retry.
 pub(crate) const ATTEMPT: Duration = Duration::from_millis(100);
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
-/// For the work that a load leaves behind.
+/// The time allowed for background work to finish after a load.
 pub(crate) const SETTLING: Duration = Duration::from_secs(3);
 
-/// A measurement with a cluster of its own.
+/// A measurement that runs on its own cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Scenario {
-    /// 500 of 100,000 keys, with the count
+    /// Read 500 of 100,000 keys, with the total count
     Range,
     /// The longest gap in writes after kill -9 of the leader
     Failover,
     /// Memory with a million keys, and the time to serve again after kill -9
     Restart,
-    /// raftkv with ten million keys, beside 100,000; needs 15 GB of disk
+    /// raftkv with ten million keys, compared with 100,000; needs 15 GB of disk
     Keys,
-    /// Five nodes of raftkv, beside three
+    /// Five nodes of raftkv, compared with three
     Nodes,
-    /// raftkv with values of 1 MiB, beside the disk
+    /// raftkv with values of 1 MiB, compared with the disk's throughput
     Large,
     /// The longest wait of a put, with raftkv at half its peak rate
     Soak,
 }
 
-/// The single nodes of a store that speaks etcd's API.
+/// Access to the individual nodes of a store that serves etcd's API.
 pub(crate) trait Members {
     async fn leader(&self) -> anyhow::Result<usize>;
 
@@ -68,8 +70,8 @@ pub(crate) async fn fill(members: &impl Members, workload: &Workload) -> anyhow:
     in_parallel(workload.keys().div_ceil(PUTS_PER_TRANSACTION).try_into()?, write).await.map(drop)
 }
 
-/// Returns the milliseconds of the first range, and the median of a hundred. Each has another
-/// start, and follows the creation of a key.
+/// Returns the latency of the first range read and the median of a hundred reads, in milliseconds.
+/// Each read starts at a different key and follows the creation of a key.
 pub(crate) async fn range(members: &impl Members) -> anyhow::Result<[f64; 2]> {
     const KEYS: u64 = 100_000;
     fill(members, &Workload::new(KEYS, VALUE_BYTES)).await?;
@@ -91,7 +93,7 @@ pub(crate) async fn range(members: &impl Members) -> anyhow::Result<[f64; 2]> {
     Ok([times[0], median(times).context("no range was read")?])
 }
 
-/// Returns the longest time between two answers to one writer, in milliseconds.
+/// Returns the longest time between two responses to one writer, in milliseconds.
 pub(crate) async fn failover(
     members: &mut impl Members,
     writer: impl Target,

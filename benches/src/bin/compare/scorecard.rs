@@ -1,4 +1,4 @@
-//! Every ratio beside its goal, as a table and as a plot.
+//! The ratios between raftkv's results and their baselines, as a table and as a plot.
 
 use crate::report::{grouped, table};
 use crate::results::{Cell, Results, Store};
@@ -9,7 +9,8 @@ use std::fmt::Write;
 
 const ETCD: &str = "etcd";
 
-/// The ratio that the project aims for.
+/// The `goal` field of a score in the JSON results. The table and the plot use only its direction:
+/// whether a higher or a lower ratio is better.
 #[derive(Debug, Clone, Copy, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Goal {
@@ -17,7 +18,7 @@ pub(crate) enum Goal {
     AtMost(f64),
 }
 
-/// A figure of raftkv and the one that it is compared with, in one round.
+/// A result of raftkv and its baseline, from one round of a scenario.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Score {
     pub(crate) name: String,
@@ -31,54 +32,77 @@ impl Score {
     pub(crate) fn new(name: &str, goal: Goal, ours: f64, theirs: f64) -> Score {
         Score { name: name.to_owned(), against: ETCD, goal, ours, theirs }
     }
+}
 
-    /// How many times better raftkv is at this ratio.
-    fn lead(&self, ratio: f64) -> f64 {
-        match self.goal {
-            Goal::AtLeast(_) => ratio,
-            Goal::AtMost(_) => 1.0 / ratio,
-        }
+/// Whether a higher or a lower value is better.
+#[derive(Debug, Clone, Copy)]
+enum Better {
+    Higher,
+    Lower,
+}
+
+/// A result of raftkv and its baseline, from a scenario or from the closed loop.
+#[derive(Debug, Clone)]
+struct Comparison {
+    name: String,
+    against: &'static str,
+    better: Better,
+    ours: f64,
+    theirs: f64,
+}
+
+impl Comparison {
+    fn of(score: &Score) -> Comparison {
+        let better = match score.goal {
+            Goal::AtLeast(_) => Better::Higher,
+            Goal::AtMost(_) => Better::Lower,
+        };
+        Comparison { name: score.name.clone(), against: score.against, better, ours: score.ours, theirs: score.theirs }
     }
 
-    fn lead_wanted(&self) -> f64 {
-        let (Goal::AtLeast(ratio) | Goal::AtMost(ratio)) = self.goal;
-        self.lead(ratio)
+    /// Returns how many times better raftkv is at this ratio.
+    fn lead(&self, ratio: f64) -> f64 {
+        match self.better {
+            Better::Higher => ratio,
+            Better::Lower => 1.0 / ratio,
+        }
     }
 }
 
 /// The medians of all rounds, with their ratios.
-pub(crate) struct Scorecard(Vec<(Score, Ratio)>);
+pub(crate) struct Scorecard(Vec<(Comparison, Ratio)>);
 
 impl Scorecard {
     pub(crate) fn of(results: &Results) -> Scorecard {
         let mut scores = Vec::new();
-        let mut add = |name: String, row, goal, figure: fn(&Cell) -> f64| {
+        let mut add = |name: String, row, better: Better, figure: fn(&Cell) -> f64| {
             let [ours, theirs] = [Store::Raftkv, Store::Etcd].map(|store| results.over_rounds(store, row, figure));
-            scores.extend(ours.into_iter().zip(theirs).map(|(ours, theirs)| Score::new(&name, goal, ours, theirs)));
+            for (ours, theirs) in ours.into_iter().zip(theirs) {
+                scores.push(Comparison { name: name.clone(), against: ETCD, better, ours, theirs });
+            }
         };
         let who = |clients| if clients == 1 { "1 client".to_owned() } else { grouped(clients as f64) + " clients" };
-        for (operation, clients, goal) in
-            [(Put, 1, 3.0), (Put, 64, 6.0), (Put, 1000, 10.0), (Get, 64, 6.0), (Get, 1000, 10.0)]
-        {
-            add(format!("{operation}s/s, {}", who(clients)), (operation, clients), Goal::AtLeast(goal), |cell| {
+        for (operation, clients) in [(Put, 1), (Put, 64), (Put, 1000), (Get, 64), (Get, 1000)] {
+            add(format!("{operation}s/s, {}", who(clients)), (operation, clients), Better::Higher, |cell| {
                 cell.operations_per_second
             });
         }
         for clients in [64, 1000] {
-            add(format!("p99 of puts, {}, ms", who(clients)), (Put, clients), Goal::AtMost(0.15), |cell| {
+            add(format!("p99 of puts, {}, ms", who(clients)), (Put, clients), Better::Lower, |cell| {
                 cell.p99_us as f64 / 1e3
             });
         }
-        Scorecard::over_rounds([scores, results.scores.clone()].concat())
+        scores.extend(results.scores.iter().map(Comparison::of));
+        Scorecard::over_rounds(scores)
     }
 
-    fn over_rounds(mut scores: Vec<Score>) -> Scorecard {
+    fn over_rounds(mut scores: Vec<Comparison>) -> Scorecard {
         let next = || {
             let first = scores.first()?.clone();
             let (ours, theirs): (Vec<_>, Vec<_>) =
                 scores.extract_if(.., |it| it.name == first.name).map(|it| (it.ours, it.theirs)).unzip();
             let ratio = Ratio::pair_by_pair(&ours, &theirs)?;
-            Some((Score { ours: median(ours)?, theirs: median(theirs)?, ..first }, ratio))
+            Some((Comparison { ours: median(ours)?, theirs: median(theirs)?, ..first }, ratio))
         };
         Scorecard(std::iter::from_fn(next).collect())
     }
@@ -89,18 +113,13 @@ impl Scorecard {
         }
         let figure = |value: f64| if value < 100.0 { format!("{value:.1}") } else { grouped(value) };
         let rows = self.0.iter().map(|(score, Ratio { median, lowest, highest })| {
-            let goal = match score.goal {
-                Goal::AtLeast(ratio) => format!("≥ {ratio}"),
-                Goal::AtMost(ratio) => format!("≤ {ratio}"),
-            };
-            let outcome = if score.lead(*median) >= score.lead_wanted() { "met" } else { "missed" };
             let (theirs, ratio) = (
                 format!("{}: {}", score.against, figure(score.theirs)),
                 format!("{median:.2} ({lowest:.2}–{highest:.2})"),
             );
-            vec![score.name.clone(), figure(score.ours), theirs, ratio, format!("{goal}, {outcome}")]
+            vec![score.name.clone(), figure(score.ours), theirs, ratio]
         });
-        let table = table(&["", "raftkv", "beside", "ratio (lowest–highest)", "goal"].map(str::to_owned), rows);
+        let table = table(&["", "raftkv", "compared with", "ratio (lowest–highest)"].map(str::to_owned), rows);
         let lost = self.against_etcd().filter(|(score, ratio)| score.lead(ratio.median) < 1.0);
         let lost: Vec<&str> = lost.map(|(score, _)| &*score.name).collect();
         match (self.against_etcd().count(), lost.len()) {
@@ -110,7 +129,7 @@ impl Scorecard {
         }
     }
 
-    /// Bars from etcd's figure, on a logarithmic axis.
+    /// Returns a bar chart with a logarithmic axis. Each bar starts at etcd's result.
     pub(crate) fn svg(&self) -> String {
         const ROW: usize = 26;
         const TOP: usize = 44;
@@ -119,7 +138,7 @@ impl Scorecard {
         let mut svg = format!(
             "<svg xmlns='http://www.w3.org/2000/svg' width='800' height='{0}' viewBox='0 0 800 {0}' font-family='sans-serif' font-size='13'>\n\
              <rect width='100%' height='100%' fill='white'/>\n\
-             <text x='12' y='24' font-weight='bold'>How many times better than etcd (line: range of the rounds, circle: goal)</text>\n",
+             <text x='12' y='24' font-weight='bold'>How many times better than etcd (line: range of the rounds)</text>\n",
             bottom + 32
         );
         for lead in [0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 16.0] {
@@ -132,20 +151,19 @@ impl Scorecard {
         for ((score, ratio), y) in self.against_etcd().zip((TOP + ROW / 2..).step_by(ROW)) {
             let (name, lead) =
                 (score.name.trim_end_matches(", ms").trim_end_matches(", MiB"), score.lead(ratio.median));
-            let [end, from, to, goal] =
-                [lead, score.lead(ratio.lowest), score.lead(ratio.highest), score.lead_wanted()].map(x);
+            let [end, from, to] = [lead, score.lead(ratio.lowest), score.lead(ratio.highest)].map(x);
             let color = if lead < 1.0 { "#e69f00" } else { "#56b4e9" };
             let _ = writeln!(
                 svg,
                 "<text x='12' y='{y}' dy='4'>{name}</text><path d='M{even} {y}H{end}' stroke='{color}' stroke-width='16'/>\
-                 <path d='M{from} {y}H{to}' stroke='black'/><circle cx='{goal}' cy='{y}' r='4' fill='white' stroke='black'/>\
+                 <path d='M{from} {y}H{to}' stroke='black'/>\
                  <text x='788' y='{y}' dy='4' text-anchor='end'>{lead:.1}×</text>"
             );
         }
         svg + "</svg>\n"
     }
 
-    fn against_etcd(&self) -> impl Iterator<Item = &(Score, Ratio)> {
+    fn against_etcd(&self) -> impl Iterator<Item = &(Comparison, Ratio)> {
         self.0.iter().filter(|(score, _)| score.against == ETCD)
     }
 }
@@ -159,10 +177,10 @@ mod tests {
         let round = |ours| {
             [Score::new("rate", Goal::AtLeast(2.0), ours, 1.0), Score::new("time", Goal::AtMost(0.5), ours, 1.0)]
         };
-        let card = Scorecard::over_rounds([9.0, 1.0, 2.0].map(round).concat());
+        let card = Scorecard::over_rounds([9.0, 1.0, 2.0].map(round).concat().iter().map(Comparison::of).collect());
         let text = card.markdown();
-        assert!(text.contains("| rate | 2.0 | etcd: 1.0 | 2.00 (1.00–9.00) | ≥ 2, met |"), "{text}");
-        assert!(text.ends_with("≤ 0.5, missed |\n\netcd wins: time.\n"), "{text}");
+        assert!(text.contains("| rate | 2.0 | etcd: 1.0 | 2.00 (1.00–9.00) |\n"), "{text}");
+        assert!(text.ends_with("| time | 2.0 | etcd: 1.0 | 2.00 (1.00–9.00) |\n\netcd wins: time.\n"), "{text}");
         assert!(card.svg().contains("'end'>2.0×") && card.svg().contains("'end'>0.5×"));
     }
 }

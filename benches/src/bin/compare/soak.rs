@@ -1,4 +1,4 @@
-//! A long run at half of the peak rate, and the longest wait in it.
+//! Runs at half of the peak rate for a long time, and measures the maximum latency.
 
 use crate::arguments::Arguments;
 use crate::growth::{CLIENTS, rate};
@@ -22,7 +22,7 @@ use tokio::time::{sleep, sleep_until};
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(60);
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The longest of some waits, in milliseconds.
+/// The maximum of a series of latencies, in milliseconds.
 #[derive(Debug, Default)]
 struct Longest {
     of_all: AtomicU64,
@@ -41,11 +41,12 @@ impl Longest {
     }
 }
 
-/// Returns the longest wait of a put, and of an fdatasync in `folder`, in milliseconds. A put
-/// counts from when it was due, so a client that still waits for the one before hides nothing.
+/// Returns the maximum latency of a put, and of an fdatasync in `folder`, in milliseconds. A put's
+/// latency counts from its scheduled time, which avoids coordinated omission when a client is still
+/// waiting for its previous put.
 pub(crate) async fn soak(nodes: &Raftkv, folder: &Path, arguments: &Arguments) -> anyhow::Result<[f64; 2]> {
     let workload = Arc::new(Workload::new(arguments.keys, arguments.value_bytes));
-    // Long enough for RocksDB's merges to take their share.
+    // This run is long enough to include the cost of RocksDB compactions.
     let sustained =
         Arguments { seconds: arguments.soak_seconds.min(COMPACTION_INTERVAL.as_secs()), ..arguments.clone() };
     let half = rate(nodes, &workload, Operation::Put, CLIENTS, &sustained).await? / 2.0;
@@ -53,7 +54,7 @@ pub(crate) async fn soak(nodes: &Raftkv, folder: &Path, arguments: &Arguments) -
     for connection in &connections {
         connection.put("connected".into(), "yes".into()).await?;
     }
-    say(&format!("  {half:.0} puts a second for {} s\n", arguments.soak_seconds));
+    say(&format!("  {half:.0} puts per second for {} s\n", arguments.soak_seconds));
     let (began, count) = (Instant::now() + SETTLING, (half * arguments.soak_seconds as f64) as u64);
     let (mut clients, puts, syncs) = (JoinSet::new(), Arc::new(Longest::default()), Longest::default());
     for (client, target) in connections.iter().cycle().take(CLIENTS).cloned().enumerate() {
@@ -90,7 +91,7 @@ async fn keep_compacting(
     loop {
         let revision = client.status().await?.revision;
         sleep(COMPACTION_INTERVAL).await;
-        say(&format!("  the longest of this minute: put {} ms, fdatasync {} ms\n", puts.report(), syncs.report()));
+        say(&format!("  maximum latency in this minute: put {} ms, fdatasync {} ms\n", puts.report(), syncs.report()));
         match client.compact(revision).await {
             Ok(_) | Err(client::Error::CompactedRevision { .. }) => {}
             Err(error) => return Err(error.into()),
@@ -98,7 +99,7 @@ async fn keep_compacting(
     }
 }
 
-/// Times the smallest durable write, again and again. No put is faster than the disk.
+/// Times the smallest durable write repeatedly. No put is faster than the disk.
 async fn probe_disk(folder: &Path, syncs: &Longest) -> anyhow::Result<Infallible> {
     let file = Arc::new(tempfile::tempfile_in(folder).context("cannot create a file to probe the disk")?);
     // The first write allocates the block.

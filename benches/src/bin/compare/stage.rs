@@ -14,7 +14,7 @@ use anyhow::Context;
 use std::path::Path;
 use std::sync::Arc;
 
-const BOTH: &str = "this scenario needs the other store too; leave --only out";
+const BOTH: &str = "this scenario needs both stores; omit --only";
 
 /// Starts the clusters of the scenarios with the settings from the command line.
 pub(crate) struct Stage<'a> {
@@ -25,7 +25,7 @@ pub(crate) struct Stage<'a> {
 
 impl Stage<'_> {
     /// Runs one round.
-    pub(crate) async fn play(&self, scenario: Scenario) -> anyhow::Result<Vec<Score>> {
+    pub(crate) async fn run_scenario(&self, scenario: Scenario) -> anyhow::Result<Vec<Score>> {
         let arguments = self.arguments;
         let rates = async |nodes, keys| self.raftkv(nodes, async |it| growth::rates(it, keys, arguments).await).await;
         let of_rates = |name: &str, against, ours: [f64; 2], theirs: [f64; 2]| {
@@ -107,7 +107,7 @@ impl Stage<'_> {
     }
 
     fn data(&self) -> std::io::Result<tempfile::TempDir> {
-        // So that the last cluster's files do not slow this one.
+        // Flush the previous cluster's files, so that they do not slow down the next cluster.
         rustix::fs::sync();
         tempfile::tempdir_in(self.folder)
     }

@@ -23,9 +23,9 @@ pub(crate) trait Target: Clone + Send + Sync + 'static {
 pub(crate) enum Endpoints {
     /// Every connection goes to the leader, which saves forwarding
     Leader,
-    /// Connections are dealt out to all nodes in turn
+    /// Connections are distributed round-robin over all nodes
     All,
-    /// Connections are dealt out to all nodes but the leader
+    /// Connections are distributed over all nodes except the leader
     Followers,
 }
 
@@ -43,7 +43,7 @@ impl Endpoints {
     }
 }
 
-/// Three running nodes of one store. Dropping it ends them.
+/// Three running nodes of one store. Dropping the cluster kills them.
 pub(crate) trait Cluster {
     /// A connection to this store.
     type Target: Target;
@@ -51,10 +51,10 @@ pub(crate) trait Cluster {
     /// Opens this number of connections.
     async fn connect(&self, connections: usize) -> anyhow::Result<Vec<Self::Target>>;
 
-    /// Returns the process id of each node.
+    /// Returns the process ID of each node.
     fn process_ids(&self) -> Vec<u32>;
 
-    /// Fails if a node has ended by itself.
+    /// Fails if a node has exited unexpectedly.
     fn check_running(&mut self) -> anyhow::Result<()>;
 
     /// Stops all nodes and waits for them.
@@ -69,7 +69,7 @@ pub(crate) fn version_of(program: &Path) -> anyhow::Result<String> {
         .with_context(|| format!("cannot run {} --version", program.display()))?;
     let text = String::from_utf8_lossy(&output.stdout);
     parse_version(&text)
-        .with_context(|| format!("{} --version names no version; is this the right program?", program.display()))
+        .with_context(|| format!("{} --version printed no version; is this the right program?", program.display()))
 }
 
 /// Returns the first word that starts with a digit.

@@ -66,7 +66,7 @@ impl Workload {
     /// Fails if this workload cannot have written `value`.
     pub(crate) fn check(&self, key: &Bytes, value: Option<&Bytes>) -> anyhow::Result<()> {
         match value {
-            None => bail!("{} was written and is not found", String::from_utf8_lossy(key)),
+            None => bail!("{} was written but was not found", String::from_utf8_lossy(key)),
             Some(value) if value.len() != self.value_bytes => bail!(
                 "{} holds {} bytes, and only values of {} bytes were written",
                 String::from_utf8_lossy(key),

@@ -26,9 +26,9 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 /// The timeout for connecting.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The flow-control window, so large that no answer waits for it.
+/// The flow-control window, which is large enough that it never delays a response.
 const WINDOW_BYTES: u32 = 16 << 20;
-/// Before each message: whether it is compressed (1), and its length (4).
+/// The size of a gRPC message's prefix: the compression flag (1 byte) and the length (4 bytes).
 const PREFIX_BYTES: usize = 5;
 
 /// An HTTP/2 connection, with or without TLS. Many clients share it, and each request has its own
@@ -61,7 +61,7 @@ impl EtcdConnection {
         Ok(EtcdConnection { origin, requests, channel: endpoint.connect_with_connector_lazy(connector) })
     }
 
-    /// A second connection, for tonic's clients. It opens with the first call.
+    /// Returns a second connection, for tonic's clients. The first call opens it.
     pub(crate) fn channel(&self) -> Channel {
         self.channel.clone()
     }
@@ -110,7 +110,7 @@ impl Target for EtcdConnection {
     async fn put(&self, key: Bytes, value: Bytes) -> anyhow::Result<()> {
         let request = PutRequest { key, value, ..PutRequest::default() };
         let answer: PutResponse = self.call("/etcdserverpb.KV/Put", &request).await?;
-        answer.header.context("a put was answered without a header")?;
+        answer.header.context("the response to a put has no header")?;
         Ok(())
     }
 
@@ -121,8 +121,8 @@ impl Target for EtcdConnection {
     }
 }
 
-/// Lets other tasks run before each turn of a connection, so that it sends their requests together.
-/// gRPC for Go does the same.
+/// Lets other tasks run before each poll of a connection, so that the connection sends their
+/// requests together. gRPC for Go does the same.
 async fn yielding<F: Future>(connection: F) -> F::Output {
     let (mut connection, mut has_yielded) = (pin!(connection), false);
     poll_fn(|context| {

@@ -31,14 +31,14 @@ pub(crate) struct TlsFiles {
 impl TlsFiles {
     /// Creates the files in `folder`.
     pub(super) fn create(folder: &Path) -> anyhow::Result<TlsFiles> {
-        let authority_key = KeyPair::generate().context("cannot make a key")?;
+        let authority_key = KeyPair::generate().context("cannot generate a key")?;
         let mut authority = CertificateParams::default();
         authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         authority.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let authority_pem = authority.self_signed(&authority_key).context("cannot make an authority")?.pem();
+        let authority_pem = authority.self_signed(&authority_key).context("cannot create a CA certificate")?.pem();
         let issuer = Issuer::new(authority, authority_key);
 
-        let key = KeyPair::generate().context("cannot make a key")?;
+        let key = KeyPair::generate().context("cannot generate a key")?;
         let mut leaf = CertificateParams::default();
         leaf.subject_alt_names = vec![SanType::IpAddress(IpAddr::V4(Ipv4Addr::LOCALHOST))];
         leaf.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -56,7 +56,7 @@ impl TlsFiles {
         Ok(files)
     }
 
-    /// Does the handshake with `127.0.0.1`, with the client certificate.
+    /// Performs the TLS handshake with `127.0.0.1`, presenting the client certificate.
     pub(super) async fn secure(&self, stream: TcpStream) -> anyhow::Result<TlsStream<TcpStream>> {
         let name = ServerName::from(IpAddr::V4(Ipv4Addr::LOCALHOST));
         let connector = TlsConnector::from(Arc::new(self.client_config()?));
@@ -68,13 +68,13 @@ impl TlsFiles {
             CertificateDer::from_pem_file(path).with_context(|| format!("cannot read {}", path.display()))
         };
         let mut roots = RootCertStore::empty();
-        roots.add(certificate(&self.authority)?).context("cannot trust the authority")?;
+        roots.add(certificate(&self.authority)?).context("cannot add the CA certificate to the trust store")?;
         let key =
             PrivateKeyDer::from_pem_file(&self.key).with_context(|| format!("cannot read {}", self.key.display()))?;
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let mut config = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
-            .context("TLS 1.3 is not to be had")?
+            .context("TLS 1.3 is not available")?
             .with_root_certificates(roots)
             .with_client_auth_cert(vec![certificate(&self.certificate)?], key)
             .context("the client's certificate is not usable")?;
