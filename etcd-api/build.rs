@@ -1,5 +1,6 @@
 //! Compiles `proto/*.proto` with protox, so that no protoc is needed. The `bytes` fields of the
-//! generated types are `bytes::Bytes`. The descriptors are for programs that translate JSON.
+//! generated types are `bytes::Bytes`. The descriptors are for programs that convert between JSON
+//! and protobuf.
 
 use prost::Message;
 use std::path::PathBuf;

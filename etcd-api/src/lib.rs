@@ -1,7 +1,7 @@
 //! The messages and services of etcd's v3 API.
 //!
-//! The server offers them (`raftkv/src/api/etcd/`). Tests, benches and the command line call
-//! them, here and at a real etcd. `proto/` explains the fields.
+//! The server implements the services (`raftkv/src/api/etcd/`). Tests, benchmarks and the CLI call
+//! them, on raftkv and on a real etcd. `proto/` explains the fields.
 
 #![forbid(unsafe_code)]
 #![allow(
@@ -17,7 +17,7 @@ pub mod mvccpb {
     tonic::include_proto!("mvccpb");
 }
 
-/// Parts of the messages about users and roles.
+/// Types used in the messages about users and roles.
 pub mod authpb {
     tonic::include_proto!("authpb");
 }
