@@ -7,8 +7,8 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 
-# Development builds share `target/` with plain cargo. Release builds have a fixed place outside the
-# checkout, on which scripts rely. CARGO_TARGET_DIR replaces both.
+# Development builds share `target/` with plain cargo. Release builds use a fixed directory
+# outside the checkout, which scripts rely on. CARGO_TARGET_DIR overrides both directories.
 RELEASE_TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),$(HOME)/.cache/raftkv/target))
 export CARGO_TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
 RELEASE_TARGETS := build build-compare test-conformance test-kubernetes test-robustness test-upgrade test-long sim model bench \
@@ -22,8 +22,8 @@ TOOLS := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/raftkv/tools
 # rustup installs cargo here. A shell that was started before that does not have it in PATH yet.
 export PATH := $(PATH):$(HOME)/.cargo/bin
 
-# boot/ is a workspace of its own, with its own profile and target directory. Its image is built for
-# the host's target, so other hosts than x86_64 leave it out of their checks.
+# boot/ is a separate workspace, with its own profile and target directory. Its image is built for
+# the host's target, so the checks skip the image on hosts other than x86_64.
 BOOT_TARGET_DIR := $(RELEASE_TARGET_DIR)/boot
 BOOT := --locked --release --manifest-path boot/Cargo.toml --target-dir $(BOOT_TARGET_DIR)
 IS_X86_64 := $(filter x86_64,$(shell uname -m))
@@ -75,11 +75,11 @@ test-tools: build-dev ## Install a browser, etcd, Prometheus and other tools, an
 test-all: build-dev ## Run `make test` and `make test-tools`
 	@scripts/test toolchain tools
 
-test-page: build-dev ## Test the page in a browser
+test-page: build-dev ## Test the dashboard in a browser
 	@scripts/setup page browser
 	npm --prefix raftkv/tests/page test --silent
 
-test-metrics: build-dev ## Try the alerts and the dashboard with a real Prometheus and a cluster in trouble
+test-metrics: build-dev ## Test the alerts and the Grafana dashboard with a real Prometheus and a failing cluster
 	@scripts/setup prometheus strace mount
 	cargo test --locked --workspace --test integration -- --include-ignored monitoring::
 
@@ -90,7 +90,7 @@ test-power-loss: build-dev ## Cut the power of a node in QEMU under load, and ch
 test-conformance: build ## Run etcd's own tests and the storage tests of Kubernetes on raftkv (needs Go)
 	@scripts/test-conformance
 
-test-kubernetes: build ## Run a real API server of Kubernetes on a cluster whose leader is killed (the first time a quarter of an hour)
+test-kubernetes: build ## Run a real Kubernetes API server on a cluster whose leader is killed (the first run takes 15 minutes)
 	@scripts/setup kube-apiserver
 	$(RELEASE_TESTS) --ignored --nocapture kubernetes::
 
@@ -99,7 +99,7 @@ test-robustness: build ## Check the guarantees with etcd's Go client while nodes
 	@scripts/setup go network
 	scripts/test-robustness "$(CARGO_TARGET_DIR)/release" -seconds $$((60 * $(MINUTES))) -leases 100000
 
-test-upgrade: build ## Upgrade a cluster of the first release under load, and go back (the first time some minutes)
+test-upgrade: build ## Upgrade a cluster of the first release under load, and roll it back (the first run takes several minutes)
 	@scripts/setup released
 	$(RELEASE_TESTS) --ignored first_release::
 
@@ -109,7 +109,7 @@ test-long: build $(if $(IS_X86_64),boot-demo) ## Run the tests that take minutes
 	$(RELEASE_TESTS) --ignored --nocapture a_hundred_thousand_times
 
 SEEDS ?= 1000
-sim: toolchain ## Run the simulator on SEEDS seeds from SEED on, or from a random one; with SEED alone, that one with its trace
+sim: toolchain ## Simulate SEEDS seeds, starting at SEED or at a random seed; with only SEED, trace that seed
 	cargo build --locked --release --workspace --bin raftkv-sim
 	$(CARGO_TARGET_DIR)/release/raftkv-sim $(if $(SEED),--seed $(SEED)) $(if $(and $(SEED),$(filter file default,$(origin SEEDS))),--trace,--seeds $(SEEDS))
 
@@ -120,7 +120,7 @@ fuzz: toolchain ## Fuzz each parser, or those in TARGETS, for MINUTES minutes
 	@scripts/setup fuzz
 	scripts/fuzz $(MINUTES) $(TARGETS)
 
-model: toolchain ## Go through every state of the core in small configurations (docs/model.md; about eight minutes, up to 12 GiB)
+model: toolchain ## Explore every state of the core in small configurations (docs/model.md; about eight minutes, up to 12 GiB)
 	FULL_TESTS=1 cargo test --locked --release -p raftkv-raft --test integration -- --include-ignored --nocapture --test-threads 1 model::
 
 check: lint instructions ## Run `make lint` and `make instructions`
@@ -149,7 +149,7 @@ record-instructions: setup ## Accept the current instruction counts
 build-compare: build ## Build the program that compares raftkv with etcd (docs/benchmarks.md)
 	cargo build --locked --release --workspace --bin compare
 
-bench: setup build-compare ## Run the benches, and compare raftkv's own protocol with HTTP
+bench: setup build-compare ## Run the benchmarks, and compare raftkv's own protocol with HTTP
 	cargo bench --locked --workspace --bench '*'
 	$(CARGO_TARGET_DIR)/release/compare --only raftkv --raftkv-http --clients 64 --seconds 5
 
@@ -162,7 +162,7 @@ deb: build packaging ## Build the Debian package in dist/
 tarball: deb ## Build a tarball with the same files for other systems in dist/
 	@scripts/package tarball
 
-test-deploy: deb ## Install, found, kill and upgrade a cluster of three Debian machines in containers, as root
+test-deploy: deb ## Install, bootstrap, kill and upgrade a cluster of three Debian machines in containers, as root
 	@scripts/test-deploy
 
 fmt: ## Format the code
@@ -172,7 +172,7 @@ fmt: ## Format the code
 	@scripts/setup page
 	npm --prefix raftkv/tests/page run format --silent
 
-clean: ## Remove what was built of raftkv itself; RocksDB and the other dependencies stay
+clean: ## Remove raftkv's own build artifacts, but keep RocksDB and the other dependencies
 	cargo clean --workspace
 	cargo clean --release --workspace --target-dir "$(RELEASE_TARGET_DIR)"
 	cargo clean $(BOOT) --package raftkv-boot

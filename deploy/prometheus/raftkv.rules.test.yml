@@ -3,7 +3,7 @@ rule_files: [raftkv.rules.yml]
 evaluation_interval: 15s
 
 tests:
-  - name: a healthy cluster under load, whose nodes were restarted one after the other, is left alone
+  - name: a healthy cluster under load, whose nodes were restarted one after the other, fires no alert
     interval: 15s
     input_series:
       - { series: 'raftkv_has_leader{job="kv", instance="a"}', values: "1x240" }
@@ -43,7 +43,7 @@ tests:
         eval_time: 4m
         exp_samples: [{ labels: '{alertname="RaftkvNoLeader"}', value: 1 }]
 
-  - name: no node of one cluster can be asked
+  - name: no node of one cluster can be scraped
     interval: 15s
     input_series:
       - { series: 'raftkv_has_leader{job="kv", instance="a"}', values: "1x4 stale" }
@@ -53,13 +53,13 @@ tests:
       - { series: 'up{job="another program", instance="d"}', values: "0x30" }
     promql_expr_test: *no_leader
 
-  - name: no node could ever be asked
+  - name: no node was ever scraped
     interval: 15s
     input_series:
       - { series: 'up{job="kv", instance="a"}', values: "0x30" }
     promql_expr_test: *no_leader
 
-  - name: a member that is down, and so behind, is reported once, whoever leads
+  - name: a member that is down, and therefore lagging, is reported once, even if the leader changes
     interval: 15s
     input_series:
       - { series: 'raftkv_has_leader{job="kv"}', values: "1x80" }
@@ -71,7 +71,7 @@ tests:
         eval_time: 6m
         exp_samples: [{ labels: '{alertname="RaftkvMemberUnreachable", peer="3"}', value: 1 }]
 
-  - name: a member that answers and falls behind
+  - name: a member that responds but falls behind
     interval: 15s
     input_series:
       - { series: 'raftkv_has_leader{job="kv"}', values: "1x80" }
@@ -82,7 +82,7 @@ tests:
         eval_time: 10m
         exp_samples: [{ labels: '{alertname="RaftkvMemberLagging", peer="3"}', value: 1 }]
 
-  - name: whatever is nearly full, about to expire, broken or slow
+  - name: alerts fire for everything that is nearly full, about to expire, broken or slow
     interval: 15s
     input_series:
       - { series: 'raftkv_has_leader{job="kv"}', values: "1x400" }

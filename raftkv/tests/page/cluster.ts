@@ -30,26 +30,26 @@ export class Cluster {
   }
 
   /** Starts a program, and waits for a line of its output. */
-  private async run(name: string, words: string[], wanted: RegExp): Promise<string> {
-    const child = spawn(binary(name), words, { env: this.environment, stdio: ["ignore", "pipe", "inherit"] });
+  private async run(name: string, args: string[], wanted: RegExp): Promise<string> {
+    const child = spawn(binary(name), args, { env: this.environment, stdio: ["ignore", "pipe", "inherit"] });
     this.started.push(child);
-    const late = setTimeout(() => child.kill(), START_TIMEOUT);
+    const timer = setTimeout(() => child.kill(), START_TIMEOUT);
     for await (const line of createInterface({ input: child.stdout })) {
       if (!wanted.test(line)) continue;
-      clearTimeout(late);
+      clearTimeout(timer);
       child.stdout.resume();
       return line;
     }
-    throw new Error(`${name} ${words[0]} has ended without ${wanted}`);
+    throw new Error(`${name} ${args[0]} exited without printing ${wanted}`);
   }
 
   /** Starts a dashboard, and returns the address that it prints. */
-  async dashboard(...words: string[]): Promise<URL> {
-    return new URL(await this.run("raftkv-cli", ["dashboard", "--no-browser", ...words], /^http:/));
+  async dashboard(...args: string[]): Promise<URL> {
+    return new URL(await this.run("raftkv-cli", ["dashboard", "--no-browser", ...args], /^http:/));
   }
 
-  cli(...words: string[]): string {
-    return execFileSync(binary("raftkv-cli"), words, { env: this.environment, encoding: "utf8" });
+  cli(...args: string[]): string {
+    return execFileSync(binary("raftkv-cli"), args, { env: this.environment, encoding: "utf8" });
   }
 
   /** The HTTPS port of a node. */
@@ -57,12 +57,12 @@ export class Cluster {
     return this.environment.RAFTKV_API ?? "";
   }
 
-  /** The name of the leader, as the nodes that answer have it. */
+  /** Returns the name of the leader, according to the nodes that respond. */
   async leader(): Promise<string | undefined> {
     const ports = (this.environment.RAFTKV_HTTP ?? "").split(",");
-    const asked = ports.map(async (port) => (await fetch(`http://${port}/status`)).json());
-    const answers = await Promise.allSettled(asked);
-    const statuses = answers.flatMap((answer) => (answer.status === "fulfilled" ? [answer.value] : []));
+    const requests = ports.map(async (port) => (await fetch(`http://${port}/status`)).json());
+    const results = await Promise.allSettled(requests);
+    const statuses = results.flatMap((result) => (result.status === "fulfilled" ? [result.value] : []));
     return statuses.find(({ role }) => role === "leader")?.name;
   }
 

@@ -1,10 +1,10 @@
-// The page in a browser, in front of a real cluster. The last test kills the leader.
+// Tests the dashboard in a browser, against a real cluster. The last test kills the leader.
 
 import { expect, type Page, test } from "@playwright/test";
 import axe from "axe-core";
 import { Cluster } from "./cluster.ts";
 
-/** How long the page may take to show a leader after its election, in milliseconds. */
+/** How long the dashboard may take to show a leader after its election, in milliseconds. */
 const SHOWN_WITHIN = 500;
 
 let cluster: Cluster;
@@ -19,7 +19,7 @@ test.beforeAll(async () => {
 
 test.afterAll(async () => cluster?.stop());
 
-/** Opens the dashboard. Whatever the page reports as an error fails the test. */
+/** Opens the dashboard. Any uncaught error or dialog fails the test. */
 async function open(page: Page, hash = "", at = address) {
   page.on("pageerror", (error) => expect(error).toBeUndefined());
   page.on("dialog", (dialog) => expect(dialog.message()).toBeUndefined());
@@ -28,7 +28,7 @@ async function open(page: Page, hash = "", at = address) {
   if (hash) await page.goto(`${at.origin}/${hash}`);
 }
 
-/** What keeps people out who see badly, or use a phone, a keyboard or a screen reader. */
+/** Returns the accessibility problems for low vision, phones, keyboards and screen readers. */
 async function violations(page: Page): Promise<string[]> {
   const overflow = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
   expect(overflow, "pixels to scroll sideways").toBeLessThanOrEqual(0);
@@ -42,13 +42,13 @@ const value = (page: Page) => page.getByRole("region", { name: "Value" });
 test("the cluster is drawn with its leader, members and log", async ({ page }) => {
   const leader = await cluster.leader();
   await open(page);
-  await expect(page.getByRole("heading", { level: 1 })).toHaveText(`${leader} leads`);
-  await expect(page.getByText("Any one of n1, n2 and n3 can fail, and writes go on.")).toBeVisible();
+  await expect(page.getByRole("heading", { level: 1 })).toHaveText(`${leader} is the leader`);
+  await expect(page.getByText("Any one of n1, n2 and n3 can fail without stopping writes.")).toBeVisible();
   await expect(page.getByRole("img", { name: `${leader}: leader` })).toBeVisible();
   const members = page.getByRole("table", { name: "Members" }).getByRole("row");
   await expect(members).toHaveCount(4);
-  await expect(members.nth(1)).toContainText(/n1.*good.*writes go on.*\d+\.\d+\.\d+.*MiB.*days/);
-  await expect(page.getByRole("table", { name: "Newest entries" }).getByText("put").first()).toBeVisible();
+  await expect(members.nth(1)).toContainText(/n1.*good.*writes continue.*\d+\.\d+\.\d+.*MiB.*days/);
+  await expect(page.getByRole("table", { name: "Latest log entries" }).getByText("put").first()).toBeVisible();
 });
 
 test("throughput and latency are those of the requests", async ({ page }) => {
@@ -76,7 +76,7 @@ test("keys and values are text, never markup", async ({ page }) => {
 test("a value is changed, and its history stays", async ({ page }) => {
   cluster.cli("put", "config/mail", "one");
   await open(page, "#keys");
-  await page.getByLabel("Keys that begin with").fill("config/");
+  await page.getByLabel("Key prefix").fill("config/");
   await page.getByRole("link", { name: "mail" }).click();
   await page.getByRole("button", { name: "Edit" }).click();
   const text = page.getByRole("textbox", { name: "Value" });
@@ -100,7 +100,7 @@ test("a text that is not saved stays while one looks at other keys", async ({ pa
   await page.getByRole("button", { name: "Edit" }).click();
   const text = page.getByRole("textbox", { name: "Value" });
   await text.fill("two");
-  const search = page.getByLabel("Keys that begin with");
+  const search = page.getByLabel("Key prefix");
   await search.fill("draft/b");
   await expect(page.locator("#rows li")).toHaveCount(1);
   await expect(text).toHaveValue("two");
@@ -140,8 +140,8 @@ test("a wrong host name is refused, and nothing changes", async ({ page }) => {
   await open(page);
   const rebound = new URL(address);
   rebound.hostname = "rebound.example";
-  const answer = await page.goto(rebound.href);
-  expect(answer?.status()).toBe(403);
+  const response = await page.goto(rebound.href);
+  expect(response?.status()).toBe(403);
   await expect(page.getByText("opened under a wrong host name")).toBeVisible();
   const status = await page.evaluate(async () => (await fetch("/v1/kv/color", { method: "PUT", body: "red" })).status);
   expect(status).toBe(403);
@@ -154,7 +154,7 @@ test("others have no way in", async ({ page, browser }) => {
   const context = await browser.newContext({ ignoreHTTPSErrors: true });
   const direct = await context.newPage();
   await direct.goto(cluster.api);
-  await expect(direct.getByRole("heading", { name: "This page needs your certificate" })).toBeVisible();
+  await expect(direct.getByRole("heading", { name: "The dashboard needs your certificate" })).toBeVisible();
   await expect(direct.locator("pre")).toHaveText("raftkv-cli dashboard");
   await context.close();
 });
@@ -176,27 +176,27 @@ for (const [colorScheme, width] of [
 }
 
 test("a killed leader is replaced at once, and without a majority old values are shown", async ({ page }) => {
-  // The page comes from this node too, so the dashboard has to go on to another one.
+  // This node also serves the dashboard, so the proxy has to fail over to another node.
   const former = "n1";
   if ((await cluster.leader()) !== former) cluster.cli("leader", "transfer", former);
   await open(page);
   await expect(page.locator("#via")).toHaveText(former);
   const title = page.getByRole("heading", { level: 1 });
-  await expect(title).toHaveText(`${former} leads`);
+  await expect(title).toHaveText(`${former} is the leader`);
   const killed = Date.now();
   cluster.kill(former);
   let leader: string | undefined;
   await expect.poll(async () => (leader = await cluster.leader()), { intervals: [20] }).toBeDefined();
   const elected = Date.now();
-  await expect(title).toHaveText(`${leader} leads`, { timeout: SHOWN_WITHIN });
+  await expect(title).toHaveText(`${leader} is the leader`, { timeout: SHOWN_WITHIN });
   console.log(`elected after ${elected - killed} ms, shown after ${Date.now() - killed} ms`);
-  await expect(page.getByText(`${former} is missing.`)).toBeVisible();
-  await expect(page.getByRole("table", { name: "Members" }).getByText("No answer")).toBeVisible();
+  await expect(page.getByText(`${former} is unavailable.`)).toBeVisible();
+  await expect(page.getByRole("table", { name: "Members" }).getByText("No response")).toBeVisible();
 
   cluster.kill("n2");
   await expect(title).toHaveText("Writes have stopped");
   await page.getByRole("link", { name: "Keys" }).click();
   await page.getByRole("link", { name: "color" }).click();
   await expect(value(page).getByLabel("Value", { exact: true })).toHaveText("green");
-  await expect(page.getByText("it may be old")).toBeVisible();
+  await expect(page.getByText("may be stale")).toBeVisible();
 });

@@ -1,7 +1,7 @@
 import { execFileSync } from "node:child_process";
 import { defineConfig } from "@playwright/test";
 
-/** Leads a name of another site to this machine, and every other name to nowhere. */
+/** Resolves another site's host name to this machine, and makes every other name unresolvable. */
 const names = "MAP rebound.example 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1";
 
 export default defineConfig({

@@ -1,15 +1,16 @@
-// The HTTP API of the node that has served this page, or that `raftkv-cli dashboard` passes on to.
+// Calls the HTTP API of the node that served the dashboard, or of the node to which
+// `raftkv-cli dashboard` forwards requests.
 
-/** How long an answer may take, in milliseconds. */
+/** The timeout of a request, in milliseconds. */
 const TIMEOUT = 9000;
-/** The pause before a broken stream is opened again, in milliseconds. */
+/** The delay before a broken stream is reopened, in milliseconds. */
 const RETRY = 150;
 const RETRY_MAX = 2000;
 
-/** What the API, or the way to it, said instead of an answer. */
+/** An error from the API, the proxy or the network. */
 export class Problem extends Error {
   /**
-   * @param {number} status the HTTP status, or 0 if nobody answered
+   * @param {number} status the HTTP status, or 0 if there was no response
    * @param {string} code
    * @param {string} detail
    */
@@ -21,17 +22,17 @@ export class Problem extends Error {
 }
 
 /**
- * What an error says to people.
+ * Returns the message of an error.
  *
  * @param {unknown} error
  */
 export const messageOf = (error) => (error instanceof Error ? error.message : String(error));
 
 /**
- * Whether values may be changed: `raftkv-cli dashboard --read-only` says no. And whether they may be
- * old: without a leader nobody knows what is current.
+ * `write` is false behind `raftkv-cli dashboard --read-only`. `mayBeStale` is true while there is
+ * no leader, because then no node knows whether its data is current.
  */
-export const access = { write: true, mayBeOld: false };
+export const access = { write: true, mayBeStale: false };
 
 /**
  * @param {string} path
@@ -40,22 +41,22 @@ export const access = { write: true, mayBeOld: false };
  */
 async function request(path, options = {}) {
   /** @type {Response} */
-  let answer;
+  let response;
   try {
-    answer = await fetch(path, { signal: AbortSignal.timeout(TIMEOUT), cache: "no-store", ...options });
+    response = await fetch(path, { signal: AbortSignal.timeout(TIMEOUT), cache: "no-store", ...options });
   } catch (error) {
     if (error instanceof DOMException && error.name === "TimeoutError") {
-      throw new Problem(0, "timeout", `there was no answer within ${TIMEOUT / 1000} s`);
+      throw new Problem(0, "timeout", `there was no response within ${TIMEOUT / 1000} s`);
     }
-    throw new Problem(0, "unreachable", "nobody answers at the address of this page");
+    throw new Problem(0, "unreachable", "the dashboard's server is unreachable");
   }
-  access.write = answer.headers.get("raftkv-access") !== "read";
-  if (answer.ok) return answer;
-  throw problemOf(answer.status, await answer.text());
+  access.write = response.headers.get("raftkv-access") !== "read";
+  if (response.ok) return response;
+  throw problemOf(response.status, await response.text());
 }
 
 /**
- * Nodes explain themselves in JSON, and `raftkv-cli dashboard` in plain text.
+ * Parses an error response. Nodes send JSON, and `raftkv-cli dashboard` sends plain text.
  *
  * @param {number} status
  * @param {string} text
@@ -65,7 +66,7 @@ function problemOf(status, text) {
     const { code, detail } = JSON.parse(text);
     return new Problem(status, code, detail);
   } catch {
-    return new Problem(status, "", text.trim() || `the answer was ${status}`);
+    return new Problem(status, "", text.trim() || `the server responded with status ${status}`);
   }
 }
 
@@ -76,51 +77,52 @@ function problemOf(status, text) {
 export const get = async (path) => (await request(path)).json();
 
 /**
- * Reads keys. Without a leader they are those that one node has.
+ * Reads keys. Without a leader, falls back to a stale read from a single node.
  *
  * @param {string} query
  */
 export async function getKeys(query) {
   const path = `/v1/range?${query}`;
   try {
-    if (!access.mayBeOld) return await get(path);
+    if (!access.mayBeStale) return await get(path);
   } catch (error) {
-    // The leader may be gone since.
-    if (!access.mayBeOld) throw error;
+    // The leader may have been lost during the request.
+    if (!access.mayBeStale) throw error;
   }
   return get(`${path}&level=stale`);
 }
 
 /**
- * The metrics of one node. Only `raftkv-cli dashboard` can ask another node than its own.
+ * Fetches the metrics of one node. Only `raftkv-cli dashboard` can forward the request to the named
+ * node; a node always returns its own metrics.
  *
  * @param {string} node
  */
 export const getMetrics = async (node) => (await request("/metrics", { headers: { "raftkv-node": node } })).text();
 
 /**
- * Carries out one operation if a condition holds, and says whether it did.
+ * Executes one operation if a condition holds, and returns whether the condition held.
  *
  * @param {object} condition
  * @param {object} operation
  * @returns {Promise<boolean>}
  */
 export async function writeIf(condition, operation) {
-  const answer = await request("/v1/txn", {
+  const response = await request("/v1/txn", {
     method: "POST",
     headers: { "content-type": "application/json" },
-    // biome-ignore lint/suspicious/noThenProperty: that is its name in the API
+    // biome-ignore lint/suspicious/noThenProperty: the API gives the field this name
     body: JSON.stringify({ if: [condition], then: [operation] }),
   });
-  return (await answer.json()).branch === "then";
+  return (await response.json()).branch === "then";
 }
 
 /**
- * Listens to server-sent events, and connects again when the stream breaks: at once, because the
- * browser itself would wait for seconds. The result stops it.
+ * Listens to server-sent events, and reconnects promptly when the stream breaks, because the
+ * browser itself would wait for seconds. Returns a function that stops listening.
  *
  * @param {string} path
- * @param {Record<string, (data: any) => void>} listeners by the name of the event
+ * @param {Record<string, (data: any) => void>} listeners the listener for each event name
  * @returns {() => void}
  */
 export function listen(path, listeners) {

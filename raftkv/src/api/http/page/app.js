@@ -1,20 +1,20 @@
-// Keeps the page up to date, and shows either the cluster or its keys.
+// Keeps the dashboard up to date, and shows either the cluster or its keys.
 
 import { access, get, listen, messageOf, Problem } from "./api.js";
 import { Browser } from "./browser.js";
 import { Charts } from "./charts.js";
 import { Cluster } from "./cluster.js";
 import { drawDiagram, pulse } from "./diagram.js";
-import { byId, fill, h, say } from "./dom.js";
+import { byId, fill, h, setText } from "./dom.js";
 import { drawLog, drawMembers } from "./tables.js";
 import { number } from "./text.js";
 
-/** How often the members are asked, in milliseconds. */
+/** How often the members are polled, in milliseconds. */
 const INTERVAL = 1000;
-/** Many of them may be one row. */
+/** The number of log entries to fetch. Many entries may be merged into one row. */
 const LOG_ENTRIES = 200;
-/** The elections that are shown. */
-const HAPPENINGS = 3;
+/** The number of election events to show. */
+const EVENTS = 3;
 
 const cluster = new Cluster();
 const charts = new Charts();
@@ -22,64 +22,64 @@ const browser = new Browser();
 
 function draw() {
   const { title, text } = cluster.summary();
-  say(byId("title"), title);
-  say(byId("summary"), text);
+  setText(byId("title"), title);
+  setText(byId("summary"), text);
   document.title = `${title} · raftkv`;
-  access.mayBeOld = cluster.spare() < 0 || cluster.leader === null;
-  document.body.classList.toggle("stopped", access.mayBeOld);
-  say(byId("cluster-name"), cluster.status?.cluster ?? "");
-  say(byId("commit"), number(cluster.commit));
+  access.mayBeStale = cluster.spare() < 0 || cluster.leader === null;
+  document.body.classList.toggle("stopped", access.mayBeStale);
+  setText(byId("cluster-name"), cluster.status?.cluster ?? "");
+  setText(byId("commit"), number(cluster.commit));
   const revision = Math.max(0, ...cluster.members.map((member) => member.revision ?? 0));
-  say(byId("revision"), number(revision));
+  setText(byId("revision"), number(revision));
   browser.onRevision(revision);
   drawDiagram(cluster);
   drawMembers(cluster);
-  const happenings = cluster.happenings
-    .slice(0, HAPPENINGS)
+  const events = cluster.events
+    .slice(0, EVENTS)
     .map(({ at, text }) => h("li", {}, h("time", { datetime: at.toISOString() }, at.toTimeString().slice(0, 8)), text));
-  fill(byId("happenings"), ...happenings);
-  byId("quiet").hidden = happenings.length > 0;
+  fill(byId("events"), ...events);
+  byId("quiet").hidden = events.length > 0;
 }
 
 /** @param {unknown} error */
 function showProblem(error) {
   document.body.dataset.connection = error instanceof Problem && error.status === 401 ? "refused" : "lost";
-  say(byId("trouble"), messageOf(error));
+  setText(byId("trouble"), messageOf(error));
 }
 
-async function look() {
+async function poll() {
   try {
     const [status, members] = await Promise.all([get("/raft/status"), get("/raft/members")]);
     cluster.onMembers(status, members);
     document.body.dataset.connection = "open";
-    say(byId("via"), status.name);
+    setText(byId("via"), status.name);
     draw();
     if (byId("overview").hidden) return;
     const nodes = cluster.members.filter(({ problem }) => !problem).map(({ name }) => name);
-    const [entries] = await Promise.all([get(`/raft/log?limit=${LOG_ENTRIES}`), charts.look(nodes)]);
+    const [entries] = await Promise.all([get(`/raft/log?limit=${LOG_ENTRIES}`), charts.poll(nodes)]);
     drawLog(entries, cluster.commit);
   } catch (error) {
     showProblem(error);
   }
 }
 
-/** Asks again and again while somebody looks at the page. */
-function live() {
-  /** Stops what runs. @type {(() => void) | null} */
+/** Polls the cluster while the dashboard is visible. */
+function startUpdates() {
+  /** Stops the polling and the event stream. @type {(() => void) | null} */
   let stop = null;
   const start = () => {
     let timer = 0;
-    let isOver = false;
+    let isStopped = false;
     const next = async () => {
-      await look();
-      if (!isOver) timer = setTimeout(next, INTERVAL);
+      await poll();
+      if (!isStopped) timer = setTimeout(next, INTERVAL);
     };
-    const silence = listen("/raft/events", { state: onState, commit: onCommit });
+    const stopListening = listen("/raft/events", { state: onState, commit: onCommit });
     void next();
     return () => {
-      isOver = true;
+      isStopped = true;
       clearTimeout(timer);
-      silence();
+      stopListening();
     };
   };
   const change = () => {
@@ -99,7 +99,7 @@ function onState(state) {
 /** @param {{ index: number }} commit */
 function onCommit({ index }) {
   cluster.commit = Math.max(cluster.commit, index);
-  say(byId("commit"), number(cluster.commit));
+  setText(byId("commit"), number(cluster.commit));
   pulse();
 }
 
@@ -120,4 +120,4 @@ function navigate() {
 
 addEventListener("hashchange", navigate);
 navigate();
-live();
+startUpdates();

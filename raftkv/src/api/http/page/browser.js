@@ -1,24 +1,24 @@
-// The keys by prefix. Like folders, keys that go on after the next `/` are shown as one row.
+// Lists keys by prefix. Keys that are equal up to the next `/` are shown as one row, like a folder.
 
 import { access, getKeys, messageOf } from "./api.js";
-import { byId, fill, h, say } from "./dom.js";
-import { after, escaped, fromField, ofText, place, shown, unescaped } from "./keys.js";
+import { byId, fill, h, setText } from "./dom.js";
+import { after, display, escaped, fromField, ofText, route, unescaped } from "./keys.js";
 import { ValueView } from "./value.js";
 
-/** Rows that are shown before somebody asks for more, and the keys of one request. */
+/** The number of rows shown before the user asks for more, and the number of keys per request. */
 const ROWS = 100;
-/** The most requests for one list. Each skips a whole folder at least. */
+/** The maximum number of requests for one list. Each request skips at least a whole folder. */
 const REQUESTS_MAX = 200;
-/** How long the list rests after a search, in multiples of the time that the search took. */
-const REST = 4;
+/** The delay before the list is refreshed, as a multiple of the duration of the last search. */
+const COOLDOWN = 4;
 /** The pause after a key press before keys are looked up, in milliseconds. */
 const TYPING = 150;
 
 /** @typedef {{ name: string, isFolder: boolean }} Row */
 
 /**
- * Finds the first `count` rows. Behind a folder, the search goes on after its last key, so that its
- * size does not matter.
+ * Finds the first `count` rows. After a folder, the search continues past the folder's last key, so
+ * the size of the folder does not matter.
  *
  * @param {string} prefix
  * @param {number} count
@@ -55,12 +55,12 @@ export class Browser {
   #prefix = "";
   #count = ROWS;
   #revision = 0;
-  #mayBeOld = false;
+  #mayBeStale = false;
   #isOpen = false;
-  /** The newest search. Older ones may end later, and are ignored. */
+  /** The ID of the latest search. Earlier searches may finish later, and are then ignored. */
   #search = 0;
-  /** From then on the list may follow the store again, in milliseconds. */
-  #restUntil = 0;
+  /** The earliest time at which the list may be refreshed, in milliseconds. */
+  #cooldownUntil = 0;
   #value = new ValueView(() => this.#list());
   #field = /** @type {HTMLInputElement} */ (byId("prefix"));
 
@@ -81,7 +81,7 @@ export class Browser {
   }
 
   /**
-   * Shows what an address names.
+   * Shows the prefix and the key that a URL fragment names.
    *
    * @param {string} hash
    */
@@ -97,13 +97,13 @@ export class Browser {
     if (prefix !== this.#prefix) this.#count = ROWS;
     this.#prefix = prefix;
     this.#isOpen = true;
-    if (document.activeElement !== this.#field) this.#field.value = shown(prefix);
+    if (document.activeElement !== this.#field) this.#field.value = display(prefix);
     byId("keys").classList.toggle("selected", key !== undefined || parameters.has("new"));
-    byId("new").setAttribute("href", `${place(prefix)}&new`);
+    byId("new").setAttribute("href", `${route(prefix)}&new`);
     if (parameters.has("new")) this.#value.create(prefix);
     else if (key === undefined) this.#value.close();
     else void this.#value.open(unescaped(key), prefix);
-    // On a narrow page the list has gone, and with it the link that had the focus.
+    // On a narrow screen the list is hidden, including the link that had the focus.
     if (!document.activeElement?.checkVisibility()) byId("value").focus();
     void this.#list();
   }
@@ -114,16 +114,16 @@ export class Browser {
   }
 
   /**
-   * The store has this revision now.
+   * Refreshes the list and the value if the store's revision has changed.
    *
    * @param {number} revision
    */
   onRevision(revision) {
-    // A search that waits for a leader would wait for long.
-    const isOther = access.mayBeOld !== this.#mayBeOld;
-    const isNewer = revision !== this.#revision && performance.now() >= this.#restUntil;
-    if (!this.#isOpen || !(isOther || isNewer)) return;
-    [this.#revision, this.#mayBeOld] = [revision, access.mayBeOld];
+    // When the read level changes, search again at once: a search that needs a leader may block.
+    const isLevelChanged = access.mayBeStale !== this.#mayBeStale;
+    const isNewer = revision !== this.#revision && performance.now() >= this.#cooldownUntil;
+    if (!this.#isOpen || !(isLevelChanged || isNewer)) return;
+    [this.#revision, this.#mayBeStale] = [revision, access.mayBeStale];
     void this.#list();
     void this.#value.refresh();
   }
@@ -131,7 +131,7 @@ export class Browser {
   #type() {
     // A key that is open stays open.
     const rest = /&(key=.*|new)$/.exec(location.hash)?.[0] ?? "";
-    history.replaceState(null, "", place(ofText(this.#field.value)) + rest);
+    history.replaceState(null, "", route(ofText(this.#field.value)) + rest);
     this.open(location.hash);
   }
 
@@ -140,18 +140,18 @@ export class Browser {
     const search = this.#search;
     const prefix = this.#prefix;
     const began = performance.now();
-    this.#restUntil = Number.POSITIVE_INFINITY;
+    this.#cooldownUntil = Number.POSITIVE_INFINITY;
     try {
       const { rows, isComplete } = await find(prefix, this.#count);
       if (search === this.#search) this.#draw(prefix, rows, isComplete);
     } catch (error) {
       if (search !== this.#search) return;
-      say(byId("nothing"), messageOf(error));
+      setText(byId("nothing"), messageOf(error));
       byId("nothing").hidden = false;
     } finally {
       // A list of many folders needs many requests, so it is refreshed less often.
       const now = performance.now();
-      if (search === this.#search) this.#restUntil = now + REST * (now - began);
+      if (search === this.#search) this.#cooldownUntil = now + COOLDOWN * (now - began);
     }
   }
 
@@ -164,8 +164,8 @@ export class Browser {
     const folder = prefix.slice(0, prefix.lastIndexOf("/") + 1);
     const focused = document.activeElement?.getAttribute("href");
     const items = rows.map(({ name, isFolder }) => {
-      const href = isFolder ? place(name) : place(prefix, name);
-      const label = h("bdi", {}, shown(name.slice(folder.length)) || shown(name));
+      const href = isFolder ? route(name) : route(prefix, name);
+      const label = h("bdi", {}, display(name.slice(folder.length)) || display(name));
       const isCurrent = href === location.hash;
       return h(
         "li",
@@ -183,11 +183,11 @@ export class Browser {
     byId("new").hidden = !access.write;
     byId("nothing").hidden = rows.length > 0;
     if (rows.length > 0) return;
-    if (prefix !== "") say(byId("nothing"), "No key begins like this.");
+    if (prefix !== "") setText(byId("nothing"), "No keys have this prefix.");
     else
       fill(
         byId("nothing"),
-        "There are no keys yet. Write the first one here, or with ",
+        "There are no keys yet. Create the first key here, or with ",
         h("code", {}, "raftkv-cli put greeting hello"),
       );
   }
@@ -197,8 +197,8 @@ export class Browser {
     const parts = folder.split("/").slice(0, -1);
     const links = parts.map((part, at) => {
       const prefix = `${parts.slice(0, at + 1).join("/")}/`;
-      return h("a", { href: place(prefix) }, h("bdi", {}, `${shown(part)}/`));
+      return h("a", { href: route(prefix) }, h("bdi", {}, `${display(part)}/`));
     });
-    fill(byId("path"), h("a", { href: place("") }, "All keys"), ...links);
+    fill(byId("path"), h("a", { href: route("") }, "All keys"), ...links);
   }
 }

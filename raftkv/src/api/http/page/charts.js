@@ -1,7 +1,8 @@
-// Requests and their latency over time. Nodes keep no history, so it begins when the page is opened.
+// Charts of request rates and latencies. Nodes keep no history, so the charts start when the
+// dashboard is opened.
 
 import { getMetrics } from "./api.js";
-import { byId, say } from "./dom.js";
+import { byId, setText } from "./dom.js";
 import { between, parse } from "./metrics.js";
 import { latency, short } from "./text.js";
 
@@ -9,13 +10,13 @@ import { latency, short } from "./text.js";
 /** @import { Load, Sample } from "./metrics.js" */
 
 const uPlot = /** @type {typeof uPlotClass} */ (Reflect.get(globalThis, "uPlot"));
-/** Seconds that are shown at most, and at first. */
+/** The maximum and the initial time span of a chart, in seconds. */
 const WINDOW = 300;
 const WINDOW_MIN = 60;
 const HEIGHT = 170;
 
 /**
- * A colour of the style sheet, as a canvas needs it.
+ * Resolves a colour variable of the style sheet, because a canvas cannot use variables.
  *
  * @param {string} name
  */
@@ -28,7 +29,7 @@ function colour(name) {
 /**
  * @param {string} id
  * @param {(value: number) => string} format
- * @param {number} least where the axis ends at least
+ * @param {number} least the minimum upper bound of the y axis
  */
 function chart(id, format, least) {
   const host = byId(id);
@@ -74,7 +75,7 @@ function chart(id, format, least) {
     host,
   );
   const resize = () => {
-    // It has no width while the keys are shown.
+    // The chart has no width while the keys are shown.
     if (host.clientWidth > 0) plot.setSize({ width: host.clientWidth, height: HEIGHT });
   };
   new ResizeObserver(resize).observe(host);
@@ -84,8 +85,8 @@ function chart(id, format, least) {
 export class Charts {
   /** @type {Map<string, Sample>} */
   #before = new Map();
-  #lookedAt = 0;
-  /** Time, then writes and reads: how many a second, and the latency of most. */
+  #polledAt = 0;
+  /** The sample times. The rates and the p99 latencies each have a write and a read series. */
   #times = /** @type {number[]} */ ([]);
   #rates = /** @type {(number | null)[][]} */ ([[], []]);
   #latencies = /** @type {(number | null)[][]} */ ([[], []]);
@@ -99,20 +100,20 @@ export class Charts {
   }
 
   /**
-   * Asks these nodes.
+   * Fetches the metrics of these nodes, and adds a point to each chart.
    *
    * @param {string[]} nodes
    */
-  async look(nodes) {
-    const answers = await Promise.allSettled(nodes.map(getMetrics));
-    const samples = answers.flatMap((answer) => (answer.status === "fulfilled" ? [parse(answer.value)] : []));
+  async poll(nodes) {
+    const results = await Promise.allSettled(nodes.map(getMetrics));
+    const samples = results.flatMap((result) => (result.status === "fulfilled" ? [parse(result.value)] : []));
     const now = new Map(samples.map((sample) => [sample.node, sample]));
     const at = performance.now() / 1000;
-    const seconds = at - this.#lookedAt;
+    const seconds = at - this.#polledAt;
     if (this.#before.size > 0 && now.size > 0) {
       this.#add(between(this.#before, now, "write", seconds), between(this.#before, now, "read", seconds));
     }
-    [this.#before, this.#lookedAt] = [now, at];
+    [this.#before, this.#polledAt] = [now, at];
   }
 
   /**
@@ -123,18 +124,18 @@ export class Charts {
     this.#times.push(Date.now() / 1000);
     this.#rates[0].push(writes.rate);
     this.#rates[1].push(reads.rate);
-    this.#latencies[0].push(writes.most);
-    this.#latencies[1].push(reads.most);
+    this.#latencies[0].push(writes.p99);
+    this.#latencies[1].push(reads.p99);
     while (this.#times[0] < Date.now() / 1000 - WINDOW) {
       for (const row of [this.#times, ...this.#rates, ...this.#latencies]) row.shift();
     }
     const time = (/** @type {number | null} */ seconds) => (seconds === null ? "–" : latency(seconds));
-    say(byId("write-rate"), short(writes.rate));
-    say(byId("read-rate"), short(reads.rate));
-    say(byId("write-latency"), time(writes.most));
-    say(byId("read-latency"), time(reads.most));
-    say(byId("write-half"), time(writes.half));
-    say(byId("read-half"), time(reads.half));
+    setText(byId("write-rate"), short(writes.rate));
+    setText(byId("read-rate"), short(reads.rate));
+    setText(byId("write-latency"), time(writes.p99));
+    setText(byId("read-latency"), time(reads.p99));
+    setText(byId("write-median"), time(writes.p50));
+    setText(byId("read-median"), time(reads.p50));
     this.#draw();
   }
 

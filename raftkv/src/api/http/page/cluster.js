@@ -1,4 +1,4 @@
-// What is known of the cluster, put together from the answers of several routes. Draws nothing.
+// The state of the cluster, assembled from the responses of several routes. Draws nothing.
 
 import { list } from "./text.js";
 
@@ -41,8 +41,8 @@ import { list } from "./text.js";
 
 /** @typedef {{ at: Date, text: string }} ClusterEvent */
 
-/** The most elections that are remembered. */
-const HAPPENINGS_MAX = 50;
+/** The maximum number of election events that are kept. */
+const EVENTS_MAX = 50;
 
 export class Cluster {
   /** @type {Status | null} */
@@ -53,8 +53,8 @@ export class Cluster {
   /** @type {number | null} */
   leader = null;
   commit = 0;
-  /** Events since the page was opened, the newest first. @type {ClusterEvent[]} */
-  happenings = [];
+  /** Events since the dashboard was opened, newest first. @type {ClusterEvent[]} */
+  events = [];
 
   /** @param {number | null} id */
   nameOf(id) {
@@ -62,14 +62,14 @@ export class Cluster {
   }
 
   /**
-   * A node has changed its role, or heard of a leader.
+   * Records that a node has changed its role or learned of a leader.
    *
    * @param {{ node: number, role: string, term: number, leader: number | null }} change
    */
   onState({ node, role, term, leader }) {
     if (term < this.term) return;
     if (leader === null && role.endsWith("candidate") && term > 0) {
-      this.#note(`${this.nameOf(node)} asks for votes`);
+      this.#note(`${this.nameOf(node)} is requesting votes`);
     }
     this.#follow(term, leader);
   }
@@ -95,11 +95,11 @@ export class Cluster {
   #follow(term, leader) {
     if (term === this.term && leader === this.leader) return;
     if (this.term === 0) {
-      // The page has just been opened, so this may be long ago.
+      // The dashboard has just been opened, so the election may have happened long ago.
     } else if (leader !== null) {
-      this.#note(`${this.nameOf(leader)} leads, term ${term}`);
+      this.#note(`${this.nameOf(leader)} became the leader in term ${term}`);
     } else if (this.leader !== null) {
-      this.#note(`${this.nameOf(this.leader)} no longer leads`);
+      this.#note(`${this.nameOf(this.leader)} is no longer the leader`);
     }
     this.term = term;
     this.leader = leader;
@@ -107,13 +107,13 @@ export class Cluster {
 
   /** @param {string} text */
   #note(text) {
-    if (this.happenings[0]?.text === text) return;
-    this.happenings.unshift({ at: new Date(), text });
-    this.happenings.length = Math.min(this.happenings.length, HAPPENINGS_MAX);
+    if (this.events[0]?.text === text) return;
+    this.events.unshift({ at: new Date(), text });
+    this.events.length = Math.min(this.events.length, EVENTS_MAX);
   }
 
   /**
-   * Entries that a member lacks; `null` if nobody knows.
+   * Returns how many entries a member is behind the leader, or `null` if that is unknown.
    *
    * @param {Member} member
    */
@@ -123,24 +123,24 @@ export class Cluster {
     return Math.max(0, leader.log_last - member.log_last);
   }
 
-  /** The members that take part in decisions at this moment. */
+  /** Returns the current voters. */
   voters() {
     const voting = new Set([...(this.status?.voters ?? []), ...(this.status?.voters_outgoing ?? [])]);
     return this.members.filter(({ id }) => voting.has(id));
   }
 
-  /** The voters whose vote counts at this moment. */
+  /** Returns the voters that currently count toward a quorum. */
   alive() {
     return this.voters().filter(({ problem, under_repair }) => !problem && !under_repair);
   }
 
-  /** Voters who decide. While they change, the old and the new ones decide together. */
+  /** Returns the voter sets that each need a majority: old and new during a membership change. */
   #groups() {
     const groups = [this.status?.voters ?? [], this.status?.voters_outgoing ?? []];
     return groups.filter((group) => group.length > 0);
   }
 
-  /** How many more voters may fail before writes stop; below zero if they have stopped. */
+  /** How many more voters may fail before writes stop. Negative if writes have stopped. */
   spare() {
     const alive = new Set(this.alive().map(({ id }) => id));
     const spares = this.#groups().map((group) => group.filter((id) => alive.has(id)).length - majority(group));
@@ -160,29 +160,30 @@ export class Cluster {
     );
   }
 
-  /** What to say about it: the most important thing, and what follows from it. */
+  /** Returns the most important fact about the cluster as a title, and its consequence as text. */
   summary() {
     const [alive, voters, spare] = [this.alive(), this.voters(), this.spare()];
-    const silent = voters.filter((voter) => !alive.includes(voter)).map(({ name }) => name);
-    const are = silent.length === 1 ? "is" : "are";
+    const unavailable = voters.filter((voter) => !alive.includes(voter)).map(({ name }) => name);
+    const are = unavailable.length === 1 ? "is" : "are";
     if (spare < 0) {
+      const cause = `${list(unavailable)} ${are} unavailable, as seen from ${this.status?.name}.`;
       return {
         title: "Writes have stopped",
-        text: `${list(silent)} ${are} missing, as far as ${this.status?.name} can see. Writes go on by themselves once ${majority(voters)} of ${voters.length} voters are there.`,
+        text: `${cause} Writes resume automatically once ${majority(voters)} of ${voters.length} voters are available.`,
       };
     }
     if (this.leader === null) {
-      return { title: "Electing a leader", text: "Writes wait until there is one, which takes 1 to 2 seconds." };
+      return { title: "Electing a leader", text: "Writes wait for the election, which takes 1 to 2 seconds." };
     }
-    const title = `${this.nameOf(this.leader)} leads`;
+    const title = `${this.nameOf(this.leader)} is the leader`;
     const names = alive.map(({ name }) => name);
-    if (voters.length === 1) return { title, text: "It is the only voter: without it, writes stop." };
+    if (voters.length === 1) return { title, text: "It is the only voter. If it fails, writes stop." };
     if (spare === 0) {
-      const missing = silent.length > 0 ? `${list(silent)} ${are} missing. ` : "";
+      const missing = unavailable.length > 0 ? `${list(unavailable)} ${are} unavailable. ` : "";
       return { title, text: `${missing}If ${list(names, "or")} fails${missing && " too"}, writes stop.` };
     }
     const any = spare === 1 ? "Any one" : `Any ${spare}`;
-    return { title, text: `${any} of ${list(names)} can fail, and writes go on.` };
+    return { title, text: `${any} of ${list(names)} can fail without stopping writes.` };
   }
 }
 

@@ -1,5 +1,5 @@
-// The cluster as a ring of nodes: the leader is filled, lines go from it to its followers, and the
-// arc around a follower shows how much of the log it has.
+// Draws the cluster as a ring. The leader is filled, lines connect it to its followers, and the
+// arc around a follower shows how much of the log the follower has.
 
 import { byId, fill, svg } from "./dom.js";
 import { list, number } from "./text.js";
@@ -10,23 +10,23 @@ const CENTER = { x: 180, y: 150 };
 const RING = 104;
 const NODE = 27;
 const ARC = NODE + 6;
-/** More nodes than this are drawn smaller, on a higher ring. */
-const CROWD = 5;
-/** How many entries a node lacks when the arc around it begins to shrink, and when it is empty. */
+/** In a cluster with more nodes than this, the nodes are drawn smaller and the ring is taller. */
+const LARGE = 5;
+/** The lag, in entries, at which a node's arc begins to shrink, and at which it is empty. */
 const LAG_MIN = 100;
 const LAG_MAX = 100_000;
-/** The least time between two commits that are shown on their way, in milliseconds. */
+/** The minimum interval between two commit animations, in milliseconds. */
 const PULSE_INTERVAL = 900;
 
 /**
- * @param {number} place
+ * @param {number} index
  * @param {number} count
  */
-function position(place, count) {
+function position(index, count) {
   if (count === 1) return { x: CENTER.x, y: CENTER.y - 50 };
-  // Two stand side by side, so that the term fits between them.
-  const angle = (2 * Math.PI * place) / count - (count === 2 ? Math.PI : Math.PI / 2);
-  const ring = count > CROWD ? RING * 1.3 : RING;
+  // Two nodes are placed side by side, so that the term fits between them.
+  const angle = (2 * Math.PI * index) / count - (count === 2 ? Math.PI : Math.PI / 2);
+  const ring = count > LARGE ? RING * 1.3 : RING;
   return { x: CENTER.x + RING * 1.2 * Math.cos(angle), y: CENTER.y + ring * Math.sin(angle) };
 }
 
@@ -35,9 +35,9 @@ function position(place, count) {
  * @param {Member} member
  */
 function state(cluster, member) {
-  if (member.problem) return "no answer";
+  if (member.problem) return "no response";
   if (member.id === cluster.leader) return "leader";
-  if (member.under_repair) return "in repair";
+  if (member.under_repair) return "under repair";
   if (member.role?.endsWith("candidate")) return "candidate";
   const lag = cluster.lag(member);
   if (lag === null) return member.role ?? member.kind;
@@ -45,32 +45,32 @@ function state(cluster, member) {
   return member.kind === "learner" ? `learner, ${words}` : words;
 }
 
-/** The drawn nodes. They are kept, so that changes can fade. @type {Map<number, SVGGElement>} */
+/** Elements are reused, so that changes can be animated. @type {Map<number, SVGGElement>} */
 const drawn = new Map();
 
 /** @param {Cluster} cluster */
 export function drawDiagram(cluster) {
   const { members, leader } = cluster;
-  const places = new Map(members.map((member, place) => [member.id, position(place, members.length)]));
-  const from = leader === null ? undefined : places.get(leader);
+  const points = new Map(members.map((member, index) => [member.id, position(index, members.length)]));
+  const from = leader === null ? undefined : points.get(leader);
   const links = members.flatMap(({ id, problem }) => {
-    const to = places.get(id);
+    const to = points.get(id);
     if (!from || !to || id === leader) return [];
     return [svg("line", { x1: from.x, y1: from.y, x2: to.x, y2: to.y, class: problem ? "link gone" : "link" })];
   });
   fill(byId("links"), ...links);
 
   for (const [id, node] of drawn) {
-    if (places.has(id)) continue;
+    if (points.has(id)) continue;
     node.remove();
     drawn.delete(id);
   }
   for (const member of members) {
     const node = drawn.get(member.id) ?? newNode(member);
-    const { x, y } = /** @type {{ x: number, y: number }} */ (places.get(member.id));
+    const { x, y } = /** @type {{ x: number, y: number }} */ (points.get(member.id));
     node.setAttribute(
       "transform",
-      `translate(${x.toFixed(1)} ${y.toFixed(1)}) scale(${members.length > CROWD ? 0.8 : 1})`,
+      `translate(${x.toFixed(1)} ${y.toFixed(1)}) scale(${members.length > LARGE ? 0.8 : 1})`,
     );
     const kind = member.problem ? "gone" : member.id === leader ? "leader" : member.kind;
     node.setAttribute("class", `node ${kind}`);
@@ -81,7 +81,7 @@ export function drawDiagram(cluster) {
     fill(/** @type {Element} */ (node.querySelector(".state")), state(cluster, member));
   }
 
-  const heights = [...places.values()].map(({ y }) => y);
+  const heights = [...points.values()].map(({ y }) => y);
   const [top, bottom] = [Math.min(...heights) - ARC - 6, Math.max(CENTER.y, ...heights) + ARC + 30];
   if (members.length > 0) byId("ring").setAttribute("viewBox", `0 ${top} ${2 * CENTER.x} ${bottom - top}`);
   const isAlone = members.length === 1;
@@ -108,13 +108,13 @@ function newNode({ id, name }) {
   return node;
 }
 
-const isStill = matchMedia("(prefers-reduced-motion: reduce)");
+const reducedMotion = matchMedia("(prefers-reduced-motion: reduce)");
 let lastPulse = 0;
 
-/** Shows a commit on its way from the leader to the followers. */
+/** Animates a commit that travels from the leader to the followers. */
 export function pulse() {
   const now = performance.now();
-  if (isStill.matches || document.hidden || now - lastPulse < PULSE_INTERVAL) return;
+  if (reducedMotion.matches || document.hidden || now - lastPulse < PULSE_INTERVAL) return;
   lastPulse = now;
   for (const link of document.querySelectorAll("#ring .link:not(.gone)")) {
     const [x1, y1, x2, y2] = ["x1", "y1", "x2", "y2"].map((name) => Number(link.getAttribute(name)));

@@ -1,10 +1,10 @@
-// Builds elements. Texts become text nodes, so nothing that users typed is ever taken for markup.
+// Builds elements. Strings become text nodes, so user input is never interpreted as markup.
 
 /** @typedef {Node | string | number | false | null | undefined} Child */
 
 /**
- * Creates an element. `on…` properties are listeners, the others attributes; `false`, `null` and
- * `undefined` leave an attribute out.
+ * Creates an element. Properties named `on…` become listeners, and the others become attributes.
+ * The values `false`, `null` and `undefined` omit an attribute.
  *
  * @template {keyof HTMLElementTagNameMap} T
  * @param {T} tag
@@ -19,7 +19,7 @@ export function h(tag, properties = {}, ...children) {
 }
 
 /**
- * The same for SVG.
+ * Creates an SVG element, in the same way as `h`.
  *
  * @template {keyof SVGElementTagNameMap} T
  * @param {T} tag
@@ -62,17 +62,17 @@ export function fill(element, ...children) {
 }
 
 /**
- * Changes a text only if it is another one, so that screen readers are not disturbed.
+ * Sets an element's text only if it differs, so that screen readers do not announce it again.
  *
  * @param {Element} element
  * @param {string} text
  */
-export function say(element, text) {
+export function setText(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
 /**
- * An element of the page.
+ * Returns the element with this ID, and throws if there is none.
  *
  * @param {string} id
  * @returns {HTMLElement}

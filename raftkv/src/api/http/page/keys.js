@@ -1,10 +1,10 @@
 // Keys are bytes, and need not be text. Here they are strings with one character for each byte
-// ("binary strings"), which can be compared, cut and joined like any other.
+// ("binary strings"), which can be compared, sliced and joined like any other string.
 
 import { visible } from "./text.js";
 
 const UTF8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
-/** The most bytes that are turned into a string at a time. */
+/** The maximum number of bytes that are converted to a string at a time. */
 const CHUNK = 8192;
 
 /** @param {Uint8Array} bytes */
@@ -23,7 +23,7 @@ export const ofText = (text) => ofBytes(new TextEncoder().encode(text));
 export const toBytes = (binary) => Uint8Array.from(binary, (byte) => byte.charCodeAt(0));
 
 /**
- * The text that the bytes are in UTF-8; `null` if they are none.
+ * Decodes the bytes as UTF-8. Returns `null` if they are not valid UTF-8.
  *
  * @param {string} binary
  */
@@ -36,18 +36,18 @@ export function toText(binary) {
 }
 
 /**
- * The bytes as text for people, on one line.
+ * Formats the bytes as readable text on one line.
  *
  * @param {string} binary
  */
-export function shown(binary) {
+export function display(binary) {
   const text = toText(binary);
   if (text !== null) return visible(text);
   return binary.replace(/[^ -~]/g, (byte) => `\\x${byte.charCodeAt(0).toString(16).padStart(2, "0")}`);
 }
 
 /**
- * The bytes as part of an address.
+ * Percent-encodes the bytes for use in a URL.
  *
  * @param {string} binary
  */
@@ -63,7 +63,7 @@ export function unescaped(part) {
 }
 
 /**
- * A key or value as a field of the API's JSON.
+ * Encodes a key or value as a field of the API's JSON.
  *
  * @param {"key" | "value"} name
  * @param {string} binary
@@ -74,7 +74,7 @@ export function field(name, binary) {
 }
 
 /**
- * Reads such a field.
+ * Decodes a key or value from the API's JSON.
  *
  * @param {"key" | "value"} name
  * @param {Record<string, unknown>} json
@@ -85,7 +85,7 @@ export function fromField(name, json) {
 }
 
 /**
- * The first key after all those with a prefix; `null` if there can be none.
+ * Returns the first key after all keys with a prefix, or `null` if there is no such key.
  *
  * @param {string} prefix
  */
@@ -96,10 +96,10 @@ export function after(prefix) {
 }
 
 /**
- * The address of this page that shows the keys with a prefix, and perhaps one of them.
+ * Returns the URL fragment that lists the keys with a prefix and optionally opens one key.
  *
  * @param {string} prefix
  * @param {string} [key]
  */
-export const place = (prefix, key) =>
+export const route = (prefix, key) =>
   `#keys?prefix=${escaped(prefix)}${key === undefined ? "" : `&key=${escaped(key)}`}`;

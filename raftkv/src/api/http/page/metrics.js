@@ -1,19 +1,19 @@
-// Rates and latencies, from the counters and histograms of all nodes.
+// Computes rates and latencies from the counters and histograms of all nodes.
 
 /**
- * The requests of one kind so far: how many, and how many within each bound.
+ * The total number of requests of one kind, and the number within each latency bound.
  *
  * @typedef {{ count: number, buckets: Map<number, number> }} Histogram
  */
 
 /** @typedef {{ node: string, write: Histogram, read: Histogram }} Sample */
 
-/** @typedef {{ rate: number, half: number | null, most: number | null }} Load */
+/** @typedef {{ rate: number, p50: number | null, p99: number | null }} Load */
 
 const SAMPLE = /^raftkv_(write|read)_seconds_(?:count|bucket\{le="([^"]*)"\}) (\S+)/gm;
 
 /**
- * Reads the text format of OpenMetrics.
+ * Parses the OpenMetrics text format.
  *
  * @param {string} text
  * @returns {Sample}
@@ -31,7 +31,7 @@ export function parse(text) {
 }
 
 /**
- * What happened between two looks at the same nodes.
+ * Computes the load between two samples of the same nodes.
  *
  * @param {Map<string, Sample>} before
  * @param {Map<string, Sample>} now
@@ -45,19 +45,19 @@ export function between(before, now, kind, seconds) {
   const buckets = new Map();
   for (const [node, sample] of now) {
     const earlier = before.get(node)?.[kind];
-    // A node that was not seen before, or has started again, counts from the next look on.
+    // A node that is new or has restarted is counted from the next sample on.
     if (!earlier || sample[kind].count < earlier.count) continue;
     count += sample[kind].count - earlier.count;
     for (const [bound, value] of sample[kind].buckets) {
       buckets.set(bound, (buckets.get(bound) ?? 0) + value - (earlier.buckets.get(bound) ?? 0));
     }
   }
-  return { rate: count / seconds, half: quantile(buckets, count, 0.5), most: quantile(buckets, count, 0.99) };
+  return { rate: count / seconds, p50: quantile(buckets, count, 0.5), p99: quantile(buckets, count, 0.99) };
 }
 
 /**
- * The time within which a share of the requests was answered. Within a bucket they are taken to be
- * spread evenly, as Prometheus does.
+ * Returns the latency within which a fraction of the requests completed. Like Prometheus, it
+ * assumes that requests are distributed evenly within a bucket.
  *
  * @param {Map<number, number>} buckets
  * @param {number} count

@@ -1,16 +1,16 @@
-// The members with their health, and the newest entries of the log.
+// Draws the table of members and their health, and the table of the latest log entries.
 
 import { byId, fill, h } from "./dom.js";
 import { bytes, number, span } from "./text.js";
 
 /** @import { Cluster, Member } from "./cluster.js" */
 
-/** A certificate that has fewer days left is pointed out. */
+/** A certificate that expires within this many days is highlighted. */
 const CERTIFICATE_DAYS = 30;
 const GIB = 2 ** 30;
-/** The rows of the log. */
+/** The number of rows in the log table. */
 const ROWS = 12;
-/** What leases and checkpoints write every few seconds. */
+/** The commands that leases and checkpoints write every few seconds. */
 const HOUSEKEEPING = ["expire", "keep lease alive", "audit"];
 
 /**
@@ -20,7 +20,7 @@ const HOUSEKEEPING = ["expire", "keep lease alive", "audit"];
  */
 
 /**
- * A cell. On a narrow page, where there is no head, its label stands before it.
+ * Creates a cell. On a narrow screen the table has no header, so the label precedes the cell.
  *
  * @param {string} label
  * @param {string} kind
@@ -29,18 +29,18 @@ const HOUSEKEEPING = ["expire", "keep lease alive", "audit"];
 const cell = (label, kind, ...children) => h("td", { role: "cell", "data-label": label, class: kind }, ...children);
 
 /**
- * What is wrong with a member, the worst first.
+ * Lists a member's problems, the most serious first.
  *
  * @param {Member} member
  */
-function troubles(member) {
+function warnings(member) {
   const free = member.disk_free_bytes ?? 0;
   return [
-    member.under_repair && "in repair",
+    member.under_repair && "under repair",
     member.full && "quota reached",
     (member.background_errors ?? 0) > 0 && "disk errors",
     free > 0 && free < GIB + (member.state_bytes ?? 0) && "disk almost full",
-  ].filter((trouble) => trouble !== false);
+  ].filter((warning) => warning !== false);
 }
 
 /** @param {Cluster} cluster */
@@ -56,11 +56,11 @@ export function drawMembers(cluster) {
     );
     if (member.problem) {
       const problem = h("td", { role: "cell", colspan: 8, class: "problem", title: member.problem });
-      fill(problem, h("strong", {}, "No answer"));
+      fill(problem, h("strong", {}, "No response"));
       return h("tr", { role: "row" }, name, problem);
     }
     const lag = cluster.lag(member);
-    const wrong = troubles(member);
+    const wrong = warnings(member);
     const days = ((member.certificate_expires ?? 0) - Date.now() / 1000) / 86_400;
     const expires = days < 0 ? "expired" : span(days * 86_400);
     const needed = cluster.isNeeded(member);
@@ -70,8 +70,8 @@ export function drawMembers(cluster) {
       name,
       cell("Role", "", isLeader ? "leader" : member.kind === "learner" ? "learner" : (member.role ?? "")),
       cell("Health", "", wrong.length > 0 ? h("strong", {}, wrong.join(", ")) : "good"),
-      cell("If it fails", "", hasStopped ? "–" : needed ? h("strong", {}, "writes stop") : "writes go on"),
-      cell("Behind", "figure", lag === null ? "–" : number(lag)),
+      cell("If it fails", "", hasStopped ? "–" : needed ? h("strong", {}, "writes stop") : "writes continue"),
+      cell("Lag", "figure", lag === null ? "–" : number(lag)),
       cell("Version", "figure", member.version ?? "–"),
       cell("Data", "figure", bytes((member.state_bytes ?? 0) + (member.log_bytes ?? 0))),
       cell("Disk free", "figure", member.disk_free_bytes ? bytes(member.disk_free_bytes) : "–"),
@@ -90,9 +90,9 @@ const isHousekeeping = ({ kind, commands }) =>
   kind === "commands" && Object.keys(commands).every((name) => HOUSEKEEPING.includes(name));
 
 /**
- * Makes one of housekeeping entries that follow on each other, so that they hide no others.
+ * Merges consecutive housekeeping entries into one row, so that they do not hide other entries.
  *
- * @param {Entry[]} entries the newest first
+ * @param {Entry[]} entries ordered from newest to oldest
  */
 export function merged(entries) {
   /** @type {Entry[]} */
@@ -120,13 +120,13 @@ function describe({ kind, commands }) {
 }
 
 /**
- * @param {Entry[]} entries the newest first
+ * @param {Entry[]} entries ordered from newest to oldest
  * @param {number} commit
  */
 export function drawLog(entries, commit) {
   const shown = merged(entries).slice(0, ROWS);
-  const rows = shown.map((entry, place) => {
-    const isRepeated = shown[place - 1]?.term === entry.term;
+  const rows = shown.map((entry, index) => {
+    const isRepeated = shown[index - 1]?.term === entry.term;
     return h(
       "tr",
       { class: entry.index > commit ? "waits" : false },

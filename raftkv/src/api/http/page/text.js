@@ -1,4 +1,4 @@
-// Numbers, sizes and times as people read them, and bytes as text that shows what is in them.
+// Formats numbers, sizes and times for display, and escapes invisible characters.
 
 const NUMBER = new Intl.NumberFormat("en");
 const UNITS = ["B", "KiB", "MiB", "GiB", "TiB"];
@@ -10,7 +10,7 @@ const DAY = 24 * HOUR;
 export const number = (value) => NUMBER.format(value);
 
 /**
- * A number with about three digits.
+ * Formats a number with about three significant digits.
  *
  * @param {number} value
  */
@@ -31,7 +31,7 @@ export function bytes(value) {
 }
 
 /**
- * A time span, in its largest unit.
+ * Formats a time span in its largest unit.
  *
  * @param {number} seconds
  */
@@ -43,7 +43,7 @@ export function span(seconds) {
 }
 
 /**
- * A latency.
+ * Formats a latency.
  *
  * @param {number} seconds
  */
@@ -54,7 +54,7 @@ export function latency(seconds) {
 }
 
 /**
- * `a`, `a and b`, `a, b and c`.
+ * Joins words into a list: `a`, `a and b`, `a, b and c`.
  *
  * @param {string[]} words
  * @param {string} [last]
@@ -64,12 +64,12 @@ export function list(words, last = "and") {
   return `${words.slice(0, -1).join(", ")} ${last} ${words.at(-1)}`;
 }
 
-// Control characters, and those that change the direction of a text, which could make one key look
-// like another.
+// Control characters, and characters that change the text direction, could make one key look like
+// another.
 const HIDDEN = /[\p{Cc}\u061c\u200b\u200e\u200f\u2028-\u202e\u2060\u2066-\u2069\ufeff]/gu;
 
 /**
- * A text on one line, with everything in it visible.
+ * Returns the text on one line, with invisible characters escaped.
  *
  * @param {string} text
  */

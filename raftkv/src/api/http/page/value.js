@@ -1,36 +1,36 @@
-// One key: its value, earlier values, and the forms to change it.
+// Shows one key: its value, its earlier values, and the forms that change it.
 
 import { access, getKeys, messageOf, Problem, writeIf } from "./api.js";
 import { byId, fill, h } from "./dom.js";
-import { escaped, field, fromField, ofText, place, shown, toBytes, toText } from "./keys.js";
+import { display, escaped, field, fromField, ofText, route, toBytes, toText } from "./keys.js";
 import { bytes, number, visible } from "./text.js";
 
 /**
- * A value as it was from one revision on.
+ * The value that was written at one revision.
  *
  * @typedef {{ value: string, revision: number, created: number, version: number, hasLease: boolean }} Version
  */
 
 /**
- * A text that is not saved yet: how its lines end, and the revision that it is to replace.
+ * An unsaved edit, with its line ending and the revision that it will replace.
  *
  * @typedef {{ text: string, end: string, expected: number }} Draft
  */
 
-/** Earlier values that are fetched at a time. */
+/** The number of earlier values that are fetched at a time. */
 const VERSIONS = 8;
-/** Larger values are not fetched before somebody asks, in bytes. */
+/** From this value size in bytes, earlier values are fetched only when the user asks. */
 const LARGE = 1 << 16;
-/** The most characters of a value that are shown. */
+/** The maximum number of characters of a value that are shown. */
 const SHOWN_MAX = 100_000;
-/** The most bytes that are shown of a value that is no text. */
+/** The maximum number of bytes of a binary value that are shown. */
 const HEX_MAX = 2048;
 
 /**
- * Reads a key. `null` if it did not exist.
+ * Reads a key. Returns `null` if the key does not exist at that revision.
  *
  * @param {string} key
- * @param {number} [revision] as it was then
+ * @param {number} [revision] the revision to read; the default is the latest
  * @returns {Promise<Version | null>}
  */
 async function read(key, revision) {
@@ -48,8 +48,8 @@ async function read(key, revision) {
 }
 
 /**
- * How text fields write the line ends of a value. They know one kind alone, so a value that mixes
- * several would be changed by being opened.
+ * Returns the line ending of a value, or `null` if the value mixes several kinds. A text area
+ * supports only one kind, so editing such a value would change its line endings.
  *
  * @param {string} text
  * @returns {"\n" | "\r\n" | null}
@@ -75,14 +75,14 @@ export class ValueView {
   #prefix = "";
   /** The current value; `null` if the key does not exist. @type {Version | null} */
   #current = null;
-  /** Earlier values, the newest first. @type {Version[]} */
+  /** Earlier values, newest first. @type {Version[]} */
   #earlier = [];
-  /** Where the search for earlier values ended. */
+  /** The message that explains why the history ends. Empty if there may be earlier values. */
   #end = "";
   /** The revision that is shown, if it is an earlier one. @type {number | null} */
   #chosen = null;
   #isEdited = false;
-  /** By their keys. @type {Map<string, Draft>} */
+  /** Unsaved edits by key. @type {Map<string, Draft>} */
   #drafts = new Map();
   /** A new key that is not saved yet. @type {{ name: string, text: string } | null} */
   #newKey = null;
@@ -105,7 +105,7 @@ export class ValueView {
 
   /**
    * @param {string} key
-   * @param {string} prefix the list to go back to
+   * @param {string} prefix the prefix of the list to return to
    */
   async open(key, prefix) {
     this.#prefix = prefix;
@@ -117,7 +117,7 @@ export class ValueView {
     else await this.#load();
   }
 
-  /** Shows the value again if it is another one by now. A form stays open; saving it will tell. */
+  /** Reloads the value if it has changed. An open form stays open, and saving detects conflicts. */
   async refresh() {
     const key = this.#key;
     if (key === null || this.#isEdited) return;
@@ -155,7 +155,7 @@ export class ValueView {
           version = await read(key, oldest.revision - 1);
         } catch (error) {
           const isCompacted = error instanceof Problem && error.status === 410;
-          end = isCompacted ? "Older values are compacted." : messageOf(error);
+          end = isCompacted ? "Older values have been compacted." : messageOf(error);
         }
       }
       if (current !== this.#current) return;
@@ -167,15 +167,15 @@ export class ValueView {
 
   #head() {
     return [
-      h("a", { href: place(this.#prefix), class: "back" }, "Back to the keys"),
-      h("h2", {}, h("bdi", {}, shown(this.#key ?? ""))),
+      h("a", { href: route(this.#prefix), class: "back" }, "Back to the keys"),
+      h("h2", {}, h("bdi", {}, display(this.#key ?? ""))),
     ];
   }
 
   #draw() {
     const current = this.#current;
     if (!current) {
-      fill(this.#host, ...this.#head(), h("p", { class: "hint" }, "This key does not exist, or not any more."));
+      fill(this.#host, ...this.#head(), h("p", { class: "hint" }, "This key does not exist or was deleted."));
       return;
     }
     const version = this.#earlier.find(({ revision }) => revision === this.#chosen) ?? current;
@@ -189,7 +189,7 @@ export class ValueView {
       { class: "buttons" },
       access.write &&
         end !== null &&
-        h("button", { type: "button", onclick: edit }, isOld ? "Write this again" : "Edit"),
+        h("button", { type: "button", onclick: edit }, isOld ? "Restore this value" : "Edit"),
       h("button", { type: "button", onclick: () => this.#save(version.value) }, "Download"),
       access.write && !isOld && h("button", { type: "button", onclick: () => this.#askToDelete() }, "Delete"),
     );
@@ -201,11 +201,11 @@ export class ValueView {
         { class: "facts" },
         fact("Revision", number(version.revision)),
         fact("Written", version.version === 1 ? "once" : `${number(version.version)} times`),
-        fact("Size", text === null ? `${size}, no text` : size),
-        version.hasLease && fact("Ends", "with its lease"),
+        fact("Size", text === null ? `${size}, binary` : size),
+        version.hasLease && fact("Expires", "with its lease"),
       ),
       h("pre", { tabindex: 0, "aria-label": "Value" }, text === null ? hex(version.value) : text.slice(0, SHOWN_MAX)),
-      text !== null && text.length > SHOWN_MAX && h("p", { class: "hint" }, "The rest is in the download."),
+      text !== null && text.length > SHOWN_MAX && h("p", { class: "hint" }, "Download the value to see the rest."),
       buttons,
       this.#history(version),
     );
@@ -233,7 +233,7 @@ export class ValueView {
             "bdi",
             {},
             text === null
-              ? `${bytes(version.value.length)}, no text`
+              ? `${bytes(version.value.length)}, binary`
               : visible(text.slice(0, 200).replace(/\s+/g, " ")) || "empty",
           ),
         ),
@@ -253,7 +253,7 @@ export class ValueView {
   /** @param {string} binary */
   #save(binary) {
     const href = URL.createObjectURL(new Blob([toBytes(binary)]));
-    h("a", { href, download: shown(this.#key ?? "").replaceAll("/", "-") }).click();
+    h("a", { href, download: display(this.#key ?? "").replaceAll("/", "-") }).click();
     URL.revokeObjectURL(href);
   }
 
@@ -270,10 +270,10 @@ export class ValueView {
       const condition = { mod: { ...field("key", key), op: "=", number: draft.expected } };
       if (await writeIf(condition, { put })) return this.#written();
       const other = await read(key);
-      if (!other) throw new Error("Somebody has deleted this key meanwhile. Copy your text, and create the key again.");
+      if (!other) throw new Error("Another client has deleted this key. Copy your text, and create the key again.");
       draft.expected = other.revision;
-      const preview = visible((toText(other.value) ?? "bytes that are no text").slice(0, 80));
-      throw new Error(`Somebody has changed this key meanwhile, to: ${preview}\nSave again to replace that.`);
+      const preview = visible((toText(other.value) ?? "binary data").slice(0, 80));
+      throw new Error(`Another client has changed the value to: ${preview}\nSave again to overwrite it.`);
     };
     const keep = () => {
       draft.text = area.value;
@@ -311,17 +311,17 @@ export class ValueView {
       const key = ofText(name.value);
       const put = { key: name.value, value: area.value };
       if (!(await writeIf({ absent: { key: name.value } }, { put }))) {
-        throw new Error("This key exists already. Choose it in the list to change it.");
+        throw new Error("This key already exists. Choose it in the list to change it.");
       }
       this.#onWrite();
       this.#isEdited = false;
       this.#newKey = null;
-      location.hash = place(this.#prefix, key);
+      location.hash = route(this.#prefix, key);
     };
     const fields = [h("label", { for: "name" }, "Key"), name, h("label", { for: "text" }, "Value"), area];
     fill(
       this.#host,
-      h("a", { href: place(prefix), class: "back" }, "Back to the keys"),
+      h("a", { href: route(prefix), class: "back" }, "Back to the keys"),
       h("h2", {}, "New key"),
       this.#form("Create", fields, write),
     );
@@ -339,7 +339,7 @@ export class ValueView {
     const cancel = () => {
       if (this.#key === null) {
         this.#newKey = null;
-        location.hash = place(this.#prefix);
+        location.hash = route(this.#prefix);
       } else {
         this.#drafts.delete(this.#key);
         this.#isEdited = false;
@@ -385,7 +385,7 @@ export class ValueView {
     const remove = async () => {
       const condition = { mod: { ...field("key", key), op: "=", number: current.revision } };
       if (!(await writeIf(condition, { del: field("key", key) }))) {
-        throw new Error("Somebody has changed this key meanwhile. Cancel, and look at it again.");
+        throw new Error("Another client has changed this key. Cancel to see its current value.");
       }
       await this.#written();
     };
