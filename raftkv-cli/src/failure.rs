@@ -14,7 +14,7 @@ use std::path::Path;
 pub(crate) enum Code {
     /// The reader closed the output pipe, as `head` does once it has enough lines. The command
     /// exits quietly and successfully.
-    ReaderGone,
+    BrokenPipe,
     /// Any other failure.
     Other,
     /// Invalid arguments, or a request over a limit.
@@ -42,14 +42,14 @@ pub(crate) enum Code {
     CommandNotExecutable,
     /// The exit code of a command that was run for the caller. That command has printed its own
     /// message.
-    OfCommand(u8),
+    ChildExit(u8),
 }
 
 impl Code {
     /// Returns the exit code of the process.
     pub(crate) fn number(self) -> u8 {
         match self {
-            Code::ReaderGone => 0,
+            Code::BrokenPipe => 0,
             Code::Other => 1,
             Code::Usage => 2,
             Code::NotFound => 3,
@@ -63,13 +63,13 @@ impl Code {
             Code::CommandNotFound => 127,
             Code::CommandNotExecutable => 126,
             Code::Interrupted => 130,
-            Code::OfCommand(code) => code,
+            Code::ChildExit(code) => code,
         }
     }
 
     /// Returns whether the failure is reported by the exit code alone, without a message.
     pub(crate) fn is_quiet(self) -> bool {
-        matches!(self, Code::ReaderGone | Code::OfCommand(_))
+        matches!(self, Code::BrokenPipe | Code::ChildExit(_))
     }
 }
 
@@ -127,9 +127,9 @@ impl Failure {
     /// Creates the failure for an I/O error on a local file or a standard stream.
     pub(crate) fn io(what: &str, cause: &io::Error) -> Failure {
         if cause.kind() == io::ErrorKind::BrokenPipe {
-            return Failure::new(Code::ReaderGone, "the output pipe was closed");
+            return Failure::new(Code::BrokenPipe, "the output pipe was closed");
         }
-        Failure::other(format!("{what}: {cause}")).with_next(next_after(cause.kind()))
+        Failure::other(format!("{what}: {cause}")).with_next(next_step_for(cause.kind()))
     }
 
     /// Creates the failure for an I/O error on a file that was named on the command line. A path
@@ -153,9 +153,9 @@ impl Failure {
             (Code::CommandNotFound, "check the name and $PATH, or give the command's path")
         } else if matches!(kind, io::ErrorKind::WouldBlock | io::ErrorKind::OutOfMemory) {
             // The system has no resources for another process at the moment.
-            (Code::Other, next_after(kind))
+            (Code::Other, next_step_for(kind))
         } else if kind == io::ErrorKind::PermissionDenied {
-            (Code::CommandNotExecutable, next_after(kind))
+            (Code::CommandNotExecutable, next_step_for(kind))
         } else {
             (
                 Code::CommandNotExecutable,
@@ -166,8 +166,8 @@ impl Failure {
     }
 
     /// Creates the failure for a child command that exited with `code`.
-    pub(crate) fn of_command(code: u8) -> Failure {
-        Failure::new(Code::OfCommand(code), format!("the command exited with code {code}"))
+    pub(crate) fn of_child_exit(code: u8) -> Failure {
+        Failure::new(Code::ChildExit(code), format!("the command exited with code {code}"))
     }
 
     /// Creates the failure for a key that does not exist, according to the node at `endpoint`.
@@ -188,9 +188,9 @@ impl Failure {
     }
 
     /// Creates the failure for a lost lease and for the resource that depended on it. The message
-    /// names the endpoints in `asked`, unless this process itself was paused, in which case the
+    /// names the given `endpoints`, unless this process itself was paused, in which case the
     /// nodes are not the cause.
-    pub(crate) fn of_loss(what: &str, loss: &LeaseLoss, asked: String) -> Failure {
+    pub(crate) fn of_lease_loss(what: &str, loss: &LeaseLoss, endpoints: String) -> Failure {
         let code = match loss {
             LeaseLoss::NotKeptAlive { .. } | LeaseLoss::StoodStill { .. } => Code::Unavailable,
             LeaseLoss::Ended { .. } | LeaseLoss::KeyGone { .. } => Code::NotFound,
@@ -205,14 +205,14 @@ impl Failure {
             LeaseLoss::Ended { .. } => "raftkv-cli lease list, to see which leases exist; then grant a new lease",
             LeaseLoss::KeyGone { .. } => "find out who wrote or deleted the key, then retry",
         };
-        let endpoint = if matches!(loss, LeaseLoss::StoodStill { .. }) { String::new() } else { asked };
+        let endpoint = if matches!(loss, LeaseLoss::StoodStill { .. }) { String::new() } else { endpoints };
         Failure::new(code, format!("{what} is lost: {loss}")).at(endpoint).with_next(next)
     }
 
     /// Creates the failure for a lost position in the queue of a lock or an election. The command
     /// granted the lease for that position itself, so the user does not have to grant a new lease.
-    pub(crate) fn of_lost_place(what: &str, loss: &LeaseLoss, asked: String) -> Failure {
-        let failure = Failure::of_loss(what, loss, asked);
+    pub(crate) fn of_lost_queue_position(what: &str, loss: &LeaseLoss, endpoints: String) -> Failure {
+        let failure = Failure::of_lease_loss(what, loss, endpoints);
         match loss {
             LeaseLoss::Ended { .. } => failure
                 .with_next("find out who revoked the lease, or what kept this machine from renewing it, then retry"),
@@ -247,7 +247,7 @@ impl Failure {
 
     /// Creates the failure for a scan that had already started. The node keeps the scan's revision
     /// readable, but only for a limited time.
-    pub(crate) fn of_broken_scan(error: &Error) -> Failure {
+    pub(crate) fn of_aborted_scan(error: &Error) -> Failure {
         let failure = Failure::from(error.clone());
         if matches!(error, Error::CompactedRevision { .. }) {
             return failure.with_next(
@@ -356,7 +356,7 @@ impl From<AccessError> for Failure {
 }
 
 /// Returns the suggested next step after an I/O error on a local file or a standard stream.
-fn next_after(kind: io::ErrorKind) -> &'static str {
+fn next_step_for(kind: io::ErrorKind) -> &'static str {
     if kind == io::ErrorKind::NotFound {
         "check the path: it does not exist"
     } else if kind == io::ErrorKind::PermissionDenied {
@@ -450,20 +450,20 @@ mod tests {
             assert!(text.lines().nth(1).is_some_and(|line| line.starts_with("  try: ")), "{text}");
         }
         assert_eq!(Code::NotFound.number(), 3);
-        assert_eq!(Code::ReaderGone.number(), 0);
+        assert_eq!(Code::BrokenPipe.number(), 0);
     }
 
     #[test]
     fn what_a_command_came_to_is_passed_on() {
-        let failure = Failure::of_command(7);
+        let failure = Failure::of_child_exit(7);
         assert_eq!((failure.code.number(), failure.code.is_quiet()), (7, true));
         let ended = LeaseLoss::Ended { cause: "no lease 7".into() };
-        let of_loss = |loss: &LeaseLoss| Failure::of_loss("lease 7", loss, "n1:1".into());
-        assert_eq!(of_loss(&ended).code.number(), 3);
+        let of_lease_loss = |loss: &LeaseLoss| Failure::of_lease_loss("lease 7", loss, "n1:1".into());
+        assert_eq!(of_lease_loss(&ended).code.number(), 3);
         let ttl = Duration::from_secs(10);
-        let alone = of_loss(&LeaseLoss::NotKeptAlive { ttl, cause: "unreachable".into() });
+        let alone = of_lease_loss(&LeaseLoss::NotKeptAlive { ttl, cause: "unreachable".into() });
         assert_eq!((alone.code.number(), alone.endpoint.as_deref()), (5, Some("n1:1")));
-        let stopped = of_loss(&LeaseLoss::StoodStill { ttl, standstill: Duration::from_millis(12_345) });
+        let stopped = of_lease_loss(&LeaseLoss::StoodStill { ttl, standstill: Duration::from_millis(12_345) });
         assert_eq!((stopped.code.number(), stopped.endpoint), (5, None), "the cluster has nothing to do with it");
         assert!(stopped.cause.contains("was paused for 12 s"), "{}", stopped.cause);
     }
@@ -505,7 +505,7 @@ mod tests {
         assert!(next(&gone(None)).starts_with("use an existing revision"));
         assert!(next(&Error::FutureRevision { endpoint: endpoint(), cause: cause() }).contains("omit --rev"));
         assert!(next(&Error::Unavailable { endpoint: endpoint(), cause: cause() }).contains("status"));
-        let broken = Failure::of_broken_scan(&gone(Some(7))).next.unwrap_or_default();
+        let broken = Failure::of_aborted_scan(&gone(Some(7))).next.unwrap_or_default();
         assert!(broken.contains("retry") && broken.contains("compact_revisions"), "{broken}");
     }
 
@@ -525,7 +525,7 @@ mod tests {
             (io::ErrorKind::NotADirectory, Code::Usage),
             (io::ErrorKind::PermissionDenied, Code::Other),
             (io::ErrorKind::StorageFull, Code::Other),
-            (io::ErrorKind::BrokenPipe, Code::ReaderGone),
+            (io::ErrorKind::BrokenPipe, Code::BrokenPipe),
             (io::ErrorKind::Other, Code::Other),
         ] {
             assert_eq!(Failure::named_file(Path::new("/some/file"), &io::Error::from(kind)).code, code, "{kind}");

@@ -92,13 +92,13 @@ pub(crate) fn print_result(globals: &Globals, line: impl Display, object: &Value
 }
 
 /// Prints a prompt to standard error. The user answers on the same line.
-pub(crate) fn ask(question: &str) {
+pub(crate) fn print_prompt(question: &str) {
     // The command reads the answer even if nobody saw the question.
     let _written = write!(io::stderr(), "{question}");
 }
 
 /// Prints a message to standard error.
-pub(crate) fn tell(message: &str) {
+pub(crate) fn print_stderr(message: &str) {
     // A closed standard error is not a failure of the command.
     let _written = writeln!(io::stderr(), "{message}");
 }
@@ -123,7 +123,7 @@ pub(crate) fn write_table(out: &mut dyn Write, table: &Table) -> io::Result<()> 
 
 /// Returns the widths of the key and value columns, given the widths of the other columns in
 /// `others`. If the keys or the values are short, the other column gets the remaining width.
-pub(crate) fn text_room(width: Option<usize>, others: &[usize], longest: [usize; 2]) -> [usize; 2] {
+pub(crate) fn text_column_widths(width: Option<usize>, others: &[usize], longest: [usize; 2]) -> [usize; 2] {
     let Some(width) = width else { return longest };
     let taken = others.iter().map(|other| other + PADDING).sum::<usize>() + 2 * PADDING;
     let available = width.saturating_sub(taken).max(2 * TEXT_MIN);
@@ -171,9 +171,9 @@ pub(crate) fn write_value(out: &mut dyn Write, value: &[u8], reader: Reader) -> 
 
 /// If [`write_value`] escapes this value on a terminal, prints a note that says so and explains how
 /// to get the exact bytes.
-pub(crate) fn tell_if_escaped(value: &[u8], exactly: &str) {
+pub(crate) fn warn_if_escaped(value: &[u8], exactly: &str) {
     if !is_plain_text(value) {
-        tell(&format!(
+        print_stderr(&format!(
             "the value ({}) is not plain text, so it is shown escaped and limited to one page; to get the exact bytes: {exactly}",
             human_bytes(value.len() as u64)
         ));
@@ -207,12 +207,12 @@ mod tests {
 
     #[test]
     fn a_short_text_leaves_its_room_to_the_other() {
-        assert_eq!(text_room(None, &[7, 7], [72, 72]), [72, 72]);
-        assert_eq!(text_room(Some(80), &[7, 7], [5, 10]), [5, 10]);
-        assert_eq!(text_room(Some(80), &[7, 7], [5, 72]), [5, 53]);
-        assert_eq!(text_room(Some(80), &[7, 7], [72, 5]), [53, 5]);
-        assert_eq!(text_room(Some(80), &[7, 7], [72, 72]), [29, 29]);
-        assert_eq!(text_room(Some(10), &[7, 7], [72, 72]), [8, 8]);
+        assert_eq!(text_column_widths(None, &[7, 7], [72, 72]), [72, 72]);
+        assert_eq!(text_column_widths(Some(80), &[7, 7], [5, 10]), [5, 10]);
+        assert_eq!(text_column_widths(Some(80), &[7, 7], [5, 72]), [5, 53]);
+        assert_eq!(text_column_widths(Some(80), &[7, 7], [72, 5]), [53, 5]);
+        assert_eq!(text_column_widths(Some(80), &[7, 7], [72, 72]), [29, 29]);
+        assert_eq!(text_column_widths(Some(10), &[7, 7], [72, 72]), [8, 8]);
     }
 
     #[test]

@@ -30,7 +30,7 @@ impl<T: Send + 'static> Writes<T> {
 
     /// Returns whether a write to this key may start. Any write may start if no writes are in
     /// flight.
-    pub(crate) fn has_room(&self, key: &Bytes, bytes: usize) -> bool {
+    pub(crate) fn can_start(&self, key: &Bytes, bytes: usize) -> bool {
         self.running.is_empty()
             || (self.running.len() < WRITES_MAX && self.bytes + bytes <= BYTES_MAX && !self.keys.contains(key))
     }

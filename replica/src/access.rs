@@ -52,7 +52,7 @@ impl Permissions {
     }
 
     /// Returns the permissions of this requester, without its name if access control is disabled.
-    pub(crate) fn if_guarded(requester: Requester<'_>, is_guarded: bool) -> Permissions {
+    pub(crate) fn with_access_control(requester: Requester<'_>, is_guarded: bool) -> Permissions {
         match requester {
             Requester::User(_) | Requester::Unnamed if !is_guarded => Permissions(Sender::Unchecked),
             Requester::User(_) | Requester::Unnamed | Requester::Node => Permissions::of(requester),

@@ -19,7 +19,7 @@ use prost::Message as _;
 use raft::{Membership, NodeId};
 
 /// The number of member IDs in one epoch (`docs/decisions/0015-backup-and-recovery.md`).
-const EPOCH_NUMBERS: u64 = 1000;
+const IDS_PER_EPOCH: u64 = 1000;
 
 /// The names and addresses of the members, and the highest member ID ever used.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -95,14 +95,14 @@ impl MemberDirectory {
     /// The cluster's epoch. It rises with each recovery from a lost majority.
     #[must_use]
     pub fn epoch(&self) -> u64 {
-        self.id_max / EPOCH_NUMBERS
+        self.id_max / IDS_PER_EPOCH
     }
 
     /// Returns the directory of the next epoch, which has one member. Every other node counts as
     /// removed, even a node that this directory does not list.
     #[must_use]
     pub fn next_epoch(&self, survivor: DirectoryMember) -> MemberDirectory {
-        let id_max = (self.id_max.max(survivor.id) + EPOCH_NUMBERS / 2).next_multiple_of(EPOCH_NUMBERS);
+        let id_max = (self.id_max.max(survivor.id) + IDS_PER_EPOCH / 2).next_multiple_of(IDS_PER_EPOCH);
         MemberDirectory { id_max, members: vec![survivor] }
     }
 

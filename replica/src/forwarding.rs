@@ -70,7 +70,7 @@ pub async fn carry_out<F: Forwarder>(node: &F, request: Request) -> Response {
     }
     loop {
         let response = node.call_here(call.request.clone()).await;
-        let refused = match call.judge(response) {
+        let refused = match call.classify_response(response) {
             Break(response) => return response,
             Continue(refused) => refused,
         };
@@ -135,7 +135,7 @@ impl<F: Forwarder> Call<'_, F> {
         let cause = match self.node.send(leader, &self.request, is_repeatable).await {
             // This includes a leader that was removed, because its successor accepts the request.
             Ok(Response::Error(refused)) if refused.code() == ErrorCode::NotLeader => return Continue(()),
-            Ok(response) => return self.judge(response).map_continue(drop),
+            Ok(response) => return self.classify_response(response).map_continue(drop),
             Err(CallError::NotSent { .. }) => return Continue(()),
             Err(CallError::TooLarge { bytes, limit }) => {
                 let text = format!("the request has {bytes} bytes, and at most {limit} can be forwarded to the leader");
@@ -147,11 +147,11 @@ impl<F: Forwarder> Call<'_, F> {
             Err(CallError::OutcomeUnknown { cause }) => cause,
             Err(CallError::NoAnswer { after }) => format!("the leader did not respond within {} ms", after.as_millis()),
         };
-        self.judge(outcome_unknown(&cause)).map_continue(drop)
+        self.classify_response(outcome_unknown(&cause)).map_continue(drop)
     }
 
     /// Returns the response for the client, or the error of an attempt that may be repeated.
-    fn judge(&mut self, response: Response) -> ControlFlow<Response, Refused> {
+    fn classify_response(&mut self, response: Response) -> ControlFlow<Response, Refused> {
         let Response::Error(error) = response else { return Break(response) };
         let code = error.code();
         if code == ErrorCode::OutcomeUnknown && self.request.session().is_some() {

@@ -128,10 +128,10 @@ pub fn recover_with<P: NodeStorage>(
         .map_err(|source| StartError::Directory { path: node_storage.path().to_owned(), source })?;
     let recovery = Recovery { node_storage, provisioned, repair: RepairMarker::new(node_storage.disk()), peers };
     let note = DamageNote::new(node_storage.disk());
-    let noted = note.read().map_err(|source| recovery.unusable(source))?;
+    let noted = note.read().map_err(|source| recovery.directory_error(source))?;
     if let Some(loss) = noted.filter(|loss| recovery.has_peers(*loss)) {
         recovery.begin_repair(number(), loss, &"damage was detected while the node was running")?;
-        note.remove().map_err(|source| recovery.unusable(source))?;
+        note.remove().map_err(|source| recovery.directory_error(source))?;
     }
     recovery.discard_if_replaced(number)?;
     if bootstrap == Bootstrap::Unanimous {
@@ -169,7 +169,7 @@ struct Recovery<'a, P> {
 }
 
 impl<P: NodeStorage> Recovery<'_, P> {
-    fn unusable(&self, source: io::Error) -> StartError {
+    fn directory_error(&self, source: io::Error) -> StartError {
         StartError::Directory { path: self.node_storage.path().to_owned(), source }
     }
 
@@ -186,20 +186,20 @@ impl<P: NodeStorage> Recovery<'_, P> {
         Ok(())
     }
 
-    fn names(&self) -> Result<Vec<String>, StartError> {
-        self.node_storage.disk().list().map_err(|source| self.unusable(source))
+    fn file_names(&self) -> Result<Vec<String>, StartError> {
+        self.node_storage.disk().list().map_err(|source| self.directory_error(source))
     }
 
     fn is_marked(&self, name: &str) -> Result<bool, StartError> {
-        Ok(self.names()?.iter().any(|found| found == name))
+        Ok(self.file_names()?.iter().any(|found| found == name))
     }
 
     fn incarnations(&self) -> Result<Incarnations, StartError> {
-        Incarnations::read(self.node_storage.disk()).map_err(|source| self.unusable(source))
+        Incarnations::read(self.node_storage.disk()).map_err(|source| self.directory_error(source))
     }
 
     fn set_origin(&self, origin: Origin) -> Result<(), StartError> {
-        self.incarnations()?.set_origin(origin).map_err(|source| self.unusable(source))
+        self.incarnations()?.set_origin(origin).map_err(|source| self.directory_error(source))
     }
 
     /// A reinstalled node may have formed a cluster of its own, so its log cannot be continued.
@@ -209,7 +209,7 @@ impl<P: NodeStorage> Recovery<'_, P> {
         }
         let cause = "this node was reinstalled: a peer knows it by a different data directory";
         if !self.has_peers(Loss::LogAndState) {
-            let cause = Box::new(self.unusable(io::Error::other(cause)));
+            let cause = Box::new(self.directory_error(io::Error::other(cause)));
             return Err(StartError::NoPeers { cause, note: self.peers.path() });
         }
         self.begin_repair(number(), Loss::LogAndState, &cause)?;
@@ -225,7 +225,7 @@ impl<P: NodeStorage> Recovery<'_, P> {
         }
         let id = number();
         self.set_origin(Origin::Empty(id))?;
-        self.repair.begin(id).map_err(|source| self.unusable(source))?;
+        self.repair.begin(id).map_err(|source| self.directory_error(source))?;
         tracing::info!(
             "the data directory is empty: this node does not vote until all initial members have confirmed that the cluster is new, or a leader has repaired it"
         );
@@ -241,13 +241,13 @@ impl<P: NodeStorage> Recovery<'_, P> {
     fn note_lost_disk(&self, number: &mut dyn FnMut() -> RepairId) -> Result<(), StartError> {
         let is_marked = self.is_marked(IN_USE)? || self.is_marked(FIRST_START)?;
         let is_empty = !is_marked && self.is_empty()?;
-        if !is_empty || self.repair.pending(number()).map_err(|source| self.unusable(source))?.is_some() {
+        if !is_empty || self.repair.pending(number()).map_err(|source| self.directory_error(source))?.is_some() {
             return Ok(());
         }
         if !self.has_peers(Loss::LogAndState) {
             return Err(StartError::NeverStarted { path: self.node_storage.path().to_owned() });
         }
-        self.repair.begin(number()).map_err(|source| self.unusable(source))?;
+        self.repair.begin(number()).map_err(|source| self.directory_error(source))?;
         if self.provisioned.joining {
             tracing::warn!(
                 data_dir = %self.node_storage.path().display(),
@@ -309,7 +309,7 @@ impl<P: NodeStorage> Recovery<'_, P> {
     /// Opens log and state, and makes them consistent.
     fn open(&self, number: &mut dyn FnMut() -> RepairId) -> Result<Opened<P>, StartError> {
         let Recovery { node_storage, provisioned, repair, peers } = self;
-        let mut under_repair = repair.pending(number()).map_err(|source| self.unusable(source))?;
+        let mut under_repair = repair.pending(number()).map_err(|source| self.directory_error(source))?;
         let is_log_missing = (self.is_marked(IN_USE)? || node_storage.has_state()) && !self.has_log()?;
         if is_log_missing {
             if under_repair.is_none() {
@@ -317,7 +317,7 @@ impl<P: NodeStorage> Recovery<'_, P> {
             }
             // The log was moved aside or lost again, so earlier reports about its contents are
             // invalid.
-            under_repair = Some(self.count_as_another_loss(number())?);
+            under_repair = Some(self.record_repeated_loss(number())?);
         }
         // The log comes first: a state without a log is a loss, but a log without a state can be
         // replayed.
@@ -344,13 +344,13 @@ impl<P: NodeStorage> Recovery<'_, P> {
         }
         self.mark_in_use()?;
         let intent = InstallIntent::new(node_storage.disk());
-        let unfinished = intent.unfinished().map_err(|source| self.unusable(source))?;
-        let is_behind = !holds(&found, applied) && unfinished != Some(applied);
+        let unfinished = intent.unfinished().map_err(|source| self.directory_error(source))?;
+        let is_behind = !continues_from(&found, applied) && unfinished != Some(applied);
         if is_behind && !is_log_missing && under_repair.is_some() {
-            under_repair = Some(self.count_as_another_loss(number())?);
+            under_repair = Some(self.record_repeated_loss(number())?);
         }
         let mut peers = peers.clone();
-        peers.follow(applied.index, &membership).map_err(|source| self.unusable(source))?;
+        peers.follow(applied.index, &membership).map_err(|source| self.directory_error(source))?;
         let restored = reconcile(&intent, &mut log, found, applied, membership, under_repair)?;
         tracing::info!(
             term = %restored.hard_state.term,
@@ -364,8 +364,8 @@ impl<P: NodeStorage> Recovery<'_, P> {
     }
 
     /// Records that a node under repair has lost data again.
-    fn count_as_another_loss(&self, id: RepairId) -> Result<RepairId, StartError> {
-        self.repair.begin(id).map_err(|source| self.unusable(source))?;
+    fn record_repeated_loss(&self, id: RepairId) -> Result<RepairId, StartError> {
+        self.repair.begin(id).map_err(|source| self.directory_error(source))?;
         Ok(id)
     }
 
@@ -386,7 +386,7 @@ impl<P: NodeStorage> Recovery<'_, P> {
             }
             Ok(())
         };
-        mark().map_err(|source| self.unusable(source))
+        mark().map_err(|source| self.directory_error(source))
     }
 }
 
@@ -404,7 +404,7 @@ pub fn reconcile(
     membership: Membership,
     under_repair: Option<RepairId>,
 ) -> Result<Restored, StartError> {
-    let is_held = holds(&found, applied);
+    let is_held = continues_from(&found, applied);
     let mut in_log = found.memberships;
     let mut restored = Restored {
         hard_state: found.hard_state,
@@ -461,7 +461,7 @@ fn memberships_in_log(log: &dyn LogStore, indexes: &[LogIndex]) -> Result<Vec<(L
 }
 
 /// Whether the log continues from `applied`: it has that entry, or starts right after it.
-fn holds(found: &RecoveredLog, applied: LogPosition) -> bool {
+fn continues_from(found: &RecoveredLog, applied: LogPosition) -> bool {
     let LogPosition { term, index } = applied;
     if index <= found.start.index || index > found.last {
         return applied == found.start;

@@ -123,7 +123,7 @@ impl<H: ServiceHost> Service<H> {
     /// The permissions of this requester, for as long as its request lasts.
     #[must_use]
     pub fn permissions(&self, requester: Requester<'_>) -> Permissions {
-        Permissions::if_guarded(requester, self.host.state().is_guarded())
+        Permissions::with_access_control(requester, self.host.state().is_guarded())
     }
 
     /// Handles one request. The response goes to `answer`, at once or later, from any thread.

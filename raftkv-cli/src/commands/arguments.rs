@@ -7,7 +7,7 @@ use crate::commands::kv::{compact, del, export, get, import, put, scan, txn, wat
 use crate::commands::local::{completions, context, man, shell};
 use crate::commands::tips;
 use crate::connection::globals::Globals;
-use crate::connection::settings::Given;
+use crate::connection::settings::GivenFlags;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::ffi::OsString;
 
@@ -60,7 +60,7 @@ impl Arguments {
             tips::with_tip(without.try_get_matches_from(&line).err().unwrap_or(error), &line)
         })?;
         let mut arguments = Arguments::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
-        arguments.globals.given = Given::of(&matches);
+        arguments.globals.given = GivenFlags::of(&matches);
         Ok(arguments)
     }
 }

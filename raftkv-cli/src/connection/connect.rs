@@ -6,7 +6,7 @@ use crate::failure::{Code, Failure};
 use client::{BuildError, Builder, Client, CredentialPaths, Credentials};
 use std::path::{Path, PathBuf};
 
-const SET_UP: &str = "raftkv-cli context add NAME --from DIR, or . DIR/env, where DIR is the directory that `raftkv demo` or `raftkv init` wrote";
+const SETUP_HINT: &str = "raftkv-cli context add NAME --from DIR, or . DIR/env, where DIR is the directory that `raftkv demo` or `raftkv init` wrote";
 
 /// Returns a client with one connection to each node.
 pub(crate) fn client(globals: &Globals) -> Result<Client, Failure> {
@@ -24,7 +24,7 @@ pub(crate) fn client_with_connections(globals: &Globals, connections: usize) -> 
 
 /// Closes the client's session, unless a shell still uses it. The cluster then discards the
 /// responses that it kept for retries.
-pub(crate) async fn leave(client: &Client, globals: &Globals) {
+pub(crate) async fn close_session(client: &Client, globals: &Globals) {
     if globals.session.is_none() {
         client.close_session().await;
     }
@@ -43,14 +43,14 @@ pub(crate) fn client_with(credentials: Credentials, globals: &Globals) -> Result
 
 fn builder(globals: &Globals, connections: usize) -> Result<Builder, Failure> {
     let builder = without_credentials(globals)?.connections(connections);
-    Ok(builder.credentials(credentials(globals).map_err(|failure| failure.at(asked(globals)))?))
+    Ok(builder.credentials(credentials(globals).map_err(|failure| failure.at(endpoints_text(globals)))?))
 }
 
 fn without_credentials(globals: &Globals) -> Result<Builder, Failure> {
     let endpoints = endpoints(globals);
     if endpoints.is_empty() {
         let cause = "no endpoint: use a context, give --endpoints HOST:PORT, or set RAFTKV_ENDPOINTS";
-        return Err(Failure::usage(cause).with_next(SET_UP));
+        return Err(Failure::usage(cause).with_next(SETUP_HINT));
     }
     Ok(Client::builder().endpoints(endpoints).timeout(globals.timeout))
 }
@@ -62,7 +62,7 @@ pub(crate) fn endpoints(globals: &Globals) -> Vec<String> {
 }
 
 /// Returns the endpoints as text, for failures that result from several responses.
-pub(crate) fn asked(globals: &Globals) -> String {
+pub(crate) fn endpoints_text(globals: &Globals) -> String {
     endpoints(globals).join(",")
 }
 
@@ -80,7 +80,7 @@ pub(crate) fn credentials(globals: &Globals) -> Result<Credentials, Failure> {
         if matches!(error, Expired { .. } | NotYetValid { .. } | KeyMismatch { .. }) {
             failure
         } else {
-            failure.with_next(SET_UP)
+            failure.with_next(SETUP_HINT)
         }
     })
 }
@@ -92,14 +92,14 @@ fn path(what: &str, flag: &str, variable: &str, given: Option<&Path>) -> Result<
         Some(path) if !path.as_os_str().is_empty() => Ok(path.to_owned()),
         Some(_) | None => {
             let cause = format!("{what} is required but was not given: pass {flag} FILE or set {variable}");
-            Err(Failure::new(Code::Permission, cause).with_next(SET_UP))
+            Err(Failure::new(Code::Permission, cause).with_next(SETUP_HINT))
         }
     }
 }
 
 fn build_failure(error: &BuildError) -> Failure {
     match error {
-        BuildError::NoCredentials => Failure::new(Code::Permission, error.to_string()).with_next(SET_UP),
+        BuildError::NoCredentials => Failure::new(Code::Permission, error.to_string()).with_next(SETUP_HINT),
         BuildError::NoEndpoint
         | BuildError::TooManyEndpoints { .. }
         | BuildError::Endpoint { .. }

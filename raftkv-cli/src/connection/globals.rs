@@ -1,7 +1,7 @@
 //! The options that every command accepts.
 
 use crate::connection::session::Session;
-use crate::connection::settings::Given;
+use crate::connection::settings::GivenFlags;
 use crate::options::duration;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, ValueEnum};
@@ -43,7 +43,7 @@ pub(crate) struct Globals {
     pub(crate) verbose: bool,
     /// Which global options were on the command line.
     #[arg(skip)]
-    pub(crate) given: Given,
+    pub(crate) given: GivenFlags,
     /// The connections of a shell, shared by its commands.
     #[arg(skip)]
     pub(crate) session: Option<Arc<Session>>,
@@ -62,7 +62,7 @@ impl Globals {
             timeout: Duration::from_secs(1),
             output: None,
             verbose: false,
-            given: Given::default(),
+            given: GivenFlags::default(),
             session: None,
         }
     }

@@ -62,7 +62,7 @@ impl Session {
     }
 
     /// Closes the sessions of all clients, when the shell exits.
-    pub(crate) async fn leave(&self) {
+    pub(crate) async fn close_all(&self) {
         let clients = std::mem::take(&mut *self.clients.lock().unwrap_or_else(PoisonError::into_inner));
         for (_, client) in clients {
             client.close_session().await;

@@ -26,7 +26,7 @@ pub(crate) const VARIABLES: [&str; 4] = ["RAFTKV_ENDPOINTS", "RAFTKV_CA", "RAFTK
 /// Records which global options were on the command line. The others come from the environment,
 /// have their default, or are missing.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Given {
+pub(crate) struct GivenFlags {
     endpoints: bool,
     ca: bool,
     cert: bool,
@@ -36,11 +36,11 @@ pub(crate) struct Given {
     context: bool,
 }
 
-impl Given {
+impl GivenFlags {
     /// Determines from the parsed arguments which options were on the command line.
-    pub(crate) fn of(matches: &ArgMatches) -> Given {
+    pub(crate) fn of(matches: &ArgMatches) -> GivenFlags {
         let given = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
-        Given {
+        GivenFlags {
             endpoints: given("endpoints"),
             ca: given("ca"),
             cert: given("cert"),
@@ -53,7 +53,7 @@ impl Given {
 
     /// Returns whether the command line selects a cluster. If it does, the environment variables
     /// may belong to another cluster.
-    pub(crate) fn names_cluster(self) -> bool {
+    pub(crate) fn selects_cluster(self) -> bool {
         self.endpoints || self.context
     }
 }
@@ -221,7 +221,7 @@ mod tests {
     fn a_context_named_by_flag_wins_over_the_environment_and_not_over_other_flags() {
         let mut named =
             Globals { context: Some("test".into()), ca: Some("/env/ca.crt".into()), ..Globals::of(&["env:1"]) };
-        named.given = Given { context: true, ..Given::default() };
+        named.given = GivenFlags { context: true, ..GivenFlags::default() };
         let filled = fill_in(without_environment(named.clone()), &contexts()).unwrap();
         assert_eq!((filled.endpoints[0].as_str(), filled.ca.unwrap()), ("test:7420", "/test/ca.crt".into()));
         named.given.endpoints = true;
@@ -240,13 +240,13 @@ mod tests {
         };
         assert_eq!(check_given(&empty()), Ok(()), "the environment gave all of it");
         assert_eq!(fill_in(empty(), &contexts()).unwrap().context.as_deref(), Some("prod"));
-        let none = Given::default();
+        let none = GivenFlags::default();
         for (flag, given) in [
-            ("--context", Given { context: true, ..none }),
-            ("--endpoints", Given { endpoints: true, ..none }),
-            ("--ca", Given { ca: true, ..none }),
-            ("--cert", Given { cert: true, ..none }),
-            ("--key", Given { key: true, ..none }),
+            ("--context", GivenFlags { context: true, ..none }),
+            ("--endpoints", GivenFlags { endpoints: true, ..none }),
+            ("--ca", GivenFlags { ca: true, ..none }),
+            ("--cert", GivenFlags { cert: true, ..none }),
+            ("--key", GivenFlags { key: true, ..none }),
         ] {
             let failure = check_given(&Globals { given, ..empty() }).unwrap_err();
             assert_eq!((failure.code, failure.cause), (Code::Usage, format!("{flag} is empty")));
@@ -266,12 +266,12 @@ mod tests {
         let mut line = Globals { timeout: Duration::from_secs(9), ..Globals::of(&["env:1"]) };
         let merged = of_line(&session, line.clone());
         assert_eq!((merged.endpoints[0].as_str(), merged.timeout), ("session:1", Duration::from_secs(1)));
-        line.given = Given { timeout: true, endpoints: true, ..Given::default() };
+        line.given = GivenFlags { timeout: true, endpoints: true, ..GivenFlags::default() };
         let merged = of_line(&session, line.clone());
         assert_eq!((merged.endpoints[0].as_str(), merged.timeout), ("env:1", Duration::from_secs(9)));
         assert_eq!(merged.key, Some("/session/key".into()));
         line = Globals { context: Some("test".into()), ..line };
-        line.given = Given { context: true, ..Given::default() };
+        line.given = GivenFlags { context: true, ..GivenFlags::default() };
         let merged = fill_in(without_environment(of_line(&session, line)), &contexts()).unwrap();
         assert_eq!((merged.endpoints[0].as_str(), merged.key.unwrap()), ("test:7420", "/test/client.key".into()));
     }

@@ -1,16 +1,16 @@
 //! Compares the keys in etcd with the keys in this cluster, one by one.
 
 use super::pairs::Pairs;
-use super::{Etcd, counted, is_token};
+use super::{Etcd, format_count, is_token};
 use crate::connection::globals::Format;
 use crate::failure::{Code, Failure};
-use crate::output::{Output, printable, tell};
+use crate::output::{Output, printable, print_stderr};
 use client::{Client, Delete, Range, Scan};
 use serde_json::{Value, json};
 use std::cmp::Ordering;
 
 /// The maximum number of keys that the report lists.
-const NAMED_MAX: usize = 10;
+const LISTED_KEYS_MAX: usize = 10;
 /// The maximum display width of a key.
 const COLUMNS_MAX: usize = 100;
 
@@ -79,7 +79,7 @@ pub(super) async fn compare(
 
 impl Differences {
     fn name(&mut self, kind: &str, key: &[u8]) {
-        if self.named.len() < NAMED_MAX {
+        if self.named.len() < LISTED_KEYS_MAX {
             self.named.push(format!("  {kind}: {}", printable(key, COLUMNS_MAX)));
         }
     }
@@ -110,23 +110,23 @@ impl Report {
             Some(Format::Json) => writeln!(out, "{object}"),
             Some(Format::Plain) => writeln!(out, "{keys}"),
             Some(Format::Table) | None => {
-                let (keys, leases) = (counted(keys, "key"), counted(leases, "lease"));
+                let (keys, leases) = (format_count(keys, "key"), format_count(leases, "lease"));
                 writeln!(out, "{keys} and {leases} copied, up to revision {revision}")
             }
         })?;
         output.finish()?;
         if pruned > 0 {
-            tell(&format!("{} deleted from this cluster (not present in etcd)", counted(pruned, "key")));
+            print_stderr(&format!("{} deleted from this cluster (not present in etcd)", format_count(pruned, "key")));
         }
         if only_in_etcd + only_here + different == 0 {
-            tell("etcd and this cluster hold the same data");
+            print_stderr("etcd and this cluster hold the same data");
             return Ok(());
         }
         let missing = if is_in_etcd { only_here } else { only_in_etcd };
-        tell(&format!("keys only in etcd: {only_in_etcd}, only here: {only_here}, different: {different}"));
-        named.iter().for_each(|line| tell(line));
+        print_stderr(&format!("keys only in etcd: {only_in_etcd}, only here: {only_here}, different: {different}"));
+        named.iter().for_each(|line| print_stderr(line));
         if !is_in_etcd && only_here > 0 {
-            tell(
+            print_stderr(
                 "if etcd has deleted these keys since an earlier copy, run this again with --prune to delete them here",
             );
         }
@@ -134,7 +134,7 @@ impl Report {
             return Ok(());
         }
         let place = if is_in_etcd { "etcd" } else { "this cluster" };
-        let keys = counted(missing + different, "key");
+        let keys = format_count(missing + different, "key");
         let cause = format!("the comparison found {keys} missing or different in {place}");
         Err(Failure::new(Code::Other, cause).with_next("stop the programs that write to either side, then retry"))
     }

@@ -7,9 +7,9 @@
 use super::compare::{Report, compare};
 use super::leases::{Leases, local_lease_id};
 use super::pairs::{Pairs, bounds};
-use super::{Etcd, counted, is_transient, progress};
+use super::{Etcd, format_count, is_transient, progress};
 use crate::failure::{Code, Failure};
-use crate::output::{printable, tell};
+use crate::output::{printable, print_stderr};
 use crate::pending_writes::Writes;
 use crate::process::interrupt;
 use bytes::Bytes;
@@ -95,12 +95,12 @@ impl CopyIn {
             }
         }
         if let Err(failure) = result {
-            let cause = format!("{}; {} copied", failure.cause, counted(self.keys, "key"));
+            let cause = format!("{}; {} copied", failure.cause, format_count(self.keys, "key"));
             return Err(Failure { cause, ..failure });
         }
         // Gives the clients a full time to live to switch over to this cluster.
         self.leases.keep_all_alive().await?;
-        tell("comparing both sides");
+        print_stderr("comparing both sides");
         let differences = compare(&self.client, &self.etcd, &self.range, Some(self.received_revision), prune).await?;
         let revision = self.received_revision.unsigned_abs();
         Ok(Report { keys: self.keys, leases: self.leases.copied, revision, differences })
@@ -153,9 +153,9 @@ impl CopyIn {
         while let Some(outcome) = self.writes.next().await {
             self.record_write(outcome)?;
         }
-        tell(&format!(
+        print_stderr(&format!(
             "{} copied; now following changes. Stop the programs that write to etcd, then press Ctrl-C to finish.",
-            counted(self.keys, "key")
+            format_count(self.keys, "key")
         ));
         let mut changes = Some(changes);
         loop {
@@ -173,7 +173,7 @@ impl CopyIn {
             tokio::select! {
                 _ = progress_ticks.tick() => {
                     if let Some(changes) = &changes {
-                        changes.ask_for_progress().await;
+                        changes.request_progress().await;
                     }
                 }
                 change = next_of(&mut changes) => self.apply_change(change, &mut changes).await?,
@@ -218,7 +218,7 @@ impl CopyIn {
             }
             Ok(response) => response,
             Err(status) => {
-                tell(&format!("etcd: {}; trying again", status.message()));
+                print_stderr(&format!("etcd: {}; trying again", status.message()));
                 *changes = Some(self.reopen().await?);
                 return Ok(());
             }
@@ -243,8 +243,8 @@ impl CopyIn {
     async fn reopen(&mut self) -> Result<Changes, Failure> {
         loop {
             sleep(RETRY_PAUSE).await;
-            self.leases.keep_due_alive().await?;
-            if interrupt::has_come() {
+            self.leases.send_due_keep_alives().await?;
+            if interrupt::is_interrupted() {
                 return Err(Failure::new(Code::Interrupted, "interrupted while etcd was not responding"));
             }
             let opened = match self.etcd.log_in().await {
@@ -289,7 +289,7 @@ impl CopyIn {
         bytes: usize,
         write: impl Future<Output = Result<(), Error>> + Send + 'static,
     ) -> Result<(), Failure> {
-        while !self.writes.has_room(&key, bytes) {
+        while !self.writes.can_start(&key, bytes) {
             let outcome = self.writes.next().await.expect("without writes in progress there is room");
             self.record_write(outcome)?;
         }
@@ -356,7 +356,7 @@ impl Changes {
         Ok(Changes { requests, responses })
     }
 
-    async fn ask_for_progress(&self) {
+    async fn request_progress(&self) {
         let request = RequestUnion::ProgressRequest(WatchProgressRequest {});
         // If the watch has ended, its last response says so.
         let _sent = self.requests.send(WatchRequest { request_union: Some(request) }).await;

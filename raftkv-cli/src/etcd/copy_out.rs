@@ -1,7 +1,7 @@
 //! Copies the keys and leases of this cluster to a running etcd.
 
 use super::compare::{Report, compare};
-use super::{Etcd, counted, is_token, progress};
+use super::{Etcd, format_count, is_token, progress};
 use crate::failure::{Code, Failure};
 use crate::pending_writes::Writes;
 use crate::process::interrupt;
@@ -19,9 +19,9 @@ pub(crate) async fn copy_out(client: Client, etcd: Etcd, range: Range) -> Result
     let mut pairs = client.scan(Scan::new(range.clone())).await?;
     let mut copy = CopyOut { client, etcd, writes: Writes::new(), leases: HashSet::new(), keys: 0 };
     interrupt::listen()?;
-    while let Some(pair) = pairs.next().await.map_err(|error| Failure::of_broken_scan(&error))? {
-        if interrupt::has_come() {
-            let cause = format!("interrupted; {} copied", counted(copy.keys, "key"));
+    while let Some(pair) = pairs.next().await.map_err(|error| Failure::of_aborted_scan(&error))? {
+        if interrupt::is_interrupted() {
+            let cause = format!("interrupted; {} copied", format_count(copy.keys, "key"));
             return Err(Failure::new(Code::Interrupted, cause));
         }
         if is_token(&pair.key) {
@@ -96,7 +96,7 @@ impl CopyOut {
 
     async fn put(&mut self, put: PutRequest) -> Result<(), Failure> {
         let (key, bytes) = (put.key.clone(), put.key.len() + put.value.len());
-        while !self.writes.has_room(&key, bytes) {
+        while !self.writes.can_start(&key, bytes) {
             let outcome = self.writes.next().await.expect("without writes in progress there is room");
             self.record_write(outcome)?;
         }
@@ -111,7 +111,7 @@ impl CopyOut {
         if let Err((key, status)) = outcome {
             let failure = self.etcd.failure(&status);
             let key = crate::output::printable(&key, 100);
-            let cause = format!("{key}: {}; {} copied", failure.cause, counted(self.keys, "key"));
+            let cause = format!("{key}: {}; {} copied", failure.cause, format_count(self.keys, "key"));
             return Err(Failure { cause, ..failure });
         }
         self.keys += 1;

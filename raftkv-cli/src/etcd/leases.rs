@@ -91,7 +91,7 @@ impl Leases {
         self.copies.retain(|id, _| !ended.contains(id));
         let client = self.client.clone();
         for_each_lease(ended, move |id| revoke(client.clone(), id)).await?;
-        self.keep_due_alive().await?;
+        self.send_due_keep_alives().await?;
         // `self.lost` is cleared only after the keys of these leases have been fetched.
         let lost = self.lost.clone();
         self.copy(lost.iter().map(|id| id.cast_signed())).await?;
@@ -106,7 +106,7 @@ impl Leases {
     }
 
     /// Sends the keep-alives that are due.
-    pub(super) async fn keep_due_alive(&mut self) -> Result<(), Failure> {
+    pub(super) async fn send_due_keep_alives(&mut self) -> Result<(), Failure> {
         let now = Instant::now();
         let due = self.copies.iter().filter(|(_, copy)| copy.due <= now);
         self.keep_alive(due.map(|(id, _)| *id).collect()).await

@@ -105,7 +105,7 @@ impl Etcd {
                     return Ok(etcd);
                 }
                 Err(error) => {
-                    let cause = format!("etcd does not respond: {}", causes(&error));
+                    let cause = format!("etcd does not respond: {}", error_chain(&error));
                     failure = Failure::new(Code::Unavailable, cause)
                         .at(endpoint)
                         .with_next("check the address and, for https://, --etcd-ca, --etcd-cert and --etcd-key");
@@ -193,13 +193,13 @@ fn endpoint_of(text: &str, options: &EtcdOptions) -> Result<Endpoint, Failure> {
         tls = tls.identity(Identity::from_pem(read(certificate)?, read(key)?));
     }
     endpoint.tls_config(tls).map_err(|error| {
-        Failure::new(Code::Permission, format!("the certificates for etcd cannot be used: {}", causes(&error)))
+        Failure::new(Code::Permission, format!("the certificates for etcd cannot be used: {}", error_chain(&error)))
             .with_next("PEM files for --etcd-ca, --etcd-cert and --etcd-key")
     })
 }
 
 /// Formats an error with its chain of causes, because a connection error says little by itself.
-fn causes(error: &dyn std::error::Error) -> String {
+fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut next = error.source();
     while let Some(cause) = next {
@@ -213,7 +213,7 @@ fn causes(error: &dyn std::error::Error) -> String {
 }
 
 /// Formats a count with its noun, such as "1 key" or "2 keys".
-fn counted(count: u64, what: &str) -> String {
+fn format_count(count: u64, what: &str) -> String {
     let plural = if count == 1 { "" } else { "s" };
     format!("{count} {what}{plural}")
 }

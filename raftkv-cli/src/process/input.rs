@@ -22,7 +22,7 @@
 //! With `-` there are no such checks.
 
 use crate::failure::Failure;
-use crate::output::tell;
+use crate::output::print_stderr;
 use rustix::fs::{SeekFrom, seek};
 use std::fs::{self, File, Metadata};
 use std::io::{self, IsTerminal};
@@ -33,28 +33,28 @@ use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Whether `raftkv-cli shell` reads its commands from standard input.
-static INPUT_IS_TAKEN: AtomicBool = AtomicBool::new(false);
+static STDIN_IS_RESERVED: AtomicBool = AtomicBool::new(false);
 
 /// An argument that a command reads from standard input if it is missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct StdinArgument {
     /// The name of the argument, such as `value`.
-    pub(crate) what: &'static str,
+    pub(crate) name: &'static str,
     /// An example command line that passes the argument directly.
-    pub(crate) instead: &'static str,
+    pub(crate) direct_example: &'static str,
     /// An example command line that explicitly requests standard input.
-    pub(crate) named: &'static str,
+    pub(crate) stdin_example: &'static str,
 }
 
 /// Reserves standard input for the shell, for the rest of the process.
-pub(crate) fn take_standard_input() {
-    INPUT_IS_TAKEN.store(true, Ordering::Relaxed);
+pub(crate) fn reserve_standard_input() {
+    STDIN_IS_RESERVED.store(true, Ordering::Relaxed);
 }
 
 /// Returns the standard input for a child process. The child gets no input if the shell reads a
 /// script from standard input, because the child would consume the remaining lines.
 pub(crate) fn for_child() -> Stdio {
-    let is_script = INPUT_IS_TAKEN.load(Ordering::Relaxed) && !io::stdin().is_terminal();
+    let is_script = STDIN_IS_RESERVED.load(Ordering::Relaxed) && !io::stdin().is_terminal();
     if is_script { Stdio::null() } else { Stdio::inherit() }
 }
 
@@ -62,8 +62,8 @@ pub(crate) fn for_child() -> Stdio {
 ///
 /// # Errors
 /// Returns a usage error if the shell reads its commands from standard input.
-pub(crate) fn named() -> Result<File, Failure> {
-    if INPUT_IS_TAKEN.load(Ordering::Relaxed) {
+pub(crate) fn explicit() -> Result<File, Failure> {
+    if STDIN_IS_RESERVED.load(Ordering::Relaxed) {
         return Err(Failure::usage("standard input is in use: the shell reads its commands from it")
             .with_next("give the value as an argument, or use a file: @FILE for a value, FILE for an import"));
     }
@@ -77,32 +77,32 @@ pub(crate) fn named() -> Result<File, Failure> {
 /// # Errors
 /// Returns a usage error if the input is not meant for this command, or if the shell reads its
 /// commands from standard input.
-pub(crate) fn implied(wanted: Wanted) -> Result<File, Failure> {
-    let input = named()?;
-    check(&input, wanted)?;
+pub(crate) fn implied(argument: StdinArgument) -> Result<File, Failure> {
+    let input = explicit()?;
+    check(&input, argument)?;
     Ok(input)
 }
 
 /// Rejects a file that another process has partly read.
-pub(crate) fn check_position(input: impl AsFd, Wanted { what, instead, named }: Wanted) -> Result<(), Failure> {
+pub(crate) fn check_position(input: impl AsFd, StdinArgument { name, direct_example, stdin_example }: StdinArgument) -> Result<(), Failure> {
     // A pipe or a terminal has no position.
     let Ok(position @ 1..) = seek(input, SeekFrom::Current(0)) else { return Ok(()) };
     let cause = format!(
-        "no {what} given, and something else, such as a `while read` loop, has already read {position} bytes of standard input"
+        "no {name} given, and something else, such as a `while read` loop, has already read {position} bytes of standard input"
     );
-    Err(Failure::usage(cause).with_next(format!("{instead}; or {named}, to use the rest of standard input")))
+    Err(Failure::usage(cause).with_next(format!("{direct_example}; or {stdin_example}, to use the rest of standard input")))
 }
 
-fn check(input: &File, wanted: Wanted) -> Result<(), Failure> {
-    check_position(input, wanted)?;
+fn check(input: &File, argument: StdinArgument) -> Result<(), Failure> {
+    check_position(input, argument)?;
     let metadata = input.metadata().map_err(|cause| Failure::io("standard input", &cause))?;
-    if is_null(&metadata) { Err(nothing(wanted)) } else { Ok(()) }
+    if is_null(&metadata) { Err(empty_input(argument)) } else { Ok(()) }
 }
 
 /// Returns the error for empty input.
-pub(crate) fn nothing(Wanted { what, instead, named }: Wanted) -> Failure {
-    Failure::usage(format!("no {what} given, and standard input is empty"))
-        .with_next(format!("{instead}; or {named}, to use empty input"))
+pub(crate) fn empty_input(StdinArgument { name, direct_example, stdin_example }: StdinArgument) -> Failure {
+    Failure::usage(format!("no {name} given, and standard input is empty"))
+        .with_next(format!("{direct_example}; or {stdin_example}, to use empty input"))
 }
 
 /// Returns whether the input is a regular file, which is allowed to be empty.
@@ -117,14 +117,14 @@ fn is_null(metadata: &Metadata) -> bool {
 
 /// Warns the user if the parent process has the same pipe as its standard input, because the parent
 /// will find no data left in it.
-pub(crate) fn tell_if_shared(input: &File, wanted: Wanted, bytes: u64) {
+pub(crate) fn warn_if_shared(input: &File, argument: StdinArgument, bytes: u64) {
     let identity = |metadata: Metadata| (metadata.dev(), metadata.ino());
     let callers = fs::metadata(format!("/proc/{}/fd/0", parent_id())).map(identity);
     let is_shared = !is_file(input) && !input.is_terminal() && input.metadata().map(identity).ok() == callers.ok();
     if is_shared {
-        let Wanted { what, instead, named } = wanted;
-        tell(&format!(
-            "the {what} is the rest of standard input ({bytes} bytes), and the calling program cannot read it any more. In a loop, use {instead}; or {named}, if this is \
+        let StdinArgument { name, direct_example, stdin_example } = argument;
+        print_stderr(&format!(
+            "the {name} is the rest of standard input ({bytes} bytes), and the calling program cannot read it any more. In a loop, use {direct_example}; or {stdin_example}, if this is \
              intended"
         ));
     }
@@ -137,17 +137,17 @@ mod tests {
     use crate::failure::Code;
     use std::io::{Read, Seek, Write};
 
-    const WANTED: Wanted = Wanted { what: "value", instead: "put KEY VALUE", named: "put KEY -" };
+    const STDIN_ARGUMENT: StdinArgument = StdinArgument { name: "value", direct_example: "put KEY VALUE", stdin_example: "put KEY -" };
 
     #[test]
     fn a_file_is_taken_from_its_beginning_only() {
         let mut file = tempfile::tempfile().unwrap();
-        assert_eq!(check(&file, WANTED), Ok(()), "an empty file is one that somebody has named");
+        assert_eq!(check(&file, STDIN_ARGUMENT), Ok(()), "an empty file is one that somebody has named");
         file.write_all(b"a 1\nb\nc 3\n").unwrap();
         file.rewind().unwrap();
-        assert_eq!(check(&file, WANTED), Ok(()));
+        assert_eq!(check(&file, STDIN_ARGUMENT), Ok(()));
         file.read_exact(&mut [0; 4]).unwrap();
-        let failure = check(&file, WANTED).unwrap_err();
+        let failure = check(&file, STDIN_ARGUMENT).unwrap_err();
         assert_eq!(failure.code, Code::Usage);
         assert!(failure.cause.contains("already read 4 bytes"), "{failure}");
         assert_eq!(failure.next.as_deref(), Some("put KEY VALUE; or put KEY -, to use the rest of standard input"));
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn nothing_at_all_is_no_value() {
-        assert_eq!(check(&File::open("/dev/null").unwrap(), WANTED), Err(nothing(WANTED)));
-        assert_eq!(check(&File::open("/dev/zero").unwrap(), WANTED), Ok(()));
+        assert_eq!(check(&File::open("/dev/null").unwrap(), STDIN_ARGUMENT), Err(empty_input(STDIN_ARGUMENT)));
+        assert_eq!(check(&File::open("/dev/zero").unwrap(), STDIN_ARGUMENT), Ok(()));
     }
 }

@@ -23,7 +23,7 @@ static HAS_SHELL: AtomicBool = AtomicBool::new(false);
 /// How many signals have arrived since the first wait.
 static SIGNALS: OnceLock<watch::Receiver<u64>> = OnceLock::new();
 /// How many signals had arrived when the command started.
-static SIGNALS_BEFORE: AtomicU64 = AtomicU64::new(0);
+static SIGNALS_AT_START: AtomicU64 = AtomicU64::new(0);
 
 /// Records that the running command cleans up by itself, so that signals do not terminate it.
 pub(crate) fn handle() {
@@ -35,21 +35,21 @@ pub(crate) fn handle() {
 /// return immediately. If `nohup` ignores SIGHUP, it stays ignored.
 pub(crate) async fn interrupted() -> Result<(), Failure> {
     handle();
-    let has_come = |count: &u64| *count > SIGNALS_BEFORE.load(Ordering::Relaxed);
+    let is_interrupted = |count: &u64| *count > SIGNALS_AT_START.load(Ordering::Relaxed);
     let mut signals = signals()?;
-    let waited = signals.wait_for(has_come).await.map(|_| ());
+    let waited = signals.wait_for(is_interrupted).await.map(|_| ());
     waited.map_err(|_| Failure::other("signals cannot be received any more"))
 }
 
-/// Like [`handle`], for a command that polls [`has_come`].
+/// Like [`handle`], for a command that polls [`is_interrupted`].
 pub(crate) fn listen() -> Result<(), Failure> {
     handle();
     signals().map(|_| ())
 }
 
 /// Returns whether a signal has arrived since the running command called [`listen`].
-pub(crate) fn has_come() -> bool {
-    SIGNALS.get().is_some_and(|signals| *signals.borrow() > SIGNALS_BEFORE.load(Ordering::Relaxed))
+pub(crate) fn is_interrupted() -> bool {
+    SIGNALS.get().is_some_and(|signals| *signals.borrow() > SIGNALS_AT_START.load(Ordering::Relaxed))
 }
 
 /// Counts signals from now on, in a task that lives as long as the runtime.
@@ -96,7 +96,7 @@ impl ShellCommand {
     pub(crate) fn begin() -> ShellCommand {
         IS_HANDLED.store(false, Ordering::Relaxed);
         let signals = SIGNALS.get().map_or(0, |signals| *signals.borrow());
-        SIGNALS_BEFORE.store(signals, Ordering::Relaxed);
+        SIGNALS_AT_START.store(signals, Ordering::Relaxed);
         ShellCommand(())
     }
 }
@@ -127,9 +127,9 @@ mod tests {
         let deadline = Duration::from_secs(20);
         tokio::time::timeout(deadline, signals().unwrap().wait_for(|count| *count == 1)).await.unwrap().unwrap();
         tokio::time::timeout(deadline, interrupted()).await.unwrap().unwrap();
-        assert!(has_come());
+        assert!(is_interrupted());
         let _next = ShellCommand::begin();
-        assert!(!has_come());
+        assert!(!is_interrupted());
         assert!(!is_handled());
         assert!(tokio::time::timeout(soon, interrupted()).await.is_err(), "that was the last command's");
     }

@@ -1,7 +1,7 @@
 //! Reads passwords from standard input.
 
 use crate::failure::Failure;
-use crate::output::{ask, tell};
+use crate::output::{print_prompt, print_stderr};
 use crate::process::input;
 use rustix::termios::{LocalModes, OptionalActions, Termios, isatty, tcgetattr, tcsetattr};
 use std::fs::File;
@@ -13,13 +13,13 @@ pub(crate) fn read_password(question: &str, command: &str) -> Result<String, Fai
     let input = input::named().map_err(|failure| failure.with_next(format!("{command} as a command of its own")))?;
     let terminal = isatty(&input).then(|| EchoGuard::start(&input)).flatten();
     if terminal.is_some() {
-        ask(question);
+        print_prompt(question);
     }
     let mut line = String::new();
     let read = BufReader::new(&input).read_line(&mut line);
     if terminal.is_some() {
         // The newline that the user typed was not echoed either.
-        tell("");
+        print_stderr("");
     }
     read.map_err(|cause| Failure::io("standard input", &cause))?;
     let password = line.trim_end_matches(['\r', '\n']);

@@ -3,8 +3,8 @@
 //! Values are bytes, and need not be UTF-8. [`input`] has the rules for standard input.
 
 use crate::failure::Failure;
-use crate::output::tell;
-use crate::process::input::{self, Wanted};
+use crate::output::print_stderr;
+use crate::process::input::{self, StdinArgument};
 use bytes::Bytes;
 use encoding_rs::{Encoding, UTF_16BE, UTF_16LE};
 use std::ffi::OsStr;
@@ -27,13 +27,13 @@ pub(crate) enum Source {
     /// Standard input: `-`.
     Input,
     /// Standard input, because the argument is missing.
-    Implied(Wanted),
+    Implied(StdinArgument),
 }
 
 impl Source {
     /// Parses the argument: `-` is standard input, `@FILE` a file, `@@x` the literal `@x`. If the
     /// argument is missing, the value comes from standard input too.
-    pub(crate) fn of_value(argument: Option<&OsStr>, wanted: Wanted) -> Source {
+    pub(crate) fn of_value(argument: Option<&OsStr>, wanted: StdinArgument) -> Source {
         match argument {
             None => Source::Implied(wanted),
             Some(argument) if argument == "-" => Source::Input,
@@ -71,14 +71,14 @@ impl Source {
                 let file = open(&path)?;
                 read_at_most(file, &path.display().to_string(), INPUT_BYTES_MAX)
             }
-            Source::Input => read_input(&input::named()?),
+            Source::Input => read_input(&input::explicit()?),
             Source::Implied(wanted) => {
                 let input = input::implied(wanted)?;
                 let bytes = read_input(&input)?;
                 if bytes.is_empty() && !input::is_file(&input) {
-                    return Err(input::nothing(wanted));
+                    return Err(input::empty_input(wanted));
                 }
-                input::tell_if_shared(&input, wanted, bytes.len() as u64);
+                input::warn_if_shared(&input, wanted, bytes.len() as u64);
                 Ok(bytes)
             }
         }
@@ -87,7 +87,7 @@ impl Source {
 
 fn read_input(input: &File) -> Result<Bytes, Failure> {
     if input.is_terminal() {
-        tell("reading from the terminal; press Ctrl-D to finish");
+        print_stderr("reading from the terminal; press Ctrl-D to finish");
     }
     read_at_most(input, "standard input", INPUT_BYTES_MAX)
 }
@@ -138,7 +138,7 @@ mod tests {
     use std::ffi::OsString;
     use std::os::unix::ffi::OsStringExt;
 
-    const WANTED: Wanted = Wanted { what: "value", instead: "put KEY VALUE", named: "put KEY -" };
+    const STDIN_ARGUMENT: StdinArgument = StdinArgument { name: "value", direct_example: "put KEY VALUE", stdin_example: "put KEY -" };
 
     fn literal(bytes: &'static [u8]) -> Source {
         Source::Literal(Bytes::from_static(bytes))
@@ -146,8 +146,8 @@ mod tests {
 
     #[test]
     fn an_argument_says_where_the_value_is() {
-        let of = |argument: &str| Source::of_value(Some(OsStr::new(argument)), WANTED);
-        assert_eq!(Source::of_value(None, WANTED), Source::Implied(WANTED));
+        let of = |argument: &str| Source::of_value(Some(OsStr::new(argument)), STDIN_ARGUMENT);
+        assert_eq!(Source::of_value(None, STDIN_ARGUMENT), Source::Implied(STDIN_ARGUMENT));
         assert_eq!(of("-"), Source::Input);
         assert_eq!(of("--"), literal(b"--"));
         assert_eq!(of("@photo.jpg"), Source::File("photo.jpg".into()));
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn bytes_that_are_no_text_pass() {
-        assert_eq!(Source::of_value(Some(OsStr::from_bytes(b"\xff\x01")), WANTED), literal(b"\xff\x01"));
+        assert_eq!(Source::of_value(Some(OsStr::from_bytes(b"\xff\x01")), STDIN_ARGUMENT), literal(b"\xff\x01"));
         assert_eq!(bytes_of(OsString::from_vec(vec![0xfe, 0xff])), Bytes::from_static(b"\xfe\xff"));
     }
 
@@ -176,7 +176,7 @@ mod tests {
         assert!(failure.to_string().contains("\n  try: check the path"), "{failure}");
         assert_eq!(failure.code, Code::Usage);
         assert_eq!(Source::File(directory.path().to_owned()).read_blocking().unwrap_err().code, Code::Usage);
-        let nameless = Source::of_value(Some(OsStr::new("@")), WANTED).read_blocking().unwrap_err();
+        let nameless = Source::of_value(Some(OsStr::new("@")), STDIN_ARGUMENT).read_blocking().unwrap_err();
         assert_eq!((nameless.code, nameless.cause.as_str()), (Code::Usage, "expected a file name after @"));
         assert!(nameless.to_string().contains("\n  try: @FILE"), "{nameless}");
     }

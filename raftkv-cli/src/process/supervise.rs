@@ -20,7 +20,7 @@
 //! started. A process group is not an option, because the command would lose the terminal.
 
 use crate::failure::Failure;
-use crate::output::tell;
+use crate::output::print_stderr;
 use crate::process::sent_signals::SentSignals;
 use crate::process::{input, interrupt};
 use client::clock::Clock;
@@ -43,7 +43,7 @@ use tokio::signal::unix::{SignalKind, signal};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Ended<L> {
     /// The command exited by itself, or was terminated by a signal from another process.
-    ByItself(u8),
+    Exited(u8),
     /// This program terminated the command because the lock was lost.
     Lost(L),
 }
@@ -99,7 +99,7 @@ async fn run_with_clock<L>(
                     // The descendants have already received SIGTERM.
                     tree.wait(deadline).await.map_err(|cause| failed(&cause))?;
                 }
-                return Ok(Ended::ByItself(code_of(status)));
+                return Ok(Ended::Exited(code_of(status)));
             }
             loss = &mut lost => {
                 let deadline = exit_deadline.unwrap_or_else(|| clock.now() + grace);
@@ -115,7 +115,7 @@ async fn run_with_clock<L>(
                 forward_signal(&tree, Signal::HUP);
             }
             deadline = wait_for_deadline(clock, exit_deadline) => {
-                tell(&format!("the command did not exit within {} (--grace), so it is being killed", format_duration(grace)));
+                print_stderr(&format!("the command did not exit within {} (--grace), so it is being killed", format_duration(grace)));
                 tree.wait(deadline).await.map_err(|cause| failed(&cause))?;
             }
             // Reaps orphans that have exited.
@@ -151,7 +151,7 @@ fn terminate_with_this_thread(command: &mut Command) {
 
 fn forward_signal(tree: &ProcessTree<'_>, signal: Signal) {
     if let Err(error) = tree.send(signal) {
-        tell(&error.to_string());
+        print_stderr(&error.to_string());
     }
 }
 
@@ -197,7 +197,7 @@ impl ProcessTree<'_> {
             if let Err(error) = self.send(Signal::KILL)
                 && !std::mem::replace(&mut is_reported, true)
             {
-                tell(&format!("{error}; waiting for it to exit"));
+                print_stderr(&format!("{error}; waiting for it to exit"));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -323,9 +323,9 @@ mod tests {
         let never = std::future::pending::<()>();
         let environment = [("RAFTKV_FENCING_TOKEN", "7".into())];
         let ended = run(&shell("exit $RAFTKV_FENCING_TOKEN"), &environment, never, DEADLINE).await.unwrap();
-        assert_eq!(ended, Ended::ByItself(7));
+        assert_eq!(ended, Ended::Exited(7));
         let never = std::future::pending::<()>();
-        assert_eq!(run(&shell("kill -9 $$"), &[], never, DEADLINE).await.unwrap(), Ended::ByItself(137));
+        assert_eq!(run(&shell("kill -9 $$"), &[], never, DEADLINE).await.unwrap(), Ended::Exited(137));
     }
 
     #[tokio::test]

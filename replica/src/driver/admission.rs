@@ -71,14 +71,14 @@ impl Admission {
     }
 
     /// Records an accepted write.
-    pub(super) fn take(&mut self, now: Instant, bytes: u64) {
+    pub(super) fn on_accepted(&mut self, now: Instant, bytes: u64) {
         self.update_rate(now);
         self.waiting_bytes = self.waiting_bytes.saturating_add(bytes);
     }
 
     /// Records that writes of `bytes` have completed, and that they took `done_bytes` of work. On a
     /// follower this is not a measurement: no client waits there, so there is no busy time.
-    pub(super) fn done(&mut self, now: Instant, bytes: u64, done_bytes: u64) {
+    pub(super) fn on_completed(&mut self, now: Instant, bytes: u64, done_bytes: u64) {
         self.update_rate(now);
         if self.waiting_bytes > 0 {
             self.done_bytes = self.done_bytes.saturating_add(done_bytes);
@@ -87,20 +87,20 @@ impl Admission {
     }
 
     /// Records that writes of `bytes` are no longer pending, although they were not processed.
-    pub(super) fn give_up(&mut self, now: Instant, bytes: u64) {
+    pub(super) fn release_capacity(&mut self, now: Instant, bytes: u64) {
         self.update_rate(now);
         self.drop_waiting(bytes);
     }
 
     /// Returns the bytes of work that can be processed in `time`.
-    pub(super) fn done_in(&self, time: Duration) -> u64 {
+    pub(super) fn capacity_in(&self, time: Duration) -> u64 {
         let bytes = u128::from(self.bytes_per_second) * time.as_millis() / 1_000;
         u64::try_from(bytes).unwrap_or(u64::MAX)
     }
 
     /// Returns the maximum number of pending bytes.
     fn limit(&self) -> u64 {
-        FLOOR_BYTES.max(self.done_in(WAIT_MAX))
+        FLOOR_BYTES.max(self.capacity_in(WAIT_MAX))
     }
 
     fn drop_waiting(&mut self, bytes: u64) {
@@ -161,7 +161,7 @@ mod tests {
 
         fn offer(&mut self, bytes: usize) {
             if self.admission.admits(self.now, bytes as u64) {
-                self.admission.take(self.now, bytes as u64);
+                self.admission.on_accepted(self.now, bytes as u64);
                 self.waiting.push_back((self.now, bytes));
             } else {
                 self.refused += 1;
@@ -179,7 +179,7 @@ mod tests {
                 }
                 self.free_at = done;
                 self.waiting.pop_front();
-                self.admission.done(done, bytes as u64, bytes as u64);
+                self.admission.on_completed(done, bytes as u64, bytes as u64);
                 self.longest = self.longest.max(done.since(taken));
             }
             self.now = until;
@@ -222,13 +222,13 @@ mod tests {
         let mut rig = Rig::new();
         for _ in 0..100 {
             rig.now = rig.now + Duration::from_millis(100);
-            rig.admission.done(rig.now, 0, 100 << 20);
+            rig.admission.on_completed(rig.now, 0, 100 << 20);
         }
         for _ in 0..100 {
             rig.offer(MIB);
             rig.work(Duration::from_millis(100), 10 << 20);
         }
-        assert!(rig.admission.done_in(Duration::from_secs(1)) <= 11 << 20, "{:?}", rig.admission);
+        assert!(rig.admission.capacity_in(Duration::from_secs(1)) <= 11 << 20, "{:?}", rig.admission);
     }
 
     #[test]
@@ -271,7 +271,7 @@ mod tests {
     fn one_write_is_taken_when_nothing_waits_however_long_it_is() {
         let mut admission = Admission::new(Instant::ORIGIN);
         assert!(admission.admits(Instant::ORIGIN, (30 * MIB) as u64), "a value of the highest setting");
-        admission.take(Instant::ORIGIN, (30 * MIB) as u64);
+        admission.on_accepted(Instant::ORIGIN, (30 * MIB) as u64);
         assert!(!admission.admits(Instant::ORIGIN, 1));
     }
 
@@ -285,8 +285,8 @@ mod tests {
         rig.now = rig.now + Duration::from_secs(5);
         assert!(!rig.admission.admits(rig.now, 1));
         let bytes: usize = rig.waiting.drain(..).map(|(_, bytes)| bytes).sum();
-        rig.admission.give_up(rig.now, bytes as u64);
-        rig.admission.take(rig.now, (3 * MIB) as u64);
+        rig.admission.release_capacity(rig.now, bytes as u64);
+        rig.admission.on_accepted(rig.now, (3 * MIB) as u64);
         assert!(rig.admission.admits(rig.now, MIB as u64));
         assert!(!rig.admission.admits(rig.now, (MIB + 1) as u64));
     }

@@ -56,7 +56,7 @@ pub(super) struct Space {
 impl Space {
     pub(super) fn new(limits: SpaceLimits) -> Space {
         let SpaceLimits { quota_bytes, keep_revisions, keep_age } = limits;
-        let compaction = Compaction { keep_revisions, keep_age, notes: VecDeque::new(), asked: None };
+        let compaction = Compaction { keep_revisions, keep_age, samples: VecDeque::new(), last_proposed: None };
         Space { quota: Quota::new(quota_bytes), compaction }
     }
 }
@@ -66,21 +66,21 @@ struct Compaction {
     keep_revisions: Option<u64>,
     keep_age: Option<Duration>,
     /// Records of the newest revision at a point in time, oldest first.
-    notes: VecDeque<(Instant, u64)>,
+    samples: VecDeque<(Instant, u64)>,
     /// The last proposed revision, and the term of that proposal.
-    asked: Option<(u64, Term)>,
+    last_proposed: Option<(u64, Term)>,
 }
 
 impl Compaction {
-    fn note(&mut self, now: Instant, revision: u64) {
+    fn record_sample(&mut self, now: Instant, revision: u64) {
         let Some(age) = self.keep_age else { return };
-        if self.notes.back().is_some_and(|(at, _)| now.since(*at) < age / STEPS) {
+        if self.samples.back().is_some_and(|(at, _)| now.since(*at) < age / STEPS) {
             return;
         }
-        self.notes.push_back((now, revision));
+        self.samples.push_back((now, revision));
         // Of all records that are old enough, only the last is needed.
-        while self.notes.get(1).is_some_and(|(at, _)| now.since(*at) >= age) {
-            self.notes.pop_front();
+        while self.samples.get(1).is_some_and(|(at, _)| now.since(*at) >= age) {
+            self.samples.pop_front();
         }
     }
 
@@ -88,7 +88,7 @@ impl Compaction {
     fn due(&self, now: Instant, sample: &SpaceSample, term: Term) -> Option<u64> {
         let by_number = self.keep_revisions.map(|keep| sample.revision.saturating_sub(keep));
         let by_age = self.keep_age.map(|age| {
-            let old_enough = self.notes.iter().take_while(|(at, _)| now.since(*at) >= age);
+            let old_enough = self.samples.iter().take_while(|(at, _)| now.since(*at) >= age);
             old_enough.last().map_or(0, |(_, revision)| *revision)
         });
         let target = match (by_number, by_age) {
@@ -96,8 +96,8 @@ impl Compaction {
             (Some(target), None) | (None, Some(target)) => target,
             (None, None) => return None,
         };
-        let asked = self.asked.filter(|(_, asked_in)| *asked_in == term).map_or(0, |(revision, _)| revision);
-        let gained = target.saturating_sub(sample.compacted.max(asked));
+        let last_proposed = self.last_proposed.filter(|(_, asked_in)| *asked_in == term).map_or(0, |(revision, _)| revision);
+        let gained = target.saturating_sub(sample.compacted.max(last_proposed));
         let least = match (self.keep_revisions, self.keep_age) {
             // The records are already a tenth of the retention period apart.
             (_, Some(_)) => 1,
@@ -112,7 +112,7 @@ impl<H: Host> Driver<H> {
     pub(super) fn on_space(&mut self, now: Instant, sample: SpaceSample) {
         self.space.quota.sampled(sample.bytes);
         self.retention.state_bytes = sample.bytes;
-        self.space.compaction.note(now, sample.revision);
+        self.space.compaction.record_sample(now, sample.revision);
         let status = self.node.status();
         let (leads, term) = (status.role == Role::Leader, status.term);
         if !leads || self.formats.in_effect < FORMAT_WITH_TRANSACTIONS {
@@ -123,7 +123,7 @@ impl<H: Host> Driver<H> {
         // The next sample shows whether the compaction was applied. If the proposal is rejected, it
         // is repeated at that sample.
         if self.propose_internal(now, &Command::Compact { revision }).is_some() {
-            self.space.compaction.asked = Some((revision, term));
+            self.space.compaction.last_proposed = Some((revision, term));
         }
     }
 }
@@ -162,14 +162,14 @@ mod tests {
         let mut compacted = 0;
         // One revision a second.
         for second in 0..1000 {
-            kept.note(at(second), second);
+            kept.record_sample(at(second), second);
             if let Some(target) = kept.due(at(second), &sample(second, compacted), TERM) {
                 assert!(target + 100 <= second, "{target} at {second}");
                 assert!(target + 111 >= second, "{target} at {second}");
                 compacted = target;
                 due_at.push(second);
             }
-            assert!(kept.notes.len() <= 12, "{} notes", kept.notes.len());
+            assert!(kept.samples.len() <= 12, "{} samples", kept.samples.len());
         }
         assert_eq!(due_at.first(), Some(&110), "at revision 0 nothing could be discarded");
         assert!(due_at.windows(2).all(|pair| pair[1] - pair[0] >= 10), "{due_at:?}");
@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn with_number_and_age_what_either_keeps_is_kept() {
         let mut kept = compaction(Some(10), Some(Duration::from_secs(100)));
-        kept.note(at(0), 50);
+        kept.record_sample(at(0), 50);
         assert_eq!(kept.due(at(99), &sample(1000, 0), TERM), None, "nothing is known that is old enough");
         assert_eq!(kept.due(at(100), &sample(1000, 0), TERM), Some(50));
         assert_eq!(kept.due(at(100), &sample(55, 0), TERM), Some(45));
@@ -187,7 +187,7 @@ mod tests {
     #[test]
     fn what_was_asked_for_is_asked_for_again_only_by_the_next_leader() {
         let mut kept = compaction(Some(10), None);
-        kept.asked = Some((90, TERM));
+        kept.last_proposed = Some((90, TERM));
         assert_eq!(kept.due(at(0), &sample(100, 0), TERM), None);
         assert_eq!(kept.due(at(0), &sample(100, 0), Term(2)), Some(90));
         assert_eq!(kept.due(at(0), &sample(110, 0), TERM), Some(100));

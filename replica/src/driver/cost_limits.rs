@@ -63,7 +63,7 @@ const LARGE_BYTES: u64 = 32 << 10;
 const LARGE_IN_LOG_MIN: u64 = 2 << 20;
 
 /// How long an estimate is valid.
-const EXPECTED_FOR: Duration = Duration::from_secs(30);
+const ESTIMATE_TTL: Duration = Duration::from_secs(30);
 /// An estimate has the weight of this many commands, or of one if the new commands cost more.
 const KNOWN_COMMANDS: u64 = 8;
 
@@ -87,7 +87,7 @@ impl Cost {
     }
 
     /// Returns the actual total, given the work that applying the commands took.
-    pub(super) fn done(self, work: Work) -> u64 {
+    pub(super) fn actual_total(self, work: Work) -> u64 {
         self.bytes.saturating_add(work.bytes())
     }
 }
@@ -234,7 +234,7 @@ impl CostLimits {
     }
 
     /// Records that a command has entered the log.
-    pub(super) fn entered(&mut self, cost: Cost) {
+    pub(super) fn on_appended(&mut self, cost: Cost) {
         for (kind, count) in self.kinds.iter_mut().zip(cost.commands) {
             kind.in_log += count;
         }
@@ -242,7 +242,7 @@ impl CostLimits {
     }
 
     /// Records that commands were applied, or never will be.
-    pub(super) fn left(&mut self, cost: Cost) {
+    pub(super) fn on_finished(&mut self, cost: Cost) {
         for (kind, count) in self.kinds.iter_mut().zip(cost.commands) {
             assert!(count <= kind.in_log, "{count} commands are counted off, and {} are in the log", kind.in_log);
             kind.in_log -= count;
@@ -253,9 +253,9 @@ impl CostLimits {
     }
 
     /// Updates the estimates with the work of applied entries.
-    pub(super) fn saw(&mut self, now: Instant, work: Work) {
+    pub(super) fn observe(&mut self, now: Instant, work: Work) {
         for (kind, tally) in self.kinds.iter_mut().zip(work.0) {
-            kind.expected.saw(now, tally);
+            kind.expected.observe(now, tally);
         }
     }
 
@@ -301,11 +301,11 @@ impl Expected {
     }
 
     fn at(&self, now: Instant) -> u64 {
-        let is_recent = self.seen_at.is_some_and(|seen_at| now.since(seen_at) <= EXPECTED_FOR);
+        let is_recent = self.seen_at.is_some_and(|seen_at| now.since(seen_at) <= ESTIMATE_TTL);
         if is_recent { self.average } else { self.unknown }
     }
 
-    fn saw(&mut self, now: Instant, done: Tally) {
+    fn observe(&mut self, now: Instant, done: Tally) {
         if done.commands == 0 {
             return;
         }
@@ -356,7 +356,7 @@ mod tests {
         let mut entered = VecDeque::new();
         while let Some(request) = cost_limits.next(now, limit_bytes, |_| true) {
             let cost = cost_limits.cost(now, &request.command);
-            cost_limits.entered(cost);
+            cost_limits.on_appended(cost);
             entered.push_back((now, cost));
         }
         entered
@@ -367,7 +367,7 @@ mod tests {
     /// does `rate` bytes a second. They cost `before` bytes until then.
     fn longest_log(before: u64, work_bytes: u64, rate: u64) -> Duration {
         let (mut cost_limits, mut now, mut longest) = (CostLimits::new(), Instant::ORIGIN, Duration::ZERO);
-        cost_limits.saw(now, ranges(1_000, 1_000 * before));
+        cost_limits.observe(now, ranges(1_000, 1_000 * before));
         let takes = Duration::from_micros(work_bytes * 1_000_000 / rate);
         let limit_bytes = rate / 2;
         (0..100).for_each(|_| enqueue(&mut cost_limits, now, delete()));
@@ -377,8 +377,8 @@ mod tests {
             longest = longest.max(takes * u32::try_from(log.len()).unwrap());
             now = now + takes;
             let (_, cost) = log.pop_front().unwrap();
-            cost_limits.left(cost);
-            cost_limits.saw(now, ranges(1, work_bytes));
+            cost_limits.on_finished(cost);
+            cost_limits.observe(now, ranges(1, work_bytes));
             enqueue(&mut cost_limits, now, delete());
         }
         longest
@@ -403,7 +403,7 @@ mod tests {
         enqueue(&mut cost_limits, now, swap());
         let entered = enter(&mut cost_limits, now, 0);
         assert_eq!(entered.len(), 2, "one of each");
-        cost_limits.left(entered[1].1);
+        cost_limits.on_finished(entered[1].1);
         assert_eq!(entered[1].1.commands, [0, 1, 0]);
         assert_eq!(enter(&mut cost_limits, now, 0).len(), 1, "the next delete");
         assert!(cost_limits.next(now, u64::MAX, |_| false).is_none(), "what is not admitted does not enter");
@@ -418,9 +418,9 @@ mod tests {
         (0..20).for_each(|_| enqueue(&mut cost_limits, now, put(1 << 20)));
         let entered = enter(&mut cost_limits, now, 5 << 20);
         assert_eq!(entered.len(), 4, "each has a header, so a fifth is over");
-        cost_limits.left(entered[0].1);
+        cost_limits.on_finished(entered[0].1);
         assert_eq!(enter(&mut cost_limits, now, 5 << 20).len(), 1);
-        entered.into_iter().skip(1).for_each(|(_, cost)| cost_limits.left(cost));
+        entered.into_iter().skip(1).for_each(|(_, cost)| cost_limits.on_finished(cost));
         assert!(enter(&mut cost_limits, now, 0).is_empty(), "the last one that entered is there");
         assert!(cost_limits.overdue(now + WAIT_TIME_MAX * 2).is_some());
     }
@@ -443,8 +443,8 @@ mod tests {
             }
             now = now + Duration::from_millis(1);
             // Some are always in progress.
-            in_log.drain(..in_log.len().saturating_sub(2)).for_each(|(_, cost)| cost_limits.left(cost));
-            in_log.pop_front().into_iter().for_each(|(_, cost)| cost_limits.left(cost));
+            in_log.drain(..in_log.len().saturating_sub(2)).for_each(|(_, cost)| cost_limits.on_finished(cost));
+            in_log.pop_front().into_iter().for_each(|(_, cost)| cost_limits.on_finished(cost));
         }
         panic!("it has waited for a hundred turns");
     }
@@ -486,12 +486,12 @@ mod tests {
         let mut expected = Expected::new(1_000);
         let mut now = Instant::ORIGIN;
         assert_eq!(expected.at(now), 1_000);
-        expected.saw(now, Tally { commands: 8, bytes: 0 });
+        expected.observe(now, Tally { commands: 8, bytes: 0 });
         assert_eq!(expected.at(now), 500, "eight weigh as much as what was known");
-        expected.saw(now, Tally::default());
-        expected.saw(now, Tally { commands: 8_000, bytes: 80_000_000 });
+        expected.observe(now, Tally::default());
+        expected.observe(now, Tally { commands: 8_000, bytes: 80_000_000 });
         assert!((9_900..10_000).contains(&expected.at(now)), "{expected:?}");
-        now = now + EXPECTED_FOR;
+        now = now + ESTIMATE_TTL;
         assert!(expected.at(now) > 9_900);
         now = now + Duration::from_micros(1);
         assert_eq!(expected.at(now), 1_000);

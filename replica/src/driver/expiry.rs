@@ -39,13 +39,13 @@ const MARK_INTERVAL_MS: u64 = MARK_INTERVAL.as_secs() * 1_000;
 /// The command in progress, and when to retry.
 #[derive(Debug, Default)]
 pub(super) struct LeaseExpiry {
-    under_way: Option<UnderWay>,
+    in_flight: Option<InFlightExpiry>,
     /// The earliest time for a retry, set after a rejection.
     retry_at: Option<Instant>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct UnderWay {
+struct InFlightExpiry {
     /// The leader's term at the proposal.
     term: Term,
     position: LogPosition,
@@ -60,16 +60,16 @@ fn due_ms(facts: &StateFacts) -> Option<u64> {
 impl<H: Host> Driver<H> {
     /// When the next command is due, by the monotonic clock.
     pub(super) fn next_expiry(&self) -> Option<Instant> {
-        if self.formats.in_effect < FORMAT_WITH_TRANSACTIONS || self.is_expiry_under_way() {
+        if self.formats.in_effect < FORMAT_WITH_TRANSACTIONS || self.is_expiry_in_flight() {
             return None;
         }
-        let due = self.clock.when(due_ms(&self.facts)?)?;
+        let due = self.clock.instant_of(due_ms(&self.facts)?)?;
         Some(self.expiry.retry_at.map_or(due, |retry_at| due.max(retry_at)))
     }
 
-    fn is_expiry_under_way(&self) -> bool {
+    fn is_expiry_in_flight(&self) -> bool {
         let term = self.node.status().term;
-        self.expiry.under_way.is_some_and(|it| it.term == term && it.position.index > self.applied)
+        self.expiry.in_flight.is_some_and(|it| it.term == term && it.position.index > self.applied)
     }
 
     /// Proposes to expire the leases and sessions that are due.
@@ -82,7 +82,7 @@ impl<H: Host> Driver<H> {
         let expire = Command::Expire { leases_max: LEASES_MAX, sessions_max: SESSIONS_MAX, keys_max: KEYS_MAX };
         match self.propose_internal(now, &expire) {
             Some(position) => {
-                self.expiry = LeaseExpiry { under_way: Some(UnderWay { term, position }), retry_at: None };
+                self.expiry = LeaseExpiry { in_flight: Some(InFlightExpiry { term, position }), retry_at: None };
             }
             None => self.expiry.retry_at = Some(now + RETRY_INTERVAL),
         }

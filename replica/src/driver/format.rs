@@ -30,20 +30,20 @@ pub(super) struct Formats {
     /// The newest format that each peer has announced.
     peers: BTreeMap<NodeId, u32>,
     /// The last raise that this node proposed, and its term.
-    asked: Option<(u32, Term)>,
+    last_proposed: Option<(u32, Term)>,
 }
 
 impl Formats {
     pub(super) fn new(own: u32, in_effect: u32) -> Formats {
-        Formats { own, in_effect, peers: BTreeMap::new(), asked: None }
+        Formats { own, in_effect, peers: BTreeMap::new(), last_proposed: None }
     }
 
     /// A peer has announced its newest format. A peer that announces none supports the oldest.
-    pub(super) fn heard(&mut self, peer: NodeId, format_max: u32) {
+    pub(super) fn record_peer_format(&mut self, peer: NodeId, format_max: u32) {
         self.peers.insert(peer, format_max.max(STATE_FORMAT_OLDEST));
     }
 
-    fn is_known_to(&self, id: NodeId, format: u32) -> bool {
+    fn is_supported_by(&self, id: NodeId, format: u32) -> bool {
         self.peers.get(&id).is_some_and(|known| *known >= format)
     }
 }
@@ -122,17 +122,17 @@ impl<H: Host> Driver<H> {
     pub(super) fn raise_format(&mut self, now: Instant) {
         let status = self.node.status();
         let next = self.formats.in_effect + 1;
-        if status.role != Role::Leader || next > self.formats.own || self.formats.asked == Some((next, status.term)) {
+        if status.role != Role::Leader || next > self.formats.own || self.formats.last_proposed == Some((next, status.term)) {
             return;
         }
-        let knows = |id: NodeId| id == status.id || self.formats.is_known_to(id, next);
+        let knows = |id: NodeId| id == status.id || self.formats.is_supported_by(id, next);
         let all_know = [status.membership, status.membership_committed].iter().all(|it| it.members().all(knows));
         if !all_know {
             return;
         }
         let term = status.term;
         if self.propose_internal(now, &Command::RaiseFormat { to: next }).is_some() {
-            self.formats.asked = Some((next, term));
+            self.formats.last_proposed = Some((next, term));
         }
     }
 }

@@ -29,7 +29,7 @@ pub(super) struct LeaderCommit {
 impl LeaderCommit {
     /// Whether the leader had committed an entry of its own term. Only this node's log can tell,
     /// while it has the entry.
-    fn counts(&self, log: LogView<'_>) -> bool {
+    fn is_from_own_term(&self, log: LogView<'_>) -> bool {
         log.term(self.commit) == Some(self.term)
     }
 }
@@ -45,10 +45,10 @@ pub(super) struct FreshnessTracker {
 
 impl FreshnessTracker {
     /// A leader announced its commit index; this node has applied everything up to `applied`.
-    pub(super) fn heard(&mut self, announced: LeaderCommit, applied: LogIndex, log: LogView<'_>) {
+    pub(super) fn on_leader_commit(&mut self, announced: LeaderCommit, applied: LogIndex, log: LogView<'_>) {
         if announced.commit > applied {
             self.pending.get_or_insert(announced);
-        } else if announced.counts(log) {
+        } else if announced.is_from_own_term(log) {
             self.pending = None;
             self.fresh_at = self.fresh_at.max(Some(announced.at));
         }
@@ -57,7 +57,7 @@ impl FreshnessTracker {
     /// Called when this node has applied more entries.
     pub(super) fn applied(&mut self, applied: LogIndex, log: LogView<'_>) {
         if let Some(announced) = self.pending.take_if(|announced| announced.commit <= applied)
-            && announced.counts(log)
+            && announced.is_from_own_term(log)
         {
             self.fresh_at = self.fresh_at.max(Some(announced.at));
         }
@@ -92,31 +92,31 @@ mod tests {
     #[test]
     fn a_word_counts_once_its_index_is_applied() {
         let (node, mut tracker) = (node(), FreshnessTracker::default());
-        tracker.heard(announced(10, 1, 5), LogIndex(4), node.log());
+        tracker.on_leader_commit(announced(10, 1, 5), LogIndex(4), node.log());
         assert_eq!(tracker.fresh_at(), None);
-        tracker.heard(announced(20, 2, 9), LogIndex(4), node.log());
+        tracker.on_leader_commit(announced(20, 2, 9), LogIndex(4), node.log());
         tracker.applied(LogIndex(5), node.log());
         assert_eq!(tracker.fresh_at(), Some(Instant::from_nanos(10)), "the newer word is not true yet");
-        tracker.heard(announced(30, 1, 5), LogIndex(5), node.log());
+        tracker.on_leader_commit(announced(30, 1, 5), LogIndex(5), node.log());
         assert_eq!(tracker.fresh_at(), Some(Instant::from_nanos(30)));
     }
 
     #[test]
     fn a_leader_that_has_not_committed_in_its_term_does_not_know_what_is_committed() {
         let (node, mut tracker) = (node(), FreshnessTracker::default());
-        tracker.heard(announced(10, 2, 5), LogIndex(5), node.log());
-        tracker.heard(announced(20, 3, 8), LogIndex(5), node.log());
+        tracker.on_leader_commit(announced(10, 2, 5), LogIndex(5), node.log());
+        tracker.on_leader_commit(announced(20, 3, 8), LogIndex(5), node.log());
         tracker.applied(LogIndex(8), node.log());
         assert_eq!(tracker.fresh_at(), None);
-        tracker.heard(announced(30, 2, 8), LogIndex(8), node.log());
+        tracker.on_leader_commit(announced(30, 2, 8), LogIndex(8), node.log());
         assert_eq!(tracker.fresh_at(), Some(Instant::from_nanos(30)));
     }
 
     #[test]
     fn freshness_never_goes_back() {
         let (node, mut tracker) = (node(), FreshnessTracker::default());
-        tracker.heard(announced(30, 1, 1), LogIndex(1), node.log());
-        tracker.heard(announced(20, 1, 1), LogIndex(1), node.log());
+        tracker.on_leader_commit(announced(30, 1, 1), LogIndex(1), node.log());
+        tracker.on_leader_commit(announced(20, 1, 1), LogIndex(1), node.log());
         assert_eq!(tracker.fresh_at(), Some(Instant::from_nanos(30)));
     }
 }

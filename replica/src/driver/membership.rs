@@ -256,7 +256,7 @@ struct PendingChange {
     /// The proposed membership: a joint one if voters change.
     proposed: Membership,
     /// The entry at `position` is committed, and is the proposed one.
-    begun: bool,
+    is_committed: bool,
     report: ChangeReport,
     waiter: ChangeWaiter,
 }
@@ -265,7 +265,7 @@ struct PendingTransfer {
     target: NodeId,
     /// The operator named the target, so another leader counts as a failure.
     named: bool,
-    asked_at: Instant,
+    requested_at: Instant,
     waiter: TransferWaiter,
 }
 
@@ -273,8 +273,8 @@ struct PendingTransfer {
 #[derive(Default)]
 pub(super) struct MembershipChanges {
     /// The change that the core is asked for in the current step.
-    change_asked: Option<(Membership, ChangeReport, ChangeWaiter)>,
-    transfer_asked: Option<(bool, TransferWaiter)>,
+    requested_change: Option<(Membership, ChangeReport, ChangeWaiter)>,
+    requested_transfer: Option<(bool, TransferWaiter)>,
     changes: Vec<PendingChange>,
     transfers: Vec<PendingTransfer>,
     /// Members whose address has just changed, and when. Their last response may have come from the
@@ -314,10 +314,10 @@ impl<H: Host> Driver<H> {
                 self.membership_changes.moved.extend(moving.into_iter().map(|node| (node, now)));
                 // Earlier writes are proposed first.
                 self.propose_batch(now);
-                self.membership_changes.change_asked = Some((proposed, report, waiter));
+                self.membership_changes.requested_change = Some((proposed, report, waiter));
                 self.step(now, Event::ChangeMembership { change });
                 assert!(
-                    self.membership_changes.change_asked.is_none(),
+                    self.membership_changes.requested_change.is_none(),
                     "a change is answered in the step that proposes it"
                 );
             }
@@ -326,10 +326,10 @@ impl<H: Host> Driver<H> {
 
     pub(super) fn on_transfer_request(&mut self, now: Instant, target: Option<NodeId>, waiter: TransferWaiter) {
         self.propose_batch(now);
-        self.membership_changes.transfer_asked = Some((target.is_some(), waiter));
+        self.membership_changes.requested_transfer = Some((target.is_some(), waiter));
         self.step(now, Event::TransferLeadership { target });
         assert!(
-            self.membership_changes.transfer_asked.is_none(),
+            self.membership_changes.requested_transfer.is_none(),
             "a transfer is answered in the step that asks for it"
         );
     }
@@ -439,13 +439,13 @@ impl<H: Host> Driver<H> {
     pub(super) fn on_change_proposed(&mut self, now: Instant, answer: Result<LogPosition, ChangeError>) {
         let (proposed, mut report, waiter) = self
             .membership_changes
-            .change_asked
+            .requested_change
             .take()
             .expect("the core answers a change only when it is asked for one");
         let refusal = match answer {
             Ok(position) => {
                 report.index = Some(position.index);
-                let pending = PendingChange { position, proposed_at: now, proposed, begun: false, report, waiter };
+                let pending = PendingChange { position, proposed_at: now, proposed, is_committed: false, report, waiter };
                 return self.membership_changes.changes.push(pending);
             }
             Err(ChangeError::NotLeader { leader }) => ChangeRefusal::NotLeader { leader },
@@ -457,10 +457,10 @@ impl<H: Host> Driver<H> {
         waiter(Err(refusal));
     }
 
-    pub(super) fn on_transfer_answered(&mut self, now: Instant, answer: Result<NodeId, TransferError>) {
+    pub(super) fn on_transfer_result(&mut self, now: Instant, answer: Result<NodeId, TransferError>) {
         let (named, waiter) = self
             .membership_changes
-            .transfer_asked
+            .requested_transfer
             .take()
             .expect("the core answers a transfer only when it is asked for one");
         let refusal = match answer {
@@ -468,7 +468,7 @@ impl<H: Host> Driver<H> {
                 return self.membership_changes.transfers.push(PendingTransfer {
                     target,
                     named,
-                    asked_at: now,
+                    requested_at: now,
                     waiter,
                 });
             }
@@ -483,7 +483,7 @@ impl<H: Host> Driver<H> {
     }
 
     /// Completes the requests that have finished or timed out.
-    pub(super) fn settle_membership_changes(&mut self, now: Instant) {
+    pub(super) fn complete_membership_changes(&mut self, now: Instant) {
         for mut change in std::mem::take(&mut self.membership_changes.changes) {
             match self.outcome_of(&mut change, now) {
                 None => self.membership_changes.changes.push(change),
@@ -502,9 +502,9 @@ impl<H: Host> Driver<H> {
     fn outcome_of(&self, change: &mut PendingChange, now: Instant) -> Option<Result<(), ChangeRefusal>> {
         let status = self.node.status();
         let position = change.position;
-        if !change.begun && status.commit >= position.index {
+        if !change.is_committed && status.commit >= position.index {
             match self.node.log().term(position.index) {
-                Some(term) if term == position.term => change.begun = true,
+                Some(term) if term == position.term => change.is_committed = true,
                 // Another entry was committed at this index.
                 Some(_) => return Some(Err(ChangeRefusal::NotLeader { leader: status.leader })),
                 // A snapshot has replaced this part of the log.
@@ -512,7 +512,7 @@ impl<H: Host> Driver<H> {
             }
         }
         // A committed joint membership is the newest committed one until the group leaves it.
-        if change.begun && (!change.proposed.is_joint() || *status.membership_committed != change.proposed) {
+        if change.is_committed && (!change.proposed.is_joint() || *status.membership_committed != change.proposed) {
             return Some(Ok(()));
         }
         let is_orphan = status.role != Role::Leader && now.since(change.proposed_at) > ORPHAN_TIMEOUT;
@@ -521,7 +521,7 @@ impl<H: Host> Driver<H> {
 
     fn outcome_of_transfer(&self, transfer: &PendingTransfer, now: Instant) -> Option<Result<NodeId, TransferRefusal>> {
         let status = self.node.status();
-        let waited = now.since(transfer.asked_at);
+        let waited = now.since(transfer.requested_at);
         let target = transfer.target;
         match status.leader {
             Some(leader) if leader != status.id && transfer.named && leader != target => {
@@ -536,7 +536,7 @@ impl<H: Host> Driver<H> {
     }
 
     /// Tells the host who the members are, if that may have changed.
-    pub(super) fn follow_membership(&mut self, changed: bool) {
+    pub(super) fn publish_membership(&mut self, changed: bool) {
         if !changed && !self.membership_open {
             return;
         }

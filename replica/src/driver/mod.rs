@@ -171,13 +171,13 @@ pub struct Driver<H> {
     /// How many values these commands may hold in memory when they are applied.
     batch_values_in_memory: u32,
     proposed: VecDeque<EntryWaiters>,
-    reads_gathered: Vec<ReadWaiter>,
-    lease_reads_gathered: Vec<ReadWaiter>,
-    reads_asked: BTreeMap<u64, Vec<ReadWaiter>>,
-    reads_indexed: BTreeMap<LogIndex, Vec<ReadWaiter>>,
+    batched_reads: Vec<ReadWaiter>,
+    batched_lease_reads: Vec<ReadWaiter>,
+    reads_awaiting_index: BTreeMap<u64, Vec<ReadWaiter>>,
+    reads_awaiting_apply: BTreeMap<LogIndex, Vec<ReadWaiter>>,
     read_token: u64,
     apply_waiting: LogRange,
-    apply_under_way: bool,
+    apply_in_flight: bool,
     /// The cost of the writes with waiters in the current apply job.
     applying_cost: Cost,
     applied: LogIndex,
@@ -260,13 +260,13 @@ impl<H: Host> Driver<H> {
             batch_cost: Cost::default(),
             batch_values_in_memory: 0,
             proposed: VecDeque::new(),
-            reads_gathered: Vec::new(),
-            lease_reads_gathered: Vec::new(),
-            reads_asked: BTreeMap::new(),
-            reads_indexed: BTreeMap::new(),
+            batched_reads: Vec::new(),
+            batched_lease_reads: Vec::new(),
+            reads_awaiting_index: BTreeMap::new(),
+            reads_awaiting_apply: BTreeMap::new(),
             read_token: 0,
             apply_waiting: LogRange { first: applied.next(), last: applied },
-            apply_under_way: false,
+            apply_in_flight: false,
             applying_cost: Cost::default(),
             applied,
             flushed: applied,
@@ -288,7 +288,7 @@ impl<H: Host> Driver<H> {
             cost_limits: CostLimits::new(),
             membership_open: false,
         };
-        driver.follow_membership(true);
+        driver.publish_membership(true);
         driver
     }
 
@@ -305,8 +305,8 @@ impl<H: Host> Driver<H> {
             Input::Message { from, message, permit: _permit } => self.on_message(now, from, message),
             Input::Unreachable { peer } => self.step(now, Event::Unreachable { peer }),
             Input::Write(request) => self.on_write(now, request),
-            Input::Read(waiter) => self.reads_gathered.push(waiter),
-            Input::LeaseRead(waiter) => self.lease_reads_gathered.push(waiter),
+            Input::Read(waiter) => self.batched_reads.push(waiter),
+            Input::LeaseRead(waiter) => self.batched_lease_reads.push(waiter),
             Input::Durable { mark, hard_state_sequence, log_bytes } => {
                 self.log_bytes = log_bytes;
                 self.step(now, Event::Durable { mark, hard_state_sequence });
@@ -331,7 +331,7 @@ impl<H: Host> Driver<H> {
             }
             Input::TransferLeadership { target, waiter } => self.on_transfer_request(now, target, waiter),
             Input::ChangeMembership(request) => self.on_change_request(now, request),
-            Input::PeerFormat { peer, format_max } => self.formats.heard(peer, format_max),
+            Input::PeerFormat { peer, format_max } => self.formats.record_peer_format(peer, format_max),
             Input::StateReplaced { facts } => self.update_facts(now, facts),
             Input::Space(sample) => self.on_space(now, sample),
             Input::Repaired => self.step(now, Event::Repaired),
@@ -345,13 +345,13 @@ impl<H: Host> Driver<H> {
         self.admit_queued(now);
         self.propose_batch(now);
         self.expire_due(now);
-        if !self.reads_gathered.is_empty() {
-            let reads = std::mem::take(&mut self.reads_gathered);
+        if !self.batched_reads.is_empty() {
+            let reads = std::mem::take(&mut self.batched_reads);
             let token = self.register_reads(reads);
             self.step(now, Event::Read { token });
         }
-        if !self.lease_reads_gathered.is_empty() {
-            let reads = std::mem::take(&mut self.lease_reads_gathered);
+        if !self.batched_lease_reads.is_empty() {
+            let reads = std::mem::take(&mut self.batched_lease_reads);
             let token = self.register_reads(reads);
             self.step(now, Event::LeaseRead { token });
         }
@@ -365,7 +365,7 @@ impl<H: Host> Driver<H> {
         if self.housekeeping_at <= now {
             self.housekeeping_at = now + HOUSEKEEPING_INTERVAL;
             self.fail_orphaned_writes(now);
-            self.settle_membership_changes(now);
+            self.complete_membership_changes(now);
             self.raise_format(now);
             self.compact_log();
         }
@@ -420,13 +420,13 @@ impl<H: Host> Driver<H> {
                 waiter(Err(WriteRefusal::OutcomeUnknown));
             }
         }
-        let asked = std::mem::take(&mut self.reads_asked).into_values();
-        let indexed = std::mem::take(&mut self.reads_indexed).into_values();
+        let asked = std::mem::take(&mut self.reads_awaiting_index).into_values();
+        let indexed = std::mem::take(&mut self.reads_awaiting_apply).into_values();
         for waiter in asked
             .chain(indexed)
             .flatten()
-            .chain(self.reads_gathered.drain(..))
-            .chain(self.lease_reads_gathered.drain(..))
+            .chain(self.batched_reads.drain(..))
+            .chain(self.batched_lease_reads.drain(..))
         {
             waiter(Err(ReadRefusal::Stopping));
         }
@@ -435,7 +435,7 @@ impl<H: Host> Driver<H> {
 
     fn on_message(&mut self, now: Instant, from: NodeId, message: Message) {
         let Message { term, marks: timestamps, .. } = message;
-        let sent_after = self.timestamp_echoes.heard(now, from, timestamps);
+        let sent_after = self.timestamp_echoes.on_timestamps(now, from, timestamps);
         let (mut announced, mut is_reply) = (None, false);
         if let raft::Body::Append { commit, .. } = &message.body {
             // The leader's uncertainty can exceed the time for which this node's clock has run.
@@ -448,45 +448,45 @@ impl<H: Host> Driver<H> {
         self.record_vote_request(from, &message);
         self.step(now, Event::Receive { from, message });
         if let Some(at) = sent_after.filter(|_| is_reply) {
-            self.timestamp_echoes.answered(from, term, at);
+            self.timestamp_echoes.record_response(from, term, at);
         }
         if let Some(announced) = announced {
             let status = self.node.status();
             if status.leader == Some(from) && status.term == announced.term {
-                self.freshness.heard(announced, self.applied, self.node.log());
+                self.freshness.on_leader_commit(announced, self.applied, self.node.log());
             }
         }
     }
 
     /// Returns the last instant at which this node was certainly the leader, or `None` if it is not
     /// the leader.
-    fn led(&self, now: Instant) -> Option<Instant> {
+    fn last_confirmed_leadership(&self, now: Instant) -> Option<Instant> {
         let status = self.node.status();
         if status.role != Role::Leader {
             return None;
         }
-        self.timestamp_echoes.led(now, status.id, status.term, status.membership)
+        self.timestamp_echoes.last_confirmed_leadership(now, status.id, status.term, status.membership)
     }
 
     /// How long this node may have been deposed without knowing.
     fn leadership_uncertainty(&self, now: Instant) -> Duration {
-        self.led(now).map_or(Duration::MAX, |led| now.since(led))
+        self.last_confirmed_leadership(now).map_or(Duration::MAX, |led| now.since(led))
     }
 
     /// Records a leader's own commit index, as of the last instant at which it was certainly the
     /// leader.
     fn record_own_commit(&mut self, now: Instant) {
-        if let Some(at) = self.led(now) {
+        if let Some(at) = self.last_confirmed_leadership(now) {
             let status = self.node.status();
             let announced = LeaderCommit { at, term: status.term, commit: status.commit };
-            self.freshness.heard(announced, self.applied, self.node.log());
+            self.freshness.on_leader_commit(announced, self.applied, self.node.log());
         }
     }
 
     /// Stores the waiters of the next read index under a new token.
     fn register_reads(&mut self, reads: Vec<ReadWaiter>) -> u64 {
         self.read_token += 1;
-        self.reads_asked.insert(self.read_token, reads);
+        self.reads_awaiting_index.insert(self.read_token, reads);
         self.read_token
     }
 
@@ -512,7 +512,7 @@ impl<H: Host> Driver<H> {
             });
         }
         if let Some(changed) = actions.changed.take() {
-            self.follow_role(changed);
+            self.on_role_change(changed);
             self.begin_certificate(changed);
             self.host.changed(changed);
         }
@@ -532,7 +532,7 @@ impl<H: Host> Driver<H> {
         }
         for token in actions.reads_refused.drain(..) {
             let leader = self.node.status().leader;
-            for waiter in self.reads_asked.remove(&token).unwrap_or_default() {
+            for waiter in self.reads_awaiting_index.remove(&token).unwrap_or_default() {
                 waiter(Err(ReadRefusal::NotLeader { leader }));
             }
         }
@@ -567,13 +567,13 @@ impl<H: Host> Driver<H> {
             self.on_change_proposed(now, answer);
         }
         if let Some(answer) = actions.transfer.take() {
-            self.on_transfer_answered(now, answer);
+            self.on_transfer_result(now, answer);
         }
-        self.follow_membership(actions.membership_changed);
+        self.publish_membership(actions.membership_changed);
         if actions.repaired {
             self.host.repaired();
         }
-        self.settle_membership_changes(now);
+        self.complete_membership_changes(now);
     }
 
     fn send(&mut self, now: Instant, send: raft::Send) {
@@ -606,11 +606,11 @@ impl<H: Host> Driver<H> {
     }
 
     fn on_read_index(&mut self, ready: raft::ReadReady) {
-        let Some(waiters) = self.reads_asked.remove(&ready.token) else { return };
+        let Some(waiters) = self.reads_awaiting_index.remove(&ready.token) else { return };
         if ready.index <= self.applied {
             self.host.serve(waiters);
         } else {
-            self.reads_indexed.entry(ready.index).or_default().extend(waiters);
+            self.reads_awaiting_apply.entry(ready.index).or_default().extend(waiters);
         }
     }
 
@@ -619,15 +619,15 @@ impl<H: Host> Driver<H> {
         self.applied = index;
         let work = facts.work.since(self.facts.work);
         let cost = std::mem::take(&mut self.applying_cost);
-        self.admission.done(now, cost.total(), cost.done(work));
-        self.cost_limits.left(cost);
-        self.cost_limits.saw(now, work);
+        self.admission.on_completed(now, cost.total(), cost.actual_total(work));
+        self.cost_limits.on_finished(cost);
+        self.cost_limits.observe(now, work);
         self.freshness.applied(index, self.node.log());
         self.flushed = self.flushed.max(flushed);
-        self.apply_under_way = false;
+        self.apply_in_flight = false;
         self.apply_more();
-        let later = self.reads_indexed.split_off(&index.next());
-        for waiters in std::mem::replace(&mut self.reads_indexed, later).into_values() {
+        let later = self.reads_awaiting_apply.split_off(&index.next());
+        for waiters in std::mem::replace(&mut self.reads_awaiting_apply, later).into_values() {
             self.host.serve(waiters);
         }
         self.step(now, Event::Applied { index });
@@ -639,7 +639,7 @@ impl<H: Host> Driver<H> {
         let before = std::mem::replace(&mut self.facts, facts);
         // The counter of a replaced state restarts from zero.
         let rewritten = facts.rewritten_bytes.saturating_sub(before.rewritten_bytes);
-        self.space.quota.taken(rewritten);
+        self.space.quota.add_usage(rewritten);
         self.clock.applied(now, facts.time_ms);
         let status = self.node.status();
         if status.role == Role::Leader && self.node.log().term(self.applied) == Some(status.term) {
@@ -651,7 +651,7 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    fn follow_role(&mut self, changed: Changed) {
+    fn on_role_change(&mut self, changed: Changed) {
         // A new leader knows the time once its state has an entry of its own term.
         if changed.role != Role::Leader {
             self.clock.deposed();
@@ -670,7 +670,7 @@ impl<H: Host> Driver<H> {
     }
 
     fn apply_more(&mut self) {
-        if self.apply_under_way || self.apply_waiting.is_empty() {
+        if self.apply_in_flight || self.apply_waiting.is_empty() {
             return;
         }
         let first = self.apply_waiting.first;
@@ -684,7 +684,7 @@ impl<H: Host> Driver<H> {
             waiters.push(entry);
         }
         self.apply_waiting.first = last.next();
-        self.apply_under_way = true;
+        self.apply_in_flight = true;
         self.host.apply(ApplyJob { entries, waiters });
     }
 }

@@ -62,7 +62,7 @@ impl Quota {
     }
 
     /// Adds the size of a command that enters the log, or of values that were rewritten.
-    pub(super) fn taken(&mut self, bytes: u64) {
+    pub(super) fn add_usage(&mut self, bytes: u64) {
         self.bytes = self.bytes.saturating_add(bytes);
         self.is_full |= self.bytes_max.is_some_and(|bytes_max| self.bytes > bytes_max);
     }
@@ -100,9 +100,9 @@ mod tests {
     fn what_is_taken_between_two_samples_counts() {
         let mut quota = Quota::new(Some(1000));
         quota.sampled(900);
-        quota.taken(100);
+        quota.add_usage(100);
         assert_eq!(quota.full(), None);
-        quota.taken(1);
+        quota.add_usage(1);
         assert_eq!(quota.full(), Some(Full { bytes: 1001, bytes_max: 1000 }));
         // Most of it was compressed away.
         quota.sampled(940);
@@ -113,7 +113,7 @@ mod tests {
     fn without_a_quota_it_is_never_full() {
         let mut quota = Quota::new(None);
         quota.sampled(u64::MAX);
-        quota.taken(1);
+        quota.add_usage(1);
         assert_eq!(quota.full(), None);
         let mut largest = Quota::new(Some(u64::MAX));
         largest.sampled(u64::MAX);

@@ -38,11 +38,11 @@ pub(super) struct ClusterClock {
     /// The time of the state, since 1970. Zero if it has none yet.
     applied: Duration,
     /// Set while this node leads.
-    counting: Option<Counting>,
+    leader_clock: Option<LeaderClock>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Counting {
+struct LeaderClock {
     term: Term,
     /// The time, since 1970.
     time: Duration,
@@ -53,56 +53,56 @@ struct Counting {
 impl ClusterClock {
     /// Starts as a follower whose state is at this time, in milliseconds since 1970.
     pub(super) fn new(applied_ms: u64) -> ClusterClock {
-        ClusterClock { applied: Duration::from_millis(applied_ms), counting: None }
+        ClusterClock { applied: Duration::from_millis(applied_ms), leader_clock: None }
     }
 
     /// This node leads in `term`, and its state has an entry of that term, so it has everything
     /// that earlier leaders committed. `wall_clock_ms` counts only if the state has no time yet.
     pub(super) fn lead(&mut self, now: Instant, term: Term, wall_clock_ms: u64) {
-        if self.counting.is_some_and(|counting| counting.term == term) {
+        if self.leader_clock.is_some_and(|leader_clock| leader_clock.term == term) {
             return;
         }
         let time = if self.applied.is_zero() { Duration::from_millis(wall_clock_ms) } else { self.applied };
-        self.counting = Some(Counting { term, time, at: now });
+        self.leader_clock = Some(LeaderClock { term, time, at: now });
     }
 
     /// Stops the clock, because this node is no longer the leader.
     pub(super) fn deposed(&mut self) {
-        self.counting = None;
+        self.leader_clock = None;
     }
 
     /// Records that the state has reached this time.
     pub(super) fn applied(&mut self, now: Instant, time_ms: u64) {
         self.applied = self.applied.max(Duration::from_millis(time_ms));
         self.advance(now);
-        if let Some(counting) = &mut self.counting {
+        if let Some(leader_clock) = &mut self.leader_clock {
             // An earlier leader may have been ahead, or batches may carry wall clocks in an older
             // format.
-            counting.time = counting.time.max(self.applied);
+            leader_clock.time = leader_clock.time.max(self.applied);
         }
     }
 
     /// Advances the time to `now`.
     pub(super) fn advance(&mut self, now: Instant) {
-        if let Some(counting) = &mut self.counting {
-            counting.time += now.since(counting.at).min(STEP_MAX);
-            counting.at = counting.at.max(now);
+        if let Some(leader_clock) = &mut self.leader_clock {
+            leader_clock.time += now.since(leader_clock.at).min(STEP_MAX);
+            leader_clock.at = leader_clock.at.max(now);
         }
     }
 
     /// The time in milliseconds since 1970, as of the last [`advance`](ClusterClock::advance).
     /// `None` on a node that does not lead, or does not know it yet.
     pub(super) fn time_ms(&self) -> Option<u64> {
-        let counting = self.counting?;
-        Some(u64::try_from(counting.time.as_millis()).unwrap_or(u64::MAX))
+        let leader_clock = self.leader_clock?;
+        Some(u64::try_from(leader_clock.time.as_millis()).unwrap_or(u64::MAX))
     }
 
     /// Returns the latest instant on the monotonic clock at which the cluster time reaches
     /// `time_ms`. The instant is in the past if that time was already reached. Returns `None` if
     /// this node is not the leader.
-    pub(super) fn when(&self, time_ms: u64) -> Option<Instant> {
-        let counting = self.counting?;
-        Some(counting.at + Duration::from_millis(time_ms).saturating_sub(counting.time))
+    pub(super) fn instant_of(&self, time_ms: u64) -> Option<Instant> {
+        let leader_clock = self.leader_clock?;
+        Some(leader_clock.at + Duration::from_millis(time_ms).saturating_sub(leader_clock.time))
     }
 }
 
@@ -194,11 +194,11 @@ mod tests {
     #[test]
     fn a_moment_to_come_is_named_by_the_monotonic_clock() {
         let mut clock = ClusterClock::new(WALL_MS);
-        assert_eq!(clock.when(WALL_MS), None);
+        assert_eq!(clock.instant_of(WALL_MS), None);
         clock.lead(at(7), Term(2), 0);
-        assert_eq!(clock.when(WALL_MS + 4_000), Some(at(11)));
-        assert_eq!(clock.when(WALL_MS - 4_000), Some(at(7)));
+        assert_eq!(clock.instant_of(WALL_MS + 4_000), Some(at(11)));
+        assert_eq!(clock.instant_of(WALL_MS - 4_000), Some(at(7)));
         pass(&mut clock, 7, 9);
-        assert_eq!(clock.when(WALL_MS + 4_000), Some(at(11)));
+        assert_eq!(clock.instant_of(WALL_MS + 4_000), Some(at(11)));
     }
 }

@@ -52,7 +52,7 @@ impl TimestampEchoes {
     }
 
     /// A message arrived with these timestamps. Returns a moment after which it was sent, if known.
-    pub(super) fn heard(&mut self, now: Instant, from: NodeId, timestamps: Timestamps) -> Option<Instant> {
+    pub(super) fn on_timestamps(&mut self, now: Instant, from: NodeId, timestamps: Timestamps) -> Option<Instant> {
         self.peers.entry(from).or_default().heard = timestamps.sent;
         if timestamps.heard == 0 {
             return None;
@@ -64,7 +64,7 @@ impl TimestampEchoes {
     }
 
     /// Records that a peer responded to this node, the leader of `term`, after the instant `at`.
-    pub(super) fn answered(&mut self, from: NodeId, term: Term, at: Instant) {
+    pub(super) fn record_response(&mut self, from: NodeId, term: Term, at: Instant) {
         let peer = self.peers.entry(from).or_default();
         if peer.answered.is_none_or(|answered| answered < (term, at)) {
             peer.answered = Some((term, at));
@@ -73,16 +73,16 @@ impl TimestampEchoes {
 
     /// The last moment at which this node, the leader of `term`, certainly had no successor. `None`
     /// until a quorum has answered.
-    pub(super) fn led(&self, now: Instant, own: NodeId, term: Term, membership: &Membership) -> Option<Instant> {
-        let answered = |id: NodeId| {
+    pub(super) fn last_confirmed_leadership(&self, now: Instant, own: NodeId, term: Term, membership: &Membership) -> Option<Instant> {
+        let responded_at = |id: NodeId| {
             if id == own {
                 return Some(now);
             }
             let (answered_in, at) = self.peers.get(&id)?.answered?;
             (answered_in == term).then_some(at)
         };
-        let moments = membership.members().filter_map(answered);
-        moments.filter(|moment| membership.has_quorum(|id| answered(id) >= Some(*moment))).max()
+        let moments = membership.members().filter_map(responded_at);
+        moments.filter(|moment| membership.has_quorum(|id| responded_at(id) >= Some(*moment))).max()
     }
 }
 
@@ -101,21 +101,21 @@ mod tests {
     fn a_message_that_was_held_up_is_as_old_as_what_its_sender_had_heard() {
         let (mut one, mut two) = (TimestampEchoes::new(u64::MAX - 5), TimestampEchoes::new(77));
         assert_eq!(
-            two.heard(at(900), ONE, one.of_message(at(3), TWO, Duration::ZERO)),
+            two.on_timestamps(at(900), ONE, one.of_message(at(3), TWO, Duration::ZERO)),
             None,
             "it has heard nothing yet"
         );
         let answer = two.of_message(at(901), ONE, Duration::ZERO);
-        assert_eq!(one.heard(at(60), TWO, answer), Some(at(3)));
+        assert_eq!(one.on_timestamps(at(60), TWO, answer), Some(at(3)));
     }
 
     #[test]
     fn what_was_meant_for_a_former_life_means_nothing() {
         let (before, mut two) = (TimestampEchoes::new(1 << 40), TimestampEchoes::new(77));
-        two.heard(at(900), ONE, before.of_message(at(3), TWO, Duration::ZERO));
+        two.on_timestamps(at(900), ONE, before.of_message(at(3), TWO, Duration::ZERO));
         let late = two.of_message(at(901), ONE, Duration::ZERO);
         for first in [0, 1 << 39, 1 << 50, u64::MAX] {
-            assert_eq!(TimestampEchoes::new(first).heard(at(60), TWO, late), None, "{first}");
+            assert_eq!(TimestampEchoes::new(first).on_timestamps(at(60), TWO, late), None, "{first}");
         }
     }
 
@@ -123,15 +123,15 @@ mod tests {
     fn a_leader_counts_from_the_quorum_that_answered_in_its_term() {
         let members = Membership::new([ONE, TWO, NodeId(3)]);
         let mut one = TimestampEchoes::new(1);
-        let led = |one: &TimestampEchoes| one.led(at(10), ONE, Term(4), &members);
-        assert_eq!(led(&one), None);
-        one.answered(TWO, Term(3), at(9));
-        assert_eq!(led(&one), None, "that was as the leader of another term");
-        one.answered(TWO, Term(4), at(7));
-        one.answered(TWO, Term(4), at(6));
-        assert_eq!(led(&one), Some(at(7)));
-        one.answered(NodeId(3), Term(4), at(8));
-        assert_eq!(led(&one), Some(at(8)), "one of the two is enough");
-        assert_eq!(TimestampEchoes::new(1).led(at(10), ONE, Term(1), &Membership::new([ONE])), Some(at(10)));
+        let last_confirmed_leadership = |one: &TimestampEchoes| one.last_confirmed_leadership(at(10), ONE, Term(4), &members);
+        assert_eq!(last_confirmed_leadership(&one), None);
+        one.record_response(TWO, Term(3), at(9));
+        assert_eq!(last_confirmed_leadership(&one), None, "that was as the leader of another term");
+        one.record_response(TWO, Term(4), at(7));
+        one.record_response(TWO, Term(4), at(6));
+        assert_eq!(last_confirmed_leadership(&one), Some(at(7)));
+        one.record_response(NodeId(3), Term(4), at(8));
+        assert_eq!(last_confirmed_leadership(&one), Some(at(8)), "one of the two is enough");
+        assert_eq!(TimestampEchoes::new(1).last_confirmed_leadership(at(10), ONE, Term(1), &Membership::new([ONE])), Some(at(10)));
     }
 }

@@ -27,7 +27,7 @@ impl<H: Host> Driver<H> {
         };
         let cost = self.cost_limits.cost(now, &request.command);
         if self.admission.admits(now, cost.total()) {
-            self.gather(now, request);
+            self.add_to_batch(now, request);
         } else {
             (request.waiter)(Err(WriteRefusal::Overloaded));
         }
@@ -38,12 +38,12 @@ impl<H: Host> Driver<H> {
     pub(super) fn admit_queued(&mut self, now: Instant) {
         loop {
             let (cost_limits, admission) = (&mut self.cost_limits, &mut self.admission);
-            let limit_bytes = admission.done_in(LIMIT_TIME);
+            let limit_bytes = admission.capacity_in(LIMIT_TIME);
             let Some(request) = cost_limits.next(now, limit_bytes, |cost| admission.admits(now, cost.total())) else {
                 break;
             };
             match self.check_write(&request.command) {
-                Ok(()) => self.gather(now, request),
+                Ok(()) => self.add_to_batch(now, request),
                 Err(refusal) => (request.waiter)(Err(refusal)),
             }
         }
@@ -54,7 +54,7 @@ impl<H: Host> Driver<H> {
     }
 
     /// Adds a write to the next entry.
-    fn gather(&mut self, now: Instant, request: WriteRequest) {
+    fn add_to_batch(&mut self, now: Instant, request: WriteRequest) {
         let WriteRequest { command, waiter } = request;
         let bytes = command.bytes_len();
         // An entry is applied as a whole, so the values of all its commands are in memory together.
@@ -64,11 +64,11 @@ impl<H: Host> Driver<H> {
             self.propose_batch(now);
         }
         if command.is_growth() {
-            self.space.quota.taken(bytes as u64);
+            self.space.quota.add_usage(bytes as u64);
         }
         let cost = self.cost_limits.cost(now, &command);
-        self.admission.take(now, cost.total());
-        self.cost_limits.entered(cost);
+        self.admission.on_accepted(now, cost.total());
+        self.cost_limits.on_appended(cost);
         self.batch_cost += cost;
         self.batch_values_in_memory = self.batch_values_in_memory.saturating_add(command.values_in_memory());
         self.batch.append_encoded(&command);
@@ -92,9 +92,9 @@ impl<H: Host> Driver<H> {
     }
 
     /// Releases the capacity of accepted writes that this node will not report as applied.
-    fn give_up(&mut self, now: Instant, cost: Cost) {
-        self.admission.give_up(now, cost.total());
-        self.cost_limits.left(cost);
+    fn release_capacity(&mut self, now: Instant, cost: Cost) {
+        self.admission.release_capacity(now, cost.total());
+        self.cost_limits.on_finished(cost);
     }
 
     /// Proposes an internal command of the leader as a separate entry. Returns its position, or
@@ -155,7 +155,7 @@ impl<H: Host> Driver<H> {
                     ProposeError::Transferring { target } => WriteRefusal::NotLeader { leader: Some(target) },
                     ProposeError::Overloaded => WriteRefusal::Overloaded,
                 };
-                self.give_up(now, cost);
+                self.release_capacity(now, cost);
                 for waiter in waiters {
                     waiter(Err(refusal.clone()));
                 }
@@ -204,7 +204,7 @@ impl<H: Host> Driver<H> {
     }
 
     fn fail_as_unknown(&mut self, now: Instant, entry: EntryWaiters) {
-        self.give_up(now, entry.cost);
+        self.release_capacity(now, entry.cost);
         for waiter in entry.waiters {
             waiter(Err(WriteRefusal::OutcomeUnknown));
         }

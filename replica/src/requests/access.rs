@@ -37,7 +37,7 @@ pub(crate) enum Unchanged {
     /// The request conflicts with the existing users and roles.
     Conflict(AccessRefusal, String),
     /// There is nothing to do.
-    Already,
+    AlreadyDone,
 }
 
 impl From<Refused> for Unchanged {
@@ -63,8 +63,8 @@ impl RequestLimits {
             .as_ref()
             .ok_or_else(|| error(ErrorCode::Unsupported, "this node does not support this kind of change"))?;
         let is_on = match change {
-            Change::Enable(_) if access.is_on() => return Err(Unchanged::Already),
-            Change::Disable(_) if !access.is_on() => return Err(Unchanged::Already),
+            Change::Enable(_) if access.is_on() => return Err(Unchanged::AlreadyDone),
+            Change::Disable(_) if !access.is_on() => return Err(Unchanged::AlreadyDone),
             Change::Enable(_) => true,
             Change::Disable(_) => false,
             Change::AddUser(_)
@@ -243,7 +243,7 @@ fn grant_role(access: &Access, name: &str, granted: &str) -> Result<AccessRow, U
     let mut user = user(access, name)?.clone();
     check_grant(access, granted)?;
     if !user.roles.insert(granted.to_owned()) {
-        return Err(Unchanged::Already);
+        return Err(Unchanged::AlreadyDone);
     }
     if user.roles.len() > USER_ROLES_MAX {
         return Err(too_many(&format!("roles of the user `{name}`"), USER_ROLES_MAX));
@@ -322,7 +322,7 @@ pub(crate) fn unchanged_reply(unchanged: Unchanged, revision: u64, access: &Acce
     let (refusal, message) = match unchanged {
         Unchanged::Refused(refused) => return Response::Error(*refused),
         Unchanged::Conflict(refusal, message) => (refusal, message),
-        Unchanged::Already => (AccessRefusal::None, String::new()),
+        Unchanged::AlreadyDone => (AccessRefusal::None, String::new()),
     };
     Response::AccessChange(wire::AccessChangeReply {
         header: Some(wire::Header { revision, index: 0 }),

@@ -111,7 +111,7 @@ impl RequestLimits {
     /// Limits for deletes and for transactions that can write. In a session, every node stores what
     /// they return, so they may return as much as one put may write. This also bounds how long
     /// others wait.
-    fn written_limits(&self) -> RangeLimits {
+    fn write_limits(&self) -> RangeLimits {
         let longest_pair = self.key_bytes_max + self.value_bytes_max;
         RangeLimits { keys_max: KEYS_MAX, bytes_max: longest_pair.max(RETURNED_BYTES_MAX) }
     }

@@ -40,7 +40,7 @@ impl RequestLimits {
             return Err(error(ErrorCode::Invalid, message));
         }
         let session = session_call(request.session.as_ref())?;
-        let command = Command::Transaction { transaction, limits: self.written_limits() };
+        let command = Command::Transaction { transaction, limits: self.write_limits() };
         Ok(Some(Write { command: EncodedCommand::new(&command, session), asked: Asked::Transaction }))
     }
 
@@ -130,11 +130,11 @@ impl RequestLimits {
         use wire::operation::Kind;
         match &sent.kind {
             Some(Kind::Put(put)) => {
-                refuse_part(put.session.is_some(), "a put", "session")?;
+                reject_field(put.session.is_some(), "a put", "session")?;
                 Ok(Operation::Put(self.checked_put(put)?))
             }
             Some(Kind::Delete(delete)) => {
-                refuse_part(delete.session.is_some(), "a delete", "session")?;
+                reject_field(delete.session.is_some(), "a delete", "session")?;
                 let range = range_of(delete.range.as_ref(), "a delete")?;
                 self.check_range(&range)?;
                 Ok(Operation::DeleteRange { range, previous: delete.previous })
@@ -148,9 +148,9 @@ impl RequestLimits {
     }
 
     fn range_read<'a>(&self, sent: &'a wire::ScanRequest) -> Result<RangeRead<'a>, Refused> {
-        refuse_part(sent.level() != wire::ReadLevel::Linearizable, "a range", "level")?;
-        refuse_part(sent.age_ms_max.is_some(), "a range", "age")?;
-        refuse_part(sent.revision_min.is_some(), "a range", "revision to wait for")?;
+        reject_field(sent.level() != wire::ReadLevel::Linearizable, "a range", "level")?;
+        reject_field(sent.age_ms_max.is_some(), "a range", "age")?;
+        reject_field(sent.revision_min.is_some(), "a range", "revision to wait for")?;
         check_asked(sent.revision)?;
         let range = range_of(sent.range.as_ref(), "a range")?;
         self.check_range(&range)?;
@@ -180,7 +180,7 @@ impl RequestLimits {
 }
 
 /// Rejects fields that have no meaning inside a transaction, instead of ignoring them.
-fn refuse_part(is_there: bool, operation: &str, part: &str) -> Result<(), Refused> {
+fn reject_field(is_there: bool, operation: &str, part: &str) -> Result<(), Refused> {
     if !is_there {
         return Ok(());
     }

@@ -84,7 +84,7 @@ impl RequestLimits {
     pub fn delete(&self, request: &wire::DeleteRequest) -> Result<Write, Refused> {
         let range = range_of(request.range.as_ref(), "a delete")?;
         self.check_range(&range)?;
-        let command = Command::DeleteRange { range, limits: self.written_limits(), previous: request.previous };
+        let command = Command::DeleteRange { range, limits: self.write_limits(), previous: request.previous };
         let session = session_call(request.session.as_ref())?;
         Ok(Write { command: EncodedCommand::new(&command, session), asked: Asked::Delete })
     }

@@ -52,7 +52,7 @@ struct Node {
     watchers: Vec<WatcherId>,
     priority: u64,
     /// The greatest end in this subtree; `None` if a range has no end.
-    reach: Option<Bytes>,
+    end_max: Option<Bytes>,
     left: Subtree,
     right: Subtree,
 }
@@ -64,8 +64,8 @@ impl RangeTree {
             return watchers.push(watcher);
         }
         self.random = scramble(self.random);
-        let (range, reach) = (range.clone(), range.end.clone());
-        let node = Node { range, watchers: vec![watcher], priority: self.random, reach, left: None, right: None };
+        let (range, end_max) = (range.clone(), range.end.clone());
+        let node = Node { range, watchers: vec![watcher], priority: self.random, end_max, left: None, right: None };
         let (left, right) = split(self.root.take(), &node.range);
         self.root = join(join(left, Some(Box::new(node))), right);
     }
@@ -87,7 +87,7 @@ impl RangeTree {
 
 fn for_each_match(subtree: Option<&Node>, key: &[u8], found: &mut impl FnMut(WatcherId)) {
     let Some(node) = subtree else { return };
-    if node.reach.as_ref().is_some_and(|reach| &reach[..] <= key) {
+    if node.end_max.as_ref().is_some_and(|end_max| &end_max[..] <= key) {
         return;
     }
     for_each_match(node.left.as_deref(), key, found);
@@ -115,11 +115,11 @@ fn split(subtree: Subtree, range: &WatchedRange) -> (Subtree, Subtree) {
     if order(&node.range, range).is_lt() {
         let (left, right) = split(node.right.take(), range);
         node.right = left;
-        (Some(with_reach(node)), right)
+        (Some(with_end_max(node)), right)
     } else {
         let (left, right) = split(node.left.take(), range);
         node.left = right;
-        (left, Some(with_reach(node)))
+        (left, Some(with_end_max(node)))
     }
 }
 
@@ -129,11 +129,11 @@ fn join(left: Subtree, right: Subtree) -> Subtree {
         (None, other) | (other, None) => other,
         (Some(mut left), Some(right)) if left.priority >= right.priority => {
             left.right = join(left.right.take(), Some(right));
-            Some(with_reach(left))
+            Some(with_end_max(left))
         }
         (Some(left), Some(mut right)) => {
             right.left = join(Some(left), right.left.take());
-            Some(with_reach(right))
+            Some(with_end_max(right))
         }
     }
 }
@@ -145,18 +145,18 @@ fn without(subtree: Subtree, range: &WatchedRange) -> Subtree {
         Ordering::Equal => return join(node.left.take(), node.right.take()),
         Ordering::Greater => node.right = without(node.right.take(), range),
     }
-    Some(with_reach(node))
+    Some(with_end_max(node))
 }
 
-fn with_reach(mut node: Box<Node>) -> Box<Node> {
-    let mut reach = node.range.end.clone();
+fn with_end_max(mut node: Box<Node>) -> Box<Node> {
+    let mut end_max = node.range.end.clone();
     for child in [&node.left, &node.right].into_iter().flatten() {
-        reach = match (reach, &child.reach) {
+        end_max = match (end_max, &child.end_max) {
             (Some(own), Some(other)) => Some(own.max(other.clone())),
             (None, _) | (_, None) => None,
         };
     }
-    node.reach = reach;
+    node.end_max = end_max;
     node
 }
 

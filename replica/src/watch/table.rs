@@ -34,7 +34,7 @@ use std::sync::Arc;
 use storage::state::Interest;
 
 /// The most events in the ring that one batch looks at, because other callers wait meanwhile.
-const LOOKED_AT_MAX: usize = 4096;
+const SCANNED_EVENTS_MAX: usize = 4096;
 
 /// A watcher's ID. It is never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -266,7 +266,7 @@ impl<P> WatchTable<P> {
         let (mut bytes, mut before) = (0, None);
         let start = self.ring.partition_point(|event| event.revision < watcher.next);
         for (looked_at, event) in self.ring.range(start..).enumerate() {
-            let is_full = bytes >= bytes_max || looked_at >= LOOKED_AT_MAX;
+            let is_full = bytes >= bytes_max || looked_at >= SCANNED_EVENTS_MAX;
             if is_full && before != Some(event.revision) {
                 through = event.revision - 1;
                 break;

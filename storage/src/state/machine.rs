@@ -161,7 +161,7 @@ impl<E: Engine> StateMachine<E> {
     #[must_use]
     pub fn next_expiry_ms(&self) -> Option<u64> {
         let InMemory { leases, sessions, .. } = &self.in_memory;
-        leases.next_end_ms().into_iter().chain(sessions.next_end_ms()).min()
+        leases.next_expiry_ms().into_iter().chain(sessions.next_expiry_ms()).min()
     }
 
     /// Bytes of values that were rewritten since the state was opened, by puts that keep their

@@ -174,7 +174,7 @@ pub(super) struct Offer {
 }
 
 impl Offer {
-    const LEFT_OUT: Offer = Offer { is_candidate: false, flow: ControlFlow::Continue(()) };
+    const SKIPPED: Offer = Offer { is_candidate: false, flow: ControlFlow::Continue(()) };
     const CANDIDATE: Offer = Offer { is_candidate: true, flow: ControlFlow::Continue(()) };
 }
 
@@ -215,7 +215,7 @@ impl RangeSelection {
     ) -> Result<Offer, SelectionTooLarge> {
         self.count += 1;
         if self.count_only || !self.filter.admits(pair.header.mod_revision, pair.header.create_revision) {
-            return Ok(Offer::LEFT_OUT);
+            return Ok(Offer::SKIPPED);
         }
         let is_full = self.limit.is_some_and(|limit| self.kept.len() >= limit);
         self.more |= is_full;

@@ -321,7 +321,7 @@ impl Reclaimer {
         if is_another {
             *self = Reclaimer { directory: engine.directory().to_owned(), ..Reclaimer::new(now, self.delay) };
         }
-        reader.end_long_pins(now);
+        reader.expire_old_pins(now);
         self.release(reader, now)?;
         let discard_before = engine.discard_before();
         if is_another {

@@ -133,11 +133,11 @@ impl StateStore {
             // The state was initialized when the store was created, so an empty database is damaged
             // rather than new.
             let machine = StateMachine::open_existing(engine)?;
-            refuse_other_cluster(&machine, &bootstrap.cluster)?;
+            check_cluster(&machine, &bootstrap.cluster)?;
             Ok(machine)
         });
         let machine = machine.map_err(|source| StoreError::State { path, source })?;
-        store.remove_unnamed()?;
+        store.remove_unreferenced()?;
         Ok((store, machine))
     }
 
@@ -178,7 +178,7 @@ impl StateStore {
         let number = self.number + 1;
         let path = self.database(number);
         machine.reader().engine().checkpoint(&path).map_err(StoreError::from)?;
-        let changed = change(self.open_placed(number, &machine)?)?;
+        let changed = change(self.open_renamed(number, &machine)?)?;
         sync_tree(&path).and_then(|()| sync_directory(&self.directory)).map_err(io_error("fsync", &path))?;
         self.set_current(number)?;
         machine.reader().engine().retire();
@@ -216,7 +216,7 @@ impl StateStore {
         }
         let verify = || {
             let machine = StateMachine::open_existing(RocksEngine::open_read_only(&path, &self.options)?)?;
-            refuse_other_cluster(&machine, cluster)?;
+            check_cluster(&machine, cluster)?;
             Ok(IncomingState {
                 position: machine.applied(),
                 membership: machine.membership().clone(),
@@ -236,8 +236,8 @@ impl StateStore {
         &mut self,
         machine: &StateMachine<RocksEngine>,
     ) -> Result<StateMachine<RocksEngine>, StoreError> {
-        let incoming = self.place_incoming()?;
-        let next = self.open_placed(incoming, machine)?;
+        let incoming = self.rename_incoming()?;
+        let next = self.open_renamed(incoming, machine)?;
         self.set_current(incoming)?;
         machine.reader().engine().retire();
         Ok(next)
@@ -245,7 +245,7 @@ impl StateStore {
 
     /// First step of a switch: makes the snapshot durable and renames it to a database, which
     /// `CURRENT` does not name yet.
-    fn place_incoming(&self) -> Result<u64, StoreError> {
+    fn rename_incoming(&self) -> Result<u64, StoreError> {
         let incoming = self.directory.join(INCOMING);
         if !exists(&incoming)? {
             return Err(StoreError::NoIncoming { path: incoming });
@@ -262,7 +262,7 @@ impl StateStore {
 
     /// Second step: opens the database, and checks its cluster and that it is not older than the
     /// current state.
-    fn open_placed(
+    fn open_renamed(
         &self,
         number: u64,
         machine: &StateMachine<RocksEngine>,
@@ -270,7 +270,7 @@ impl StateStore {
         let path = self.database(number);
         let open = || {
             let next = StateMachine::open_existing(RocksEngine::open(&path, &self.options)?)?;
-            refuse_other_cluster(&next, machine.cluster())?;
+            check_cluster(&next, machine.cluster())?;
             Ok(next)
         };
         let next = open().map_err(|source| StoreError::State { path: path.clone(), source })?;
@@ -292,7 +292,7 @@ impl StateStore {
         database(&self.directory, number)
     }
 
-    fn remove_unnamed(&self) -> Result<(), StoreError> {
+    fn remove_unreferenced(&self) -> Result<(), StoreError> {
         let current = database_name(self.number);
         for entry in fs::read_dir(&self.directory).map_err(io_error("list", &self.directory))? {
             let entry = entry.map_err(io_error("list", &self.directory))?;
@@ -325,7 +325,7 @@ fn create(directory: &Path, options: &RocksOptions, bootstrap: &Bootstrap) -> Re
     sync_directory(parent).map_err(io_error("fsync", parent))
 }
 
-fn refuse_other_cluster(machine: &StateMachine<RocksEngine>, expected: &str) -> Result<(), StateError> {
+fn check_cluster(machine: &StateMachine<RocksEngine>, expected: &str) -> Result<(), StateError> {
     if machine.cluster() == expected {
         return Ok(());
     }
@@ -448,10 +448,10 @@ mod tests {
             let (mut store, machine) = store_with_incoming(&directory);
             let mut next = None;
             if steps >= 1 {
-                assert_eq!(store.place_incoming().unwrap(), 2);
+                assert_eq!(store.rename_incoming().unwrap(), 2);
             }
             if steps >= 2 {
-                next = Some(store.open_placed(2, &machine).unwrap());
+                next = Some(store.open_renamed(2, &machine).unwrap());
             }
             if steps >= 3 {
                 store.set_current(2).unwrap();
@@ -468,7 +468,7 @@ mod tests {
         let parent = tempfile::tempdir().unwrap();
         let directory = parent.path().join("state");
         let (store, machine) = store_with_incoming(&directory);
-        store.place_incoming().unwrap();
+        store.rename_incoming().unwrap();
         drop((store, machine));
         let (mut store, mut machine) = open(&directory);
         for round in 0..3 {
@@ -498,7 +498,7 @@ mod tests {
         let parent = tempfile::tempdir().unwrap();
         let directory = parent.path().join("state");
         let (store, machine) = store_with_incoming(&directory);
-        store.place_incoming().unwrap();
+        store.rename_incoming().unwrap();
         drop((store, machine));
         let current = directory.join(CURRENT);
         let good = fs::read(&current).unwrap();

@@ -83,7 +83,7 @@ impl Contents {
 
     /// Returns why a record that begins with `first` cannot follow, if it cannot. Raft §5.3 allows
     /// no gaps and no decreasing terms.
-    pub(super) fn objection_to_append(&self, first: LogPosition) -> Option<&'static str> {
+    pub(super) fn append_violation(&self, first: LogPosition) -> Option<&'static str> {
         if first.index <= self.start.index {
             Some("entries at or before the start of the log")
         } else if first.index > self.last.next() {
@@ -96,7 +96,7 @@ impl Contents {
     }
 
     /// Returns why the log cannot start after `position`, if it cannot.
-    pub(super) fn objection_to_compact(&self, position: LogPosition) -> Option<&'static str> {
+    pub(super) fn compact_violation(&self, position: LogPosition) -> Option<&'static str> {
         if position.index > self.last {
             Some("a start beyond the end of the log")
         } else if self.term_at(position.index).is_some_and(|term| term != position.term) {
@@ -206,7 +206,7 @@ impl Contents {
 
 /// Returns why the hard state cannot become `new`, if it cannot. A term never decreases, and a vote
 /// never changes (Raft §5.2).
-pub(super) fn objection_to_hard_state(old: HardState, new: HardState) -> Option<&'static str> {
+pub(super) fn hard_state_violation(old: HardState, new: HardState) -> Option<&'static str> {
     if new.term < old.term {
         Some("a term that decreases")
     } else if new.term == old.term && old.vote.is_some() && new.vote != old.vote {

@@ -3,7 +3,7 @@
 
 use super::format::{
     FIRST_RECORD, HARD_STATE_BODY_BYTES, HEAD_BODY_BYTES, Head, POSITION_BODY_BYTES, RECORD_ENTRIES_MAX,
-    RECORD_HEADER_BYTES, RecordHeader, RecordKind, TABLE_LINE_BYTES, TableLine, encode_hard_state, encode_position,
+    RECORD_HEADER_BYTES, RecordHeader, RecordKind, TABLE_ROW_BYTES, TableRow, encode_hard_state, encode_position,
     record_span,
 };
 use raft::{Entry, GroupId, HardState, LogIndex, LogPosition, Term};
@@ -34,7 +34,7 @@ impl Part<'_> {
         match self {
             Part::Head(_) => HEAD_BODY_BYTES,
             Part::HardState(_) => HARD_STATE_BODY_BYTES,
-            Part::Entries(entries) => entries.iter().map(|entry| TABLE_LINE_BYTES + entry.payload.len()).sum(),
+            Part::Entries(entries) => entries.iter().map(|entry| TABLE_ROW_BYTES + entry.payload.len()).sum(),
             Part::Compact(_) | Part::Reset(_) => POSITION_BODY_BYTES,
         }
     }
@@ -175,7 +175,7 @@ impl Encoder {
             Part::Compact(position) | Part::Reset(position) => encode_position(*position, &mut self.buffer),
             Part::Entries(entries) => {
                 for entry in *entries {
-                    TableLine::encode(entry, &mut self.buffer);
+                    TableRow::encode(entry, &mut self.buffer);
                 }
                 let mut checksum = crc32c::crc32c(&self.buffer[body_at..]);
                 for entry in *entries {

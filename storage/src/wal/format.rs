@@ -26,7 +26,7 @@ pub(super) const HEAD_BODY_BYTES: usize = 80;
 pub(super) const HARD_STATE_BODY_BYTES: usize = 24;
 pub(super) const POSITION_BODY_BYTES: usize = 16;
 /// The size of an entry's line in the table at the start of an `Entries` body.
-pub(super) const TABLE_LINE_BYTES: usize = 16;
+pub(super) const TABLE_ROW_BYTES: usize = 16;
 /// The maximum number of entries in one record.
 pub(super) const RECORD_ENTRIES_MAX: usize = 4096;
 /// No log reaches a higher index or write sequence number. Rejecting higher numbers keeps the
@@ -35,7 +35,7 @@ const NUMBER_MAX: u64 = u64::MAX / 2;
 
 const _: () = assert!(FIRST_RECORD.is_multiple_of(ALIGNMENT) && FIRST_RECORD >= FILE_HEADER_BYTES as u64);
 const _: () = assert!((RECORD_HEADER_BYTES as u64).is_multiple_of(ALIGNMENT));
-const _: () = assert!(ENTRY_BYTES_MAX + RECORD_ENTRIES_MAX * TABLE_LINE_BYTES < u32::MAX as usize);
+const _: () = assert!(ENTRY_BYTES_MAX + RECORD_ENTRIES_MAX * TABLE_ROW_BYTES < u32::MAX as usize);
 
 /// The header of a segment file. It is flushed before the file gets its name, and never changes
 /// under that name.
@@ -289,13 +289,13 @@ fn number_at(body: &[u8], at: usize) -> Result<u64, Damage> {
 /// A line of the table at the start of an `Entries` body. The payloads follow the table in the same
 /// order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct TableLine {
+pub(super) struct TableRow {
     pub(super) term: Term,
     pub(super) payload_bytes: u32,
     pub(super) kind: EntryKind,
 }
 
-impl TableLine {
+impl TableRow {
     pub(super) fn encode(entry: &Entry, into: &mut Vec<u8>) {
         let bytes = entry.payload.len();
         assert!(bytes <= ENTRY_BYTES_MAX, "entry {} has {bytes} payload bytes, at most {ENTRY_BYTES_MAX}", entry.index);
@@ -311,22 +311,22 @@ impl TableLine {
 }
 
 /// Decodes the table of an `Entries` body and checks it against the body's length.
-pub(super) fn decode_table(body: &[u8], count: u32) -> Result<Vec<TableLine>, Damage> {
+pub(super) fn decode_table(body: &[u8], count: u32) -> Result<Vec<TableRow>, Damage> {
     let count = count as usize;
-    let table_bytes = count * TABLE_LINE_BYTES;
+    let table_bytes = count * TABLE_ROW_BYTES;
     if count == 0 || count > RECORD_ENTRIES_MAX || table_bytes > body.len() {
         return Err(Damage::Malformed { reason: "impossible number of entries" });
     }
     let mut lines = Vec::with_capacity(count);
     let mut total = table_bytes as u64;
-    for line in body[..table_bytes].chunks_exact(TABLE_LINE_BYTES) {
+    for line in body[..table_bytes].chunks_exact(TABLE_ROW_BYTES) {
         let kind = match u32_at(line, 12) {
             1 => EntryKind::Command,
             2 => EntryKind::Noop,
             3 => EntryKind::Membership,
             _ => return Err(Damage::Malformed { reason: "unknown kind of entry" }),
         };
-        let line = TableLine { term: Term(u64_at(line, 0)), payload_bytes: u32_at(line, 8), kind };
+        let line = TableRow { term: Term(u64_at(line, 0)), payload_bytes: u32_at(line, 8), kind };
         total += u64::from(line.payload_bytes);
         lines.push(line);
     }
@@ -339,7 +339,7 @@ pub(super) fn decode_table(body: &[u8], count: u32) -> Result<Vec<TableLine>, Da
 /// Decodes the entries of an `Entries` body. The payloads share its memory.
 pub(super) fn decode_entries(body: &Bytes, first: LogIndex, count: u32) -> Result<Vec<Entry>, Damage> {
     let table = decode_table(body, count)?;
-    let mut offset = table.len() * TABLE_LINE_BYTES;
+    let mut offset = table.len() * TABLE_ROW_BYTES;
     let mut index = first;
     let mut entries = Vec::with_capacity(table.len());
     for line in table {
@@ -413,7 +413,7 @@ mod tests {
         let mut body = Vec::new();
         let entry =
             Entry { term: Term(1), index: LogIndex(1), kind: EntryKind::Command, payload: Bytes::from_static(b"four") };
-        TableLine::encode(&entry, &mut body);
+        TableRow::encode(&entry, &mut body);
         body.extend_from_slice(b"four");
         let body = Bytes::from(body);
         assert_eq!(decode_entries(&body, LogIndex(1), 1), Ok(vec![entry]));

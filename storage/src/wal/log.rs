@@ -1,7 +1,7 @@
 //! Opens, writes, compacts and resets the log.
 
 use super::background::Maintenance;
-use super::contents::{RecordItem, objection_to_hard_state};
+use super::contents::{RecordItem, hard_state_violation};
 use super::disk::{Disk, RealDisk};
 use super::encode::{Encoder, Part, Placement, split};
 use super::error::{LogError, OpenError};
@@ -66,7 +66,7 @@ impl SegmentedLog {
         config.check()?;
         let directory = disk.path("");
         let mut found = scan(&*disk, &config)?;
-        let high_water = found.settle(&*disk, &config)?;
+        let high_water = found.prepare_for_writes(&*disk, &config)?;
         let recovered = found.recovered();
         let length = config.segment_bytes.next_multiple_of(FIRST_RECORD);
         let held: u64 = found.segments.iter().map(|segment| segment.header.length).sum();
@@ -202,7 +202,7 @@ impl LogStore for SegmentedLog {
             }
             merge_entries(writes, &mut entries);
             if let Some(first) = entries.first() {
-                let objection = contents.objection_to_append(first.position());
+                let objection = contents.append_violation(first.position());
                 let last = contents.last;
                 assert!(
                     objection.is_none(),
@@ -227,7 +227,7 @@ impl LogStore for SegmentedLog {
             if position.index <= contents.start.index {
                 return Ok(());
             }
-            let objection = contents.objection_to_compact(position);
+            let objection = contents.compact_violation(position);
             let last = contents.last;
             assert!(objection.is_none(), "{} at {position}, the log ends at {last}", objection.unwrap_or(""));
             last
@@ -266,7 +266,7 @@ impl Drop for SegmentedLog {
 fn merge_hard_states(writes: &[LogWrite], mut current: HardState) -> Option<HardState> {
     let mut newest = None;
     for hard_state in writes.iter().filter_map(|write| write.hard_state) {
-        let objection = objection_to_hard_state(current, hard_state);
+        let objection = hard_state_violation(current, hard_state);
         assert!(objection.is_none(), "{}: {hard_state:?} after {current:?}", objection.unwrap_or(""));
         current = hard_state;
         newest = Some(hard_state);

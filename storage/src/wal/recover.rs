@@ -5,7 +5,7 @@
 //! segment. Where that stops, search the rest for proof that the missing write had been flushed.
 //! Compare with the high-water mark.
 
-use super::contents::{Contents, RecordItem, objection_to_hard_state};
+use super::contents::{Contents, RecordItem, hard_state_violation};
 use super::disk::Disk;
 use super::error::{Damage, LogError, OpenError};
 use super::factory::write_zeros;
@@ -172,7 +172,7 @@ struct Stop {
 }
 
 /// Harmless data after the end of a log.
-struct AfterEnd {
+struct TrailingData {
     /// The range of bytes that are not zero.
     dirty: Option<(u64, u64)>,
     torn_tail: Option<TornTail>,
@@ -303,13 +303,13 @@ impl<'a> Replay<'a> {
     fn apply(&mut self, effect: Effect) -> Result<(), &'static str> {
         let objection = match &effect {
             Effect::Head(_) | Effect::Reset(_) => None,
-            Effect::HardState(hard_state) => objection_to_hard_state(self.contents.hard_state, *hard_state),
+            Effect::HardState(hard_state) => hard_state_violation(self.contents.hard_state, *hard_state),
             Effect::Entries { item, entries } => {
                 let first = LogPosition { term: entries[0].0, index: item.first };
                 let back = entries.windows(2).any(|pair| pair[1].0 < pair[0].0);
-                self.contents.objection_to_append(first).or(back.then_some("entries whose terms decrease"))
+                self.contents.append_violation(first).or(back.then_some("entries whose terms decrease"))
             }
-            Effect::Compact(position) => self.contents.objection_to_compact(*position),
+            Effect::Compact(position) => self.contents.compact_violation(*position),
         };
         if let Some(reason) = objection {
             return Err(reason);
@@ -367,7 +367,7 @@ impl<'a> Replay<'a> {
 
     /// Searches the data after `stop` for proof that the missing write had been flushed. Without
     /// such proof, returns the range of old data and the torn tail.
-    fn check_tail(&self, segment: &Segment, stop: &Stop) -> Result<AfterEnd, OpenError> {
+    fn check_tail(&self, segment: &Segment, stop: &Stop) -> Result<TrailingData, OpenError> {
         let mut window = Window::new(Arc::clone(&segment.file)).map_err(read_error(segment))?;
         let from = stop.last_write.end;
         let found = tail(&mut window, segment, from, self.write_sequence).map_err(read_error(segment))?;
@@ -383,7 +383,7 @@ impl<'a> Replay<'a> {
             (torn, _) => torn,
         };
         let torn_tail = end.map(|end| TornTail { file: segment.path.clone(), offset: from, bytes: end - from });
-        Ok(AfterEnd { dirty: found.dirty, torn_tail })
+        Ok(TrailingData { dirty: found.dirty, torn_tail })
     }
 }
 
@@ -441,9 +441,9 @@ impl Scan {
     /// Makes the log ready for writes: flushes the last write again, clears the data after it, and
     /// renames segments that are not part of the log. After a crash in the middle, the log recovers
     /// to the same contents.
-    pub(super) fn settle(&mut self, disk: &dyn Disk, config: &LogConfig) -> Result<HighWater, LogError> {
+    pub(super) fn prepare_for_writes(&mut self, disk: &dyn Disk, config: &LogConfig) -> Result<HighWater, LogError> {
         if let Some(active) = &self.active {
-            active.settle()?;
+            active.prepare_for_writes()?;
         }
         let free = self.spares.iter().map(|(number, _)| number + 1).max().unwrap_or(1);
         // The newest first, each durably: an empty segment must never remain after a gap in the
@@ -493,7 +493,7 @@ impl Active {
     /// Writes the last write again, clears the data after it, and flushes. Reading the write
     /// successfully proves nothing about the disk: after a failed flush, the page cache may have it
     /// marked as clean although it is not on disk.
-    fn settle(&self) -> Result<(), LogError> {
+    fn prepare_for_writes(&self) -> Result<(), LogError> {
         const STEP_BYTES: u64 = 1 << 20;
         let Segment { file, path, header, .. } = &*self.segment;
         let error = |source| LogError::io("rewrite the end of", path, source);

@@ -4,7 +4,7 @@ use crate::connection::connect;
 use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
 use crate::failure::Failure;
-use crate::output::tell;
+use crate::output::print_stderr;
 use crate::output::{Output, table, write_table};
 use clap::Subcommand;
 use client::{AccessChange, AccessError, AccessStatus};
@@ -41,12 +41,12 @@ pub(crate) async fn run(command: AuthCommand, globals: &Globals) -> Result<(), F
         AuthCommand::Status => status(globals).await,
         AuthCommand::Enable { become_root } => {
             change(AccessChange::Enable { become_root }, globals).await?;
-            tell("access control is on");
+            print_stderr("access control is on");
             Ok(())
         }
         AuthCommand::Disable => {
             change(AccessChange::Disable, globals).await?;
-            tell("access control is off: every client may do everything");
+            print_stderr("access control is off: every client may do everything");
             Ok(())
         }
     }
@@ -57,7 +57,7 @@ pub(crate) async fn change(change: AccessChange, globals: &Globals) -> Result<u6
     let client = connect::client(globals)?;
     let is_enable = matches!(change, AccessChange::Enable { .. });
     let changed = client.change_access(change).await;
-    connect::leave(&client, globals).await;
+    connect::close_session(&client, globals).await;
     changed.map_err(|error| {
         let is_without_root = is_enable && matches!(error, AccessError::NoRoot { .. });
         let failure = Failure::from(error);

@@ -1,10 +1,10 @@
 //! `login`: exchanges a token for a client certificate, and saves a context that uses it.
 
-use crate::commands::local::context::tell_of_environment;
+use crate::commands::local::context::warn_if_environment_overrides;
 use crate::connection::contexts::{Context, Contexts};
 use crate::connection::globals::Globals;
 use crate::failure::Failure;
-use crate::output::tell;
+use crate::output::print_stderr;
 use clap::Args;
 use client::admin::messages::EnrolRequest;
 use client::atomic_file::{directory_of, replace};
@@ -78,12 +78,12 @@ pub(crate) async fn run(arguments: LoginArguments, globals: &Globals) -> Result<
         Ok(())
     })?;
     fs::rename(&new_key, &key).map_err(|cause| Failure::named_file(&key, &cause))?;
-    tell(&format!(
+    print_stderr(&format!(
         "logged in as {}; context {name} is in use, and its files are in {}",
         invitation.name,
         dir.display()
     ));
-    tell_of_environment();
+    warn_if_environment_overrides();
     Ok(())
 }
 

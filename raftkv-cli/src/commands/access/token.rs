@@ -5,7 +5,7 @@ use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
 use crate::failure::{Code, Failure};
 use crate::options::{self};
-use crate::output::{Output, print_result, printable, table, tell, write_table};
+use crate::output::{Output, print_result, printable, table, print_stderr, write_table};
 use clap::Subcommand;
 use client::formats::{date, unix_seconds};
 use client::invitation::{self, Invitation, InvitationRow, InvitedMember};
@@ -79,7 +79,7 @@ async fn create(client: &Client, name: String, ttl: Duration, globals: &Globals)
     let (id, token, row) = TokenRow::create(name, ttl);
     let json = serde_json::to_vec(&row).expect("strings and numbers are always JSON");
     let written = client.put(Put::new(key_of(&id), json).ttl(ttl).if_absent()).await;
-    connect::leave(client, globals).await;
+    connect::close_session(client, globals).await;
     written?;
     print_result(globals, &token, &json!({ "id": id, "token": token, "expires": date(row.expires) }))
 }
@@ -94,7 +94,7 @@ pub(crate) async fn invite(
     globals: &Globals,
 ) -> Result<(), Failure> {
     let created = Invitation::create(client, name, member, ttl).await;
-    connect::leave(client, globals).await;
+    connect::close_session(client, globals).await;
     let invitation = created.map_err(|error| {
         if !matches!(error, Error::Unsupported { .. }) {
             return error.into();
@@ -104,7 +104,7 @@ pub(crate) async fn invite(
         )
     })?;
     let (command, expires) = (command(&invitation), date(unix_seconds(SystemTime::now() + ttl)));
-    tell(&format!("Run this on the machine of {name}. It works once, until {expires}:"));
+    print_stderr(&format!("Run this on the machine of {name}. It works once, until {expires}:"));
     let object =
         json!({ "id": invitation.id(), "token": invitation.to_string(), "command": command, "expires": expires });
     print_result(globals, &command, &object)
@@ -152,7 +152,7 @@ async fn revoke(client: &Client, token: &str, globals: &Globals) -> Result<(), F
         Ok(outcome) if outcome.deleted == 0 => revoke_invitation(client, id).await,
         outcome => outcome.map(|_| true),
     };
-    connect::leave(client, globals).await;
+    connect::close_session(client, globals).await;
     if revoked? { Ok(()) } else { not_found(format!("there is no token {id}; it may have expired")) }
 }
 

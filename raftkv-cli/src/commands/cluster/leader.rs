@@ -29,7 +29,7 @@ pub(crate) async fn run(command: LeaderCommand, globals: &Globals) -> Result<(),
         LeaderCommand::Show => {
             let unknown = || {
                 Failure::new(Code::Unavailable, "no node knows of a leader at this moment")
-                    .at(connect::asked(globals))
+                    .at(connect::endpoints_text(globals))
                     .with_next("raftkv-cli status, to see which nodes respond")
             };
             let statuses = client.cluster_status().await?;

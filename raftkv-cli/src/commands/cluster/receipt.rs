@@ -1,6 +1,6 @@
 //! `receipt`: saves and verifies proofs of writes, and prints the public keys that verify them.
 
-use super::audit::{KeyChange, extend_trust, is_off, nodes};
+use super::audit::{KeyChange, extend_trust, auditing_disabled, nodes};
 use crate::connection::connect;
 use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
@@ -8,7 +8,7 @@ use crate::failure::{Code, Failure};
 use crate::formats::proof_files::{self, invalid};
 use crate::options::bytes_of;
 use crate::options::{self};
-use crate::output::{Output, printable, table, tell, write_table};
+use crate::output::{Output, printable, table, print_stderr, write_table};
 use crate::process::source::Source;
 use crate::quoting::quoted;
 use clap::Subcommand;
@@ -75,7 +75,7 @@ pub(crate) async fn run(command: ReceiptCommand, globals: &Globals) -> Result<()
         ReceiptCommand::Save { key, file, rev } => {
             let client = connect::client(globals)?;
             let attestation = ReceiptFile::begin(&client, &file).await?.finish(&client, &key, rev, None).await?;
-            tell(&format!("{} proves the write at revision {}", file.display(), attestation.revision));
+            print_stderr(&format!("{} proves the write at revision {}", file.display(), attestation.revision));
             Ok(())
         }
         ReceiptCommand::Verify { file, trust, value } => verify(&file, &trust, value.as_deref(), globals).await,
@@ -100,7 +100,7 @@ impl<'a> ReceiptFile<'a> {
         }
         let file = proof_files::create(path)?;
         let KeySets { is_on, total, .. } = client.key_sets(u64::MAX).await?;
-        if is_on { Ok(ReceiptFile { file, path, key_set: total.saturating_sub(1) }) } else { Err(is_off()) }
+        if is_on { Ok(ReceiptFile { file, path, key_set: total.saturating_sub(1) }) } else { Err(auditing_disabled()) }
     }
 
     /// Fetches the receipt, verifies it, and writes it to the file.
@@ -116,7 +116,7 @@ impl<'a> ReceiptFile<'a> {
             Some(revision) => Failure::key_not_found_at(key, revision, ""),
             None => Failure::key_not_found(key, ""),
         })?;
-        let trust = client.key_sets(self.key_set).await?.into_trust().ok_or_else(is_off)?;
+        let trust = client.key_sets(self.key_set).await?.into_trust().ok_or_else(auditing_disabled)?;
         let (attestation, _) = receipt.verify(&trust).map_err(|cause| invalid("the leader's receipt", &cause))?;
         if attestation.key != key.as_encoded_bytes() || expected.is_some_and(|expected| *expected != attestation) {
             let cause = "the leader's receipt is for another write";
@@ -158,11 +158,11 @@ async fn keys(earlier: Option<&Path>, globals: &Globals) -> Result<(), Failure> 
     let earlier: Option<Trust> = earlier.map(proof_files::read).transpose()?;
     let client = connect::client(globals)?;
     let trust = match earlier {
-        None => client.key_sets(0).await?.into_trust().ok_or_else(is_off)?,
+        None => client.key_sets(0).await?.into_trust().ok_or_else(auditing_disabled)?,
         Some(mut trust) => {
             let known = trust.sets().len();
             extend_trust(&mut trust, client.timeout(), |first| client.key_sets(first)).await?;
-            (known..trust.sets().len()).for_each(|number| tell(&KeyChange::of(&trust, number).to_string()));
+            (known..trust.sets().len()).for_each(|number| print_stderr(&KeyChange::of(&trust, number).to_string()));
             trust
         }
     };

@@ -4,7 +4,7 @@ use crate::connection::connect;
 use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
 use crate::failure::{Code, Failure};
-use crate::output::{Output, human_bytes, printable, table, tell, write_table};
+use crate::output::{Output, human_bytes, printable, table, print_stderr, write_table};
 use crate::process::interrupt;
 use backup::{Header, ReadError, Reader};
 use clap::{Args, Subcommand};
@@ -75,7 +75,7 @@ pub(crate) async fn run(command: SnapshotCommand, globals: &Globals) -> Result<(
                 .verify(move |bytes| bar.set_position(bytes))
                 .map_err(|cause| read_failure(&arguments.file, &cause))?;
             if !header.contents.checked {
-                tell(
+                print_stderr(
                     "The snapshot was saved without --check, so corruption on the source node's disk would only be detected by a restore.",
                 );
             }
@@ -123,7 +123,7 @@ async fn save(arguments: &SaveArguments, globals: &Globals) -> Result<(), Failur
             Ok(_) if is_piped => return Ok(()),
             Ok(header) => return report(&header, &format!("{} is saved", path.display()), globals),
             Err(failure) if failure.endpoint.is_some() && !is_piped && attempt < ATTEMPTS_MAX => {
-                tell(&format!("{}; starting again", failure.cause));
+                print_stderr(&format!("{}; starting again", failure.cause));
             }
             Err(failure) => return Err(failure),
         }
@@ -182,7 +182,7 @@ fn report(header: &Header, outcome: &str, globals: &Globals) -> Result<(), Failu
     if globals.output.is_some() {
         return print(header, globals);
     }
-    tell(&format!("{outcome}: revision {}, {}", header.contents.revision, human_bytes(header.file_bytes())));
+    print_stderr(&format!("{outcome}: revision {}, {}", header.contents.revision, human_bytes(header.file_bytes())));
     Ok(())
 }
 

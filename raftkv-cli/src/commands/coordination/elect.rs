@@ -6,7 +6,7 @@ use crate::connection::globals::Globals;
 use crate::failure::{Code, Failure};
 use crate::options::bytes_of;
 use crate::options::{self};
-use crate::output::{Output, printable, tell};
+use crate::output::{Output, printable, print_stderr};
 use crate::process::interrupt;
 use crate::quoting::quoted;
 use bytes::Bytes;
@@ -73,7 +73,7 @@ pub(crate) async fn run(arguments: ElectArguments, globals: &Globals) -> Result<
     } else {
         campaign(&client, &arguments, globals).await
     };
-    connect::leave(&client, globals).await;
+    connect::close_session(&client, globals).await;
     outcome
 }
 
@@ -84,7 +84,7 @@ async fn campaign(client: &Client, arguments: &ElectArguments, globals: &Globals
     let won = client.campaign_unless(election, value.clone(), interrupt::interrupted()).await;
     let won = won.map_err(|error| match error {
         ElectionError::Request(error) => error.into(),
-        ElectionError::Lost(loss) => Failure::of_lost_place("the candidacy", &loss, connect::asked(globals)),
+        ElectionError::Lost(loss) => Failure::of_lost_queue_position("the candidacy", &loss, connect::endpoints_text(globals)),
     })?;
     let interrupted = || Failure::new(Code::Interrupted, "interrupted before the election was won");
     let leadership = won.ok_or_else(interrupted)?;
@@ -100,7 +100,7 @@ async fn campaign(client: &Client, arguments: &ElectArguments, globals: &Globals
             // It is not an error if the lease has already expired.
             Ok(_) | Err(Error::LeaseUnknown { .. }) => {}
             Err(error) => {
-                tell(&format!(
+                print_stderr(&format!(
                     "the leadership could not be released, and will expire within {:?}: {error}",
                     arguments.ttl
                 ));
@@ -124,11 +124,11 @@ async fn lead(
         Some(Format::Table | Format::Plain) | None => writeln!(out, "{}", elected.token),
     })?;
     output.finish()?;
-    tell("elected; Ctrl-C resigns");
+    print_stderr("elected; Ctrl-C resigns");
     tokio::select! {
         loss = leadership.lost() => {
             let what = format!("election {}", quoted(&arguments.name));
-            Err(Failure::of_lost_place(&what, &loss, connect::asked(globals)))
+            Err(Failure::of_lost_queue_position(&what, &loss, connect::endpoints_text(globals)))
         }
         ended = interrupt::interrupted() => ended,
     }

@@ -5,7 +5,7 @@ use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
 use crate::failure::Failure;
 use crate::options::{self};
-use crate::output::{Output, print_result, printable, table, tell, write_table};
+use crate::output::{Output, print_result, printable, table, print_stderr, write_table};
 use crate::process::interrupt;
 use bytes::Bytes;
 use clap::Subcommand;
@@ -94,26 +94,26 @@ async fn grant(client: &Client, ttl: Duration, id: Option<u64>, globals: &Global
     let lease = NewLease::new(ttl);
     let lease = id.map_or(lease, |id| lease.with_id(id));
     let granted = client.create_lease(lease).await;
-    connect::leave(client, globals).await;
+    connect::close_session(client, globals).await;
     let granted = granted?;
     print_result(globals, granted.id, &json!({ "id": granted.id, "ttl_ms": milliseconds(granted.ttl) }))
 }
 
 async fn revoke(client: &Client, id: u64, globals: &Globals) -> Result<(), Failure> {
     let revoked = client.revoke_lease(id).await;
-    connect::leave(client, globals).await;
+    connect::close_session(client, globals).await;
     let RevokedLease { deleted, revision, .. } = revoked?;
     print_result(globals, deleted, &json!({ "id": id, "deleted": deleted, "revision": revision }))
 }
 
 async fn keep_alive(client: &Client, id: u64, globals: &Globals) -> Result<(), Failure> {
     let lease = client.hold_lease(id).await?;
-    tell(&format!(
+    print_stderr(&format!(
         "lease {id} is kept alive with a TTL of {}; press Ctrl-C to stop",
         humantime::format_duration(lease.ttl())
     ));
     tokio::select! {
-        loss = lease.lost() => Err(Failure::of_loss(&format!("lease {id}"), &loss, connect::asked(globals))),
+        loss = lease.lost() => Err(Failure::of_lease_loss(&format!("lease {id}"), &loss, connect::endpoints_text(globals))),
         ended = interrupt::interrupted() => ended,
     }
 }
@@ -157,7 +157,7 @@ fn json_of(lease: &LeaseInfo) -> Value {
 }
 
 /// Formats a duration in tenths of a second, which is precise enough for display.
-fn shown(duration: Duration) -> String {
+fn format_rounded(duration: Duration) -> String {
     humantime::format_duration(Duration::from_millis(milliseconds(duration) / 100 * 100)).to_string()
 }
 
@@ -199,7 +199,7 @@ fn print_list(out: &mut dyn Write, leases: &[LeaseInfo], format: Format, headed:
             let mut rows = table(if headed { &["LEASE", "TTL", "LEFT", "KEYS", "REMARK"] } else { &[] });
             for lease in leases {
                 let remark = if lease.of_one_key { "of its key" } else { "" };
-                let (ttl, left) = (shown(lease.ttl), shown(lease.remaining));
+                let (ttl, left) = (format_rounded(lease.ttl), format_rounded(lease.remaining));
                 rows.add_row([lease.id.to_string(), ttl, left, lease.key_count.to_string(), remark.to_owned()]);
             }
             write_table(out, &rows)

@@ -6,7 +6,7 @@ use crate::connection::globals::Globals;
 use crate::failure::{Code, Failure};
 use crate::options::bytes_of;
 use crate::options::{self};
-use crate::output::{Output, printable, tell};
+use crate::output::{Output, printable, print_stderr};
 use crate::process::interrupt;
 use crate::process::supervise::{self, Ended};
 use crate::quoting::quoted;
@@ -91,14 +91,14 @@ pub(crate) async fn run(arguments: LockArguments, globals: &Globals) -> Result<(
     let guard = match guard {
         Ok(guard) => guard,
         Err(failure) => {
-            connect::leave(&client, globals).await;
+            connect::close_session(&client, globals).await;
             return Err(failure);
         }
     };
     let what = format!("lock {}", quoted(&arguments.name));
     let outcome = if arguments.command.is_empty() {
         hold(&guard, &what, globals).await
-    } else if interrupt::has_come() {
+    } else if interrupt::is_interrupted() {
         // The signal arrived just as the lock was acquired, and the command would not receive it.
         Err(Failure::new(Code::Interrupted, "interrupted before the command began"))
     } else {
@@ -107,9 +107,9 @@ pub(crate) async fn run(arguments: LockArguments, globals: &Globals) -> Result<(
             ("RAFTKV_FENCING_TOKEN", guard.token().to_string().into()),
         ];
         match supervise::run(&arguments.command, &environment, guard.lost(), arguments.grace).await {
-            Ok(Ended::ByItself(0)) => Ok(()),
-            Ok(Ended::ByItself(code)) => Err(Failure::of_command(code)),
-            Ok(Ended::Lost(loss)) => Err(Failure::of_lost_place(&what, &loss, connect::asked(globals))),
+            Ok(Ended::Exited(0)) => Ok(()),
+            Ok(Ended::Exited(code)) => Err(Failure::of_child_exit(code)),
+            Ok(Ended::Lost(loss)) => Err(Failure::of_lost_queue_position(&what, &loss, connect::endpoints_text(globals))),
             Err(failure) => Err(failure),
         }
     };
@@ -118,11 +118,11 @@ pub(crate) async fn run(arguments: LockArguments, globals: &Globals) -> Result<(
             // It is not an error if the lease has already expired.
             Ok(_) | Err(Error::LeaseUnknown { .. }) => {}
             Err(error) => {
-                tell(&format!("the lock could not be released, and will expire within {:?}: {error}", arguments.ttl));
+                print_stderr(&format!("the lock could not be released, and will expire within {:?}: {error}", arguments.ttl));
             }
         }
     }
-    connect::leave(&client, globals).await;
+    connect::close_session(&client, globals).await;
     outcome
 }
 
@@ -142,7 +142,7 @@ async fn acquire(
 ) -> Result<LockGuard, Failure> {
     let name = quoted(&arguments.name);
     let failed = |error| failure(error, globals);
-    let taken = |cause| Failure::new(Code::PreconditionFailed, cause).at(connect::asked(globals));
+    let taken = |cause| Failure::new(Code::PreconditionFailed, cause).at(connect::endpoints_text(globals));
     if arguments.only_try {
         if let Some(guard) = client.try_lock(lock).await.map_err(failed)? {
             return Ok(guard);
@@ -186,7 +186,7 @@ async fn wait_timeout(wait: Option<Duration>) {
 fn failure(error: LockError, globals: &Globals) -> Failure {
     match error {
         LockError::Request(error) => error.into(),
-        LockError::Lost(loss) => Failure::of_lost_place("the place in line", &loss, connect::asked(globals)),
+        LockError::Lost(loss) => Failure::of_lost_queue_position("the place in line", &loss, connect::endpoints_text(globals)),
     }
 }
 
@@ -194,9 +194,9 @@ async fn hold(guard: &LockGuard, what: &str, globals: &Globals) -> Result<(), Fa
     let mut output = Output::standard();
     output.write(|out| print(out, guard.key(), guard.token(), globals.output))?;
     output.finish()?;
-    tell("the lock is held; press Ctrl-C to release it");
+    print_stderr("the lock is held; press Ctrl-C to release it");
     tokio::select! {
-        loss = guard.lost() => Err(Failure::of_lost_place(what, &loss, connect::asked(globals))),
+        loss = guard.lost() => Err(Failure::of_lost_queue_position(what, &loss, connect::endpoints_text(globals))),
         ended = interrupt::interrupted() => ended,
     }
 }

@@ -45,7 +45,7 @@ pub(crate) struct DelArguments {
 pub(crate) async fn run(arguments: DelArguments, globals: &Globals) -> Result<(), Failure> {
     let client = connect::client(globals)?;
     let outcome = delete(&client, arguments, globals).await;
-    connect::leave(&client, globals).await;
+    connect::close_session(&client, globals).await;
     outcome
 }
 
@@ -59,7 +59,7 @@ async fn delete(client: &Client, arguments: DelArguments, globals: &Globals) -> 
         (Ok(outcome), _) => outcome,
         (Err(Error::RangeTooLarge { keys_max, .. }), None) if !arguments.prev => {
             interrupt::listen()?;
-            range_deletion::delete(client, range, keys_max, interrupt::has_come).await?
+            range_deletion::delete(client, range, keys_max, interrupt::is_interrupted).await?
         }
         (Err(error @ Error::RangeTooLarge { .. }), None) => {
             return Err(Failure::from(error).with_next(

@@ -7,7 +7,7 @@ use crate::etcd::{Etcd, EtcdOptions};
 use crate::failure::{Code, Failure};
 use crate::options::LevelArguments;
 use crate::options::bytes_of;
-use crate::output::{Output, tell};
+use crate::output::{Output, print_stderr};
 use crate::process::interrupt;
 use clap::Args;
 use client::atomic_file::AtomicFile;
@@ -89,13 +89,13 @@ pub(crate) async fn run(arguments: ExportArguments, globals: &Globals) -> Result
         Ok(()) = interrupt::interrupted() => return Err(Failure::new(Code::Interrupted, "interrupted; no file was written")),
     };
     let shown = arguments.file.display();
-    tell(&format!("{exported} pairs at revision {revision} exported to {shown}"));
+    print_stderr(&format!("{exported} pairs at revision {revision} exported to {shown}"));
     Ok(())
 }
 
 async fn to_standard_output(mut scan: ScanStream) -> Result<(), Failure> {
     let mut output = Output::standard();
-    while let Some(kv) = scan.next().await.map_err(|error| Failure::of_broken_scan(&error))? {
+    while let Some(kv) = scan.next().await.map_err(|error| Failure::of_aborted_scan(&error))? {
         output.write(|out| formats::write_line(out, &kv, Parts::KeyAndValue))?;
     }
     output.finish()
@@ -107,7 +107,7 @@ async fn to_file(path: &Path, mut scan: ScanStream) -> Result<(u64, u64), Failur
     let mut destination = Destination::open(path).map_err(|cause| Failure::named_file(path, &cause))?;
     let bar = progress();
     let mut exported = 0;
-    while let Some(kv) = scan.next().await.map_err(|error| Failure::of_broken_scan(&error))? {
+    while let Some(kv) = scan.next().await.map_err(|error| Failure::of_aborted_scan(&error))? {
         formats::write_line(destination.out(), &kv, Parts::KeyAndValue).map_err(failed)?;
         exported += 1;
         if exported % PROGRESS_EVERY == 0 {

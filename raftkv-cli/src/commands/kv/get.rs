@@ -7,7 +7,7 @@ use crate::failure::Failure;
 use crate::options::bytes_of;
 use crate::options::{self, LevelArguments};
 use crate::output::{
-    Output, Reader, columns_of, printable, table, tell_if_escaped, text_room, write_table, write_value,
+    Output, Reader, columns_of, printable, table, warn_if_escaped, text_column_widths, write_table, write_value,
 };
 use crate::quoting::quoted;
 use clap::Args;
@@ -74,7 +74,7 @@ pub(crate) async fn run(arguments: GetArguments, globals: &Globals) -> Result<()
     output.write(|out| print(out, &kv, globals.output, reader, width))?;
     output.finish()?;
     if reader == Reader::Terminal && matches!(globals.output, None | Some(Format::Plain)) {
-        tell_if_escaped(&kv.value, &format!("raftkv-cli get {} > FILE", quoted(&arguments.key)));
+        warn_if_escaped(&kv.value, &format!("raftkv-cli get {} > FILE", quoted(&arguments.key)));
     }
     Ok(())
 }
@@ -109,7 +109,7 @@ fn print(
             let texts = [printable(&kv.key, DISPLAY_WIDTH_MAX), printable(&kv.value, DISPLAY_WIDTH_MAX)]
                 .map(|text| columns_of(&text));
             let taken = headers[2..].iter().zip(&numbers).map(|(header, number)| header.len().max(number.len()));
-            let widths = text_room(
+            let widths = text_column_widths(
                 width,
                 &taken.collect::<Vec<_>>(),
                 [texts[0].max(headers[0].len()), texts[1].max(headers[1].len())],

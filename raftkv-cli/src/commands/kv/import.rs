@@ -12,9 +12,9 @@ use crate::etcd::{Etcd, EtcdOptions};
 use crate::failure::{Code, Failure};
 use crate::formats::import::{self, Pair, Problem};
 use crate::options::bytes_of;
-use crate::output::{Output, tell};
+use crate::output::{Output, print_stderr};
 use crate::pending_writes::Writes;
-use crate::process::input::{self, Wanted};
+use crate::process::input::{self, StdinArgument};
 use crate::process::interrupt;
 use crate::process::source::open;
 use clap::Args;
@@ -31,7 +31,7 @@ use tokio::sync::mpsc;
 /// The maximum number of key-value pairs that the thread reads ahead.
 const PAIRS_AHEAD: usize = 64;
 /// The wording of the error if no file is given.
-const WANTED: Wanted = Wanted { what: "file", instead: "raftkv-cli import FILE", named: "raftkv-cli import -" };
+const STDIN_ARGUMENT: StdinArgument = StdinArgument { name: "file", direct_example: "raftkv-cli import FILE", stdin_example: "raftkv-cli import -" };
 
 /// Import keys and values from a file
 ///
@@ -117,17 +117,17 @@ pub(crate) async fn run(arguments: ImportArguments, globals: &Globals) -> Result
             .await?;
         let range = arguments.prefix.map_or_else(Range::all, |prefix| Range::prefix(bytes_of(prefix)));
         let copied = copy_in(client.clone(), etcd, range, arguments.follow, arguments.prune).await;
-        connect::leave(&client, globals).await;
+        connect::close_session(&client, globals).await;
         return copied?.print(globals.output, false);
     }
     let file = match arguments.file.as_deref() {
-        None => input::implied(WANTED)?,
-        Some(file) if file == Path::new("-") => input::named()?,
+        None => input::implied(STDIN_ARGUMENT)?,
+        Some(file) if file == Path::new("-") => input::explicit()?,
         Some(file) => open(file)?,
     };
     let implied = arguments.file.is_none().then(|| file.try_clone().ok()).flatten();
     if file.is_terminal() {
-        tell("reading from the terminal; press Ctrl-D to end the input");
+        print_stderr("reading from the terminal; press Ctrl-D to end the input");
     }
     let bytes_total = file.metadata().ok().filter(|metadata| metadata.is_file()).map(|metadata| metadata.len());
     let bar = progress(bytes_total);
@@ -146,22 +146,22 @@ pub(crate) async fn run(arguments: ImportArguments, globals: &Globals) -> Result
     let outcome = Import::new(client.clone(), arguments.leased).run(receiver, &bar, interrupt::interrupted()).await;
     bar.finish_and_clear();
     if let Some(implied) = implied {
-        input::tell_if_shared(&implied, WANTED, bar.position());
+        input::warn_if_shared(&implied, STDIN_ARGUMENT, bar.position());
     }
-    connect::leave(&client, globals).await;
-    let Import { imported, left_out, .. } = outcome?;
-    if left_out > 0 {
-        tell(&format!(
-            "keys skipped because they were attached to a lease: {left_out} (--leased imports them as permanent keys)"
+    connect::close_session(&client, globals).await;
+    let Import { imported, skipped, .. } = outcome?;
+    if skipped > 0 {
+        print_stderr(&format!(
+            "keys skipped because they were attached to a lease: {skipped} (--leased imports them as permanent keys)"
         ));
     }
     let ignored = reader.join().expect("reading a file does not panic");
     if !ignored.is_empty() {
-        tell(&format!("ignored unknown fields: {}", Vec::from_iter(ignored).join(", ")));
+        print_stderr(&format!("ignored unknown fields: {}", Vec::from_iter(ignored).join(", ")));
     }
     let mut output = Output::standard();
     output.write(|out| match globals.output {
-        Some(Format::Json) => writeln!(out, "{}", json!({ "imported": imported, "left_out": left_out })),
+        Some(Format::Json) => writeln!(out, "{}", json!({ "imported": imported, "left_out": skipped })),
         Some(Format::Plain) => writeln!(out, "{imported}"),
         Some(Format::Table) | None => writeln!(out, "{imported} imported"),
     })?;
@@ -191,7 +191,7 @@ struct Import {
     imported: u64,
     /// Whether pairs that had a lease are imported.
     leased: bool,
-    left_out: u64,
+    skipped: u64,
     unknown: u64,
     /// The failure with the lowest line number.
     failed: Option<(u64, Failure)>,
@@ -199,7 +199,7 @@ struct Import {
 
 impl Import {
     fn new(client: Client, leased: bool) -> Import {
-        Import { client, puts: Writes::new(), imported: 0, leased, left_out: 0, unknown: 0, failed: None }
+        Import { client, puts: Writes::new(), imported: 0, leased, skipped: 0, unknown: 0, failed: None }
     }
 
     /// Sends the pairs until there are no more, a put fails, or `interrupted` completes. Then waits
@@ -223,7 +223,7 @@ impl Import {
             };
             match read {
                 None => break,
-                Some(Ok((_, pair))) if pair.had_lease && pair.ttl.is_none() && !self.leased => self.left_out += 1,
+                Some(Ok((_, pair))) if pair.had_lease && pair.ttl.is_none() && !self.leased => self.skipped += 1,
                 Some(Ok((line, pair))) => self.send(line, pair).await,
                 Some(Err(problem)) => self.fail(problem.line, problem.into()),
             }
@@ -247,7 +247,7 @@ impl Import {
     async fn send(&mut self, number: u64, pair: Pair) {
         let Pair { key, value, ttl, had_lease: _ } = pair;
         let bytes = key.len() + value.len();
-        while self.failed.is_none() && !self.puts.has_room(&key, bytes) {
+        while self.failed.is_none() && !self.puts.can_start(&key, bytes) {
             let completed = self.puts.next().await.expect("without puts under way there is room");
             self.take(completed);
         }

@@ -7,8 +7,8 @@ use crate::connection::globals::Globals;
 use crate::failure::Failure;
 use crate::options::bytes_of;
 use crate::options::{self};
-use crate::output::{Output, Reader, tell_if_escaped, write_value};
-use crate::process::input::Wanted;
+use crate::output::{Output, Reader, warn_if_escaped, write_value};
+use crate::process::input::StdinArgument;
 use crate::process::source::Source;
 use bytes::Bytes;
 use clap::Args;
@@ -22,8 +22,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// The wording of the error if no value is given.
-const WANTED: Wanted =
-    Wanted { what: "value", instead: "raftkv-cli put KEY \"$value\", with quotes", named: "raftkv-cli put KEY -" };
+const STDIN_ARGUMENT: StdinArgument =
+    StdinArgument { name: "value", direct_example: "raftkv-cli put KEY \"$value\", with quotes", stdin_example: "raftkv-cli put KEY -" };
 
 /// Write one key
 ///
@@ -81,7 +81,7 @@ pub(crate) struct PutArguments {
 pub(crate) async fn run(arguments: PutArguments, globals: &Globals) -> Result<(), Failure> {
     let client = connect::client(globals)?;
     let condition = condition(&arguments).await?;
-    let value = Source::of_value(arguments.value.as_deref(), WANTED).read().await?;
+    let value = Source::of_value(arguments.value.as_deref(), STDIN_ARGUMENT).read().await?;
     let key = bytes_of(arguments.key.clone());
     let receipt = match &arguments.receipt {
         Some(path) => Some(ReceiptFile::begin(&client, path).await?),
@@ -100,7 +100,7 @@ pub(crate) async fn run(arguments: PutArguments, globals: &Globals) -> Result<()
         (None, None) => put,
     };
     let outcome = client.put(put).await;
-    connect::leave(&client, globals).await;
+    connect::close_session(&client, globals).await;
     let outcome = outcome.map_err(|error| Failure::of_write(&error, &arguments.key))?;
     // Save the receipt before printing, because printing fails if the output pipe is closed.
     if let Some(receipt) = receipt {
@@ -113,7 +113,7 @@ pub(crate) async fn run(arguments: PutArguments, globals: &Globals) -> Result<()
     if let Some(previous) =
         outcome.previous.filter(|_| reader == Reader::Terminal && globals.output != Some(Format::Json))
     {
-        tell_if_escaped(&previous.value, "-o json shows them exactly");
+        warn_if_escaped(&previous.value, "-o json shows them exactly");
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use crate::connection::globals::Globals;
 use crate::failure::Failure;
 use crate::options::LevelArguments;
 use crate::options::bytes_of;
-use crate::output::{Output, columns_of, printable, table, tell, text_room, write_table};
+use crate::output::{Output, columns_of, printable, table, print_stderr, text_column_widths, write_table};
 use crate::quoting::quoted;
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
@@ -19,7 +19,7 @@ use std::os::unix::ffi::OsStrExt;
 
 /// The number of table rows that are laid out together. A table keeps at most this many rows in
 /// memory.
-const ROWS_AT_ONCE: usize = 1000;
+const TABLE_ROWS_MAX: usize = 1000;
 /// The maximum display width of a key or a value in a table.
 const DISPLAY_WIDTH_MAX: usize = 72;
 
@@ -138,7 +138,7 @@ pub(crate) async fn run(arguments: ScanArguments, globals: &Globals) -> Result<(
     let mut left = arguments.limit.unwrap_or(u64::MAX);
     let mut last = None;
     let mut more = None;
-    while let Some(kv) = stream.next().await.map_err(|error| Failure::of_broken_scan(&error))? {
+    while let Some(kv) = stream.next().await.map_err(|error| Failure::of_aborted_scan(&error))? {
         if left == 0 {
             more = Some(NextPage { last: last.take(), next: kv.key, revision: stream.revision() });
             continue;
@@ -152,10 +152,10 @@ pub(crate) async fn run(arguments: ScanArguments, globals: &Globals) -> Result<(
     output.write(|out| printer.finish(out))?;
     output.finish()?;
     if let Some(total) = stream.summary().and_then(|summary| summary.total) {
-        tell(&format!("total: {total}"));
+        print_stderr(&format!("total: {total}"));
     }
     if let Some(more) = more {
-        tell(&more.shown(&arguments, format));
+        print_stderr(&more.hint(&arguments, format));
     }
     Ok(())
 }
@@ -171,7 +171,7 @@ struct NextPage {
 
 impl NextPage {
     /// Returns a hint on how to continue: a sentence, or an object if the output is JSON.
-    fn shown(&self, arguments: &ScanArguments, format: Format) -> String {
+    fn hint(&self, arguments: &ScanArguments, format: Format) -> String {
         let NextPage { last, next, revision } = self;
         // --to is exclusive, so a backward scan continues from the last key that was shown.
         let (flag, key) = match last {
@@ -311,7 +311,7 @@ impl Printer {
                 // Truncate immediately, so that a thousand large values are never in memory
                 // together.
                 self.rows.push(shortened(kv));
-                if self.rows.len() >= ROWS_AT_ONCE { self.finish(out) } else { Ok(()) }
+                if self.rows.len() >= TABLE_ROWS_MAX { self.finish(out) } else { Ok(()) }
             }
         }
     }
@@ -346,7 +346,7 @@ impl Printer {
         let version = longest(&|kv| kv.version.to_string()).unwrap_or(0).max("VERSION".len());
         // A column is at least as wide as its header.
         let value = if with_value { value.max("VALUE".len()) } else { 0 };
-        text_room(self.width, &[changed, version], [key.max("KEY".len()), value])
+        text_column_widths(self.width, &[changed, version], [key.max("KEY".len()), value])
     }
 }
 
@@ -404,7 +404,7 @@ mod tests {
 
     #[test]
     fn a_table_has_one_header_however_long_it_is() {
-        let pairs: Vec<(&[u8], &[u8])> = vec![(b"key", b"value"); 2 * ROWS_AT_ONCE + 1];
+        let pairs: Vec<(&[u8], &[u8])> = vec![(b"key", b"value"); 2 * TABLE_ROWS_MAX + 1];
         let text = String::from_utf8(printed(Format::Table, Parts::KeyAndValue, &pairs)).unwrap();
         assert_eq!(text.lines().count(), pairs.len() + 1);
         assert_eq!(text.matches("KEY").count(), 1);
@@ -445,11 +445,11 @@ mod tests {
 
     #[test]
     fn what_a_limit_leaves_out_is_told_with_how_to_go_on() {
-        let shown = |line: &[&str], last: &'static [u8], next: &'static [u8], format| {
+        let hint = |line: &[&str], last: &'static [u8], next: &'static [u8], format| {
             let more = NextPage { last: Some(Bytes::from_static(last)), next: Bytes::from_static(next), revision: 9 };
-            more.shown(&arguments(line), format)
+            more.hint(&arguments(line), format)
         };
-        let plain = |line: &[&str], last, next| shown(line, last, next, Format::Plain);
+        let plain = |line: &[&str], last, next| hint(line, last, next, Format::Plain);
         assert_eq!(
             plain(&["--limit", "1"], b"a", b"b c"),
             "there are more keys; to continue, repeat the command with --from 'b c', and add --rev 9 to read the same revision"
@@ -461,7 +461,7 @@ mod tests {
         for line in [&["--limit", "1", "--sort", "mod"][..], &["--limit", "1"]] {
             assert_eq!(plain(line, b"a", b"b\0"), "there are more keys; increase --limit to see them", "{line:?}");
         }
-        let json = |line: &[&str], last, next| shown(&[&["--limit", "1"], line].concat(), last, next, Format::Json);
+        let json = |line: &[&str], last, next| hint(&[&["--limit", "1"], line].concat(), last, next, Format::Json);
         assert_eq!(json(&[], b"a", b"b"), "{\"more\":true,\"from\":\"b\",\"revision\":9}");
         assert_eq!(json(&[], b"a", b"\xff"), "{\"more\":true,\"from_base64\":\"/w==\",\"revision\":9}");
         assert_eq!(json(&["--reverse"], b"b", b"a"), "{\"more\":true,\"to\":\"b\",\"revision\":9}");

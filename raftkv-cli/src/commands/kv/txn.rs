@@ -7,7 +7,7 @@ use crate::failure::Failure;
 use crate::formats::transaction;
 use crate::options::{self};
 use crate::output::{Output, printable};
-use crate::process::input::Wanted;
+use crate::process::input::StdinArgument;
 use crate::process::source::Source;
 use bytes::Bytes;
 use clap::Args;
@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 /// The maximum display width of a key or a value on a terminal, in columns.
 const DISPLAY_WIDTH_MAX: usize = 72;
 /// The wording of the error if no transaction is given.
-const WANTED: Wanted = Wanted { what: "transaction", instead: "raftkv-cli txn -f FILE", named: "raftkv-cli txn -f -" };
+const STDIN_ARGUMENT: StdinArgument = StdinArgument { name: "transaction", direct_example: "raftkv-cli txn -f FILE", stdin_example: "raftkv-cli txn -f -" };
 
 /// Run a transaction: compare keys, then read or write several keys atomically
 ///
@@ -124,7 +124,7 @@ impl TxnArguments {
 pub(crate) async fn run(arguments: TxnArguments, globals: &Globals) -> Result<(), Failure> {
     let (source, name) = match (&arguments.typed, &arguments.file) {
         (Some(typed), _) => (Source::Literal(typed.clone()), "the transaction".to_owned()),
-        (None, None) => (Source::Implied(WANTED), "standard input".to_owned()),
+        (None, None) => (Source::Implied(STDIN_ARGUMENT), "standard input".to_owned()),
         (None, Some(_)) if arguments.reads_standard_input() => (Source::Input, "standard input".to_owned()),
         (None, Some(file)) => (Source::File(file.clone()), file.display().to_string()),
     };
@@ -134,7 +134,7 @@ pub(crate) async fn run(arguments: TxnArguments, globals: &Globals) -> Result<()
     })?;
     let client = connect::client(globals)?;
     let outcome = client.transaction(transaction.clone().level(arguments.level)).await;
-    connect::leave(&client, globals).await;
+    connect::close_session(&client, globals).await;
     let outcome = outcome.map_err(failure)?;
     let mut output = Output::standard();
     match output.format(globals) {
@@ -182,8 +182,8 @@ fn print_branch(
     let indent = "  ".repeat(if form == Format::Table { depth + 1 } else { depth });
     for (operation, outcome) in transaction.operations(succeeded).zip(outcomes) {
         let keys = operation.keys().map(|range| match form {
-            Format::Table => transaction::shown(&range, DISPLAY_WIDTH_MAX),
-            Format::Plain | Format::Json => transaction::written(&range),
+            Format::Table => transaction::display_range(&range, DISPLAY_WIDTH_MAX),
+            Format::Plain | Format::Json => transaction::format_range(&range),
         });
         let keys = keys.unwrap_or_default();
         match outcome {

@@ -5,7 +5,7 @@ use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
 use crate::failure::Failure;
 use crate::options::KeysArguments;
-use crate::output::{Output, printable, tell};
+use crate::output::{Output, printable, print_stderr};
 use crate::quoting::quoted;
 use clap::{Args, ValueEnum};
 use client::formats;
@@ -96,7 +96,7 @@ pub(crate) async fn run(arguments: WatchArguments, globals: &Globals) -> Result<
     let client = connect::client(globals)?;
     if let Some(key) = arguments.keys.key.as_deref().filter(|key| key.as_bytes().ends_with(b"/")) {
         let key = quoted(key);
-        tell(&format!(
+        print_stderr(&format!(
             "watching only the key {key}; to watch every key with this prefix: raftkv-cli watch --prefix {key}"
         ));
     }

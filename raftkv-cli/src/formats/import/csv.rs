@@ -16,7 +16,7 @@
 //! trailing whitespace is an error.
 
 use super::pair::{Fields, Pair};
-use super::{HEADER_LINES, LINE_BYTES_MAX, Problem, Take, excerpt, read_line};
+use super::{HEADER_LINES, LINE_BYTES_MAX, Problem, PairSink, excerpt, read_line};
 use csv::{Reader, ReaderBuilder, StringRecord};
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -85,7 +85,7 @@ impl Header {
 pub(super) fn read(
     input: impl BufRead,
     delimiter: u8,
-    take: Take<'_>,
+    take: PairSink<'_>,
     ignored: &mut BTreeSet<String>,
 ) -> Result<(), Problem> {
     let line = Rc::new(Cell::new(0));

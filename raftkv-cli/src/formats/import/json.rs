@@ -51,7 +51,7 @@ impl<'a> Object<'a> {
 
     /// Returns whether this object is a single key-value pair rather than a collection of them.
     pub(super) fn is_pair(&self) -> bool {
-        self.0.iter().any(|(name, _)| Fields::is_of_pair(name))
+        self.0.iter().any(|(name, _)| Fields::is_key_or_value(name))
     }
 
     pub(super) fn into_pair(self, ignored: &mut BTreeSet<String>) -> Result<Pair, String> {

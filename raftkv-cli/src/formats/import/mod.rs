@@ -38,7 +38,7 @@ use text::Text;
 /// The maximum line length. JSON may need six bytes for each byte of the largest value.
 const LINE_BYTES_MAX: u64 = 6 * INPUT_BYTES_MAX;
 /// The maximum size of a file that is read into memory as a whole.
-const WHOLE_BYTES_MAX: u64 = 256 << 20;
+const WHOLE_FILE_BYTES_MAX: u64 = 256 << 20;
 /// The header of a CSV file must be within this many lines and bytes of the start.
 const HEADER_LINES: usize = 20;
 const HEADER_BYTES: u64 = 64 << 10;
@@ -98,14 +98,14 @@ impl From<Problem> for Failure {
 
 /// A callback that receives each key-value pair with its line number. It returns whether to
 /// continue.
-pub(crate) type Take<'a> = &'a mut dyn FnMut(u64, Pair) -> bool;
+pub(crate) type PairSink<'a> = &'a mut dyn FnMut(u64, Pair) -> bool;
 
 /// Reads a file and passes its key-value pairs to `take`. Returns the names of unknown fields and
 /// columns.
 pub(crate) fn read(
     input: impl Read,
     encoding: Option<&'static Encoding>,
-    take: Take<'_>,
+    take: PairSink<'_>,
 ) -> Result<BTreeSet<String>, Problem> {
     let mut text = Text::new(input, encoding)?;
     let mut head = Vec::new();
@@ -133,7 +133,7 @@ pub(crate) fn read(
     Ok(ignored)
 }
 
-fn deliver(pairs: Vec<(u64, Pair)>, take: Take<'_>) {
+fn deliver(pairs: Vec<(u64, Pair)>, take: PairSink<'_>) {
     for (line, pair) in pairs {
         if !take(line, pair) {
             return;
@@ -198,9 +198,9 @@ fn read_line(text: &mut impl BufRead, line: &mut Vec<u8>, bytes_max: u64) -> io:
 /// Reads the rest of a file.
 fn read_all(input: impl Read) -> Result<String, Problem> {
     let mut text = Vec::new();
-    input.take(WHOLE_BYTES_MAX + 1).read_to_end(&mut text).map_err(|cause| Problem::of_io(1, cause))?;
-    if text.len() as u64 > WHOLE_BYTES_MAX {
-        let cause = format!("a file of this format is limited to {WHOLE_BYTES_MAX} bytes");
+    input.take(WHOLE_FILE_BYTES_MAX + 1).read_to_end(&mut text).map_err(|cause| Problem::of_io(1, cause))?;
+    if text.len() as u64 > WHOLE_FILE_BYTES_MAX {
+        let cause = format!("a file of this format is limited to {WHOLE_FILE_BYTES_MAX} bytes");
         return Err(Problem::new(1, cause).with_next("use NDJSON or CSV, which have no size limit, or split the file"));
     }
     Ok(String::from_utf8(text).expect("it was decoded"))

@@ -7,7 +7,7 @@
 
 use super::json::Object;
 use super::pair::Pair;
-use super::{LINE_BYTES_MAX, Problem, Take, read_line, utf8};
+use super::{LINE_BYTES_MAX, Problem, PairSink, read_line, utf8};
 use std::collections::BTreeSet;
 use std::io::BufRead;
 
@@ -18,7 +18,7 @@ pub(super) fn is_line(line: &str) -> bool {
 
 /// Passes each key-value pair to `take`, until the end of the input or the first invalid line.
 /// Skips blank lines.
-pub(super) fn read(mut input: impl BufRead, take: Take<'_>, ignored: &mut BTreeSet<String>) -> Result<(), Problem> {
+pub(super) fn read(mut input: impl BufRead, take: PairSink<'_>, ignored: &mut BTreeSet<String>) -> Result<(), Problem> {
     let mut line = Vec::new();
     for number in 1.. {
         line.clear();

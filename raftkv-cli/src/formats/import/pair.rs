@@ -47,7 +47,7 @@ pub(super) struct Fields {
 
 impl Fields {
     /// Returns whether a field of this name holds a key or a value.
-    pub(super) fn is_of_pair(name: &str) -> bool {
+    pub(super) fn is_key_or_value(name: &str) -> bool {
         matches!(name, "key" | "key_base64" | "value" | "value_base64")
     }
 
@@ -84,9 +84,9 @@ impl Fields {
     /// Builds the key-value pair.
     pub(super) fn pair(self) -> Result<Pair, String> {
         let key =
-            either("key", self.key, self.key_base64).map_err(|problem| format!("the key-value pair {problem}"))?;
+            text_or_base64("key", self.key, self.key_base64).map_err(|problem| format!("the key-value pair {problem}"))?;
         let of_key = |problem: String| format!("`{}` {problem}", excerpt(&String::from_utf8_lossy(&key)));
-        let value = either("value", self.value, self.value_base64).map_err(of_key)?;
+        let value = text_or_base64("value", self.value, self.value_base64).map_err(of_key)?;
         let ttl =
             self.ttl.map(|ttl| options::ttl(&ttl).map_err(|problem| of_key(format!("has an invalid ttl: {problem}"))));
         let had_lease = self.lease.is_some_and(|lease| lease != "0");
@@ -94,7 +94,7 @@ impl Fields {
     }
 }
 
-fn either(name: &str, text: Option<String>, encoded: Option<String>) -> Result<Bytes, String> {
+fn text_or_base64(name: &str, text: Option<String>, encoded: Option<String>) -> Result<Bytes, String> {
     match (text, encoded) {
         (Some(text), None) => Ok(text.into()),
         (None, Some(encoded)) => {

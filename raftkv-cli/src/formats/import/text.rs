@@ -13,11 +13,11 @@ use std::io::{self, BufRead, Read};
 /// The number of bytes that are read and decoded at a time.
 const BUFFER_BYTES: usize = 64 << 10;
 /// The number of bytes needed to detect an encoding, or a file that is not text.
-const MARK_BYTES: usize = 6;
+const SIGNATURE_BYTES: usize = 6;
 
 /// The magic bytes of unsupported file types, each with the name of the type and a hint on how to
 /// convert it to text.
-const OTHER_FILES: [(&[u8], &str, &str); 5] = [
+const UNSUPPORTED_FILE_TYPES: [(&[u8], &str, &str); 5] = [
     (b"\x1f\x8b", "a gzip file", "gzip -dc FILE | raftkv-cli import"),
     (b"\x28\xb5\x2f\xfd", "a zstd file", "zstd -dc FILE | raftkv-cli import"),
     (b"\xfd7zXZ\0", "an xz file", "xz -dc FILE | raftkv-cli import"),
@@ -45,8 +45,8 @@ impl<R: Read> Text<R> {
     /// Detects the encoding from the first bytes. Uses `named` if they do not identify an encoding.
     pub(super) fn new(mut input: R, named: Option<&'static Encoding>) -> Result<Text<R>, Problem> {
         let mut raw = Vec::new();
-        while raw.len() < MARK_BYTES && fill(&mut input, &mut raw).map_err(|cause| Problem::of_io(1, cause))? > 0 {}
-        if let Some((_, what, next)) = OTHER_FILES.iter().find(|(mark, _, _)| raw.starts_with(mark)) {
+        while raw.len() < SIGNATURE_BYTES && fill(&mut input, &mut raw).map_err(|cause| Problem::of_io(1, cause))? > 0 {}
+        if let Some((_, what, next)) = UNSUPPORTED_FILE_TYPES.iter().find(|(mark, _, _)| raw.starts_with(mark)) {
             return Err(Problem::new(1, format!("this is {what}")).with_next(*next));
         }
         let (encoding, mark_bytes) = encoding_of(&raw, named).unwrap_or((UTF_8, 0));

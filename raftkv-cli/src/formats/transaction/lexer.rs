@@ -82,7 +82,7 @@ pub(super) fn tokens(input: &str) -> Result<impl Iterator<Item = (Token, Positio
 }
 
 /// Formats bytes as a word on one line that [`tokens`] reads back as the same bytes.
-pub(super) fn written(bytes: &[u8]) -> String {
+pub(super) fn format_word(bytes: &[u8]) -> String {
     if let Ok(word) = std::str::from_utf8(bytes)
         && !word.is_empty()
         && !word.starts_with("--")
@@ -273,7 +273,7 @@ mod tests {
     #[test]
     fn bytes_are_written_as_they_are_read() {
         assert_eq!(
-            (written(b"a/b@07"), written(b"two words"), written(b"")),
+            (format_word(b"a/b@07"), format_word(b"two words"), format_word(b"")),
             ("a/b@07".into(), "\"two words\"".into(), "\"\"".into())
         );
         for bytes in [
@@ -286,7 +286,7 @@ mod tests {
             "gr\u{fc}n \u{9b}2J\u{2028}".as_bytes(),
             b"{}()=!<>;",
         ] {
-            let read = match &kinds(&written(bytes))[..] {
+            let read = match &kinds(&format_word(bytes))[..] {
                 [Token::Word(word), Token::End] => Bytes::from(word.clone()),
                 [Token::Quoted(quoted), Token::End] => quoted.clone(),
                 others => panic!("{bytes:?} became {others:?}"),

@@ -23,13 +23,13 @@ pub(crate) fn parse(input: &[u8]) -> Result<Transaction, Problem> {
 }
 
 /// Formats a key range on one line, in the syntax of the text form.
-pub(crate) fn written(range: &Range) -> String {
-    text::written(range, |key| lexer::written(key))
+pub(crate) fn format_range(range: &Range) -> String {
+    text::format_range(range, |key| lexer::format_word(key))
 }
 
 /// Formats a key range for a terminal. Long keys are truncated, and control characters are escaped.
-pub(crate) fn shown(range: &Range, columns_max: usize) -> String {
-    text::written(range, |key| printable(key, columns_max))
+pub(crate) fn display_range(range: &Range, columns_max: usize) -> String {
+    text::format_range(range, |key| printable(key, columns_max))
 }
 
 fn is_json(input: &str) -> bool {

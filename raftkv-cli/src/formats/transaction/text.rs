@@ -367,7 +367,7 @@ impl Parser<'_> {
 }
 
 /// Formats a key range in the syntax of an operation. `word` formats each key.
-pub(super) fn written(range: &Range, word: impl Fn(&Bytes) -> String) -> String {
+pub(super) fn format_range(range: &Range, word: impl Fn(&Bytes) -> String) -> String {
     let Range { start, end } = range;
     if *range == Range::key(start.clone()) {
         return word(start);
@@ -516,7 +516,7 @@ mod tests {
             (Range::all(), "--all"),
             (Range::between("", "b"), "--range \"\" b"),
         ] {
-            let shown = written(&range, |key| super::super::lexer::written(key));
+            let shown = format_range(&range, |key| super::super::lexer::format_word(key));
             assert_eq!(shown, wanted);
             let get = Transaction::new().then(Operation::range(Scan::new(range)));
             assert_eq!(parse(&format!("then {{ get {shown} }}")), Ok(get));

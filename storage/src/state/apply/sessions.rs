@@ -16,14 +16,14 @@ use super::change::Stop;
 use crate::command::{Command, SessionCall};
 use crate::state::tables::answer;
 use crate::state::tables::layout::LayoutError;
-use crate::state::tables::session::{CallAction, answer_row};
+use crate::state::tables::session::{CallAction, response_row};
 
 impl<'a, E: Engine> Run<'a, E> {
     /// Applies a command, unless it has been applied before.
     pub(super) fn call(&mut self, call: SessionCall, command: &Command<'a>) -> Result<CommandOutcome, StateError> {
         let called = self.sessions.call(call, self.user, self.cluster_meta.time_ms);
         self.hash_session(call.session);
-        let row_key = answer_row(call.session, call.sequence);
+        let row_key = response_row(call.session, call.sequence);
         let answer = match called {
             Err(refused) => return Ok(refused),
             Ok(CallAction::Apply) => {
@@ -36,8 +36,8 @@ impl<'a, E: Engine> Run<'a, E> {
                 self.sessions.keep(call, answer);
                 return Ok(outcome);
             }
-            Ok(CallAction::Answered(answer)) => answer,
-            Ok(CallAction::AnsweredInRow) => {
+            Ok(CallAction::Duplicate(answer)) => answer,
+            Ok(CallAction::DuplicateInRow) => {
                 let row = self.engine.load(Table::Meta, &row_key)?;
                 row.ok_or_else(|| CorruptRow::new(Table::Meta, &row_key, LayoutError::Missing))?
             }
@@ -58,7 +58,7 @@ impl<'a, E: Engine> Run<'a, E> {
 
     pub(super) fn close_session(&mut self, id: u64) -> CommandOutcome {
         // A session is invisible to users other than its owner.
-        if self.user.is_none() || self.sessions.is_open_to(id, self.user) {
+        if self.user.is_none() || self.sessions.is_visible_to(id, self.user) {
             self.end_session(id);
         }
         CommandOutcome::SessionClosed

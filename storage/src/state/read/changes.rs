@@ -263,14 +263,14 @@ impl<E: Engine> StateReader<E> {
         let missing = || CorruptRow::new(Table::Current, &key, LayoutError::Missing);
         let value = match kind {
             ChangeKind::Put => {
-                let written = held_at(snapshot, &key, revision)?.filter(|kv| kv.mod_revision == revision);
+                let written = value_at(snapshot, &key, revision)?.filter(|kv| kv.mod_revision == revision);
                 Some(written.ok_or_else(missing)?)
             }
             ChangeKind::Delete => None,
         };
         let is_new = value.as_ref().is_some_and(|kv| kv.version == 1);
         let previous = if with_previous && !is_new {
-            let held = held_at(snapshot, &key, revision - 1)?;
+            let held = value_at(snapshot, &key, revision - 1)?;
             // Checked after the look-up: a value that is missing then has been compacted.
             if revision <= self.floor(floor) { None } else { Some(held.ok_or_else(missing)?) }
         } else {
@@ -281,7 +281,7 @@ impl<E: Engine> StateReader<E> {
 }
 
 /// Reads a key's value at a revision from one snapshot.
-fn held_at<S: Snapshot>(snapshot: &S, key: &Bytes, revision: u64) -> Result<Option<KeyValue>, ReadError> {
+fn value_at<S: Snapshot>(snapshot: &S, key: &Bytes, revision: u64) -> Result<Option<KeyValue>, ReadError> {
     let pair = |table, record: &Bytes| {
         KeyValue::from_record(key.clone(), record).map_err(|cause| CorruptRow::new(table, key, cause))
     };

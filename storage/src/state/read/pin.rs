@@ -141,17 +141,17 @@ impl<E: Engine> StateReader<E> {
     /// Expires all pins that compactions have overtaken, because disk space is short. Their scans
     /// soon fail with a compaction error.
     pub fn end_overtaken_pins(&self) {
-        self.end_pins("disk space is low", |_| true);
+        self.expire_pins("disk space is low", |_| true);
     }
 
     /// Expires pins that were overtaken too long ago. `now` is the caller's monotonic clock.
-    pub(crate) fn end_long_pins(&self, now: Instant) {
-        self.end_pins("the scan has taken too long", |overtaken_at| {
+    pub(crate) fn expire_old_pins(&self, now: Instant) {
+        self.expire_pins("the scan has taken too long", |overtaken_at| {
             now.saturating_duration_since(*overtaken_at.get_or_insert(now)) >= PIN_TIME_MAX
         });
     }
 
-    fn end_pins(&self, reason: &str, mut is_over: impl FnMut(&mut Option<Instant>) -> bool) {
+    fn expire_pins(&self, reason: &str, mut is_over: impl FnMut(&mut Option<Instant>) -> bool) {
         let compacted = self.compacted_revision();
         let mut ended = Vec::new();
         self.pins().lock().overtaken_at.retain(|key, overtaken_at| {
@@ -203,7 +203,7 @@ impl<E: Engine> Pin<E> {
             return Ok(());
         }
         walk::walk(&snapshot, range, reverse, At::Revision(self.revision()), budget, visit)?;
-        self.check_kept()
+        self.check_retained()
     }
 
     /// Counts the keys of a range.
@@ -218,7 +218,7 @@ impl<E: Engine> Pin<E> {
 
     /// Fails if rows of this revision may have been dropped, which only happens after the pin has
     /// expired.
-    fn check_kept(&self) -> Result<(), ReadError> {
+    fn check_retained(&self) -> Result<(), ReadError> {
         let requested = self.revision();
         if requested >= self.reader.engine().discard_before() {
             return Ok(());

@@ -249,7 +249,7 @@ impl<E: Engine> StateReader<E> {
         let Some(answer) = session::kept_answer(&snapshot, call, owner)? else { return Ok(None) };
         let revision = progress(snapshot.load(Table::Meta, meta::PROGRESS)?.as_ref())?.revision;
         self.publish(revision);
-        let row_key = session::answer_row(call.session, call.sequence);
+        let row_key = session::response_row(call.session, call.sequence);
         let outcome = answer::decode(&answer).map_err(|cause| CorruptRow::new(Table::Meta, &row_key, cause))?;
         Ok(Some((revision, outcome)))
     }

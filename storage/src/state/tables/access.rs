@@ -210,7 +210,7 @@ impl Access {
             // The furthest key up to which the roles allow access without a gap.
             let mut reach = None;
             for ranges in &allowed {
-                match ranges.reach(from) {
+                match ranges.end_of_range_containing(from) {
                     Some(Some(end)) => reach = reach.max(Some(end)),
                     Some(None) => return is_own.then_some(range.start.max(OWN_KEYS.start)),
                     None => {}
@@ -378,7 +378,7 @@ impl Ranges {
 
     /// Returns the end of the range that contains `key`, if there is such a range. `Some(None)`
     /// means that the range is unbounded.
-    fn reach(&self, key: &[u8]) -> Option<Option<&[u8]>> {
+    fn end_of_range_containing(&self, key: &[u8]) -> Option<Option<&[u8]>> {
         let after = self.0.partition_point(|(start, _)| start <= key);
         let (_, end) = self.0[..after].last()?;
         match end {

@@ -14,7 +14,7 @@ use super::meta::{take_u32, take_u64};
 use crate::state::outcome::{CommandOutcome, OperationOutcome, RangeOutcome, TransactionOutcome};
 use bytes::Bytes;
 
-const ANSWER_FORMAT: u8 = 1;
+const RESPONSE_FORMAT: u8 = 1;
 
 const PUT: u8 = 1;
 const CONDITION_FAILED: u8 = 2;
@@ -57,7 +57,7 @@ const OPERATION_TRANSACTION: u8 = 4;
 /// If the outcome is of a kind that sessions never store.
 pub(crate) fn encode(outcome: &CommandOutcome) -> Bytes {
     let mut out = Encoder { bytes: Vec::with_capacity(32) };
-    out.bytes.push(ANSWER_FORMAT);
+    out.bytes.push(RESPONSE_FORMAT);
     out.outcome(outcome);
     out.bytes.into()
 }
@@ -65,7 +65,7 @@ pub(crate) fn encode(outcome: &CommandOutcome) -> Bytes {
 /// Decodes an outcome.
 pub(crate) fn decode(answer: &Bytes) -> Result<CommandOutcome, LayoutError> {
     let (format, rest) = answer.split_first().ok_or(LayoutError::Short { bytes: 0 })?;
-    if *format != ANSWER_FORMAT {
+    if *format != RESPONSE_FORMAT {
         return Err(LayoutError::Format { found: *format });
     }
     let mut decoder = Decoder { whole: answer, rest };

@@ -21,7 +21,7 @@
 //!
 //! - A record names a lease if and only if the lease exists and has a row for the key.
 //! - A lease's count of keys is the number of those rows.
-//! - `ends` has each lease once.
+//! - `expiries` has each lease once.
 //!
 //! Each lease takes about 200 bytes of memory. The command that grants a lease carries the maximum
 //! number of leases. A put with a time to live may create leases up to [`LEASES_MAX`].
@@ -47,7 +47,7 @@ pub(crate) const NEXT: &[u8] = b"lease-next";
 
 const ROW_FORMAT: u8 = 1;
 const ROW_BYTES: usize = 26;
-const FLAG_OF_ONE_KEY: u8 = 1 << 0;
+const FLAG_SINGLE_KEY: u8 = 1 << 0;
 
 /// A lease, as of the newest published revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,7 +79,7 @@ impl Lease {
     fn encode(&self) -> [u8; ROW_BYTES] {
         let mut row = [0; ROW_BYTES];
         row[0] = ROW_FORMAT;
-        row[1] = if self.of_one_key { FLAG_OF_ONE_KEY } else { 0 };
+        row[1] = if self.of_one_key { FLAG_SINGLE_KEY } else { 0 };
         row[2..10].copy_from_slice(&self.ttl_ms.to_be_bytes());
         row[10..18].copy_from_slice(&self.ends_at_ms.to_be_bytes());
         row[18..22].copy_from_slice(&self.keys.to_be_bytes());
@@ -99,7 +99,7 @@ impl Lease {
             ends_at_ms: u64_at(10),
             keys: u32_at(18),
             keys_max: u32_at(22),
-            of_one_key: row[1] & FLAG_OF_ONE_KEY != 0,
+            of_one_key: row[1] & FLAG_SINGLE_KEY != 0,
         })
     }
 }
@@ -129,7 +129,7 @@ pub(crate) fn key_rows(id: u64) -> Vec<u8> {
 pub(crate) struct Leases {
     leases: BTreeMap<u64, Lease>,
     /// The expiry and the ID of each lease.
-    ends: BTreeSet<(u64, u64)>,
+    expiries: BTreeSet<(u64, u64)>,
     /// The next ID to assign, unless it is in use.
     next: u64,
     /// The leases that the current command has changed, with their old values.
@@ -173,13 +173,13 @@ impl Leases {
     }
 
     /// The time at which the next lease expires.
-    pub(crate) fn next_end_ms(&self) -> Option<u64> {
-        self.ends.first().map(|(ends_at_ms, _)| *ends_at_ms)
+    pub(crate) fn next_expiry_ms(&self) -> Option<u64> {
+        self.expiries.first().map(|(ends_at_ms, _)| *ends_at_ms)
     }
 
     /// The lease that has been due for the longest time.
     pub(crate) fn first_due(&self, now_ms: u64) -> Option<(u64, Lease)> {
-        let (_, id) = self.ends.first().filter(|(ends_at_ms, _)| *ends_at_ms <= now_ms)?;
+        let (_, id) = self.expiries.first().filter(|(ends_at_ms, _)| *ends_at_ms <= now_ms)?;
         Some((*id, *self.leases.get(id).expect("every end belongs to a lease")))
     }
 
@@ -374,10 +374,10 @@ impl Leases {
         let end = |lease: Option<Lease>| lease.map(|lease| lease.ends_at_ms);
         if end(before) != end(lease) {
             if let Some(ended_at_ms) = end(before) {
-                self.ends.remove(&(ended_at_ms, id));
+                self.expiries.remove(&(ended_at_ms, id));
             }
             if let Some(ends_at_ms) = end(lease) {
-                self.ends.insert((ends_at_ms, id));
+                self.expiries.insert((ends_at_ms, id));
             }
         }
         before
@@ -402,7 +402,7 @@ mod tests {
         leases.grant(7, 1_000, LIMITS, 0).unwrap();
         leases.rebind(0, LeaseBinding::Lease(7), 0).unwrap();
         leases.commit(|_, _| {});
-        let (before, ends, next) = (all(&leases), leases.ends.clone(), leases.next);
+        let (before, expiries, next) = (all(&leases), leases.expiries.clone(), leases.next);
         let own = leases.rebind(7, LeaseBinding::TimeToLive { ttl_ms: 5 }, 10).unwrap();
         leases.keep_alive(7, 20).unwrap();
         leases.rebind(own, LeaseBinding::None, 20).unwrap();
@@ -410,7 +410,7 @@ mod tests {
         leases.end(7);
         assert_ne!(all(&leases), before);
         leases.roll_back();
-        assert_eq!((all(&leases), leases.ends.clone(), leases.next), (before, ends, next));
+        assert_eq!((all(&leases), leases.expiries.clone(), leases.next), (before, expiries, next));
     }
 
     #[test]

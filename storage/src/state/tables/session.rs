@@ -46,7 +46,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) const INLINE_BYTES_MAX: usize = 4 << 10;
 
 pub(crate) const SESSION_PREFIX: &[u8] = b"session/";
-const ANSWER_PREFIX: &[u8] = b"session-answer/";
+const RESPONSE_PREFIX: &[u8] = b"session-answer/";
 pub(crate) const NEXT: &[u8] = b"session-next";
 
 const ROW_FORMAT: u8 = 1;
@@ -157,14 +157,14 @@ fn length_u32(length: usize) -> u32 {
 }
 
 fn session_row(id: u64) -> SessionRow {
-    joined(&[SESSION_PREFIX, &id.to_be_bytes()])
+    concat_array(&[SESSION_PREFIX, &id.to_be_bytes()])
 }
 
 type SessionRow = [u8; SESSION_PREFIX.len() + 8];
 
 /// Concatenates `parts` into an array. Every command in a session needs these keys, so they are not
 /// allocated on the heap.
-fn joined<const BYTES: usize>(parts: &[&[u8]]) -> [u8; BYTES] {
+fn concat_array<const BYTES: usize>(parts: &[&[u8]]) -> [u8; BYTES] {
     let mut key = [0; BYTES];
     let mut rest = &mut key[..];
     parts.iter().for_each(|part| rest.put_slice(part));
@@ -173,8 +173,8 @@ fn joined<const BYTES: usize>(parts: &[&[u8]]) -> [u8; BYTES] {
 
 /// The key of a long response's row. The state hash covers every response, long or not, under this
 /// key.
-pub(crate) fn answer_row(session: u64, sequence: u64) -> [u8; ANSWER_PREFIX.len() + 16] {
-    joined(&[ANSWER_PREFIX, &session.to_be_bytes(), &sequence.to_be_bytes()])
+pub(crate) fn response_row(session: u64, sequence: u64) -> [u8; RESPONSE_PREFIX.len() + 16] {
+    concat_array(&[RESPONSE_PREFIX, &session.to_be_bytes(), &sequence.to_be_bytes()])
 }
 
 /// How to handle a command in a session.
@@ -183,9 +183,9 @@ pub(crate) enum CallAction {
     /// The command is new and must be applied.
     Apply,
     /// The command was applied before, with this response.
-    Answered(Bytes),
-    /// The command was applied in an earlier run, and the response is in the row [`answer_row`].
-    AnsweredInRow,
+    Duplicate(Bytes),
+    /// The command was applied in an earlier run, and the response is in the row [`response_row`].
+    DuplicateInRow,
 }
 
 /// Reads the stored response to a command from the rows. This does not extend the session. With
@@ -205,7 +205,7 @@ pub(crate) fn kept_answer<S: Snapshot>(
         None => None,
         Some(Answer::Inline(answer)) => Some(answer.clone()),
         Some(Answer::Row) => {
-            let row_key = answer_row(call.session, call.sequence);
+            let row_key = response_row(call.session, call.sequence);
             let answer = snapshot.load(Table::Meta, &row_key)?;
             Some(answer.ok_or_else(|| CorruptRow::new(Table::Meta, &row_key, LayoutError::Missing))?)
         }
@@ -217,13 +217,13 @@ pub(crate) fn kept_answer<S: Snapshot>(
 pub(crate) struct Sessions {
     sessions: BTreeMap<u64, Session>,
     /// The expiry and the ID of each session.
-    ends: BTreeSet<(u64, u64)>,
+    expiries: BTreeSet<(u64, u64)>,
     next: u64,
     next_written: u64,
     /// Sessions whose rows must be written at the end of the run.
     changed: BTreeSet<u64>,
     /// Long responses to write at the end of the run, or to remove (`None`).
-    long: BTreeMap<(u64, u64), Option<Bytes>>,
+    long_responses: BTreeMap<(u64, u64), Option<Bytes>>,
 }
 
 impl Sessions {
@@ -245,7 +245,7 @@ impl Sessions {
         while let Some((row_key, row)) = cursor.item() {
             let decode = || Ok((meta::number_after(SESSION_PREFIX, row_key)?, Session::decode(row)?));
             let (id, session) = decode().map_err(|cause| CorruptRow::new(Table::Meta, row_key, cause))?;
-            sessions.ends.insert((session.ends_at_ms, id));
+            sessions.expiries.insert((session.ends_at_ms, id));
             sessions.sessions.insert(id, session);
             cursor.next();
         }
@@ -254,13 +254,13 @@ impl Sessions {
     }
 
     /// The time at which the next session expires.
-    pub(crate) fn next_end_ms(&self) -> Option<u64> {
-        self.ends.first().map(|(ends_at_ms, _)| *ends_at_ms)
+    pub(crate) fn next_expiry_ms(&self) -> Option<u64> {
+        self.expiries.first().map(|(ends_at_ms, _)| *ends_at_ms)
     }
 
     /// The session that has been due for the longest time.
     pub(crate) fn first_due(&self, now_ms: u64) -> Option<u64> {
-        self.ends.first().filter(|(ends_at_ms, _)| *ends_at_ms <= now_ms).map(|(_, id)| *id)
+        self.expiries.first().filter(|(ends_at_ms, _)| *ends_at_ms <= now_ms).map(|(_, id)| *id)
     }
 
     /// Opens a session, for `owner` if access control is on.
@@ -281,25 +281,25 @@ impl Sessions {
         let (owner, answers) = (owner.map(str::to_owned), BTreeMap::new());
         let session = Session { ttl_ms, ends_at_ms, oldest: 0, answers_max, owner, answers };
         self.sessions.insert(id, session);
-        self.ends.insert((ends_at_ms, id));
+        self.expiries.insert((ends_at_ms, id));
         self.changed.insert(id);
         Ok(id)
     }
 
     /// Whether the session exists and is visible to this user. Without access control there is no
     /// user, and every session is visible.
-    pub(crate) fn is_open_to(&self, id: u64, user: Option<&str>) -> bool {
+    pub(crate) fn is_visible_to(&self, id: u64, user: Option<&str>) -> bool {
         self.sessions.get(&id).is_some_and(|session| user.is_none() || session.owner.as_deref() == user)
     }
 
     /// Removes a session, if it exists.
     pub(crate) fn end(&mut self, id: u64) {
         let Some(session) = self.sessions.remove(&id) else { return };
-        self.ends.remove(&(session.ends_at_ms, id));
+        self.expiries.remove(&(session.ends_at_ms, id));
         self.changed.insert(id);
         for (sequence, answer) in session.answers {
             if answer == Answer::Row {
-                self.long.insert((id, sequence), None);
+                self.long_responses.insert((id, sequence), None);
             }
         }
     }
@@ -313,14 +313,14 @@ impl Sessions {
         now_ms: u64,
     ) -> Result<CallAction, CommandOutcome> {
         let SessionCall { session: id, sequence, oldest } = call;
-        let is_open = self.is_open_to(id, user);
+        let is_open = self.is_visible_to(id, user);
         let Some(session) = self.sessions.get_mut(&id).filter(|_| is_open) else {
             return Err(CommandOutcome::SessionUnknown { id });
         };
         let ends_at_ms = now_ms.saturating_add(session.ttl_ms);
         if ends_at_ms != session.ends_at_ms {
-            self.ends.remove(&(session.ends_at_ms, id));
-            self.ends.insert((ends_at_ms, id));
+            self.expiries.remove(&(session.ends_at_ms, id));
+            self.expiries.insert((ends_at_ms, id));
             session.ends_at_ms = ends_at_ms;
         }
         self.changed.insert(id);
@@ -330,20 +330,20 @@ impl Sessions {
         {
             let (forgotten, answer) = first.remove_entry();
             if answer == Answer::Row {
-                self.long.insert((id, forgotten), None);
+                self.long_responses.insert((id, forgotten), None);
             }
         }
         if sequence < session.oldest {
             return Err(CommandOutcome::AnswerForgotten { sequence, oldest: session.oldest });
         }
         match session.answers.get(&sequence) {
-            Some(Answer::Inline(answer)) => Ok(CallAction::Answered(answer.clone())),
-            Some(Answer::Row) => match self.long.get(&(id, sequence)) {
+            Some(Answer::Inline(answer)) => Ok(CallAction::Duplicate(answer.clone())),
+            Some(Answer::Row) => match self.long_responses.get(&(id, sequence)) {
                 Some(answer) => {
                     let answer = answer.clone();
-                    Ok(CallAction::Answered(answer.expect("a removed answer is no longer in its session")))
+                    Ok(CallAction::Duplicate(answer.expect("a removed answer is no longer in its session")))
                 }
-                None => Ok(CallAction::AnsweredInRow),
+                None => Ok(CallAction::DuplicateInRow),
             },
             None if session.answers.len() as u64 >= u64::from(session.answers_max) => {
                 Err(CommandOutcome::AnswersFull { answers_max: session.answers_max })
@@ -356,7 +356,7 @@ impl Sessions {
     pub(crate) fn keep(&mut self, call: SessionCall, answer: Bytes) {
         let Some(session) = self.sessions.get_mut(&call.session) else { return };
         let kept = if answer.len() > INLINE_BYTES_MAX {
-            self.long.insert((call.session, call.sequence), Some(answer));
+            self.long_responses.insert((call.session, call.sequence), Some(answer));
             Answer::Row
         } else {
             Answer::Inline(answer)
@@ -379,10 +379,10 @@ impl Sessions {
                 None => batch.delete(Table::Meta, &session_row(id)),
             }
         }
-        for ((id, sequence), answer) in std::mem::take(&mut self.long) {
+        for ((id, sequence), answer) in std::mem::take(&mut self.long_responses) {
             match answer {
-                Some(answer) => batch.put(Table::Meta, &answer_row(id, sequence), &answer),
-                None => batch.delete(Table::Meta, &answer_row(id, sequence)),
+                Some(answer) => batch.put(Table::Meta, &response_row(id, sequence), &answer),
+                None => batch.delete(Table::Meta, &response_row(id, sequence)),
             }
         }
         if self.next != self.next_written {
@@ -441,10 +441,10 @@ mod tests {
         let long = Bytes::from(vec![7; INLINE_BYTES_MAX + 1]);
         assert_eq!(sessions.call(call(1, 0), None, 0), Ok(CallAction::Apply));
         sessions.keep(call(1, 0), long.clone());
-        assert_eq!(sessions.call(call(1, 0), None, 0), Ok(CallAction::Answered(long)));
+        assert_eq!(sessions.call(call(1, 0), None, 0), Ok(CallAction::Duplicate(long)));
         sessions.write(&mut crate::state::engine::memory::MemoryBatch::default());
-        assert_eq!(sessions.call(call(1, 0), None, 0), Ok(CallAction::AnsweredInRow));
+        assert_eq!(sessions.call(call(1, 0), None, 0), Ok(CallAction::DuplicateInRow));
         sessions.end(id);
-        assert_eq!(sessions.long, BTreeMap::from([((id, 1), None)]));
+        assert_eq!(sessions.long_responses, BTreeMap::from([((id, 1), None)]));
     }
 }

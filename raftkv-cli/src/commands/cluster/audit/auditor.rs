@@ -4,12 +4,12 @@
 //! nodes, the checkpoint of the previous round, and those in the given files. Nodes that present
 //! different logs are therefore detected in the same way as a rewritten log.
 
-use super::{AuditArguments, KeyChange, describe_double_vote, extend_trust, is_off, nodes};
+use super::{AuditArguments, KeyChange, describe_double_vote, extend_trust, auditing_disabled, nodes};
 use crate::connection::connect;
 use crate::connection::globals::Globals;
 use crate::failure::{Code, Failure};
 use crate::formats::proof_files::{self, invalid, may_need_newer_keys};
-use crate::output::{print_result, tell};
+use crate::output::{print_result, print_stderr};
 use client::Client;
 use client::admin::messages::{AuditBytes, AuditQuery, AuditReport, TreeSizes, audit_request::Kind};
 use client::proof::tree::is_consistent;
@@ -29,13 +29,13 @@ pub(super) struct Auditor<'a> {
     client: Client,
     trust: Option<Trust>,
     /// The number of key sets that have been printed.
-    sets_shown: usize,
+    printed_key_sets: usize,
     /// The checkpoints that the log must extend, each with its source.
     known: Vec<(String, Checkpoint)>,
     /// The receipts from the command line that have not been checked yet.
     receipts: Vec<(String, Receipt)>,
     /// The size of the checkpoint that was printed last.
-    size_shown: u64,
+    printed_size: u64,
     /// The term of the newest proven election.
     term: u64,
     /// The later terms whose elections have been printed as unproven.
@@ -69,9 +69,9 @@ impl<'a> Auditor<'a> {
             trust: arguments.trust.as_deref().map(proof_files::read).transpose()?,
             receipts: receipts.collect::<Result<_, Failure>>()?,
             client: connect::client(globals)?,
-            sets_shown: 0,
+            printed_key_sets: 0,
             known,
-            size_shown: 0,
+            printed_size: 0,
             term: 0,
             unproven: BTreeSet::new(),
             votes: VoteCollector::default(),
@@ -127,7 +127,7 @@ impl<'a> Auditor<'a> {
         if !is_current(&reports) {
             warnings.insert("no node has a leader, so there may be newer checkpoints".to_owned());
         }
-        warnings.difference(&self.warnings).for_each(|remark| tell(&format!("warning: {remark}")));
+        warnings.difference(&self.warnings).for_each(|remark| print_stderr(&format!("warning: {remark}")));
         self.warnings = warnings;
         Ok(reports)
     }
@@ -147,13 +147,13 @@ impl<'a> Auditor<'a> {
             fetched
         };
         let Some(trust) = &mut self.trust else {
-            self.trust = Some(fetch(0).await?.into_trust().ok_or_else(|| unless_behind(reports, is_off()))?);
+            self.trust = Some(fetch(0).await?.into_trust().ok_or_else(|| unless_behind(reports, auditing_disabled()))?);
             return Ok(());
         };
         for Report { address, report } in reports {
             trust.check_cluster(&report.cluster).map_err(|cause| invalid("the node's response", &cause).at(address))?;
         }
-        if sources[0].report.key_sets != trust.sets().len() as u64 || self.sets_shown == 0 {
+        if sources[0].report.key_sets != trust.sets().len() as u64 || self.printed_key_sets == 0 {
             let timeout = if is_current(reports) { self.globals.timeout } else { Duration::ZERO };
             extend_trust(trust, timeout, fetch).await.map_err(|failure| unless_behind(reports, failure))?;
         }
@@ -161,10 +161,10 @@ impl<'a> Auditor<'a> {
     }
 
     fn show_key_sets(&mut self, trust: &Trust) -> Result<(), Failure> {
-        for change in (self.sets_shown..trust.sets().len()).map(|number| KeyChange::of(trust, number)) {
+        for change in (self.printed_key_sets..trust.sets().len()).map(|number| KeyChange::of(trust, number)) {
             print_result(self.globals, &change, &json!(change))?;
         }
-        self.sets_shown = trust.sets().len();
+        self.printed_key_sets = trust.sets().len();
         Ok(())
     }
 
@@ -219,15 +219,15 @@ impl<'a> Auditor<'a> {
             receipt.verify(trust).map_err(|cause| wrong(source, cause))?;
         }
         self.known.extend(self.receipts.drain(..).map(|(source, receipt)| (source, receipt.checkpoint)));
-        let mut shown = Vec::new();
+        let mut reported = Vec::new();
         for Report { address, report } in reports {
             let Some(text) = &report.checkpoint else { continue };
             let verified = text.parse().and_then(|it: Checkpoint| Ok((it.verify(trust)?, it)));
             let (signers, checkpoint) =
                 verified.map_err(|cause| invalid("the node's checkpoint", &cause).at(address))?;
-            shown.push((address, checkpoint, signers));
+            reported.push((address, checkpoint, signers));
         }
-        let largest = shown.iter().max_by_key(|(_, checkpoint, _)| checkpoint.size);
+        let largest = reported.iter().max_by_key(|(_, checkpoint, _)| checkpoint.size);
         let size = largest.map_or(0, |(_, checkpoint, _)| checkpoint.size);
         if let Some((source, old)) = self.known.iter().find(|(_, old)| old.size > size) {
             if !is_current(reports) {
@@ -241,9 +241,9 @@ impl<'a> Auditor<'a> {
         }
         let waiting = || Failure::new(Code::Unavailable, "no checkpoint is signed yet").with_next("raftkv-cli status");
         let (address, newest, signers) = largest.ok_or_else(waiting)?;
-        let others = shown.iter().map(|(address, checkpoint, _)| (*address, checkpoint));
+        let others = reported.iter().map(|(address, checkpoint, _)| (*address, checkpoint));
         for (source, old) in self.known.iter().map(|(source, old)| (source, old)).chain(others) {
-            if !self.continues(reports, old, newest).await? {
+            if !self.extends_checkpoint(reports, old, newest).await? {
                 let saved = self.save_checkpoints([old, newest].into_iter());
                 return Err(finding(format!(
                     "the log has forked: the log of {address} does not continue the log of {source}; {saved}"
@@ -254,7 +254,7 @@ impl<'a> Auditor<'a> {
     }
 
     /// Returns whether `new` extends `old`. One valid consistency proof from any node is enough.
-    async fn continues(&self, reports: &[Report], old: &Checkpoint, new: &Checkpoint) -> Result<bool, Failure> {
+    async fn extends_checkpoint(&self, reports: &[Report], old: &Checkpoint, new: &Checkpoint) -> Result<bool, Failure> {
         if old.size == new.size {
             return Ok(old.root == new.root);
         }
@@ -270,7 +270,7 @@ impl<'a> Auditor<'a> {
     }
 
     fn accept(&mut self, newest: &Checkpoint, signers: &[u64]) -> Result<(), Failure> {
-        if newest.size == self.size_shown {
+        if newest.size == self.printed_size {
             return Ok(());
         }
         if let Some(path) = &self.arguments.checkpoint {
@@ -282,7 +282,7 @@ impl<'a> Auditor<'a> {
         let line = format!("checkpoint of size {size}, signed by {}{continued}", nodes(signers));
         let object =
             json!({ "kind": "checkpoint", "size": size, "root": root, "signers": signers, "continues": earlier });
-        (self.known, self.size_shown) = (vec![("the last checkpoint".to_owned(), newest.clone())], size);
+        (self.known, self.printed_size) = (vec![("the last checkpoint".to_owned(), newest.clone())], size);
         print_result(self.globals, line, &object)
     }
 
@@ -299,7 +299,7 @@ impl<'a> Auditor<'a> {
         match proof_files::create(&path).and_then(|file| proof_files::write(file, &path, evidence)) {
             Ok(()) => format!("saved {}", path.display()),
             Err(failure) => {
-                tell(&evidence.to_string());
+                print_stderr(&evidence.to_string());
                 format!("the evidence is printed above because it could not be saved: {}", failure.cause)
             }
         }

@@ -10,7 +10,7 @@ use crate::connection::globals::Globals;
 use crate::failure::{Code, Failure};
 use crate::formats::proof_files::{self, invalid};
 use crate::options::{self};
-use crate::output::{print_result, tell};
+use crate::output::{print_result, print_stderr};
 use auditor::Auditor;
 use clap::{Args, Subcommand};
 use client::audit::{INTERVAL_MAX, INTERVAL_MIN};
@@ -90,12 +90,12 @@ pub(crate) async fn run(arguments: AuditArguments, globals: &Globals) -> Result<
         None => check(&arguments, globals).await,
         Some(AuditCommand::Enable { interval }) => {
             connect::client(globals)?.set_auditing(Some(*interval)).await?;
-            tell("auditing is on. Keep the public keys outside the cluster:  raftkv-cli receipt keys > cluster.keys");
+            print_stderr("auditing is on. Keep the public keys outside the cluster:  raftkv-cli receipt keys > cluster.keys");
             Ok(())
         }
         Some(AuditCommand::Disable) => {
             connect::client(globals)?.set_auditing(None).await?;
-            tell("auditing is off: no checkpoint covers the writes from now on");
+            print_stderr("auditing is off: no checkpoint covers the writes from now on");
             Ok(())
         }
         Some(AuditCommand::Verify { file, trust }) => verify(file, trust, globals),
@@ -110,7 +110,7 @@ async fn check(arguments: &AuditArguments, globals: &Globals) -> Result<(), Fail
             Ok(()) if arguments.follow => told = None,
             Err(failure) if failure.code == Code::Unavailable && arguments.follow => {
                 if told.replace(failure.cause.clone()).is_none() {
-                    tell(&format!("waiting: {}", failure.cause));
+                    print_stderr(&format!("waiting: {}", failure.cause));
                 }
             }
             Err(failure) if failure.code == Code::Unavailable && began.elapsed() < globals.timeout => {}
@@ -141,7 +141,7 @@ fn interval(text: &str) -> Result<Duration, String> {
     (INTERVAL_MIN..=INTERVAL_MAX).contains(&interval).then_some(interval).ok_or_else(bounds)
 }
 
-pub(crate) fn is_off() -> Failure {
+pub(crate) fn auditing_disabled() -> Failure {
     Failure::new(Code::PreconditionFailed, "auditing is off in this cluster").with_next("raftkv-cli audit enable")
 }
 

@@ -20,7 +20,7 @@ pub(super) async fn warn_if_unoptimized(client: &Client) {
         (false, true) => "the server is a development build",
         (true, true) => "raftkv-cli and the server are development builds",
     };
-    output::tell(&format!(
+    output::print_stderr(&format!(
         "warning: {subject}, so the results are too slow; measure the binaries that `make build` produces"
     ));
 }

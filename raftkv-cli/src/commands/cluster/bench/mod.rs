@@ -108,7 +108,7 @@ pub(crate) struct BenchArguments {
     pub(crate) value: u32,
     /// How long to measure, such as 10s or 1m; a plain number means seconds. Ctrl-C ends it early
     /// and prints the results so far
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = measured)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_measured_time)]
     pub(crate) seconds: Duration,
     /// Number of different keys
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=KEYS_MAX))]
@@ -126,7 +126,7 @@ pub(crate) struct BenchArguments {
     pub(crate) no_session: bool,
 }
 
-fn measured(text: &str) -> Result<Duration, String> {
+fn parse_measured_time(text: &str) -> Result<Duration, String> {
     let is_possible = |measured: &Duration| !measured.is_zero() && *measured <= MEASURED_MAX;
     let wanted = || format!("must be greater than zero and at most {}", format_duration(MEASURED_MAX));
     Some(duration_or_seconds(text)?).filter(is_possible).ok_or_else(wanted)
@@ -151,11 +151,11 @@ pub(crate) async fn run(command: BenchCommand, globals: &Globals) -> Result<(), 
     let keys = keys(&load);
     let values = values(load.value as usize);
     if mix.gets > 0 {
-        tell(&format!("writing {} keys", load.keys));
+        print_if_terminal(&format!("writing {} keys", load.keys));
         fill(&client, &keys, &values).await?;
     }
     let (measured, warmup) = (format_duration(load.seconds), format_duration(load.warmup));
-    tell(&format!("{} clients for {measured}, after {warmup} of warm-up", load.clients));
+    print_if_terminal(&format!("{} clients for {measured}, after {warmup} of warm-up", load.clients));
     let bench = Arc::new(Bench::new(client, mix, keys, values));
     let elapsed = bench.clone().measure(&load).await?;
     bench.client.close_session().await;
@@ -172,7 +172,7 @@ pub(crate) async fn run(command: BenchCommand, globals: &Globals) -> Result<(), 
     match bench.last_error() {
         Some(error) if reports.iter().all(|report| report.operations == 0) => Err(error.into()),
         Some(error) => {
-            tell(&format!("the last error: {error} (endpoint {})", error.endpoint()));
+            print_if_terminal(&format!("the last error: {error} (endpoint {})", error.endpoint()));
             Ok(())
         }
         None => Ok(()),
@@ -197,11 +197,11 @@ async fn with_leader_first(globals: &Globals) -> Result<Globals, Failure> {
     let mut globals = globals.clone();
     match leader(&lines) {
         Some(address) => {
-            tell(&format!("reading from the leader, {address}"));
+            print_if_terminal(&format!("reading from the leader, {address}"));
             globals.endpoints.retain(|endpoint| endpoint.trim() != address);
             globals.endpoints.insert(0, address);
         }
-        None => tell("no leader is known; reading from the first endpoint"),
+        None => print_if_terminal("no leader is known; reading from the first endpoint"),
     }
     Ok(globals)
 }
@@ -220,9 +220,9 @@ fn interrupted_too_early() -> Failure {
 }
 
 /// Prints a note to standard error, if it is a terminal.
-fn tell(text: &str) {
+fn print_if_terminal(text: &str) {
     if io::stderr().is_terminal() {
-        output::tell(text);
+        output::print_stderr(text);
     }
 }
 
@@ -471,10 +471,10 @@ mod tests {
     #[test]
     fn a_time_has_a_unit_or_is_of_seconds() {
         for (text, wanted) in [("10", 10_000), ("10s", 10_000), ("1m", 60_000), ("500ms", 500), ("1day", 86_400_000)] {
-            assert_eq!(measured(text), Ok(Duration::from_millis(wanted)), "{text}");
+            assert_eq!(parse_measured_time(text), Ok(Duration::from_millis(wanted)), "{text}");
         }
         for bad in ["0", "0s", "2days", "86401", "-1", "1.5", "soon", ""] {
-            assert!(measured(bad).is_err(), "{bad:?}");
+            assert!(parse_measured_time(bad).is_err(), "{bad:?}");
         }
         assert_eq!((parse_warmup("0"), parse_warmup("1h")), (Ok(Duration::ZERO), Ok(WARMUP_MAX)));
         assert!(parse_warmup("61m").is_err());

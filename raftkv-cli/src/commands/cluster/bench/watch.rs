@@ -4,7 +4,7 @@
 //! each event can be computed from its value. If a watcher falls behind, its latency grows, because
 //! it receives every event in order.
 
-use super::{BenchArguments, Recorder, client_for, interrupted_too_early, keys, tell};
+use super::{BenchArguments, Recorder, client_for, interrupted_too_early, keys, print_if_terminal};
 use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
 use crate::failure::Failure;
@@ -46,7 +46,7 @@ pub(super) async fn run(load: &BenchArguments, watchers: u32, globals: &Globals)
     let client = client_for(load, globals)?;
     super::builds::warn_if_unoptimized(&client).await;
     let (measured, warmup) = (format_duration(load.seconds), format_duration(load.warmup));
-    tell(&format!(
+    print_if_terminal(&format!(
         "{watchers} watchers and {} writing clients for {measured}, after {warmup} of warm-up",
         load.clients
     ));

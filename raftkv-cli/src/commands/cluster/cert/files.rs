@@ -3,7 +3,7 @@
 
 use crate::connection::globals::Globals;
 use crate::failure::{Code, Failure};
-use crate::output::tell;
+use crate::output::print_stderr;
 use client::atomic_file::replace;
 use client::authority_directory::AuthorityDirectory;
 use client::formats::{date, unix_seconds};
@@ -43,7 +43,7 @@ pub(super) fn renew_directory(
                     .with_next("correct the clock, or pass --trust-clock if the clock is right"));
             }
             Some(new) => renewed.push(new),
-            None => tell(&format!("{} is not from this CA, so it was left unchanged", path.display())),
+            None => print_stderr(&format!("{} is not from this CA, so it was left unchanged", path.display())),
         }
     }
     if renewed.is_empty() {
@@ -51,7 +51,7 @@ pub(super) fn renew_directory(
             .with_next("--dir with the directory of a node.crt or client.crt of this cluster"));
     }
     for Renewed { path, .. } in renewed.iter().filter(|it| it.is_retired) {
-        tell(&format!(
+        print_stderr(&format!(
             "{} was issued by a retired CA; if its key was stolen, do not use the renewed certificate",
             path.display()
         ));
@@ -63,12 +63,12 @@ pub(super) fn renew_directory(
 /// Renews this client's own certificate, if the settings name a certificate from this CA.
 pub(super) fn renew_own(ca: &AuthorityDirectory, globals: &Globals) -> Result<(), Failure> {
     update_own_trust(ca, globals)?;
-    own(ca, globals)?.iter().try_for_each(Renewed::write)
+    own_certificate(ca, globals)?.iter().try_for_each(Renewed::write)
 }
 
 /// Writes the trusted CAs to the `ca.crt` that belongs to this client's own certificate.
 pub(super) fn update_own_trust(ca: &AuthorityDirectory, globals: &Globals) -> Result<(), Failure> {
-    let Some(own) = own(ca, globals)? else { return Ok(()) };
+    let Some(own) = own_certificate(ca, globals)? else { return Ok(()) };
     let path = globals.ca.clone().filter(|path| path.is_file()).unwrap_or_else(|| own.path.with_file_name("ca.crt"));
     // The file may also contain the CAs of other clusters.
     let cluster = ca.current().cluster().to_string();
@@ -77,7 +77,7 @@ pub(super) fn update_own_trust(ca: &AuthorityDirectory, globals: &Globals) -> Re
     write(&path, &(ca.trusted_pem() + &others.map(Certificate::pem).collect::<String>()))
 }
 
-fn own(ca: &AuthorityDirectory, globals: &Globals) -> Result<Option<Renewed>, Failure> {
+fn own_certificate(ca: &AuthorityDirectory, globals: &Globals) -> Result<Option<Renewed>, Failure> {
     let Some(path) = globals.cert.as_ref().filter(|path| path.is_file()) else { return Ok(None) };
     // The clock can be trusted, because the nodes have accepted it.
     Renewed::of(ca, path, globals.key.as_ref().unwrap_or(path), None, true)
@@ -151,7 +151,7 @@ impl Renewed {
         write(&self.path, &self.pem)?;
         let validity = Certificate::first(&self.pem).expect("it was just issued").validity();
         let [from, until] = [validity.from, validity.until].map(|time| date(unix_seconds(time)));
-        tell(&format!("{} is valid from {from} until {until}", self.path.display()));
+        print_stderr(&format!("{} is valid from {from} until {until}", self.path.display()));
         Ok(())
     }
 }

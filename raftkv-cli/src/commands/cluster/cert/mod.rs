@@ -8,7 +8,7 @@ use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
 use crate::connection::{connect, settings};
 use crate::failure::Failure;
-use crate::output::{Output, table, tell, write_table};
+use crate::output::{Output, table, print_stderr, write_table};
 use clap::{Args, Subcommand};
 use client::authority_directory::AuthorityDirectory;
 use client::formats::date;
@@ -91,7 +91,7 @@ async fn renew(arguments: &RenewArguments, globals: &Globals) -> Result<(), Fail
     let has_expired = files::has_expired(ca.current());
     let warn_if_expired = || {
         if has_expired {
-            tell(
+            print_stderr(
                 "The CA has expired, so HTTPS clients reject it. Once all nodes are running, replace it: raftkv-cli cert rotate-ca --ca DIR",
             );
         }
@@ -110,7 +110,7 @@ async fn renew(arguments: &RenewArguments, globals: &Globals) -> Result<(), Fail
     files::renew_own(&ca, &globals)?;
     warn_if_expired();
     if !ca.current().certificate().allows_issuers() && ca.next().is_none() {
-        tell(
+        print_stderr(
             "With this CA the nodes cannot renew their certificates automatically. To enable that, replace the CA: raftkv-cli cert rotate-ca --ca DIR",
         );
     }

@@ -3,14 +3,14 @@
 use crate::connection::connect;
 use crate::connection::globals::Globals;
 use crate::failure::{Code, Failure};
-use crate::output::tell;
+use crate::output::print_stderr;
 use client::renewal::{Authority, Certificate, LEAF_VALIDITY, Renewal, Validity};
 use client::{Client, Credentials, Error, MemberStatus};
 use std::time::Duration;
 
 /// The lifetime of this command's temporary client certificate. A node rejects the certificate if
 /// the clocks differ by more than this, so the command changes nothing if the clock is wrong.
-const OWN_LIFETIME: Duration = Duration::from_secs(3600);
+const TEMPORARY_CERTIFICATE_LIFETIME: Duration = Duration::from_secs(3600);
 
 const RETRY_HINT: &str = "the same command again when every member is running; if a node does not start, see \"A client or a stopped node\" in docs/operations/certificates.md";
 
@@ -29,7 +29,7 @@ struct Node {
 impl Nodes {
     /// Discovers the members. Accepts nodes whose certificates were issued by any CA in `trusted`.
     pub(super) async fn find(trusted: &str, authority: &Authority, globals: &Globals) -> Result<Nodes, Failure> {
-        let issued = authority.issue_client("ca", Validity::lasting(OWN_LIFETIME));
+        let issued = authority.issue_client("ca", Validity::lasting(TEMPORARY_CERTIFICATE_LIFETIME));
         let issued = issued.map_err(|cause| Failure::other(cause.to_string()))?;
         let credentials = Credentials::from_pem(trusted, &issued.certificate_pem, &issued.key_pem);
         let credentials = credentials.map_err(|cause| Failure::other(cause.to_string()))?.accepting_expired();
@@ -79,9 +79,9 @@ impl Nodes {
         let mut failed = Vec::new();
         for Node { id, name, address } in &self.members {
             match self.client.apply_renewal(renewal, *id, address).await {
-                Ok(()) => tell(&format!("{name} {done}")),
+                Ok(()) => print_stderr(&format!("{name} {done}")),
                 Err(error) => {
-                    tell(&format!("{name}: {error} (endpoint {address})"));
+                    print_stderr(&format!("{name}: {error} (endpoint {address})"));
                     failed.push(&**name);
                 }
             }

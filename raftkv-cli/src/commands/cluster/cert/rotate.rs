@@ -7,7 +7,7 @@ use super::nodes::Nodes;
 use super::{SigningArguments, ca_directory_failure, files};
 use crate::connection::globals::Globals;
 use crate::failure::{Code, Failure};
-use crate::output::tell;
+use crate::output::print_stderr;
 use crate::quoting::quoted;
 use clap::Args;
 use client::authority_directory::AuthorityDirectory;
@@ -71,13 +71,13 @@ async fn begin(mut ca: AuthorityDirectory, arguments: &RotateArguments, globals:
     nodes.apply(&Renewal { authority: ca.current(), trusted, leaves, issuer: false }, "trusts both CAs").await?;
     nodes.apply(&Renewal { authority: next, trusted: None, leaves: None, issuer: true }, "is ready").await?;
     files::renew_own(&ca, globals)?;
-    tell(&format!(
+    print_stderr(&format!(
         "Both CAs are trusted. Keep {dir}: it has the only copy of the new key, next.key. Next:\n  \
          for every other client:  raftkv-cli cert renew --ca {dir} --dir CLIENT-DIR\n  \
          then:  raftkv-cli cert rotate-ca --ca {dir} --finish"
     ));
     if next.algorithm() == Algorithm::MlDsa65 && ca.current().algorithm() != Algorithm::MlDsa65 {
-        tell(&format!(
+        print_stderr(&format!(
             "warning: most HTTPS and etcd clients cannot use ML-DSA, so test your clients with the new files. To undo the rotation:\n  \
              raftkv-cli cert rotate-ca --ca {dir} --abort"
         ));
@@ -109,7 +109,7 @@ async fn finish(mut ca: AuthorityDirectory, arguments: &RotateArguments, globals
     nodes.apply(&Renewal { authority: next, trusted, leaves: None, issuer: false }, "trusts only the new CA").await?;
     ca.finish_rotation().map_err(ca_directory_failure)?;
     files::update_own_trust(&ca, globals)?;
-    tell(&format!("The CA is replaced. Put {dir} into your offline storage again: it has a new key."));
+    print_stderr(&format!("The CA is replaced. Put {dir} into your offline storage again: it has a new key."));
     Ok(())
 }
 
@@ -132,7 +132,7 @@ async fn abort(mut ca: AuthorityDirectory, arguments: &RotateArguments, globals:
     nodes.apply(&Renewal { authority, trusted, leaves: None, issuer: false }, "trusts only the old CA").await?;
     ca.abort_rotation().map_err(ca_directory_failure)?;
     files::renew_own(&ca, globals)?;
-    tell(&format!(
+    print_stderr(&format!(
         "The old CA remains in use. For every client that already has new files, run:  raftkv-cli cert renew --ca {dir} --dir CLIENT-DIR"
     ));
     Ok(())

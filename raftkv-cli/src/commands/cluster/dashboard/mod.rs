@@ -17,7 +17,7 @@ mod nodes;
 use crate::connection::connect;
 use crate::connection::globals::Globals;
 use crate::failure::Failure;
-use crate::output::{print_result, tell};
+use crate::output::{print_result, print_stderr};
 use crate::process::interrupt;
 use clap::Args;
 use guard::{Guard, Verdict};
@@ -91,7 +91,7 @@ pub(crate) async fn run(arguments: DashboardArguments, globals: &Globals) -> Res
     let address = guard.address();
 
     print_result(globals, &address, &json!({ "url": address }))?;
-    tell("the dashboard is at this address, which you should not share; press Ctrl-C to stop it");
+    print_stderr("the dashboard is at this address, which you should not share; press Ctrl-C to stop it");
     // The temporary file is removed when this function returns.
     let _page = if arguments.no_browser { None } else { open_browser(&address) };
 
@@ -116,7 +116,7 @@ fn open_browser(address: &str) -> Option<NamedTempFile> {
     let mut command = tokio::process::Command::new(opener);
     command.arg(page.path()).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
     if command.spawn().is_err() {
-        tell("no browser could be opened; open the address yourself");
+        print_stderr("no browser could be opened; open the address yourself");
     }
     Some(page)
 }

@@ -111,7 +111,7 @@ impl Nodes {
         let mut nodes = Vec::new();
         // A cluster that is named on the command line may differ from the cluster in the variable.
         let api = std::env::var(API_VARIABLE).ok().filter(|api| !api.is_empty());
-        if let Some(api) = api.filter(|_| !globals.given.names_cluster()) {
+        if let Some(api) = api.filter(|_| !globals.given.selects_cluster()) {
             nodes.push(Node { name: String::new(), api: authority_of(&api)? });
         }
         for status in client.cluster_status().await? {
@@ -130,7 +130,7 @@ impl Nodes {
 
     async fn check(&self, globals: &Globals) -> Result<(), Failure> {
         let (head, ()) = Request::get("/raft/status").body(()).expect("the address is valid").into_parts();
-        let failed = |code, cause: String| Err(Failure::new(code, cause).at(connect::asked(globals)));
+        let failed = |code, cause: String| Err(Failure::new(code, cause).at(connect::endpoints_text(globals)));
         match self.send(head, Bytes::new()).await {
             Ok(answer) if answer.status() == StatusCode::UNAUTHORIZED => {
                 failed(Code::Permission, "the nodes do not know this certificate".to_owned())
@@ -217,7 +217,7 @@ impl Nodes {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let stream = TcpStream::connect((host, api.port_u16().unwrap_or(443))).await?;
         stream.set_nodelay(true)?;
-        let stream = self.tls.connect(name, stream).await.map_err(readable)?;
+        let stream = self.tls.connect(name, stream).await.map_err(explain_tls_error)?;
         let mut builder = Builder::new(TokioExecutor::new());
         builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_INTERVAL);
         let (sender, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
@@ -228,7 +228,7 @@ impl Nodes {
 }
 
 /// Rewrites common TLS errors as readable messages.
-fn readable(error: io::Error) -> io::Error {
+fn explain_tls_error(error: io::Error) -> io::Error {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
     if let Some(rustls::Error::InvalidCertificate(cause)) = cause {
         return io::Error::other(format!("its certificate is not accepted: {cause:?}"));

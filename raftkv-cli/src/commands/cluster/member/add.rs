@@ -10,7 +10,7 @@ use crate::connection::connect;
 use crate::connection::globals::Globals;
 use crate::failure::{Code, Failure};
 use crate::options::{self};
-use crate::output::tell;
+use crate::output::print_stderr;
 use crate::quoting::quoted;
 use clap::Args;
 use client::formats::{date, unix_seconds};
@@ -83,7 +83,7 @@ pub(crate) async fn run(arguments: AddArguments, globals: &Globals) -> Result<()
     let out = arguments.out.clone().unwrap_or_else(|| PathBuf::from(&arguments.name));
     let id = add_with_directory(&client, new, ca_dir, &out, globals).await?;
     let out = quoted(out.as_os_str());
-    tell(&format!(
+    print_stderr(&format!(
         "{name} is member {id}; it does not vote yet. Next:\n  copy {out} to its machine, and run there:  raftkv start --dir {out}\n  \
          then here:  raftkv-cli member promote {name}",
         name = arguments.name,
@@ -110,7 +110,7 @@ pub(super) async fn add_with_directory(
         let cause = format!("this machine's clock says {}, but the cluster's clock says {}", date(now), date(node.now));
         return Err(Failure::new(Code::Unsafe, cause).with_next("set the clock: the new certificates depend on it"));
     }
-    let id = match added_before(client, &new).await? {
+    let id = match previously_added_learner(client, &new).await? {
         Some(id) => id,
         None => {
             let change = add(client, new.clone(), false, globals).await?;
@@ -157,7 +157,7 @@ async fn add(client: &Client, new: NewMember, dry_run: bool, globals: &Globals) 
 }
 
 /// Returns the ID of the learner that an earlier attempt added, if any.
-async fn added_before(client: &Client, new: &NewMember) -> Result<Option<u64>, Failure> {
+async fn previously_added_learner(client: &Client, new: &NewMember) -> Result<Option<u64>, Failure> {
     let members = client.member_list().await?;
     Ok(members.into_iter().find(|member| is_left_by_an_earlier_attempt(member, new)).map(|member| member.id))
 }

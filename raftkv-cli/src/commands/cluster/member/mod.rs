@@ -51,7 +51,7 @@ pub(crate) async fn run(command: MemberCommand, globals: &Globals) -> Result<(),
 
 /// Returns the member with this name or ID.
 pub(crate) async fn find(client: &Client, given: &str, globals: &Globals) -> Result<Member, Failure> {
-    resolve_member(client.member_list().await?, given).map_err(|failure| failure.at(connect::asked(globals)))
+    resolve_member(client.member_list().await?, given).map_err(|failure| failure.at(connect::endpoints_text(globals)))
 }
 
 /// Returns the only member whose name or ID is `given`. In an old cluster, the name of one member

@@ -12,7 +12,7 @@ use crate::connection::connect;
 use crate::connection::globals::Globals;
 use crate::failure::{Code, Failure};
 use crate::options::{self};
-use crate::output::tell;
+use crate::output::print_stderr;
 use crate::quoting::quoted;
 use clap::Args;
 use client::invitation::InvitedMember;
@@ -63,7 +63,7 @@ pub(super) async fn run(arguments: ReplaceArguments, globals: &Globals) -> Resul
     let old = match resolve_member(members, &arguments.old) {
         Err(_) if is_voter => {
             // An earlier attempt has finished, or the name is wrong.
-            tell(&format!(
+            print_stderr(&format!(
                 "No member was changed: {name} is already a voter, and no member is called {}.",
                 arguments.old
             ));
@@ -81,7 +81,7 @@ pub(super) async fn run(arguments: ReplaceArguments, globals: &Globals) -> Resul
         let obstacle = match swap(&client, &old, name, globals).await {
             Ok(()) => {
                 let role = if has_vote(&old) { "is a voter" } else { "is a learner" };
-                tell(&format!(
+                print_stderr(&format!(
                     "{name} {role}, and {} is no longer a member. Delete the old member's data and keys.",
                     old.name
                 ));
@@ -95,7 +95,7 @@ pub(super) async fn run(arguments: ReplaceArguments, globals: &Globals) -> Resul
         }
         if obstacle.cause != told {
             told = obstacle.cause;
-            tell(&format!("waiting: {told}"));
+            print_stderr(&format!("waiting: {told}"));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -117,7 +117,7 @@ async fn provision(
             let new = NewMember { name: name.clone(), peer_address, client_address };
             add_with_directory(client, new, ca_dir, &out, globals).await?;
         }
-        tell(&format!(
+        print_stderr(&format!(
             "Copy {out} to its machine, and run there:  raftkv start --dir {out}",
             out = quoted(out.as_os_str())
         ));
@@ -169,6 +169,6 @@ async fn clean_up(client: &Client, arguments: &ReplaceArguments, globals: &Globa
             revoke_invitation(client, &id).await?;
         }
     }
-    connect::leave(client, globals).await;
+    connect::close_session(client, globals).await;
     Ok(())
 }

@@ -4,7 +4,7 @@ use super::change::{names, show};
 use crate::connection::connect;
 use crate::connection::globals::Globals;
 use crate::failure::{Code, Failure};
-use crate::output::tell;
+use crate::output::print_stderr;
 use clap::{ArgGroup, Args};
 use client::{Error, Member};
 
@@ -41,7 +41,7 @@ pub(super) async fn run(arguments: UpdateArguments, globals: &Globals) -> Result
     };
     let Member { name, client_address, peer_address, .. } = &new;
     if new == old {
-        tell(&format!("{name} already has these addresses"));
+        print_stderr(&format!("{name} already has these addresses"));
         return Ok(());
     }
     let names = names(&client).await;
@@ -64,7 +64,7 @@ pub(super) async fn run(arguments: UpdateArguments, globals: &Globals) -> Result
         Err(error) => return Err(error.into()),
     }
     if !dry_run {
-        tell(&format!(
+        print_stderr(&format!(
             "If {name} does not listen there yet, stop it, run this on its machine, and start it:\n  \
              raftkv readdress --dir DIR --node {name}={client_address} --peer {name}={peer_address}"
         ));

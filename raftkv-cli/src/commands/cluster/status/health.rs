@@ -79,11 +79,11 @@ pub(super) fn warnings(lines: &[MemberStatus]) -> Vec<String> {
         };
         Some(format!("{}: {remark}", title(line)))
     };
-    lines.iter().filter_map(of_node).chain(full(lines)).chain(lines.iter().filter_map(background_errors)).collect()
+    lines.iter().filter_map(of_node).chain(quota_warning(lines)).chain(lines.iter().filter_map(background_errors)).collect()
 }
 
 /// Returns a warning if the leader's state has reached its quota.
-pub(super) fn full(lines: &[MemberStatus]) -> Option<String> {
+pub(super) fn quota_warning(lines: &[MemberStatus]) -> Option<String> {
     let leader = lines.iter().filter_map(|line| line.status.as_ref().ok()).find(|status| status.role == "leader")?;
     let quota = leader.quota_bytes.filter(|_| leader.full)?;
     Some(format!(

@@ -7,7 +7,7 @@ use crate::connection::connect;
 use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
 use crate::failure::Failure;
-use crate::output::{Output, PADDING, columns_of, human_bytes, printable, table, tell, write_table};
+use crate::output::{Output, PADDING, columns_of, human_bytes, printable, table, print_stderr, write_table};
 use certificates::Expiry;
 use clap::Args;
 use client::{MemberStatus, Status};
@@ -24,7 +24,7 @@ const HEADERS: [&str; 13] = [
 const ADDRESS: usize = 2;
 /// The columns that are omitted first on a narrow terminal. The other columns show whether the
 /// cluster works.
-const LEFT_OUT_FIRST: [&str; 8] = ["VERSION", "STATE", "LOG", "HASH", "COMMIT", "REVISION", "NAME", "LEADER"];
+const OPTIONAL_COLUMNS: [&str; 8] = ["VERSION", "STATE", "LOG", "HASH", "COMMIT", "REVISION", "NAME", "LEADER"];
 /// The minimum terminal width at which the table includes the hash.
 const WIDTH_WITH_HASH: usize = 120;
 /// The number of digits of the state hash that a table shows, which is enough to compare nodes.
@@ -66,7 +66,7 @@ pub(crate) async fn run(arguments: &StatusArguments, is_strict: bool, globals: &
             return healthy;
         }
         if let Err(failure) = healthy {
-            tell(&failure.to_string());
+            print_stderr(&failure.to_string());
         }
         tokio::time::sleep(WATCH_INTERVAL).await;
     }
@@ -78,10 +78,10 @@ fn show(output: &mut Output, lines: &[MemberStatus], expiry: &Expiry, globals: &
     output.flush()?;
     // Summaries and warnings are not meant for scripts, so they go to standard error.
     if format == Format::Table {
-        tolerance(lines).iter().chain(&expiry.summary()).for_each(|summary| tell(summary));
+        tolerance(lines).iter().chain(&expiry.summary()).for_each(|summary| print_stderr(summary));
     }
     if format != Format::Json {
-        warnings(lines).iter().chain(&expiry.warnings(lines)).for_each(|remark| tell(remark));
+        warnings(lines).iter().chain(&expiry.warnings(lines)).for_each(|remark| print_stderr(remark));
     }
     Ok(())
 }
@@ -136,7 +136,7 @@ fn fit(rows: &mut [Vec<String>], width: Option<usize>) -> Vec<usize> {
     if width < WIDTH_WITH_HASH {
         shown.retain(|column| HEADERS[*column] != "HASH");
     }
-    for left_out in LEFT_OUT_FIRST {
+    for left_out in OPTIONAL_COLUMNS {
         // The last column needs no padding.
         if taken(&shown) - 1 <= width {
             return shown;
@@ -220,7 +220,7 @@ fn object(line: &MemberStatus) -> serde_json::Value {
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-    use super::health::{background_errors, full};
+    use super::health::{background_errors, quota_warning};
     use super::*;
     use crate::failure::Code;
     use client::{Error, Member};
@@ -274,8 +274,8 @@ mod tests {
     fn a_full_store_is_told_with_the_way_out() {
         let status =
             |role: &str, full| Status { role: role.into(), quota_bytes: Some(1024), full, ..up(2, Some(1)).unwrap() };
-        assert_eq!(full(&[line(1, Ok(status("leader", false))), line(2, Ok(status("follower", true)))]), None);
-        let remark = full(&[line(1, Ok(status("leader", true)))]).unwrap();
+        assert_eq!(quota_warning(&[line(1, Ok(status("leader", false))), line(2, Ok(status("follower", true)))]), None);
+        let remark = quota_warning(&[line(1, Ok(status("leader", true)))]).unwrap();
         assert!(remark.contains("2.0 KiB of 1.0 KiB") && remark.ends_with("raftkv-cli compact 5"), "{remark}");
     }
 
@@ -361,7 +361,7 @@ mod tests {
         assert_eq!(row(&learner, human_bytes)[3], "under-repair", "by the membership, until it has its vote back");
     }
 
-    fn shown(lines: &[MemberStatus], width: Option<usize>) -> String {
+    fn rendered(lines: &[MemberStatus], width: Option<usize>) -> String {
         let mut out = Vec::new();
         print(&mut out, lines, &Expiry::default(), Format::Table, width).unwrap();
         String::from_utf8(out).unwrap()
@@ -382,7 +382,7 @@ mod tests {
         let long = MemberStatus { address: format!("{}.example.com:7420", "node".repeat(12)), ..line(2, busy()) };
         for lines in [vec![line(1, busy()), line(2, busy()), line(3, down())], vec![line(1, busy()), long]] {
             for width in [60, 80, 100, 120, 200] {
-                let text = shown(&lines, Some(width));
+                let text = rendered(&lines, Some(width));
                 assert!(text.lines().all(|line| columns_of(line) <= width), "{width}: {text}");
                 assert_eq!(text.lines().count(), lines.len() + 1, "{text}");
                 for column in ["NODE", "ADDRESS", "ROLE", "TERM", "APPLIED"] {
@@ -397,14 +397,14 @@ mod tests {
         let local = |id| MemberStatus { address: "127.0.0.1:7420".into(), ..line(id, up(2, Some(1))) };
         let lines = [1, 2, 3].map(local);
         let headers =
-            |width| shown(&lines, width).lines().next().unwrap().split_whitespace().collect::<Vec<_>>().join(" ");
+            |width| rendered(&lines, width).lines().next().unwrap().split_whitespace().collect::<Vec<_>>().join(" ");
         assert_eq!(headers(Some(80)), "NODE NAME ADDRESS ROLE TERM LEADER APPLIED COMMIT REVISION");
         let with_hash = headers(Some(WIDTH_WITH_HASH));
         assert!(with_hash.contains("HASH"), "{with_hash}");
         assert!(!headers(Some(WIDTH_WITH_HASH - 1)).contains("HASH"));
         for all in [Some(200), None] {
             assert_eq!(headers(all), HEADERS.join(" "));
-            assert!(shown(&lines, all).contains(" 0aff01020304\n"), "twelve digits of the hash");
+            assert!(rendered(&lines, all).contains(" 0aff01020304\n"), "twelve digits of the hash");
         }
     }
 

@@ -4,14 +4,14 @@
 //! and the endpoints must be valid addresses. The cluster itself is not contacted, because it may
 //! be down or unreachable.
 
-use super::tell_of_environment;
+use super::warn_if_environment_overrides;
 use crate::connection::connect;
 use crate::connection::contexts::{Context, Contexts, check_name};
 use crate::connection::environment_file::{self, EnvironmentFile, addresses};
 use crate::connection::globals::Globals;
 use crate::connection::settings::{is_path, without_environment};
 use crate::failure::{Code, Failure};
-use crate::output::tell;
+use crate::output::print_stderr;
 use crate::quoting::quoted;
 use clap::Args;
 use std::path::{Path, PathBuf};
@@ -78,10 +78,10 @@ pub(super) fn run(arguments: AddArguments, globals: &Globals) -> Result<(), Fail
         Ok(in_use)
     })?;
     if in_use {
-        tell(&format!("context {name} is added and in use"));
-        tell_of_environment();
+        print_stderr(&format!("context {name} is added and in use"));
+        warn_if_environment_overrides();
     } else {
-        tell(&format!("context {name} is added; to use it, run: raftkv-cli context use {name}"));
+        print_stderr(&format!("context {name} is added; to use it, run: raftkv-cli context use {name}"));
     }
     Ok(())
 }

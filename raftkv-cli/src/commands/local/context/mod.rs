@@ -11,7 +11,7 @@ use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
 use crate::connection::settings::VARIABLES;
 use crate::failure::Failure;
-use crate::output::{Output, table, tell, write_table};
+use crate::output::{Output, table, print_stderr, write_table};
 use clap::{Args, Subcommand};
 use serde_json::json;
 use std::io::{self, Write};
@@ -55,8 +55,8 @@ fn use_context(name: &str) -> Result<(), Failure> {
         contexts.current = Some(name.to_owned());
         Ok(())
     })?;
-    tell(&format!("context {name} is in use"));
-    tell_of_environment();
+    print_stderr(&format!("context {name} is in use"));
+    warn_if_environment_overrides();
     Ok(())
 }
 
@@ -71,7 +71,7 @@ fn remove(name: &str) -> Result<(), Failure> {
         }
         Ok(was_current)
     })?;
-    tell(&format!("context {name} is removed{}", if was_current { "; no context is in use any more" } else { "" }));
+    print_stderr(&format!("context {name} is removed{}", if was_current { "; no context is in use any more" } else { "" }));
     Ok(())
 }
 
@@ -81,7 +81,7 @@ fn list(globals: &Globals) -> Result<(), Failure> {
     output.write(|out| print(out, &contexts, globals.output.unwrap_or(Format::Table)))?;
     output.finish()?;
     if contexts.contexts.is_empty() {
-        tell("there are no contexts; to create one, run: raftkv-cli context add NAME --from DIR");
+        print_stderr("there are no contexts; to create one, run: raftkv-cli context add NAME --from DIR");
     }
     Ok(())
 }
@@ -108,13 +108,13 @@ fn print(out: &mut dyn Write, contexts: &Contexts, format: Format) -> io::Result
 
 /// Warns if environment variables override the current context, because it is easy to forget a file
 /// that was sourced earlier.
-pub(crate) fn tell_of_environment() {
+pub(crate) fn warn_if_environment_overrides() {
     let set: Vec<&str> = VARIABLES
         .into_iter()
         .filter(|variable| std::env::var_os(variable).is_some_and(|value| !value.is_empty()))
         .collect();
     if !set.is_empty() {
-        tell(&format!(
+        print_stderr(&format!(
             "the environment sets {} and overrides the context in use; --context NAME overrides both",
             set.join(", ")
         ));

@@ -1,7 +1,7 @@
 //! `context show`: shows one context as a table, as JSON, or as shell commands that set environment
 //! variables.
 
-use super::tell_of_environment;
+use super::warn_if_environment_overrides;
 use crate::connection::contexts::{Context, Contexts, unknown};
 use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
@@ -27,18 +27,18 @@ pub(crate) struct ShowArguments {
 pub(super) fn run(arguments: &ShowArguments, globals: &Globals) -> Result<(), Failure> {
     let contexts = Contexts::read(&Contexts::path()?)?;
     let named = arguments.name.as_ref().or(globals.context.as_ref().filter(|name| !name.is_empty()));
-    let name = named.or(contexts.current.as_ref()).ok_or_else(none_in_use)?;
+    let name = named.or(contexts.current.as_ref()).ok_or_else(no_current_context)?;
     let context = contexts.contexts.get(name).ok_or_else(|| unknown(&contexts, name))?;
     let mut output = Output::standard();
     output.write(|out| print(out, name, context, globals.output.unwrap_or(Format::Table)))?;
     output.finish()?;
     if named.is_none() {
-        tell_of_environment();
+        warn_if_environment_overrides();
     }
     Ok(())
 }
 
-fn none_in_use() -> Failure {
+fn no_current_context() -> Failure {
     Failure::usage("no context is in use").with_next("raftkv-cli context list, then: raftkv-cli context use NAME")
 }
 

@@ -12,7 +12,7 @@
 //! There is no completion for the FILE of `@FILE`, for the lines of a transaction, or for keys that
 //! cannot be typed because they are not UTF-8 or contain control characters.
 
-use super::line::{self, Typed};
+use super::line::{self, PartialLine};
 use crate::commands::arguments::Arguments;
 use crate::connection::connect;
 use crate::connection::contexts::Contexts;
@@ -204,7 +204,7 @@ impl Completer for ShellHelper {
         {
             return Ok((cursor, Vec::new()));
         }
-        let Typed { words, start, word } = Typed::of(&text[..cursor]);
+        let PartialLine { words, start, word } = PartialLine::of(&text[..cursor]);
         let sources = sources(&self.root, &words, &word);
         if sources.contains(&Source::Files) {
             return FilenameCompleter::new().complete_path(text, cursor);
@@ -234,7 +234,7 @@ impl Validator for ShellHelper {
     /// Transactions are always accepted. Their lines are normally read one by one, but a history
     /// entry or pasted text contains them all at once, possibly after other commands.
     fn validate(&self, context: &mut ValidationContext<'_>) -> rustyline::Result<ValidationResult> {
-        let last = line::last_of(context.input());
+        let last = line::last_command(context.input());
         let is_command = self.mode == InputMode::Command && line::transaction_of(last).is_none();
         let is_incomplete = is_command && line::open(last).is_some();
         Ok(if is_incomplete { ValidationResult::Incomplete } else { ValidationResult::Valid(None) })
@@ -255,7 +255,7 @@ mod tests {
 
     /// Returns the sources for the last word of a line.
     fn after(text: &str) -> Vec<Source> {
-        let Typed { words, word, .. } = Typed::of(text);
+        let PartialLine { words, word, .. } = PartialLine::of(text);
         sources(&root(), &words, &word)
     }
 

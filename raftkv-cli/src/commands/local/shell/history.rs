@@ -8,7 +8,7 @@
 
 use super::completion::ShellHelper;
 use crate::connection::contexts::create_private_directory;
-use crate::output::tell;
+use crate::output::print_stderr;
 use rustyline::Editor;
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
@@ -45,7 +45,7 @@ impl History {
 
     fn disable(&mut self, cause: &ReadlineError) {
         if let Some(path) = self.path.take() {
-            tell(&format!("{}: {cause}; the history is not saved", path.display()));
+            print_stderr(&format!("{}: {cause}; the history is not saved", path.display()));
         }
     }
 }

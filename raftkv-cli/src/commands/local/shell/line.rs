@@ -21,12 +21,12 @@ pub(super) enum Line {
     /// Help or the version, to be printed.
     Help(StyledStr),
     /// A request to exit the shell.
-    Leave,
+    Exit,
 }
 
 /// Why a command continues on the next line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Open {
+pub(super) enum Continuation {
     /// A quote is not closed.
     Quote,
     /// The last character is a backslash outside of a comment. The backslash and the following
@@ -34,14 +34,14 @@ pub(super) enum Open {
     Backslash,
 }
 
-impl Open {
+impl Continuation {
     /// Returns the error to report if no further line follows.
     fn failure(self) -> Failure {
         match self {
-            Open::Quote => {
+            Continuation::Quote => {
                 Failure::usage("a quote is not closed").with_next("close the quote, or put a \\ before a literal quote")
             }
-            Open::Backslash => Failure::usage("the line ends with a \\, but no continuation line follows")
+            Continuation::Backslash => Failure::usage("the line ends with a \\, but no continuation line follows")
                 .with_next("remove the \\, or write \\\\ for a literal backslash"),
         }
     }
@@ -60,7 +60,7 @@ pub(super) fn is_incomplete(text: &str) -> bool {
 
 /// Splits a text into its first command and the lines after it. Only the last command of a text can
 /// be incomplete.
-pub(super) fn first_of(text: &str) -> (&str, &str) {
+pub(super) fn split_first_command(text: &str) -> (&str, &str) {
     let mut line_ends = text.match_indices('\n').map(|(position, end)| position + end.len());
     let is_complete = |first: &str| !first.trim().is_empty() && !is_incomplete(first);
     let end = line_ends.find(|end| is_complete(&text[..*end])).unwrap_or(text.len());
@@ -69,9 +69,9 @@ pub(super) fn first_of(text: &str) -> (&str, &str) {
 }
 
 /// Returns the last command of a text.
-pub(super) fn last_of(mut text: &str) -> &str {
+pub(super) fn last_command(mut text: &str) -> &str {
     loop {
-        let (last, rest) = first_of(text);
+        let (last, rest) = split_first_command(text);
         if rest.is_empty() {
             return last;
         }
@@ -90,7 +90,7 @@ pub(super) fn transaction_of(text: &str) -> Option<(Arguments, &str)> {
 }
 
 /// Returns why a text continues on the next line; `None` if it is complete.
-pub(super) fn open(text: &str) -> Option<Open> {
+pub(super) fn open(text: &str) -> Option<Continuation> {
     let text = text.strip_suffix('\n').unwrap_or(text);
     let mut scanner = Scanner::default();
     text.chars().for_each(|character| scanner.take(character));
@@ -138,10 +138,10 @@ impl Scanner {
         }
     }
 
-    fn open(&self) -> Option<Open> {
+    fn open(&self) -> Option<Continuation> {
         match (self.quote, self.is_escaped) {
-            (Some(_), _) => Some(Open::Quote),
-            (None, true) => Some(Open::Backslash),
+            (Some(_), _) => Some(Continuation::Quote),
+            (None, true) => Some(Continuation::Backslash),
             (None, false) => None,
         }
     }
@@ -162,10 +162,10 @@ pub(super) fn read(text: &str) -> Result<Line, Failure> {
     if let Some(open) = open(text) {
         return Err(open.failure());
     }
-    let mut words = words(text).map_err(|_quote| Open::Quote.failure())?;
+    let mut words = words(text).map_err(|_quote| Continuation::Quote.failure())?;
     match words.first().map(String::as_str) {
         None => return Ok(Line::Nothing),
-        Some("exit" | "quit") if words.len() == 1 => return Ok(Line::Leave),
+        Some("exit" | "quit") if words.len() == 1 => return Ok(Line::Exit),
         Some("help") => {
             words.remove(0);
             words.push("--help".to_owned());
@@ -202,16 +202,16 @@ fn parse(words: Vec<String>) -> Result<Arguments, clap::Error> {
 /// The text before the cursor: the complete words, where the last word begins, and that word
 /// without its quotes.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Typed {
+pub(super) struct PartialLine {
     pub(super) words: Vec<String>,
     pub(super) start: usize,
     pub(super) word: String,
 }
 
-impl Typed {
+impl PartialLine {
     /// Splits the text before the cursor. An open quote is treated as if it were closed at the
     /// cursor.
-    pub(super) fn of(text: &str) -> Typed {
+    pub(super) fn of(text: &str) -> PartialLine {
         let start = last_word(text);
         let mut words = shell_words::split(&text[..start]).unwrap_or_default();
         if words.first().is_some_and(|word| word == PROGRAM) {
@@ -219,7 +219,7 @@ impl Typed {
         }
         let raw = &text[start..];
         let closed = ["", "'", "\""].iter().find_map(|quote| shell_words::split(&format!("{raw}{quote}")).ok());
-        Typed { words, start, word: closed.unwrap_or_default().concat() }
+        PartialLine { words, start, word: closed.unwrap_or_default().concat() }
     }
 }
 
@@ -261,13 +261,13 @@ mod tests {
     }
 
     /// Computes the result of `open` in another way, from the words that `shell_words` returns.
-    fn is_open_by_words(text: &str) -> Option<Open> {
+    fn is_open_by_words(text: &str) -> Option<Continuation> {
         let text = text.strip_suffix('\n').unwrap_or(text);
-        let Ok(words) = shell_words::split(text) else { return Some(Open::Quote) };
+        let Ok(words) = shell_words::split(text) else { return Some(Continuation::Quote) };
         let backslashes = text.bytes().rev().take_while(|byte| *byte == b'\\').count();
         // In a comment, another character does not change the words.
         let is_comment = || shell_words::split(&format!("{text}x")).is_ok_and(|longer| longer == words);
-        (backslashes % 2 == 1 && !is_comment()).then_some(Open::Backslash)
+        (backslashes % 2 == 1 && !is_comment()).then_some(Continuation::Backslash)
     }
 
     #[test]
@@ -286,7 +286,7 @@ mod tests {
     fn blank_lines_before_a_transaction_do_not_take_its_lines_from_it() {
         let text = "\n \ntxn\nif { absent(lock) }\nthen {\nput lock me\n}\n\nget a\n";
         assert!(is_incomplete("\ntxn\n") && is_incomplete("\ntxn\nthen {\n"));
-        let (first, rest) = first_of(text);
+        let (first, rest) = split_first_command(text);
         assert_eq!((first.trim_start().starts_with("txn\nif"), rest), (true, "get a\n"), "{first:?}");
         assert!(matches!(read(first).unwrap(), Line::Command(_)));
         assert!(!is_incomplete("\n") && !is_incomplete("\nget a\n"));
@@ -297,7 +297,7 @@ mod tests {
         let value = "{\"some\": \"text\"}\n".repeat(1_500);
         let text = format!("put k '{value}'\n");
         let before = std::time::Instant::now();
-        assert_eq!(first_of(&text), (&text[..], ""));
+        assert_eq!(split_first_command(&text), (&text[..], ""));
         let mut read = String::new();
         for line in text.split_inclusive('\n') {
             assert!(read.is_empty() || is_incomplete(&read));
@@ -324,8 +324,8 @@ mod tests {
         for nothing in ["", "  ", "# a remark", "raftkv-cli"] {
             assert!(matches!(read(nothing).unwrap(), Line::Nothing), "{nothing:?}");
         }
-        assert!(matches!(read(" exit ").unwrap(), Line::Leave));
-        assert!(matches!(read("quit").unwrap(), Line::Leave));
+        assert!(matches!(read(" exit ").unwrap(), Line::Exit));
+        assert!(matches!(read("quit").unwrap(), Line::Exit));
         let Line::Help(all) = read("help").unwrap() else { panic!("no help") };
         assert!(all.to_string().contains("Exit codes"));
         let Line::Help(one) = read("help put").unwrap() else { panic!("no help") };
@@ -350,20 +350,20 @@ mod tests {
     #[test]
     fn a_line_goes_on_after_an_open_quote_and_after_a_backslash() {
         for (text, wanted) in [
-            ("put 'a", Some(Open::Quote)),
-            ("put \"a\\", Some(Open::Quote)),
+            ("put 'a", Some(Continuation::Quote)),
+            ("put \"a\\", Some(Continuation::Quote)),
             ("put 'a'", None),
-            ("put a \\", Some(Open::Backslash)),
-            ("put a\\", Some(Open::Backslash)),
-            ("\\", Some(Open::Backslash)),
-            ("put a\\\n", Some(Open::Backslash)),
-            (r"put a \\\", Some(Open::Backslash)),
+            ("put a \\", Some(Continuation::Backslash)),
+            ("put a\\", Some(Continuation::Backslash)),
+            ("\\", Some(Continuation::Backslash)),
+            ("put a\\\n", Some(Continuation::Backslash)),
+            (r"put a \\\", Some(Continuation::Backslash)),
             (r"put a \\", None),
             (r"put 'a\'", None),
             ("put a b # remark \\", None),
             ("# remark \\", None),
             ("put a \\\nb", None),
-            ("put a b # remark \\\nget \\", Some(Open::Backslash)),
+            ("put a b # remark \\\nget \\", Some(Continuation::Backslash)),
         ] {
             assert_eq!(open(text), wanted, "{text:?}");
         }
@@ -431,18 +431,18 @@ mod tests {
             let (mut commands, mut rest) = (Vec::new(), text);
             while commands.is_empty() || !rest.is_empty() {
                 let first;
-                (first, rest) = first_of(rest);
+                (first, rest) = split_first_command(rest);
                 commands.push(first);
             }
             assert_eq!(commands, wanted, "{text:?}");
-            assert_eq!(Some(&last_of(text)), wanted.last(), "{text:?}");
+            assert_eq!(Some(&last_command(text)), wanted.last(), "{text:?}");
         }
     }
 
     #[test]
     fn the_word_under_the_cursor_is_found_in_and_out_of_quotes() {
         let typed = |text: &str| {
-            let Typed { words, start, word } = Typed::of(text);
+            let PartialLine { words, start, word } = PartialLine::of(text);
             (words.join("|"), start, word)
         };
         let of = |words: &str, start, word: &str| (words.to_owned(), start, word.to_owned());

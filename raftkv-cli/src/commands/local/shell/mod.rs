@@ -31,8 +31,8 @@ use crate::connection::globals::Globals;
 use crate::connection::session::Session;
 use crate::connection::settings;
 use crate::failure::{Code, Failure};
-use crate::output::tell;
-use crate::process::input::{self, Wanted};
+use crate::output::print_stderr;
+use crate::process::input::{self, StdinArgument};
 use crate::process::interrupt::{self, ShellCommand};
 use crate::process::source::without_byte_order_mark;
 use clap::Args;
@@ -51,7 +51,7 @@ use tokio::task::block_in_place;
 /// The maximum number of lines in the history.
 const HISTORY_LINES_MAX: usize = 1000;
 /// The wording of the error if standard input cannot be used as the script.
-const WANTED: Wanted = Wanted { what: "script", instead: "raftkv-cli shell < FILE", named: "cat | raftkv-cli shell" };
+const STDIN_ARGUMENT: StdinArgument = StdinArgument { name: "script", direct_example: "raftkv-cli shell < FILE", stdin_example: "cat | raftkv-cli shell" };
 /// The prompt for the lines of a transaction.
 const TRANSACTION_PROMPT: &str = "txn> ";
 
@@ -94,11 +94,11 @@ pub(crate) async fn run(arguments: ShellArguments, globals: &Globals) -> Result<
     let globals = Globals { session: Some(session.clone()), ..globals.clone() };
     // Report invalid settings once at startup, not for every command.
     connect::client(&globals)?;
-    input::check_position(io::stdin(), WANTED)?;
-    input::take_standard_input();
+    input::check_position(io::stdin(), STDIN_ARGUMENT)?;
+    input::reserve_standard_input();
     let outcome =
         if io::stdin().is_terminal() { interactive(&arguments, &globals).await } else { script(&globals).await };
-    session.leave().await;
+    session.close_all().await;
     outcome
 }
 
@@ -124,12 +124,12 @@ async fn script(globals: &Globals) -> Result<(), Failure> {
         let at_line = |failure: Failure| {
             // A command normally exits quietly when its output pipe is closed. In a script this is
             // a failure, because the remaining lines are not run.
-            let code = if failure.code == Code::ReaderGone { Code::Other } else { failure.code };
+            let code = if failure.code == Code::BrokenPipe { Code::Other } else { failure.code };
             Failure { code, cause: format!("line {first}: {}", failure.cause), ..failure }
         };
         match line::read(&text).map_err(at_line)? {
             Line::Nothing => {}
-            Line::Leave => return Ok(()),
+            Line::Exit => return Ok(()),
             Line::Command(arguments) => run_line(*arguments, globals).await.map_err(at_line)?,
             Line::Help(text) => show_help(&text)?,
         }
@@ -144,7 +144,7 @@ async fn interactive(arguments: &ShellArguments, globals: &Globals) -> Result<()
     let helper = ShellHelper::new(globals.clone(), tokio::runtime::Handle::current());
     let mut editor = editor(helper).map_err(|cause| Failure::other(format!("the terminal cannot be used: {cause}")))?;
     let mut history = if arguments.no_history { None } else { History::open(&mut editor) };
-    tell(&format!(
+    print_stderr(&format!(
         "raftkv-cli {}: type help for the commands, Tab to complete, Ctrl-D to exit",
         env!("CARGO_PKG_VERSION")
     ));
@@ -162,7 +162,7 @@ async fn interactive(arguments: &ShellArguments, globals: &Globals) -> Result<()
         }
         let outcome = match line::read(&text) {
             Ok(Line::Nothing) => Ok(()),
-            Ok(Line::Leave) => return Ok(()),
+            Ok(Line::Exit) => return Ok(()),
             Ok(Line::Command(arguments)) => {
                 let (outcome, is_interrupted) = run_until_interrupted(*arguments, globals).await;
                 if is_interrupted {
@@ -178,7 +178,7 @@ async fn interactive(arguments: &ShellArguments, globals: &Globals) -> Result<()
             crate::report(&failure);
             if failure.code.number() != 0 {
                 // Shows the exit code that a script would get.
-                tell(&format!("exit code {}", failure.code.number()));
+                print_stderr(&format!("exit code {}", failure.code.number()));
             }
         }
     }
@@ -219,7 +219,7 @@ fn read_command(
 
 /// Truncates a text to its first command, and returns the remaining lines.
 fn split_first(text: &mut String) -> String {
-    let (first, rest) = line::first_of(text);
+    let (first, rest) = line::split_first_command(text);
     let (end, rest) = (first.len(), rest.to_owned());
     text.truncate(end);
     rest
@@ -230,7 +230,7 @@ fn show_pasted(prompt: &str, text: &str) {
     let sanitize = |character: char| {
         if character == '\n' || character == '\t' || !character.is_control() { character } else { ' ' }
     };
-    tell(&format!("{prompt}{}", text.trim_matches('\n').chars().map(sanitize).collect::<String>()));
+    print_stderr(&format!("{prompt}{}", text.trim_matches('\n').chars().map(sanitize).collect::<String>()));
 }
 
 fn set_mode(editor: &mut Editor<ShellHelper, FileHistory>, mode: InputMode) {
@@ -269,7 +269,7 @@ async fn run_until_interrupted(arguments: Arguments, session: &Globals) -> (Resu
     let mut command = std::pin::pin!(run_line(arguments, session));
     let interrupted = || {
         // The terminal shows ^C, and the next output belongs on a new line.
-        tell("");
+        print_stderr("");
         (Err(Failure::new(Code::Interrupted, "interrupted")), true)
     };
     tokio::select! {

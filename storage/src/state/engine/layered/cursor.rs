@@ -73,7 +73,7 @@ impl<'a, C: Cursor> LayeredCursor<'a, C> {
             return self.at = At::GivenUp;
         }
         self.read_ahead(from);
-        self.settle();
+        self.skip_deleted();
     }
 
     fn read_ahead(&mut self, from: Bound<&[u8]>) {
@@ -89,7 +89,7 @@ impl<'a, C: Cursor> LayeredCursor<'a, C> {
     }
 
     /// Advances to the first key that is not deleted.
-    fn settle(&mut self) {
+    fn skip_deleted(&mut self) {
         for _ in 0..if self.is_work_limited { SKIPPED_ROWS_MAX } else { u64::MAX } {
             let Some(row) = self.ahead.front() else { return self.at = At::Below };
             let order = match self.below.item() {
@@ -139,7 +139,7 @@ impl<'a, C: Cursor> LayeredCursor<'a, C> {
             }
         }
         self.pass();
-        self.settle();
+        self.skip_deleted();
     }
 }
 
