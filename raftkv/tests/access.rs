@@ -1,5 +1,5 @@
-//! Users and roles in a running cluster: every kind of user against every kind of request, on every
-//! port, and what happens to those who are connected when it changes.
+//! Tests users and roles in a running cluster: every kind of user with every kind of request, on
+//! every port, and the effect of a change on clients that are already connected.
 
 use crate::common::https::request_with;
 use crate::common::{Cluster, DEADLINE, eventually, stderr};
@@ -14,7 +14,7 @@ use wire::ErrorCode;
 use wire::access_change_request::Change;
 use wire::access_show_request::What;
 
-/// The folder with a user's certificate.
+/// Returns the directory with a user's certificate.
 fn folder(cluster: &Cluster, name: &str) -> PathBuf {
     let folder = cluster.folder.path().join(name);
     if !folder.exists() {
@@ -44,7 +44,7 @@ fn allow(role: &str, range: Range, rights: &str) -> AccessChange {
     AccessChange::GrantPermission { role: role.into(), permission: Permission { range, read, write } }
 }
 
-/// Adds a role, and a user of the same name who has it, for keys that begin with `a/`.
+/// Adds a role for the keys that begin with `a/`, and a user of the same name with that role.
 async fn add_user(admin: &Client, name: &str, rights: &str) {
     for change in [
         AccessChange::AddRole(name.into()),
@@ -55,7 +55,7 @@ async fn add_user(admin: &Client, name: &str, rights: &str) {
     }
 }
 
-/// A cluster with the users `reader`, `writer` and `both`, and `admin` as `root`.
+/// Starts a cluster with the users `reader`, `writer` and `both`. `admin` has the role `root`.
 async fn guarded(nodes: u16) -> Cluster {
     let cluster = Cluster::start(nodes).await;
     let admin = client_of(&cluster, "admin");
@@ -81,8 +81,8 @@ fn transaction(compares: Vec<wire::Compare>, failure: Vec<wire::operation::Kind>
     Request::Transaction(wire::TransactionRequest { transaction, ..wire::TransactionRequest::default() })
 }
 
-/// Each request, and who may send it: the reader, the writer, both, root, somebody with a
-/// certificate who is no user, and a member that names no user.
+/// Returns each request and the senders that may send it, in this order: the reader, the writer,
+/// both, root, a certificate holder who is not a user, and a member that names no user.
 fn requests(lease: u64) -> Vec<(Request, &'static str)> {
     use wire::operation::Kind;
     let compare = || wire::Compare {
@@ -144,14 +144,14 @@ fn requests(lease: u64) -> Vec<(Request, &'static str)> {
     ]
 }
 
-/// Whether an answer says that the sender may not do this.
+/// Returns whether a response denies the sender permission.
 fn is_denied(answer: &Response, sender: &str) -> bool {
     let Response::Error(error) = answer else { return false };
     if error.code() == ErrorCode::Permission {
         assert!(error.message.contains(sender), "it names the user: {error:?}");
         return true;
     }
-    // A member that names no user has not heard that access control is on.
+    // A member that names no user has not yet learned that access control is enabled.
     error.code() == ErrorCode::Unavailable && sender == "member"
 }
 
@@ -199,7 +199,7 @@ async fn over_http_the_same_roles_hold_at_every_node_for_certificates_and_tokens
     };
     let read = r#"{"then": [{"get": {"key": "a/1"}}]}"#;
     let write = r#"{"then": [{"put": {"key": "a/1", "value": "v"}}]}"#;
-    // The columns: the reader, the writer, both, a stranger.
+    // The columns are the reader, the writer, both, and an unknown user.
     let requests = [
         ("GET", "/v1/kv/a%2F1", "", "r-b-"),
         ("GET", "/v1/range?prefix=a%2F", "", "r-b-"),
@@ -254,7 +254,7 @@ async fn a_watch_ends_when_the_permission_is_taken_away() {
     assert!(matches!(refused, Error::Permission { .. }), "{refused:?}");
 }
 
-/// Clients that work while it is switched on and off notice nothing if they may go on.
+/// Enabling and disabling access control does not disturb clients that have permission.
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_go_on_while_access_control_is_switched() {
     let cluster = Cluster::start(3).await;

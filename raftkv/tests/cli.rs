@@ -91,7 +91,7 @@ async fn a_range_too_large_for_one_delete_goes_in_steps_and_with_prev_is_refused
 }
 
 /// A delete may remove values of any total size. But if it has to return them, they must fit into
-/// one answer.
+/// one response.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_values_are_deleted_at_once_and_one_is_returned() {
     let cluster = Cluster::start(1).await;
@@ -240,8 +240,8 @@ async fn a_command_that_is_given_nothing_takes_no_lines_from_the_loop_around_it(
         assert_eq!(expect(&output, 0), "b\nc 3\nd 4\n", "{command} took what was not meant for it");
     }
 
-    // A pipe may be meant for the command or for the loop around it. The command cannot tell, so it
-    // reads the pipe and says so.
+    // A pipe may be meant for the command or for the loop around it. The CLI cannot tell which, so
+    // it reads the pipe and reports that it did.
     let output = script(&cluster, r#"cat lines | while read -r key value; do "$cli" put "p/$key" $value; done"#);
     assert!(stderr(&output).contains("the calling program cannot read it any more"), "{}", stderr(&output));
 }

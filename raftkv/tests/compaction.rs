@@ -1,5 +1,5 @@
 //! Tests compaction with real processes: which revisions can be read afterwards, that running scans
-//! continue, that every node frees disk space, and that the leader compacts by itself.
+//! continue, that every node frees disk space, and that the leader compacts automatically.
 
 #![expect(clippy::print_stderr, reason = "a test that cannot go on fails, and says what it met")]
 
@@ -112,7 +112,7 @@ fn text(key: u64, version: u64) -> String {
 /// Writes all these keys at the same time. Returns the newest revision.
 async fn put_texts(client: &client::Client, keys: u64, version: u64) -> u64 {
     let put = |key: u64| {
-        // Made here, because in the task it would keep the client's own tasks from running.
+        // The value is built outside the task, where it would block the client's own tasks.
         let (client, value) = (client.clone(), text(key, version));
         tokio::spawn(async move { client.put((format!("k/{key:04}"), value)).await.unwrap().revision })
     };
@@ -130,7 +130,7 @@ async fn an_export_and_a_scan_go_on_though_compactions_overtake_them() {
     let node = &cluster.nodes[0];
     let client = cluster.client();
     let revision = put_texts(&client, KEYS, 0).await;
-    // Both the export and the scan read slowly: each has only its first pair so far.
+    // Both the export and the scan read slowly: each has only its first key so far.
     let mut export = cluster.cli_at(&cluster.endpoints()).arg("export").stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(export.stdout.take().unwrap()).lines();
     let mut exported = vec![lines.next().unwrap().unwrap()];
@@ -269,8 +269,8 @@ fn from_environment(name: &str, otherwise: u64) -> u64 {
     std::env::var(name).map_or(otherwise, |text| text.parse().unwrap_or_else(|_| panic!("{name} is no number: {text}")))
 }
 
-/// Writes so many revisions of a thousand keys, as fast as the nodes accept them. Returns the
-/// newest revision.
+/// Writes the given number of revisions of a thousand keys, as fast as the nodes accept them.
+/// Returns the newest revision.
 async fn write_revisions(cluster: &Cluster, revisions: u64) -> u64 {
     const WRITERS: u64 = 512;
     let (next, newest) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
@@ -297,7 +297,7 @@ async fn write_revisions(cluster: &Cluster, revisions: u64) -> u64 {
     newest.load(Ordering::Relaxed)
 }
 
-/// Returns the disk space that the files below a folder use. Files may appear and disappear
+/// Returns the disk space that the files below a directory use. Files may appear and disappear
 /// meanwhile.
 fn bytes_on_disk(folder: &Path) -> u64 {
     let Ok(entries) = std::fs::read_dir(folder) else { return 0 };
@@ -309,7 +309,7 @@ fn bytes_on_disk(folder: &Path) -> u64 {
     bytes.sum()
 }
 
-/// The effects of compacting everything while writes go on at a steady rate.
+/// The effects of compacting everything while writes continue at a steady rate.
 struct Compaction {
     /// The 99th percentile of the writes' durations, before the compaction and from its start on.
     p99_before: Duration,
@@ -320,9 +320,9 @@ struct Compaction {
     left: Vec<u64>,
 }
 
-/// Writes so many revisions of a thousand keys and compacts them away. Measures the writes for at
-/// least `window` before the compaction and from its start on: in a shorter time, a few slow fsyncs
-/// would decide the 99th percentile.
+/// Writes the given number of revisions of a thousand keys and compacts them away. Measures the
+/// writes for at least `window` before the compaction and from its start on: in a shorter time, a
+/// few slow fsyncs would decide the 99th percentile.
 async fn compact_under_writes(cluster: &Cluster, revisions: u64, window: Duration) -> Compaction {
     let begun = Instant::now();
     let newest = write_revisions(cluster, revisions).await;
@@ -371,9 +371,9 @@ async fn compact_under_writes(cluster: &Cluster, revisions: u64, window: Duratio
     Compaction { p99_before, p99_during, full, left }
 }
 
-/// The small form of the test below. Other programs on the machine can spoil any single comparison,
-/// so one good round of several is enough. A compaction that really slows writes down does so in
-/// every round.
+/// A smaller version of the test below. Other programs on the machine can disturb any single
+/// comparison, so one good round out of several is enough. A compaction that really slows down
+/// writes does so in every round.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "measures latency, which needs an idle machine: make test-long"]
 async fn compaction_hardly_slows_writes() {

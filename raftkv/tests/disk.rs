@@ -59,8 +59,8 @@ fn contents(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 async fn a_torn_tail_recovers() {
     let mut cluster = killed_node_with_data().await;
     let (file, offset, bytes) = records(&cluster).last().unwrap().clone();
-    // Simulate a write that was interrupted after the last acknowledged one: append half a copy of
-    // the last record.
+    // Simulate a write that was interrupted after the last acknowledged write: append half a copy
+    // of the last record.
     let segment = fs::OpenOptions::new().read(true).write(true).open(&file).unwrap();
     let mut half = vec![0; usize::try_from(bytes).unwrap() / 2];
     segment.read_exact_at(&mut half, offset).unwrap();
@@ -207,8 +207,8 @@ async fn a_damaged_state_stops_the_node() {
         .unwrap();
     let file = fs::OpenOptions::new().write(true).open(table).unwrap();
     file.write_all_at(&vec![0x55; bytes.len() / 2], bytes.len() as u64 / 8).unwrap();
-    // If the damage shows when the state is opened, the node stops at once. Otherwise the scan
-    // finds it.
+    // If the damage is detected when the state is opened, the node stops at once. Otherwise the
+    // scan finds it.
     cluster.nodes[0].start();
     let scan = cluster.cli(&["--timeout", "5s", "scan", "--prefix", "key"]);
     assert!(!scan.status.success(), "the damage was not noticed");

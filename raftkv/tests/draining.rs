@@ -1,4 +1,4 @@
-//! Clients of a node that shuts down, is removed or is cut off.
+//! Tests the clients of a node that shuts down, is removed or is partitioned.
 
 use crate::common::https::{grpc, stream};
 use crate::common::{Cluster, DEADLINE, eventually};

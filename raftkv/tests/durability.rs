@@ -16,8 +16,8 @@ use std::time::Duration;
 const WRITERS: u64 = 8;
 const KILL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Writes until told to stop, each time to a new key. Returns the numbers of the acknowledged
-/// writes.
+/// Writes until told to stop, each time to a new key. Returns the sequence numbers of the
+/// acknowledged writes.
 async fn write(client: client::Client, writer: u64, stop: Arc<AtomicBool>) -> Vec<u64> {
     let mut acknowledged = Vec::new();
     let mut number = 0;

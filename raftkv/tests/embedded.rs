@@ -1,4 +1,4 @@
-//! Runs the example of a node inside a program.
+//! Runs the example that embeds a node in a program.
 
 #[path = "../examples/embedded.rs"]
 #[expect(dead_code, reason = "its `main` is not needed")]

@@ -1,8 +1,8 @@
-//! Exactly once: while leaders are killed, every write is applied once. None is repeated, lost, or
-//! left with an unknown outcome.
+//! Tests exactly-once writes: while leaders are killed, every write is applied once. No write is
+//! repeated, lost, or left with an unknown outcome.
 //!
 //! Each write has its own key. If a write was applied twice, its key has version 2. And the
-//! revision in the answer must be the revision of the key, whichever attempt was answered.
+//! revision in the response must be the revision of the key, whichever attempt was answered.
 
 use crate::common::{Cluster, eventually};
 use client::{Range, Scan};
@@ -17,15 +17,15 @@ use transport::{Request, Response};
 
 const WRITERS: u64 = 8;
 
-/// Writes until told to stop. Returns the revision in the answer to each write.
+/// Writes until told to stop. Returns the revision in the response to each write.
 async fn write(client: client::Client, writer: u64, stop: Arc<AtomicBool>) -> BTreeMap<String, u64> {
     let mut answered = BTreeMap::new();
     let mut number = 0;
     while !stop.load(Ordering::Relaxed) {
         number += 1;
         let key = format!("writer{writer}/{number}");
-        // The client retries by itself until its timeout. Ten seconds are enough for any election
-        // here.
+        // The client retries automatically until its timeout. Ten seconds are enough for any
+        // election here.
         let outcome = client.put((key.clone(), "v")).await.unwrap_or_else(|error| panic!("{key}: {error:?}"));
         answered.insert(key, outcome.revision);
     }
@@ -57,8 +57,8 @@ async fn a_shell_writes_in_one_session_and_closes_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_write_is_applied_twice_or_left_in_doubt_while_leaders_are_killed() {
     let mut cluster = Cluster::start(3).await;
-    // Until the cluster has raised its format, writes go without a session. So the clients of the
-    // writers are created only after that.
+    // Until the cluster has raised its format, writes are sent without a session. So the clients of
+    // the writers are created only after that.
     let early = cluster.client();
     eventually("the cluster to know leases and sessions", async || {
         let lease = early.create_lease(client::NewLease::new(Duration::from_secs(60))).await.ok()?;

@@ -1,8 +1,8 @@
 //! After `kill -9` of the leader, requests continue as soon as there is a new leader, whatever
 //! their timeout is.
 //!
-//! Delays count from the moment at which a node says that it leads, so the length of the election
-//! does not matter here.
+//! Delays count from the moment at which a node reports that it is the leader, so the length of the
+//! election does not matter here.
 
 #![expect(clippy::print_stderr, reason = "a test that cannot go on fails, and prints its figures")]
 
@@ -15,7 +15,7 @@ use storage::state::STATE_FORMAT;
 const KILLS: usize = 3;
 /// Timeouts of clients that are connected to the leader when it dies.
 const TIMEOUTS: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(60)];
-/// Bounds the median delay on a busy machine. Usually it is around 10 ms.
+/// The limit for the median delay on a busy machine. The delay is usually around 10 ms.
 const DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// Returns a client that has just written to the leader and read from it.
@@ -34,7 +34,7 @@ async fn put(client: &Client) -> Instant {
     Instant::now()
 }
 
-/// A write without a session must not be sent twice, so it fails: but long before its timeout.
+/// A write without a session must not be sent twice, so it fails, but long before its timeout.
 async fn put_once(client: &Client) -> Instant {
     let error = client.put(("key", "after")).await.unwrap_err();
     assert!(matches!(error, Error::OutcomeUnknown { .. }), "{error:?}");

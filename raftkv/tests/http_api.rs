@@ -1,4 +1,4 @@
-//! The HTTPS API of a running cluster.
+//! Tests the HTTPS API of a running cluster.
 
 use crate::common::https::{HttpAnswer, http2, request, request_as_nobody, stream, url};
 use crate::common::{Cluster, DEADLINE, TestNode, eventually};
@@ -29,7 +29,7 @@ async fn send(
     request(cluster, node, builder.body(Body::from(body)).unwrap()).await
 }
 
-/// The metrics on the status page, which needs no certificate.
+/// Returns the metrics from the status page, which needs no certificate.
 fn metrics(node: &TestNode) -> String {
     let mut stream = TcpStream::connect(node.config.node.listen_http.unwrap()).unwrap();
     stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
@@ -40,7 +40,7 @@ fn metrics(node: &TestNode) -> String {
     text.to_owned()
 }
 
-/// The value of a metric, added up over its labels.
+/// Returns the value of a metric, summed over its labels.
 fn value(metrics: &str, name: &str) -> f64 {
     let values =
         metrics.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix(['{', ' '])?.rsplit(' ').next());
@@ -55,7 +55,7 @@ async fn any_node_reads_and_writes_keys_with_conditions() {
     let leader = cluster.agreed_leader().await;
     let follower = (leader + 1) % 3;
     let (cluster, leader, follower) = (&cluster, &cluster.nodes[leader], &cluster.nodes[follower]);
-    // A key that is no text, with everything that has a meaning in an address.
+    // The key is not valid UTF-8, and contains the characters that are special in a URL.
     let path = "/v1/kv/%FFa%2F..%2Fb%3F%25%00";
 
     let created = send(cluster, follower, "PUT", path, &[("if-none-match", "*")], b"one").await;
@@ -85,7 +85,7 @@ async fn any_node_reads_and_writes_keys_with_conditions() {
     assert_eq!((missing.status.as_u16(), missing.header("content-type")), (404, "application/problem+json"));
     let nothing = send(cluster, follower, "DELETE", path, &[], b"").await;
     assert_eq!((nothing.status.as_u16(), &nothing.json()["deleted"]), (200, &json!(0)));
-    // A key that does not exist has revision 0, which is no ETag.
+    // A key that does not exist has revision 0, which is not a valid ETag.
     for method in ["PUT", "DELETE"] {
         assert_eq!(send(cluster, follower, method, path, &[("if-match", "\"0\"")], b"").await.status, 412, "{method}");
     }
@@ -122,7 +122,7 @@ async fn bad_requests_get_a_reason_and_change_nothing() {
     assert_eq!(send(&cluster, node, "GET", "/raft/status", &[], b"").await.json()["revision"], before);
 }
 
-/// Clients that are still sending would lose the answer otherwise.
+/// If a rejection closed the stream, a client that is still sending would lose the response.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refusal_does_not_cut_the_request_off() {
     let cluster = Cluster::start(1).await;
@@ -131,13 +131,13 @@ async fn a_refusal_does_not_cut_the_request_off() {
     let put = Request::put(url(node, "/v1/kv/a%zz")).body(Body::from_stream(ReceiverStream::new(body))).unwrap();
     let answer = http2(&cluster, node).await.send_request(put).await.unwrap();
     assert_eq!(answer.status(), 400);
-    // More than there is room for on the way.
+    // Send more data than the buffers between client and server can hold.
     for _ in 0..256 {
         parts.send(Ok(vec![0; 64 << 10].into())).await.expect("the node takes the rest");
     }
 }
 
-/// A client may repeat what was unavailable.
+/// A client may retry a request that failed as unavailable.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_without_room_for_its_results_is_not_called_unavailable() {
     let cluster = Cluster::start(1).await;
@@ -208,7 +208,7 @@ async fn writes_go_on_at_the_next_leader() {
     }
 }
 
-/// No other node can help, and nobody knows whether a token is valid.
+/// No other node can serve the request, and no node can tell whether a token is valid.
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_majority_requests_are_refused_as_unavailable() {
     let mut cluster = Cluster::start(2).await;
@@ -234,7 +234,7 @@ async fn without_a_majority_requests_are_refused_as_unavailable() {
     assert_eq!(value(&metrics(node), "raftkv_request_errors_total"), 2.0, "one for each request");
 }
 
-/// Reads events until one of this name has come, and returns its data.
+/// Reads events until an event with this name arrives, and returns its data.
 async fn event(events: &mut Pin<Box<Body>>, name: &str) -> Value {
     let mut text = String::new();
     let next = async {
@@ -300,7 +300,7 @@ async fn ranges_and_transactions_are_json_as_on_the_command_line() {
     assert_eq!((&none["kvs"], &none["count"]), (&json!([]), &json!(0)));
 }
 
-/// More than a scan sends at once.
+/// The range is larger than one batch of a scan.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_long_range_is_one_object() {
     let cluster = Cluster::start(1).await;
@@ -337,7 +337,7 @@ async fn only_the_leader_takes_proposals() {
     assert_eq!((members.as_array().unwrap().len(), leaders.count()), (3, 1), "{members}");
 }
 
-/// The data of the events that have arrived once `count` of them have, each with its `id`.
+/// Waits for `count` events, and returns the data and `id` of all events that have arrived.
 async fn changes(events: &mut Pin<Box<Body>>, count: usize) -> Vec<(Option<u64>, Value)> {
     let mut text = String::new();
     let next = async {
@@ -428,7 +428,7 @@ async fn a_token_replaces_the_certificate_until_it_is_revoked() {
     admin.delete(client::Delete::key(client::token::key_of(&id))).await.unwrap();
     let refused = async {
         loop {
-            // A follower hears of it a moment later.
+            // A follower learns of the change a moment later.
             let answer = ask(&cluster.nodes[0], &token).await;
             if answer.status == 401 {
                 return answer;
@@ -447,7 +447,7 @@ async fn a_page_of_another_site_may_not_use_a_browsers_certificate() {
     assert_eq!(answer.status, 403, "{answer:?}");
 }
 
-/// `docs/metrics.md` lists what there is, and nothing else.
+/// `docs/metrics.md` lists exactly the metrics that are exported.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_documented_metrics_are_those_that_are_exported() {
     let mut cluster = Cluster::start(3).await;

@@ -1,4 +1,5 @@
-//! Limits of the HTTPS port that need a cluster. `raftkv/src/api/http/limits.rs` lists all.
+//! Tests the limits of the HTTPS port that need a cluster. `raftkv/src/api/http/limits.rs` lists
+//! all limits.
 
 use crate::common::https::{HttpAnswer, http2, request, url};
 use crate::common::{Cluster, DEADLINE, eventually};
@@ -8,14 +9,14 @@ use hyper::Request;
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
-/// The requests that share one connection.
+/// The number of requests that share one connection.
 const PER_CONNECTION: usize = 256;
 
 fn get(path: &str) -> Request<Body> {
     Request::get(path).body(Body::empty()).unwrap()
 }
 
-/// Opens as many streams as there may be. The next one is refused, until these are closed.
+/// Opens the maximum number of streams. The next stream is rejected until these streams are closed.
 async fn fill(cluster: &Cluster, path: &str, most: usize) {
     let node = &cluster.nodes[0];
     let open = async |count| {
@@ -46,7 +47,7 @@ async fn a_node_serves_so_many_streams_and_so_much_at_once() {
     let refused = request(&cluster, node, json).await;
     assert_eq!(refused.status, 413, "{refused:?}");
 
-    // One write after the other, so that each has an entry of its own.
+    // The writes are sequential, so that each has its own log entry.
     let client = cluster.client();
     for number in 0..500u32 {
         client.put((format!("{number}"), "")).await.unwrap();
@@ -62,8 +63,8 @@ async fn a_node_serves_so_many_streams_and_so_much_at_once() {
     assert!(newer <= 4 << 20 && newer + oldest > 4 << 20, "{sizes:?}");
 }
 
-/// Two of three members stand still. The third one leads until it notices. `http_api.rs` tests what
-/// comes after that.
+/// Two of three members are paused. The third remains the leader until it notices. `http_api.rs`
+/// tests what happens after that.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_without_a_majority_ends_and_silent_members_delay_nobody() {
     let mut cluster = Cluster::start(3).await;

@@ -19,7 +19,7 @@ fn put(endpoint: &str, ca: &Path, pair: Option<(&Path, &Path)>) -> Output {
     command.args(["put", "key", "value"]).output().unwrap()
 }
 
-/// Asserts that the command line ended with exit code 7, and that the node has logged the cause.
+/// Asserts that the command line exited with code 7, and that the node has logged the cause.
 async fn refused(cluster: &Cluster, output: &Output, cause: &[&str]) {
     assert_eq!(output.status.code(), Some(7), "{}", stderr(output));
     assert!(stderr(output).contains("try:"), "the error names a next step: {}", stderr(output));
@@ -45,7 +45,7 @@ async fn a_certificate_of_another_cluster_is_refused() {
         &admin.join("ca.crt"),
         Some((&admin.join("client.crt"), &admin.join("client.key"))),
     );
-    // Here the command line refuses the node's certificate, and the node logs that.
+    // Here the command line rejects the node's certificate, and the node logs that.
     let words = stderr(&both_foreign);
     assert!(words.contains("its certificate is not from this cluster's authority"), "{words}");
     refused(&cluster, &both_foreign, &["refused", "our certificate: not from its cluster's authority"]).await;

@@ -1,5 +1,5 @@
-//! Imports real data through every node and reads it back from another one, before and after all
-//! processes are killed.
+//! Imports real data through every node and reads it back from a different node, before and after
+//! all processes are killed.
 //!
 //! The data are thousands of source files of the crates that this workspace uses, including binary
 //! files.
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Files with these endings are rarely text.
+/// Files with these extensions are rarely text.
 const BINARY_ENDINGS: [&str; 9] = ["a", "lib", "png", "der", "bin", "gz", "o", "zst", "ico"];
 /// The number of requests in progress at a time.
 const CONCURRENCY: usize = 32;
@@ -27,7 +27,7 @@ fn sha256(bytes: &[u8]) -> Hash {
     Sha256::digest(bytes).into()
 }
 
-/// Returns files from the sources of the crates: all binary ones first, then an even selection of
+/// Returns files from the sources of the crates: all binary files first, then an even selection of
 /// the others.
 fn files(value_bytes_max: u64) -> Vec<PathBuf> {
     let home = std::env::var_os("CARGO_HOME")
@@ -76,7 +76,7 @@ async fn for_each<T: Send + 'static, F: Future<Output = ()> + Send + 'static>(
     }
 }
 
-/// Reads everything back. Each key comes from another node than the one it was written through.
+/// Reads everything back. Each key is read from a different node than it was written through.
 async fn verify(clients: &[Client], expected: &BTreeMap<Vec<u8>, Hash>) {
     let items: Vec<(Vec<u8>, Hash)> = expected.iter().map(|(key, hash)| (key.clone(), *hash)).collect();
     for_each(items, |number, (key, hash)| {

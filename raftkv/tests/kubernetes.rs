@@ -1,5 +1,5 @@
-//! A real API server of Kubernetes with raftkv in the place of etcd: its leader is killed while
-//! objects are created, and nothing is lost.
+//! Runs a real Kubernetes API server with raftkv in place of etcd. The raftkv leader is killed
+//! while objects are created, and no object may be lost.
 //!
 //! `make test-kubernetes` builds the API server, which takes a quarter of an hour the first time.
 
@@ -26,13 +26,13 @@ const CONFIG_MAPS: &str = "/api/v1/namespaces/load/configmaps";
 
 struct ApiServer {
     process: Child,
-    /// Where it is, for the HTTPS client.
+    /// The API server's address, in the form that the HTTPS client takes.
     place: TestNode,
 }
 
 impl Drop for ApiServer {
     fn drop(&mut self) {
-        // This fails only if the process has already ended.
+        // This fails only if the process has already exited.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
@@ -80,7 +80,7 @@ impl ApiServer {
         request.header("authorization", "Bearer secret").header("content-type", "application/json").body(body).unwrap()
     }
 
-    /// Reads the answer to its end: HTTP/2 resets the stream of a body that is dropped, and the
+    /// Reads the response to its end: HTTP/2 resets the stream of a body that is dropped, and the
     /// server closes the connection after too many resets.
     async fn call(
         &self,
@@ -117,7 +117,7 @@ async fn an_api_server_loses_nothing_when_the_leader_is_killed() {
     let (created, _) = server.call(&mut connection, Method::POST, "/api/v1/namespaces", &namespace).await.unwrap();
     assert_eq!(created, StatusCode::CREATED);
 
-    // One watch sees every object, without a break.
+    // One watch sees every object, without interruption.
     let watch = server.request(Method::GET, &format!("{CONFIG_MAPS}?watch=1"), &Value::Null);
     let mut events = Body::new(connection.send_request(watch).await.unwrap().into_body()).into_data_stream();
     let watched = tokio::spawn(async move {
@@ -148,8 +148,8 @@ async fn an_api_server_loses_nothing_when_the_leader_is_killed() {
                 }
                 let object =
                     json!({ "metadata": { "name": format!("object-{number}") }, "data": { "k": "v".repeat(500) } });
-                // While there is no leader, the answer is an error. The object may exist all the
-                // same.
+                // While there is no leader, the response is an error. The object may have been
+                // created anyway.
                 loop {
                     let (status, _) = server.call(&mut connection, Method::POST, CONFIG_MAPS, &object).await.unwrap();
                     if matches!(status, StatusCode::CREATED | StatusCode::CONFLICT) {
@@ -178,7 +178,7 @@ async fn an_api_server_loses_nothing_when_the_leader_is_killed() {
             break;
         }
     }
-    // The API server adds one to each namespace while its controllers run.
+    // The API server adds a ConfigMap to each namespace while its controllers run.
     listed.retain(|name| name.starts_with("object-"));
     assert_eq!(listed.len(), OBJECTS);
     let watched =

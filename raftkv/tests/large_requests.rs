@@ -1,4 +1,4 @@
-//! Requests that would take far more memory than their size if they were decoded.
+//! Tests requests that would take far more memory than their size if they were decoded.
 
 use crate::common::Cluster;
 use crate::common::https::{grpc, request};

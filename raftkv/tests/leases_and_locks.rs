@@ -331,7 +331,7 @@ async fn whatever_a_command_has_started_ends_before_its_lock_is_free() {
     let cluster = cluster_with_leases(1).await;
     for sent in [Signal::TERM, Signal::HUP] {
         let started = cluster.folder.path().join(format!("started-{}", sent.as_raw()));
-        // The shell ends at once, but the program that it has started ignores the signals.
+        // The shell exits immediately, but the program that it has started ignores the signals.
         let script =
             format!("(trap '' HUP TERM; exec sleep 600) & echo $! >{0}.new; mv {0}.new {0}; wait", started.display());
         let mut holder = cluster.cli_at(&cluster.endpoints());
@@ -391,8 +391,8 @@ async fn a_command_that_goes_on_after_an_interrupt_may() {
     assert!(ended.success());
 }
 
-/// Both wait until the servers are up, as a put does. The time to live of their leases counts only
-/// from then on.
+/// Both commands wait until the servers are up, as a put does. The TTL of their leases starts only
+/// then.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_and_an_election_can_be_asked_for_before_the_servers_are_up() {
     let mut cluster = Cluster::provision(1);
@@ -437,7 +437,7 @@ async fn who_has_a_lock_is_known_by_user_host_and_process() {
         signal(&holder, Signal::INT);
         assert!(holder.wait().unwrap().success());
     }
-    // Programs can choose this text, and older clients write another one.
+    // Programs can choose this value, and older clients write a different value.
     let guard = cluster.client().lock(Lock::new("job").value("process 304")).await.unwrap();
     let tried = cluster.cli(&["lock", "job", "--try"]);
     assert!(stderr(&tried).contains("is held by process 304 ("), "{}", stderr(&tried));
@@ -491,7 +491,7 @@ async fn a_lock_under_nohup_outlives_its_terminal_and_so_does_its_command() {
 }
 
 /// Commands such as `lock` catch signals to clean up. In the shell, the handlers stay installed
-/// after the command has ended, and must not keep later signals from ending the process.
+/// after the command has exited, and must not keep later signals from terminating the process.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_signal_ends_a_script_of_the_shell_whatever_ran_before() {
     let cluster = cluster_with_leases(1).await;
@@ -534,7 +534,7 @@ async fn the_next_candidate_leads_when_the_leader_is_killed() {
     first.wait().unwrap();
     let second_token: u64 = elected.recv_timeout(DEADLINE).unwrap().parse().unwrap();
     assert!(second_token > first_token);
-    // Between the two leaders, the observer may report that nobody leads.
+    // Between the two leaders, the observer may report that there is no leader.
     let seen = std::iter::from_fn(|| observed.recv_timeout(DEADLINE).ok());
     let next = seen.map(|line| serde_json::from_str::<Value>(&line).unwrap()).find(|leader| !leader.is_null());
     assert_eq!(next.unwrap()["value"], "two");

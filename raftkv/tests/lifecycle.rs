@@ -1,4 +1,4 @@
-//! Tests how nodes start, stop and hand over leadership.
+//! Tests how nodes start, stop and transfer leadership.
 
 use crate::common::{Cluster, DEADLINE, RAFTKV, eventually};
 use raftkv::config::Config;
@@ -18,7 +18,7 @@ async fn a_leader_that_is_stopped_hands_over_and_ends_with_zero() {
     assert!(status.success(), "{status}\n{}", cluster.nodes[leader].log());
     let successor = cluster.agreed_leader().await;
     assert_ne!(successor, leader);
-    // The term has grown by one: leadership was handed over in a single election, without waiting
+    // The term has grown by one: leadership was transferred in a single election, without waiting
     // for a timeout.
     assert_eq!(cluster.nodes[successor].status().await.unwrap().term, term + 1, "{}", cluster.logs());
     assert!(cluster.nodes[leader].log().contains("transferring leadership"), "{}", cluster.nodes[leader].log());
@@ -110,7 +110,8 @@ async fn a_follower_too_far_behind_gets_a_snapshot() {
         assert!(started.elapsed() < DEADLINE, "the log is never compacted: {status:#?}");
         client.put(("more", vec![5; 60_000])).await.unwrap();
     }
-    // The follower stands still during the transfer, as behind a slow link, and writes go on.
+    // The follower is paused during the transfer, as if it were behind a slow link, and writes
+    // continue.
     cluster.nodes[behind].start();
     cluster.nodes[behind].logs("a snapshot has arrived").await;
     cluster.nodes[behind].pause().await;

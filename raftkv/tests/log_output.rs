@@ -1,4 +1,4 @@
-//! A node whose standard error takes no log lines, and a node that is stuck.
+//! Tests a node whose standard error does not accept log lines, and a node that is stuck.
 
 use crate::common::https::{request, request_as_nobody};
 use crate::common::{Cluster, RAFTKV, eventually};

@@ -31,8 +31,8 @@ async fn grow(cluster: &mut Cluster, name: &str) {
     .await;
 }
 
-/// Returns a cluster whose first node began alone and is down. The group has grown to three, and
-/// the other two continue without it.
+/// Returns a cluster whose first node started as the only member and is down. The cluster has grown
+/// to three, and the other two continue without it.
 async fn founder_that_is_down() -> Cluster {
     let mut cluster = Cluster::start(1).await;
     grow(&mut cluster, "n2").await;
@@ -92,7 +92,8 @@ async fn an_operator_tells_a_founder_of_those_who_joined() {
     is_a_voter_again(&mut cluster).await;
 }
 
-/// With the marker and a configuration without peers, it would be a second cluster of the same name.
+/// With the marker and a configuration without peers, the node would create a second cluster with
+/// the same name.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reinstalled_founder_of_one_stops_when_a_member_connects() {
     let mut cluster = founder_that_is_down().await;
@@ -142,7 +143,7 @@ async fn the_only_voter_left_moves_nothing_when_its_state_is_damaged() {
     is_untouched(&cluster.nodes[0]);
 }
 
-/// The node once joined an existing group, and its configuration still says so. But the other
+/// The node once joined an existing cluster, and its configuration still says so. But the other
 /// members are gone.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_only_voter_left_moves_nothing_even_if_it_had_joined() {

@@ -1,5 +1,5 @@
 //! Changes the members of a cluster of real processes with `raftkv-cli`, as an operator would,
-//! while writes go on.
+//! while writes continue.
 
 #![expect(clippy::print_stderr, reason = "a test that cannot go on fails, and says what it met")]
 
@@ -22,8 +22,8 @@ fn json(output: &Output) -> serde_json::Value {
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&output.stdout)))
 }
 
-/// Adds a member, with the cluster's CA at hand. Returns its node, which starts from the directory
-/// that the command wrote.
+/// Adds a member, with the cluster's CA available locally. Returns its node, which starts from the
+/// directory that the command wrote.
 fn add(cluster: &Cluster, name: &str, port: u16, directory: &str) -> TestNode {
     let out = cluster.out().join(directory);
     let added = cluster
@@ -58,7 +58,7 @@ async fn grow(cluster: &mut Cluster, name: &str) {
     promote(cluster, name);
 }
 
-/// Removes a member and waits until its process has ended by itself.
+/// Removes a member and waits until its process has exited on its own.
 fn remove(cluster: &mut Cluster, name: &str) {
     let removed = cluster.cli(&["--timeout", "30s", "member", "remove", name]);
     assert!(removed.status.success(), "{}\n{}", stderr(&removed), cluster.logs());
@@ -106,7 +106,7 @@ async fn leader(cluster: &Cluster) -> String {
     .await
 }
 
-/// Shared by the writers and the test.
+/// The state that the writers and the test share.
 #[derive(Default)]
 struct Load {
     stop: AtomicBool,
@@ -124,8 +124,8 @@ impl Load {
     }
 }
 
-/// Writes until told to stop, each time to a new key. Returns the numbers of the acknowledged
-/// writes.
+/// Writes until told to stop, each time to a new key. Returns the sequence numbers of the
+/// acknowledged writes.
 async fn write(client: client::Client, writer: u64, load: Arc<Load>) -> Vec<u64> {
     let mut acknowledged = Vec::new();
     let mut number = 0;
@@ -318,7 +318,7 @@ async fn a_change_that_would_lose_the_quorum_is_refused_and_shown() {
 }
 
 /// A node that was down while it was removed cannot find that in its own log. Its former peers tell
-/// it. From then on it does not answer requests from its old state.
+/// it. From then on it does not serve requests from its old state.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_node_that_is_started_again_sends_its_clients_away() {
     let mut cluster = Cluster::start(3).await;
@@ -330,8 +330,8 @@ async fn a_removed_node_that_is_started_again_sends_its_clients_away() {
     assert!(gone.status.success(), "{}", stderr(&gone));
     assert!(cluster.cli(&["put", "color", "green"]).status.success());
 
-    // For an election timeout, the leader sends a removed member the log, and a node that finds its
-    // removal there stops. This is about a node that comes too late for that.
+    // For one election timeout, the leader keeps sending the log to a removed member, and a node
+    // that finds its removal in the log stops. This test covers a node that starts after that time.
     tokio::time::sleep(2 * Duration::from_millis(cluster.nodes[position].config.cluster.election_timeout_ms)).await;
     cluster.nodes[position].start();
     eventually("the node hears of its removal", || async {
@@ -352,7 +352,7 @@ async fn a_removed_node_that_is_started_again_sends_its_clients_away() {
     let ended = ended.await.expect_err("nothing happens there any more");
     assert!(ended.to_string().contains("was removed from the cluster"), "{ended}");
 
-    // A client that knows other nodes gets its answer from one of them.
+    // A client that knows other nodes gets its response from one of them.
     let found = crate::common::get_stale(&cluster.client_from(position), "color").await;
     assert_eq!(found.expect("the others have it").value, "green");
 }
@@ -452,7 +452,7 @@ async fn leadership_is_shown_and_handed_over() {
     tokio::time::timeout(Duration::from_secs(60), cluster.agreed_leader()).await.unwrap();
 }
 
-/// Hands over leadership. On a busy machine an attempt can take longer than an election timeout.
+/// Transfers leadership. On a busy machine, an attempt can take longer than an election timeout.
 /// The leader then gives up, and the attempt is repeated.
 async fn transferred(cluster: &Cluster, target: &[&str]) -> serde_json::Value {
     eventually("leadership is handed over", || async {
@@ -475,7 +475,7 @@ async fn a_transfer_to_a_node_that_is_down_is_refused_at_once_with_the_cause() {
         (json(&shown)["before"]["reachable"].as_array()?.len() == 2).then_some(())
     })
     .await;
-    // The refusal comes at once: the client does not retry until its deadline.
+    // The request is rejected immediately: the client does not retry until its deadline.
     let refused = cluster.cli(&["--timeout", "20s", "leader", "transfer", &name]);
     assert_eq!(refused.status.code(), Some(5), "{}", stderr(&refused));
     assert!(
@@ -487,7 +487,7 @@ async fn a_transfer_to_a_node_that_is_down_is_refused_at_once_with_the_cause() {
     assert_eq!(leader(&cluster).await, led);
 }
 
-/// The group has only one voter, but that voter can repair a learner that has lost its log.
+/// The cluster has only one voter, but that voter can repair a learner that has lost its log.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_learner_that_lost_its_log_is_repaired_by_the_only_voter() {
     let mut cluster = Cluster::start(1).await;
@@ -499,7 +499,7 @@ async fn a_learner_that_lost_its_log_is_repaired_by_the_only_voter() {
         learner.get(get).await.ok()?.kv.map(drop)
     })
     .await;
-    // Stop it cleanly, so that the members are in its saved state.
+    // Stop it gracefully, so that the members are in its saved state.
     assert!(cluster.nodes[1].stop().success(), "{}", cluster.nodes[1].log());
     std::fs::remove_dir_all(cluster.nodes[1].data().join("wal")).unwrap();
     cluster.nodes[1].start();

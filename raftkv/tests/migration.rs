@@ -1,5 +1,5 @@
-//! Moves keys and leases over from a running etcd, and to one. Here a cluster of raftkv is that
-//! etcd: its members speak etcd's protocol.
+//! Tests the migration of keys and leases from and to a running etcd. A second raftkv cluster plays
+//! the role of etcd, because its members serve etcd's API.
 
 use crate::common::{Cluster, eventually, stderr};
 use client::{Delete, NewLease, Put};
@@ -7,7 +7,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-/// Returns a command at `cluster`, with the options that reach the other one as an etcd.
+/// Returns a command for `cluster`, with the options that connect to the other cluster as an etcd.
 fn with_etcd(cluster: &Cluster, arguments: &[&str], etcd: &Cluster) -> Command {
     let admin = etcd.out().join("admin");
     let mut command = cluster.cli_at(&cluster.endpoints());
@@ -54,7 +54,7 @@ async fn keys_and_leases_move_over_and_back() {
     assert!(text(&moved).contains("1503 keys and 1 lease copied"), "{}", text(&moved));
     assert_eq!(export(&cluster), export(&etcd));
 
-    // And back, with what has changed here.
+    // Migrate back, including the changes that were made in raftkv.
     let here = cluster.client();
     here.put(("key/new", "1")).await.unwrap();
     here.delete(Delete::key("key/1")).await.unwrap();
@@ -65,7 +65,7 @@ async fn keys_and_leases_move_over_and_back() {
     there.delete(Delete::key("key/1")).await.unwrap();
     assert_eq!(export(&cluster), export(&etcd));
 
-    // A second copy, after etcd has deleted a key. Tokens stay where they are.
+    // Copy again after a key was deleted in etcd. Tokens are unchanged.
     there.delete(Delete::key("key/2")).await.unwrap();
     assert!(cluster.cli(&["token", "create", "ci"]).status.success());
     let run = |arguments: &[&str]| text(&with_etcd(&cluster, arguments, &etcd).output().unwrap());
@@ -98,7 +98,7 @@ async fn changes_follow_until_the_switch() {
     copied("app/b", Some("2")).await;
     there.delete(Delete::key("app/a")).await.unwrap();
     copied("app/a", None).await;
-    // Nobody keeps its lease alive there.
+    // Nobody keeps the key's lease alive in etcd.
     copied("app/b", None).await;
     there.put(("app/last", "3")).await.unwrap();
     kill_process(Pid::from_child(&import), Signal::INT).unwrap();
@@ -120,7 +120,7 @@ async fn what_is_wrong_with_etcd_is_named() {
     assert!(text(&nobody).contains("etcd does not respond"), "{}", text(&nobody));
     let follow = import(&["--follow", "file"]);
     assert_eq!(follow.status.code(), Some(2), "{}", text(&follow));
-    // The certificate of the server is of another authority than those of the machine.
+    // The server's certificate was issued by a CA that is not in the system's trust store.
     let unknown = import(&["--from-etcd", &format!("https://{}", cluster.nodes[0].config.node.listen_api.unwrap())]);
     assert_eq!(unknown.status.code(), Some(5), "{}", text(&unknown));
     assert!(text(&unknown).contains("--etcd-ca"), "{}", text(&unknown));

@@ -1,6 +1,7 @@
-//! The alerts and the dashboard in `deploy/`, with a real Prometheus that asks a real cluster.
+//! Tests the alerts and the dashboard in `deploy/` with a real Prometheus that scrapes a real
+//! cluster.
 //!
-//! `scripts/setup prometheus` fetches it.
+//! `scripts/setup prometheus` downloads Prometheus.
 
 use crate::common::{Cluster, RAFTKV, TestNode, eventually, stderr, tool};
 use raft::Membership;
@@ -70,8 +71,9 @@ async fn each_alert_fires_in_its_trouble() {
     }
     sees("RaftkvLeaderChangesOften").await;
 
-    // Before the load: a node that is far behind gets a snapshot, which replaces the changed state.
-    // The first node is not stopped, because its data goes with its small disk.
+    // Do this before the load starts, because a node that is far behind receives a snapshot, which
+    // replaces the changed state. The first node is not stopped, because its data disappears with
+    // its small disk.
     let follower = if cluster.agreed_leader().await == 1 { 2 } else { 1 };
     cluster.settled().await;
     cluster.nodes[follower].stop();
@@ -92,8 +94,8 @@ async fn each_alert_fires_in_its_trouble() {
     sees("RaftkvSlowCommits").await;
     drop((load, injections));
 
-    // Nobody hears the leader, so its state grows too old for reads. Writes would count only if
-    // they arrived before it steps down.
+    // No node hears from the leader, so its state becomes too stale for reads. Writes would count
+    // only if they arrived before it steps down.
     let leader = cluster.agreed_leader().await;
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
     for follower in followers {
@@ -104,7 +106,7 @@ async fn each_alert_fires_in_its_trouble() {
     drop(load);
     followers.iter().for_each(|follower| cluster.nodes[*follower].resume());
 
-    // One disk stands still. With more clients, an entry of the log would have many writes.
+    // One disk stalls. With more clients, each log entry would contain many writes.
     let leader = cluster.agreed_leader().await;
     let follower = (leader + 1) % 3;
     let injection = Injection::start(&cluster.nodes[follower], "raftkv-log", "fdatasync:delay_enter=1000000000");
@@ -118,8 +120,8 @@ async fn each_alert_fires_in_its_trouble() {
     sees("RaftkvMemberLagging").await;
     drop((load, injection));
 
-    // RocksDB finds no room to merge its files, and the state grows to its quota. Only new files
-    // fail, because a failed write to its manifest would stop the node.
+    // RocksDB has no disk space for compactions, and the state grows to its quota. Only writes to
+    // new files fail, because a failed write to the manifest would stop the node.
     let injection = Injection::start(&cluster.nodes[follower], "rocksdb:low", "openat:error=ENOSPC");
     let load = Load::start(&cluster, 4, 1 << 20);
     sees("RaftkvBackgroundErrors").await;
@@ -142,7 +144,7 @@ async fn each_alert_fires_in_its_trouble() {
     assert!(unseen.is_empty(), "never fired: {unseen:?}");
 }
 
-/// Gives a node a certificate for HTTPS that ends in less than a month.
+/// Gives a node an HTTPS certificate that expires in less than a month.
 fn issue_for_weeks(node: &TestNode, authority: &Path) {
     let [certificate, key] = ["ca.crt", "ca.key"].map(|file| fs::read_to_string(authority.join(file)).unwrap());
     let validity = Validity::lasting(Duration::from_secs(20 * 86_400));
@@ -160,7 +162,7 @@ fn start_on_small_disk(node: &mut TestNode) {
     node.start_with(command);
 }
 
-/// Lets system calls of one thread of a node wait or fail, until it is dropped.
+/// Injects delays or errors into the system calls of one thread of a node, until it is dropped.
 struct Injection(Child);
 
 impl Injection {
@@ -179,13 +181,13 @@ impl Drop for Injection {
     fn drop(&mut self) {
         let ended = self.0.try_wait().unwrap();
         assert!(ended.is_none(), "strace has ended ({ended:?}); it has to run as root");
-        // Then it releases the thread.
+        // On SIGTERM, strace detaches from the thread.
         kill_process(Pid::from_child(&self.0), Signal::TERM).unwrap();
         self.0.wait().unwrap();
     }
 }
 
-/// Clients that send requests all the time, whatever the answers, until it is dropped.
+/// Clients that send requests continuously and ignore the responses, until this value is dropped.
 struct Load(Vec<JoinHandle<()>>);
 
 impl Load {
@@ -195,7 +197,7 @@ impl Load {
             let client = client.clone();
             tokio::spawn(async move {
                 for turn in 0_u64.. {
-                    // It does not compress.
+                    // The value does not compress.
                     let mut value = vec![0; bytes];
                     rand::fill(&mut value[..]);
                     let _answer = client.put((format!("load/{number}/{turn}"), value)).await;
@@ -233,7 +235,7 @@ fn change_state(node: &TestNode) {
     reader.engine().flush(true).unwrap();
 }
 
-/// A Prometheus that asks the cluster once a second.
+/// A Prometheus server that scrapes the cluster once a second.
 struct Prometheus {
     process: Child,
     port: u16,
@@ -241,7 +243,7 @@ struct Prometheus {
 
 impl Prometheus {
     fn start(cluster: &Cluster) -> Prometheus {
-        // The documented configuration names the certificates in this folder.
+        // The documented configuration names the certificates in this directory.
         let folder = cluster.out().join("admin");
         let page = read("docs/metrics.md");
         let documented = page.split("```yaml\n").nth(1).unwrap().split("```").next().unwrap();
@@ -271,8 +273,8 @@ impl Prometheus {
         Prometheus { process, port }
     }
 
-    /// All expressions of the dashboard, and every metric in those of the alerts, which select
-    /// nothing while all is well.
+    /// Returns all expressions of the dashboard, and every metric in the alert expressions. The
+    /// alert expressions themselves select nothing while the cluster is healthy.
     async fn expressions(&self) -> Vec<String> {
         let rules = eventually("the rules", async || self.ask("rules")).await;
         let rules = rules["groups"][0]["rules"].as_array().unwrap();
@@ -304,7 +306,7 @@ impl Prometheus {
         serde_json::from_value(data["result"].take()).ok()
     }
 
-    /// `None` while it starts.
+    /// Queries Prometheus. Returns `None` while it is starting.
     fn ask(&self, what: &str) -> Option<Value> {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)).ok()?;
         write!(stream, "GET /api/v1/{what} HTTP/1.0\r\n\r\n").ok()?;

@@ -1,4 +1,4 @@
-//! A node with a low limit on open files.
+//! Tests a node with a low limit on open files.
 
 use crate::common::{Cluster, RAFTKV};
 use std::process::Command;
@@ -35,7 +35,7 @@ async fn connections_leave_enough_descriptors_for_storage() {
             connections.push(TcpStream::connect(address.unwrap()).await.unwrap());
         }
     }
-    // These need new log segments and new files of RocksDB.
+    // These writes need new log segments and new RocksDB files.
     for number in 0..16 {
         client.put((format!("{number}"), vec![7; 1 << 20])).await.unwrap();
     }

@@ -1,5 +1,5 @@
-//! `/openapi.json` describes what the HTTPS API really does: schemathesis makes requests from it,
-//! valid and invalid ones, and compares the answers with it.
+//! Checks that `/openapi.json` matches the HTTPS API. schemathesis generates valid and invalid
+//! requests from the document, and validates the responses against it.
 //!
 //! `scripts/setup schemathesis` installs that program. Event streams have no end, so they are left
 //! out here and tested in `http_api.rs`.

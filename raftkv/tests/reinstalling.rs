@@ -1,4 +1,4 @@
-//! Initial members that are installed again, and clusters that start without a marker.
+//! Tests initial members that are reinstalled, and clusters that start without a marker.
 
 use crate::common::https::grpc;
 use crate::common::{Cluster, DEADLINE, RAFTKV, TestNode, eventually};
@@ -32,7 +32,7 @@ async fn until_all_vote(cluster: &mut Cluster) {
     assert!(statuses.iter().all(|status| status.state_hash == statuses[0].state_hash), "{statuses:#?}");
 }
 
-/// The second node is installed again while the only other node with a write is down.
+/// The second node is reinstalled while the only other node that has a write is down.
 async fn keeps_an_acknowledged_write(mut cluster: Cluster, start: fn(&mut TestNode)) {
     cluster.client().put(("first", "")).await.unwrap();
     until_all_vote(&mut cluster).await;
@@ -71,7 +71,8 @@ async fn a_member_that_is_reinstalled_twice_under_a_leader_is_repaired_each_time
     }
 }
 
-/// Its open requests cannot finish, so it would look like a working member for the whole drain.
+/// The node's open requests cannot finish, so it would look like a healthy member for the whole
+/// drain period.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_recognized_member_restarts_without_draining() {
     let mut cluster = Cluster::start(3).await;

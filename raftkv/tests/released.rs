@@ -1,5 +1,5 @@
-//! Opens data directories of every format. Nothing may be lost, and new writes must work. Those of
-//! formats 2 to 4 were written by version 0.1.0.
+//! Opens data directories of every format. Nothing may be lost, and new writes must work. The
+//! directories of formats 2 to 4 were written by version 0.1.0.
 //!
 //! For each format, `released/` holds the data directory and the configuration of a single node,
 //! and the output of its last `raftkv-cli export`.
@@ -109,13 +109,13 @@ async fn data_of_format_4_opens_whole() {
     opens_whole("format-4", 4).await;
 }
 
-/// Its state also has users, and access control is on.
+/// The state of this format also has users, and access control is enabled.
 #[tokio::test(flavor = "multi_thread")]
 async fn data_of_format_5_opens_whole() {
     opens_whole("format-5", 5).await;
 }
 
-/// Its directory also has the cluster's keys, and a receipt from back then.
+/// This directory also has the cluster's keys, and a receipt that was issued when it was written.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_audited_log_of_format_5_goes_on() {
     let cluster = opens_whole("format-5-audit", 5).await;

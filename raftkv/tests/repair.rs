@@ -1,6 +1,6 @@
 //! A node that has lost acknowledged data is repaired by its peers, without an operator. One of
-//! three nodes loses its log, its state or its whole disk while the others go on. It comes back,
-//! and in the end it votes again.
+//! three nodes loses its log, its state or its whole disk while the others keep running. It comes
+//! back, and in the end it votes again.
 
 use crate::common::{Cluster, TestNode, eventually, get_stale};
 use std::fs;
@@ -55,7 +55,7 @@ fn remove_the_log(node: &TestNode) {
     fs::remove_dir_all(node.data().join("wal")).unwrap();
 }
 
-/// Leaves an empty folder, as if the log's disk were not mounted.
+/// Leaves an empty directory, as if the log's disk were not mounted.
 fn empty_the_folder_of_the_log(node: &TestNode) {
     remove_the_log(node);
     fs::create_dir(node.data().join("wal")).unwrap();
@@ -76,8 +76,8 @@ fn remove_everything(node: &TestNode) {
     fs::remove_dir_all(node.data()).unwrap();
 }
 
-/// Damages one of three nodes while it is down and the others go on. Then checks that it is fully
-/// repaired.
+/// Damages one of three nodes while it is down and the others keep running. Then checks that it is
+/// fully repaired.
 async fn is_repaired(damage: fn(&TestNode)) {
     is_repaired_with(damage, TestNode::start).await;
 }
@@ -100,7 +100,7 @@ async fn is_repaired_with(damage: fn(&TestNode), start: fn(&mut TestNode)) {
         let found = get_stale(&repaired, format!("key{number}")).await;
         assert!(found.is_some(), "key{number} is lost on the repaired node");
     }
-    // Stop another node, so that every decision needs the vote of the repaired one.
+    // Stop another node, so that every decision needs the vote of the repaired node.
     let other = (victim + 1) % 3;
     cluster.nodes[other].kill();
     cluster.agreed_leader().await;
@@ -144,7 +144,7 @@ async fn a_node_whose_log_folder_is_empty_is_repaired() {
     is_repaired(empty_the_folder_of_the_log).await;
 }
 
-/// The log's folder is a mount point, so it cannot be renamed. The damaged files are kept on the
+/// The log's directory is a mount point, so it cannot be renamed. The damaged files are kept on the
 /// same disk.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs mount: make test-all"]
@@ -201,8 +201,8 @@ async fn a_node_without_its_memory_is_no_part_of_a_majority() {
     write(&cluster.client(), 1000..1010).await;
 }
 
-/// Two of three nodes have acknowledged a write. One of the two is down, and the log folder of the
-/// other is empty. That node must not vote for the third one, which does not have the write.
+/// Two of three nodes have acknowledged a write. One of the two is down, and the log directory of
+/// the other is empty. That node must not vote for the third node, which does not have the write.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_log_folder_is_empty_does_not_vote() {
     let mut cluster = Cluster::start(3).await;
@@ -238,8 +238,8 @@ async fn a_node_whose_log_folder_is_empty_does_not_vote() {
     assert!(cluster.client().get("acknowledged").await.unwrap().kv.is_some(), "an acknowledged write is lost");
 }
 
-/// Nobody can repair the only node of a group. So it must not take an empty directory for that of a
-/// new node.
+/// No peer can repair the only node of a cluster. So the node must not mistake an empty directory
+/// for the directory of a new node.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_of_one_that_lost_its_disk_does_not_start() {
     let mut cluster = Cluster::start(1).await;

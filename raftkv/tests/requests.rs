@@ -1,7 +1,8 @@
 //! Tests the requests that format 4 added, against real processes: transactions, leases that
 //! expire, sessions that make retries safe, and compaction.
 //!
-//! The requests are sent without the client library, which would hide refusals and retry by itself.
+//! The requests are sent without the client library, which would hide rejections and retry
+//! automatically.
 
 use crate::common::{Cluster, DEADLINE};
 use std::time::{Duration, Instant};
@@ -10,7 +11,7 @@ use transport::{Request, Response};
 use wire::ErrorCode;
 use wire::operation::Kind;
 
-/// Returns the leader's answer. A new cluster needs about a second to raise its format, and until
+/// Returns the leader's response. A new cluster needs about a second to raise its format, and until
 /// then the request is repeated.
 async fn ask(cluster: &mut Cluster, request: Request) -> Response {
     let deadline = Instant::now() + DEADLINE;

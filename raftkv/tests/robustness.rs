@@ -1,4 +1,4 @@
-//! A short run of the tests in `robustness/`, which use etcd's Go client.
+//! Runs a short version of the tests in `robustness/`, which use etcd's Go client.
 
 use crate::common::cli_binary;
 use std::path::Path;

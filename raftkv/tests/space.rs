@@ -1,5 +1,5 @@
-//! Tests with real processes the space quota, options of range reads, and stale reads with a
-//! minimum revision.
+//! Tests the space quota, the options of range reads, and stale reads with a minimum revision, with
+//! real processes.
 
 use crate::common::{Cluster, DEADLINE, eventually, stderr};
 use bytes::Bytes;
@@ -31,7 +31,7 @@ fn mebibyte(seed: u64) -> Bytes {
     (0..(1 << 17)).flat_map(|_| next()).collect()
 }
 
-/// Writes values of a mebibyte until one is refused for lack of space.
+/// Writes values of a mebibyte until a write is rejected for lack of space.
 async fn fill(client: &client::Client) -> Error {
     for number in 0..200_u64 {
         if let Err(refusal) = client.put(Put::new(format!("fill/{number}"), mebibyte(number + 1))).await {

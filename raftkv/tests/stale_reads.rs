@@ -1,4 +1,4 @@
-//! Stale reads at a node that restarts without a majority.
+//! Tests stale reads on a node that restarts without a majority.
 
 use crate::common::https::{grpc, request_as_nobody};
 use crate::common::{Cluster, TestNode, eventually, get_stale};
@@ -43,7 +43,7 @@ async fn after_a_crash_they_are_refused_until_a_leader_has_brought_the_state_bac
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_graceful_shutdown_they_are_served() {
     let mut cluster = last_survivor().await;
-    // If the survivor leads, this leaves an entry in its log that is never applied.
+    // If the survivor is the leader, this leaves an entry in its log that is never applied.
     let options = format!("--timeout 1s --endpoints {}", cluster.nodes[0].client_address());
     cluster.sh(&format!("! raftkv-cli put {options} uncommitted value"));
     assert!(cluster.nodes[0].stop().success());

@@ -1,5 +1,5 @@
 //! Runs large scans through the command line, and measures memory: how much the node needs above
-//! its idle level, and how much the program needs.
+//! its idle level, and how much the CLI needs.
 
 #![expect(clippy::print_stderr, reason = "a test that cannot go on fails, and says what it met")]
 
@@ -14,10 +14,10 @@ use transport::{Request, Response};
 
 const VALUE_BYTES: usize = 64 << 10;
 const WRITERS: usize = 16;
-/// The limit for each: the node's memory above its idle level, and all memory of the program.
+/// The limit for both the node's memory above its idle level and the CLI's total memory.
 const BOUND_MIB: u64 = 150;
 
-/// Returns bytes that do not compress, different ones for each seed.
+/// Returns incompressible bytes that differ for each seed.
 fn noise(seed: u64) -> Bytes {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut bytes = vec![0; VALUE_BYTES];
@@ -30,7 +30,7 @@ fn noise(seed: u64) -> Bytes {
     bytes.into()
 }
 
-/// Returns a field of `/proc/PID/status` in KiB, or `None` if the process has ended.
+/// Returns a field of `/proc/PID/status` in KiB, or `None` if the process has exited.
 pub(crate) fn memory_kib(pid: u32, field: &str) -> Option<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))?;
@@ -84,8 +84,8 @@ async fn scans_that_nobody_reads_do_not_take_all_threads() {
     write(&cluster, 256).await;
     let client = cluster.client();
     let mut unread = Vec::new();
-    // Each scan returns more data than the window of a stream holds. So none of them ends while its
-    // client does not read.
+    // Each scan returns more data than the window of a stream holds. So none of them finishes while
+    // its client does not read.
     for _ in 0..16 {
         // Few scans on each connection, because all its streams share one window.
         let client = cluster.client();
@@ -171,7 +171,7 @@ async fn questions_that_look_at_much_hold_up_only_one_another() {
         assert!(matches!(answer, Response::Get(wire::GetReply { kv: Some(_), .. })), "{answer:?}");
     }
     assert!(asked.try_join_next().is_none_or(|first| first.unwrap().is_ok()));
-    // The clients have gone, so the node stops working on their transactions.
+    // The clients have disconnected, so the node stops working on their transactions.
     asked.shutdown().await;
     drop(asking);
     assert!(client.transaction(looks(1)).await.unwrap().succeeded);
@@ -216,7 +216,7 @@ async fn scan_is_streamed(mib: u64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_overwritten_or_ends_takes_little_memory() {
     const KEYS: u32 = 190;
-    /// Measured: 174 to 209.
+    /// The measured values were 174 to 209 MiB.
     const MOST_MIB: u64 = 320;
     let mut cluster = Cluster::provision(1);
     let path = cluster.nodes[0].folder.join("raftkv.toml");

@@ -1,6 +1,6 @@
-//! A rolling upgrade of real processes. While some members run the older version, nothing is
+//! Tests a rolling upgrade of real processes. While some members run the older version, nothing is
 //! written that it does not understand. Once all members are upgraded, the format is raised, and
-//! the older version refuses to start. The older version is simulated with this one and
+//! the older version refuses to start. The older version is simulated with the current version and
 //! `node.format_max`.
 
 use crate::common::{Cluster, TestNode, eventually};
@@ -47,7 +47,7 @@ async fn the_last_node_to_be_upgraded_raises_the_format_and_closes_the_way_back(
     for status in cluster.settled().await {
         assert_eq!(status.format, STATE_FORMAT_OLDEST, "{}", cluster.logs());
     }
-    // Going back to the older version is still possible.
+    // Downgrading to the older version is still possible.
     assert!(cluster.nodes[0].stop().success());
     hold_back(&cluster.nodes[0], true);
     cluster.nodes[0].start();
@@ -64,7 +64,7 @@ async fn the_last_node_to_be_upgraded_raises_the_format_and_closes_the_way_back(
     cluster.client().put(("after", "the last upgrade")).await.unwrap();
     let statuses = cluster.settled().await;
     assert!(statuses.iter().all(|status| status.state_hash == statuses[0].state_hash), "{statuses:#?}");
-    // The older version refuses the newer state and does not change it.
+    // The older version rejects the newer state and does not change it.
     let behind = (cluster.agreed_leader().await + 1) % 3;
     assert!(cluster.nodes[behind].stop().success());
     hold_back(&cluster.nodes[behind], true);

@@ -1,4 +1,5 @@
-//! Tests the server's command line: a usage error ends it with exit code 2 and is reported once.
+//! Tests the server's command line: a usage error is reported once, and the server exits with code
+//! 2.
 
 use crate::common::{Cluster, RAFTKV, stderr};
 use raftkv::ports::free_runs_of_three;
@@ -49,8 +50,8 @@ fn provisioning_refuses_what_would_not_work() {
     refused(&init(&[]), 2, &["not empty"]);
 }
 
-/// On the same machine, a node can be reached at 0.0.0.0. So a cluster of one may already have run
-/// with this address, and must still start.
+/// On the same machine, a node can be reached at 0.0.0.0. So a single-node cluster may already have
+/// run with this address, and must still start.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_address_that_nobody_can_dial_stops_a_node_only_before_its_first_start() {
     let mut cluster = Cluster::provision(1);
@@ -150,7 +151,7 @@ fn certify(cluster: &Cluster, from: SystemTime) {
 struct Notified(std::os::unix::net::UnixDatagram);
 
 impl Notified {
-    /// Waits for a message that contains these words.
+    /// Waits for a message that contains all of these strings.
     fn wait_for(&self, words: &[&str]) {
         let mut said = Vec::new();
         let deadline = Instant::now() + crate::common::DEADLINE;
@@ -213,7 +214,7 @@ async fn the_log_stays_within_its_bound_whatever_the_size_of_its_entries() {
     for number in 0..200u32 {
         client.put((format!("key{}", number % 10), vec![3; 1 << 20])).await.unwrap();
     }
-    // The limit of the log, and six segments that are in use, prepared or spare.
+    // The bound is the log's size limit, plus six segments that are in use, prepared or spare.
     crate::common::eventually("the log to shrink to its bound", async || {
         let status = cluster.nodes[0].status().await?;
         (status.log_bytes <= (32 + 6 * 4) << 20).then_some(())

@@ -298,17 +298,20 @@ async fn follow(mut watch: WatchStream, first: u64, count: u64) {
             assert!(event.key().starts_with(b"k/"));
             next += 1;
         }
-        // The batch may end at a later revision, if that one changed nothing in the watched range.
+        // The batch may end at a later revision, if that revision changed nothing in the watched
+        // range.
         assert!(batch.revision >= next - 1, "{} were told, and the batch ends at {}", next - 1, batch.revision);
     }
 }
 
-/// How much a client accepts on a stream without reading it (see `transport/src/quic/mod.rs`).
+/// How many bytes a client accepts on a stream without reading it (see
+/// `transport/src/quic/mod.rs`).
 const STREAM_WINDOW_BYTES: u64 = 512 << 10;
 
 /// Returns how much memory a node may use above its idle level. 128 MiB are for the ring of recent
 /// events, the memtables, and the windows of a few connections. Each watcher may add 128 KiB: a
-/// batch that its task is sending, one that its client has not acknowledged, and everything else.
+/// batch that its task is sending, a batch that its client has not acknowledged, and everything
+/// else.
 fn memory_bound_mib(watchers: u64) -> u64 {
     128 + watchers / 8
 }
@@ -379,7 +382,7 @@ async fn one_watcher_is_stuck(watchers: u64, writes: u64) -> u64 {
 }
 
 /// On a busy machine, memory also depends on how far other threads fall behind, so the bound is
-/// generous here. The test below checks the exact one.
+/// generous here. The test below checks the exact bound.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stuck_watcher_costs_the_others_nothing() {
     let grown_mib = one_watcher_is_stuck(25, 2_000).await;

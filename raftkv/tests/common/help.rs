@@ -18,7 +18,7 @@ pub fn pages(program: &Path) -> Vec<Page> {
     let mut pages = Vec::new();
     let mut waiting = vec![Vec::new()];
     while let Some(command) = waiting.pop() {
-        // Help is as wide as the terminal. There is none here, so set the width.
+        // Help is wrapped to the width of the terminal. Tests have no terminal, so set the width.
         let output = Command::new(program).env_clear().env("COLUMNS", "120").args(&command).arg("--help").output();
         let output = output.unwrap();
         assert!(output.status.success(), "{}", stderr(&output));

@@ -17,7 +17,7 @@ use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tower::service_fn;
 
-/// A whole answer.
+/// A complete response.
 #[derive(Debug)]
 pub struct HttpAnswer {
     pub status: StatusCode,
@@ -45,7 +45,7 @@ pub async fn request_as_nobody(cluster: &Cluster, node: &TestNode, request: Requ
     request_with(cluster, node, None, request).await
 }
 
-/// Sends one request with the certificate in this folder, if one is given.
+/// Sends one request with the certificate in this directory, if one is given.
 pub async fn request_with(
     cluster: &Cluster,
     node: &TestNode,
@@ -56,22 +56,23 @@ pub async fn request_with(
     HttpAnswer { status: head.status, headers: head.headers, body: to_bytes(body, usize::MAX).await.unwrap() }
 }
 
-/// Sends one request with the admin's certificate, and returns the answer with an open body.
+/// Sends one request with the admin's certificate, and returns the response without reading its
+/// body.
 pub async fn stream(cluster: &Cluster, node: &TestNode, request: Request<Body>) -> Body {
     open_with(cluster, node, Some(&cluster.out().join("admin")), request).await.into_body()
 }
 
-/// Opens a connection for many requests at a time, with the admin's certificate. Their addresses
-/// are those of [`url`].
+/// Opens a connection for concurrent requests, with the admin's certificate. Use [`url`] to build
+/// the URLs of the requests.
 pub async fn http2(cluster: &Cluster, node: &TestNode) -> http2::SendRequest<Body> {
     http2_with(cluster, node, Some(&cluster.out().join("admin"))).await
 }
 
-/// Like [`http2`], with the certificate in this folder, if one is given.
+/// Like [`http2`], with the certificate in this directory, if one is given.
 pub async fn http2_with(cluster: &Cluster, node: &TestNode, client: Option<&Path>) -> http2::SendRequest<Body> {
     let io = connect(node, http2_tls(&cluster.out(), client)).await;
     let (sender, connection) = http2::handshake(TokioExecutor::new(), io).await.unwrap();
-    // The connection ends with its sender and the last answer.
+    // The connection closes when its sender and the last response are dropped.
     tokio::spawn(connection);
     sender
 }
@@ -87,7 +88,7 @@ pub async fn grpc(cluster: &Cluster, node: &TestNode, with_certificate: bool) ->
         let tls = tls.clone();
         async move {
             let stream = TcpStream::connect(address).await?;
-            // Or small requests wait 40 ms for each other.
+            // Otherwise Nagle's algorithm delays small requests by 40 ms.
             stream.set_nodelay(true)?;
             std::io::Result::Ok(TokioIo::new(tls.connect(ServerName::from(address.ip()), stream).await?))
         }
@@ -105,7 +106,7 @@ pub fn url(node: &TestNode, path: &str) -> String {
     format!("https://{}{path}", node.config.node.listen_api.unwrap())
 }
 
-/// Like [`request_with`], and returns the answer with an open body.
+/// Like [`request_with`], and returns the response without reading its body.
 async fn open_with(
     cluster: &Cluster,
     node: &TestNode,
@@ -114,7 +115,7 @@ async fn open_with(
 ) -> hyper::Response<Body> {
     let tls = tls(&cluster.out(), client);
     let (mut sender, connection) = http1::handshake(connect(node, tls).await).await.unwrap();
-    // The connection ends with the answer.
+    // The connection closes when the response is dropped.
     tokio::spawn(connection);
     let host = node.config.node.listen_api.unwrap().to_string();
     request.headers_mut().insert("host", host.parse().unwrap());

@@ -1,8 +1,8 @@
 //! Clients that read and write continuously. None of their operations may fail, and their
 //! history must be linearizable.
 //!
-//! Each write has a value of its own, and its revision gives the order of writes. A read belongs
-//! right after the write whose value it returns. So there is one order to check, and no search.
+//! Each write has a unique value, and its revision gives the order of writes. A read belongs right
+//! after the write whose value it returns. So there is one order to check, and no search.
 
 use crate::common::{Cluster, DEADLINE, eventually};
 use bytes::Bytes;
@@ -20,7 +20,7 @@ pub(crate) const KEY: &str = "register";
 struct Operation {
     began: Instant,
     ended: Instant,
-    /// That of the write, or of the value that was read.
+    /// The revision of the write, or of the value that was read.
     revision: u64,
     value: Bytes,
     is_read: bool,
@@ -45,7 +45,7 @@ impl Load {
         load
     }
 
-    /// Waits for more operations.
+    /// Waits until more operations have completed.
     pub(crate) async fn goes_on(&self) {
         let count = || self.history.lock().unwrap().len();
         let enough = count() + 10 * CLIENTS;
@@ -60,8 +60,8 @@ impl Load {
     }
 }
 
-/// Waits between the operations of a client in the background. Without a pause, such clients would
-/// take the processor time of all tests that run at the same time.
+/// Pauses between the operations of a background client. Without a pause, these clients would take
+/// CPU time from all tests that run concurrently.
 pub(crate) async fn pace() {
     tokio::time::sleep(PAUSE).await;
 }

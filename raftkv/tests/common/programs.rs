@@ -30,8 +30,8 @@ pub fn tool(part: &str, program: &str) -> PathBuf {
     path
 }
 
-/// Returns a command that runs its arguments while `folder` is a mount point. The folder keeps its
-/// contents.
+/// Returns a command that runs its arguments while `folder` is a mount point. The directory keeps
+/// its contents.
 pub fn with_mount(folder: &Path) -> Command {
     let command = || {
         let mut command = Command::new("unshare");

@@ -1,4 +1,5 @@
-//! Runs commands as an operator would: in a shell, beside `out`, with the admin's settings.
+//! Runs commands as an operator would: in a shell, in the parent directory of `out`, with the
+//! admin's settings.
 
 use crate::common::{Cluster, RAFTKV, TestNode, eventually, stderr};
 use raftkv::ports::free_runs_of_three;
@@ -6,12 +7,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// Faults for strace. Each is tried at every call of its kind.
+/// The faults that strace injects. Each fault is tried at every system call of its kind.
 const FAULTS: [(&str, &str); 3] =
     [("fsync", "signal=KILL"), ("/^rename", "signal=KILL"), ("/^(write|copy_file_range)$", "error=ENOSPC")];
 /// strace cannot tell a file from the eventfd that wakes tokio, and a fault there may hang the run.
 const DEADLINE: &str = "timeout -s KILL 60";
-/// Runs at a time. They mostly wait.
+/// The number of concurrent runs. They spend most of their time waiting.
 const RUNS_AT_ONCE: usize = 6;
 
 impl Cluster {
@@ -38,7 +39,7 @@ impl Cluster {
         String::from_utf8_lossy(&output.stdout).trim_end().to_owned()
     }
 
-    /// Checks a script's exit code, and that its standard error has these words.
+    /// Checks a script's exit code, and that its standard error contains this text.
     #[track_caller]
     pub(crate) fn says(&self, script: &str, code: i32, words: &str) {
         let output = self.command(script).output().unwrap();
@@ -64,7 +65,7 @@ impl Cluster {
         self.nodes.push(node);
     }
 
-    /// Adds a node with a token, and waits for its vote.
+    /// Adds a node with a join token, and waits until it is a voter.
     pub(crate) async fn grow(&mut self, name: &str) {
         self.sh(&format!("cd out; $(raftkv-cli member add {name} --token) --no-start"));
         self.adopt(name);
@@ -75,7 +76,7 @@ impl Cluster {
         self.until(&format!("raftkv-cli member list -o plain | grep -w {name} | grep -w voter")).await;
     }
 
-    /// Starts a new cluster from a backup in this one's folder.
+    /// Starts a new cluster from a backup in this cluster's directory.
     pub(crate) async fn restored(&self, arguments: &str, count: u16) -> Cluster {
         let mut new = Cluster { nodes: Vec::new(), folder: tempfile::tempdir().unwrap() };
         self.sh(&format!("raftkv restore {arguments} --dir {} {}", new.out().display(), node_options(count)));
@@ -84,8 +85,8 @@ impl Cluster {
         new
     }
 
-    /// Kills a command, or fills its disk, at each of its steps. `run` gets a name for its files,
-    /// and the words to put before the command.
+    /// Kills a command, or simulates a full disk, at each of its steps. `run` receives a name for
+    /// its files and a prefix for the command line.
     pub(crate) fn at_every_step(&self, run: impl Fn(&str, &str) + Sync) {
         for (kind, (calls, fault)) in FAULTS.iter().enumerate() {
             let is_hit = |step: usize| {
@@ -111,19 +112,19 @@ impl Cluster {
     }
 }
 
-/// `--node n1=… --node n2=…` with free ports.
+/// Returns `--node n1=… --node n2=…` with free ports.
 pub(crate) fn node_options(count: u16) -> String {
     let ports = free_runs_of_three(count).unwrap().into_iter().zip(1..);
     ports.map(|(port, number)| format!("--node n{number}=127.0.0.1:{port} ")).collect()
 }
 
-/// `--client … --peer …` with free ports.
+/// Returns `--client … --peer …` with free ports.
 pub(crate) fn address_options() -> String {
     let port = free_runs_of_three(1).unwrap()[0];
     format!("--client 127.0.0.1:{port} --peer 127.0.0.1:{}", port + 1)
 }
 
-/// Dropping it is `kill -9`.
+/// A background process, which is killed with SIGKILL when it is dropped.
 pub(crate) struct Background(pub(crate) Child);
 
 impl Drop for Background {

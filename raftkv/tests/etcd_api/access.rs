@@ -1,4 +1,4 @@
-//! Authentication of etcd's clients, and the calls that each kind of user may make.
+//! Tests the authentication of etcd clients, and the calls that each kind of user may make.
 
 use super::{Watches, get, json, put, refusal};
 use crate::common::https::{grpc, http2_with, request_with, url};
@@ -33,8 +33,8 @@ async fn call(cluster: &Cluster, path: &str, body: Value) -> Value {
     answer
 }
 
-/// Adds users for the keys that begin with `a/`, whose passwords are their names, and switches
-/// access control on. The admin gets the role `root`.
+/// Adds users for the keys that begin with `a/`, whose passwords are their names, and enables
+/// access control. The admin gets the role `root`.
 async fn guard(cluster: &Cluster) {
     for (name, kind) in [("reader", "READ"), ("writer", "WRITE"), ("both", "READWRITE")] {
         let perm = json!({"permType": kind, "key": bytes("a/"), "range_end": bytes("a0")});
@@ -62,9 +62,9 @@ fn configure(cluster: &Cluster, section: &str, line: &str) {
     fs::write(path, text.replace(&format!("[{section}]\n"), &format!("[{section}]\n{line}\n"))).unwrap();
 }
 
-/// Every call, and who may make it: the reader, the writer, both, and somebody with a certificate
-/// who is no user. Root may make all, and a client without a name none. Lease 7 has a key of
-/// root's.
+/// Returns every call and the users that may make it, in this order: the reader, the writer, both,
+/// and a certificate holder who is not a user. Root may make every call, and an anonymous client
+/// may make none. Lease 7 has a key that only root may use.
 fn calls(unique: &str) -> Vec<(&'static str, Value, &'static str)> {
     let (key, other) = (json!({"key": bytes("a/1")}), json!({"key": bytes("b/1")}));
     let nested = |operation: Value| json!({"failure": [{"request_txn": {"success": [operation]}}]});
@@ -117,7 +117,7 @@ fn calls(unique: &str) -> Vec<(&'static str, Value, &'static str)> {
     calls
 }
 
-/// The calls are made in JSON, which takes the same way as gRPC.
+/// The calls are sent as JSON, which takes the same code path as gRPC.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_user_may_call_what_the_roles_allow_and_nothing_else() {
     let mut cluster = Cluster::start(3).await;
@@ -126,7 +126,7 @@ async fn every_user_may_call_what_the_roles_allow_and_nothing_else() {
     guard(&cluster).await;
     call(&cluster, "lease/grant", json!({"ID": 7, "TTL": 600})).await;
     call(&cluster, "kv/put", json!({"key": bytes("b/1"), "lease": 7})).await;
-    // At this member, so that it knows everything before.
+    // Write through this member, so that it has applied all earlier changes.
     KvClient::new(grpc(&cluster, node, true).await).put(put("a/e/1", "leader")).await.unwrap();
 
     let authority = client::CertificateAuthority::load(&cluster.out().join("ca")).unwrap();
@@ -211,7 +211,7 @@ async fn a_thousand_wrong_passwords_lock_nobody_out() {
     let auth = AuthClient::new(grpc(&cluster, &cluster.nodes[0], false).await);
     let guess = |number: u32| AuthenticateRequest { name: "root".to_owned(), password: number.to_string() };
     let guesses = (0..1000).map(async |number| refusal(auth.clone().authenticate(guess(number)).await).1);
-    // The others are given up, and cost no hash.
+    // The other attempts are abandoned, so no password hash is computed for them.
     let answers: Vec<String> = guesses.collect::<FuturesUnordered<_>>().take(20).collect().await;
     assert_eq!(answers, [WRONG_PASSWORD; 20]);
     let long = json!({"name": "root", "password": "x".repeat(10_000)}).to_string();
@@ -236,7 +236,7 @@ async fn without_tls_a_client_on_loopback_may_do_everything_until_there_are_user
     watches.create("a/1", 0).await;
     assert!(watches.next().await.created);
 
-    // Over TLS, on the same port.
+    // The admin enables access control over TLS, on the same port.
     guard(&cluster).await;
     call(&cluster, "kv/put", json!({"key": bytes("a/1")})).await;
     assert!(timeout(DEADLINE, watches.answers.next()).await.unwrap().unwrap().is_err(), "its watch ends");

@@ -1,4 +1,4 @@
-//! Many requests at once on one stream, each in a frame of its own, as etcd's Go client sends them.
+//! Tests bursts of requests on one stream, each in its own frame, as etcd's Go client sends them.
 
 use crate::common::https::{http2, url};
 use crate::common::{Cluster, DEADLINE};

@@ -1,4 +1,4 @@
-//! Writes that a follower forwards to the leader.
+//! Tests writes that a follower forwards to the leader.
 
 use super::{get, put};
 use crate::common::https::grpc;

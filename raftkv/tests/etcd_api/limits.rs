@@ -1,4 +1,4 @@
-//! Large requests and answers, many calls, and calls that make no sense.
+//! Tests large requests and responses, many concurrent calls, and invalid calls.
 
 use super::{Watches, get, put, refusal};
 use crate::common::https::{grpc, http2, url};
@@ -17,7 +17,7 @@ fn all() -> RangeRequest {
     RangeRequest { range_end: "k0".into(), ..get("k/") }
 }
 
-/// Writes the keys `k/000` and so on. Each value is full of its number.
+/// Writes the keys `k/000` and so on. Each value is filled with the number of its key.
 async fn fill(channel: &Channel, count: u8, value_bytes: usize) {
     for number in 0..count {
         let (key, value) = (format!("k/{number:03}").into(), vec![number; value_bytes].into());
@@ -79,7 +79,7 @@ async fn large_answers_arrive_whole_or_in_the_fragments_asked_for() {
         assert!(list.kvs.iter().zip(0..).all(|(kv, number)| kv.value == vec![number; 100_000]));
     }
 
-    // One revision of 10 MB, for a client that takes messages of 4 MiB.
+    // This creates a revision of 10 MB for a client that accepts messages of up to 4 MiB.
     let mut watches = Watches::open(channel).await;
     let RangeRequest { key, range_end, .. } = all();
     let delete = DeleteRangeRequest { key: key.clone(), range_end: range_end.clone(), prev_kv: false };

@@ -1,4 +1,4 @@
-//! Locks and elections that clients of etcd's API and of raftkv's own protocol share.
+//! Tests locks and elections that are shared by clients of the etcd API and of the native protocol.
 
 use crate::common::https::grpc;
 use crate::common::{Cluster, DEADLINE, eventually};
@@ -59,7 +59,7 @@ async fn a_leader_of_etcd_is_observed_among_other_keys_with_the_same_prefix() {
     let leader = etcd.campaign(campaign).await.unwrap().into_inner().leader;
     assert_eq!(timeout(DEADLINE, observer.next()).await.unwrap().unwrap().unwrap().value, "etcd");
 
-    // More than one page of them comes before the leader's key.
+    // More than one page of other keys sorts before the leader's key.
     for part in 0..2 {
         let puts = (0..600).map(|number| Operation::put((format!("y/a{part}{number}"), "data")));
         client.transaction(puts.fold(Transaction::new(), Transaction::then)).await.unwrap();

@@ -1,5 +1,5 @@
-//! The door for etcd's clients, at the members of a running cluster. `etcd/` compares its answers
-//! with those of a real etcd, where there is one.
+//! Tests the etcd API on the members of a running cluster. `etcd_comparison/` compares its
+//! responses with those of a real etcd, if etcd is installed.
 
 mod access;
 mod bursts;
@@ -51,7 +51,7 @@ async fn a_member_that_does_not_lead_answers_a_write_once_it_has_it() {
     for (number, value) in ["one", "two", "three"].into_iter().enumerate() {
         let written = kv.put(put("key", value)).await.unwrap().into_inner().header.unwrap();
         assert_eq!(written.member_id, cluster.nodes[follower].config.node.id);
-        // From the state of this member, without asking the leader.
+        // A serializable read uses this member's state, without contacting the leader.
         let read = kv.range(RangeRequest { serializable: true, ..get("key") }).await.unwrap().into_inner();
         assert_eq!((&read.kvs[0].value[..], read.kvs[0].mod_revision), (value.as_bytes(), written.revision));
         assert_eq!((read.count, read.kvs[0].version), (1, i64::try_from(number).unwrap() + 1));
@@ -102,7 +102,7 @@ async fn one_stream_has_many_watches() {
     let event = watches.next().await;
     assert_eq!((event.watch_id, &event.events[0].kv.as_ref().unwrap().value[..]), (1, &b"1"[..]));
 
-    // Nobody watches this key, and yet the client hears how far it is.
+    // Nobody watches this key, but the client still learns that the revision has advanced.
     let newest = kv.put(put("c", "1")).await.unwrap().into_inner().header.unwrap().revision;
     watches.ask(RequestUnion::ProgressRequest(WatchProgressRequest {})).await;
     let progress = watches.next().await;
@@ -154,7 +154,7 @@ async fn an_observer_sees_every_value_of_the_leader() {
     let mut observed = elections.observe(LeaderRequest { name: "e".into() }).await.unwrap().into_inner();
     let mut next = async || timeout(DEADLINE, observed.next()).await.unwrap().unwrap().unwrap().kv.unwrap();
     assert_eq!(next().await.value, "first");
-    // At once, so that they are applied together.
+    // Send the requests concurrently, so that they are applied together.
     let proclaim = ProclaimRequest { leader, value: "later".into() };
     futures_util::future::join_all((0..20).map(async |_| elections.clone().proclaim(proclaim.clone()).await.unwrap()))
         .await;
@@ -185,7 +185,7 @@ fn refusal<T: std::fmt::Debug>(answer: Result<T, Status>) -> (Code, String) {
     (status.code(), status.message().to_owned())
 }
 
-/// Sends a call as JSON. Returns the status and the answer.
+/// Sends a call as JSON. Returns the status and the response.
 async fn json(cluster: &Cluster, path: &str, body: &str) -> (u16, serde_json::Value) {
     let call = hyper::Request::post(path).body(body.to_owned().into()).unwrap();
     let answer = request(cluster, &cluster.nodes[0], call).await;
@@ -201,7 +201,7 @@ async fn calls_can_be_made_in_json() {
     let (_, found) = json(&cluster, "/v3/kv/range", r#"{"key": "Zm9v"}"#).await;
     assert_eq!((&found["count"], &found["kvs"][0]["value"]), (&"1".into(), &"YmFy".into()), "{found}");
     assert_eq!(found["kvs"][0]["mod_revision"], revision.as_str(), "{found}");
-    // A watch answers line by line.
+    // A watch streams one response per line.
     let watch = format!(r#"{{"create_request": {{"key": "Zm9v", "start_revision": "{revision}"}}}}"#);
     let call = hyper::Request::post("/v3/watch").body(watch.into()).unwrap();
     let mut lines = crate::common::https::stream(&cluster, &cluster.nodes[0], call).await.into_data_stream();

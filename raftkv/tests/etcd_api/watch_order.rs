@@ -1,4 +1,4 @@
-//! The order of the responses on a stream of watches, on which etcd's Go client relies.
+//! Tests the order of the responses on a watch stream, on which etcd's Go client relies.
 
 use super::{Watches, put};
 use crate::common::Cluster;
@@ -57,7 +57,7 @@ async fn the_fragments_of_a_response_follow_each_other_directly() {
 async fn a_large_revision_arrives_when_its_last_changes_are_not_watched() {
     let cluster = Cluster::start(1).await;
     let start_revision = delete_large_values(&cluster, "big/").await;
-    // Eleven of these values fill one part, and the rest of the revision is outside the range.
+    // Eleven of these values fill one fragment, and the rest of the revision is outside the range.
     for fragment in [false, true] {
         let mut watches = Watches::open(grpc(&cluster, &cluster.nodes[0], true).await).await;
         let range_end = "big/11".into();

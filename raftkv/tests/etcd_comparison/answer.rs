@@ -1,4 +1,4 @@
-//! The answers of both stores in a common form.
+//! The responses of both stores in a common form.
 
 use bytes::Bytes;
 
@@ -12,7 +12,7 @@ pub struct Pair {
     pub lease: u64,
 }
 
-/// Errors by kind. The texts of the two stores differ.
+/// The kind of an error. Only kinds are compared, because the messages of the two stores differ.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     Compacted,
@@ -67,7 +67,7 @@ pub enum Answer {
         remaining_seconds: u64,
         keys: Vec<Bytes>,
     },
-    /// The numbers of all leases.
+    /// The IDs of all leases.
     Leases(Vec<u64>),
     Events(Vec<Event>),
     Error(Kind),

@@ -1,13 +1,13 @@
-//! Computes with which errors a transaction may be refused.
+//! Computes the errors with which a transaction may be rejected.
 //!
-//! If a transaction has several errors, the two stores may report different ones first. So each
-//! store must report one that the transaction really has.
+//! If a transaction has several errors, the two stores may report different errors first. So each
+//! store must report an error that the transaction really has.
 
 use super::answer::Kind;
 use super::operation::{Range, Step, Transaction};
 use std::collections::BTreeSet;
 
-/// Returns all errors with which `transaction` may be refused at this revision and with these
+/// Returns all errors with which `transaction` may be rejected at this revision and with these
 /// leases, whichever of its two branches runs. The test does not track which keys exist, so every
 /// operation that keeps an old value or lease may fail for a missing key.
 pub fn possible_errors(

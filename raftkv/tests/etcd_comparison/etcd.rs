@@ -22,12 +22,12 @@ use tonic_prost::ProstCodec;
 use wire::watch_request::RequestUnion;
 
 pub struct Etcd {
-    /// `None` if another part of the test has started it.
+    /// `None` if another part of the test started the process.
     _process: Option<Ended>,
     channel: Channel,
-    /// For other clients.
+    /// The endpoint, for use by other clients.
     pub endpoint: String,
-    /// Code and text of the last error.
+    /// The code and message of the last error.
     pub refusal: Mutex<Option<(Code, String)>>,
 }
 
@@ -65,7 +65,7 @@ impl Etcd {
         }
     }
 
-    /// Uses the door for etcd's clients of a raftkv node.
+    /// Connects to the etcd API of a raftkv node.
     pub async fn at_door(cluster: &Cluster, node: &TestNode) -> Etcd {
         let channel = https::grpc(cluster, node, true).await;
         let endpoint = format!("https://{}", node.config.node.listen_api.unwrap());
@@ -170,7 +170,7 @@ impl Etcd {
     }
 
     /// Watches all events and filters them here. Every revision has an event then, so it is clear
-    /// when the newest one has arrived.
+    /// when the latest revision has arrived.
     async fn watch(&self, watch: &Watch, newest: u64) -> Result<Answer, tonic::Status> {
         let all = wire::WatchCreateRequest {
             key: Bytes::from_static(b"\0"),
@@ -287,7 +287,7 @@ impl Etcd {
 type Requests = tokio::sync::mpsc::Sender<wire::WatchRequest>;
 type Watched = tonic::Streaming<wire::WatchResponse>;
 
-/// Returns the events of an answer, or the reason why the watch has ended.
+/// Returns the events of a response, or the reason why the watch was canceled.
 fn watched(
     answer: Option<Result<wire::WatchResponse, tonic::Status>>,
 ) -> Result<Result<Vec<Event>, Kind>, tonic::Status> {

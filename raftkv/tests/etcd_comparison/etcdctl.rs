@@ -1,7 +1,7 @@
 //! Runs the same commands of `etcdctl` on a real etcd and on raftkv, and compares what they print.
 //!
-//! Numbers of members and clusters, terms, addresses and times are left out of the comparison.
-//! These commands differ by design: `member add`, `member update` and `snapshot save`, which raftkv
+//! Member IDs, cluster IDs, terms, addresses and times are left out of the comparison. These
+//! commands differ by design: `member add`, `member update` and `snapshot save`, which raftkv
 //! refuses, and `downgrade`, for which it has no older version. `check` prints timings, and
 //! `make-mirror` nothing but a count.
 
@@ -13,8 +13,8 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::thread;
 
-/// One command a line, with its standard input after `<`. `| head N` ends it after so many lines.
-/// `| names` compares only the names of fields, because their values are the store's own.
+/// One command per line, with its standard input after `<`. `| head N` stops the command after N
+/// lines. `| names` compares only the field names, because the values are specific to each store.
 const COMMANDS: &str = r#"
 put foo bar
 put foo baz --prev-kv
@@ -130,7 +130,7 @@ async fn every_command_of_etcdctl_prints_the_same() {
     assert!(differing.is_empty(), "{}", differing.join("\n\n"));
 }
 
-/// Returns what a command prints, without what is always different.
+/// Returns a command's output, without the parts that always differ.
 fn run(etcdctl: &Path, endpoint: &str, certificates: Option<&Path>, line: &str) -> String {
     if let Some(line) = line.strip_suffix(" | names") {
         let fields = run(etcdctl, endpoint, certificates, line);
@@ -145,10 +145,10 @@ fn run(etcdctl: &Path, endpoint: &str, certificates: Option<&Path>, line: &str) 
             command.arg(option).arg(folder.join(file));
         }
     }
-    // Two blanks stand for an empty argument.
+    // Two spaces stand for an empty argument.
     command.args(arguments.split(' ')).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
-    // A command that does not read its input may have ended.
+    // A command that does not read its input may already have exited.
     let _written = child.stdin.take().unwrap().write_all(format!("{}\n", input.replace("\\n", "\n")).as_bytes());
     if let Some(count) = head {
         let lines = BufReader::new(child.stdout.take().unwrap()).lines().take(count);
@@ -166,7 +166,7 @@ fn run(etcdctl: &Path, endpoint: &str, certificates: Option<&Path>, line: &str) 
     format!("{}{}", lines.collect::<String>(), output.status)
 }
 
-/// Leaves out numbers that are a store's own, its address, and times.
+/// Removes the IDs and other numbers that are specific to a store, its address, and times.
 fn without_own(line: &str, endpoint: &str) -> String {
     let line = line.replace(endpoint, "ENDPOINT");
     let line = line.split("took").next().unwrap();

@@ -1,6 +1,5 @@
-//! Runs the same random operations on a real etcd and on raftkv, and compares every answer: once
-//! over raftkv's own protocol, and once through the door for etcd's clients, at a node that does
-//! not lead.
+//! Runs the same random operations on a real etcd and on raftkv, and compares every response: once
+//! over raftkv's native protocol, and once through the etcd API of a follower.
 //!
 //! Both stores begin empty at revision 1. Every change must raise both revisions by the same
 //! number, so revisions can be compared directly.
@@ -11,7 +10,7 @@
 //!
 //! These cannot be compared:
 //!
-//! - The order of pairs with equal sort keys, because etcd's sort is not stable.
+//! - The order of key-value pairs with equal sort keys, because etcd's sort is not stable.
 //! - Which error comes first if a transaction has two (`errors.rs`).
 //! - Deletes at the first revision of a watch, if the store was compacted at that revision. etcd
 //!   before 3.5.18 misses them (etcd issue 19179), and raftkv does not.
@@ -61,7 +60,7 @@ pub struct Ended(Child);
 
 impl Drop for Ended {
     fn drop(&mut self) {
-        // This fails only if the process has already ended.
+        // This fails only if the process has already exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -92,16 +91,16 @@ async fn raftkv_answers_as_etcd_does_a_hundred_thousand_times() {
     }
 }
 
-/// How raftkv is used.
+/// The API through which raftkv is accessed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Way {
-    /// Over its own protocol.
+    /// The native protocol.
     Own,
-    /// Over etcd's.
+    /// The etcd API.
     Door,
 }
 
-/// The same, with a connection.
+/// A connection to raftkv through one of its APIs.
 enum Ours {
     Own(Raftkv),
     Door(Etcd),
@@ -157,7 +156,7 @@ async fn compare(way: Way, seed: u64, operations: u64) {
             }
             Operation::Compact(_) => {
                 // etcd looks up previous values when it sends an event, and does not find them
-                // after a compaction. So compare all events before it.
+                // after a compaction. So compare all events before compacting.
                 for watch in &mut open {
                     watch.settle(&mut both).await;
                 }
@@ -219,7 +218,8 @@ impl Both {
         *self.met.entry(what.to_owned()).or_default() += 1;
     }
 
-    /// Runs an operation on both stores and compares the answers. Returns the revision afterwards.
+    /// Runs an operation on both stores and compares the responses. Returns the revision
+    /// afterwards.
     async fn run(&mut self, operation: &Operation) -> u64 {
         let newest = self.newest;
         let (mut theirs, mut ours) = tokio::join!(self.etcd.run(operation, newest), self.raftkv.run(operation, newest));
@@ -271,7 +271,7 @@ impl Both {
         }
     }
 
-    /// Opens a watch at both stores. Returns `None` if both say that its first revision is
+    /// Opens a watch on both stores. Returns `None` if both say that its first revision is
     /// compacted.
     async fn open(&mut self, watch: &Watch) -> Option<OpenWatch> {
         let (theirs, ours) = tokio::join!(self.etcd.open(watch), self.raftkv.open(watch));
@@ -346,7 +346,7 @@ fn normalize_steps(transaction: &Transaction, succeeded: bool, done: &mut [Done]
     }
 }
 
-/// The value by which a pair is sorted, if the answer contains it.
+/// The value by which a key-value pair is sorted, if the response contains it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
     Number(u64),
@@ -364,8 +364,8 @@ fn rank(read: &Read, pair: &Pair) -> Option<Rank> {
 }
 
 /// Pairs with equal sort keys may come in any order. If a limit cuts through such a group, the
-/// answer may contain any of them. So this checks the order first. Then it reduces the pairs of the
-/// last group to their sort key, and sorts all pairs for the comparison.
+/// response may contain any of them. So this checks the order first. Then it reduces the pairs of
+/// the last group to their sort key, and sorts all pairs for the comparison.
 fn normalize_read(read: &Read, found: &mut Found) {
     if read.keys_only {
         found.pairs.iter_mut().for_each(|pair| pair.lease = 0);

@@ -1,9 +1,9 @@
 //! The operations, in a form that fits both stores, and their random generator.
 //!
-//! There are only a few keys, so that operations often affect the same ones. Some keys are prefixes
-//! of others, and some contain the bytes 0 and 255. Most revisions are close to existing ones, and
-//! a few are compacted or in the future. Each operation depends only on the seed and on the newest
-//! revision, never on the clock.
+//! There are only a few keys, so that operations often affect the same keys. Some keys are prefixes
+//! of others, and some contain the bytes 0 and 255. Most revisions are close to existing revisions,
+//! and a few are compacted or in the future. Each operation depends only on the seed and on the
+//! newest revision, never on the clock.
 
 use bytes::Bytes;
 use rand::rngs::SmallRng;
@@ -103,7 +103,7 @@ impl Transaction {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Watch {
-    /// Never empty.
+    /// The watched range, which is never empty.
     pub range: Range,
     /// The first revision. Only an open watch may begin in the future.
     pub from: u64,
@@ -125,7 +125,7 @@ pub enum Operation {
     },
     KeepAlive(u64),
     Revoke(u64),
-    /// Shows the times and the keys of a lease.
+    /// Returns the TTLs and the keys of a lease.
     Show(u64),
     /// Lists all leases.
     Leases,
@@ -133,15 +133,15 @@ pub enum Operation {
     Watch(Watch),
     /// Does the same, and then follows all events while other operations run.
     Open(Watch),
-    /// Ends the open watch at this position.
+    /// Cancels the open watch at this position.
     Close(usize),
 }
 
-/// Leases are numbered from 1 to this.
+/// Lease IDs range from 1 to this value.
 const LEASES: u64 = 6;
 /// The longest time to live that a lease may have.
 const LEASE_SECONDS_MAX: u64 = 9_000_000_000;
-/// The most watches that are open at a time.
+/// The maximum number of watches that are open at the same time.
 const OPEN_MAX: usize = 4;
 
 /// Generates random operations.
@@ -196,8 +196,8 @@ impl Generator {
         }
     }
 
-    /// Returns a time to live that is too long to expire during the test. Sometimes it is the
-    /// longest allowed one, or one second more.
+    /// Returns a TTL that is too long to expire during the test. Sometimes it is the maximum TTL,
+    /// or one second more.
     fn seconds(&mut self) -> u64 {
         if self.chance(10) {
             return LEASE_SECONDS_MAX + self.random.random_range(0..2);
@@ -289,10 +289,10 @@ impl Generator {
 
     fn revision(&mut self, newest: u64) -> u64 {
         match self.random.random_range(0..20) {
-            // Compacted, or almost.
+            // A revision that is compacted, or almost compacted.
             0 => self.compacted.saturating_sub(1).max(1),
             1 => self.compacted.max(1),
-            // In the future.
+            // A future revision.
             2 => newest + self.random.random_range(1..3),
             _ => self.random.random_range(self.compacted.max(newest.saturating_sub(60)).max(1)..=newest),
         }
@@ -374,11 +374,11 @@ impl Generator {
             0 => self.compacted.saturating_sub(1).max(1),
             _ => self.random.random_range(self.compacted.max(newest.saturating_sub(100)).max(1)..=newest),
         };
-        // Never exclude both puts and deletes. raftkv refuses a watch that can report nothing.
+        // Never exclude both puts and deletes. raftkv rejects a watch that can report nothing.
         let no_puts = self.chance(15);
         let no_deletes = !no_puts && self.chance(15);
         let mut range = self.range();
-        // Never watch an empty range. etcd refuses that, and raftkv accepts it and reports nothing.
+        // Never watch an empty range. etcd rejects that, and raftkv accepts it and reports nothing.
         range.end = range.end.filter(|end| *end > range.start);
         Watch { range, from, previous: self.chance(50), no_puts, no_deletes }
     }

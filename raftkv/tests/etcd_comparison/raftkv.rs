@@ -1,4 +1,4 @@
-//! A raftkv node, used over its own protocol.
+//! A raftkv node, accessed over its native protocol.
 
 use super::DEADLINE;
 use super::answer::{Answer, Coming, Done, Event, Found, Kind, Pair};
@@ -8,7 +8,7 @@ use transport::proto::client as wire;
 use transport::{ClientConnection, Credentials, Request, Response, ScanError, WatchError};
 use wire::ErrorCode;
 
-/// The number of a lease that only tests whether the node accepts leases.
+/// The ID of a lease that is used only to test whether the node accepts leases.
 const TRIAL: u64 = 1 << 40;
 
 pub struct Raftkv {
@@ -22,7 +22,8 @@ impl Raftkv {
         let raftkv = Raftkv { connection: connected.expect("the node is up").0 };
         let deadline = Instant::now() + DEADLINE;
         loop {
-            // A new cluster raises its format within a second or two. Until then this is refused.
+            // A new cluster raises its format within a second or two. Until then this request is
+            // rejected.
             let grant = wire::LeaseGrantRequest { id: TRIAL, ttl_ms: 1_000_000, session: None };
             match raftkv.call(Request::LeaseGrant(grant)).await {
                 Ok(Response::LeaseGrant(_)) => {
@@ -136,7 +137,7 @@ impl Raftkv {
         Ok(Answer::Done { revision, done: Done::Read(Found { pairs, count, more: last.more }) })
     }
 
-    /// A get takes another path in the node than a scan, and must find the same pair.
+    /// A get takes a different code path than a scan, and must find the same key-value pair.
     async fn check_get(&self, request: &Read, expected: Option<&Pair>, newest: u64) {
         let get = wire::GetRequest {
             key: request.range.start.clone(),

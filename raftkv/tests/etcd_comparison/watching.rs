@@ -1,4 +1,4 @@
-//! Watches that stay open at both stores while operations run.
+//! Watches that stay open on both stores while operations run.
 //!
 //! Before their events are compared, both stores must have sent all of them. So the test writes and
 //! deletes a key in the watched range, and waits for those events.
@@ -20,8 +20,8 @@ impl OpenWatch {
         OpenWatch { watch, etcd, raftkv, compacted }
     }
 
-    /// Compares all events since the last call. Returns false if both stores have ended the watch
-    /// with the same error, or if its first revision is still in the future.
+    /// Compares all events since the last call. Returns false if both stores have canceled the
+    /// watch with the same error, or if its first revision is still in the future.
     pub async fn settle(&mut self, both: &mut Both) -> bool {
         let key = self.watch.range.start.clone();
         let put = Put { key: key.clone(), value: Some("settle".into()), lease: Some(0), previous: false };

@@ -1,11 +1,10 @@
-//! `user`, `role` and `auth`, as the terminal shows them, and what others are told without a
-//! permission.
+//! Tests the output of `user`, `role` and `auth`, and the errors for users without permission.
 
 use super::transcript::Transcript;
 use crate::common::{Cluster, eventually, stderr};
 use std::process::Command;
 
-/// Starts a cluster and waits until it takes changes of users and roles.
+/// Starts a cluster and waits until it accepts changes of users and roles.
 async fn cluster() -> Cluster {
     let cluster = Cluster::start(1).await;
     eventually("the cluster takes roles", || async {
@@ -24,7 +23,7 @@ fn patient_cli(cluster: &Cluster) -> Command {
     command
 }
 
-/// Returns the command line of a user, who gets a certificate.
+/// Issues a certificate for a user, and returns a CLI command that runs as that user.
 fn cli_of(cluster: &Cluster, name: &str) -> Command {
     let folder = cluster.folder.path().join(name);
     if !folder.exists() {

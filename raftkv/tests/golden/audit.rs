@@ -1,4 +1,4 @@
-//! Commands for receipts and audits.
+//! Tests the commands for receipts and audits.
 
 use super::maintenance::{record, run};
 use super::transcript::Transcript;

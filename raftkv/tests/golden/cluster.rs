@@ -1,10 +1,11 @@
-//! Commands that show the cluster and change its members, on three nodes of which the first leads.
+//! Tests the commands that show the cluster and change its members, on three nodes with the first
+//! node as the leader.
 
 use super::transcript::Transcript;
 use crate::common::{Cluster, TestNode, eventually, stderr};
 use raftkv::ports::free_runs_of_three;
 
-/// Starts three nodes and makes n1 the leader, so that every run prints the same.
+/// Starts three nodes and makes n1 the leader, so that every run prints the same output.
 pub(crate) async fn led_by_the_first() -> Cluster {
     let mut cluster = Cluster::start(3).await;
     while cluster.agreed_leader().await != 0 {
@@ -15,7 +16,7 @@ pub(crate) async fn led_by_the_first() -> Cluster {
     cluster
 }
 
-/// Starts the node in `out/n4`, and waits until it follows.
+/// Starts the node in `out/n4`, and waits until it is a follower.
 pub(crate) async fn start_the_fourth(cluster: &mut Cluster) {
     let folder = cluster.out().join("n4");
     let mut node = TestNode::at("n4", folder);

@@ -1,4 +1,4 @@
-//! Contexts: how they are added, chosen and removed, and which settings take precedence.
+//! Tests how contexts are added, selected and removed, and which settings take precedence.
 
 use super::transcript::Transcript;
 use crate::common::Cluster;
@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Runs the command line without other settings, and with its own file of contexts.
+/// Runs the command line without other settings, and with its own contexts file.
 struct Home<'a> {
     cluster: &'a Cluster,
 }
@@ -44,7 +44,7 @@ async fn a_cluster_is_kept_under_a_name() {
         &["context", "add", "test", "--from", &out],
         &["put", "color", "green"],
         &["get", "color"],
-        // Relative paths are stored as absolute ones.
+        // Relative paths are stored as absolute paths.
         &[&["context", "add", "down", "--endpoints", "127.0.0.1:1", "--http", "127.0.0.1:2"], &paths[..]].concat(),
         &["context", "list"],
         &["context", "list", "-o", "json"],
@@ -134,7 +134,7 @@ async fn a_file_of_contexts_with_a_slip_is_refused_where_it_is_needed() {
     fs::write(home.file(), text.replace("endpoints", "endpoint")).expect("it can be written");
     transcript.run(home.cli(), &["get", "color"]);
     transcript.run(home.cli(), &["context", "list"]);
-    // If all settings are given, the damaged file of contexts is not needed.
+    // If all settings are given, the damaged contexts file is not needed.
     let mut complete = cluster.cli_at(&cluster.endpoints());
     complete.env("RAFTKV_CONTEXTS", home.file());
     transcript.run(complete, &["get", "color"]);

@@ -1,4 +1,4 @@
-//! Commands that coordinate programs: transactions, leases, locks, elections, watches and
+//! Tests the commands that coordinate programs: transactions, leases, locks, elections, watches and
 //! compaction.
 
 use super::running::Running;
@@ -125,7 +125,7 @@ async fn locks_and_elections() {
 async fn a_lock_that_is_lost_says_why() {
     let cluster = cluster().await;
     let mut transcript = Transcript::of(&cluster);
-    // Keys contain the numbers of their leases, which differ in each run.
+    // Keys contain the IDs of their leases, which differ in each run.
     transcript.numbers_vary();
     // Sleep longer than the test takes, so that only the loss of the lock can end the command.
     let then_wait = |line: &str| format!("{line} >/dev/null && sleep 600");
@@ -141,7 +141,7 @@ async fn a_lock_that_is_lost_says_why() {
 }
 
 /// A terminal sends Ctrl-C to all processes in the foreground. So the command already has the
-/// signal, and `lock` must not pass it on as well.
+/// signal, and `lock` must not forward it as well.
 #[tokio::test(flavor = "multi_thread")]
 async fn ctrl_c_comes_once_to_a_command_under_a_lock() {
     let cluster = cluster().await;
@@ -157,12 +157,13 @@ async fn ctrl_c_comes_once_to_a_command_under_a_lock() {
     assert!(terminal.ended().success());
 }
 
-/// Two candidates and an observer: the first resigns, the lease of the second is revoked.
+/// There are two candidates and an observer. The first candidate resigns, and the lease of the
+/// second is revoked.
 #[tokio::test(flavor = "multi_thread")]
 async fn elections() {
     let cluster = cluster().await;
     let mut transcript = Transcript::of(&cluster);
-    // Tokens are revisions, and keys contain the numbers of their leases. Both differ in each run.
+    // Tokens are revisions, and keys contain the IDs of their leases. Both differ in each run.
     transcript.numbers_vary();
     let in_line = |wanted: &'static str| {
         let cluster = &cluster;

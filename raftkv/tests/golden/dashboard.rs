@@ -1,4 +1,4 @@
-//! `dashboard`, as the terminal shows it. `raftkv/tests/page/` tests the page behind it.
+//! Tests the output of `dashboard`. `raftkv/tests/page/` tests the dashboard itself.
 
 use super::running::Running;
 use super::transcript::Transcript;
@@ -35,7 +35,7 @@ async fn dashboards() {
         command
     };
     transcript.run(with_api("n1:7420"), &["dashboard", "--no-browser"]);
-    // Nobody listens at a port that has just been given back.
+    // Nothing listens on a port that has just been released.
     drop(taken);
     transcript.run(cli(), &["dashboard", "--no-browser", "--endpoints", &format!("127.0.0.1:{port}")]);
     transcript.check("dashboard");

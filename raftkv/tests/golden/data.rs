@@ -1,5 +1,5 @@
-//! Commands that read and write data, on a cluster of one node. There, revisions are the same in
-//! every run.
+//! Tests the commands that read and write data. The cluster has one node, so revisions are the same
+//! in every run.
 
 use super::running::Running;
 use super::transcript::Transcript;

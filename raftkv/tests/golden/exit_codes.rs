@@ -49,7 +49,7 @@ fn code_5_nobody_listens_so_nothing_was_applied() {
 }
 
 /// The import below is already connected when the node stops. So its second write is sent before
-/// the client can notice that the node no longer answers.
+/// the client can notice that the node no longer responds.
 #[tokio::test(flavor = "multi_thread")]
 async fn code_6_a_node_that_is_stopped_leaves_the_outcome_of_a_write_unknown() {
     let cluster = Cluster::start(1).await;
@@ -122,22 +122,22 @@ async fn code_8_a_removal_that_would_lose_the_majority() {
 }
 
 /// A block of the state is damaged on the disk. A read must report the damage and never return
-/// wrong data, and then the node stops. If it stops before the answer is sent, the client gets no
-/// answer, and the test tries again.
+/// wrong data, and then the node stops. If it stops before the response is sent, the client gets no
+/// response, and the test tries again.
 #[tokio::test(flavor = "multi_thread")]
 async fn code_9_a_value_that_is_damaged_on_disk() {
     let mut cluster = Cluster::start(1).await;
     // The value does not compress, so the test can find its bytes in the files.
     let value: Vec<u8> = (0..100_u32).flat_map(|number| Sha256::digest(number.to_le_bytes())).collect();
     cluster.client().put(("color", value.clone())).await.expect("the cluster works");
-    // Stop the node cleanly, so that its state is written to files.
+    // Stop the node gracefully, so that its state is written to files.
     assert!(cluster.nodes[0].stop().success(), "{}", cluster.nodes[0].log());
     let deadline = Instant::now() + DEADLINE;
     let (output, damaged) = loop {
         cluster.nodes[0].start();
         cluster.agreed_leader().await;
         // Damage the file while the node runs, and before it has read the value. At its start,
-        // RocksDB may merge files and would find the damage before a client can ask.
+        // RocksDB may compact files and would find the damage before a client can ask.
         let damaged = damage(&cluster.nodes[0].data(), &value[1000..1064]);
         assert!(!damaged.is_empty(), "the value is not on the disk");
         let output = cluster.cli(&["get", "color", "--timeout", "5s"]);
@@ -147,8 +147,8 @@ async fn code_9_a_value_that_is_damaged_on_disk() {
         if output.status.code() != Some(5) {
             break (output, damaged);
         }
-        // The node stopped before its answer was sent. Flip the bit back and try again. If several
-        // files contained the value, only one is still in use, and the others may be gone.
+        // The node stopped before its response was sent. Flip the bit back and try again. If
+        // several files contained the value, only one is still in use, and the others may be gone.
         let mended = damage(&cluster.nodes[0].data(), &flipped(&value[1000..1064]));
         assert!(!mended.is_empty(), "nothing is left of {damaged:?}");
         assert!(Instant::now() < deadline, "nobody hears of the damage: {}", stderr(&output));
@@ -191,7 +191,7 @@ fn files(folder: &Path) -> Vec<PathBuf> {
     entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }
 
-/// The port is free, so that no node can answer there.
+/// The port is free, so that no node can respond on it.
 #[test]
 fn an_address_that_is_none_is_a_usage_error() {
     let cluster = Cluster::provision(1);

@@ -1,5 +1,5 @@
-//! The program's own documentation: the help of every command, manual pages and completions. Also
-//! checks that each command has a transcript.
+//! Tests the CLI's built-in documentation: the help of every command, manual pages and completions.
+//! Also checks that each command has a transcript.
 
 use super::transcript::Transcript;
 use crate::common::cli_binary;
@@ -16,7 +16,7 @@ fn cli(arguments: &[&str]) -> Output {
     for variable in &variables {
         command.env_remove(variable);
     }
-    // Help is as wide as the terminal. There is none here, so set the width.
+    // Help is wrapped to the width of the terminal. Tests have no terminal, so set the width.
     command.env("COLUMNS", "120").args(arguments).output().expect("the command line starts")
 }
 

@@ -1,4 +1,4 @@
-//! Commands for backups, certificates, and members that move or are replaced.
+//! Tests the commands for backups, certificates, and moving or replacing members.
 
 use super::cluster::{led_by_the_first, start_the_fourth};
 use super::transcript::Transcript;
@@ -12,7 +12,7 @@ pub(crate) fn run(cluster: &Cluster, line: &str) -> Output {
     command.args(line.split(' ')).output().expect("the command line starts")
 }
 
-/// Records a command without its dates, and without the lines that tell what it waits for.
+/// Records a command without its dates and its progress messages.
 pub(crate) fn record(cluster: &Cluster, transcript: &mut Transcript, line: &str) {
     let mut output = run(cluster, line);
     let said = String::from_utf8_lossy(&output.stderr);

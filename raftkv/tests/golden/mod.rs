@@ -2,7 +2,7 @@
 //! clusters of real processes.
 //!
 //! Each test runs some commands and records what a person would see. This transcript must match the
-//! one in `snapshots/`:
+//! snapshot in `snapshots/`:
 //!
 //! ```text
 //! $ raftkv-cli get missing
@@ -17,9 +17,9 @@
 //!
 //! **To accept a change**, look at the difference that the failed test shows. If it is intended,
 //! run the tests again with `INSTA_UPDATE=always`. The change is then part of the commit, where
-//! reviewers see it. A failed test leaves a file `*.snap.new` beside the old one: do not commit it.
-//! A new command needs both a transcript and a help page, and the tests fail until it has them
-//! ([`help`]).
+//! reviewers see it. A failed test leaves a file `*.snap.new` next to the old snapshot: do not
+//! commit it. A new command needs both a transcript and a help page, and the tests fail until it
+//! has them ([`help`]).
 
 mod access;
 mod audit;

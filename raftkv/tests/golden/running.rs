@@ -56,7 +56,7 @@ impl Running {
         caught & (1 << (Signal::INT.as_raw() - 1)) != 0
     }
 
-    /// Waits until the command has ended, and records it in the transcript.
+    /// Waits until the command has exited, and records it in the transcript.
     #[track_caller]
     pub(crate) fn write_down(mut self, transcript: &mut Transcript) {
         let deadline = Instant::now() + DEADLINE;

@@ -1,4 +1,4 @@
-//! The interactive shell, with input from a pipe and at a terminal.
+//! Tests the interactive shell, with input from a pipe and from a terminal.
 
 use super::terminal::{CTRL_C, CTRL_D, Terminal, UP};
 use super::transcript::Transcript;
@@ -66,8 +66,7 @@ async fn at_a_terminal_tab_completes_and_interrupts_end_commands_only() {
     terminal.shows("get ");
     terminal.press("col");
     terminal.press_until_it_shows("\t", "color/");
-    // Tab has inserted the common beginning of both keys. The next letter is for the person to
-    // type.
+    // Tab has inserted the common prefix of both keys. The user has to type the next letter.
     terminal.press("g");
     terminal.press_until_it_shows("\t", "color/green");
     terminal.press("\r");
@@ -180,7 +179,7 @@ async fn lines_that_come_at_once_run_one_after_another() {
     terminal.press("\r");
     terminal.shows("then\r\n");
     terminal.shows("sixth\r\n");
-    // Ctrl-C ends the running command and discards the rest of the paste.
+    // Ctrl-C interrupts the running command and discards the rest of the paste.
     terminal.shows("raftkv> ");
     for (command, shown) in
         [("watch a --from-rev 2", "first"), ("lock l -- sh -c 'echo held; exec sleep 60'", "held\r\n")]

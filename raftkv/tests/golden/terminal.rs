@@ -18,7 +18,7 @@ pub(crate) const CTRL_D: &str = "\x04";
 /// The up arrow, which shows the previous line.
 pub(crate) const UP: &str = "\x1b[A";
 
-/// All output so far, and a notification about more.
+/// All output so far, and a condition variable that signals new output.
 type Screen = Arc<(Mutex<String>, Condvar)>;
 
 /// A program that runs in a terminal.
@@ -71,8 +71,8 @@ impl Terminal {
         self.keyboard.write_all(keys.as_bytes()).expect("the program sits at its terminal");
     }
 
-    /// Presses keys until this text appears. Repeats them if nothing happens, because a Tab gives
-    /// up when the cluster is slow.
+    /// Presses keys until this text appears. Repeats them if nothing happens, because tab
+    /// completion gives up when the cluster is slow.
     #[track_caller]
     pub(crate) fn press_until_it_shows(&mut self, keys: &str, text: &str) {
         let deadline = Instant::now() + DEADLINE;
@@ -109,7 +109,7 @@ impl Terminal {
         }
     }
 
-    /// Waits until the program has ended.
+    /// Waits until the program has exited.
     pub(crate) fn ended(mut self) -> ExitStatus {
         let deadline = Instant::now() + DEADLINE;
         loop {

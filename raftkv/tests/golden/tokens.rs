@@ -1,4 +1,4 @@
-//! `token`, as the terminal shows it.
+//! Tests the output of `token`.
 
 use super::transcript::Transcript;
 use crate::common::Cluster;

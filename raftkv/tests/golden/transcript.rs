@@ -1,8 +1,8 @@
 //! Runs commands and records their output.
 //!
 //! Some values differ from run to run and are always replaced: the addresses of nodes (`N1`,
-//! `N1-PEER`), the folder of the test (`DIR`), the name of the cluster (`CLUSTER`), the time spent
-//! waiting for an answer (`TIME`), the user who runs the test (`USER@HOST`), the time of day
+//! `N1-PEER`), the directory of the test (`DIR`), the name of the cluster (`CLUSTER`), the time
+//! spent waiting for a response (`TIME`), the user who runs the test (`USER@HOST`), the time of day
 //! (`TIME`), and the index in the log (`INDEX`), which depends on elections. In a table, the new
 //! word is padded to the old width. For commands that print measurements, a test also calls
 //! [`Transcript::numbers_vary`].
@@ -67,12 +67,12 @@ impl Transcript {
         self.run_with_input(command, arguments, "")
     }
 
-    /// Does the same, with text on standard input.
+    /// Runs a command with text on its standard input, and records it.
     pub(crate) fn run_with_input(&mut self, mut command: Command, arguments: &[&str], input: &str) -> Output {
         let spawned =
             command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
         let mut child = spawned.expect("the command line starts");
-        // Writing fails if the command has ended without reading its input. That is allowed.
+        // Writing fails if the command has exited without reading its input. That is allowed.
         let _written = child.stdin.take().expect("it is piped").write_all(input.as_bytes());
         let output = child.wait_with_output().expect("it is our child");
         let line: Vec<String> = arguments.iter().map(|argument| quoted(argument)).collect();
@@ -161,7 +161,7 @@ fn without_numbers(text: &str) -> String {
         match piece {
             "B" | "KiB" | "MiB" | "ms" if shown.ends_with("# ") => shown.truncate(shown.len() - " ".len()),
             blanks if blanks.starts_with("  ") && !shown.ends_with('\n') => shown.push_str("  "),
-            // Before numbers: now and then a hash has only decimal digits.
+            // Check for hashes before numbers, because a hash occasionally has only decimal digits.
             hash if [12, 32, 64].contains(&hash.len()) && hash.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
                 shown.push_str("HASH")
             }

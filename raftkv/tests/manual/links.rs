@@ -1,4 +1,4 @@
-//! Checks that every link in the manual, and every reference to the manual, leads somewhere.
+//! Checks that every link in the manual, and every reference to the manual, has a valid target.
 
 use super::{read, root};
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
@@ -52,7 +52,7 @@ fn anchor(title: &str) -> String {
     kept.collect::<String>().to_lowercase().replace(' ', "-")
 }
 
-/// Returns why a link from a page in `directory` leads nowhere, if it does.
+/// Returns the reason why a link from a page in `directory` is broken, if it is broken.
 fn problem(directory: &Path, link: &str) -> Option<&'static str> {
     let (file, section) = link.split_once('#').map_or((link, None), |(file, section)| (file, Some(section)));
     let target = directory.join(file);

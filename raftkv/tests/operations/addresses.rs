@@ -1,4 +1,4 @@
-//! `member update` and `readdress`.
+//! Tests `member update` and `readdress`.
 
 use crate::common::Cluster;
 use crate::common::shell::{address_options, node_options};
@@ -37,10 +37,10 @@ async fn all_members_come_back_at_new_addresses() {
         cluster.adopt(name);
     }
     cluster.until("! ls out/*/data/ADDRESSES && grep Mine out/n1/raftkv.toml").await;
-    // Its HTTPS certificate follows.
+    // The node's HTTPS certificate is updated for the new address.
     cluster.until(&format!("curl -fs --cacert $RAFTKV_CA https://{}/readyz", cluster.nodes[2].client_address())).await;
 
-    // The new addresses are the cluster's own now.
+    // The new addresses are now stored in the cluster's membership.
     cluster.nodes.iter_mut().for_each(|node| node.kill());
     cluster.start_all().await;
     cluster.grow("n4").await;

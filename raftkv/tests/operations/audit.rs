@@ -1,4 +1,4 @@
-//! Receipts and the auditor, with nodes that were made to lie by giving them old copies of their
+//! Tests receipts and the auditor. Nodes are made to misbehave by restoring old copies of their
 //! data.
 
 use crate::common::load::Load;
@@ -78,7 +78,7 @@ async fn a_receipt_of_fewer_voters_asks_for_newer_keys() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_votes_twice_is_convicted_by_its_own_signatures() {
     let mut cluster = Cluster::audited(3).await;
-    // With the shortest log, it cannot win.
+    // This node has the shortest log, so it cannot win an election.
     cluster.nodes[2].kill();
     cluster.sh("raftkv-cli put color green");
     cluster.agreed_leader().await;
@@ -93,7 +93,7 @@ async fn a_node_that_votes_twice_is_convicted_by_its_own_signatures() {
         [candidate, 2].into_iter().for_each(|node| cluster.nodes[node].kill());
     }
 
-    // One after the other, so that neither overwrites what the other knows.
+    // Start the two nodes one after the other, so that neither overwrites the other's state.
     let mut auditor = cluster.spawn(&format!("{AUDIT} --follow"), "audit.log");
     cluster.nodes[0].start();
     cluster.until("grep 'no node has a leader' audit.log").await;
@@ -124,7 +124,7 @@ async fn a_rewritten_log_is_found_with_one_old_checkpoint() {
     cluster.says(&format!("{AUDIT} --evidence found"), 9, "the log has forked");
     cluster.says("raftkv-cli audit --trust keys --receipt debt-1", 9, "does not continue the log of debt-1");
     assert_eq!(cluster.sh("cmp checkpoint old; ls found | wc -l"), "2");
-    // Without an old checkpoint, the new log is as good as any.
+    // Without an earlier checkpoint, the auditor has no reason to reject the new log.
     cluster.sh("raftkv-cli audit --trust keys --receipt lie-1");
 }
 

@@ -1,4 +1,4 @@
-//! `snapshot save`, `restore`, and `backup` into a folder.
+//! Tests `snapshot save`, `restore`, and `backup` to a directory.
 
 use crate::common::load::Load;
 use crate::common::shell::node_options;
@@ -10,7 +10,7 @@ use serde_json::Value;
 use std::fs;
 use std::time::Duration;
 
-/// Writes so many mebibytes that do not compress.
+/// Writes the given number of mebibytes of incompressible data.
 pub(crate) fn fill(cluster: &Cluster, mebibytes: u32) {
     cluster.sh(&format!("for i in $(seq {mebibytes}); do head -c 1M /dev/urandom | raftkv-cli put big/$i -; done"));
 }
@@ -153,7 +153,7 @@ async fn a_restore_can_be_repeated_after_a_fault_at_any_step() {
         cluster.sh(&format!("{fault} {0} || {0}", restore(dir)));
         assert_eq!(result(dir), whole, "{fault}");
     });
-    // Killed at its very end, and followed by the restore of another backup.
+    // The restore is killed at its very end, and then a different backup is restored.
     cluster
         .sh("mkdir whole/UNFINISHED.tmp; touch $_/COMPLETE.tmp; raftkv-cli put color red; raftkv-cli snapshot save b");
     cluster.says(&restore("whole"), 2, "not empty");
@@ -174,7 +174,7 @@ async fn old_backups_go_only_after_a_good_new_one() {
     cluster.sh(&format!("strace -o /dev/null -e inject=fsync:signal=KILL {backup} 1 || true"));
     cluster.says(&format!("strace -o /dev/null -e inject=fsync:error=ENOSPC {backup} 1"), 1, "none was removed");
     super::divergence::flip_bit_on_disk(&cluster.nodes[0]);
-    // The node may stop before its answer leaves.
+    // The node may stop before its response is sent.
     cluster.says(&format!("{backup} 1 && exit 2; [[ $? == [19] ]]"), 0, "error");
     assert_eq!(cluster.nodes[0].wait().code(), Some(9));
     assert_eq!(cluster.sh(list), kept);

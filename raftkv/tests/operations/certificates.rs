@@ -1,4 +1,4 @@
-//! Renewal, expiry, and the rotation of the CA.
+//! Tests certificate renewal, expiry, and CA rotation.
 
 use crate::common::load::Load;
 use crate::common::shell::node_options;
@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 use transport::{Algorithm, Authority, Certificate, Validity};
 
 const DAY: Duration = Duration::from_secs(86_400);
-/// New connections over QUIC, as long as the file `busy` exists.
+/// A script that opens new QUIC connections as long as the file `busy` exists.
 const DIALLING: &str = "bash -ec 'while [ -e busy ]; do raftkv-cli put dialled x; sleep 0.05; done'";
 
 fn certificate(path: &Path) -> Certificate {
@@ -25,7 +25,7 @@ fn authority(cluster: &Cluster, name: &str) -> Authority {
     Authority::load(&read("crt"), &read("key")).unwrap()
 }
 
-/// Gives a certificate another end.
+/// Reissues a certificate with a different expiry.
 fn end_at(cluster: &Cluster, file: &str, until: SystemTime) {
     let path = cluster.out().join(file);
     let (old, validity) = (certificate(&path), Validity { from: until - 730 * DAY, until });
@@ -33,7 +33,7 @@ fn end_at(cluster: &Cluster, file: &str, until: SystemTime) {
     client::atomic_file::replace(&path, &new).unwrap();
 }
 
-/// The words that run a command with a wrong clock.
+/// Returns the prefix that runs a command with a shifted clock.
 fn at(offset: &str) -> String {
     format!("env LD_PRELOAD=$(faketime now printenv LD_PRELOAD) FAKETIME={offset} DONT_FAKE_MONOTONIC=1")
 }
@@ -96,7 +96,8 @@ async fn all_certificates_and_then_the_ca_are_replaced_under_load() {
         cluster
             .sh(&format!("for again in 1 2; do raftkv-cli cert rotate-ca --ca out/ca --algorithm {algorithm}; done"));
         cluster.sh(&format!("{0}; raftkv-cli cert renew --ca out/ca --dir app; {0}", as_user("app")));
-        // As after half of the second step: one node with the new algorithm among the others.
+        // Simulate an interruption halfway through the second step: only one node uses the new
+        // algorithm.
         cluster.nodes[0].stop();
         let early = authority(&cluster, "ca/next").issue_node(raft::NodeId(1), Validity::lasting(730 * DAY)).unwrap();
         fs::write(cluster.path("out/n1/node.crt"), early.certificate_pem).unwrap();
@@ -108,7 +109,7 @@ async fn all_certificates_and_then_the_ca_are_replaced_under_load() {
         cluster.grow(joiner).await;
         cluster.sh("cat out/ca/ca.crt >>forgotten/ca.crt");
         cluster.says(&as_user("forgotten"), 7, "does not accept our certificate");
-        // Clients that run have to connect again, with the files as they are now.
+        // Running clients have to reconnect, with the current certificate files.
         for node in 0..3 {
             cluster.nodes[node].stop();
             cluster.nodes[node].start();
@@ -251,7 +252,7 @@ async fn old_copies_neither_derail_a_rotation_nor_bring_an_old_issuer_back() {
     cluster.says("raftkv-cli cert rotate-ca --ca out/ca", 0, "next.key");
     cluster.says("raftkv-cli cert rotate-ca --ca copy", 8, "its new CA is not in copy");
     cluster.sh("raftkv-cli put color green; cp $RAFTKV_CA both; raftkv-cli cert rotate-ca --ca out/ca --finish");
-    // As if it was killed before its last write.
+    // Simulate a rotation that was killed before its last write.
     cluster.says("cp both $RAFTKV_CA; raftkv-cli cert rotate-ca --ca out/ca --finish", 2, "it is finished");
     assert_eq!(cluster.sh("grep -c BEGIN $RAFTKV_CA"), "1");
     cluster.says("raftkv-cli cert rotate-ca --ca copy --finish", 2, "another copy");

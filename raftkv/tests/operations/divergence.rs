@@ -1,4 +1,4 @@
-//! A flipped bit that nobody reads, and `raftkv repair`.
+//! Tests the detection of a flipped bit that no client reads, and `raftkv repair`.
 
 use super::backups::fill;
 use crate::common::load::Load;
@@ -7,7 +7,7 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use storage::state::{Batch, Bootstrap, Engine, RocksOptions, StateStore, Table};
 
-/// As faulty memory would: RocksDB's checksums cover the wrong value.
+/// Flips a bit as faulty memory would, so that RocksDB's checksums match the wrong value.
 fn flip_bit_in_value(node: &TestNode, key: &[u8]) {
     let bootstrap = Bootstrap { cluster: node.config.cluster.id.clone(), membership: node.config.membership() };
     let reader = StateStore::open(&node.data().join("state"), RocksOptions::SMALL, &bootstrap).unwrap().1.reader();
@@ -19,7 +19,7 @@ fn flip_bit_in_value(node: &TestNode, key: &[u8]) {
     reader.engine().flush(true).unwrap();
 }
 
-/// As a faulty disk would, in the middle of the largest file.
+/// Flips a bit in the middle of the largest file, as a faulty disk would.
 pub(crate) fn flip_bit_on_disk(node: &TestNode) {
     let files = fs::read_dir(node.data().join("state/db-000001")).unwrap().flatten();
     let (bytes, path) = files.map(|file| (file.metadata().unwrap().len(), file.path())).max().unwrap();

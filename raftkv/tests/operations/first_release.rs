@@ -1,4 +1,5 @@
-//! A cluster that the programs of the first release have founded: `make test-upgrade`.
+//! Tests a cluster that was created by the binaries of the first release. `make test-upgrade` runs
+//! these tests.
 
 use crate::common::load::Load;
 use crate::common::shell::node_options;
@@ -10,7 +11,7 @@ use storage::state::STATE_FORMAT;
 
 const OLD_FORMAT: u32 = 4;
 
-/// Restarts one node after the other with this program. Each leads for a while.
+/// Performs a rolling restart with this binary. Each node is the leader for a while.
 async fn roll(cluster: &mut Cluster, load: &Load, program: &Path) {
     for node in 0..3 {
         assert!(cluster.nodes[node].stop().success());
@@ -67,7 +68,7 @@ async fn it_is_upgraded_under_load_and_goes_back_before_the_new_format() {
     cluster.sh("raftkv-cli cert rotate-ca --ca out/ca; raftkv-cli cert rotate-ca --ca out/ca --finish");
     cluster.grow("n4").await;
     load.finish().await;
-    // The old client takes a certificate from an issuer.
+    // The old client accepts a certificate from an intermediate issuer.
     assert_eq!(cluster.sh(&format!("{export} --endpoints {}", cluster.nodes[3].client_address())), data);
     assert_eq!(cluster.restored("b", 1).await.sh(&export), data);
     cluster.nodes[0].stop();

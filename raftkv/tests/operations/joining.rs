@@ -1,4 +1,4 @@
-//! Tokens for nodes and users, and `member replace`.
+//! Tests tokens for nodes and users, and `member replace`.
 
 use crate::common::Cluster;
 use crate::common::load::Load;
@@ -7,7 +7,7 @@ use std::sync::Mutex;
 
 const NO_SETTINGS: &str = "unset RAFTKV_ENDPOINTS RAFTKV_CA RAFTKV_CERT RAFTKV_KEY";
 
-/// Where `kill -9` hits a replacement.
+/// The point at which `kill -9` interrupts a replacement.
 #[derive(Clone, Copy, PartialEq)]
 enum Kill {
     Never,

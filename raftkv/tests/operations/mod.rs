@@ -1,5 +1,6 @@
-//! Years of a cluster's life, with real processes: backups, certificates, new members, disasters
-//! and upgrades. `scripts/test-deploy` runs the same tasks under systemd, from the runbooks.
+//! Tests the operations of a long-lived cluster with real processes: backups, certificates, new
+//! members, disaster recovery and upgrades. `scripts/test-deploy` runs the same tasks under
+//! systemd, from the runbooks.
 
 mod addresses;
 mod audit;

@@ -1,4 +1,4 @@
-//! `raftkv recover`.
+//! Tests `raftkv recover`.
 
 use crate::common::{Cluster, DEADLINE, eventually};
 use transport::proto::client::StatusRequest;
@@ -44,16 +44,17 @@ async fn the_best_survivor_goes_on_and_the_dead_who_return_are_refused() {
     assert_eq!(cluster.sh("raftkv-cli get color"), "green");
     assert!(cluster.client().put(("color", "blue")).await.unwrap().revision > lost);
 
-    // They are a majority of the old cluster.
+    // These nodes are a majority of the old cluster.
     for node in &mut dead {
         node.start();
         eventually("the refusal", async || node.status().await.filter(|status| status.standing == "removed")).await;
     }
     let old: Vec<&str> = dead.iter().map(|node| node.client_address()).collect();
-    // Their clients are sent on to the survivor.
+    // Their clients are redirected to the survivor.
     cluster.sh(&format!("raftkv-cli put sent on --endpoints {}; raftkv-cli get sent", old.join(",")));
 
-    // They remember the refusal after a power cut, while the survivor is still down.
+    // After a power loss, they still remember that they were rejected, even while the survivor is
+    // still down.
     cluster.until("ls out/n{1,3,4,5}/data/REFUSED").await;
     cluster.nodes.iter_mut().chain(&mut dead).for_each(|node| node.kill());
     cluster.says("raftkv recover --dir out/n3 --yes", 8, "node 2 has continued without this node");
@@ -65,7 +66,7 @@ async fn the_best_survivor_goes_on_and_the_dead_who_return_are_refused() {
         .await
         .unwrap()
         .0;
-    // Waits for a leader for three election timeouts.
+    // This request waits up to three election timeouts for a leader.
     connection.call(transport::Request::Status(StatusRequest { wait_ms: 3_000, term: 0 })).await.unwrap();
     assert!(
         futures_util::future::join_all(dead.iter().map(|node| node.status()))
@@ -113,7 +114,8 @@ async fn a_recovery_is_all_or_nothing_and_can_be_repeated_after_a_fault_at_any_s
         assert_eq!(state(dir), after, "{fault}");
     });
 
-    // Killed between the state and the log, and then started as it is.
+    // Recovery is killed between updating the state and the log, and the node is then started as it
+    // is.
     let switch = "strace -o /dev/null -P out/n1/data/state/db-000001 -e inject=/^(rmdir|unlinkat)$:signal=KILL";
     cluster.sh(&format!("set -f; $(echo '{switch}') raftkv recover --dir out/n1 --yes || ls out/n1/data/INSTALLING"));
     cluster.adopt("n1");

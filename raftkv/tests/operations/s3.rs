@@ -1,4 +1,4 @@
-//! `backup` to a real server with the API of S3: SeaweedFS, on loopback.
+//! Tests `backup` to a real S3-compatible server: SeaweedFS on loopback.
 
 use super::backups::{age_key, fill};
 use crate::common::{Cluster, tool};
@@ -16,7 +16,7 @@ async fn backups_go_to_a_bucket_and_come_back() {
     std::fs::write(cluster.path("users.json"), USERS).unwrap();
     let ports = free_runs_of_three(4).unwrap();
     let parts = ["s3", "filer", "master", "volume"].iter().zip(&ports);
-    // Only these two of a run are known to be free for TCP.
+    // Only these two ports of a consecutive range are known to be free for TCP.
     let options: String =
         parts.map(|(part, port)| format!(" -{part}.port={port} -{part}.port.grpc={}", port + 2)).collect();
     let server = format!(
@@ -25,11 +25,11 @@ async fn backups_go_to_a_bucket_and_come_back() {
         weed.display()
     );
     let _server = cluster.spawn(&server, "weed.log");
-    // The filer shows the same objects without signatures.
+    // The filer serves the same objects without signed requests.
     let bucket = format!("http://127.0.0.1:{}/buckets/backups", ports[1]);
     cluster.until(&format!("curl -fsT users.json {bucket}/kv/other && curl -s 127.0.0.1:{}", ports[0])).await;
 
-    // More than one part.
+    // Write enough data for a multipart upload.
     fill(&cluster, 10);
     let key = age_key(&cluster);
     let backup = |secret: &str| {

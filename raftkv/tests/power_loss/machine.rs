@@ -7,7 +7,7 @@ use crate::common::shell::Background;
 use crate::common::{Cluster, RAFTKV, eventually, tool};
 use std::fs;
 
-/// The machine while it has power. Dropping it cuts the power, of the disk first.
+/// A machine that is powered on. Dropping it cuts the power, starting with the disk.
 pub(super) struct Machine {
     _disk: Background,
     qemu: Background,

@@ -40,7 +40,7 @@ async fn read_all(client: &Client) -> Option<Pairs> {
     Some(pairs)
 }
 
-/// Returns the first loss, if there is one.
+/// Cuts the power repeatedly, and returns the first loss of data as an error.
 async fn cut_power_repeatedly(mount_options: &str) -> Result<(), String> {
     let mut cluster = Cluster::provision(1);
     for (setting, mib) in [("log_segment_mib", 1), ("log_retained_mib", 4), ("write_buffer_mib", 4)] {

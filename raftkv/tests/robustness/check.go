@@ -163,7 +163,8 @@ func (m *model) checkCauses() error {
 	return nil
 }
 
-// checkRealTime checks that no operation sees less than what any client had seen before its call.
+// checkRealTime checks that no operation sees an older revision than any client had seen before the
+// operation began.
 func (m *model) checkRealTime() error {
 	type sighting struct {
 		at       time.Time

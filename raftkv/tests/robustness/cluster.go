@@ -25,7 +25,7 @@ import (
 
 const patience = 90 * time.Second
 
-// With these, flushes, compactions and snapshot transfers happen all the time.
+// With these settings, flushes, compactions and snapshot transfers happen constantly.
 var smallBuffers = map[string]string{
 	`(?m)^log_segment_mib = .*`:  "log_segment_mib = 1",
 	`(?m)^log_retained_mib = .*`: "log_retained_mib = 4",
@@ -38,7 +38,7 @@ type cluster struct {
 	t               *testing.T
 	dir             string
 	nodes           []*node
-	// The number of members that were ever added, for their names.
+	// The number of members that were ever added, which is used to name them.
 	added int
 }
 
@@ -47,7 +47,7 @@ type node struct {
 	port      int
 	isInitial bool
 	process   *exec.Cmd
-	// Receives the result of the process.
+	// Receives the exit status of the process.
 	exited chan error
 }
 
@@ -113,7 +113,7 @@ func (c *cluster) insist(arguments ...string) {
 	})
 }
 
-// countInLogs returns how often all nodes together have logged these words.
+// countInLogs returns how often all nodes together have logged this text.
 func (c *cluster) countInLogs(words string) (count int) {
 	paths, err := filepath.Glob(c.path("*.log"))
 	c.check(err)
@@ -161,7 +161,7 @@ func (c *cluster) start(n *node) {
 	n.process, n.exited = process, exited
 }
 
-// stop sends a signal, and checks that the node ends as it should after that signal.
+// stop sends a signal, and checks that the node exits as expected after that signal.
 func (c *cluster) stop(n *node, signal syscall.Signal) {
 	c.check(n.process.Process.Signal(signal))
 	if err := c.wait(n); err != nil && signal != syscall.SIGKILL {
@@ -211,7 +211,8 @@ func (c *cluster) eventually(what string, condition func() bool) {
 	}
 }
 
-// waitHealthy waits until every node votes, and has everything that any node had at the call.
+// waitHealthy waits until every node is a voter, and has every entry that any node had at the time
+// of the call.
 func (c *cluster) waitHealthy() {
 	c.t.Helper()
 	var newest int64

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// A fault hits one node, or all of them, and is over when its function returns.
+// A fault affects one node or all nodes, and is over when its function returns.
 type fault struct {
 	name   string
 	inject func(*cluster, *node)
@@ -43,7 +43,7 @@ func (c *cluster) freeze(n *node) {
 	c.check(n.process.Process.Signal(syscall.SIGCONT))
 }
 
-// isolate cuts a node off from its peers. Its clients still reach it.
+// isolate partitions a node from its peers. Its clients can still reach it.
 func (c *cluster) isolate(n *node) {
 	nft := func(script string) {
 		if output, err := exec.Command("nft", script).CombinedOutput(); err != nil {

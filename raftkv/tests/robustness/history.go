@@ -8,7 +8,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// pair is a key with its value. Only the beginning of the value is kept, which is unique.
+// pair is a key-value pair. Only the unique prefix of the value is kept.
 type pair struct {
 	key, value                  string
 	create, mod, version, lease int64
@@ -69,7 +69,7 @@ type history struct {
 	mutex      sync.Mutex
 	operations []operation
 	watches    []*watch
-	// The changes of all keys. Index 0 has those of the revision `first`.
+	// The changes of all keys, by revision. Index 0 has the changes of revision `first`.
 	revisions [][]event
 	first     int64
 	// The highest revision that a client has tried to compact.

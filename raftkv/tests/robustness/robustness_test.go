@@ -46,7 +46,7 @@ func TestGuaranteesHoldUnderFaults(t *testing.T) {
 	}
 }
 
-// verify checks the history, once its record of changes has reached the present.
+// verify checks the history, once its record of changes has reached the latest revision.
 func verify(c *cluster, h *history) {
 	now, err := c.client(c.nodes...).Get(c.t.Context(), "none")
 	c.check(err)
@@ -56,7 +56,8 @@ func verify(c *cluster, h *history) {
 	c.check(check(finished))
 }
 
-// requireCoverage fails if the traffic has left out a kind of operation, whose check would then prove nothing.
+// requireCoverage fails if the traffic has left out a kind of operation, whose check would then
+// prove nothing.
 func requireCoverage(c *cluster, h *history) {
 	answered, events, notifications := map[kind]int{}, 0, 0
 	for _, o := range h.operations {
@@ -84,7 +85,8 @@ func requireCoverage(c *cluster, h *history) {
 }
 
 func TestMaintenanceIsInvisible(t *testing.T) {
-	// With the default, a busy machine could add a failure to the maintenance.
+	// With the default timeout, a busy machine could cause an unplanned failure during the
+	// maintenance.
 	c := startCluster(t, 3, 3*time.Second)
 	h, client := startHistory(c), c.client(c.nodes...)
 	ctx, stop := context.WithCancel(clientv3.WithRequireLeader(t.Context()))
@@ -95,7 +97,7 @@ func TestMaintenanceIsInvisible(t *testing.T) {
 	awaitRenewals(c, renewals)
 
 	for range 2 * len(c.nodes) {
-		// Each watch is on a stream of its own, and some of them are on each member.
+		// Each watch has its own stream, and every member serves some of the watches.
 		watcher := clientv3.NewWatcher(client)
 		running.Go(func() {
 			var last clientv3.WatchResponse

@@ -22,7 +22,7 @@ const (
 
 	objects        = 30
 	requestTimeout = 10 * time.Second
-	// The revisions that a compaction keeps.
+	// The number of revisions that a compaction keeps.
 	keptRevisions = 100
 	// A node splits a larger watch response into fragments.
 	fragmentBytes = 1536 << 10
@@ -40,7 +40,7 @@ type traffic struct {
 	fragmented atomic.Int64
 }
 
-// repeat calls step until the context ends, with a pause before each call.
+// repeat calls step until the context is canceled, with a pause before each call.
 func (t *traffic) repeat(ctx context.Context, pause time.Duration, step func(context.Context)) {
 	t.running.Go(func() {
 		for {
@@ -177,7 +177,7 @@ func (t *traffic) put(ctx context.Context, client *clientv3.Client, key string, 
 func (t *traffic) writeBlob(ctx context.Context, client *clientv3.Client) {
 	t.put(ctx, client, fmt.Sprint(blobPrefix, rand.N(40)), 100_000, clientv3.NoLease)
 	if rand.N(40) == 0 {
-		// The watches show whether it was applied.
+		// The watches show whether the delete was applied.
 		_, _ = client.Delete(ctx, blobPrefix, clientv3.WithPrefix())
 	}
 }
@@ -229,12 +229,12 @@ func (t *traffic) useLock(ctx context.Context, client *clientv3.Client) {
 func (t *traffic) compact(ctx context.Context, client *clientv3.Client) {
 	if revision := t.last() - keptRevisions; revision > t.first {
 		t.update(func() { t.compacted = revision })
-		// The next one makes up for a failure.
+		// If this compaction fails, the next compaction makes up for it.
 		_, _ = client.Compact(ctx, revision)
 	}
 }
 
-// follow watches a prefix until the context ends. After a compaction, it starts a new watch.
+// follow watches a prefix until the context is canceled. After a compaction, it starts a new watch.
 func (t *traffic) follow(ctx context.Context, client *clientv3.Client, prefix string, reached *atomic.Int64) {
 	for ctx.Err() == nil {
 		w := &watch{prefix: prefix, from: max(t.first, t.last()-rand.N[int64](keptRevisions))}
@@ -254,7 +254,7 @@ func (t *traffic) follow(ctx context.Context, client *clientv3.Client, prefix st
 	}
 }
 
-// wasFragmented goes by the size of a response, because the client joins its fragments.
+// wasFragmented judges by the size of a response, because the client reassembles the fragments.
 func wasFragmented(events []*clientv3.Event) bool {
 	bytes := 0
 	for _, e := range events {

@@ -63,7 +63,7 @@ func (runner) BeforeTest(t testing.TB) {
 }
 
 func (r runner) NewCluster(_ context.Context, t testing.TB, options ...config.ClusterOption) intf.Cluster {
-	// Subtests do not call it.
+	// Subtests do not call BeforeTest themselves.
 	r.BeforeTest(t)
 	wanted := config.NewClusterConfig(options...)
 	if wanted.ClientTLS == config.NoTLS {

@@ -21,17 +21,17 @@ import (
 
 const (
 	deadline = time.Minute
-	// A node has three ports in a row: for clients, for peers, and for its status page.
+	// A node has three consecutive ports: for clients, for peers, and for its status page.
 	portsPerNode = 3
 )
 
 // The default segments would take longer to write than most tests run.
 var segmentSize = regexp.MustCompile(`log_segment_mib = \d+`)
 
-// Cluster is a running cluster on loopback. It ends with its test.
+// Cluster is a running cluster on loopback. It is stopped when its test finishes.
 type Cluster struct {
 	Nodes []*Node
-	// CA, Cert and Key are the files of a client.
+	// CA, Cert and Key are the paths of a client's TLS files.
 	CA, Cert, Key string
 }
 
@@ -42,7 +42,7 @@ type Node struct {
 	process *exec.Cmd
 }
 
-// Start founds a cluster and waits for its leader. The settings are lines for the section [node].
+// Start creates a cluster and waits for its leader. The settings are lines for the section [node].
 func Start(t testing.TB, size int, settings ...string) *Cluster {
 	t.Helper()
 	dir, first := t.TempDir(), freePorts(size*portsPerNode)
@@ -92,7 +92,7 @@ func (c *Cluster) WaitLeader(t testing.TB) int {
 	return leader
 }
 
-// Kill ends all nodes at once.
+// Kill kills all nodes at once.
 func (c *Cluster) Kill() {
 	for _, node := range c.Nodes {
 		node.end(syscall.SIGKILL)
@@ -104,7 +104,7 @@ func (n *Node) Address() string {
 	return fmt.Sprintf("127.0.0.1:%d", n.port)
 }
 
-// Start runs the node, and waits until it answers.
+// Start runs the node, and waits until it responds.
 func (n *Node) Start() error {
 	log, err := os.Create(filepath.Join(n.dir, "log"))
 	if err != nil {
@@ -125,7 +125,7 @@ func (n *Node) Start() error {
 	return nil
 }
 
-// Stop ends the node in order.
+// Stop shuts the node down gracefully.
 func (n *Node) Stop() {
 	n.end(syscall.SIGTERM)
 }
@@ -134,7 +134,7 @@ func (n *Node) end(signal syscall.Signal) {
 	if n.process == nil {
 		return
 	}
-	// A removed member has ended by itself.
+	// A removed member has already exited.
 	_ = n.process.Process.Signal(signal)
 	_ = n.process.Wait()
 	n.process = nil
@@ -150,7 +150,7 @@ func (n *Node) configure(settings []string) error {
 	return os.WriteFile(path, []byte(segmentSize.ReplaceAllString(changed, "log_segment_mib = 4")), 0o600)
 }
 
-// leader returns the id of the node's leader, or 0 if it knows none.
+// leader returns the ID of the node's leader, or 0 if the node knows no leader.
 func (n *Node) leader() (int, error) {
 	client := http.Client{Timeout: deadline, Transport: &http.Transport{DisableKeepAlives: true}}
 	answer, err := client.Get(fmt.Sprintf("http://127.0.0.1:%d/status", n.port+2))
@@ -180,7 +180,7 @@ func eventually(holds func() bool) bool {
 	return false
 }
 
-// freePorts returns the first of some free ports in a row, below those that the kernel hands out.
+// freePorts returns the first of count consecutive free ports, below the ephemeral port range.
 func freePorts(count int) int {
 	for {
 		first, free := 10_000+rand.IntN(20_000), 0

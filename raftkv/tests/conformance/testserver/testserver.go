@@ -16,7 +16,7 @@ import (
 	"raftkv/conformance/nodes"
 )
 
-// NewTestConfig returns etcd's settings. The tests change only this one.
+// NewTestConfig returns etcd's settings. The tests change only the setting below.
 func NewTestConfig(testing.TB) *embed.Config {
 	return &embed.Config{WatchProgressNotifyInterval: 10 * time.Minute}
 }
@@ -39,8 +39,8 @@ func RunEtcd(t testing.TB, settings *embed.Config) *kubernetes.Client {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { client.Close() })
-	// A new cluster takes transactions a moment after its election, and some tests wait less. A
-	// lease needs the same format, and makes no revision.
+	// A new cluster accepts transactions only a moment after its first election, and some tests do
+	// not wait that long. A lease grant needs the same format, and creates no revision.
 	lease, err := client.Grant(t.Context(), 60)
 	if err == nil {
 		_, err = client.Revoke(t.Context(), lease.ID)
