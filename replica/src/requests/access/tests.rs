@@ -48,7 +48,7 @@ impl Rig {
                 assert!(matches!(outcome, CommandOutcome::AccessChanged { .. }), "{outcome:?}");
                 AccessRefusal::None
             }
-            Err(Unchanged::Already) => AccessRefusal::None,
+            Err(Unchanged::AlreadyDone) => AccessRefusal::None,
             Err(Unchanged::Conflict(refusal, message)) => {
                 assert!(!message.is_empty());
                 refusal
