@@ -1,4 +1,4 @@
-//! Elections: one leader among several candidates, and everybody can see who it is.
+//! Elections: several candidates choose one leader, and any client can see who it is.
 //!
 //! ```sh
 //! . demo/env    # written by `raftkv demo --dir demo`; or use the env file of your cluster
@@ -17,7 +17,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     example(&common::connect()?).await
 }
 
-/// Two candidates, and an observer that follows who leads.
+/// Runs two candidates, and an observer that follows the leader.
 pub(crate) async fn example(client: &Client) -> Result<(), Box<dyn Error>> {
     let name = "example/elections/scheduler";
     let mut observer = client.observe(name)?;

@@ -18,7 +18,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     example(&common::connect()?).await
 }
 
-/// A counter that several programs can increment without losing an update, and its earlier values.
+/// Increments a counter that several programs can share without losing an update, and reads its
+/// earlier values.
 pub(crate) async fn example(client: &Client) -> Result<(), Box<dyn Error>> {
     let key = "example/keys/counter";
     client.delete(Delete::key(key)).await?;

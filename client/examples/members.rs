@@ -1,5 +1,5 @@
-//! Members: lists the nodes and their state, and shows whether the cluster could do without one of
-//! them. Changes nothing.
+//! Members: lists the nodes and their state, and shows whether one of them could be removed safely.
+//! This example changes nothing.
 //!
 //! ```sh
 //! . demo/env    # written by `raftkv demo --dir demo`; or use the env file of your cluster

@@ -32,8 +32,8 @@ pub(crate) async fn example(client: &Client, builder: &Builder) -> Result<(), Bo
         println!("warning: this is a development build, so the results are too slow; use --release");
     }
     client.delete(Delete::range(Range::prefix(PREFIX))).await?;
-    // One connection carries thousands of requests. A second one spreads the work of encryption
-    // over more processors.
+    // One connection carries thousands of requests. A second connection spreads the work of
+    // encryption over more processors.
     let pipe = builder.clone().connections(2).build()?;
     let key = |number: usize| format!("{PREFIX}{number:06}");
 

@@ -18,7 +18,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     example(&common::connect()?).await
 }
 
-/// A shelf of books: each book is a key, and the shelf is their common prefix.
+/// Models a shelf of books: each book is a key, and the shelf is their common prefix.
 pub(crate) async fn example(client: &Client) -> Result<(), Box<dyn Error>> {
     let shelf = || Range::prefix("example/ranges/");
     client.delete(Delete::range(shelf())).await?;

@@ -42,14 +42,14 @@ async fn next_events(watch: &mut WatchStream) -> Result<(u64, Vec<WatchEvent>), 
     }
 }
 
-/// A program follows its configuration, and continues where it stopped after a restart.
+/// Follows a configuration, and continues where it stopped after a restart.
 pub(crate) async fn example(client: &Client) -> Result<(), Box<dyn Error>> {
     let range = || Range::prefix("example/watches/");
     let mut watch = client.watch(Watch::range(range()).no_deletes()).await?;
     client.put(("example/watches/color", "green")).await?;
     let (seen, events) = next_events(&mut watch).await?;
     println!("through revision {seen}: {events:?}");
-    // The program ends, and its watch with it. The change below is not lost.
+    // The program exits, which closes its watch. The change below is not lost.
     drop(watch);
     let changed = client.put(("example/watches/color", "blue")).await?.revision;
 

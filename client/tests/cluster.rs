@@ -1,5 +1,5 @@
-//! Tests the client against nodes with scripted answers: how it finds a node that answers, and what
-//! it reports about writes without a session.
+//! Tests the client against nodes with scripted responses: how it finds a node that responds, and
+//! what it reports about writes without a session.
 
 use crate::common::{Answer, Cluster, DEADLINE, SHORT, Script, credentials, header, silent_address};
 use client::{Error, Get, Level, Part, Put, Range, Scan};

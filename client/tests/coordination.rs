@@ -1,4 +1,4 @@
-//! Tests transactions, leases, locks and elections against nodes with scripted answers.
+//! Tests transactions, leases, locks and elections against nodes with scripted responses.
 #![allow(clippy::wildcard_enum_match_arm, reason = "a test's node has something to say about few kinds of requests")]
 
 use crate::common::{Answer, Cluster, DEADLINE, Decide, Jumps, SHORT, Script, header, success};
@@ -37,13 +37,13 @@ fn kept_alive(ttl: Duration) -> Response {
     Response::LeaseKeepAlive(wire::LeaseKeepAliveReply { header: Some(header()), ttl_ms })
 }
 
-/// The response to a read of a queue in which none of etcd's clients stands.
+/// The response to a read of a queue that contains no etcd clients.
 fn queue(mut ranges: Vec<wire::OperationOutcome>) -> Response {
     ranges.extend([found(Vec::new()), found(Vec::new())]);
     outcome(true, ranges)
 }
 
-/// Answers like the queue of a lock: accepts new places, and says who is ahead of them.
+/// Responds like the queue of a lock: accepts new waiters, and reports who is ahead of them.
 fn line(ahead: impl Fn() -> Vec<wire::OperationOutcome> + Send + Sync + 'static) -> Decide {
     Box::new(move |request| match request {
         Request::LeaseKeepAlive(_) => kept_alive(Duration::from_secs(60)),
@@ -193,7 +193,7 @@ async fn a_lease_counts_from_the_moment_at_which_it_was_asked_for() {
         tokio::task::yield_now().await;
     };
     let asked_before = Instant::now();
-    // The answer takes a while.
+    // The response is delayed.
     tokio::time::sleep(Duration::from_millis(300)).await;
     responder.answer(Response::LeaseGrant(wire::LeaseGrantReply { header: Some(header()), id: 70, ttl_ms: 60_000 }));
     let lease = granting.await.unwrap().unwrap();
@@ -256,7 +256,7 @@ async fn a_lease_that_took_longer_than_its_time_to_live_to_get_is_held_all_the_s
             other => success(other.clone()),
         })
     };
-    // In the second round, the lease has already expired when the answer comes.
+    // In the second round, the lease has already expired when the response arrives.
     for over in [false, true] {
         let mut cluster = Cluster::new("main");
         let script = Script { decide: Some(decide()), ..Script::of([Answer::Keep]) };
@@ -347,7 +347,7 @@ async fn a_lock_that_nobody_else_wants_is_held_with_its_revision_as_the_token() 
 async fn a_lock_waits_for_the_place_before_its_own_and_looks_again() {
     let (looked, read) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
     let (looks, reads) = (looked.clone(), read.clone());
-    // First another client is ahead, then one that was further ahead, then nobody.
+    // First another client is ahead, then a client that was further ahead, and then nobody.
     let places = line(move || match looks.fetch_add(1, Ordering::SeqCst) {
         0 => vec![own(), found(vec![pair("backup/@b", 6)])],
         1 => vec![own(), found(vec![pair("backup/@a", 5)])],
@@ -356,8 +356,8 @@ async fn a_lock_waits_for_the_place_before_its_own_and_looks_again() {
     let decide: Decide = Box::new(move |request| match request {
         Request::Get(get) => {
             let times = reads.fetch_add(1, Ordering::SeqCst);
-            // The first key still exists when the watch begins. The second was deleted and created
-            // anew meanwhile, so nobody is left in that place.
+            // The first key still exists when the watch begins. The second key was deleted and
+            // created again in the meantime, so nobody is left at that position in the queue.
             let kv = if times == 0 { pair("backup/@b", 6) } else { pair("backup/@a", 9) };
             assert_eq!(get.key, kv.key);
             let kv = Some(kv);

@@ -1,15 +1,16 @@
 //! Tests the logic of sessions, routes and retries against a simulated cluster that loses, delays
 //! and repeats requests at random.
 //!
-//! As in the real cluster, each session keeps the answers from the lowest number that the client
-//! still needs. The cluster repeats a kept answer, and refuses older numbers. An attempt arrives at
-//! once, late or never, and its answer may be lost. In every case,
+//! As in the real cluster, each session caches the responses from the lowest sequence number that
+//! the client still needs. The cluster repeats a cached response, and rejects older sequence
+//! numbers. An attempt arrives immediately, late or never, and its response may be lost. In every
+//! case,
 //!
 //! - a write is applied at most once,
-//! - a write that returns an answer was applied, and the answer is the first one,
+//! - a write that returns a response was applied, and the response is the original response,
 //! - a write that returns "certainly not applied" is never applied, not even by an attempt that
 //!   arrives after everything else,
-//! - the cluster never has to keep more answers for a session than the window has room for.
+//! - the cluster never has to cache more responses for a session than the window allows.
 
 use client::Error;
 use client::directory::{Address, Directory};
@@ -30,20 +31,20 @@ const WRITERS: usize = 6;
 #[derive(Debug, Clone, Copy)]
 enum Delivery {
     Answered,
-    /// The attempt arrives, but its answer is lost.
+    /// The attempt arrives, but its response is lost.
     AnswerLost,
     /// The attempt never arrives, and the client cannot know that.
     Lost,
-    /// The attempt arrives at a later [`Action::Deliver`]. The client gets no answer.
+    /// The attempt arrives at a later [`Action::Deliver`]. The client gets no response.
     Delayed,
     NotLeader,
-    /// Refused before it reaches the log. The next attempt may succeed.
+    /// The attempt is rejected before it reaches the log. The next attempt may succeed.
     NoSpace,
 }
 
 #[derive(Debug, Clone, Copy)]
 enum Action {
-    /// The writer begins a write, or makes the next attempt of its current one.
+    /// The writer begins a write, or makes the next attempt of its current write.
     Attempt(usize, Delivery),
     /// The writer reaches its deadline.
     GiveUp(usize),
@@ -95,7 +96,7 @@ impl Cluster {
         self.opened
     }
 
-    /// Applies a write. The answer is its position among all applied writes.
+    /// Applies a write. The response is its position among all applied writes.
     fn apply(&mut self, call: SessionCall, write: u32) -> Result<usize, ErrorCode> {
         let session = self.sessions.get_mut(&call.session).ok_or(ErrorCode::SessionUnknown)?;
         session.oldest = session.oldest.max(call.oldest);
@@ -172,7 +173,7 @@ impl World {
             }
             Action::Deliver(which) if !self.delayed.is_empty() => {
                 let (call, write) = self.delayed.swap_remove(which.index(self.delayed.len()));
-                // Nobody waits for this answer.
+                // Nobody waits for this response.
                 let _ignored = self.cluster.apply(call, write);
             }
             Action::Deliver(_) => {}
@@ -232,7 +233,7 @@ impl World {
         match writing.route.failed(&mut self.directory, address, verdict, self.now) {
             Ok(()) => self.writers[writer] = Some(writing),
             Err(Error::SessionUnknown { .. }) => {
-                // Do what the client does: send the same write again, with a number of a new
+                // Like the client, send the same write again, with a sequence number from a new
                 // session.
                 self.sessions.forget(writing.number.session());
                 let _ = self.sessions.release(writing.number);

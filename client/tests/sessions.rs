@@ -1,4 +1,4 @@
-//! Tests writes in a session, against nodes that lose answers, forget sessions or do not support
+//! Tests writes in a session, against nodes that lose responses, forget sessions or do not support
 //! them.
 
 use crate::common::{Answer, Cluster, DEADLINE, Jumps, Opening, SHORT, Script};

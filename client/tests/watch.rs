@@ -1,4 +1,4 @@
-//! Tests watches of the client against nodes with scripted answers, over real QUIC on loopback:
+//! Tests the client's watches against nodes with scripted responses, over real QUIC on loopback:
 //! from which revision the client resumes a watch, and which errors end it.
 
 use client::{Client, Error, Range, Scan, Watch, WatchEvent};
@@ -20,21 +20,22 @@ const DEADLINE: Duration = Duration::from_secs(20);
 
 /// One step of a scripted node on the stream of a watch.
 enum Act {
-    /// Send one reply with puts at these revisions. It says that the watch is complete up to the
-    /// first number.
+    /// Sends one reply with puts at these revisions. The reply says that the watch is complete up
+    /// to the revision in the first field.
     Reply(u64, Vec<u64>),
-    /// Send one put for each revision from the first number to the second. Each comes in its own
-    /// reply and has a value of so many bytes.
+    /// Sends one put for each revision from the first field to the second. Each put has its own
+    /// reply, and the third field is the size of its value in bytes.
     Puts(u64, u64, usize),
-    /// Send several puts at one revision in one reply, each with a value of so many bytes.
+    /// Sends several puts at one revision in one reply. The last field is the size of each value in
+    /// bytes.
     Together(u64, usize, usize),
-    /// Send nothing more until the client ends the stream.
+    /// Sends nothing more until the client closes the stream.
     Hang,
-    /// End with this error.
+    /// Ends the stream with this error.
     Error(wire::Error),
 }
 
-/// A node that follows one script for each watch, and breaks the stream off at the end of it.
+/// A node that follows one script for each watch, and resets the stream at the end of the script.
 #[derive(Default)]
 struct Script {
     watches: Mutex<VecDeque<Vec<Act>>>,
@@ -202,7 +203,7 @@ async fn a_watch_ends_when_its_client_is_not_let_in_any_more() {
     assert_eq!(revisions(&mut watch, 1).await, [10]);
     let (listener, address, script) = cluster.nodes.pop().unwrap();
     drop(listener);
-    // The node comes back at the same address, with a certificate from another authority.
+    // The node comes back at the same address, with a certificate from another CA.
     let others = Authority::create(ClusterId::new("main").unwrap()).unwrap();
     let issued = others.issue_node(NodeId(1), Validity::lasting(LEAF_VALIDITY)).unwrap();
     let credentials =
@@ -222,7 +223,7 @@ async fn a_watch_ends_when_its_client_is_not_let_in_any_more() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_program_that_takes_no_events_gives_the_stream_back_and_loses_none() {
-    // More than fits into the window of a stream.
+    // This is more than fits into the flow-control window of a stream.
     let puts = vec![Act::Reply(0, vec![]), Act::Puts(1, 100, 100_000), Act::Hang];
     let rest = |from| vec![Act::Reply(from - 1, vec![]), Act::Puts(from, 100, 100_000), Act::Hang];
     let cluster = Cluster::of(vec![vec![puts, rest(3)]]);

@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 /// unpack to exactly the files that its header lists, inside the given directory.
 pub fn check(input: &[u8]) {
     for file in [input, &seal(input)] {
-        // Most inputs end here, without touching the disk.
+        // Most inputs are rejected here, without touching the disk.
         if Header::read(&mut &file[..]).is_ok() {
             let _unpacked_or_refused = unpack(file);
         }
@@ -31,7 +31,7 @@ fn unpack(file: &[u8]) -> Result<usize, ReadError> {
         assert_eq!(fs::metadata(out.join(&listed.name))?.len(), listed.bytes);
     }
     let verified = Reader::open(&path, None)?.verify(|_| {});
-    assert!(verified.is_ok(), "a file that can be unpacked is refused: {verified:?}");
+    assert!(verified.is_ok(), "a file that can be unpacked is rejected: {verified:?}");
     Ok(header.files.len())
 }
 

@@ -30,7 +30,7 @@ fn encode(item: &BatchItem<'_>) -> EncodedCommand {
     }
 }
 
-/// Returns a batch for each kind of command, and one with all of them.
+/// Returns a batch for each kind of command, and a batch with all of the commands.
 #[must_use]
 pub fn samples() -> Vec<Vec<u8>> {
     let of_clients = frames::requests().into_iter().filter_map(|request| frames::write_of(&request));

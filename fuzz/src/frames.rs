@@ -26,7 +26,7 @@ const LIMITS: RequestLimits = RequestLimits {
 };
 
 /// Checks that frames do not depend on how their stream is split, that their contents survive
-/// encoding, and that a node can carry out or refuse every request.
+/// encoding, and that a node can execute or reject every request.
 pub fn check(input: &[u8]) {
     let stream = Bytes::copy_from_slice(input);
     let frames = decode(stream.clone(), usize::MAX);
@@ -41,13 +41,14 @@ pub fn check(input: &[u8]) {
             assert_eq!((&again.request, &again.response), (&request, &response));
         }
         if let Some(request) = request {
-            carry_out(state.get_or_insert_with(State::new), request);
+            execute(state.get_or_insert_with(State::new), request);
         }
     }
     state.iter().for_each(State::check_restart);
 }
 
-/// The count that refuses a large transaction early must not miss a part that decoding would find.
+/// Checks that the count used to reject a large transaction early includes every part that decoding
+/// would find.
 fn check_count(body: &Bytes) {
     fn parts(transaction: &wire::Transaction) -> usize {
         let operations =
@@ -63,7 +64,7 @@ fn check_count(body: &Bytes) {
     }
 }
 
-fn carry_out(state: &mut State, request: Request) {
+fn execute(state: &mut State, request: Request) {
     if let Some(Write { command, asked }) = write_of(&request) {
         let mut batch = BatchEncoder::new();
         batch.append_encoded(&command);
@@ -84,7 +85,7 @@ fn carry_out(state: &mut State, request: Request) {
     }
 }
 
-/// Returns the command of a request that writes and is valid.
+/// Returns the command for a valid write request.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other requests need a running node")]
 pub(crate) fn write_of(request: &Request) -> Option<Write> {
     match request {

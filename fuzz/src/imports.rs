@@ -3,14 +3,14 @@
 use bytes::Bytes;
 use std::io::{self, Read};
 
-/// The line, key and value of each pair, or the line and the message of an error.
+/// The line, key and value of each key-value pair, or the line and the message of an error.
 type Imported = Result<Vec<(u64, Bytes, Bytes)>, (u64, String)>;
 
-/// Checks that a file reads the same through a slow pipe, that every pair has a key, and that an
+/// Checks that a file gives the same result through a slow pipe, that no key is empty, and that an
 /// error names a line of the file without repeating control characters from it.
 pub fn check(input: &[u8]) {
     let imported = import(input);
-    // With several faults, the size of the reads decides which one is found first.
+    // If the input has several errors, the size of the reads decides which error is found first.
     assert_eq!(import(ByteByByte(input)).ok().as_ref(), imported.as_ref().ok());
     let lines = 1..=input.split(|byte| b"\r\n".contains(byte)).count() as u64;
     match imported {
@@ -32,7 +32,7 @@ impl Read for ByteByByte<'_> {
     }
 }
 
-/// Returns a file in each format, and one in UTF-16.
+/// Returns a file in each format, and a file in UTF-16.
 #[must_use]
 pub fn samples() -> Vec<Vec<u8>> {
     let texts = [

@@ -5,7 +5,7 @@
 //! The tests run them on seeded mutations of the samples.
 //!
 //! Where a format has checksums, the check corrects them. Otherwise nearly every input would be
-//! refused before it reaches the parser behind them.
+//! rejected before it reaches the parser.
 
 pub mod backups;
 pub mod commands;
@@ -21,7 +21,7 @@ use std::path::PathBuf;
 /// Writes the samples into the directory that `RAFTKV_FUZZ_CORPUS` names, if it is set.
 ///
 /// # Panics
-/// If they cannot be written.
+/// Panics if the samples cannot be written.
 pub fn seed_corpus(samples: Vec<Vec<u8>>) {
     let Some(corpus) = std::env::var_os("RAFTKV_FUZZ_CORPUS").map(PathBuf::from) else { return };
     for (number, sample) in samples.iter().enumerate() {

@@ -11,7 +11,7 @@ const SEGMENT_BYTES: usize = 16 << 10;
 const FIRST_RECORD: usize = 4096;
 const RECORD_HEADER_BYTES: usize = 48;
 
-/// Replaces the records of a new log with the input. Checks that the log is either refused or
+/// Replaces the records of a new log with the input. Checks that the log is either rejected or
 /// usable: all its entries can be read, and it opens again with the same contents.
 pub fn check(input: &[u8]) {
     let (disk, log) = new_log();
@@ -78,7 +78,8 @@ fn records(disk: &SimDisk) -> Vec<u8> {
 }
 
 /// Writes the input after the file's header, and corrects the checksums of each record. The first
-/// byte of a record's checksum decides which of them is left wrong, so that damage is covered too.
+/// byte of a record's checksum decides which checksum is left wrong, so that corruption is covered
+/// too.
 fn replace_records(disk: &SimDisk, input: &[u8]) -> io::Result<()> {
     let (file, mut bytes) = segment(disk)?;
     let epoch = bytes[16..24].to_vec();

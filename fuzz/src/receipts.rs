@@ -17,8 +17,8 @@ static GENUINE: LazyLock<(Trust, Receipt, Attestation)> = LazyLock::new(|| {
     (trust, receipt, attestation)
 });
 
-/// Checks that each text survives printing, and that no altered receipt proves anything else than
-/// the genuine one.
+/// Checks that each text can be printed and parsed again, and that an altered receipt never proves
+/// a different statement than the genuine receipt.
 pub fn check(input: &[u8]) {
     let (trust, genuine, attestation) = &*GENUINE;
     let text = String::from_utf8_lossy(input);

@@ -5,7 +5,7 @@ use raft::{Entry, EntryKind, Membership, NodeId, Term};
 use storage::command::{BatchEncoder, Command, LeaseBinding, LeaseLimits, Put};
 use storage::state::{Bootstrap, CommandOutcome, MemoryEngine, STATE_FORMAT, StateMachine};
 
-/// The cluster's time in the prepared state.
+/// The cluster time in the prepared state.
 pub(crate) const TIME_MS: u64 = 1_800_000_000_000;
 
 pub(crate) struct State {
@@ -33,7 +33,7 @@ impl State {
         state
     }
 
-    /// Applies a batch of commands. Returns `None` if the state machine has stopped at it.
+    /// Applies a batch of commands. Returns `None` if the batch stops the state machine.
     pub(crate) fn apply(&mut self, payload: Bytes) -> Option<Vec<CommandOutcome>> {
         let index = self.machine.applied().index.next();
         let mut applied = Vec::new();

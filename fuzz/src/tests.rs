@@ -1,4 +1,4 @@
-//! The quick form of the fuzz targets.
+//! Runs the fuzz targets as quick tests, on seeded mutations of the samples.
 
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
@@ -14,7 +14,7 @@ enum Edit {
 }
 
 fn edit() -> impl Strategy<Value = Edit> {
-    // The limits of numbers, and the characters with a meaning in the text formats.
+    // These are the extreme values of numbers, and the special characters of the text formats.
     let bytes = prop_oneof![
         any::<u8>().prop_map(|byte| vec![byte]),
         (select(&[0, 0xff, b'9'][..]), 1..24_usize).prop_map(|(byte, count)| vec![byte; count]),

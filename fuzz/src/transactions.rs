@@ -2,7 +2,7 @@
 
 use client::formats::{parse_operation, parse_transaction};
 
-/// Checks that the API and the CLI agree on JSON, and that an error names a place in the input
+/// Checks that the API and the CLI agree on JSON, and that an error names a position in the input
 /// without repeating control characters from it.
 pub fn check(input: &[u8]) {
     let parsed = raftkv_cli::fuzzing::transaction(input);

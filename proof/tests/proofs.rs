@@ -1,4 +1,4 @@
-//! Receipts, keys and votes: each way to be wrong is named for what it is.
+//! Tests receipts, keys and votes: each kind of invalid input is reported with its own error.
 
 use prost::Message;
 use raftkv_proof::tree::{BLOCK_LEAVES, Frontier};
@@ -67,7 +67,7 @@ fn a_receipt_proves_its_write_and_no_other() {
     assert_eq!(signers, [1, 3].map(|node| Signer { node, time: Some(1_800_000_000) }));
 }
 
-/// A cluster of version 0.1.1 wrote these. They must verify for good.
+/// A cluster of version 0.1.1 wrote these files. Every later version must be able to verify them.
 #[test]
 fn released_files_verify() {
     let trust: Trust = include_str!("released/cluster.keys").parse().unwrap();
@@ -80,7 +80,7 @@ fn released_files_verify() {
 fn no_changed_bit_of_a_receipt_goes_unnoticed() {
     let (text, trust) = (receipt(&[1]).to_string(), trust(&[1]));
     assert_eq!(verify(&text, &trust), Ok(green()));
-    // In the middle of the signature one bit of each byte is enough.
+    // In the middle of the signature, it is enough to flip one bit of each byte.
     let middle = text.len() - 3200..text.len() - 8;
     for place in 0..text.len() {
         for bit in (0..8).filter(|bit| !middle.contains(&place) || *bit == place % 8) {
@@ -234,7 +234,7 @@ fn only_two_candidates_in_one_term_convict_a_voter() {
         assert!(DoubleVote([first.clone(), innocent.clone()]).verify(&trust).is_err());
         assert_eq!(collector.add(innocent, &trust), None);
     }
-    // Another voter's flood leaves the first vote where it is.
+    // A flood of votes from another voter does not evict the first vote.
     (10..1100).for_each(|term| assert_eq!(collector.add(signed(vote(2, 2, term)), &trust), None));
     let proof = collector.add(signed(vote(3, 2, 5)), &trust).unwrap();
     assert_eq!(proof.to_string().parse::<DoubleVote>().unwrap().verify(&trust), Ok(()));

@@ -1,5 +1,5 @@
 //! Tests the driver without threads: it raises the format in effect once every member supports the
-//! next one. So versions can be mixed during a rolling upgrade.
+//! next format, so that versions can be mixed during a rolling upgrade.
 
 use crate::world::{WALL_CLOCK_MS, World};
 use raft::{EntryKind, NodeId};
@@ -19,7 +19,7 @@ fn hear_all(world: &mut World, node: usize, format_max: u32) {
     }
 }
 
-/// The formats to which the entries applied by `node` raise, and the times of their batches.
+/// Returns the format upgrades that `node` has applied, and the times of their batches.
 fn applied(world: &World, node: usize) -> (Vec<u32>, Vec<Option<u64>>) {
     let (mut raises, mut times) = (Vec::new(), Vec::new());
     for entry in world.nodes[node].applied.iter().filter(|entry| entry.kind == EntryKind::Command) {

@@ -1,5 +1,5 @@
-//! Tests the driver without threads: how old a node takes its state to be, for stale reads that
-//! limit the age.
+//! Tests the driver without threads: how a node estimates the age of its state, for stale reads
+//! with a maximum age.
 
 use crate::world::{World, first_timestamp};
 use raft::{Body, Instant, LogIndex, LogPosition, Message, NodeId, Role, Timestamps};
@@ -7,7 +7,7 @@ use raftkv_replica::driver::Input;
 use std::time::Duration;
 use transport::InboundPermit;
 
-/// The time as of which `node` takes its state to be current.
+/// Returns the latest time at which `node` knows that its state was current.
 fn fresh_at(world: &World, node: usize) -> Instant {
     world.nodes[node].host.0.borrow().fresh.unwrap()
 }
@@ -40,8 +40,8 @@ fn run_with_a_stuck_disk(world: &mut World, stuck: usize) {
 #[test]
 fn a_follower_that_hears_its_leader_and_has_everything_is_fresh() {
     let (world, leader) = world();
-    // Three heartbeat intervals, and some delay: the leader's last message, the message that it
-    // echoes, and the leader's last confirmation by a quorum.
+    // Allow three heartbeat intervals plus some delay: one each for the leader's last message, the
+    // message that it echoes, and the leader's last confirmation by a quorum.
     let heartbeats = Duration::from_millis(350);
     for node in 0..3 {
         let age = world.now.since(fresh_at(&world, node));
@@ -57,7 +57,7 @@ fn a_follower_that_lacks_committed_entries_does_not_call_itself_fresh() {
     let written = world.write(leader, "second");
     run_with_a_stuck_disk(&mut world, stuck);
     let index = written.try_recv().unwrap().unwrap().index;
-    // Shorter than an election timeout, so the disk does not even count as hanging.
+    // This is shorter than an election timeout, so the disk does not even count as stalled.
     for _ in 0..40 {
         world.now = world.now + Duration::from_millis(20);
         run_with_a_stuck_disk(&mut world, stuck);
@@ -97,7 +97,7 @@ fn a_word_that_was_held_up_makes_nothing_fresh() {
     assert!(fresh_at(&world, behind) > spoken_at, "it hears what is said now");
 }
 
-/// A leader was paused, and then gets answers that were sent long ago.
+/// A leader was paused, and then receives responses that were sent long ago.
 #[test]
 fn answers_that_were_held_up_tell_a_leader_nothing_of_now() {
     let (mut world, leader) = world();
@@ -117,7 +117,7 @@ fn answers_that_were_held_up_tell_a_leader_nothing_of_now() {
 }
 
 /// A leader sends such a heartbeat before the first commit of its term. A leader of an earlier
-/// version sends it to a node of which it knows nothing.
+/// version sends it to a node whose progress it does not know.
 #[test]
 fn a_heartbeat_that_says_nothing_of_what_is_committed_makes_nothing_fresh() {
     let (mut world, leader) = world();

@@ -40,12 +40,13 @@ fn remove(number: u64) -> MemberEdit {
     MemberEdit::Remove(NodeId(number))
 }
 
-/// The id of the node at this index.
+/// Returns the ID of the node at this index.
 fn number(node: usize) -> u64 {
     node as u64 + 1
 }
 
-/// Three founding members that know their leader, and `joining` nodes that are not members yet.
+/// Returns three initial members that know their leader, and `joining` nodes that are not members
+/// yet.
 fn world_with(joining: u64) -> (World, usize) {
     let mut world = World::with(3, joining);
     let leader = world.elect();
@@ -149,7 +150,7 @@ fn changes_that_make_no_sense_are_refused_with_the_reason() {
     }
 }
 
-/// The id of a removed member is never used again.
+/// The ID of a removed member is never reused.
 #[test]
 fn a_number_is_never_given_out_twice() {
     let (mut world, leader) = world_with(2);
@@ -186,7 +187,8 @@ fn a_change_that_would_lose_the_quorum_is_refused_and_its_opposite_is_not() {
     assert_eq!(changed(&mut world, leader, &[remove(number(dead))]).after.voters.len(), 2);
 }
 
-/// A newly elected leader cannot distinguish a node that is down from one that is about to answer.
+/// A newly elected leader cannot distinguish a node that is down from a node that is about to
+/// respond.
 #[test]
 fn a_new_leader_relies_on_nobody_who_has_not_answered_it() {
     let (mut world, leader) = world_with(0);
@@ -261,8 +263,8 @@ fn a_leader_that_is_removed_answers_and_another_leads() {
     assert_eq!(world.leader(), Some(next));
 }
 
-/// A removed voter still decides until the joint membership is left, so it keeps its link until
-/// then.
+/// A removed voter counts toward the quorum until the cluster leaves the joint membership, so it
+/// keeps its link until then.
 #[test]
 fn a_voter_that_is_removed_is_linked_to_as_long_as_it_decides() {
     let (mut world, leader) = world_with(2);
@@ -311,7 +313,7 @@ fn a_change_that_another_leader_finishes_is_answered_by_the_one_that_was_asked()
     changed(&mut world, old, &[add(4)]);
     world.until("the learner has everything", |world| world.nodes[3].applied == world.nodes[old].applied);
     let outcome = world.change(old, &[promote(4)]);
-    // The others receive the joint membership, but their answers do not arrive.
+    // The other nodes receive the joint membership, but their responses do not arrive.
     while world.deliver(old) {}
     world.cut_off.insert(old);
     let new = world.elect();
@@ -383,7 +385,7 @@ fn writes_go_on_when_leadership_is_to_go_to_a_voter_that_is_down() {
     let written = world.write(leader, "k");
     world.settle();
     assert!(written.try_recv().unwrap().is_ok());
-    // Without a target, the leader chooses a voter that answers.
+    // Without a target, the leader chooses a voter that responds.
     let outcome = world.transfer(leader, None);
     world.pass(Duration::from_millis(300));
     assert_eq!(outcome.try_recv().unwrap(), Ok(NodeId(number((leader + 2) % 3))));

@@ -1,5 +1,5 @@
-//! Tests the driver without threads: it refuses writes when the state is too large, and compacts
-//! old revisions by itself.
+//! Tests the driver without threads: it rejects writes when the state is too large, and compacts
+//! old revisions automatically.
 
 use crate::world::World;
 use raft::EntryKind;
@@ -95,8 +95,8 @@ fn the_leader_lets_go_of_old_revisions_once_each() {
     assert_eq!(compactions(&world, leader), [400, 410]);
 }
 
-/// During a transfer of leadership, the core refuses proposals, so it refuses a compaction too. If
-/// the transfer fails, the leader tries again, even if no client writes.
+/// During a leadership transfer, the core rejects proposals, including compactions. If the transfer
+/// fails, the leader tries again, even if no client writes.
 #[test]
 fn a_compaction_that_was_refused_is_asked_for_again() {
     let mut world = World::with_space(SpaceLimits { keep_revisions: Some(100), ..SpaceLimits::default() });

@@ -1,5 +1,5 @@
-//! Tests the driver without threads: the cluster's time follows the leader's monotonic clock, and
-//! leases expire by it (`docs/decisions/0009-commands-of-format-4.md`).
+//! Tests the driver without threads: the cluster time follows the leader's monotonic clock, and
+//! determines when leases expire (`docs/decisions/0009-commands-of-format-4.md`).
 
 use crate::world::{WALL_CLOCK_MS, World};
 use raft::{EntryKind, NodeId};
@@ -10,8 +10,8 @@ use storage::state::FORMAT_WITH_TRANSACTIONS;
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// The times of the batches that `node` has applied, as far as they have one, and whether each ends
-/// expired leases or sessions.
+/// Returns the time of each batch that `node` has applied, and whether the batch removes expired
+/// leases or sessions. Batches without a time are skipped.
 fn batches(world: &World, node: usize) -> Vec<(u64, bool)> {
     let commands = world.nodes[node].applied.iter().filter(|entry| entry.kind == EntryKind::Command);
     let timed = commands.filter_map(|entry| {
@@ -89,7 +89,7 @@ fn a_restart_of_everything_with_nothing_flushed_does_not_set_the_time_by_a_wall_
         node.host.0.borrow_mut().wall_clock_ms = WALL_CLOCK_MS + HOUR_MS;
     }
     let leader = world.elect();
-    // Writes at once, before the new leader has applied anything.
+    // Write immediately, before the new leader has applied anything.
     let written = world.write(leader, "k");
     world.pass(Duration::from_secs(1));
     assert!(written.try_recv().unwrap().is_ok());
@@ -113,7 +113,7 @@ fn what_is_due_is_ended_once_its_time_has_come_and_not_before() {
     assert_eq!(expiries(&world, leader), before, "nothing is left that could end");
 }
 
-/// The next leader continues from the time in the log, so that must not be far behind.
+/// The next leader continues from the time in the log, so that time must not be far behind.
 #[test]
 fn while_something_can_end_the_state_is_never_far_behind_the_leaders_time() {
     let (mut world, leader, time_ms) = begun();
@@ -166,7 +166,7 @@ fn nothing_is_ended_before_the_format_that_has_ends() {
     assert_eq!(expiries(&world, leader), 1);
 }
 
-/// During a transfer of leadership the core refuses proposals, so the next leader ends expired
+/// During a leadership transfer, the core rejects proposals, so the next leader removes the expired
 /// leases.
 #[test]
 fn what_is_due_during_a_transfer_is_ended_by_the_next_leader() {

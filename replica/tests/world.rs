@@ -1,4 +1,4 @@
-//! A group of drivers without threads. Their hosts do the requested work at once, or not at all.
+//! A group of drivers without threads. Their hosts do the requested work immediately or not at all.
 
 #![allow(dead_code, reason = "each test binary uses a part of it")]
 
@@ -21,7 +21,7 @@ use storage::command::{BatchDecoder, Command, EncodedCommand, Put};
 use storage::state::{CommandOutcome, FORMAT_WITH_TRANSACTIONS, STATE_FORMAT_OLDEST, Tally, Work};
 use transport::InboundPermit;
 
-/// A driver's requests that are not carried out yet, and its latest reports.
+/// A driver's requests that have not been executed yet, and its latest reports.
 #[derive(Default)]
 pub(crate) struct Asked {
     persists: VecDeque<PersistJob>,
@@ -30,7 +30,7 @@ pub(crate) struct Asked {
     reads: VecDeque<ReadWaiter>,
     /// The time as of which the state is current, as last reported.
     pub(crate) fresh: Option<Instant>,
-    /// The membership in effect and the committed one, as last reported.
+    /// The effective membership and the committed membership, as last reported.
     pub(crate) memberships: (Membership, Membership),
     /// The reading of the wall clock.
     pub(crate) wall_clock_ms: u64,
@@ -119,7 +119,7 @@ pub(crate) fn first_timestamp(node: usize) -> u64 {
     (node as u64 + 1) << 60
 }
 
-/// The directory of the founding members.
+/// Returns the directory of the initial members.
 fn founding(founders: u64) -> MemberDirectory {
     let member = |id| DirectoryMember {
         id,
@@ -193,24 +193,24 @@ impl TestNode {
 }
 
 impl World {
-    /// Three founding members.
+    /// Creates three initial members.
     pub(crate) fn new() -> World {
         World::with(3, 0)
     }
 
-    /// Founding members, and `joining` nodes that are not members yet.
+    /// Creates the initial members, and `joining` nodes that are not members yet.
     pub(crate) fn with(founders: u64, joining: u64) -> World {
         let nodes = (1..=founders + joining).map(|id| test_node(id, founders, false, SpaceLimits::default())).collect();
         World { nodes, cut_off: BTreeSet::new(), held_up: BTreeMap::new(), now: Instant::ORIGIN }
     }
 
-    /// Three founding members with leases on.
+    /// Creates three initial members with lease reads enabled.
     pub(crate) fn with_leases() -> World {
         let nodes = (1..=3).map(|id| test_node(id, 3, true, SpaceLimits::default())).collect();
         World { nodes, cut_off: BTreeSet::new(), held_up: BTreeMap::new(), now: Instant::ORIGIN }
     }
 
-    /// Three founding members with these limits on history and on the size of the state.
+    /// Creates three initial members with these limits on history and on the size of the state.
     pub(crate) fn with_space(space: SpaceLimits) -> World {
         let nodes = (1..=3).map(|id| test_node(id, 3, false, space)).collect();
         World { nodes, cut_off: BTreeSet::new(), held_up: BTreeMap::new(), now: Instant::ORIGIN }
@@ -227,7 +227,7 @@ impl World {
         self.nodes = nodes.collect();
     }
 
-    /// Carries out all requests, until there are none.
+    /// Executes requests until none are left.
     pub(crate) fn settle(&mut self) {
         let mut busy = true;
         while busy {
@@ -312,7 +312,7 @@ impl World {
         self.until("the newest format", raised);
     }
 
-    /// Every node hears from every other one that it supports this format.
+    /// Tells every node that all other nodes support this format.
     pub(crate) fn hear_formats(&mut self, format_max: u32) {
         for node in 0..self.nodes.len() {
             for peer in (1..=self.nodes.len() as u64).map(NodeId) {

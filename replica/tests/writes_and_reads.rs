@@ -55,7 +55,7 @@ fn an_entry_deletes_one_range_at_most_and_returns_few_values() {
     assert!(others.iter().all(|index| index + 1 == *last), "{indices:?}");
 }
 
-/// Commands of unknown cost wait outside the log, where they can still be refused.
+/// Commands of unknown cost wait outside the log, where they can still be rejected.
 #[test]
 fn commands_of_unknown_cost_let_others_pass() {
     let mut world = World::new();
@@ -126,7 +126,7 @@ fn a_write_whose_place_another_entry_took_is_refused_not_guessed() {
     assert_eq!(lost.try_recv().unwrap().unwrap_err(), WriteRefusal::NotLeader { leader: None });
 }
 
-/// A leader is cut off with several writes and deposed. It is elected again before it gives up
+/// A leader with several pending writes is cut off and deposed. It is elected again before it fails
 /// their waiters.
 #[test]
 fn a_leader_elected_again_keeps_no_waiters_of_its_former_term() {
@@ -160,7 +160,7 @@ fn a_leader_elected_again_keeps_no_waiters_of_its_former_term() {
     }
 }
 
-/// The client can send them to the next leader, which may be there already.
+/// The client can send these writes to the next leader, which may already have been elected.
 #[test]
 fn a_leader_that_steps_down_releases_writes_that_may_be_sent_again() {
     let mut world = World::new();
@@ -210,8 +210,7 @@ fn reads_are_served_by_leader_and_followers_and_refused_without_a_quorum() {
     assert!(matches!(read.try_recv().unwrap(), Err(ReadRefusal::NotLeader { .. })));
 }
 
-/// Thesis §6.4.1: a leader that is cut off answers lease reads while its lease lasts, and no
-/// longer.
+/// Thesis §6.4.1: a leader that is cut off serves lease reads only until its lease expires.
 #[test]
 fn a_lease_read_asks_nobody_while_the_lease_lasts() {
     let mut world = World::with_leases();

@@ -49,7 +49,7 @@ pub struct CampaignOutcome {
     pub failures: Vec<Failure>,
 }
 
-/// Runs seeds.
+/// Runs the seeds of a campaign.
 ///
 /// # Panics
 /// A seed never causes a panic here, because a panic in a run is reported as a failure.
@@ -102,7 +102,7 @@ thread_local! {
     static RUNNING: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Runs one seed; a panic is a failure.
+/// Runs one seed, and reports a panic as a failure.
 ///
 /// # Errors
 /// Returns an error if the run panics, for example because a check failed.

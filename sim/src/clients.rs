@@ -3,7 +3,7 @@
 
 use crate::environment::random::Random;
 use crate::environment::schedule::Time;
-use crate::workload::{Ask, Workload, is_read_transaction};
+use crate::workload::{ClientRequest, Workload, is_read_transaction};
 use client::Error;
 use client::directory::{Address, Directory};
 use client::policy::{Failure, judge};
@@ -34,7 +34,7 @@ pub(crate) struct Client {
     /// Whether the client behaves like an etcd client, which has no session and relies on nodes to
     /// forward its writes.
     pub(crate) is_forwarded: bool,
-    /// Its session; some clients have none.
+    /// The client's session state, or `None` if the client uses no sessions.
     sessions: Option<Sessions>,
     /// The current operation's sequence number in the session.
     number: Option<Number>,
@@ -46,7 +46,7 @@ pub(crate) struct Client {
 
 /// The operation in progress.
 pub(crate) struct Current {
-    pub(crate) ask: Ask,
+    pub(crate) ask: ClientRequest,
     pub(crate) route: Route,
     pub(crate) deadline: Time,
     pub(crate) invoked: Time,
@@ -115,25 +115,25 @@ impl Client {
         }
     }
 
-    /// The next operation. A client that needs a session opens one first.
-    pub(crate) fn draw(&mut self, now: Time) -> Ask {
+    /// Draws the next operation. A client that needs a session opens the session first.
+    pub(crate) fn draw(&mut self, now: Time) -> ClientRequest {
         let std_now = self.std_time(now);
         let mut ask = self.workload.draw(&mut self.random);
-        let (Some(sessions), Ask::Call(request)) = (&mut self.sessions, &mut ask) else { return ask };
+        let (Some(sessions), ClientRequest::Call(request)) = (&mut self.sessions, &mut ask) else { return ask };
         if is_read_transaction(request) {
             return ask;
         }
-        let Some(place) = request.session_mut() else { return ask };
+        let Some(session_field) = request.session_mut() else { return ask };
         match sessions.standing(std_now) {
             Standing::Without => {}
             Standing::ToOpen => {
                 self.opens_session = true;
                 let ttl_ms = *self.random.pick(&[0, 10_000]);
-                ask = Ask::Call(Request::SessionOpen(wire::SessionOpenRequest { ttl_ms }));
+                ask = ClientRequest::Call(Request::SessionOpen(wire::SessionOpenRequest { ttl_ms }));
             }
             Standing::Ready => {
                 let number = sessions.take(std_now);
-                *place = sessions.call(number);
+                *session_field = sessions.call(number);
                 self.number = Some(number);
             }
             Standing::Full => unreachable!("one operation at a time"),
@@ -141,7 +141,7 @@ impl Client {
         ask
     }
 
-    /// A session was opened.
+    /// Records that a session was opened.
     pub(crate) fn session_opened(&mut self, reply: &wire::SessionOpenReply, invoked: Time) {
         let invoked = self.std_time(invoked);
         if let Some(sessions) = &mut self.sessions {
@@ -159,26 +159,26 @@ impl Client {
         }
         let Some(number) = number else { return };
         // A slot is always free, because a client runs one operation at a time.
-        let _room = sessions.release(number);
+        let _has_free_slot = sessions.release(number);
         if matches!(error, Some(Error::SessionUnknown { .. })) {
             sessions.forget(number.session());
         }
     }
 
     /// Begins an operation.
-    pub(crate) fn begin(&mut self, now: Time, ask: Ask, timeout: Duration) {
+    pub(crate) fn begin(&mut self, now: Time, ask: ClientRequest, timeout: Duration) {
         assert!(self.current.is_none(), "one operation at a time");
         let route = Route::new(ask.purpose());
         let deadline = now + timeout;
         self.current = Some(Current { ask, route, deadline, invoked: now, address: None, attempts: 0 });
     }
 
-    /// The next step, as in the library's `Client::run`.
+    /// Returns the next step, as the library's `Client::run` would choose it.
     pub(crate) fn step(&mut self, now: Time, timeout: Duration) -> Step {
         let std_now = self.std_time(now);
-        let current = self.current.as_mut().expect("an operation is under way");
+        let current = self.current.as_mut().expect("an operation is in progress");
         if now >= current.deadline {
-            let current = self.current.take().expect("an operation is under way");
+            let current = self.current.take().expect("an operation is in progress");
             return Step::Over(current.route.give_up(&self.directory, timeout));
         }
         let remaining = current.deadline.since(now);
@@ -203,8 +203,8 @@ impl Client {
     /// Handles a failed attempt. Returns the error if the operation is not retried.
     pub(crate) fn failed(&mut self, now: Time, failure: Failure) -> Option<Error> {
         let std_now = self.std_time(now);
-        let current = self.current.as_mut().expect("an operation is under way");
-        let address = current.address.take().expect("an attempt is under way");
+        let current = self.current.as_mut().expect("an operation is in progress");
+        let address = current.address.take().expect("an attempt is in progress");
         let verdict = judge(current.ask.purpose(), &address, failure);
         self.attempts += 1;
         current.route.failed(&mut self.directory, &address, verdict, std_now).err().inspect(|_| self.current = None)
@@ -213,8 +213,8 @@ impl Client {
     /// Handles a response, which completes the operation.
     pub(crate) fn answered(&mut self, now: Time) -> Current {
         let std_now = self.std_time(now);
-        let current = self.current.take().expect("an operation is under way");
-        let address = current.address.as_ref().expect("an attempt is under way");
+        let current = self.current.take().expect("an operation is in progress");
+        let address = current.address.as_ref().expect("an attempt is in progress");
         let purpose = current.ask.purpose();
         if !self.directory.is_settled(purpose, address) {
             self.directory.answered(purpose, address, std_now);

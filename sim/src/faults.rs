@@ -116,7 +116,7 @@ impl FaultKind {
             FaultKind::BitRot => "runs with bit rot",
             FaultKind::DiskErrors => "runs with disk errors",
             FaultKind::FullDisk => "runs with full disks",
-            FaultKind::MembershipChanges => "runs with changes of members",
+            FaultKind::MembershipChanges => "runs with membership changes",
             FaultKind::Upgrades => "runs with upgrades",
         }
     }
@@ -158,8 +158,8 @@ impl FaultPlan {
     /// Chooses the kinds for a cluster of this size.
     #[must_use]
     pub fn draw(random: &mut Random, nodes: usize) -> FaultPlan {
-        // A few runs have only planned maintenance, or no faults at all. The latter show that the rest of
-        // the simulator is sound.
+        // A few runs have only planned maintenance, or no faults at all. Runs without faults show
+        // that the rest of the simulator is sound.
         let per_mille = *random.pick(&[0, 150, 300, 300, 500, 700]);
         if per_mille == 0 && nodes > 1 && random.chance(800) {
             return FaultPlan { on: vec![*random.pick(&[FaultKind::Transfers, FaultKind::MembershipChanges])] };

@@ -2,16 +2,16 @@
 //!
 //! # The idea
 //!
-//! A run is one thread, one seed and a queue of events. It has a cluster of three or five nodes and
-//! a few clients. The nodes run the production code of `replica`, `raft` and `storage`: the core,
-//! the driver, the log with its recovery, the state machine on its in-memory engine, the service
-//! for clients, forwarding and the order of a shutdown. The clients run the production library's
-//! directory, routes and retry policy. Only their environment is simulated: disks, network, clocks,
-//! and the threads that a server divides its work between. The seed decides when each job of such a
-//! thread ends.
+//! A run consists of one thread, one seed and a queue of events. It has a cluster of three or five
+//! nodes and a few clients. The nodes run the production code of `replica`, `raft` and `storage`:
+//! the core, the driver, the log with its recovery, the state machine on its in-memory engine, the
+//! service for clients, forwarding and the shutdown sequence. The clients run the production
+//! library's directory, routes and retry policy. Only their environment is simulated: disks,
+//! network, clocks, and a server's worker threads. The seed decides when each job of such a thread
+//! completes.
 //!
-//! So a fault can happen at any moment, and every failure can be repeated: the same seed gives the
-//! same run, to the last message.
+//! A fault can therefore happen at any moment, and every failure can be reproduced: the same seed
+//! gives the same run, down to the last message.
 //!
 //! # Modules
 //!

@@ -1,7 +1,7 @@
 //! Runs seeds and prints a summary. A failure comes with the command that reproduces it.
 
 #![forbid(unsafe_code)]
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "what it finds goes to the terminal")]
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "the results go to the terminal")]
 
 use clap::Parser;
 use raftkv_sim::campaign::{Campaign, run_campaign};
@@ -75,7 +75,7 @@ fn main() -> ExitCode {
         println!("{:>12}  {what}", 0);
     }
     if !missing.is_empty() {
-        eprintln!("\nnever met, so nothing is shown about it: {}", missing.join("; "));
+        eprintln!("\nthese required events never occurred, so they were not tested: {}", missing.join("; "));
     }
     for failure in &outcome.failures {
         eprintln!(

@@ -2,8 +2,8 @@
 //! kinds of faults.
 //!
 //! Only some kinds of faults happen in one run, because a few frequent kinds would hide the rest.
-//! Limits are small, so that within a minute segments are full, caches evict, logs are compacted
-//! and snapshots are needed.
+//! Limits are small, so that within a minute segments fill up, caches evict entries, logs are
+//! compacted and snapshots are needed.
 
 use crate::environment::network::NetworkSettings;
 use crate::environment::random::Random;
@@ -18,7 +18,7 @@ use std::time::Duration;
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// The number of initial members.
-    pub founders: usize,
+    pub initial_members: usize,
     /// The number of nodes that may be added.
     pub spares: usize,
     /// The number of clients.
@@ -66,12 +66,12 @@ impl Settings {
     /// Draws the parameters.
     #[must_use]
     pub fn draw(random: &mut Random) -> Settings {
-        let founders = *random.pick(&[1, 3, 3, 3, 3, 3, 5, 5]);
-        let faults = FaultPlan::draw(random, founders);
+        let initial_members = *random.pick(&[1, 3, 3, 3, 3, 3, 5, 5]);
+        let faults = FaultPlan::draw(random, initial_members);
         let spares = if faults.is_on(FaultKind::MembershipChanges) { random.index(5) + 1 } else { 0 };
         let election_timeout = Duration::from_millis(*random.pick(&[300, 500, 1000]));
         Settings {
-            founders,
+            initial_members,
             spares,
             clients: random.index(7) + 3,
             operations: 1000,
@@ -87,7 +87,7 @@ impl Settings {
                 append_bytes_max: *random.pick(&[512, 4 << 10, 1 << 20]),
                 uncommitted_bytes_max: *random.pick(&[8 << 10, 64 << 20]),
                 cache_bytes_max: *random.pick(&[1 << 10, 16 << 10, 32 << 20]),
-                // Leases rely on the clocks.
+                // Lease reads rely on clocks that do not jump.
                 lease_reads: random.chance(500) && !faults.is_on(FaultKind::ClockJumps),
                 ..raft::Config::new(NodeId(1))
             },
@@ -110,36 +110,36 @@ impl Settings {
         }
     }
 
-    /// All nodes of the run.
+    /// Returns the total number of nodes in the run.
     #[must_use]
     pub fn nodes(&self) -> usize {
-        self.founders + self.spares
+        self.initial_members + self.spares
     }
 
     /// Returns the initial membership.
     #[must_use]
-    pub fn founding_membership(&self) -> Membership {
-        Membership::new((1..=self.founders as u64).map(NodeId))
+    pub fn initial_membership(&self) -> Membership {
+        Membership::new((1..=self.initial_members as u64).map(NodeId))
     }
 
     /// Whether stale reads must respect their age limit, which is the case only if no monotonic
     /// clock jumps.
     #[must_use]
-    pub fn ages_hold(&self) -> bool {
+    pub fn checks_read_age(&self) -> bool {
         !self.faults.is_on(FaultKind::ClockJumps)
     }
 
     /// A node's provisioning for its first start, or after an operator has confirmed that it has
     /// peers.
     #[must_use]
-    pub fn provisioned(&self, node: NodeId, told_to_join: bool) -> Provisioned {
-        let founders = self.founders as u64;
-        let joining = node.0 > founders || told_to_join;
-        let members = (1..=founders).map(member_of).collect();
+    pub fn provisioned(&self, node: NodeId, configured_to_join: bool) -> Provisioned {
+        let initial_members = self.initial_members as u64;
+        let joining = node.0 > initial_members || configured_to_join;
+        let members = (1..=initial_members).map(member_of).collect();
         Provisioned {
             node,
-            membership: if joining { Membership::default() } else { self.founding_membership() },
-            directory: MemberDirectory { id_max: if joining { 0 } else { founders }, members },
+            membership: if joining { Membership::default() } else { self.initial_membership() },
+            directory: MemberDirectory { id_max: if joining { 0 } else { initial_members }, members },
             joining,
         }
     }

@@ -23,10 +23,10 @@ fn nothing_acknowledged_is_lost_and_everything_meant_to_happen_happens() {
         .collect();
     assert!(failures.is_empty(), "{} of {} seeds failed:\n{}", failures.len(), campaign.seeds, failures.join("\n\n"));
     let (operations, simulated) = (outcome.operations_min.unwrap_or(0), outcome.simulated_min.unwrap_or_default());
-    assert!(operations >= 1000, "a seed checked {operations} operations only");
-    assert!(simulated.as_secs() >= 60, "a seed lasted {simulated:?} of simulated time only");
+    assert!(operations >= 1000, "a seed checked only {operations} operations");
+    assert!(simulated.as_secs() >= 60, "a seed lasted only {simulated:?} of simulated time");
     let missing = outcome.counters.missing();
-    assert!(campaign.seeds < 500 || missing.is_empty(), "never met in {} seeds: {missing:?}", campaign.seeds);
+    assert!(campaign.seeds < 500 || missing.is_empty(), "required events that never occurred in {} seeds: {missing:?}", campaign.seeds);
 }
 
 #[test]

@@ -136,7 +136,7 @@ async fn requests_in_flight_are_bounded_by_not_reading_on() {
     }
 }
 
-/// On one thread, so that nothing is sent between two answers.
+/// The test runs on one thread, so that nothing is sent between two responses.
 #[tokio::test]
 async fn waiting_answers_are_bounded() {
     let limits = ClientLimits { reply_bytes_max: 15_000, ..ClientLimits::default() };
@@ -191,7 +191,7 @@ async fn when_a_node_stops_pending_calls_are_unknown_and_later_ones_are_not_sent
     assert!(connection.is_closed());
 }
 
-/// A node that stops reading blocks the current write. The requests behind it never leave once
+/// A node that stops reading blocks the current write. The requests behind it are never sent once
 /// their calls have timed out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_did_not_leave_in_time_is_withdrawn_and_what_did_is_in_doubt() {
@@ -203,12 +203,12 @@ async fn what_did_not_leave_in_time_is_withdrawn_and_what_did_is_in_doubt() {
         async move { connection.call(get("keep")).await }
     });
     until("the first request has arrived", || service.kept.lock().unwrap().len() == 1).await;
-    // On a busy machine, encoding the two large requests takes a good part of this.
+    // On a busy machine, encoding the two large requests takes much of this timeout.
     let timeout = Duration::from_secs(3);
     let (leaving, behind, further_behind) = tokio::join!(
         connection.call_within(put("k", 8 << 20), timeout),
         connection.call_within(put("keep", 8 << 20), timeout),
-        // This call is dropped, as by a caller that goes away.
+        // This call is dropped, as if its caller had been cancelled.
         tokio::time::timeout(timeout, connection.call(put("keep", 100))),
     );
     assert_eq!(leaving, Err(CallError::NoAnswer { after: timeout }));
@@ -222,7 +222,7 @@ async fn what_did_not_leave_in_time_is_withdrawn_and_what_did_is_in_doubt() {
     assert!(service.kept.lock().unwrap().is_empty(), "what was withdrawn has arrived");
 }
 
-/// Permits for unwritten bytes are released, also by calls that never got them.
+/// Permits for unwritten bytes are released, and calls that never got a permit do not leak any.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_without_room_time_out_as_not_sent_and_the_connection_still_works() {
     let limits = ClientLimits { requests_max: 1, ..ClientLimits::default() };
@@ -267,7 +267,7 @@ async fn scans_are_streamed_end_and_fail_visibly() {
     let mut refused = connection.scan(&wire::ScanRequest { count_only: true, ..Default::default() }).await.unwrap();
     let Err(ScanError::Node(error)) = refused.next().await else { panic!("the scan is refused") };
     assert_eq!(error.code(), ErrorCode::Compacted);
-    // No reply at all: the responder is dropped before it has finished.
+    // There is no reply at all, because the responder is dropped before it has finished.
     let mut broken = connection.scan(&wire::ScanRequest { limit: 0, ..Default::default() }).await.unwrap();
     assert!(matches!(broken.next().await, Err(ScanError::Broken { .. })));
     // A scan that nobody reads does not block other requests.
@@ -305,7 +305,7 @@ async fn an_unread_watch_does_not_block_others_on_its_connection() {
     let (_listener, connection, _) = connected(ClientLimits::default()).await;
     let _unread = watch_from(&connection, 1).await;
     let mut read = watch_from(&connection, 1).await;
-    // More than the connection's flow-control window.
+    // This is more than the connection's flow-control window.
     for revision in 1..=200 {
         assert_eq!(read.next(DEADLINE).await.unwrap().header.unwrap().revision, revision);
     }
@@ -366,7 +366,7 @@ fn gave_up(service: &Service) -> bool {
     matches!(service.ended.lock().unwrap()[..], [Err(AnswerClosed::NotTaken { .. })])
 }
 
-/// An overloaded watch gives its place to another.
+/// An overloaded watch frees its slot for another watch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_that_is_not_read_is_ended_as_overloaded() {
     let limits = ClientLimits { watches_max: 1, not_taken_max: Duration::from_millis(100), ..ClientLimits::default() };
@@ -387,7 +387,7 @@ async fn a_watch_that_is_not_read_is_ended_as_overloaded() {
     assert!(next.next(DEADLINE).await.is_ok());
 }
 
-/// Each ties up a reply of more than 200 KB, which does not fit into its stream's window.
+/// Each watch holds a reply of more than 200 KB, which does not fit into its stream's window.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unread_watches_are_limited_in_their_total_bytes() {
     let limits = ClientLimits { unread_bytes_max: 1_000_000, ..ClientLimits::default() };

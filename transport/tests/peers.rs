@@ -68,7 +68,7 @@ fn start(
         peers: peer_set(peers),
         address: bind.to_string(),
         settings_digest: 7,
-        // Different for each node, so that the test can distinguish them.
+        // This differs for each node, so that the test can distinguish the nodes.
         format_max: 100 + u32::try_from(id).unwrap(),
         agent: "test".to_owned(),
         credentials: node(authority, id),
@@ -159,7 +159,7 @@ async fn a_link_reconnects_after_the_peer_restarts() {
         let (second, inbox) = start(&authority, 2, two, &[(1, one)], Setup::default());
         until("connected", || first.is_connected(NodeId(2))).await;
         until("a message gets through", || {
-            // Refused until the old connection has been closed.
+            // Messages are rejected until the old connection has been closed.
             let _refused = first.send(NodeId(2), vote(life));
             inbox.messages.lock().unwrap().contains(&(NodeId(1), vote(life)))
         })
@@ -248,7 +248,8 @@ async fn a_node_that_listens_everywhere_has_peers_on_both_address_families() {
     logs.wait_for(&["peer connected", "node=1", &format!("remote={two}")]).await;
 }
 
-/// Both a joining node and a voter that was away must answer a leader that they do not know yet.
+/// Both a joining node and a voter that was down must respond to a leader that they do not know
+/// yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_answers_a_member_that_it_does_not_know() {
     let authority = authority("main");
@@ -282,7 +283,7 @@ async fn a_slow_receiver_blocks_the_sender_and_loses_nothing() {
     until("connected", || first.is_connected(NodeId(2))).await;
     let mut sent = 0;
     let mut full_since = None;
-    // When the queue stays full for a while, QUIC accepts no more either.
+    // When the queue stays full for a while, QUIC's buffers are full too.
     while full_since.is_none_or(|since: Instant| since.elapsed() < Duration::from_millis(300)) {
         match first.send(NodeId(2), append(sent + 1, 100_000)) {
             Ok(()) => {
@@ -347,7 +348,7 @@ fn at(term: u64, index: u64) -> LogPosition {
     LogPosition { term: Term(term), index: LogIndex(index) }
 }
 
-/// Writes a file of 3 MB, a short one and an empty one. Returns the contents of the first.
+/// Writes a file of 3 MB, a short file and an empty file. Returns the contents of the first file.
 fn snapshot_files(directory: &Path) -> Vec<u8> {
     let large: Vec<u8> =
         (0..3_000_000u32).flat_map(|number| (number.wrapping_mul(2_654_435_761) as u8).to_be_bytes()).collect();
@@ -394,7 +395,7 @@ async fn snapshot_is_fetched_resumed_verified_and_released() {
 
     // Everything is complete already, so nothing is transferred.
     assert_eq!(fetch(at(3, 40)).await.unwrap().bytes_received, 0);
-    // A wrong beginning is noticed, and the file is fetched again.
+    // A partial file with wrong contents is detected, and the file is fetched again.
     std::fs::write(into.path().join("000001.sst"), vec![9; 2_000_000]).unwrap();
     fetch(at(3, 40)).await.unwrap();
     assert_eq!(std::fs::read(into.path().join("000001.sst")).unwrap(), large);

@@ -1,5 +1,5 @@
-//! Connections that are refused. Each refusal has one line in the server's log and a typed error on
-//! the other side.
+//! Tests connections that are rejected. Each rejection produces one line in the server's log and a
+//! typed error on the other side.
 
 use crate::common::{DEADLINE, Logs, authority, client, listener, loopback, node, until};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -17,7 +17,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-// The texts in the log and in the error. The number of an alert alone would not tell what to fix.
+// These are the messages in the log and in the error. The number of a TLS alert alone would not say
+// what to fix.
 const OTHER_AUTHORITY: &str = "its certificate is not from this cluster's authority";
 const OTHER_PROTOCOL: &str =
     "it speaks another protocol (ALPN): clients belong on the client port, nodes on the peer port";
@@ -27,7 +28,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 fn links(credentials: &Credentials, peers: Vec<(NodeId, String)>, settings_digest: u64) -> PeerLinks {
     let config = PeerConfig {
         bind: loopback(),
-        // Every number up to 99 has been used, so nodes that are not listed here count as removed.
+        // Every ID up to 99 has been used, so nodes that are not listed here count as removed.
         peers: PeerSet { id_max: NodeId(99), ..PeerSet::new(peers) },
         address: String::new(),
         settings_digest,
@@ -40,8 +41,8 @@ fn links(credentials: &Credentials, peers: Vec<(NodeId, String)>, settings_diges
     PeerLinks::start(config, Arc::new(|_: Inbound| {})).unwrap()
 }
 
-/// A client that uses quinn and rustls directly. It checks nothing, and shows any certificate that
-/// it is given.
+/// A client that uses quinn and rustls directly. It verifies nothing, and presents any certificate
+/// that it is given.
 struct Intruder {
     alpn: &'static [u8],
     pair: Option<(String, String)>,
@@ -143,13 +144,13 @@ async fn client_port_refuses_certificates_of_another_authority() {
     let logs = Logs::capture().await;
     let (ours, other) = (authority("main"), authority("main"));
     let (_listener, address, _) = listener(&node(&ours, 1), ClientLimits::default());
-    // Our own client refuses the server first.
+    // Our own client rejects the server first.
     let error = ClientConnection::connect(&address, &client(&other, "admin"), DEADLINE).await.err().unwrap();
     assert!(matches!(error, ConnectError::Tls { by_peer: false, .. }) && error.is_permission(), "{error}");
     assert!(error.to_string().contains(OTHER_AUTHORITY), "{error}");
     logs.wait_for(&["connection refused", "it does not accept our certificate: not from its cluster's authority"])
         .await;
-    // A client that does not check the server is refused by it.
+    // A client that does not verify the server is rejected by the server.
     let issued = other.issue_client("admin", Validity::lasting(DAY)).unwrap();
     let intruder = Intruder { alpn: b"raftkv-client/1", pair: Some((issued.certificate_pem, issued.key_pem)) };
     let end = intruder.ended(address.parse().unwrap()).await;
@@ -159,8 +160,8 @@ async fn client_port_refuses_certificates_of_another_authority() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_learns_at_hello_that_the_server_rejects_its_certificate() {
-    // The client trusts both authorities and the server only its own. So the client accepts the
-    // server's certificate, and the server refuses the client's.
+    // The client trusts both CAs, and the server trusts only its own CA. So the client accepts the
+    // server's certificate, and the server rejects the client's certificate.
     let logs = Logs::capture().await;
     let (ours, other) = (authority("main"), authority("main"));
     let (_listener, address, _) = listener(&node(&ours, 1), ClientLimits::default());
@@ -255,7 +256,7 @@ async fn no_certificate_an_expired_one_and_a_self_signed_one_are_refused_on_both
         let address = if on_peer_port { links.local_address().unwrap() } else { client_port.parse().unwrap() };
         logs.clear();
         let end = Intruder { alpn, pair }.ended(address).await;
-        // On the client port TLS lets those without a certificate pass, for enrolments.
+        // On the client port, TLS accepts clients without a certificate, so that they can enrol.
         let is_by_tls = on_peer_port || logged != "it presented no certificate";
         assert_eq!(matches!(&end, quinn::ConnectionError::ConnectionClosed(_)), is_by_tls, "{end}");
         logs.wait_for(&["connection refused", logged]).await;

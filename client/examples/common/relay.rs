@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::task::{JoinHandle, JoinSet};
 
-/// Larger than any datagram.
+/// A buffer size that is larger than any datagram.
 const DATAGRAM_BYTES_MAX: usize = 64 << 10;
 
 /// Forwards datagrams in both directions until it is dropped.

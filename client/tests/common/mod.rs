@@ -1,4 +1,4 @@
-//! Nodes with scripted answers, over real QUIC on loopback with real certificates.
+//! Nodes with scripted responses, over real QUIC on loopback with real certificates.
 #![allow(
     dead_code,
     unreachable_pub,
@@ -24,7 +24,7 @@ use wire::ErrorCode;
 
 /// Longer than any step takes, even on a busy machine with two cores.
 pub const DEADLINE: Duration = Duration::from_secs(20);
-/// For tests which check that no answer comes.
+/// The timeout for tests that check that no response arrives.
 pub const SHORT: Duration = Duration::from_millis(700);
 
 /// Lets the clock of a client jump forward, as it does when its machine wakes from sleep.
@@ -45,13 +45,13 @@ impl Jumps {
 /// A scripted node's reaction to a request.
 pub enum Answer {
     Error(ErrorCode),
-    /// "Not the leader", with the leader's client address.
+    /// Responds with "not the leader" and the leader's client address.
     Redirect(String),
-    /// Take the request, and answer that its outcome is unknown.
+    /// Accepts the request, and responds that its outcome is unknown.
     Drop,
-    /// Take the request and never answer.
+    /// Accepts the request and never responds.
     Keep,
-    /// Answer with this.
+    /// Sends this response.
     Reply(Response),
 }
 
@@ -59,28 +59,28 @@ pub enum Answer {
 /// requests.
 #[derive(Clone, Copy, Default)]
 pub enum Opening {
-    /// Opens a session. The numbers begin at 1.
+    /// Opens a session. Session IDs begin at 1.
     #[default]
     Granted,
-    /// Refuses with this error.
+    /// Rejects the request with this error.
     Refused(ErrorCode),
 }
 
-/// Answers requests for which the script has no answer.
+/// Handles requests for which the script has no response.
 pub type Decide = Box<dyn Fn(&Request) -> Response + Send + Sync>;
 
-/// A node that follows a script with one answer for each request. After the last one, every request
-/// succeeds.
+/// A node that follows a script with one response for each request. After the end of the script,
+/// every request succeeds.
 #[derive(Default)]
 pub struct Script {
     pub answers: Mutex<VecDeque<Answer>>,
     pub kept: Mutex<Vec<Responder>>,
     pub seen: Mutex<Vec<Request>>,
     pub scans: Mutex<Vec<wire::ScanRequest>>,
-    /// The number of pairs after which a scan breaks off.
+    /// The number of keys after which a scan is interrupted.
     pub scan_breaks_after: Option<usize>,
-    /// Tells a scan to break off. The test chooses the moment, because a reset also discards pairs
-    /// that the client has not read yet.
+    /// Interrupts a scan. The test chooses the moment, because a reset also discards keys that the
+    /// client has not read yet.
     pub break_now: Arc<tokio::sync::Notify>,
     pub status: Mutex<wire::StatusReply>,
     pub value_bytes_max: u64,
@@ -156,13 +156,14 @@ impl ClientService for Script {
                 return break_now.notified().await;
             }
             let last = wire::ScanReply { header: Some(header()), last: true, ..wire::ScanReply::default() };
-            // This fails if the client has gone. Then nobody waits for the answer.
+            // This fails if the client has disconnected, in which case nobody waits for the
+            // response.
             let _sent = responder.send(last).await;
         });
     }
 
-    /// Reports deletes again and again, so that a client which waits for a delete looks at the keys
-    /// again. Watches themselves are tested in `watch.rs`.
+    /// Reports deletes repeatedly, so that a client that waits for a delete reads the keys again.
+    /// Watches themselves are tested in `watch.rs`.
     fn watch(&self, _client: &Identity, _request: wire::WatchRequest, mut responder: transport::WatchResponder) {
         tokio::spawn(async move {
             let mut revision = header().revision;
@@ -184,8 +185,8 @@ impl Script {
         Script { answers: Mutex::new(answers.into_iter().collect()), ..Script::default() }
     }
 
-    /// Returns the numbers of all writes in sessions: the session, the write's number, and the
-    /// lowest number whose answer the client still needs.
+    /// Returns, for each write in a session, the session ID, the write's sequence number, and the
+    /// lowest sequence number whose response the client still needs.
     pub fn numbers(&self) -> Vec<(u64, u64, u64)> {
         let seen = self.seen.lock().unwrap();
         let calls = seen.iter().filter_map(Request::session);
@@ -274,7 +275,7 @@ pub fn credentials(authority: &Authority, issued: &transport::IssuedCertificate)
     Credentials::from_pem(authority.certificate_pem(), &issued.certificate_pem, &issued.key_pem).unwrap()
 }
 
-/// Returns an address where nobody answers. The socket keeps others from using the address.
+/// Returns an address that never responds. The socket keeps others from using the address.
 pub fn silent_address() -> (UdpSocket, String) {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = socket.local_addr().unwrap().to_string();

@@ -1,20 +1,21 @@
 //! Compares the clients' requests and responses with the log, at the end of a run.
 //!
-//! Every reply names its revision, and a write's reply its log index. So the order of all
-//! operations is known, and only needs to be verified, in O(n log n).
+//! Every response contains its revision, and the response to a write also contains its log index.
+//! The order of all operations is therefore known and only needs to be verified, which takes O(n
+//! log n) time.
 //!
-//! - An acknowledged write is in the log, at its index, with the effect that the client was told.
+//! - An acknowledged write is in the log, at its index, with the effect reported to the client.
 //! - A rejected write is not in the log. A write with an unknown outcome is in the log at most
 //!   once. The log contains nothing that no client requested.
-//! - A read equals the model's state at its revision; so does a whole scan.
+//! - A read, or a whole scan, matches the model's state at its revision.
 //! - Real time: an operation that began after another operation completed comes later in the order.
 
-use super::model::{Done, Kind, Model, select, was_tried};
+use super::model::{AppliedCommand, Kind, Model, select, was_executed};
 use super::reference::Reference;
 use crate::clients::Reply;
 use crate::environment::schedule::Time;
 use crate::workload::LIMITS;
-use crate::workload::{Ask, Freshness};
+use crate::workload::{ClientRequest, Freshness};
 use raft::LogIndex;
 use replica::driver::WriteOutcome;
 use replica::requests::{Asked, SESSION_TTL_MS_DEFAULT, write_reply};
@@ -45,10 +46,10 @@ struct Operation {
     client: usize,
     invoked: Time,
     done: Option<Time>,
-    ask: Ask,
+    ask: ClientRequest,
     outcome: Outcome,
-    /// The revision and the number of commands that it must come after, because they were
-    /// acknowledged before it began.
+    /// The revision and the number of commands that the operation must come after, because they
+    /// were acknowledged before it began.
     after: Order,
 }
 
@@ -64,16 +65,16 @@ struct Order {
 pub(crate) struct History {
     operations: Vec<Operation>,
     /// Whether stale reads must respect their age limit in this run.
-    ages_hold: bool,
+    checks_read_age: bool,
 }
 
 impl History {
-    pub(crate) fn new(ages_hold: bool) -> History {
-        History { operations: Vec::new(), ages_hold }
+    pub(crate) fn new(checks_read_age: bool) -> History {
+        History { operations: Vec::new(), checks_read_age }
     }
 
     /// Records that a client has invoked an operation.
-    pub(crate) fn invoke(&mut self, client: usize, now: Time, ask: &Ask) -> OperationId {
+    pub(crate) fn invoke(&mut self, client: usize, now: Time, ask: &ClientRequest) -> OperationId {
         self.operations.push(Operation {
             client,
             invoked: now,
@@ -89,30 +90,32 @@ impl History {
     /// session is kept, so the check detects a write that is also applied in an earlier session.
     /// Returns whether the previous attempt had the same sequence number.
     pub(crate) fn sent_in_session(&mut self, operation: OperationId, session: Option<wire::SessionCall>) -> bool {
-        let place = usize::try_from(operation).expect("few operations") - 1;
-        let Ask::Call(request) = &mut self.operations[place].ask else { unreachable!("scans are not forwarded") };
+        let position = usize::try_from(operation).expect("few operations") - 1;
+        let ClientRequest::Call(request) = &mut self.operations[position].ask else { unreachable!("scans are not forwarded") };
         request.session_mut().is_some_and(|field| std::mem::replace(field, session) == session && session.is_some())
     }
 
     /// Records the outcome of an operation.
     pub(crate) fn done(&mut self, operation: OperationId, now: Time, outcome: Outcome) {
-        let place = usize::try_from(operation).expect("few operations") - 1;
-        let operation = &mut self.operations[place];
-        assert!(operation.done.is_none(), "{operation:?} ends twice");
+        let position = usize::try_from(operation).expect("few operations") - 1;
+        let operation = &mut self.operations[position];
+        assert!(operation.done.is_none(), "{operation:?} completed twice");
         (operation.done, operation.outcome) = (Some(now), outcome);
     }
 
-    /// The number of answered operations. Failed operations are checked too, but prove less.
+    /// Returns the number of operations that got a response. Failed operations are checked too, but
+    /// prove less.
     pub(crate) fn answered(&self) -> usize {
         self.operations.iter().filter(|operation| matches!(operation.outcome, Outcome::Answered(_))).count()
     }
 
-    /// How often clients requested a compaction.
-    pub(crate) fn compactions_asked_for(&self) -> usize {
-        self.operations.iter().filter(|operation| matches!(operation.ask, Ask::Call(Request::Compact(_)))).count()
+    /// Returns the number of compactions that clients requested.
+    pub(crate) fn compactions_requested(&self) -> usize {
+        self.operations.iter().filter(|operation| matches!(operation.ask, ClientRequest::Call(Request::Compact(_)))).count()
     }
 
-    /// Compares everything with the log. Panics with both sides of a contradiction.
+    /// Compares all operations with the log. On a mismatch, panics with a message that shows both
+    /// sides.
     pub(crate) fn verify(mut self, reference: &Reference) {
         let model = &reference.model;
         let commands = self.match_writes(model);
@@ -120,9 +123,9 @@ impl History {
             .operations
             .iter()
             .zip(&commands)
-            .map(|(operation, command)| place(operation, *command, model))
+            .map(|(operation, command)| order_of(operation, *command, model))
             .collect();
-        self.note_what_came_before(&orders);
+        self.record_predecessors(&orders);
         for (operation, command) in self.operations.iter().zip(&commands) {
             match command {
                 Some(command) => operation.check_order_of_write(*command, &model.done[*command]),
@@ -134,18 +137,18 @@ impl History {
     /// Finds each write's position among all commands in the log.
     fn match_writes(&self, model: &Model) -> Vec<Option<usize>> {
         let mut in_log: BTreeMap<&Kind, Vec<usize>> = BTreeMap::new();
-        for (place, done) in model.done.iter().enumerate() {
+        for (position, done) in model.done.iter().enumerate() {
             // Deletes look alike, and a denied delete must not be mistaken for a delete that was
             // executed.
             let is_denied =
                 matches!(done.outcome, CommandOutcome::Denied(_)) && !matches!(done.kind, Kind::InSession { .. });
-            if done.kind != Kind::Other && !done.repeats && !is_denied && was_tried(&done.outcome) {
-                in_log.entry(&done.kind).or_default().push(place);
+            if done.kind != Kind::Other && !done.repeats && !is_denied && was_executed(&done.outcome) {
+                in_log.entry(&done.kind).or_default().push(position);
             }
         }
-        for (kind, places) in &in_log {
+        for (kind, positions) in &in_log {
             let in_session = matches!(kind, Kind::InSession { .. });
-            assert!(!in_session || places.len() == 1, "carried out twice: {kind:?} at {places:?}");
+            assert!(!in_session || positions.len() == 1, "executed twice: {kind:?} at {positions:?}");
         }
         let mut commands: Vec<Option<usize>> = vec![None; self.operations.len()];
         let mut unknown: Vec<(usize, Kind)> = Vec::new();
@@ -160,52 +163,52 @@ impl History {
             if kind == Kind::Other {
                 continue;
             }
-            let places = in_log.get_mut(&kind);
+            let positions = in_log.get_mut(&kind);
             match &operation.outcome {
                 Outcome::Answered(reply) => {
                     let in_session = matches!(kind, Kind::InSession { .. });
-                    let found = places.and_then(|places| {
-                        let at = places.iter().position(|place| {
-                            let done = &model.done[*place];
+                    let found = positions.and_then(|positions| {
+                        let at = positions.iter().position(|position| {
+                            let done = &model.done[*position];
                             in_session || (done.index.0 == index_of(reply) && operation.agrees(done, reply))
                         })?;
-                        Some(places.remove(at))
+                        Some(positions.remove(at))
                     });
-                    assert!(found.is_some(), "acknowledged and not in the log: {}", nearest(model, operation, &kind));
+                    assert!(found.is_some(), "an acknowledged write is not in the log: {}", nearest(model, operation, &kind));
                     commands[number] = found;
                 }
                 // A command that the state machine rejected is in the log too, and changed nothing.
                 Outcome::Refused => {
-                    let places = places.map(std::mem::take).unwrap_or_default();
-                    let harmless = places.iter().all(|place| !model.done[*place].changes);
+                    let positions = positions.map(std::mem::take).unwrap_or_default();
+                    let harmless = positions.iter().all(|position| !model.done[*position].changes);
                     assert!(
                         harmless || !kind.is_unique(),
-                        "refused and in the log: {}",
+                        "a rejected write is in the log: {}",
                         nearest(model, operation, &kind)
                     );
                     if !kind.is_unique() {
-                        in_log.get_mut(&kind).into_iter().for_each(|left| *left = places.clone());
+                        in_log.get_mut(&kind).into_iter().for_each(|left| *left = positions.clone());
                     }
                 }
                 Outcome::Unknown => unknown.push((number, kind)),
             }
         }
-        // The remaining commands belong to writes of unknown outcome: each at most once, and not
-        // before its request.
+        // The remaining commands belong to writes with an unknown outcome. Each write may appear at
+        // most once, and not before it was requested.
         for (number, kind) in unknown {
-            if let Some(places) = in_log.get_mut(&kind).filter(|places| !places.is_empty()) {
+            if let Some(positions) = in_log.get_mut(&kind).filter(|positions| !positions.is_empty()) {
                 // Several deletes of the same key look alike, so no order is claimed for them.
-                let place = places.remove(0);
+                let position = positions.remove(0);
                 if kind.is_unique() {
-                    commands[number] = Some(place);
+                    commands[number] = Some(position);
                 }
             }
         }
-        for (kind, places) in in_log {
+        for (kind, positions) in in_log {
             assert!(
-                places.is_empty(),
-                "in the log more often than asked for (applied twice, or refused and applied): {kind:?} at {:?}",
-                places.iter().map(|place| &model.done[*place]).collect::<Vec<_>>()
+                positions.is_empty(),
+                "a command is in the log more often than requested (applied twice, or rejected but applied): {kind:?} at {:?}",
+                positions.iter().map(|position| &model.done[*position]).collect::<Vec<_>>()
             );
         }
         commands
@@ -218,7 +221,7 @@ impl History {
         if freshness.level != wire::ReadLevel::Stale {
             return operation.invoked;
         }
-        let Some(age_ms) = freshness.age_ms_max.filter(|_| self.ages_hold) else { return Time::START };
+        let Some(age_ms) = freshness.age_ms_max.filter(|_| self.checks_read_age) else { return Time::START };
         // Clocks may run up to 5% too slow.
         let age = Duration::from_millis(age_ms) * 20 / 19;
         let earlier = Duration::from_nanos(operation.invoked.0).saturating_sub(age);
@@ -227,7 +230,7 @@ impl History {
 
     /// Finds, for each operation, the latest position of any operation that completed before it
     /// began.
-    fn note_what_came_before(&mut self, orders: &[Option<Order>]) {
+    fn record_predecessors(&mut self, orders: &[Option<Order>]) {
         let mut events: Vec<(Time, bool, usize)> = Vec::with_capacity(2 * orders.len());
         for (number, operation) in self.operations.iter().enumerate() {
             // A stale read may ignore recent operations.
@@ -253,12 +256,12 @@ impl History {
 
 /// Returns an operation's position in the order, as the revision and the number of commands that
 /// precede it.
-fn place(operation: &Operation, command: Option<usize>, model: &Model) -> Option<Order> {
+fn order_of(operation: &Operation, command: Option<usize>, model: &Model) -> Option<Order> {
     match (command, &operation.outcome) {
         (Some(command), _) => Some(Order { revision: model.done[command].revision, commands: command + 1 }),
         (None, Outcome::Answered(reply)) => {
             let revision = revision_of(reply);
-            // A read comes after the command that made its revision.
+            // A read comes after the command that created its revision.
             let commands = model
                 .done
                 .partition_point(|done| done.revision < revision || (done.revision == revision && done.changes));
@@ -273,7 +276,7 @@ impl Operation {
     /// Returns the key that identifies the operation's command, if the operation goes through the
     /// log.
     fn kind(&self) -> Option<Kind> {
-        let Ask::Call(request) = &self.ask else { return None };
+        let ClientRequest::Call(request) = &self.ask else { return None };
         if self.ask.freshness().is_some() {
             return None;
         }
@@ -294,8 +297,8 @@ impl Operation {
         }
     }
 
-    /// Whether a change of users and roles was answered without the log: there was nothing to do,
-    /// or the change was invalid.
+    /// Whether a change to users and roles completed without a log entry, because there was nothing
+    /// to do or the change was invalid.
     fn changed_no_users(&self) -> bool {
         let Outcome::Answered(reply) = &self.outcome else { return false };
         matches!(&**reply, Reply::Call(Response::AccessChange(reply)) if reply.header.is_none_or(|header| header.index == 0))
@@ -306,33 +309,34 @@ impl Operation {
     fn is_answered_as_done(&self, model: &Model, kind: &Kind, reply: &Reply) -> bool {
         let index = LogIndex(index_of(reply));
         if index == LogIndex::ZERO && matches!(kind, Kind::InSession { .. }) {
-            let carried_out = |done: &&Done| done.kind == *kind && !done.repeats && was_tried(&done.outcome);
+            let carried_out = |done: &&AppliedCommand| done.kind == *kind && !done.repeats && was_executed(&done.outcome);
             return model.done.iter().filter(carried_out).any(|done| self.agrees(done, reply));
         }
         model.done_at(index).any(|done| self.agrees(done, reply))
     }
 
-    /// Whether the reply belongs to the command's result.
-    fn agrees(&self, done: &Done, reply: &Reply) -> bool {
-        let (Ask::Call(request), Reply::Call(answer)) = (&self.ask, reply) else { return false };
+    /// Whether the reply matches the command's result.
+    fn agrees(&self, done: &AppliedCommand, reply: &Reply) -> bool {
+        let (ClientRequest::Call(request), Reply::Call(answer)) = (&self.ask, reply) else { return false };
         if !fits(request, &done.outcome) {
             return false;
         }
         let header = header_of(reply);
-        // The result's own revision if it has one, otherwise the state's at that time or later.
+        // The header has the result's own revision if there is one. Otherwise it has the revision
+        // of the state at that time or later.
         let outcome =
             WriteOutcome { index: LogIndex(header.index), revision: header.revision, outcome: done.outcome.clone() };
         (done.repeats || header.revision >= done.revision) && write_reply(outcome, asked(request)) == *answer
     }
 
-    fn check_order_of_write(&self, command: usize, done: &Done) {
+    fn check_order_of_write(&self, command: usize, done: &AppliedCommand) {
         assert!(
             command >= self.after.commands,
-            "a write came before what was answered before it was begun: {self:?}\nis command {command} of the log: {done:?}"
+            "a write is ordered before an operation that completed before the write began: {self:?}\nit is command {command} of the log: {done:?}"
         );
         let early =
             if done.changes { done.revision <= self.after.revision } else { done.revision < self.after.revision };
-        assert!(!early, "a write got a revision that was known before it was begun: {self:?}\n{done:?}");
+        assert!(!early, "a write got a revision that was known before the write began: {self:?}\n{done:?}");
     }
 
     fn check_read(&self, model: &Model) {
@@ -340,10 +344,10 @@ impl Operation {
         let Some(Freshness { revision_min, .. }) = self.ask.freshness() else { return };
         let revision = revision_of(reply);
         let is_recent = revision_min.is_none_or(|least| revision >= least);
-        assert!(is_recent, "a read at revision {revision}: {self:?}");
-        assert!(revision <= model.revision(), "a read at revision {revision}, which never was: {self:?}");
+        assert!(is_recent, "a read at revision {revision} is older than its minimum revision: {self:?}");
+        assert!(revision <= model.revision(), "a read at revision {revision}, which does not exist: {self:?}");
         match (&self.ask, reply.as_ref()) {
-            (Ask::Call(Request::Get(get)), Reply::Call(Response::Get(reply))) => {
+            (ClientRequest::Call(Request::Get(get)), Reply::Call(Response::Get(reply))) => {
                 self.check_not_stale(revision);
                 let revision = get.revision.unwrap_or(revision);
                 let expected = model.at(&get.key, revision);
@@ -353,25 +357,25 @@ impl Operation {
                     "a wrong read: {self:?}\nat revision {revision} the key holds {expected:?}"
                 );
             }
-            (Ask::Call(request @ Request::Transaction(transaction)), Reply::Call(answer)) => {
+            (ClientRequest::Call(request @ Request::Transaction(transaction)), Reply::Call(answer)) => {
                 self.check_not_stale(revision);
                 let transaction = LIMITS.transaction(transaction).expect("it was answered");
                 let outcome = model.outcome_at(&transaction, revision);
                 let expected = write_reply(WriteOutcome { index: LogIndex::ZERO, revision, outcome }, asked(request));
-                assert!(expected == *answer, "a wrong read: {self:?}\nat revision {revision} it is {expected:?}");
+                assert!(expected == *answer, "a wrong read: {self:?}\nat revision {revision} the result should be {expected:?}");
             }
-            (Ask::Scan(scan), Reply::Scan(replies)) => {
+            (ClientRequest::Scan(scan), Reply::Scan(replies)) => {
                 self.check_not_stale(revision);
                 self.check_scan(scan, replies, model, scan.revision.unwrap_or(revision));
             }
-            (ask, reply) => panic!("an answer of another kind: {ask:?}: {reply:?}"),
+            (ask, reply) => panic!("the response does not match the kind of request: {ask:?}: {reply:?}"),
         }
     }
 
     fn check_not_stale(&self, revision: u64) {
         assert!(
             revision >= self.after.revision,
-            "a stale read: at revision {revision}, after revision {} had been answered: {self:?}",
+            "a stale read: at revision {revision}, after revision {} had been returned to a client: {self:?}",
             self.after.revision
         );
     }
@@ -397,7 +401,7 @@ impl Operation {
         let answered: Vec<KeyValue> = replies.iter().flat_map(|reply| &reply.kvs).map(pair).collect();
         assert!(
             answered == expected.pairs,
-            "a wrong scan: {self:?}\nat revision {revision} there is {:?}",
+            "a wrong scan: {self:?}\nat revision {revision} the range contains {:?}",
             expected.pairs
         );
         let last = replies.last().expect("a scan has a last reply");
@@ -405,7 +409,7 @@ impl Operation {
         let total = scan.count_total.then_some(expected.count);
         assert!(
             last.last && last.more == expected.more && last.count == count && last.total == total,
-            "a wrong end of a scan: {self:?}\n{} of {} pairs were due",
+            "the last reply of a scan is wrong: {self:?}\nexpected {} of {} keys",
             expected.pairs.len(),
             expected.count
         );
@@ -433,7 +437,8 @@ fn asked(request: &Request) -> Asked {
     }
 }
 
-/// Whether such a request can have this result. Rejections are errors, not replies.
+/// Whether such a request can have this result. Rejections are returned as errors, so they never
+/// match.
 fn fits(request: &Request, outcome: &CommandOutcome) -> bool {
     match outcome {
         CommandOutcome::Put { .. } | CommandOutcome::ConditionFailed { .. } => matches!(request, Request::Put(_)),
@@ -496,8 +501,8 @@ fn revision_of(reply: &Reply) -> u64 {
 
 /// Describes similar commands in the log, for failure messages.
 fn nearest(model: &Model, operation: &Operation, kind: &Kind) -> String {
-    let found: Vec<&Done> = model.done.iter().filter(|done| done.kind == *kind).take(8).collect();
+    let found: Vec<&AppliedCommand> = model.done.iter().filter(|done| done.kind == *kind).take(8).collect();
     let answered = if let Outcome::Answered(reply) = &operation.outcome { index_of(reply) } else { 0 };
-    let there: Vec<&Done> = model.done_at(LogIndex(answered)).collect();
-    format!("{operation:?}\nthe log has of this kind: {found:?}\nand in the entry that it was answered: {there:?}")
+    let there: Vec<&AppliedCommand> = model.done_at(LogIndex(answered)).collect();
+    format!("{operation:?}\ncommands of this kind in the log: {found:?}\ncommands in the entry that the response names: {there:?}")
 }

@@ -2,8 +2,8 @@
 //!
 //! The first node that applies an entry defines it, because that node considered it committed.
 //! Every other node must apply the same entry at that index (state machine safety, Raft Figure 3).
-//! The reference has a state machine of its own, which applies one entry at a time. So every node's
-//! state hash is compared after each batch, whatever its size.
+//! The reference has its own state machine, which applies one entry at a time, so that every node's
+//! state hash can be compared after a batch of any size.
 
 use super::model::Model;
 use crate::environment::schedule::Time;
@@ -28,21 +28,21 @@ pub(crate) struct Reference {
     known: Vec<Known>,
     machine: StateMachine<MemoryEngine>,
     pub(crate) model: Model,
-    /// The term in which format 4 was raised.
+    /// The term in which the cluster was upgraded to format 4.
     raised_in: Option<Term>,
-    /// When the first entry of a later term was applied, and the cluster's time at that moment.
-    time_begun: Option<(Time, u64)>,
+    /// When the first entry of a later term was applied, and the cluster time at that moment.
+    time_origin: Option<(Time, u64)>,
 }
 
-/// How far the cluster's time may be ahead: a batch is created before it is applied, and each
-/// forward jump of a clock may add two seconds.
+/// How far the cluster time may be ahead: a batch is created before it is applied, and each forward
+/// jump of a clock may add two seconds.
 const TIME_SLACK: Duration = Duration::from_secs(180);
 
 impl Reference {
     pub(crate) fn new(cluster: &str, membership: Membership) -> Reference {
         let bootstrap = Bootstrap { cluster: cluster.to_owned(), membership };
         let machine = StateMachine::open(MemoryEngine::new(), &bootstrap).expect("a new state can be set up");
-        Reference { known: Vec::new(), machine, model: Model::new(), raised_in: None, time_begun: None }
+        Reference { known: Vec::new(), machine, model: Model::new(), raised_in: None, time_origin: None }
     }
 
     /// Checks the `entries` that a node in `term` has applied, and its resulting state hash.
@@ -75,7 +75,7 @@ impl Reference {
             let expected: Vec<_> = self.model.done_at(entry.index).map(|done| &done.outcome).collect();
             assert!(
                 found == expected,
-                "entry {} came to {found:?}, and to the model it means {expected:?}",
+                "entry {} resulted in {found:?}, but the model expects {expected:?}",
                 entry.index
             );
             assert_eq!(self.machine.revision(), self.model.revision(), "revisions after entry {}", entry.index);
@@ -88,7 +88,7 @@ impl Reference {
         }
     }
 
-    /// From format 4 on, the cluster's time never runs faster than real time, whatever wall clocks
+    /// From format 4 on, the cluster time never runs faster than real time, whatever wall clocks
     /// show, so leases and sessions live as long as promised. The leader that raised the format may
     /// have created batches under the old format, so the check starts with the next term.
     fn check_time(&mut self, now: Time, term: Term) {
@@ -100,11 +100,11 @@ impl Reference {
         if term == raised_in || time_ms == 0 {
             return;
         }
-        let (begun, begun_ms) = *self.time_begun.get_or_insert((now, time_ms));
-        let passed = now.since(begun);
+        let (origin, origin_ms) = *self.time_origin.get_or_insert((now, time_ms));
+        let passed = now.since(origin);
         let bound = passed + passed / 10 + TIME_SLACK;
-        let counted = Duration::from_millis(time_ms - begun_ms);
-        assert!(counted <= bound, "the cluster counts {counted:?} in {passed:?}");
+        let counted = Duration::from_millis(time_ms - origin_ms);
+        assert!(counted <= bound, "the cluster time advanced by {counted:?} in {passed:?}");
     }
 
     /// Checks a node's state hash after `position`.
@@ -113,7 +113,7 @@ impl Reference {
             return;
         }
         let known = self.at(position.index).unwrap_or_else(|| {
-            panic!("node {} has a state after entry {position}, and nobody has applied that", node + 1)
+            panic!("node {} has a state after entry {position}, but no node has applied that entry", node + 1)
         });
         assert_eq!(known.term, position.term, "node {}: the term of applied entry {}", node + 1, position.index);
         assert!(
@@ -126,8 +126,8 @@ impl Reference {
 
     /// The reference entry at `index`.
     pub(crate) fn at(&self, index: LogIndex) -> Option<Known> {
-        let place = usize::try_from(index.0).expect("few entries").checked_sub(1)?;
-        self.known.get(place).copied()
+        let offset = usize::try_from(index.0).expect("few entries").checked_sub(1)?;
+        self.known.get(offset).copied()
     }
 
     /// The membership after the last applied entry.

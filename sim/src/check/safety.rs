@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_64;
 /// The last known values of one process.
 #[derive(Debug, Clone, Copy)]
 struct Seen {
-    life: u64,
+    generation: u64,
     term: Term,
     vote: Option<NodeId>,
     role: Role,
@@ -40,10 +40,10 @@ pub(crate) struct Safety {
 
 impl Safety {
     /// Checks a node after its driver has taken a step.
-    pub(crate) fn stepped(&mut self, node: usize, life: u64, core: &raft::Node, reference: &Reference) {
+    pub(crate) fn stepped(&mut self, node: usize, generation: u64, core: &raft::Node, reference: &Reference) {
         let status = core.status();
         let seen = Seen {
-            life,
+            generation,
             term: status.term,
             vote: status.vote,
             role: status.role,
@@ -51,15 +51,15 @@ impl Safety {
             last: status.log_last,
             last_term: core.log().term(status.log_last),
         };
-        let before = self.seen.insert(node, seen).filter(|before| before.life == life);
+        let before = self.seen.insert(node, seen).filter(|before| before.generation == generation);
         if let Some(before) = before {
             check_monotonic(node, before, seen);
         }
         if status.role == Role::Leader {
-            let leader = *self.leaders.entry(status.term).or_insert((node, life));
+            let leader = *self.leaders.entry(status.term).or_insert((node, generation));
             assert!(
-                leader == (node, life),
-                "election safety: node {} in its life {life} leads in term {}, which node {} led in its life {}",
+                leader == (node, generation),
+                "election safety: node {} (generation {generation}) is the leader of term {}, but so was node {} (generation {})",
                 node + 1,
                 status.term,
                 leader.0 + 1,
@@ -87,11 +87,11 @@ impl Safety {
             let new = Written { payload, chain };
             let known = self.written.entry((entry.index, entry.term)).or_insert(new);
             let (node, position) = (node + 1, entry.position());
-            assert!(known.payload == payload, "log matching: node {node} writes another entry {position}");
+            assert!(known.payload == payload, "log matching: node {node} writes different contents for entry {position}");
             let same = known.chain.is_none() || chain.is_none() || known.chain == chain;
             assert!(
                 same,
-                "log matching: node {node} writes entry {position} after another log than was written before"
+                "log matching: node {node} writes entry {position} after different preceding entries"
             );
             known.chain = known.chain.or(chain);
             before = known.chain;
@@ -111,8 +111,8 @@ impl Safety {
 fn chain(before: u64, entry: &Entry, payload: u64) -> u64 {
     let numbers = [before, entry.index.0, entry.term.0, payload];
     let mut bytes = [0; 32];
-    for (place, number) in bytes.chunks_exact_mut(8).zip(numbers) {
-        place.copy_from_slice(&number.to_be_bytes());
+    for (chunk, number) in bytes.chunks_exact_mut(8).zip(numbers) {
+        chunk.copy_from_slice(&number.to_be_bytes());
     }
     xxh3_64(&bytes)
 }
@@ -131,7 +131,7 @@ fn check_monotonic(node: usize, before: Seen, seen: Seen) {
         assert!(kept, "node {node}: voted for {:?} and then for {:?} in term {}", before.vote, seen.vote, seen.term);
         if before.role == Role::Leader && seen.role == Role::Leader {
             let (from, to) = (before.last, seen.last);
-            assert!(to >= from, "leader append-only: node {node} took its log back from {from} to {to}");
+            assert!(to >= from, "leader append-only: node {node} truncated its log from {from} to {to}");
         }
     }
 }
@@ -144,7 +144,7 @@ fn leader_keeps(node: usize, before: Seen, core: &raft::Node) {
     let is_compacted = before.last < log.first_index().previous();
     assert!(
         is_compacted || held == before.last_term,
-        "leader append-only: node {} had an entry of term {:?} at {} and has one of {held:?}, while it led in term {}",
+        "leader append-only: node {} had an entry of term {:?} at {} and now has term {held:?} there, as the leader of term {}",
         node + 1,
         before.last_term,
         before.last,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use storage::command::KeyRange;
 use transport::proto::client as wire;
 
-/// A watch's events from revision `first` on.
+/// Returns the changes that a watch must receive from revision `first` on.
 fn wanted<'a>(model: &'a Model, request: &'a wire::WatchRequest, first: u64) -> impl Iterator<Item = &'a Change> {
     let from = model.changes.partition_point(|change| change.revision < first);
     let range = request.range.as_ref().expect("every watch of the simulator has a range");
@@ -18,43 +18,44 @@ fn wanted<'a>(model: &'a Model, request: &'a wire::WatchRequest, first: u64) -> 
     })
 }
 
-/// Whether a watch that has everything before revision `next` still lacks events.
-pub(crate) fn is_owed_more(model: &Model, request: &wire::WatchRequest, next: u64) -> bool {
+/// Whether a watch that has received all events before revision `next` is still missing events.
+pub(crate) fn is_missing_events(model: &Model, request: &wire::WatchRequest, next: u64) -> bool {
     wanted(model, request, next).next().is_some()
 }
 
-/// Compares a reply with the log, for a watch that had everything before revision `first`. Panics
-/// with both sides of a contradiction. Returns how many events have previous values.
+/// Compares a reply with the log, for a watch that had received all events before revision `first`.
+/// On a mismatch, panics with a message that shows both sides. Returns how many events have
+/// previous values.
 pub(crate) fn check_reply(model: &Model, request: &wire::WatchRequest, first: u64, reply: &wire::WatchReply) -> usize {
     let through = reply.header.map_or(0, |header| header.revision);
     assert!(
         reply.events.is_empty() || through <= model.revision(),
-        "a watch is told of revision {through}, which is not committed: {reply:?}"
+        "a watch received revision {through}, which is not committed: {reply:?}"
     );
     let expected: Vec<&Change> =
         wanted(model, request, first).take_while(|change| change.revision <= through).collect();
     let is_same = expected.len() == reply.events.len()
-        && expected.iter().zip(&reply.events).all(|(change, event)| tells(model, request, change, event));
+        && expected.iter().zip(&reply.events).all(|(change, event)| event_matches(model, request, change, event));
     assert!(
         is_same,
-        "a watch from revision {first} is told the wrong things: {request:?}\nit was told {reply:?}\nwhat happened is {expected:?}"
+        "a watch from revision {first} received the wrong events: {request:?}\nreceived: {reply:?}\nexpected: {expected:?}"
     );
     reply.events.iter().filter(|event| event.previous.is_some()).count()
 }
 
-fn tells(model: &Model, request: &wire::WatchRequest, change: &Change, event: &wire::WatchEvent) -> bool {
+fn event_matches(model: &Model, request: &wire::WatchRequest, change: &Change, event: &wire::WatchEvent) -> bool {
     let Some(kv) = &event.kv else { return false };
-    let tells_now = match &change.now {
+    let current_matches = match &change.now {
         Some(now) => !event.deleted && pair(kv) == *now,
         None => {
             event.deleted && (kv.key == change.key && kv.mod_revision == change.revision && kv.value == Bytes::new())
         }
     };
-    let tells_before = match (&event.previous, request.previous) {
+    let previous_matches = match (&event.previous, request.previous) {
         // Values from before the oldest readable revision are gone.
         (None, true) => change.before.is_none() || change.revision <= model.compacted(),
         (None, false) => true,
         (Some(previous), wants) => wants && change.before.as_ref() == Some(&pair(previous)),
     };
-    tells_now && tells_before
+    current_matches && previous_matches
 }

@@ -1,8 +1,8 @@
 //! A node's clock, which runs at its own speed and may jump.
 //!
-//! A node reads it like an operating system's monotonic clock: it never goes back. After a jump
-//! backward it stands still until the time has caught up. A jump forward models a machine that was
-//! suspended, or a badly adjusted clock.
+//! A node reads it like an operating system's monotonic clock, which never goes back. After a
+//! backward jump, the clock stops until the time has caught up. A forward jump models a machine
+//! that was suspended, or a badly adjusted clock.
 
 use crate::environment::schedule::Time;
 use raft::Instant;
@@ -19,7 +19,7 @@ pub struct Clock {
     /// The drift in parts per million, which is negative if the clock is slow.
     drift: i64,
     /// The latest reading.
-    shown: u64,
+    latest_reading: u64,
 }
 
 impl Clock {
@@ -27,17 +27,17 @@ impl Clock {
     #[must_use]
     pub fn new(now: Time, drift: i64) -> Clock {
         assert!((-900_000..=900_000).contains(&drift), "a drift of {drift} ppm");
-        Clock { base: 0, since: now, drift, shown: 0 }
+        Clock { base: 0, since: now, drift, latest_reading: 0 }
     }
 
     /// Reads the clock.
     pub fn read(&mut self, now: Time) -> Instant {
         let raw = u64::try_from(self.raw(now).max(0)).expect("a run is shorter than 500 years");
-        self.shown = self.shown.max(raw);
-        Instant::from_nanos(self.shown)
+        self.latest_reading = self.latest_reading.max(raw);
+        Instant::from_nanos(self.latest_reading)
     }
 
-    /// When the clock will show `reading`, at its current speed.
+    /// Returns the time at which the clock will show `reading`, at its current speed.
     #[must_use]
     pub fn when(&self, reading: Instant) -> Time {
         let missing = i128::from(reading.as_nanos()) - self.base;

@@ -32,9 +32,9 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `bound`, which must not be zero.
+    /// Returns a number below `bound`, which must not be zero.
     pub fn below(&mut self, bound: u64) -> u64 {
-        assert!(bound > 0, "a number below zero was asked for");
+        assert!(bound > 0, "the bound must not be zero");
         self.next() % bound
     }
 
@@ -44,7 +44,7 @@ impl Random {
         low + self.below(high - low + 1)
     }
 
-    /// True `per_mille` times in a thousand.
+    /// Returns true with a probability of `per_mille` in a thousand.
     pub fn chance(&mut self, per_mille: u64) -> bool {
         self.below(1000) < per_mille
     }
@@ -63,7 +63,7 @@ impl Random {
     pub fn latency(&mut self, low: Duration, high: Duration) -> Duration {
         let (low, high) = (nanos(low), nanos(high));
         assert!(low <= high, "no latency lies between {low} and {high} ns");
-        // The cube of a uniform fraction: the median is at an eighth of the way.
+        // Cubing a uniform fraction puts the median at an eighth of the range.
         let fraction = self.below(1 << 16);
         let cubed = (((fraction * fraction) >> 16) * fraction) >> 16;
         Duration::from_nanos(

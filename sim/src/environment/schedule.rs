@@ -17,7 +17,7 @@ impl Time {
     /// The start of a run.
     pub const START: Time = Time(0);
 
-    /// Time passed since `earlier`; zero if that is later.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is in the future.
     #[must_use]
     pub fn since(self, earlier: Time) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
@@ -48,7 +48,7 @@ pub struct Schedule<T> {
     count: u64,
     due: BinaryHeap<Reverse<Due>>,
     /// The events by slot. A free slot is `None`.
-    places: Vec<Option<T>>,
+    slots: Vec<Option<T>>,
     free: Vec<usize>,
 }
 
@@ -57,7 +57,7 @@ pub struct Schedule<T> {
 struct Due {
     at: Time,
     number: u64,
-    place: usize,
+    slot: usize,
 }
 
 impl<T> Schedule<T> {
@@ -68,7 +68,7 @@ impl<T> Schedule<T> {
             now: Time::START,
             count: 0,
             due: BinaryHeap::with_capacity(1024),
-            places: Vec::with_capacity(1024),
+            slots: Vec::with_capacity(1024),
             free: Vec::new(),
         }
     }
@@ -79,20 +79,20 @@ impl<T> Schedule<T> {
         self.now
     }
 
-    /// Schedules `what` at `at`, or at once if that has passed.
+    /// Schedules the event `what` at `at`, or immediately if that time has passed.
     pub fn at(&mut self, at: Time, what: T) {
         self.count += 1;
-        let place = match self.free.pop() {
-            Some(place) => {
-                self.places[place] = Some(what);
-                place
+        let slot = match self.free.pop() {
+            Some(slot) => {
+                self.slots[slot] = Some(what);
+                slot
             }
             None => {
-                self.places.push(Some(what));
-                self.places.len() - 1
+                self.slots.push(Some(what));
+                self.slots.len() - 1
             }
         };
-        self.due.push(Reverse(Due { at: at.max(self.now), number: self.count, place }));
+        self.due.push(Reverse(Due { at: at.max(self.now), number: self.count, slot }));
     }
 
     /// Schedules `what` after a delay.
@@ -101,13 +101,13 @@ impl<T> Schedule<T> {
     }
 
     /// Advances to the next event.
-    pub fn go_on(&mut self) -> Option<T> {
+    pub fn advance(&mut self) -> Option<T> {
         let Reverse(due) = self.due.pop()?;
         assert!(due.at >= self.now, "time went back from {} to {}", self.now, due.at);
         self.now = due.at;
-        self.free.push(due.place);
-        let what = self.places[due.place].take();
-        Some(what.expect("each place in the heap holds what is due there"))
+        self.free.push(due.slot);
+        let what = self.slots[due.slot].take();
+        Some(what.expect("each slot in the heap holds an event"))
     }
 }
 
@@ -127,9 +127,9 @@ mod tests {
         for (at, what) in [(30, 'd'), (10, 'a'), (20, 'b'), (20, 'c')] {
             schedule.at(Time(at), what);
         }
-        let order: String = std::iter::from_fn(|| schedule.go_on()).collect();
+        let order: String = std::iter::from_fn(|| schedule.advance()).collect();
         assert_eq!((order.as_str(), schedule.now()), ("abcd", Time(30)));
         schedule.at(Time(5), 'e');
-        assert_eq!((schedule.go_on(), schedule.now()), (Some('e'), Time(30)), "the past is now");
+        assert_eq!((schedule.advance(), schedule.now()), (Some('e'), Time(30)), "an event in the past happens immediately");
     }
 }

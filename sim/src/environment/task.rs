@@ -12,14 +12,14 @@ use std::task::{Context, Poll, Waker};
 
 /// Connects a task to the world. Requests have the type `O`, and their results the type `R`.
 pub(crate) struct Port<O, R> {
-    order: Cell<Option<O>>,
+    request: Cell<Option<O>>,
     result: Cell<Option<R>>,
 }
 
 impl<O, R> Port<O, R> {
     /// Sends a request and waits for its result.
-    pub(crate) async fn ask(&self, order: O) -> R {
-        self.order.set(Some(order));
+    pub(crate) async fn request(&self, request: O) -> R {
+        self.request.set(Some(request));
         poll_fn(|_| self.result.take().map_or(Poll::Pending, Poll::Ready)).await
     }
 }
@@ -32,7 +32,7 @@ pub(crate) struct Task<O, R, T> {
 
 impl<O, R, T> Task<O, R, T> {
     pub(crate) fn new<F: Future<Output = T> + 'static>(function: impl FnOnce(Rc<Port<O, R>>) -> F) -> Task<O, R, T> {
-        let port = Rc::new(Port { order: Cell::new(None), result: Cell::new(None) });
+        let port = Rc::new(Port { request: Cell::new(None), result: Cell::new(None) });
         Task { future: Box::pin(function(port.clone())), port }
     }
 
@@ -41,7 +41,7 @@ impl<O, R, T> Task<O, R, T> {
         self.port.result.set(result);
         match self.future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(output) => ControlFlow::Break(output),
-            Poll::Pending => ControlFlow::Continue(self.port.order.take().expect("a task waits only for its port")),
+            Poll::Pending => ControlFlow::Continue(self.port.request.take().expect("a task waits only for its port")),
         }
     }
 }

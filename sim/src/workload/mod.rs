@@ -31,14 +31,14 @@ pub(crate) fn user_name(client: usize) -> String {
 
 /// A client's request.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Ask {
+pub enum ClientRequest {
     /// A request with a single response.
     Call(Request),
     /// A scan.
     Scan(wire::ScanRequest),
 }
 
-impl Ask {
+impl ClientRequest {
     /// Where the request may go, and whether it may be repeated.
     #[must_use]
     pub fn purpose(&self) -> Purpose {
@@ -46,24 +46,24 @@ impl Ask {
             return if freshness.level == wire::ReadLevel::Lease { Purpose::LeaseRead } else { Purpose::Read };
         }
         match self {
-            Ask::Call(Request::SessionOpen(_)) => Purpose::OpenSession,
+            ClientRequest::Call(Request::SessionOpen(_)) => Purpose::OpenSession,
             // These requests have a sequence number in a session, or are idempotent.
-            Ask::Call(request) if request.session().is_some() => Purpose::RepeatableWrite,
-            Ask::Call(Request::LeaseKeepAlive(_) | Request::Compact(_)) => Purpose::RepeatableWrite,
-            Ask::Call(request) if request.is_write() => Purpose::Write,
-            Ask::Call(_) | Ask::Scan(_) => Purpose::Read,
+            ClientRequest::Call(request) if request.session().is_some() => Purpose::RepeatableWrite,
+            ClientRequest::Call(Request::LeaseKeepAlive(_) | Request::Compact(_)) => Purpose::RepeatableWrite,
+            ClientRequest::Call(request) if request.is_write() => Purpose::Write,
+            ClientRequest::Call(_) | ClientRequest::Scan(_) => Purpose::Read,
         }
     }
 
-    /// A read's level and limits. `None` if it also writes.
+    /// Returns a read's level and limits, or `None` if the request writes.
     pub(crate) fn freshness(&self) -> Option<Freshness> {
         let (level, age_ms_max, revision_min) = match self {
-            Ask::Call(Request::Get(get)) => (get.level(), get.age_ms_max, get.revision_min),
-            Ask::Scan(scan) => (scan.level(), scan.age_ms_max, scan.revision_min),
-            Ask::Call(request @ Request::Transaction(transaction)) if is_read_transaction(request) => {
+            ClientRequest::Call(Request::Get(get)) => (get.level(), get.age_ms_max, get.revision_min),
+            ClientRequest::Scan(scan) => (scan.level(), scan.age_ms_max, scan.revision_min),
+            ClientRequest::Call(request @ Request::Transaction(transaction)) if is_read_transaction(request) => {
                 (transaction.level(), transaction.age_ms_max, transaction.revision_min)
             }
-            Ask::Call(_) => return None,
+            ClientRequest::Call(_) => return None,
         };
         Some(Freshness { level, age_ms_max, revision_min })
     }
@@ -95,7 +95,7 @@ pub(crate) struct Workload {
     seen: Vec<(Bytes, u64, Bytes)>,
     /// Leases granted to this client; some may have expired.
     leases: Vec<u64>,
-    /// The newest revision it has seen.
+    /// The newest revision that the client has seen.
     newest: u64,
     /// The number of clients whose users this client changes, or `None` if it changes no users.
     users: Option<usize>,
@@ -108,12 +108,12 @@ impl Workload {
     }
 
     /// The next operation.
-    pub(crate) fn draw(&mut self, random: &mut Random) -> Ask {
+    pub(crate) fn draw(&mut self, random: &mut Random) -> ClientRequest {
         if let Some(users) = self.users
             && random.chance(150)
         {
             let change = Some(access::draw(users, random));
-            return Ask::Call(Request::AccessChange(wire::AccessChangeRequest { change, session: None }));
+            return ClientRequest::Call(Request::AccessChange(wire::AccessChangeRequest { change, session: None }));
         }
         match random.below(100) {
             0..=33 => self.put(random),
@@ -123,23 +123,23 @@ impl Workload {
                 // key.
                 let mark = if random.chance(500) { self.mark() } else { String::new() };
                 let end = [&key[..], &[0], mark.as_bytes()].concat().into();
-                Ask::Call(Request::Delete(self.delete(random, key, end)))
+                ClientRequest::Call(Request::Delete(self.delete(random, key, end)))
             }
             41..=42 => {
                 let range = self.range(random);
                 let after_all = Bytes::from_static(b"l");
                 let end = [&range.end.unwrap_or(after_all)[..], self.mark().as_bytes()].concat().into();
-                Ask::Call(Request::Delete(self.delete(random, range.start, end)))
+                ClientRequest::Call(Request::Delete(self.delete(random, range.start, end)))
             }
             43..=52 => self.transaction(random),
             53..=57 => self.lease(random),
-            58 => Ask::Call(Request::Compact(wire::CompactRequest {
+            58 => ClientRequest::Call(Request::Compact(wire::CompactRequest {
                 revision: random.between(1, self.newest.saturating_sub(5).max(1)),
             })),
             59..=84 => {
                 let Freshness { level, age_ms_max, revision_min } = self.draw_freshness(random);
                 let (key, revision) = (self.key(random), self.old_revision(random));
-                Ask::Call(Request::Get(wire::GetRequest {
+                ClientRequest::Call(Request::Get(wire::GetRequest {
                     key,
                     revision,
                     level: level.into(),
@@ -160,11 +160,12 @@ impl Workload {
         }
     }
 
-    /// Writes on both branches, so that its puts identify it, together with any other operations.
-    fn transaction(&mut self, random: &mut Random) -> Ask {
+    /// Draws a transaction. Both branches write, so that the puts identify the transaction whatever
+    /// its other operations are.
+    fn transaction(&mut self, random: &mut Random) -> ClientRequest {
         use wire::operation::Kind;
         let compares = (0..random.below(3)).map(|_| self.compare(random)).collect();
-        let mut way = |random: &mut Random| {
+        let mut branch = |random: &mut Random| {
             let put = self.key(random);
             let mut operations = vec![Kind::Put(wire::PutRequest {
                 key: put.clone(),
@@ -198,19 +199,19 @@ impl Workload {
             random.shuffle(&mut operations);
             operations.into_iter().map(|kind| wire::Operation { kind: Some(kind) }).collect()
         };
-        let (success, failure) = (way(random), way(random));
+        let (success, failure) = (branch(random), branch(random));
         let transaction = wire::Transaction { compares, success, failure };
-        Ask::Call(Request::Transaction(wire::TransactionRequest {
+        ClientRequest::Call(Request::Transaction(wire::TransactionRequest {
             transaction: Some(transaction),
             ..wire::TransactionRequest::default()
         }))
     }
 
     /// A transaction that only compares and reads.
-    fn read_transaction(&self, random: &mut Random) -> Ask {
+    fn read_transaction(&self, random: &mut Random) -> ClientRequest {
         use wire::operation::Kind;
         let compares = (0..random.below(3)).map(|_| self.compare(random)).collect();
-        let way = |random: &mut Random| {
+        let branch = |random: &mut Random| {
             let read = |random: &mut Random| {
                 let limit = if random.chance(300) { random.between(1, 3) } else { 0 };
                 let range = Some(self.range(random));
@@ -220,9 +221,9 @@ impl Workload {
             };
             (0..random.between(1, 2)).map(|_| read(random)).collect()
         };
-        let (success, failure) = (way(random), way(random));
+        let (success, failure) = (branch(random), branch(random));
         let Freshness { level, age_ms_max, revision_min } = self.draw_freshness(random);
-        Ask::Call(Request::Transaction(wire::TransactionRequest {
+        ClientRequest::Call(Request::Transaction(wire::TransactionRequest {
             transaction: Some(wire::Transaction { compares, success, failure }),
             level: level.into(),
             age_ms_max,
@@ -231,8 +232,8 @@ impl Workload {
         }))
     }
 
-    /// Most reads must see everything acknowledged before; some may be stale, up to an age or from
-    /// a revision on.
+    /// Draws a read's consistency. Most reads must see all acknowledged writes. The others may be
+    /// stale, optionally with a maximum age or a minimum revision.
     fn draw_freshness(&self, random: &mut Random) -> Freshness {
         if random.chance(850) {
             let level = *random.pick(&[wire::ReadLevel::Linearizable, wire::ReadLevel::Lease]);
@@ -263,9 +264,9 @@ impl Workload {
         wire::Compare { range, relation: (*relation).into(), target: Some(target) }
     }
 
-    fn lease(&mut self, random: &mut Random) -> Ask {
+    fn lease(&mut self, random: &mut Random) -> ClientRequest {
         let known = if self.leases.is_empty() { None } else { Some(*random.pick(&self.leases)) };
-        Ask::Call(match (random.below(4), known) {
+        ClientRequest::Call(match (random.below(4), known) {
             (1, Some(id)) => {
                 self.leases.retain(|known| *known != id);
                 Request::LeaseRevoke(wire::LeaseRevokeRequest { id, session: None })
@@ -279,7 +280,7 @@ impl Workload {
         })
     }
 
-    fn scan(&mut self, random: &mut Random) -> Ask {
+    fn scan(&mut self, random: &mut Random) -> ClientRequest {
         let sort_by = *random.pick(&[
             wire::SortBy::Key,
             wire::SortBy::Key,
@@ -291,7 +292,7 @@ impl Workload {
         let by_key = sort_by == wire::SortBy::Key;
         let count_only = random.chance(100);
         let Freshness { level, age_ms_max, revision_min } = self.draw_freshness(random);
-        Ask::Scan(wire::ScanRequest {
+        ClientRequest::Scan(wire::ScanRequest {
             range: Some(self.range(random)),
             limit: if random.chance(300) && !count_only { random.between(1, 5) } else { 0 },
             reverse: by_key && random.chance(300),
@@ -308,7 +309,7 @@ impl Workload {
         })
     }
 
-    /// Sometimes an old revision that this client has seen.
+    /// Occasionally returns an old revision that this client has seen.
     fn old_revision(&self, random: &mut Random) -> Option<u64> {
         (self.newest > 10 && random.chance(150)).then(|| random.between(self.newest - 10, self.newest))
     }
@@ -335,7 +336,7 @@ impl Workload {
         }
     }
 
-    fn put(&mut self, random: &mut Random) -> Ask {
+    fn put(&mut self, random: &mut Random) -> ClientRequest {
         let known = if self.seen.is_empty() { None } else { Some(random.pick(&self.seen).clone()) };
         let (key, condition) = match (random.below(10), known) {
             (0..=1, _) => (self.key(random), Some(wire::condition::Kind::Absent(true))),
@@ -351,7 +352,7 @@ impl Workload {
             (4, _) => Some(wire::put_request::Lease::KeepLease(true)),
             _ => None,
         };
-        Ask::Call(Request::Put(wire::PutRequest {
+        ClientRequest::Call(Request::Put(wire::PutRequest {
             key,
             value,
             condition,
@@ -381,7 +382,7 @@ impl Workload {
         format!("{MARK}{}-{}", self.client, self.written)
     }
 
-    /// A unique value, sometimes a long one.
+    /// Returns a unique value, which is sometimes long.
     fn value(&mut self, random: &mut Random) -> Bytes {
         let mut value = self.mark().into_bytes();
         if random.chance(200) {

@@ -5,7 +5,7 @@ use crate::clients::Reply;
 use crate::counters::Counters;
 use crate::environment::schedule::Time;
 use crate::settings::Settings;
-use crate::workload::Ask;
+use crate::workload::ClientRequest;
 use client::Error;
 use raft::{Entry, LogIndex, LogPosition, Membership, Term};
 use storage::state::CommandOutcome;
@@ -21,17 +21,17 @@ pub(crate) struct Checks {
 impl Checks {
     pub(crate) fn new(settings: &Settings) -> Checks {
         Checks {
-            history: History::new(settings.ages_hold()),
-            reference: Reference::new(crate::world::node::CLUSTER, settings.founding_membership()),
+            history: History::new(settings.checks_read_age()),
+            reference: Reference::new(crate::world::node::CLUSTER, settings.initial_membership()),
             safety: Safety::default(),
         }
     }
 
-    pub(crate) fn invoked(&mut self, client: usize, now: Time, ask: &Ask) -> OperationId {
+    pub(crate) fn invoked(&mut self, client: usize, now: Time, ask: &ClientRequest) -> OperationId {
         self.history.invoke(client, now, ask)
     }
 
-    /// See [`History::sent_in_session`].
+    /// Records a node's attempt at a client's write; see [`History::sent_in_session`].
     pub(crate) fn sent_in_session(&mut self, operation: OperationId, session: Option<wire::SessionCall>) -> bool {
         self.history.sent_in_session(operation, session)
     }
@@ -76,24 +76,24 @@ impl Checks {
         self.safety.written(node, previous, entries);
     }
 
-    pub(crate) fn stepped(&mut self, node: usize, life: u64, core: &raft::Node) {
-        self.safety.stepped(node, life, core, &self.reference);
+    pub(crate) fn stepped(&mut self, node: usize, generation: u64, core: &raft::Node) {
+        self.safety.stepped(node, generation, core, &self.reference);
     }
 
     /// Counts the effects of the log's entries.
     pub(crate) fn count(&self, counters: &mut Counters) {
         let done = &self.reference.model.done;
         let compacted = done.iter().filter(|done| matches!(done.outcome, CommandOutcome::Compacted { .. })).count();
-        // At least this many were proposed by a leader itself.
-        let by_rule = compacted.saturating_sub(self.history.compactions_asked_for());
-        counters.add("space: compacted by rule", by_rule as u64);
+        // At least this many compactions were proposed by a leader automatically.
+        let automatic = compacted.saturating_sub(self.history.compactions_requested());
+        counters.add("space: automatic compaction", automatic as u64);
         for done in &self.reference.model.done {
             if done.repeats {
-                counters.count("session: a retry was given the first answer");
+                counters.count("session: a retry got the cached response");
             }
             match done.outcome {
                 CommandOutcome::SessionUnknown { .. } => {
-                    counters.count("session: a command of an ended session refused")
+                    counters.count("session: a command of an unknown session was rejected")
                 }
                 CommandOutcome::Expired { leases, sessions, deleted } => {
                     counters.add("lease: expired", leases);
@@ -103,7 +103,7 @@ impl Checks {
                 CommandOutcome::LeaseUnknown { .. } => counters.count("lease: unknown"),
                 CommandOutcome::Compacted { .. } => counters.count("history: compacted"),
                 CommandOutcome::Transaction { ref outcome, .. } if !outcome.succeeded => {
-                    counters.count("transaction: compares that did not hold");
+                    counters.count("transaction: compares failed");
                 }
                 CommandOutcome::Put { .. }
                 | CommandOutcome::ConditionFailed { .. }
@@ -129,7 +129,7 @@ impl Checks {
                 CommandOutcome::AccessChanged { .. } => counters.count("access: changed"),
                 CommandOutcome::AccessOutdated { .. } => counters.count("access: a change was computed again"),
                 CommandOutcome::Denied(_) => counters.count("access: a command was denied"),
-                CommandOutcome::UserMissing => counters.count("access: a command without a user was sent back"),
+                CommandOutcome::UserMissing => counters.count("access: a command without a user was rejected"),
             }
         }
     }
@@ -140,19 +140,20 @@ impl Checks {
         watch::check_reply(&self.reference.model, request, first, reply)
     }
 
-    /// Checks the report to a watcher that needs revision `first` that the revisions before
-    /// `compacted` are compacted.
+    /// Checks a compaction error. The watcher needs revision `first`, and the error says that the
+    /// revisions before `compacted` are compacted.
     pub(crate) fn check_compacted(&self, first: u64, compacted: u64) {
         let known = self.reference.model.compacted();
-        assert!(first < compacted && compacted <= known, "from {first}, told {compacted}, and {known} is compacted");
+        assert!(first < compacted && compacted <= known, "a watch from revision {first} got a compaction error for {compacted}; the compacted revision is {known}");
     }
 
-    /// Whether a watch that has everything before revision `next` still lacks events.
-    pub(crate) fn owes(&self, request: &wire::WatchRequest, next: u64) -> bool {
-        watch::is_owed_more(&self.reference.model, request, next)
+    /// Whether a watch that has received all events before revision `next` is still missing events.
+    pub(crate) fn is_missing_events(&self, request: &wire::WatchRequest, next: u64) -> bool {
+        watch::is_missing_events(&self.reference.model, request, next)
     }
 
-    /// Ends the run. Returns the number of answered operations, all verified.
+    /// Verifies the history at the end of the run. Returns the number of operations that got a
+    /// response.
     pub(crate) fn finish(self) -> usize {
         let answered = self.history.answered();
         self.history.verify(&self.reference);

@@ -4,7 +4,7 @@
 //!   checks.rs           reports events to the checkers
 //!   serving.rs          runs the clients' attempts and handles the responses
 //!   node/
-//!     turns.rs          runs a driver and carries out its requests
+//!     turns.rs          runs a driver and executes its requests
 //!     host.rs           records the driver's requests
 //!     work.rs           log, state machine and snapshot jobs, which take simulated time
 //!     disks.rs          a node's disks
@@ -96,8 +96,8 @@ pub struct Report {
 pub(crate) enum Event {
     /// An event at a node.
     Node { node: usize, what: AtNode },
-    /// An event in one run of a node's process. Ignored in later runs.
-    Process { node: usize, life: u64, what: InProcess },
+    /// An event in one generation of a node's process. Later generations ignore it.
+    Process { node: usize, generation: u64, what: InProcess },
     /// An event at a client.
     Client { client: usize, what: AtClient },
     /// An event at a watcher.
@@ -110,28 +110,28 @@ pub(crate) enum Event {
     Phase,
 }
 
-/// An event at a node, whichever run of its process receives it.
+/// An event at a node, whichever generation of its process receives it.
 pub(crate) enum AtNode {
     Start,
     Resume,
-    /// A peer's message arrives. `from_life` and `to_life` are the runs of both processes when it
-    /// was sent.
+    /// A peer's message arrives. `from_generation` and `to_generation` identify the two processes
+    /// at the time when it was sent.
     Deliver {
         from: usize,
-        from_life: u64,
-        to_life: u64,
+        from_generation: u64,
+        to_generation: u64,
         message: WireMessage,
         late: bool,
     },
     /// A client's request arrives.
-    Ask {
+    ClientRequest {
         operation: OperationId,
         pending: Pending,
     },
-    /// A request arrives from another member, which has connected to this run of the node's
+    /// A request arrives from another member, which has connected to this generation of the node's
     /// process.
     Forwarded {
-        life: u64,
+        generation: u64,
         pending: Pending,
     },
     /// A watcher opens a stream.
@@ -148,13 +148,13 @@ pub(crate) enum AtNode {
     /// A peer requests a snapshot.
     OpenSnapshot {
         peer: usize,
-        peer_life: u64,
+        peer_generation: u64,
         fetch: FetchSnapshot,
         number: u64,
     },
 }
 
-/// An event in one run of a process.
+/// An event in one generation of a process.
 pub(crate) enum InProcess {
     Turn {
         number: u64,
@@ -182,7 +182,7 @@ pub(crate) enum InProcess {
     SnapshotArrived {
         fetch: u64,
         from: usize,
-        from_life: u64,
+        from_generation: u64,
         engine: SimEngine,
     },
 }
@@ -192,12 +192,12 @@ pub(crate) enum AtClient {
     /// The client begins its next operation.
     Begin,
     /// The client continues after a pause.
-    GoOn,
+    Continue,
     /// An attempt has failed.
     Failed { attempt: u64, failure: Failure },
     /// The client has waited for a connection for a while, and also asks the other nodes for the
     /// leader.
-    Look { attempt: u64 },
+    FindLeader { attempt: u64 },
     /// An attempt was answered.
     Answered { attempt: u64, node: usize, reply: Reply },
 }
@@ -208,7 +208,7 @@ pub(crate) enum FaultEnd {
     ClientLinks(Vec<(usize, usize)>),
     Slow(usize),
     Full(usize),
-    /// The process ends, so that its next start checks the disk.
+    /// The process is killed, so that its next start checks the disk.
     Restart(usize),
 }
 
@@ -254,21 +254,22 @@ pub(crate) struct World {
     pub(crate) checks: Checks,
     pub(crate) counters: Counters,
     pub(crate) trace: Trace,
-    /// For each client and node, the run of the node's process to which the client is connected.
+    /// For each client and node, the generation of the node's process to which the client is
+    /// connected.
     pub(crate) connections: BTreeMap<(usize, usize), u64>,
 }
 
 /// Runs one seed.
 ///
 /// # Panics
-/// When a check fails: see `checks`.
+/// Panics if a check fails; see `checks`.
 #[must_use]
 pub fn run(seed: u64, sink: Option<Sink>) -> Report {
     let mut world = World::new(seed, sink);
     world.begin();
     let mut events = 0;
     while world.phase != Phase::Over {
-        let due = world.schedule.go_on().expect("something is always due");
+        let due = world.schedule.advance().expect("something is always due");
         events += 1;
         world.handle_event(due);
         let now = world.schedule.now();
@@ -294,17 +295,17 @@ impl World {
         let mut random = Random::new(seed);
         let settings = Settings::draw(&mut random);
         let network = Network::new(settings.network.clone(), random.fork(), settings.nodes(), settings.clients);
-        let is_unanimous = settings.founders > 1 && random.chance(250);
+        let is_unanimous = settings.initial_members > 1 && random.chance(250);
         let bootstrap = if is_unanimous { Bootstrap::Unanimous } else { Bootstrap::Marker };
         let mut nodes: Vec<Node> =
-            (0..settings.nodes()).map(|index| Node::new(index, settings.founders, &mut random)).collect();
-        // They start under repair.
+            (0..settings.nodes()).map(|index| Node::new(index, settings.initial_members, &mut random)).collect();
+        // With a unanimous bootstrap, the nodes start under repair.
         nodes.iter_mut().for_each(|node| node.damage.lost |= is_unanimous);
         let origin = std::time::Instant::now();
         let clients = (0..settings.clients)
             .map(|number| {
                 let users = settings.access.then_some(settings.clients);
-                Client::new(number, settings.founders, settings.keys, users, random.fork(), origin)
+                Client::new(number, settings.initial_members, settings.keys, users, random.fork(), origin)
             })
             .collect();
         let watchers = (0..settings.watchers).map(|_| Watcher::new(&settings, &mut random)).collect();
@@ -333,7 +334,7 @@ impl World {
         let now = self.schedule.now();
         let settings = format!("{:?}", self.settings);
         self.trace.line(now, format_args!("{settings}"));
-        self.begin_with_the_older_program();
+        self.install_old_version();
         for node in 0..self.nodes.len() {
             if self.settings.faults.is_on(FaultKind::ClockDrift) {
                 self.counters.count("clock: drift");
@@ -359,7 +360,7 @@ impl World {
     fn handle_event(&mut self, due: Event) {
         match due {
             Event::Node { node, what } => self.at_node(node, what),
-            Event::Process { node, life, what } => self.in_process(node, life, what),
+            Event::Process { node, generation, what } => self.in_process(node, generation, what),
             Event::Client { client, what } => self.at_client(client, what),
             Event::Watcher { watcher, what } => self.at_watcher(watcher, what),
             Event::Fault(kind) => self.inject(kind),
@@ -379,13 +380,13 @@ impl World {
         match self.phase {
             Phase::Faulty | Phase::Calm => {
                 let enough = self.operations_done >= self.settings.operations;
-                if enough && now >= Time::START + self.settings.duration && !self.is_change_on_its_way() {
+                if enough && now >= Time::START + self.settings.duration && !self.is_change_queued() {
                     self.heal_majority();
                     self.phase = Phase::Progress(now);
                 } else if self.phase == Phase::Faulty && now >= Time::START + FAULTY_BOUND {
-                    self.counters.count("client: too many faults to get done");
+                    self.counters.count("client: too many faults to finish the workload");
                     self.end_faults();
-                    self.tell_clients();
+                    self.update_client_endpoints();
                     self.phase = Phase::Calm;
                 }
             }
@@ -397,7 +398,7 @@ impl World {
                     let waited = now.since(since);
                     assert!(
                         waited <= PROGRESS_BOUND,
-                        "no progress: a majority is healed since {since}, and no write invoked since then was acknowledged by {now}\n{}",
+                        "no progress: a majority has been healed since {since}, but no write invoked since then was acknowledged by {now}\n{}",
                         self.describe()
                     );
                 }
@@ -409,7 +410,7 @@ impl World {
                 } else {
                     assert!(
                         now.since(since) <= AGREEMENT_BOUND,
-                        "no agreement: everything is healed since {since}, and at {now} the nodes are not at one state\n{}",
+                        "no agreement: everything has been healed since {since}, but at {now} the nodes still have different states\n{}",
                         self.describe()
                     );
                 }
@@ -442,17 +443,17 @@ impl World {
         for node in &self.nodes {
             let Some(process) = &node.process else {
                 lines.push(format!(
-                    "  node {}: {:?}, down, life {}, {:?}",
-                    node.id, node.presence, node.life, node.damage
+                    "  node {}: {:?}, down, generation {}, {:?}",
+                    node.id, node.presence, node.generation, node.damage
                 ));
                 continue;
             };
             let status = process.driver.core().status();
             lines.push(format!(
-                "  node {}: {:?}, life {}, {:?} in term {}, leader {:?}, vote {:?}, log {}..={}, durable {}, commit {}, applied {}, hash {:02x?}, paused until {:?}, log jobs {}, state jobs {}, installing {}, membership {:?}, repair {:?}, next turn {:?}, its deadline {:?} by its clock {:?}, leaving {:?}, peers {:?}",
+                "  node {}: {:?}, generation {}, {:?} in term {}, leader {:?}, vote {:?}, log {}..={}, durable {}, commit {}, applied {}, hash {:02x?}, paused until {:?}, log jobs {}, state jobs {}, installing {}, membership {:?}, repair {:?}, next turn {:?}, its deadline {:?} by its clock {:?}, leaving {:?}, peers {:?}",
                 node.id,
                 node.damage,
-                node.life,
+                node.generation,
                 status.role,
                 status.term,
                 status.leader.map(|leader| leader.0),
@@ -477,7 +478,7 @@ impl World {
             ));
         }
         lines.push(format!("  watchers: {}", self.describe_watchers()));
-        lines.push(format!("  operations under way: {:?}", self.operations));
+        lines.push(format!("  operations in progress: {:?}", self.operations));
         lines.join("\n")
     }
 }

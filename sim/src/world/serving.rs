@@ -2,7 +2,7 @@
 
 use crate::clients::{Reply, Step, address_of};
 use crate::environment::schedule::Time;
-use crate::workload::{Ask, is_read_transaction};
+use crate::workload::{ClientRequest, is_read_transaction};
 use crate::world::node::Pending;
 use crate::world::{AtClient, AtNode, Event, World};
 use client::Error;
@@ -11,24 +11,24 @@ use std::time::Duration;
 use transport::proto::client as wire;
 use transport::{ConnectError, Request, Response};
 
-/// A client learns of a new leader within this time, once it looks for one.
+/// A client that is looking for a new leader finds it within this time.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
 impl World {
     pub(crate) fn at_client(&mut self, client: usize, what: AtClient) {
         match what {
             AtClient::Begin => self.begin_operation(client),
-            AtClient::GoOn => self.go_on(client),
+            AtClient::Continue => self.continue_operation(client),
             AtClient::Failed { attempt, failure } => {
                 if self.clients[client].attempts == attempt && self.clients[client].current.is_some() {
                     if matches!(failure, Failure::Silent(_)) {
-                        self.counters.count("client: an attempt was silent");
+                        self.counters.count("client: an attempt got no response");
                         self.connections.retain(|(of, _), _| *of != client);
                     }
                     self.attempt_failed(client, failure);
                 }
             }
-            AtClient::Look { attempt } => {
+            AtClient::FindLeader { attempt } => {
                 if self.clients[client].attempts == attempt && self.clients[client].current.is_some() {
                     self.look_for_leader(client, attempt);
                 }
@@ -52,36 +52,36 @@ impl World {
         self.trace.line(now, format_args!("client {client}: {operation:?}: {ask:?}"));
         state.begin(now, ask, self.settings.client_timeout);
         self.operations.insert(client, operation);
-        self.go_on(client);
+        self.continue_operation(client);
     }
 
-    fn go_on(&mut self, client: usize) {
+    fn continue_operation(&mut self, client: usize) {
         let now = self.schedule.now();
         if self.clients[client].current.is_none() {
             return;
         }
         match self.clients[client].step(now, self.settings.client_timeout) {
-            Step::Pause(pause) => self.schedule.after(pause, Event::Client { client, what: AtClient::GoOn }),
+            Step::Pause(pause) => self.schedule.after(pause, Event::Client { client, what: AtClient::Continue }),
             Step::Over(error) => self.operation_failed(client, &error),
             Step::Send { node, timeout } => self.attempt(client, node, timeout),
         }
     }
 
-    /// One attempt at one node, over the existing connection or a new one.
+    /// Makes one attempt at one node, over the existing connection or a new connection.
     fn attempt(&mut self, client: usize, node: usize, timeout: Duration) {
         let now = self.schedule.now();
         let state = &self.clients[client];
         let attempt = state.attempts;
-        let current = state.current.as_ref().expect("an operation is under way");
+        let current = state.current.as_ref().expect("an operation is in progress");
         let remaining = current.deadline.since(now);
         let (purpose, round) = (current.ask.purpose(), current.route.round());
         let dial_timeout = dial_timeout(round, remaining);
         if current.attempts > 1 && purpose == Purpose::RepeatableWrite {
-            self.counters.count("client: a write sent again");
+            self.counters.count("client: write retried");
         }
         let ask = current.ask.clone();
-        let life = self.nodes[node].life;
-        let connected = self.connections.get(&(client, node)) == Some(&life);
+        let generation = self.nodes[node].generation;
+        let connected = self.connections.get(&(client, node)) == Some(&generation);
         let address = address_of(node);
         let fail = |world: &mut World, after: Duration, failure: Failure| {
             world.schedule.after(after, Event::Client { client, what: AtClient::Failed { attempt, failure } });
@@ -106,20 +106,20 @@ impl World {
         }
         // Connecting costs three more message delays.
         let delay = if connected { delay } else { delay * 4 };
-        self.connections.insert((client, node), life);
+        self.connections.insert((client, node), generation);
         let (operation, pending) = (self.operations[&client], Pending { client, attempt, ask, forwarder: None });
-        self.schedule.after(delay, Event::Node { node, what: AtNode::Ask { operation, pending } });
+        self.schedule.after(delay, Event::Node { node, what: AtNode::ClientRequest { operation, pending } });
         fail(self, timeout, Failure::Silent(timeout));
     }
 
     fn look_later(&mut self, client: usize, attempt: u64, after: Duration) {
-        self.schedule.after(after, Event::Client { client, what: AtClient::Look { attempt } });
+        self.schedule.after(after, Event::Client { client, what: AtClient::FindLeader { attempt } });
     }
 
     /// Simulates `find_leader.rs` of the client library: if a node does not respond, the client
     /// goes to a node that says that it is the leader.
     fn look_for_leader(&mut self, client: usize, attempt: u64) {
-        let current = self.clients[client].current.as_ref().expect("an operation is under way");
+        let current = self.clients[client].current.as_ref().expect("an operation is in progress");
         if current.ask.purpose() == Purpose::StaleRead {
             return;
         }
@@ -146,21 +146,21 @@ impl World {
         if let Failure::Node(error) = &failure
             && error.code() == wire::ErrorCode::NoSpace
         {
-            self.counters.count("space: a write refused for want of room");
+            self.counters.count("space: write rejected, quota exceeded");
             self.is_over_quota = true;
         }
         if let Failure::Node(error) = &failure
             && error.code() == wire::ErrorCode::NotLeader
         {
             let known = error.leader.is_some();
-            self.counters.count("client: write refused for want of a leader");
+            self.counters.count("client: write rejected, not the leader");
             if known {
                 self.counters.count("client: redirected to the leader");
             }
         }
         match self.clients[client].failed(now, failure) {
             Some(error) => self.operation_failed(client, &error),
-            None => self.go_on(client),
+            None => self.continue_operation(client),
         }
     }
 
@@ -173,16 +173,16 @@ impl World {
         }
         let now = self.schedule.now();
         let current = self.clients[client].answered(now);
-        let operation = self.operations.remove(&client).expect("an operation is under way");
+        let operation = self.operations.remove(&client).expect("an operation is in progress");
         self.trace.line(now, format_args!("client {client}: {operation:?}: answered by node {}: {reply:?}", node + 1));
         self.trace.note(now, 3, client as u64);
         self.checks.answered(operation, now, &reply);
         self.operations_done += 1;
         self.learn(client, &current.ask, &reply, current.invoked);
         self.clients[client].over(None, now);
-        if self.is_over_quota && matches!(current.ask, Ask::Call(Request::Put(_))) {
+        if self.is_over_quota && matches!(current.ask, ClientRequest::Call(Request::Put(_))) {
             self.is_over_quota = false;
-            self.counters.count("space: there was room again");
+            self.counters.count("space: writes accepted again");
         }
         if current.ask.purpose().is_write() {
             self.acknowledged_since = self.acknowledged_since.max(Some(current.invoked));
@@ -191,20 +191,20 @@ impl World {
     }
 
     /// Updates the client's knowledge of keys, for later conditions, and counts events.
-    fn learn(&mut self, client: usize, ask: &Ask, reply: &Reply, invoked: Time) {
+    fn learn(&mut self, client: usize, ask: &ClientRequest, reply: &Reply, invoked: Time) {
         if let Reply::Call(response) = reply
             && let Some(header) = crate::workload::header_of(response)
         {
             self.clients[client].workload.saw_revision(header.revision);
         }
-        if let (Ask::Call(Request::SessionOpen(_)), Reply::Call(Response::SessionOpen(reply))) = (ask, reply) {
+        if let (ClientRequest::Call(Request::SessionOpen(_)), Reply::Call(Response::SessionOpen(reply))) = (ask, reply) {
             self.counters.count("client: session opened");
             self.clients[client].session_opened(reply, invoked);
         }
         let workload = &mut self.clients[client].workload;
         let mut see = |kv: &wire::KeyValue| workload.saw(&kv.key, kv.mod_revision, &kv.value);
         match (ask, reply) {
-            (Ask::Call(Request::Put(put)), Reply::Call(Response::Put(reply))) => {
+            (ClientRequest::Call(Request::Put(put)), Reply::Call(Response::Put(reply))) => {
                 if reply.succeeded {
                     let revision = reply.header.map_or(0, |header| header.revision);
                     workload.saw(&put.key, revision, &put.value);
@@ -214,8 +214,8 @@ impl World {
             }
             (_, Reply::Call(Response::Get(reply))) => reply.kv.iter().for_each(&mut see),
             (_, Reply::Call(Response::LeaseGrant(reply))) => workload.has_lease(reply.id),
-            (Ask::Call(request), Reply::Call(Response::Transaction(_))) if is_read_transaction(request) => {
-                self.counters.count("client: transaction that only reads");
+            (ClientRequest::Call(request), Reply::Call(Response::Transaction(_))) if is_read_transaction(request) => {
+                self.counters.count("client: read-only transaction");
             }
             (_, Reply::Call(Response::Transaction(_))) => self.counters.count("client: transaction"),
             (_, Reply::Call(Response::Compact(_))) => self.counters.count("client: compaction"),
@@ -232,7 +232,7 @@ impl World {
 
     fn operation_failed(&mut self, client: usize, error: &Error) {
         let now = self.schedule.now();
-        let operation = self.operations.remove(&client).expect("an operation is under way");
+        let operation = self.operations.remove(&client).expect("an operation is in progress");
         self.trace.line(now, format_args!("client {client}: {operation:?}: failed: {error}"));
         if !error.is_certainly_not_applied() {
             self.counters.count("client: outcome unknown");

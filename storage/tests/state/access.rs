@@ -1,5 +1,5 @@
-//! Users and roles: commands are checked when they are applied, whatever was allowed when they were
-//! sent.
+//! Users and roles: permissions are checked when a command is applied, regardless of what was
+//! allowed when it was sent.
 
 use super::support::{apply_at, apply_in_runs, batch_entry, in_session, one_at, open, plain, rocks, small_options};
 use raft::EntryKind;
@@ -14,7 +14,7 @@ fn user(name: &str, roles: &[&str]) -> AccessRow {
     AccessRow::User(name.into(), Some(User { password: None, roles }))
 }
 
-/// A role with everything in keys that begin with `prefix`, one letter.
+/// Returns a role with full access to the keys that begin with the letter `prefix`.
 fn role(name: &str, prefix: u8) -> AccessRow {
     let (start, end) = (vec![prefix].into(), Some(vec![prefix + 1].into()));
     AccessRow::Role(name.into(), Some(Role { permissions: vec![Permission { start, end, read: true, write: true }] }))
@@ -24,7 +24,8 @@ fn change(seen: u64, is_on: bool, rows: Vec<AccessRow>) -> Command<'static> {
     Command::ChangeAccess(AccessChange { seen, is_on, rows })
 }
 
-/// `ann` may use keys with `a`, `bob` those with `b`, `root` all.
+/// Returns a state in which `ann` may use the keys with prefix `a`, `bob` the keys with prefix `b`,
+/// and `root` all keys.
 fn guarded<E: Engine>(engine: E) -> StateMachine<E> {
     let mut machine = open(engine);
     let rows = vec![role("a", b'a'), role("b", b'b'), user("ann", &["a"]), user("bob", &["b"]), user("root", &[ROOT])];
@@ -117,7 +118,7 @@ fn whoever_can_end_a_lease_can_write_all_its_keys() {
     for command in [bound(b"b1", 7), Command::KeepLeaseAlive { id: 7 }, Command::RevokeLease { id: 7 }] {
         assert_eq!(by(&mut machine, "bob", command), may_not_write("bob", "a1"));
     }
-    // Somebody else binds a key that Ann may not write, so she can no longer end the lease.
+    // Another user attaches a key that Ann may not write, so she can no longer revoke the lease.
     assert!(matches!(by(&mut machine, "root", bound(b"b1", 7)), CommandOutcome::Put { .. }));
     for command in [bound(b"a3", 7), Command::KeepLeaseAlive { id: 7 }, Command::RevokeLease { id: 7 }] {
         assert_eq!(by(&mut machine, "ann", command), may_not_write("ann", "b1"));
@@ -138,7 +139,8 @@ fn a_session_and_its_answers_belong_to_the_user_who_opened_it() {
         [written.clone(), written.clone()]
     );
     assert_eq!(apply_at(&mut machine, 0, &[call("bob", b"b1", 1)]), [CommandOutcome::SessionUnknown { id }]);
-    // A refusal is an answer too: a retry must not succeed because a permission has come.
+    // A denial is cached like any response, so a retry must not succeed because a permission has
+    // been granted since.
     assert_eq!(apply_at(&mut machine, 0, &[call("ann", b"b1", 2)]), [may_not_write("ann", "b1")]);
     by(&mut machine, "root", change(1, true, vec![user("ann", &["a", "b"])]));
     assert_eq!(apply_at(&mut machine, 0, &[call("ann", b"b1", 2)]), [may_not_write("ann", "b1")]);

@@ -190,7 +190,7 @@ fn a_transaction_that_names_many_keys_reads_no_more_than_its_limits_allow() {
     assert!(matches!(done, CommandOutcome::Transaction { .. }), "{done:?}");
 }
 
-/// Keys that an earlier command of the same run has changed count like stored ones.
+/// Keys that an earlier command of the same run has changed count like stored keys.
 #[test]
 fn limits_include_changes_by_the_same_run() {
     let limits = RangeLimits { keys_max: 1, bytes_max: 0 };
@@ -205,12 +205,12 @@ fn limits_include_changes_by_the_same_run() {
 }
 
 /// Overwrites or deletes forty values of 10,000 bytes in every possible way. Their history is
-/// written in pieces, and complete.
+/// written in several batches, and is complete.
 #[test]
 fn large_overwrites_are_written_in_several_batches() {
     const VALUE: [u8; 10_000] = [7; 10_000];
     const BOUNDS: RunBounds = RunBounds { held_bytes_max: 25_000, history_bytes_max: 35_000, kept_bytes_max: 0 };
-    /// Bytes in the last batch beside history: the new rows of forty keys.
+    /// The bytes in the last batch other than history, which are the new rows of forty keys.
     const OTHER_ROWS: usize = 10_000;
     let keys: Vec<Vec<u8>> = (10..50u32).map(|number| number.to_string().into_bytes()).collect();
     let puts = || keys.iter().map(|key| Put::new(key, b"short"));
@@ -253,13 +253,13 @@ fn history_written_ahead_hides_no_key_from_reads_of_old_revisions() {
         let engine = ObservedEngine::default();
         let mut machine = open(engine.clone());
         apply(&mut machine, &[vec![put(b"a", b"1"), put(b"k", b"old"), put(b"z", b"1")]]);
-        // Not the newest revision, because a read of that one does not use history.
+        // Avoid the newest revision, because a read at that revision does not use history.
         let revision = machine.revision() - 1;
         machine.bound_runs(RunBounds { held_bytes_max: 0, history_bytes_max, ..RunBounds::default() });
         engine.fail_after(Some(lost_after));
         let run =
             entries_from(2, &[vec![put(b"k", &[7; 500]), put(b"k", &[8; 500])], vec![delete(b"k"), put(b"k", b"new")]]);
-        // Whether or not all of it is written, a read at the old revision finds the old values.
+        // Whether or not the whole run is written, a read at the old revision finds the old values.
         let _written_or_lost = machine.apply(&run, &mut Vec::new());
         let reader = open(engine.clone()).reader();
         let options = ScanOptions { revision: Some(revision), ..ScanOptions::default() };
@@ -270,8 +270,8 @@ fn history_written_ahead_hides_no_key_from_reads_of_old_revisions() {
     }
 }
 
-/// How many entries go into each run. Values that are returned or rewritten count, and keys found
-/// in ranges. Overwritten values do not.
+/// Tests how many entries go into each run. Values that are returned or rewritten count toward its
+/// memory, and so do keys found in ranges. Overwritten values do not.
 #[test]
 fn a_run_ends_with_the_entry_that_exceeds_its_memory() {
     let value = [7; 1_000];
@@ -371,7 +371,7 @@ fn work_beyond_the_size_of_commands_is_counted() {
     within(machine.work().of(WorkKind::Ranges), 2, 300 * 100..500 * 200);
 }
 
-/// RocksDB has to skip deleted rows until it has merged them away.
+/// RocksDB has to skip deleted rows until a RocksDB compaction removes them.
 #[test]
 fn skipping_deleted_rows_counts_as_work() {
     let folder = tempfile::tempdir().unwrap();
@@ -384,7 +384,7 @@ fn skipping_deleted_rows_counts_as_work() {
     apply(&mut machine, &[vec![delete()]]);
     let Tally { commands, bytes } = machine.work().since(before).of(WorkKind::Ranges);
     assert!(commands == 1 && (2_000_000..4_000_000).contains(&bytes), "{commands} commands took {bytes} bytes");
-    // Skipping does not call the budget. So a short budget ends the read instead.
+    // Skipping does not consult the budget, so a short budget aborts the read instead.
     let budget = ReadBudget::while_it(|_| true);
     let counted = |budget| machine.reader().with_budget(budget).count(KeyRange::ALL, None);
     assert_eq!(counted(budget.clone()), Ok(0));

@@ -67,7 +67,7 @@ impl Log {
         checkpoint
     }
 
-    /// What a receipt for the key proves.
+    /// Returns the statement that a receipt for the key proves.
     fn attest(&mut self, key: &str, revision: u64) -> Option<Attestation> {
         let (index, reader) =
             (self.record(AuditRecord::Attest { key: key.as_bytes(), revision }), self.machine.reader());

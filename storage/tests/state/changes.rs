@@ -193,7 +193,7 @@ proptest! {
         let mut machine = rocks(&directory.path().join("db"));
         let all = entries(&batches);
         let (first, second) = all.split_at(all.len() / 2);
-        // Half of the changes are in files, half in memtables.
+        // Half of the changes are in files, and half are in memtables.
         machine.apply(first, &mut Vec::new()).unwrap();
         machine.flush(true).unwrap();
         machine.apply(second, &mut Vec::new()).unwrap();

@@ -63,7 +63,7 @@ fn a_compaction_applies_to_later_commands_of_its_run_and_after_a_restart() {
     assert_eq!(machine.reader().get(b"k", Some(2)), Err(refused));
 }
 
-/// Drops all history, as a node may do once it is dead.
+/// Drops all history, as a node may do once it has been compacted.
 fn drop_history(engine: &MemoryEngine) {
     let snapshot = engine.snapshot();
     let mut cursor = snapshot.cursor(Table::History, b"", None);

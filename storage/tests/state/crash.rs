@@ -73,7 +73,7 @@ fn a_crash_keeps_exactly_the_flushed_entries_and_replay_restores_the_rest() {
 fn an_automatic_flush_covers_all_tables_up_to_the_same_entry() {
     let directory = tempfile::tempdir().unwrap();
     let live = directory.path().join("live");
-    // The write buffer has 1 MiB, so RocksDB flushes by itself, at times of its own choice.
+    // The write buffer holds 1 MiB, so RocksDB flushes automatically, at times that it chooses.
     let log = log(3000, 2000);
     let mut machine = rocks(&live);
     for run in log.chunks(50) {
@@ -107,7 +107,7 @@ fn flushed_follows_a_flush_in_the_background() {
     wait_until("the flush ends", || machine.flushed().unwrap() == position(&log[..6]));
     apply_in_runs(&mut machine, &log[6..], &[2]);
     assert_eq!(machine.flushed().unwrap(), position(&log[..6]));
-    // From another thread, as a node does it.
+    // Do this from another thread, as a node does.
     let reader = machine.reader();
     std::thread::spawn(move || reader.flush(true).unwrap()).join().unwrap();
     assert_eq!(machine.flushed().unwrap(), position(&log));
@@ -230,7 +230,7 @@ fn a_scan_of_a_replaced_state_finishes_and_pins_nothing_in_the_new_one() {
     apply_in_runs(&mut sender, &log(60, 20), &[9]);
     let state = directory.path().join("state");
     let (mut store, mut machine) = StateStore::open(&state, small_options(), &bootstrap()).unwrap();
-    // A scan reads these in several parts. Another scan has an old revision, which would delay
+    // A scan reads these keys in several parts. Another scan has an old revision, which would delay
     // compaction if its pin counted for the new state.
     let keys = 1000u32;
     let one = |number: u32| put(&number.to_be_bytes(), b"old");
@@ -276,7 +276,7 @@ fn an_older_snapshot_or_one_of_another_cluster_is_refused() {
     assert!(is_other(store.verify_incoming("test").unwrap_err()));
     assert!(is_other(store.switch_to_incoming(&machine).unwrap_err()));
 
-    // The refused snapshots have not replaced the state.
+    // The rejected snapshots have not replaced the state.
     let before = hashes(&machine);
     machine.flush(true).unwrap();
     drop((store, machine));

@@ -1,4 +1,4 @@
-//! The data directory: for one process, one cluster and one node.
+//! Tests that a data directory belongs to one process, one cluster and one node.
 
 use raft::NodeId;
 use raftkv_storage::identity::{DataDirectory, DirectoryError, Identity};
@@ -100,7 +100,7 @@ fn data_without_an_identity_is_never_given_a_new_one() {
 #[test]
 fn a_directory_can_be_set_up_after_a_crash_during_setup() {
     let parent = tempfile::tempdir().unwrap();
-    // Everything that can exist before the identity is written.
+    // Create every file that can exist before the identity is written.
     fs::write(parent.path().join("LOCK"), "12345\n").unwrap();
     fs::write(parent.path().join("IDENTITY.tmp"), "raftkv da").unwrap();
     DataDirectory::open_or_create(parent.path(), &identity()).unwrap();

@@ -1,4 +1,4 @@
-//! The format in effect and the cluster's time as parts of the state.
+//! The format in effect and the cluster time as parts of the state.
 
 use super::support::{apply_in_runs, open};
 use bytes::Bytes;

@@ -22,7 +22,7 @@ enum Action {
     Freeze,
     FlushStep,
     Snapshot,
-    /// In every snapshot so far.
+    /// Reads from every snapshot taken so far.
     Read(Table, Key, Option<Key>, Vec<Move>),
 }
 
@@ -36,7 +36,8 @@ enum Move {
     Previous,
 }
 
-/// Few, so that they meet. Some differ only after many bytes, or in zeros at their ends.
+/// Generates few distinct keys, so that operations collide. Some keys differ only after many bytes,
+/// or in trailing zeros.
 fn keys() -> impl Strategy<Value = Key> {
     (select(&[0, 20][..]), vec(select(&[0, 1, 255][..]), 0..3))
         .prop_map(|(common, rest)| [vec![1; common], rest].concat())
@@ -138,7 +139,8 @@ fn assert_has_applied<E: Engine>(machine: &StateMachine<E>, log: &[Entry]) {
     seen(machine).zip(seen(&model)).for_each(|(ours, theirs)| assert_eq!(ours, theirs));
 }
 
-/// Checks a state after a crash, and after the rest of the log. Returns the entries that it kept.
+/// Checks a state after a crash, and again after the rest of the log. Returns the number of entries
+/// that survived the crash.
 fn assert_recovers<E: Engine>(mut machine: StateMachine<E>, log: &[Entry]) -> usize {
     let (kept, lost) = log.split_at(machine.applied().index.0.try_into().unwrap());
     assert_has_applied(&machine, kept);
@@ -149,7 +151,7 @@ fn assert_recovers<E: Engine>(mut machine: StateMachine<E>, log: &[Entry]) -> us
     kept.len()
 }
 
-/// Flushes the first half of the log, and crashes after so many steps for the second.
+/// Flushes the first half of the log, and crashes after `steps` steps of flushing the second half.
 fn crashed(log: &[Entry], steps: usize) -> StateMachine<Layered<MemoryEngine>> {
     let disk = MemoryEngine::new();
     let mut machine = open(Layered::new(disk.clone(), usize::MAX));
@@ -199,7 +201,8 @@ proptest! {
     }
 }
 
-/// Half of it fits a layer, and has enough history and changes for files of their own.
+/// Returns a log, half of which fits into a layer and has enough history and changes to get
+/// separate files for them.
 fn overwrites() -> Vec<Entry> {
     entries(
         &(0..600_u32)
@@ -220,7 +223,7 @@ fn a_new_start_does_not_reveal_rows_of_an_unfinished_flush() {
     assert_eq!(hashes[0], hashes[1]);
 }
 
-/// Runs itself under strace, which kills it or fails a call.
+/// The test runs itself under strace, which kills it or makes a system call fail.
 #[test]
 #[ignore = "needs strace: make test-all"]
 fn rocksdb_recovers_from_a_kill_or_a_full_disk_at_each_call_of_a_flush() {

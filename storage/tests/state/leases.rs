@@ -1,4 +1,4 @@
-//! Leases and the times to live of single keys: binding, expiry, restarts and snapshots.
+//! Leases and the TTLs of single keys: attaching keys, expiry, restarts and snapshots.
 
 use super::support::{NO_LIMITS, apply_at, one_at, only, open, plain, rocks, small_options};
 use bytes::Bytes;
@@ -62,7 +62,7 @@ fn a_keep_alive_that_comes_before_the_end_wins() {
     let mut machine = open(MemoryEngine::new());
     one_at(&mut machine, 0, grant(1, 500));
     one_at(&mut machine, 0, bound(b"k", 1));
-    // The lease is due, but the expiry command comes later.
+    // The lease is past its expiry time, but the expiry command has not been applied yet.
     let kept = one_at(&mut machine, 600, Command::KeepLeaseAlive { id: 1 });
     assert_eq!(kept, CommandOutcome::LeaseKeptAlive { ttl_ms: 500 });
     assert_eq!(one_at(&mut machine, 601, EXPIRE), expired(0, 0));
@@ -72,7 +72,7 @@ fn a_keep_alive_that_comes_before_the_end_wins() {
     assert_eq!(gone, CommandOutcome::LeaseUnknown { id: 1 });
 }
 
-/// A batch without a time, or with an old one, is applied at the cluster's time.
+/// A batch without a time, or with an old time, is applied at the cluster time.
 #[test]
 fn time_never_goes_back_for_a_lease() {
     let mut machine = open(MemoryEngine::new());

@@ -92,7 +92,7 @@ fn check_changes<E: Engine>(reader: &StateReader<E>, model: &Model) {
         found.push((revision, number, value[0], value[1..].to_vec()));
         cursor.next();
     }
-    // Dead rows may be missing already.
+    // Compacted rows may have been dropped already.
     let living = |changes: &[(u64, u32, u8, Vec<u8>)]| -> Vec<(u64, u32, u8, Vec<u8>)> {
         changes.iter().filter(|(revision, ..)| *revision >= model.compacted).cloned().collect()
     };

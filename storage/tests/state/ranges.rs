@@ -23,7 +23,8 @@ fn number(pair: &KeyValue) -> u32 {
 #[test]
 fn a_filtered_scan_finds_every_match_however_rare() {
     let reader = state();
-    // The filter passes fewer pairs than one part reads: in its middle, at its end, and after it.
+    // The filter matches fewer keys than one part reads. They lie in the middle of the part, at its
+    // end, and after it.
     for (least, most, reverse, limit) in [
         (100, 103, false, None),
         (100, 103, true, None),

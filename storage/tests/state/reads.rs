@@ -233,8 +233,8 @@ fn readers_never_see_half_a_revision() {
     });
 }
 
-/// Two keys exist alternately. The revision that comes with a read must be one at which the key had
-/// the returned value.
+/// Two keys exist alternately. A read must report a revision at which the key had the returned
+/// value.
 fn reads_match_their_revision<E: Engine + Send + Sync>(mut machine: raftkv_storage::state::StateMachine<E>) {
     const ROUNDS: u64 = 3_000;
     let reader = machine.reader();

@@ -197,7 +197,7 @@ fn many(value: &[u8]) -> Vec<Owned> {
     (0..MANY).map(|number| put(&number.to_be_bytes(), value)).collect()
 }
 
-/// Writes many keys twice. In between, starts a scan and reads one pair. Then compacts the scan's
+/// Writes many keys twice. In between, starts a scan and reads one key. Then compacts the scan's
 /// revision durably.
 fn overtaken_scan<E: Engine>(machine: &mut StateMachine<E>) -> Scan<E> {
     apply(machine, &[many(b"old")]);
@@ -245,7 +245,7 @@ fn pinned_rows_take_space_only_until_the_scan_ends() {
     let reader = machine.reader();
     let mut reclaimer = Reclaimer::new(Instant::now(), Duration::ZERO);
     let scan = overtaken_scan(&mut machine);
-    // One pass first, so that nothing is left to do until the pin ends.
+    // Run one pass first, so that nothing is left to do until the pin is released.
     reclaim_all(&reader, &mut reclaimer);
     assert_eq!(reclaim_all(&reader, &mut reclaimer), 0);
     let many = MANY as usize;
@@ -340,7 +340,7 @@ fn scans_pin_their_rows_during_writes_compaction_and_reclaiming() {
     let scanner = || {
         for _ in 0..SCANS {
             let scan = loop {
-                // An old revision, so that the scan needs history from the first pair on.
+                // Use an old revision, so that the scan needs history from the first key on.
                 let revision = Some(reader.revision() - KEPT / 2);
                 match reader.scan(ScanOptions { revision, ..ScanOptions::default() }) {
                     Ok(scan) => break scan,
@@ -405,8 +405,8 @@ fn the_space_of_deleted_keys_is_freed() {
 }
 
 const REVISIONS: u64 = 250_000;
-/// The most revisions written during the test, so that the kept data stays small compared with the
-/// dropped data, however long the test takes.
+/// The maximum number of revisions written during the test. It keeps the retained data small
+/// compared with the dropped data, however long the test takes.
 const WRITTEN_MAX: u64 = 60_000;
 const KEYS: u64 = 50;
 const VALUE_BYTES: usize = 400;
@@ -477,7 +477,7 @@ fn the_directory_shrinks_during_reads_and_writes() {
             }
         });
         let writer = scope.spawn(|| {
-            // RocksDB must never stop the writer.
+            // RocksDB must never stall the writer.
             while !done.load(Ordering::Relaxed) && machine.revision() < REVISIONS + WRITTEN_MAX {
                 let next = machine.revision() + 500;
                 write_up_to(&mut machine, next);
@@ -492,8 +492,9 @@ fn the_directory_shrinks_during_reads_and_writes() {
         assert!(written > 0, "writes went on");
     });
     let left = directory_bytes(&path);
-    // Twice the size of the kept revisions, because RocksDB has not merged everything yet, plus a
-    // quarter of the old size. That is less than before, whatever was written meanwhile.
+    // Allow twice the size of the retained revisions, because RocksDB has not compacted everything
+    // yet, plus a quarter of the old size. That is less than before, whatever was written
+    // meanwhile.
     let kept = machine.revision() - compacted;
     let allowed = full / 4 + 2 * full * kept / REVISIONS;
     assert!(

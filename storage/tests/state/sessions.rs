@@ -1,4 +1,4 @@
-//! Sessions: a command that arrives twice is applied once and answered twice.
+//! Sessions: a command that arrives twice is applied once, and gets the same response both times.
 
 use super::support::{NO_LIMITS, apply_at, in_session, one_at, open, plain, rocks, small_options};
 use raftkv_storage::command::{Command, Condition, EncodedCommand, KeyRange, Put, SessionCall};
@@ -26,7 +26,7 @@ fn a_retry_returns_the_first_answer_and_changes_nothing() {
     let session = open_session(&mut machine, 0, 1_000, 8);
     let once = in_session(session, 1, 0, create(b"k", b"v"));
     let written = CommandOutcome::Put { revision: 2, previous: None };
-    // Twice in one run, and again later.
+    // Send the command twice in one run, and again later.
     assert_eq!(apply_at(&mut machine, 0, &[once.clone(), once.clone()]), [written.clone(), written.clone()]);
     one_at(&mut machine, 0, Command::Put(Put::new(b"k", b"by somebody else")));
     assert_eq!(call(&mut machine, 0, once), written);
@@ -115,7 +115,7 @@ fn a_session_ends_after_its_time_to_live_without_use() {
     assert_eq!(machine.next_expiry_ms(), Some(1_100));
     let put = |sequence| in_session(session, sequence, 0, Command::Put(Put::new(b"k", b"v")));
     call(&mut machine, 500, put(1));
-    // A refused command also extends the session.
+    // A rejected command also extends the session.
     assert_eq!(call(&mut machine, 600, put(2)), CommandOutcome::AnswersFull { answers_max: 1 });
     assert_eq!(machine.next_expiry_ms(), Some(1_600));
     let expired = |sessions| CommandOutcome::Expired { leases: 0, sessions, deleted: 0 };
@@ -138,7 +138,7 @@ fn the_longest_overdue_sessions_end_first_within_the_limit() {
     assert!(matches!(call(&mut machine, 500, put(late)), CommandOutcome::Put { .. }));
 }
 
-/// Short answers, and a long one in a row of its own.
+/// Caches short responses, and a long response that needs its own row.
 fn with_answers<E: Engine>(mut machine: StateMachine<E>) -> (StateMachine<E>, u64, Vec<(u64, CommandOutcome)>) {
     let session = open_session(&mut machine, 0, 1_000, 8);
     let large = Command::Put(Put::new(b"large", &[7; 10_000]));

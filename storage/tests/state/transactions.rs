@@ -1,5 +1,5 @@
-//! Transactions: one revision or no change. Tests the semantics that users of etcd rely on, case by
-//! case; `model.rs` has random transactions.
+//! Transactions create one revision or change nothing. These tests cover the semantics that users
+//! of etcd rely on, case by case; `model.rs` has random transactions.
 
 use super::support::{NO_LIMITS, apply_at, one_at, only, open, plain};
 use bytes::Bytes;
@@ -345,8 +345,8 @@ fn limits_cover_compares_reads_and_deletes_together() {
         let outcome = one_at(&mut machine, 0, Command::Transaction { transaction: transaction(), limits });
         (outcome, machine.revision())
     };
-    // Two keys of two bytes each are compared, read and deleted. Only the returned pairs count in
-    // bytes.
+    // Two keys of two bytes each are compared, read and deleted. Only the returned key-value pairs
+    // count toward the byte limit.
     let (outcome, revision) = limited(RangeLimits { keys_max: 6, bytes_max: 4 });
     assert_eq!((operations(outcome, 5).len(), revision), (3, 5));
     for limits in [RangeLimits { keys_max: 5, ..NO_LIMITS }, RangeLimits { bytes_max: 3, ..NO_LIMITS }] {
@@ -372,7 +372,7 @@ fn single_keys_and_returned_values_count_too() {
         assert_eq!(one_at(&mut machine, 0, Command::Transaction { transaction, limits }), exceeded);
     }
     assert_eq!(machine.revision(), 2);
-    // Values that are neither returned nor rewritten do not count in bytes.
+    // Values that are neither returned nor rewritten do not count toward the byte limit.
     let transaction = Transaction {
         compares: vec![compare(only(b"k\0"), CompareTarget::Value(&value), Relation::Equal)],
         success: vec![Operation::Put(Put::new(b"k", b""))],
@@ -382,8 +382,8 @@ fn single_keys_and_returned_values_count_too() {
     assert_eq!(operations(done, 3).len(), 1);
 }
 
-/// Pairs beyond the limit in key order, and pairs that are only counted, count as keys but not in
-/// bytes.
+/// Keys beyond the limit in key order, and keys that are only counted, count toward the key limit
+/// but not toward the byte limit.
 #[test]
 fn counted_pairs_take_no_bytes() {
     let mut machine = three();

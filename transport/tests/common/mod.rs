@@ -1,5 +1,4 @@
-//! Shared by the tests: a cluster's certificates, a service that answers, and waiting for
-//! conditions.
+//! Helpers for the tests: a cluster's certificates, a simple service, and waiting for conditions.
 #![allow(dead_code, reason = "each test program uses a part of it")]
 
 use raft::NodeId;
@@ -43,8 +42,8 @@ pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// Answers a put with the value's length as the revision, and a get with the key as the value.
-/// Keeps or drops the responder if the key says so.
+/// Responds to a put with the value's length as the revision, and to a get with the key as the
+/// value. Special keys make it keep or drop the responder.
 #[derive(Default)]
 pub(crate) struct Service {
     pub(crate) kept: Mutex<Vec<Responder>>,
@@ -100,7 +99,7 @@ impl ClientService for Service {
         }
     }
 
-    /// Answers a get with the user and the key.
+    /// Responds to a get with the user and the key.
     fn call_of_user(&self, user: &str, request: Request, responder: Responder) {
         let Request::Get(get) = request else { panic!("only gets are passed on here: {request:?}") };
         let kv = wire::KeyValue { value: user.to_owned().into(), key: get.key, ..wire::KeyValue::default() };
@@ -131,7 +130,8 @@ impl ClientService for Service {
     }
 }
 
-/// Answers a scan with `limit` values of 100,000 bytes each, or refuses it if it has `count_only`.
+/// Responds to a scan with `limit` values of 100,000 bytes each, or rejects it if it has
+/// `count_only`.
 async fn serve_scan(request: wire::ScanRequest, mut responder: ScanResponder) -> Result<(), AnswerClosed> {
     if request.count_only {
         let error = wire::Error {
@@ -150,9 +150,9 @@ async fn serve_scan(request: wire::ScanRequest, mut responder: ScanResponder) ->
     Ok(())
 }
 
-/// Answers a watch with a reply for each revision from `from_revision` on, until the client stops
-/// reading. Each reply has one event, with 100,000 bytes of value. With `no_puts` the watch is
-/// refused, and with `no_deletes` it gets only one reply.
+/// Responds to a watch with a reply for each revision from `from_revision` on, until the client
+/// stops reading. Each reply has one event with a value of 100,000 bytes. With `no_puts` the watch
+/// is rejected, and with `no_deletes` it gets only one reply.
 async fn serve_watch(request: wire::WatchRequest, mut responder: WatchResponder) -> Result<(), AnswerClosed> {
     if request.no_puts {
         let error = wire::Error { code: wire::ErrorCode::Compacted.into(), ..wire::Error::default() };
@@ -188,7 +188,7 @@ pub(crate) fn get(key: &'static str) -> Request {
     Request::Get(wire::GetRequest { key: key.into(), ..wire::GetRequest::default() })
 }
 
-/// Issues a certificate with any URI as its identity, signed by this authority.
+/// Issues a certificate with any URI as its identity, signed by this CA.
 pub(crate) fn issue_raw(authority: &Authority, uri: &str) -> (String, String) {
     let authority_key = rcgen::KeyPair::from_pem(&authority.key_pem()).expect("a good key");
     let issuer =

@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use storage::command::{LeaseBinding, LeaseLimits};
 use storage::state::CommandOutcome;
 
-/// A lease that a put created belongs to one key.
+/// A lease that a put created holds exactly one key.
 const OWN_KEYS: u32 = 1;
 
 #[derive(Debug, Clone)]
 struct Lease {
     ttl_ms: u64,
-    ends_at_ms: u64,
-    /// Created by a put, for its key alone.
+    expires_at_ms: u64,
+    /// Whether a put created the lease for its key alone.
     of_one_key: bool,
     keys_max: u32,
     keys: BTreeSet<Bytes>,
@@ -24,7 +24,7 @@ struct Lease {
 pub(super) struct Leases {
     leases: BTreeMap<u64, Lease>,
     /// The highest lease ID that the state has assigned.
-    given: u64,
+    id_max: u64,
 }
 
 impl Leases {
@@ -47,28 +47,28 @@ impl Leases {
     }
 
     fn insert(&mut self, id: u64, ttl_ms: u64, of_one_key: bool, keys_max: u32, now_ms: u64) {
-        let ends_at_ms = now_ms.saturating_add(ttl_ms);
-        let lease = Lease { ttl_ms, ends_at_ms, of_one_key, keys_max, keys: BTreeSet::new() };
+        let expires_at_ms = now_ms.saturating_add(ttl_ms);
+        let lease = Lease { ttl_ms, expires_at_ms, of_one_key, keys_max, keys: BTreeSet::new() };
         self.leases.insert(id, lease);
     }
 
     fn next_free(&mut self) -> u64 {
         loop {
-            self.given += 1;
-            if !self.leases.contains_key(&self.given) {
-                return self.given;
+            self.id_max += 1;
+            if !self.leases.contains_key(&self.id_max) {
+                return self.id_max;
             }
         }
     }
 
     pub(super) fn keep_alive(&mut self, id: u64, now_ms: u64) -> Result<CommandOutcome, Refusal> {
         let lease = self.leases.get_mut(&id).ok_or(CommandOutcome::LeaseUnknown { id })?;
-        lease.ends_at_ms = lease.ends_at_ms.max(now_ms.saturating_add(lease.ttl_ms));
+        lease.expires_at_ms = lease.expires_at_ms.max(now_ms.saturating_add(lease.ttl_ms));
         Ok(CommandOutcome::LeaseKeptAlive { ttl_ms: lease.ttl_ms })
     }
 
-    /// Attaches a key to a lease, as a put asks. Returns the key's lease afterwards; zero if it has
-    /// none.
+    /// Attaches a key to the lease that a put requests. Returns the key's new lease ID, or zero if
+    /// it has no lease.
     pub(super) fn bind(&mut self, key: &Bytes, old: u64, binding: LeaseBinding, now_ms: u64) -> Result<u64, Refusal> {
         let new = match binding {
             LeaseBinding::Keep => return Ok(old),
@@ -105,7 +105,7 @@ impl Leases {
         }
     }
 
-    /// The keys of a lease, in order; none if it does not exist.
+    /// Returns the keys of a lease in order, or an empty set if the lease does not exist.
     pub(super) fn keys(&self, id: u64) -> BTreeSet<Bytes> {
         self.leases.get(&id).map(|lease| lease.keys.clone()).unwrap_or_default()
     }
@@ -118,8 +118,8 @@ impl Leases {
 
     /// The lease that expired first, and its number of keys.
     pub(super) fn due(&self, now_ms: u64) -> Option<(u64, u64)> {
-        let due = self.leases.iter().filter(|(_, lease)| lease.ends_at_ms <= now_ms);
-        let (id, lease) = due.min_by_key(|(id, lease)| (lease.ends_at_ms, **id))?;
+        let due = self.leases.iter().filter(|(_, lease)| lease.expires_at_ms <= now_ms);
+        let (id, lease) = due.min_by_key(|(id, lease)| (lease.expires_at_ms, **id))?;
         Some((*id, lease.keys.len() as u64))
     }
 }

@@ -4,8 +4,8 @@
 //! It keeps every value of every key, so that reads can be compared at any revision, and every
 //! change in order, for watches. It is slow and simple: no overlay, no rows, no index.
 //!
-//! The reference's state machine must have the same result for every command, and clients must get
-//! the reply that belongs to it.
+//! The reference state machine must produce the same result as the model for every command, and
+//! clients must get the response that matches this result.
 
 mod access;
 mod leases;
@@ -26,12 +26,12 @@ use storage::state::{CommandOutcome, KeyValue, STATE_FORMAT_OLDEST};
 
 /// A command in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Done {
-    /// Its entry's index.
+pub(crate) struct AppliedCommand {
+    /// The index of the command's log entry.
     pub(crate) index: LogIndex,
-    /// The revision after it.
+    /// The revision after the command.
     pub(crate) revision: u64,
-    /// Whether it created a revision.
+    /// Whether the command created a revision.
     pub(crate) changes: bool,
     pub(crate) kind: Kind,
     pub(crate) outcome: CommandOutcome,
@@ -50,7 +50,8 @@ pub(crate) enum Kind {
     Delete { start: Bytes, end: Option<Bytes> },
     /// A transaction writes unique values.
     Transaction { puts: Vec<(Bytes, Bytes)> },
-    /// Requests that are not unique, or not a client's: leases, sessions, compactions.
+    /// Commands that are not unique or do not come from a client, such as those for leases,
+    /// sessions and compactions.
     Other,
 }
 
@@ -66,7 +67,7 @@ impl Kind {
 }
 
 /// Whether a session's command was executed, rather than rejected beforehand.
-pub(crate) fn was_tried(outcome: &CommandOutcome) -> bool {
+pub(crate) fn was_executed(outcome: &CommandOutcome) -> bool {
     !matches!(
         outcome,
         CommandOutcome::SessionUnknown { .. }
@@ -105,7 +106,7 @@ pub(crate) struct Model {
     /// All changes, in order.
     pub(crate) changes: Vec<Change>,
     /// The log's commands, in order.
-    pub(crate) done: Vec<Done>,
+    pub(crate) done: Vec<AppliedCommand>,
 }
 
 impl Model {
@@ -127,21 +128,21 @@ impl Model {
             let (outcome, repeats) = self.item(&item);
             let changes = self.revision > before;
             let kind = kind(&item);
-            self.done.push(Done { index: entry.index, revision: self.revision, changes, kind, outcome, repeats });
+            self.done.push(AppliedCommand { index: entry.index, revision: self.revision, changes, kind, outcome, repeats });
         }
     }
 
     /// An entry's commands, in order.
-    pub(crate) fn done_at(&self, index: LogIndex) -> impl Iterator<Item = &Done> {
+    pub(crate) fn done_at(&self, index: LogIndex) -> impl Iterator<Item = &AppliedCommand> {
         let first = self.done.partition_point(|done| done.index < index);
         self.done[first..].iter().take_while(move |done| done.index == index)
     }
 
     fn item(&mut self, item: &BatchItem<'_>) -> (CommandOutcome, bool) {
         let user = item.user.filter(|_| self.access.is_on);
-        let is_of_a_leader =
+        let is_leader_command =
             matches!(item.command, Command::RaiseFormat { .. } | Command::Expire { .. } | Command::Compact { .. });
-        if self.access.is_on && user.is_none() && !is_of_a_leader {
+        if self.access.is_on && user.is_none() && !is_leader_command {
             return (CommandOutcome::UserMissing, false);
         }
         let Some(call) = item.session else { return (self.command(user, &item.command), false) };
@@ -150,7 +151,7 @@ impl Model {
             Err(known) => return (known.outcome, known.is_answer),
         }
         let outcome = self.command(user, &item.command);
-        if was_tried(&outcome) {
+        if was_executed(&outcome) {
             self.sessions.answer(call, &outcome);
         }
         (outcome, false)
@@ -217,7 +218,7 @@ impl Model {
         let value = match (put.value, &before) {
             (Some(value), _) => Bytes::copy_from_slice(value),
             (None, Some(kv)) => kv.value.clone(),
-            (None, None) => unreachable!("a value is kept of a key that exists"),
+            (None, None) => unreachable!("only an existing key can keep its value"),
         };
         let now = KeyValue {
             key: key.clone(),
@@ -308,7 +309,7 @@ impl Model {
         self.changes.push(Change { revision, key, now, before });
     }
 
-    /// Undoes all changes at `revision`, the next one.
+    /// Undoes all changes at `revision`, which is the revision being written.
     fn roll_back(&mut self, revision: u64) {
         while let Some(change) = self.changes.pop_if(|change| change.revision == revision) {
             let values = self.keys.get_mut(&change.key).expect("a key that was changed has values");

@@ -16,7 +16,7 @@ struct Session {
 }
 
 impl Session {
-    /// Without access control there is no user.
+    /// Whether `user` may use the session. Without access control, there is no user.
     fn is_open_to(&self, user: Option<&str>) -> bool {
         user.is_none() || self.owner.as_deref() == user
     }
@@ -26,7 +26,7 @@ impl Session {
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
     sessions: BTreeMap<u64, Session>,
-    given: u64,
+    id_max: u64,
 }
 
 /// A session's command that is not executed.
@@ -48,11 +48,11 @@ impl Sessions {
         if self.sessions.len() as u64 >= u64::from(sessions_max) {
             return Err(CommandOutcome::SessionsFull { sessions_max });
         }
-        self.given += 1;
+        self.id_max += 1;
         let (owner, answers) = (owner.map(str::to_owned), BTreeMap::new());
         let session = Session { ttl_ms, used_ms: now_ms, oldest: 0, answers_max, owner, answers };
-        self.sessions.insert(self.given, session);
-        Ok(CommandOutcome::SessionOpened { id: self.given })
+        self.sessions.insert(self.id_max, session);
+        Ok(CommandOutcome::SessionOpened { id: self.id_max })
     }
 
     pub(super) fn close(&mut self, id: u64, user: Option<&str>) -> CommandOutcome {
@@ -62,7 +62,7 @@ impl Sessions {
         CommandOutcome::SessionClosed
     }
 
-    /// Whether to execute a command.
+    /// Decides whether a session's command is executed.
     pub(super) fn begin(&mut self, call: SessionCall, user: Option<&str>, now_ms: u64) -> Result<(), Known> {
         let refuse = |outcome| Err(Known { outcome, is_answer: false });
         let Some(session) = self.sessions.get_mut(&call.session).filter(|session| session.is_open_to(user)) else {
@@ -98,7 +98,7 @@ impl Sessions {
             .sessions
             .iter()
             .map(|(id, session)| (ends(session), *id))
-            .filter(|(ends_at_ms, _)| *ends_at_ms <= now_ms)
+            .filter(|(expires_at_ms, _)| *expires_at_ms <= now_ms)
             .collect();
         due.sort_unstable();
         due.truncate(usize::try_from(sessions_max).expect("u32 fits usize"));

@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 use storage::command::{Compare, CompareTarget, KeyRange, Operation, RangeLimits, RangeRead, SortBy, Transaction};
 use storage::state::{CommandOutcome, KeyValue, OperationOutcome, RangeOutcome, TransactionOutcome};
 
-/// The remaining limits.
+/// The limits of a transaction, and how much of them it has used.
 struct Budget {
     limits: RangeLimits,
     keys: u64,
@@ -50,7 +50,7 @@ impl Model {
         let leases = self.leases.clone();
         let mut budget = Budget { limits, keys: 0, bytes: 0 };
         let done = self.choose(transaction, &mut budget);
-        match done.and_then(|way| self.carry_out(transaction, &way, revision, &mut budget)) {
+        match done.and_then(|branch| self.execute(transaction, &branch, revision, &mut budget)) {
             Ok(outcome) => {
                 if self.changes.last().is_some_and(|change| change.revision == revision) {
                     self.revision = revision;
@@ -69,7 +69,7 @@ impl Model {
     pub(crate) fn outcome_at(&self, transaction: &Transaction<'_>, revision: u64) -> CommandOutcome {
         let limits = RangeLimits { keys_max: u32::MAX, bytes_max: u64::MAX };
         let done = self.as_of(revision).transaction(transaction, limits);
-        done.unwrap_or_else(|refusal| panic!("{transaction:?} only reads, and is refused: {refusal:?}"))
+        done.unwrap_or_else(|refusal| panic!("{transaction:?} is read-only, but was rejected: {refusal:?}"))
     }
 
     /// The keys and values at a revision.
@@ -99,16 +99,16 @@ impl Model {
         Ok(Branch { succeeded, inner })
     }
 
-    fn carry_out(
+    fn execute(
         &mut self,
         transaction: &Transaction<'_>,
-        way: &Branch,
+        branch: &Branch,
         revision: u64,
         budget: &mut Budget,
     ) -> Result<TransactionOutcome, Refusal> {
-        let mut ways = way.inner.iter();
+        let mut branches = branch.inner.iter();
         let mut operations = Vec::new();
-        for operation in chosen(transaction, way.succeeded) {
+        for operation in chosen(transaction, branch.succeeded) {
             operations.push(match operation {
                 Operation::Put(put) => {
                     let previous = self.write(put, revision)?;
@@ -123,12 +123,12 @@ impl Model {
                 }
                 Operation::Range(read) => OperationOutcome::Range(self.read(read, budget)?),
                 Operation::Transaction(inner) => {
-                    let way = ways.next().expect("each inner transaction has its way");
-                    OperationOutcome::Transaction(self.carry_out(inner, way, revision, budget)?)
+                    let branch = branches.next().expect("a branch was chosen for each nested transaction");
+                    OperationOutcome::Transaction(self.execute(inner, branch, revision, budget)?)
                 }
             });
         }
-        Ok(TransactionOutcome { succeeded: way.succeeded, operations })
+        Ok(TransactionOutcome { succeeded: branch.succeeded, operations })
     }
 
     fn holds(&self, compare: &Compare<'_>, budget: &mut Budget) -> Result<bool, Refusal> {

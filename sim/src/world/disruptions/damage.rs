@@ -10,12 +10,12 @@
 //!
 //! # Caveats
 //!
-//! A loss is *hidden* until the node notices it: a flipped bit, or a misdirected write. Until its
-//! next start, such a node does not also lose power, and a node that lost power gets no flipped
-//! bits. The high-water mark is exact after a process ends, and a lower bound after a power cut. A
-//! flipped bit in the very last writes together with a power cut would be two faults of one disk,
-//! and can look like a torn write. A flush that lies is the opposite case: the process ends first,
-//! then the power fails.
+//! A loss, such as a flipped bit or a misdirected write, is *hidden* until the node notices it.
+//! Until its next start, such a node does not also lose power, and a node that lost power gets no
+//! flipped bits. The high-water mark is exact after a process exits, and a lower bound after a
+//! power cut. A flipped bit in the very last writes together with a power cut would be two faults
+//! of one disk, and can look like a torn write. A flush that falsely reports success is the
+//! opposite case: the process exits first, and then the power fails.
 
 use crate::environment::disk::DiskFault;
 use crate::world::node::{Found, Presence};
@@ -34,7 +34,7 @@ impl World {
             membership.has_quorum(|id| {
                 let node = &self.nodes[crate::world::node::index_of(id)];
                 // A node has left only if a membership without it is committed.
-                node.presence == Presence::Gone || (counts(id) && !node.damage.lost)
+                node.presence == Presence::Removed || (counts(id) && !node.damage.lost)
             })
         })
     }
@@ -43,7 +43,7 @@ impl World {
     fn may_lose(&self, node: usize) -> bool {
         let id = self.nodes[node].id;
         !self.nodes[node].damage.lost
-            && self.nodes[node].presence == Presence::Here
+            && self.nodes[node].presence == Presence::Active
             && self.has_intact_quorum(|other| other != id)
     }
 
@@ -54,7 +54,7 @@ impl World {
         }
         let leads = self.nodes[node].leads();
         if self.is_changing_members() {
-            self.counters.count("disk: lost during a change of members");
+            self.counters.count("disk: lost during a membership change");
         }
         if self.nodes[node].process.is_some() {
             self.kill(node);
@@ -67,7 +67,7 @@ impl World {
             }
             0 => {
                 disks.empty_log();
-                "disk: log lost, its folder empty"
+                "disk: log lost, directory left empty"
             }
             1 => {
                 disks.lose_state();
@@ -75,7 +75,7 @@ impl World {
             }
             2 => {
                 disks.empty();
-                "disk: all lost, the folders empty"
+                "disk: all lost, directories left empty"
             }
             _ => {
                 disks.wipe();
@@ -101,7 +101,7 @@ impl World {
         let state = &mut self.nodes[node];
         let what = if self.random.chance(300) && state.process.is_some() {
             state.disks.log.fail_next(DiskFault::Misdirected);
-            "disk: write gone elsewhere".to_owned()
+            "disk: the next write is misdirected".to_owned()
         } else {
             let disk = if self.random.chance(150) { &state.disks.data } else { &state.disks.log };
             let Some((file, offset)) = disk.rot(&mut self.random, |_| true) else { return };
@@ -139,7 +139,7 @@ impl World {
         self.end_fault_later(FaultEnd::Full(node));
     }
 
-    pub(crate) fn empty_disk(&mut self, node: usize) {
+    pub(crate) fn free_disk_space(&mut self, node: usize) {
         let state = &mut self.nodes[node];
         state.damage.full = false;
         state.disks.log.set_full(false);
@@ -148,7 +148,7 @@ impl World {
 
     /// Makes the disk work again. Lost data stays lost.
     pub(crate) fn restore_disk(&mut self, node: usize) {
-        self.empty_disk(node);
+        self.free_disk_space(node);
         if self.nodes[node].damage.hidden {
             self.kill_if_up(node, false);
         }
@@ -171,14 +171,14 @@ impl World {
         state.damage.reinstalled &= !found.under_repair;
         state.damage.lost = found.under_repair || state.damage.reinstalled;
         if found.lost.is_some() {
-            self.counters.count("repair: a damaged log was set aside");
+            self.counters.count("repair: a damaged log was moved aside");
         }
         if found.under_repair {
-            self.counters.count("repair: a start under repair");
+            self.counters.count("repair: a node started under repair");
         }
         assert!(
             suspected || !found.under_repair,
-            "node {}: under repair, and nothing was done to its disk: {found:?}",
+            "node {}: is under repair, but its disk was not damaged: {found:?}",
             node + 1
         );
     }

@@ -62,14 +62,14 @@ impl World {
             | FaultKind::Reordering
             | FaultKind::LateMessages
             | FaultKind::ClockDrift
-            | FaultKind::SnapshotFailures => unreachable!("{kind:?} does not come one by one"),
+            | FaultKind::SnapshotFailures => unreachable!("{kind:?} is not injected as a separate event"),
         }
     }
 
     /// Chooses a node, with a bias toward the leader.
     fn victim(&mut self) -> usize {
-        let here: Vec<usize> = self.nodes_here().collect();
-        let any = *self.random.pick(&here);
+        let active: Vec<usize> = self.active_nodes().collect();
+        let any = *self.random.pick(&active);
         if self.random.chance(400) { self.leader().unwrap_or(any) } else { any }
     }
 
@@ -89,7 +89,7 @@ impl World {
     }
 
     pub(crate) fn cut_links(&mut self, shape: CutShape, links: Vec<(usize, usize)>) {
-        self.trace_line(format_args!("{shape:?}: links cut, from and to, nodes counted from 0: {links:?}"));
+        self.trace_line(format_args!("{shape:?}: links cut (sender, receiver; zero-based): {links:?}"));
         self.network.cut(&links);
         if let Some(leader) = self.leader()
             && self.network.reachable(leader) <= self.nodes.len() / 2
@@ -122,8 +122,8 @@ impl World {
         }
     }
 
-    /// Jumps the monotonic clock, forward by up to an hour (a machine that slept) or back by a
-    /// little; or the wall clock, by up to an hour either way.
+    /// Moves the monotonic clock forward by up to an hour, as on a machine that was suspended, or
+    /// back a little. Alternatively moves the wall clock by up to an hour in either direction.
     fn jump(&mut self, node: usize) {
         let backward = self.random.chance(400);
         if self.random.chance(300) {
@@ -131,7 +131,7 @@ impl World {
             let by_ms = i64::try_from(by.as_millis()).expect("an hour");
             self.nodes[node].wall_offset_ms += if backward { -by_ms } else { by_ms };
             self.counters.count(if backward { "clock: wall clock set back" } else { "clock: wall clock set forward" });
-            self.trace_line(format_args!("node {}: its wall clock is set by {by:?}, backward: {backward}", node + 1));
+            self.trace_line(format_args!("node {}: its wall clock is moved by {by:?}, backward: {backward}", node + 1));
             return;
         }
         let by = if backward {
@@ -148,13 +148,13 @@ impl World {
     fn transfer(&mut self) {
         let Some(leader) = self.leader() else { return };
         let target = if self.random.chance(500) {
-            let here: Vec<usize> = self.nodes_here().collect();
-            let target = self.nodes[*self.random.pick(&here)].id;
+            let active: Vec<usize> = self.active_nodes().collect();
+            let target = self.nodes[*self.random.pick(&active)].id;
             (target != self.nodes[leader].id).then_some(target)
         } else {
             None
         };
-        self.trace_line(format_args!("node {}: asked to hand over to {target:?}", leader + 1));
+        self.trace_line(format_args!("node {}: asked to transfer leadership to {target:?}", leader + 1));
         let Some(process) = &mut self.nodes[leader].process else { return };
         let operator_answers = process.operator_answers.clone();
         let waiter =
@@ -165,12 +165,12 @@ impl World {
     pub(crate) fn end_fault(&mut self, end: FaultEnd) {
         match end {
             FaultEnd::Links(links) => {
-                self.trace_line(format_args!("links mended: {links:?}"));
+                self.trace_line(format_args!("links restored: {links:?}"));
                 self.network.restore(&links);
             }
             FaultEnd::ClientLinks(links) => self.network.restore_clients(&links),
             FaultEnd::Slow(node) => self.nodes[node].slowness = 1,
-            FaultEnd::Full(node) => self.empty_disk(node),
+            FaultEnd::Full(node) => self.free_disk_space(node),
             FaultEnd::Restart(node) => self.kill_if_up(node, false),
         }
     }
@@ -185,7 +185,7 @@ impl World {
 
     /// Ends all faults for a majority, and cuts the others off.
     pub(crate) fn heal_majority(&mut self) {
-        let mut order: Vec<usize> = self.nodes_here().collect();
+        let mut order: Vec<usize> = self.active_nodes().collect();
         self.random.shuffle(&mut order);
         let mut broken: Vec<usize> = Vec::new();
         for node in order {
@@ -194,16 +194,16 @@ impl World {
                 broken.pop();
             }
         }
-        let majority: Vec<usize> = self.nodes_here().filter(|node| !broken.contains(node)).collect();
+        let majority: Vec<usize> = self.active_nodes().filter(|node| !broken.contains(node)).collect();
         let now: Time = self.schedule.now();
-        self.trace_line(format_args!("a majority is healed: nodes {majority:?} counted from 0; at {now}"));
+        self.trace_line(format_args!("a majority is healed: nodes {majority:?} (zero-based) at {now}"));
         self.network.heal();
         let count = self.nodes.len();
         let cut: Vec<(usize, usize)> =
             broken.iter().flat_map(|other| (0..count).flat_map(move |node| [(node, *other), (*other, node)])).collect();
         self.network.cut(&cut);
         self.heal_nodes(&majority);
-        self.tell_clients();
+        self.update_client_endpoints();
     }
 
     /// Ends all faults. Clients finish their current operations.
@@ -222,15 +222,15 @@ impl World {
         for node in members {
             // The node was added, but has not started yet.
             if self.nodes[node].presence == Presence::Spare {
-                self.nodes[node].presence = Presence::Here;
+                self.nodes[node].presence = Presence::Active;
             }
         }
-        let all: Vec<usize> = self.nodes_here().collect();
+        let all: Vec<usize> = self.active_nodes().collect();
         self.heal_nodes(&all);
     }
 
-    /// Nodes that run, or will run again.
-    pub(crate) fn nodes_here(&self) -> impl Iterator<Item = usize> + '_ {
-        (0..self.nodes.len()).filter(|node| self.nodes[*node].presence == Presence::Here)
+    /// Returns the nodes that are running or will run again.
+    pub(crate) fn active_nodes(&self) -> impl Iterator<Item = usize> + '_ {
+        (0..self.nodes.len()).filter(|node| self.nodes[*node].presence == Presence::Active)
     }
 }

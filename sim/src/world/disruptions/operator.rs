@@ -48,20 +48,20 @@ impl World {
     }
 
     /// Whether a change is in a node's inbox.
-    pub(crate) fn is_change_on_its_way(&self) -> bool {
+    pub(crate) fn is_change_queued(&self) -> bool {
         let inboxes = self.nodes.iter().filter_map(|node| Some(&node.process.as_ref()?.inbox));
         inboxes.flatten().any(|input| matches!(input, Input::ChangeMembership(_)))
     }
 
-    /// The operator requests a change, mostly from the leader.
+    /// Makes the operator request a membership change, usually from the leader.
     pub(crate) fn change_members(&mut self) {
-        let here: Vec<usize> = self.nodes_here().filter(|node| self.nodes[*node].process.is_some()).collect();
-        if here.is_empty() || self.is_changing_members() {
+        let active: Vec<usize> = self.active_nodes().filter(|node| self.nodes[*node].process.is_some()).collect();
+        if active.is_empty() || self.is_changing_members() {
             return;
         }
         let leader = self.leader().filter(|_| self.random.chance(950));
-        let node = leader.unwrap_or(*self.random.pick(&here));
-        let process = self.nodes[node].process.as_ref().expect("it runs");
+        let node = leader.unwrap_or(*self.random.pick(&active));
+        let process = self.nodes[node].process.as_ref().expect("the node is running");
         let membership = process.driver.core().status().membership.clone();
         let changes = self.draw_change(&membership, node);
         if changes.is_empty() || !self.leaves_an_intact_quorum(&membership, &changes) {
@@ -69,13 +69,13 @@ impl World {
         }
         let dry_run = self.random.chance(50);
         self.trace_line(format_args!(
-            "node {}: asked to change the members: {changes:?}, dry run: {dry_run}",
+            "node {}: asked to change the membership: {changes:?}, dry run: {dry_run}",
             node + 1
         ));
         if !dry_run {
             self.count_change(node, &changes);
         }
-        let process = self.nodes[node].process.as_mut().expect("it runs");
+        let process = self.nodes[node].process.as_mut().expect("the node is running");
         process.change_asked = Some(asked_for(&changes));
         let operator_answers = process.operator_answers.clone();
         let waiter = Box::new(move |result| operator_answers.put(OperatorAnswer::Change(result)));
@@ -86,8 +86,8 @@ impl World {
         }
     }
 
-    /// The worst moment for a partition: as voters begin to change, the old ones lose contact with
-    /// the leader and the new voters.
+    /// Partitions the network at the worst moment: as the voters begin to change, the old voters
+    /// lose contact with the leader and the new voters.
     fn cut_off_voters(&mut self, leader: usize, membership: &Membership) {
         let (voters, others): (Vec<usize>, Vec<usize>) =
             (0..self.nodes.len()).partition(|node| *node != leader && membership.is_voter(self.nodes[*node].id));
@@ -128,7 +128,7 @@ impl World {
     /// Provides a machine for a new member. It starts some time before or after it is added.
     fn provision(&mut self, id: NodeId) -> MemberEdit {
         let node = index_of(id);
-        self.nodes[node].presence = Presence::Here;
+        self.nodes[node].presence = Presence::Active;
         let delay = self.random.latency(Duration::from_millis(1), Duration::from_secs(5));
         self.schedule.after(delay, Event::Node { node, what: AtNode::Start });
         let member = member_of(id.0);
@@ -160,7 +160,7 @@ impl World {
             self.counters.count("membership: several edits in one change");
         }
         if self.network.is_partitioned() {
-            self.counters.count("membership: change asked for during a partition");
+            self.counters.count("membership: change requested during a partition");
         }
         let own = self.nodes[asked].id;
         if changes.iter().any(|edit| matches!(edit, MemberEdit::Remove(id) if *id == own)) {
@@ -174,37 +174,37 @@ impl World {
         node: usize,
         answer: Result<replica::driver::ChangeReport, ChangeRefusal>,
     ) {
-        self.trace_line(format_args!("node {}: the change: {answer:?}", node + 1));
+        self.trace_line(format_args!("node {}: result of the membership change: {answer:?}", node + 1));
         if let Some(process) = &mut self.nodes[node].process {
             process.change_asked = None;
         }
         self.counters.count(match answer {
             Ok(report) if report.index.is_some() => "membership: change done",
             Ok(_) => "membership: dry run",
-            Err(ChangeRefusal::NotLeader { .. }) => "membership: refused, not the leader",
-            Err(ChangeRefusal::Busy(_)) => "membership: refused, busy",
-            Err(ChangeRefusal::Invalid(_)) => "membership: refused, makes no sense",
-            Err(ChangeRefusal::Unsafe { .. }) => "membership: refused as unsafe",
-            Err(ChangeRefusal::Lagging { .. }) => "membership: refused, learner lags",
-            Err(ChangeRefusal::Stopping) => "membership: refused, stopping",
+            Err(ChangeRefusal::NotLeader { .. }) => "membership: rejected, not the leader",
+            Err(ChangeRefusal::Busy(_)) => "membership: rejected, busy",
+            Err(ChangeRefusal::Invalid(_)) => "membership: rejected, invalid",
+            Err(ChangeRefusal::Unsafe { .. }) => "membership: rejected, unsafe",
+            Err(ChangeRefusal::Lagging { .. }) => "membership: rejected, learner lags",
+            Err(ChangeRefusal::Stopping) => "membership: rejected, stopping",
             Err(ChangeRefusal::OutcomeUnknown) => "membership: outcome unknown",
         });
     }
 
     /// Stops a node permanently after it has learned of its removal.
     pub(crate) fn leave(&mut self, node: usize) {
-        self.trace_line(format_args!("node {}: was removed, and ends", node + 1));
-        self.counters.count("membership: a removed node ended");
+        self.trace_line(format_args!("node {}: was removed and exits", node + 1));
+        self.counters.count("membership: a removed node exited");
         self.end(node, false);
-        self.nodes[node].presence = Presence::Gone;
-        self.tell_clients();
+        self.nodes[node].presence = Presence::Removed;
+        self.update_client_endpoints();
     }
 
     /// Gives the clients a list of all nodes.
-    pub(crate) fn tell_clients(&mut self) {
-        let here: Vec<usize> = self.nodes_here().collect();
+    pub(crate) fn update_client_endpoints(&mut self) {
+        let active: Vec<usize> = self.active_nodes().collect();
         for client in &mut self.clients {
-            client.learn_nodes(&here);
+            client.learn_nodes(&active);
         }
     }
 }
@@ -212,7 +212,7 @@ impl World {
 /// The membership change that corresponds to an operator's edits.
 fn asked_for(edits: &[MemberEdit]) -> MembershipChange {
     let role = |edit: &MemberEdit| match edit {
-        MemberEdit::Add(member) => (member.id.expect("numbered by the operator"), MemberRole::Learner),
+        MemberEdit::Add(member) => (member.id.expect("the operator assigns the ID"), MemberRole::Learner),
         MemberEdit::Promote(id) => (*id, MemberRole::Voter),
         MemberEdit::Demote(id) => (*id, MemberRole::Learner),
         MemberEdit::Remove(id) => (*id, MemberRole::Removed),
@@ -221,7 +221,8 @@ fn asked_for(edits: &[MemberEdit]) -> MembershipChange {
     MembershipChange { roles: edits.iter().map(role).collect(), context: None }
 }
 
-/// A voter that lost its log votes again as soon as it is repaired, in any order.
+/// Adds the memberships that result from repairs. A voter that lost its log votes again as soon as
+/// it is repaired, and repairs may complete in any order.
 fn add_repaired(memberships: &mut Vec<Membership>) {
     let mut next = 0;
     while next < memberships.len() {

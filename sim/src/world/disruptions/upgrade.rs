@@ -1,16 +1,16 @@
-//! Rolling upgrades from a program that supports only the previous format, and downgrades.
+//! Rolling upgrades from a version that supports only the previous format, and downgrades.
 //!
-//! In a run with upgrades, the nodes begin with the older program. Some starts use another program,
-//! mostly the newer program. Until the format is raised, every mix of versions must work, in both
-//! directions. After that, the older program must refuse to run without changing anything, and the
-//! newer program must continue.
+//! In a run with upgrades, the nodes begin with the old version. Some restarts change the version,
+//! usually to the new version. Until the format is raised, every mix of versions must work, in both
+//! directions. After that, the old version must refuse to run without changing anything, and the
+//! new version must continue.
 
 use crate::faults::FaultKind;
 use crate::world::{Phase, World};
 use replica::failure::{FatalError, InstallError};
 use storage::state::{STATE_FORMAT, StateError};
 
-/// The newest format of the older program.
+/// The newest format that the old version supports.
 pub(crate) const OLDER: u32 = STATE_FORMAT - 1;
 
 impl World {
@@ -18,8 +18,8 @@ impl World {
         self.settings.faults.is_on(FaultKind::Upgrades)
     }
 
-    /// All nodes begin with the older program.
-    pub(crate) fn begin_with_the_older_program(&mut self) {
+    /// Installs the old version on all nodes, if this run has upgrades.
+    pub(crate) fn install_old_version(&mut self) {
         if self.upgrades_are_on() {
             for node in &mut self.nodes {
                 node.format_max = OLDER;
@@ -28,7 +28,7 @@ impl World {
     }
 
     /// Chooses the program version for a node that is about to start.
-    pub(crate) fn change_program(&mut self, node: usize) {
+    pub(crate) fn choose_version(&mut self, node: usize) {
         if !self.upgrades_are_on() {
             return;
         }
@@ -38,8 +38,8 @@ impl World {
         match self.random.below(10) {
             0..=3 => self.install_newest(node),
             4 if self.nodes[node].format_max > OLDER => {
-                self.counters.count("upgrade: back to the older program");
-                self.trace_line(format_args!("node {}: gets the older program again", node + 1));
+                self.counters.count("upgrade: a node was downgraded");
+                self.trace_line(format_args!("node {}: is downgraded", node + 1));
                 self.nodes[node].format_max = OLDER;
             }
             _ => {}
@@ -48,15 +48,15 @@ impl World {
 
     pub(crate) fn install_newest(&mut self, node: usize) {
         if self.nodes[node].format_max < STATE_FORMAT {
-            self.counters.count("upgrade: a node gets the newer program");
-            self.trace_line(format_args!("node {}: gets the newer program", node + 1));
+            self.counters.count("upgrade: a node was upgraded");
+            self.trace_line(format_args!("node {}: is upgraded", node + 1));
             self.nodes[node].format_max = STATE_FORMAT;
         }
     }
 
-    /// Restarts the next node with the newer program.
+    /// Restarts the next node with the new version.
     pub(crate) fn upgrade(&mut self) {
-        let older: Vec<usize> = self.nodes_here().filter(|node| self.nodes[*node].format_max < STATE_FORMAT).collect();
+        let older: Vec<usize> = self.active_nodes().filter(|node| self.nodes[*node].format_max < STATE_FORMAT).collect();
         if !older.is_empty() {
             let node = *self.random.pick(&older);
             self.install_newest(node);
@@ -64,8 +64,8 @@ impl World {
         }
     }
 
-    /// Whether a node stopped because its program does not support the format in use. It then gets
-    /// the newer program.
+    /// Whether a node stopped because its version does not support the format in use. If so, the
+    /// node is upgraded.
     pub(crate) fn is_too_old(&mut self, node: usize, error: &FatalError) -> bool {
         let unknown = match error {
             FatalError::State(error) | FatalError::Install(InstallError::Format(error)) => {
@@ -78,8 +78,8 @@ impl World {
             | FatalError::Panicked { .. } => false,
         };
         if unknown {
-            assert!(self.nodes[node].format_max < STATE_FORMAT, "node {}: the newest program is too old", node + 1);
-            self.counters.count("upgrade: an older program stopped at a newer format");
+            assert!(self.nodes[node].format_max < STATE_FORMAT, "node {}: the newest version does not support the format", node + 1);
+            self.counters.count("upgrade: the old version stopped at a newer format");
             self.install_newest(node);
         }
         unknown

@@ -10,16 +10,16 @@ use storage::state::{
 };
 
 /// A hook that runs between the next write and its publication.
-type Meanwhile = Box<dyn FnOnce() + Send>;
+type PublishHook = Box<dyn FnOnce() + Send>;
 
-/// Small, so that every run freezes many layers.
+/// The size of a layer. It is small, so that every run freezes many layers.
 const LAYER_BYTES: usize = 16 << 10;
 
 /// The storage engine of a simulated node, which keeps its data in memory. Clones share all state.
 #[derive(Clone)]
 pub(crate) struct SimEngine {
     inner: Arc<Layered<MemoryEngine>>,
-    meanwhile: Arc<Mutex<Option<Meanwhile>>>,
+    before_publish: Arc<Mutex<Option<PublishHook>>>,
 }
 
 impl SimEngine {
@@ -29,28 +29,28 @@ impl SimEngine {
     }
 
     fn on(base: MemoryEngine) -> SimEngine {
-        SimEngine { inner: Arc::new(Layered::new(base, LAYER_BYTES)), meanwhile: Arc::default() }
+        SimEngine { inner: Arc::new(Layered::new(base, LAYER_BYTES)), before_publish: Arc::default() }
     }
 
     /// Loses the layers, and all data that the base has not flushed.
     pub(crate) fn crash(&mut self) {
-        // The reads are gone with the process.
-        *self.meanwhile.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        // Pending reads are lost with the process.
+        *self.before_publish.lock().unwrap_or_else(PoisonError::into_inner) = None;
         self.inner.base().crash();
         *self = SimEngine::on(self.inner.base().clone());
     }
 
-    /// A checkpoint.
+    /// Returns a checkpoint of the engine.
     pub(crate) fn fork(&self) -> SimEngine {
         SimEngine::on(self.inner.while_flushed(MemoryEngine::fork).expect("memory does not fail"))
     }
 
-    /// See [`MemoryEngine::bytes`].
+    /// Returns the size of the state: [`MemoryEngine::bytes`] plus the unflushed layers.
     pub(crate) fn bytes(&self) -> u64 {
         self.inner.base().bytes() + self.inner.unflushed_bytes()
     }
 
-    /// See [`Layered::is_flushing`].
+    /// Whether a layer is being flushed; see [`Layered::is_flushing`].
     pub(crate) fn is_flushing(&self) -> bool {
         self.inner.is_flushing()
     }
@@ -61,8 +61,8 @@ impl SimEngine {
     }
 
     /// Runs `work` once, right after the next batch is written.
-    pub(crate) fn meanwhile(&self, work: Meanwhile) {
-        *self.meanwhile.lock().unwrap_or_else(PoisonError::into_inner) = Some(work);
+    pub(crate) fn before_publish(&self, work: PublishHook) {
+        *self.before_publish.lock().unwrap_or_else(PoisonError::into_inner) = Some(work);
     }
 }
 
@@ -92,7 +92,7 @@ impl Engine for SimEngine {
 
     fn write(&self, batch: LayeredBatch) -> Result<(), EngineError> {
         self.inner.write(batch)?;
-        let work = self.meanwhile.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let work = self.before_publish.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(work) = work {
             work();
         }

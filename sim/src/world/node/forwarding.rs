@@ -8,7 +8,7 @@ use crate::clients::{Reply, node_at};
 use crate::environment::network::Delivery;
 use crate::environment::schedule::Time;
 use crate::environment::task::{Port, Task};
-use crate::workload::Ask;
+use crate::workload::ClientRequest;
 use crate::world::node::{Pending, Process, index_of};
 use crate::world::{AtNode, Event, InProcess, World};
 use client::session::{Number, Sessions, Standing, WINDOW};
@@ -28,7 +28,7 @@ use wire::ErrorCode;
 
 /// The pause between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// Short, so that sessions expire during a run.
+/// The TTL of a forwarding session. It is short, so that sessions expire during a run.
 const SESSION_TTL: Duration = Duration::from_secs(10);
 
 /// The result of an attempt. A pause has none.
@@ -50,7 +50,7 @@ impl Forwarding {
 }
 
 struct Call {
-    task: Task<Order, Attempted, Response>,
+    task: Task<Action, Attempted, Response>,
     clock: Rc<Cell<Instant>>,
     deadline: Time,
     operation: OperationId,
@@ -64,19 +64,19 @@ struct Call {
 #[derive(Clone, Copy)]
 pub(crate) struct Waiter {
     node: usize,
-    life: u64,
+    generation: u64,
     request: u64,
     wait: u64,
 }
 
-enum Order {
+enum Action {
     Here(Request),
     Send { leader: usize, request: Request, is_repeatable: bool },
     Pause,
 }
 
 struct SimForwarder {
-    port: Rc<Port<Order, Attempted>>,
+    port: Rc<Port<Action, Attempted>>,
     members: Arc<Members>,
     sessions: Rc<RefCell<Sessions>>,
     /// The leader when the request arrived, if that is another member.
@@ -98,7 +98,7 @@ impl Forwarder for SimForwarder {
     type Number = Numbered;
 
     async fn call_here(&self, request: Request) -> Response {
-        let result = self.port.ask(Order::Here(request)).await.expect("an attempt has a result");
+        let result = self.port.request(Action::Here(request)).await.expect("an attempt has a result");
         result.unwrap_or_else(|late| Response::error(ErrorCode::OutcomeUnknown, late.to_string()))
     }
 
@@ -119,8 +119,8 @@ impl Forwarder for SimForwarder {
     }
 
     async fn send(&self, leader: &usize, request: &Request, is_repeatable: bool) -> Result<Response, CallError> {
-        let order = Order::Send { leader: *leader, request: request.clone(), is_repeatable };
-        self.port.ask(order).await.expect("an attempt has a result")
+        let action = Action::Send { leader: *leader, request: request.clone(), is_repeatable };
+        self.port.request(action).await.expect("an attempt has a result")
     }
 
     async fn number(&self, leader: &usize) -> ControlFlow<(), Option<(Numbered, wire::SessionCall)>> {
@@ -146,7 +146,7 @@ impl Forwarder for SimForwarder {
     async fn pause(&self) -> bool {
         let has_time = self.clock.get() + RETRY_INTERVAL < self.deadline;
         if has_time {
-            self.port.ask(Order::Pause).await;
+            self.port.request(Action::Pause).await;
         }
         has_time
     }
@@ -179,52 +179,52 @@ impl World {
 
     /// Completes a wait with `result`, unless the wait has already completed.
     pub(crate) fn attempted(&mut self, waiter: Waiter, result: Attempted) {
-        let process = self.nodes[waiter.node].process.as_ref().expect("void in later lives");
+        let process = self.nodes[waiter.node].process.as_ref().expect("events of earlier generations are dropped");
         if process.forwarding.calls.get(&waiter.request).is_some_and(|call| call.wait == waiter.wait) {
             self.resume_call(waiter.node, waiter.request, Some(result));
         }
     }
 
     fn resume_call(&mut self, node: usize, number: u64, result: Option<Attempted>) {
-        let (now, life) = (self.schedule.now(), self.nodes[node].life);
-        let Process { forwarding, requests, .. } = self.nodes[node].process.as_mut().expect("void in later lives");
+        let (now, generation) = (self.schedule.now(), self.nodes[node].generation);
+        let Process { forwarding, requests, .. } = self.nodes[node].process.as_mut().expect("events of earlier generations are dropped");
         let (call, client) = (forwarding.calls.get_mut(&number).expect("it is in progress"), requests[&number].client);
         call.clock.set(self.clients[client].std_time(now));
         (call.wait, call.replaceable) = (call.wait + 1, None);
-        let waiter = Waiter { node, life, request: number, wait: call.wait };
+        let waiter = Waiter { node, generation, request: number, wait: call.wait };
         let (to, request) = match call.task.resume(result) {
             Break(response) => {
                 forwarding.calls.remove(&number);
                 return self.send_answer(node, number, Reply::Call(response));
             }
-            Continue(Order::Pause) => return self.end_wait(waiter, RETRY_INTERVAL, None),
-            Continue(Order::Here(request)) => (node, request),
-            Continue(Order::Send { leader, request, is_repeatable }) => {
+            Continue(Action::Pause) => return self.end_wait(waiter, RETRY_INTERVAL, None),
+            Continue(Action::Here(request)) => (node, request),
+            Continue(Action::Send { leader, request, is_repeatable }) => {
                 call.replaceable = is_repeatable.then_some(leader);
                 (leader, request)
             }
         };
         if request.is_write() && self.checks.sent_in_session(call.operation, request.session()) {
-            self.counters.count("forwarding: a write was sent again in its session");
+            self.counters.count("forwarding: a write was retried in its session");
         }
         let after = call.deadline.max(now).since(now);
         self.end_wait(waiter, after, Some(Err(CallError::NoAnswer { after })));
-        let pending = Pending { client, attempt: 0, ask: Ask::Call(request), forwarder: Some(waiter) };
+        let pending = Pending { client, attempt: 0, ask: ClientRequest::Call(request), forwarder: Some(waiter) };
         if to == node {
             self.accept(node, pending);
         } else if self.nodes[to].process.is_none() && self.random.chance(500) {
             self.end_wait(waiter, Duration::ZERO, Some(Err(CallError::NotSent { cause: "nobody listens".to_owned() })));
         } else if let Some(delay) = self.link_delay(node, to) {
-            let what = AtNode::Forwarded { life: self.nodes[to].life, pending };
+            let what = AtNode::Forwarded { generation: self.nodes[to].generation, pending };
             self.schedule.after(delay, Event::Node { node: to, what });
         }
     }
 
-    /// A request arrives from another member, which has connected to this run of the node's
+    /// Handles a request from another member, which has connected to this generation of the node's
     /// process.
-    pub(crate) fn forwarded(&mut self, node: usize, life: u64, pending: Pending) {
+    pub(crate) fn forwarded(&mut self, node: usize, generation: u64, pending: Pending) {
         let waiter = pending.forwarder.expect("a member has sent it");
-        match self.nodes[node].process.as_ref().filter(|_| self.nodes[node].life == life) {
+        match self.nodes[node].process.as_ref().filter(|_| self.nodes[node].generation == generation) {
             None => self.lose_forwarded(node, waiter),
             Some(process) if process.refuses_all() => {
                 self.respond_to_member(
@@ -240,7 +240,7 @@ impl World {
         }
     }
 
-    /// The connection to `node` has broken, which the forwarding member may notice.
+    /// Handles a broken connection to `node`, which the forwarding member may or may not notice.
     pub(crate) fn lose_forwarded(&mut self, node: usize, waiter: Waiter) {
         if self.random.chance(700) {
             let lost = CallError::OutcomeUnknown { cause: "the connection broke".to_owned() };
@@ -255,22 +255,23 @@ impl World {
         }
     }
 
-    /// The node has learned of a leader, and stops waiting for other nodes if the request can be
+    /// Handles the news of a leader: the node stops waiting for other nodes if the request can be
     /// retried.
     pub(crate) fn leader_replaced(&mut self, node: usize, leader: usize) {
         let Some(process) = &self.nodes[node].process else { return };
-        let life = self.nodes[node].life;
+        let generation = self.nodes[node].generation;
         let outdated =
             process.forwarding.calls.iter().filter(|(_, call)| call.replaceable.is_some_and(|to| to != leader));
         let waiters: Vec<Waiter> =
-            outdated.map(|(request, call)| Waiter { node, life, request: *request, wait: call.wait }).collect();
+            outdated.map(|(request, call)| Waiter { node, generation, request: *request, wait: call.wait }).collect();
         for waiter in waiters {
             let replaced = CallError::OutcomeUnknown { cause: "another member has become the leader".to_owned() };
             self.end_wait(waiter, Duration::ZERO, Some(Err(replaced)));
         }
     }
 
-    /// A stream duplicates nothing, but it can be cut off.
+    /// Returns the delay on a stream, or `None` if the stream breaks. A stream never duplicates
+    /// data.
     fn link_delay(&mut self, from: usize, to: usize) -> Option<Duration> {
         match self.network.delivery(from, to) {
             Delivery::Cut | Delivery::Lost => None,
@@ -280,6 +281,6 @@ impl World {
 
     fn end_wait(&mut self, waiter: Waiter, delay: Duration, result: Attempted) {
         let what = InProcess::Attempted(waiter, Box::new(result));
-        self.schedule.after(delay, Event::Process { node: waiter.node, life: waiter.life, what });
+        self.schedule.after(delay, Event::Process { node: waiter.node, generation: waiter.generation, what });
     }
 }

@@ -1,5 +1,5 @@
-//! The driver's host in the simulator. It records the driver's requests, and the world carries them
-//! out in simulated time.
+//! The driver's host in the simulator. It records the driver's requests, and the world executes
+//! them in simulated time.
 
 use raft::{
     Changed, FetchSnapshot, InstallSnapshot, Instant, Load, LogIndex, LogPosition, Membership, Message, NodeId,
@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// One request of a driver.
-pub(crate) enum Order {
+pub(crate) enum HostRequest {
     Persist(PersistJob),
     Send(NodeId, Message),
     Apply(ApplyJob),
@@ -28,19 +28,19 @@ pub(crate) enum Order {
 
 /// A queue of requests, shared between the driver and the world.
 #[derive(Clone, Default)]
-pub(crate) struct SimHost(Rc<Orders>);
+pub(crate) struct SimHost(Rc<Shared>);
 
 #[derive(Default)]
-struct Orders {
-    orders: RefCell<VecDeque<Order>>,
+struct Shared {
+    requests: RefCell<VecDeque<HostRequest>>,
     wall_clock_ms: Cell<u64>,
     fresh_at: Cell<Option<Instant>>,
 }
 
 impl SimHost {
     /// The next request.
-    pub(crate) fn next(&self) -> Option<Order> {
-        self.0.orders.borrow_mut().pop_front()
+    pub(crate) fn next(&self) -> Option<HostRequest> {
+        self.0.requests.borrow_mut().pop_front()
     }
 
     /// Sets the wall clock.
@@ -54,50 +54,50 @@ impl SimHost {
         self.0.fresh_at.get().map(|at| now.since(at))
     }
 
-    fn order(&self, order: Order) {
-        self.0.orders.borrow_mut().push_back(order);
+    fn request(&self, request: HostRequest) {
+        self.0.requests.borrow_mut().push_back(request);
     }
 }
 
 impl Host for SimHost {
     fn persist(&mut self, job: PersistJob) {
-        self.order(Order::Persist(job));
+        self.request(HostRequest::Persist(job));
     }
 
     fn send(&mut self, to: NodeId, message: Message) {
-        self.order(Order::Send(to, message));
+        self.request(HostRequest::Send(to, message));
     }
 
     fn apply(&mut self, job: ApplyJob) {
-        self.order(Order::Apply(job));
+        self.request(HostRequest::Apply(job));
     }
 
     fn load(&mut self, load: Load) {
-        self.order(Order::Load(load));
+        self.request(HostRequest::Load(load));
     }
 
     fn serve(&mut self, reads: Vec<ReadWaiter>) {
-        self.order(Order::Serve(reads));
+        self.request(HostRequest::Serve(reads));
     }
 
     fn fetch_snapshot(&mut self, fetch: FetchSnapshot) {
-        self.order(Order::FetchSnapshot(fetch));
+        self.request(HostRequest::FetchSnapshot(fetch));
     }
 
     fn install_snapshot(&mut self, install: InstallSnapshot) {
-        self.order(Order::InstallSnapshot(install));
+        self.request(HostRequest::InstallSnapshot(install));
     }
 
     fn compact(&mut self, position: LogPosition) {
-        self.order(Order::Compact(position));
+        self.request(HostRequest::Compact(position));
     }
 
     fn request_flush(&mut self) {
-        self.order(Order::Flush);
+        self.request(HostRequest::Flush);
     }
 
     fn changed(&mut self, changed: Changed) {
-        self.order(Order::Changed(changed));
+        self.request(HostRequest::Changed(changed));
     }
 
     fn committed(&mut self, _index: LogIndex) {}
@@ -107,7 +107,7 @@ impl Host for SimHost {
     }
 
     fn membership(&mut self, effective: &Membership, committed: &Membership) {
-        self.order(Order::Membership { effective: effective.clone(), committed: committed.clone() });
+        self.request(HostRequest::Membership { effective: effective.clone(), committed: committed.clone() });
     }
 
     fn wall_clock_ms(&mut self) -> u64 {
@@ -115,6 +115,6 @@ impl Host for SimHost {
     }
 
     fn repaired(&mut self) {
-        self.order(Order::Repaired);
+        self.request(HostRequest::Repaired);
     }
 }

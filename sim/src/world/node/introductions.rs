@@ -12,10 +12,10 @@ use storage::wal::disk::Disk;
 use transport::Verdict;
 
 impl World {
-    /// Lets `node` verify one run of `peer`'s process. Returns `None` if the disk of `node` fails,
-    /// which also fails the connection.
-    pub(crate) fn judge(&mut self, node: usize, peer: usize, life: u64) -> Option<Verdict> {
-        let (id, incarnation) = (self.nodes[peer].id, self.nodes[peer].incarnations[&life]);
+    /// Lets `node` verify one generation of `peer`'s process. Returns `None` if the disk of `node`
+    /// fails, which also fails the connection.
+    pub(crate) fn judge(&mut self, node: usize, peer: usize, generation: u64) -> Option<Verdict> {
+        let (id, incarnation) = (self.nodes[peer].id, self.nodes[peer].incarnations[&generation]);
         let process = self.nodes[node].process.as_mut()?;
         let term = process.driver.core().status().term;
         process.incarnations.judge(id, incarnation, term).ok()
@@ -33,7 +33,7 @@ impl World {
             {
                 continue;
             }
-            let verdict = self.judge(peer, node, self.nodes[node].life);
+            let verdict = self.judge(peer, node, self.nodes[node].generation);
             if verdict == Some(Verdict::Replaced) {
                 self.learn_of_replacement(node);
             } else if verdict == Some(Verdict::AcceptedByNewNode) {
@@ -43,9 +43,9 @@ impl World {
     }
 
     fn learn_of_replacement(&mut self, node: usize) {
-        assert!(self.nodes[node].damage.reinstalled, "node {}: is taken for a reinstalled one", node + 1);
+        assert!(self.nodes[node].damage.reinstalled, "node {}: is wrongly considered reinstalled", node + 1);
         self.counters.count("repair: a reinstalled node was recognized");
-        // If the disk fails, the node is told again after its next start.
+        // If the disk fails, a peer reports the replacement again after the node's next start.
         let _ = self.nodes[node].process.as_mut().expect("it has connected").incarnations.note_replaced();
         self.kill(node);
     }
@@ -70,21 +70,21 @@ impl World {
     /// Copies the marker of a new node to the wiped disk of an initial member. That is safe only if
     /// the other nodes have seen its earlier directory, so otherwise nothing is copied.
     pub(crate) fn reinstall(&mut self, node: usize) {
-        let (id, founders) = (self.nodes[node].id, self.settings.founders);
-        let mut others = self.nodes.iter().filter(|other| other.id != id && other.presence != Presence::Gone);
+        let (id, initial_members) = (self.nodes[node].id, self.settings.initial_members);
+        let mut others = self.nodes.iter().filter(|other| other.id != id && other.presence != Presence::Removed);
         let knows = |incarnations: &Incarnations| incarnations.knows(id);
         let is_known = others.all(|other| {
             !other.damage.lost && other.process.as_ref().is_some_and(|process| knows(&process.incarnations))
         });
         let state = &mut self.nodes[node];
         let is_safe = is_known || self.bootstrap == Bootstrap::Unanimous;
-        if founders == 1 || node >= founders || state.told_to_join || !is_safe {
+        if initial_members == 1 || node >= initial_members || state.configured_to_join || !is_safe {
             return;
         }
         let data = &state.disks.data;
         if data.create(FIRST_START).and_then(|file| file.sync()).and_then(|()| data.sync_directory()).is_ok() {
             state.damage.reinstalled = true;
-            self.counters.count("disk: all lost, and the node installed again");
+            self.counters.count("disk: all lost, node reinstalled");
         }
     }
 }

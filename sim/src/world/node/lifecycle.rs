@@ -24,25 +24,25 @@ impl World {
         match what {
             AtNode::Start => self.start(node),
             AtNode::Resume => self.resume(node),
-            AtNode::Deliver { from, from_life, to_life, message, late } => {
-                self.deliver(node, from, (from_life, to_life), message, late);
+            AtNode::Deliver { from, from_generation, to_generation, message, late } => {
+                self.deliver(node, from, (from_generation, to_generation), message, late);
             }
-            AtNode::Ask { operation, pending } => self.asked(node, operation, pending),
-            AtNode::Forwarded { life, pending } => self.forwarded(node, life, pending),
+            AtNode::ClientRequest { operation, pending } => self.asked(node, operation, pending),
+            AtNode::Forwarded { generation, pending } => self.forwarded(node, generation, pending),
             AtNode::Watch { watcher, stream, request } => self.watch_asked(node, watcher, stream, &request),
             AtNode::Unwatch { watcher, stream } => self.unwatch(node, watcher, stream),
-            AtNode::OpenSnapshot { peer, peer_life, fetch, number } => {
-                self.open_snapshot(node, peer, peer_life, fetch, number);
+            AtNode::OpenSnapshot { peer, peer_generation, fetch, number } => {
+                self.open_snapshot(node, peer, peer_generation, fetch, number);
             }
         }
     }
 
-    pub(crate) fn in_process(&mut self, node: usize, life: u64, what: InProcess) {
-        if self.nodes[node].life != life || self.nodes[node].process.is_none() {
+    pub(crate) fn in_process(&mut self, node: usize, generation: u64, what: InProcess) {
+        if self.nodes[node].generation != generation || self.nodes[node].process.is_none() {
             return;
         }
         if self.nodes[node].paused_until.is_some() {
-            return self.nodes[node].deferred.push(Event::Process { node, life, what });
+            return self.nodes[node].deferred.push(Event::Process { node, generation, what });
         }
         match what {
             InProcess::Turn { number } => self.turn(node, number),
@@ -65,14 +65,14 @@ impl World {
             InProcess::Attempted(waiter, result) => self.attempted(waiter, *result),
             InProcess::Shutdown => self.continue_shutdown(node),
             InProcess::FetchTimedOut { number } => self.snapshot_failed(node, number),
-            InProcess::SnapshotArrived { fetch, from, from_life, engine } => {
-                self.snapshot_arrived(node, fetch, from, from_life, engine);
+            InProcess::SnapshotArrived { fetch, from, from_generation, engine } => {
+                self.snapshot_arrived(node, fetch, from, from_generation, engine);
             }
         }
     }
 
     fn start(&mut self, node: usize) {
-        if self.nodes[node].process.is_some() || self.nodes[node].presence != Presence::Here {
+        if self.nodes[node].process.is_some() || self.nodes[node].presence != Presence::Active {
             return;
         }
         let now = self.schedule.now();
@@ -84,8 +84,8 @@ impl World {
             self.nodes[node].disks.log.cut_power_after(after);
             self.nodes[node].disks.data.cut_power_after(after);
         }
-        self.change_program(node);
-        self.nodes[node].life += 1;
+        self.choose_version(node);
+        self.nodes[node].generation += 1;
         let seed = self.random.next();
         let started = self.nodes[node].start(now, &self.settings, self.bootstrap, seed);
         if let Err(StartError::Removed { .. }) = started {
@@ -100,15 +100,15 @@ impl World {
         let found = match started {
             Ok(found) => found,
             Err(StartError::Store(StoreError::State { source: StateError::UnknownFormat { .. }, .. })) => {
-                self.counters.count("upgrade: an older program refused to start on a newer state");
+                self.counters.count("upgrade: the old version refused to start on a newer state");
                 self.install_newest(node);
                 self.end(node, false);
                 return self.schedule_start(node);
             }
             Err(error) if self.believes_it_is_alone(node, &error) => {
-                self.counters.count("recovery: an operator says that a node has peers");
+                self.counters.count("recovery: an operator configured a node to join");
                 self.trace_line(format_args!("node {}: does not start: {error}", node + 1));
-                self.tell_to_join(node);
+                self.configure_joining(node);
                 self.end(node, false);
                 return self.schedule_start(node);
             }
@@ -116,9 +116,9 @@ impl World {
                 let damage = self.nodes[node].damage;
                 assert!(
                     damage.hidden || damage.full,
-                    "node {} does not start in its life {}: {error:?}: {error}",
+                    "node {} fails to start in generation {}: {error:?}: {error}",
                     node + 1,
-                    self.nodes[node].life
+                    self.nodes[node].generation
                 );
                 self.counters.count("recovery: a start failed on a failing disk");
                 self.trace_line(format_args!("node {}: does not start: {error}", node + 1));
@@ -126,8 +126,8 @@ impl World {
                 return self.schedule_start(node);
             }
         };
-        let life = self.nodes[node].life;
-        self.trace_line(format_args!("node {}: life {life} begins: {found:?}", node + 1));
+        let generation = self.nodes[node].generation;
+        self.trace_line(format_args!("node {}: generation {generation} starts: {found:?}", node + 1));
         self.note_found(node, found);
         self.settle_damage(node, found);
         if let Some(process) = &self.nodes[node].process {
@@ -146,15 +146,15 @@ impl World {
         is_alone && self.nodes[node].damage.lost
     }
 
-    /// The operator follows the error's advice.
-    fn tell_to_join(&mut self, node: usize) {
-        let joins = self.settings.provisioned(self.nodes[node].id, self.nodes[node].told_to_join).joining;
+    /// Configures the node to join, as an operator who follows the error's advice would.
+    fn configure_joining(&mut self, node: usize) {
+        let joins = self.settings.provisioned(self.nodes[node].id, self.nodes[node].configured_to_join).joining;
         let state = &mut self.nodes[node];
-        state.told_to_join = true;
+        state.configured_to_join = true;
         if joins {
             let data = &state.disks.data;
             let removed = data.remove("PEERS").and_then(|()| data.sync_directory());
-            removed.expect("a node that joined takes itself for alone because of its note only");
+            removed.expect("only the PEERS file can make a joined node believe that it is alone");
         }
     }
 
@@ -163,17 +163,17 @@ impl World {
             self.counters.count("recovery: torn tail dropped");
         }
         if found.unfinished_install {
-            self.counters.count("recovery: unfinished installation of a snapshot finished");
+            self.counters.count("recovery: interrupted snapshot installation completed");
         }
         if found.log_last > found.applied {
-            self.counters.count("recovery: log longer than what was applied");
+            self.counters.count("recovery: log extends beyond the applied index");
         }
         if found.lost.is_none() && !found.under_repair && found.applied < self.nodes[node].applied_ever {
-            self.counters.count("recovery: state went back at a crash, the log made up for it");
+            self.counters.count("recovery: state lost in a crash was replayed from the log");
         }
     }
 
-    /// `kill -9`: the kernel's page cache survives.
+    /// Simulates `kill -9`, which the kernel's page cache survives.
     pub(crate) fn kill(&mut self, node: usize) {
         self.counters.count("process: kill -9");
         self.stop(node, false);
@@ -202,7 +202,7 @@ impl World {
         }
         let under_way = self.nodes[node].process.as_ref().is_some_and(|process| process.log_work.is_some());
         if under_way && leads {
-            self.counters.count("process: leader crashed with a log write under way");
+            self.counters.count("process: leader crashed during a log write");
         }
         if under_way && self.random.chance(700) {
             self.counters.count("process: crash in the middle of a log write");
@@ -222,12 +222,13 @@ impl World {
         if self.nodes[node].damage.lost && leads {
             self.counters.count("process: leader with a damaged disk crashed");
         }
-        if self.nodes_here().all(|node| self.nodes[node].process.is_none()) {
+        if self.active_nodes().all(|node| self.nodes[node].process.is_none()) {
             self.counters.count("process: all nodes down at once");
         }
     }
 
-    /// If a snapshot is being installed, the state may have been switched and the log not.
+    /// Interrupts a snapshot installation in progress, so that the state may have been switched
+    /// while the log has not.
     fn interrupt_install(&mut self, node: usize) {
         let installing = self.nodes[node].process.as_ref().and_then(|process| match process.state_jobs.front() {
             Some(StateJob::Install(install)) if process.state_busy => Some(*install),
@@ -240,7 +241,7 @@ impl World {
             let process = process.as_mut().expect("it is installing");
             disks.data.cut_power_after(u32::try_from(self.random.below(8)).expect("small"));
             if process.intent.begin(install.position).is_ok() {
-                disks.engine = process.received.take().expect("the core installs what was received");
+                disks.engine = process.received.take().expect("the core installs only a received snapshot");
                 if self.random.chance(500) {
                     let _ = process.do_log_work(LogWork::Install(install));
                 }
@@ -295,7 +296,7 @@ impl World {
         }
     }
 
-    /// Stops the process for a while.
+    /// Pauses the process for a while.
     pub(crate) fn pause(&mut self, node: usize, pause: Duration) {
         let leads = self.nodes[node].leads();
         if self.nodes[node].process.is_none() || self.nodes[node].paused_until.is_some() {
@@ -306,7 +307,7 @@ impl World {
             self.counters.count("process: leader paused");
         }
         let until = self.schedule.now() + pause;
-        self.trace_line(format_args!("node {}: stands still until {until}", node + 1));
+        self.trace_line(format_args!("node {}: is paused until {until}", node + 1));
         self.nodes[node].paused_until = Some(until);
         self.schedule.at(until, Event::Node { node, what: AtNode::Resume });
     }
@@ -318,7 +319,7 @@ impl World {
         }
     }
 
-    /// Continues a stopped process, which receives everything that arrived meanwhile.
+    /// Resumes a paused process, which receives everything that arrived in the meantime.
     fn wake(&mut self, node: usize) {
         let now = self.schedule.now();
         self.nodes[node].paused_until = None;
@@ -327,7 +328,7 @@ impl World {
         }
     }
 
-    /// Starts, wakes and speeds up all nodes, or at least those in `which`.
+    /// Restores the disks and the normal speed of the nodes in `which`, and starts or resumes them.
     pub(crate) fn heal_nodes(&mut self, which: &[usize]) {
         let now: Time = self.schedule.now();
         for node in which {

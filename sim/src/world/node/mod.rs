@@ -1,7 +1,8 @@
 //! One simulated node: the parts that survive its process, and the process.
 //!
-//! The process runs the production code. Queues replace the threads around the driver. Each of
-//! their jobs runs production code too, all at once, at the simulated moment at which the job ends.
+//! The process runs the production code. Queues replace the threads around the driver. Each queued
+//! job also runs production code, in a single step at the simulated moment at which the job
+//! completes.
 
 pub(crate) mod disks;
 pub(crate) mod engine;
@@ -22,7 +23,7 @@ use crate::environment::disk::SimDisk;
 use crate::environment::random::Random;
 use crate::environment::schedule::Time;
 use crate::settings::Settings;
-use crate::workload::Ask;
+use crate::workload::ClientRequest;
 use crate::world::Event;
 use crate::world::node::disks::{Disks, SimStorage};
 use crate::world::node::engine::SimEngine;
@@ -64,27 +65,27 @@ pub(crate) struct Node {
     pub(crate) presence: Presence,
     /// The operator has set `joining = true`, because the node has lost data and believes that it
     /// is the only voter.
-    pub(crate) told_to_join: bool,
-    /// The newest format that its program supports.
+    pub(crate) configured_to_join: bool,
+    /// The newest format that the node's version supports.
     pub(crate) format_max: u32,
     /// The damage to its disk.
     pub(crate) damage: Damage,
-    /// The number of starts so far.
-    pub(crate) life: u64,
-    /// The incarnation ID that it presented in each run of its process.
+    /// The generation of the node's process, which is the number of starts so far.
+    pub(crate) generation: u64,
+    /// The incarnation ID that the node presented in each generation.
     pub(crate) incarnations: BTreeMap<u64, Option<u64>>,
     pub(crate) process: Option<Process>,
     pub(crate) clock: Clock,
     pub(crate) drift: i64,
     /// The error of its wall clock, in milliseconds.
     pub(crate) wall_offset_ms: i64,
-    /// The process is stopped until then.
+    /// The process is paused until this time.
     pub(crate) paused_until: Option<Time>,
-    /// Events that arrived meanwhile.
+    /// Events that arrived during the pause.
     pub(crate) deferred: Vec<Event>,
     /// All work takes this many times longer.
     pub(crate) slowness: u32,
-    /// The disk blocks all requests until then.
+    /// The disk blocks all requests until this time.
     pub(crate) stalled_until: Time,
     /// The greatest index that any of its processes applied.
     pub(crate) applied_ever: LogIndex,
@@ -96,9 +97,9 @@ pub(crate) enum Presence {
     /// The node has never run.
     Spare,
     /// The node is running, or is down and will run again.
-    Here,
+    Active,
     /// The node was removed from the cluster, has learned of it, and never runs again.
-    Gone,
+    Removed,
 }
 
 /// The damage to a node's disk, as the simulator knows it.
@@ -106,10 +107,10 @@ pub(crate) enum Presence {
 pub(crate) struct Damage {
     /// The node may have lost its vote or acknowledged entries, and is not repaired yet.
     pub(crate) lost: bool,
-    /// Damage is hidden or about to happen, so the process may end at any moment, and a start may
+    /// Damage is hidden or about to happen, so the process may exit at any moment, and a start may
     /// fail.
     pub(crate) hidden: bool,
-    /// Data that was reported as flushed is lost only in a power cut.
+    /// A flush falsely reported success. Its data is lost at the next power cut.
     pub(crate) forgotten: bool,
     /// The power failed, and the node has not started since: its high-water mark is a lower bound.
     pub(crate) lost_power: bool,
@@ -162,11 +163,11 @@ pub(crate) struct Process {
     pub(crate) operator_answers: Outbox<OperatorAnswer>,
     /// A membership change that an operator waits for.
     pub(crate) change_asked: Option<MembershipChange>,
-    /// The run of each peer's process that last connected.
+    /// For each peer, the generation of its process that last connected.
     pub(crate) connected: BTreeMap<NodeId, u64>,
     /// The watchers.
     pub(crate) watches: Watches,
-    /// Removed members keep their links until then.
+    /// Removed members keep their links until these times.
     pub(crate) leaving: BTreeMap<NodeId, Time>,
 }
 
@@ -174,7 +175,7 @@ pub(crate) struct Process {
 pub(crate) struct Pending {
     pub(crate) client: usize,
     pub(crate) attempt: u64,
-    pub(crate) ask: Ask,
+    pub(crate) ask: ClientRequest,
     /// Set if the response goes to a member that forwards the request, which may be this node.
     pub(crate) forwarder: Option<Waiter>,
 }
@@ -203,8 +204,8 @@ impl<T> Default for Outbox<T> {
 }
 
 impl<T> Outbox<T> {
-    pub(crate) fn put(&self, word: T) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(word);
+    pub(crate) fn put(&self, item: T) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(item);
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -264,9 +265,9 @@ pub(crate) fn index_of(id: NodeId) -> usize {
 }
 
 impl Node {
-    pub(crate) fn new(index: usize, founders: usize, random: &mut Random) -> Node {
+    pub(crate) fn new(index: usize, initial_members: usize, random: &mut Random) -> Node {
         let (log, data) = (SimDisk::new(random.next()), SimDisk::new(random.next()));
-        if index < founders {
+        if index < initial_members {
             let provisioned =
                 data.create(FIRST_START).and_then(|file| file.sync()).and_then(|()| data.sync_directory());
             provisioned.expect("a new disk works");
@@ -274,12 +275,12 @@ impl Node {
         Node {
             id: NodeId(index as u64 + 1),
             disks: Disks { log, data, engine: SimEngine::new(), has_log_directory: false, has_state: false },
-            presence: if index < founders { Presence::Here } else { Presence::Spare },
-            told_to_join: false,
+            presence: if index < initial_members { Presence::Active } else { Presence::Spare },
+            configured_to_join: false,
             format_max: STATE_FORMAT,
             // An empty directory without the marker of a new node counts as lost.
-            damage: Damage { lost: index >= founders, ..Damage::default() },
-            life: 0,
+            damage: Damage { lost: index >= initial_members, ..Damage::default() },
+            generation: 0,
             incarnations: BTreeMap::new(),
             process: None,
             clock: Clock::new(Time::START, 0),
@@ -302,7 +303,7 @@ impl Node {
         seed: u64,
     ) -> Result<Found, StartError> {
         assert!(self.process.is_none(), "node {} runs already", self.id);
-        let provisioned = settings.provisioned(self.id, self.told_to_join);
+        let provisioned = settings.provisioned(self.id, self.configured_to_join);
         let node_storage = SimStorage {
             format_max: self.format_max,
             run_bounds: run_bounds(self.id),
@@ -337,7 +338,7 @@ impl Node {
         let has_gone_back = ShutdownNote::new(data.clone()).take(&restored).map_err(unusable)?;
         let incarnations = Incarnations::open(data, &restored).map_err(unusable)?;
         let confirmations = incarnations.confirmations(self.id, &restored);
-        self.incarnations.insert(self.life, incarnations.own());
+        self.incarnations.insert(self.generation, incarnations.own());
         let service =
             SimServiceHost::open(self.id, &machine, &restored.membership, provisioned.directory.clone(), has_gone_back);
         self.clock = Clock::new(now, self.drift);
@@ -354,7 +355,7 @@ impl Node {
             format_max: self.format_max,
             founding: provisioned.directory,
             space: settings.space,
-            // This value differs in each run.
+            // This value differs in each generation.
             first_timestamp: seed.rotate_left(32),
         };
         let log_reader = log.reader();

@@ -1,8 +1,8 @@
-//! The simulated nodes' side of client requests: the production service, with queues around it.
+//! The simulated nodes' side of client requests: the production service, surrounded by queues.
 
 use crate::check::OperationId;
 use crate::clients::Reply;
-use crate::workload::Ask;
+use crate::workload::ClientRequest;
 use crate::workload::{LIMITS, user_name};
 use crate::world::node::engine::SimEngine;
 use crate::world::node::{Outbox, Pending, StateJob};
@@ -25,7 +25,7 @@ use wire::ErrorCode;
 /// How long a read waits for its thread.
 const READ_TIME: (Duration, Duration) = (Duration::from_micros(2), Duration::from_millis(2));
 
-/// The service's requests to its process. The world carries them out in simulated time.
+/// The service's requests to its process. The world executes them in simulated time.
 pub(crate) struct SimServiceHost {
     inputs: Outbox<Input>,
     reads: Outbox<ReadWaiter>,
@@ -141,15 +141,15 @@ impl Answer for ResponseSender {
 }
 
 impl World {
-    /// A client's request arrives at a node.
+    /// Handles a client's request that arrives at a node.
     pub(crate) fn asked(&mut self, node: usize, operation: OperationId, pending: Pending) {
         let is_cut = self.network.is_client_cut(pending.client, node);
         let Some(process) = self.nodes[node].process.as_mut().filter(|_| !is_cut) else { return };
         let forwarded = match &pending.ask {
-            Ask::Call(request) if self.clients[pending.client].is_forwarded && pending.ask.purpose().is_write() => {
+            ClientRequest::Call(request) if self.clients[pending.client].is_forwarded && pending.ask.purpose().is_write() => {
                 Some(request.clone())
             }
-            Ask::Call(_) | Ask::Scan(_) => None,
+            ClientRequest::Call(_) | ClientRequest::Scan(_) => None,
         };
         if process.refuses_all() || (forwarded.is_some() && process.refuses_forwarding()) {
             let number = process.register(pending);
@@ -182,8 +182,8 @@ impl World {
         let user = user_name(client);
         let requester = Requester::User(&user);
         match ask {
-            Ask::Call(request) => process.service.call(requester, request, ResponseSender { number, answers }),
-            Ask::Scan(scan) => {
+            ClientRequest::Call(request) => process.service.call(requester, request, ResponseSender { number, answers }),
+            ClientRequest::Scan(scan) => {
                 let (service_host, sender) = (service_host.clone(), process.service.permissions(requester));
                 process.service.when_readable(level, scan.revision_min, move |allowed| {
                     let range = scan.range.clone().unwrap_or_default();
@@ -205,22 +205,22 @@ impl World {
             let is_served = !service_host.reads.is_empty();
             let (applied, before) = (service_host.state.published().applied.index, self.nodes[node].applied_ever);
             assert!(
-                !is_served || applied >= before || !self.settings.ages_hold() || self.nodes[node].damage.reinstalled,
+                !is_served || applied >= before || !self.settings.checks_read_age() || self.nodes[node].damage.reinstalled,
                 "node {}: a stale read goes back to entry {applied}, after the node had applied {before}",
                 node + 1
             );
             self.counters.count(if is_served {
                 "client: stale read"
             } else {
-                "client: stale read refused, the state is too old"
+                "client: stale read rejected, the state is too old"
             });
         }
         self.forward_answers(node);
     }
 
-    /// A read thread serves reads whose index is applied.
+    /// Serves reads whose index has been applied, as a read thread does.
     pub(crate) fn serve(&mut self, node: usize, reads: Vec<ReadWaiter>) {
-        let process = self.nodes[node].process.as_mut().expect("void in later lives");
+        let process = self.nodes[node].process.as_mut().expect("events of earlier generations are dropped");
         let is_applying = process.state_busy && matches!(process.state_jobs.front(), Some(StateJob::Apply(_)));
         for read in reads {
             if process.role != raft::Role::Leader {
@@ -254,13 +254,13 @@ impl World {
 
     /// Lets reads in progress see the state after the next batch is written, but before it is
     /// published.
-    pub(crate) fn read_meanwhile(&mut self, node: usize) {
-        let process = self.nodes[node].process.as_mut().expect("void in later lives");
+    pub(crate) fn read_before_publish(&mut self, node: usize) {
+        let process = self.nodes[node].process.as_mut().expect("events of earlier generations are dropped");
         let reads = std::mem::take(&mut process.reading);
-        self.counters.add("client: read between a write and the word of it", reads.len() as u64);
+        self.counters.add("client: read between a write and its publication", reads.len() as u64);
         if !reads.is_empty() {
             let engine = process.machine.reader().engine().clone();
-            engine.meanwhile(Box::new(move || reads.into_iter().for_each(|read| read(Ok(())))));
+            engine.before_publish(Box::new(move || reads.into_iter().for_each(|read| read(Ok(())))));
         }
     }
 
@@ -270,7 +270,7 @@ impl World {
             process.requests.remove(&number).expect("a request is answered once");
         if let Reply::Call(Response::Error(error)) = &reply {
             let is_good = !matches!(error.code(), ErrorCode::Invalid | ErrorCode::Internal | ErrorCode::Unsupported);
-            assert!(is_good, "node {}: a good request is refused: {ask:?}: {error:?}", node + 1);
+            assert!(is_good, "node {}: a valid request was rejected: {ask:?}: {error:?}", node + 1);
         }
         if let Some(waiter) = forwarder {
             let Reply::Call(response) = reply else { unreachable!("scans are not forwarded") };
@@ -284,8 +284,8 @@ impl World {
 }
 
 /// The read level of a request.
-fn level_of(ask: &Ask) -> ReadLevel {
+fn level_of(ask: &ClientRequest) -> ReadLevel {
     let freshness = ask.freshness().unwrap_or_default();
     ReadLevel::of(freshness.level, freshness.age_ms_max)
-        .unwrap_or_else(|error| panic!("a good read is refused: {error:?}"))
+        .unwrap_or_else(|error| panic!("a valid read was rejected: {error:?}"))
 }

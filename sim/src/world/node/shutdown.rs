@@ -1,6 +1,6 @@
 //! Nodes that shut down gracefully, for a restart or after their removal.
 //!
-//! [`replica::shutdown`] decides the order. This file carries out the steps.
+//! [`replica::shutdown`] decides the order. This module executes the steps.
 
 use crate::environment::schedule::Time;
 use crate::environment::task::{Port, Task};
@@ -63,15 +63,15 @@ impl ShuttingDown for Stopping {
     }
 
     async fn hand_over(&mut self) {
-        self.port.ask(Step::HandOver).await;
+        self.port.request(Step::HandOver).await;
     }
 
     async fn drain_forwarding(&mut self) {
-        self.port.ask(Step::DrainForwarding).await;
+        self.port.request(Step::DrainForwarding).await;
     }
 
     async fn drain_all(&mut self) {
-        self.port.ask(Step::DrainAll).await;
+        self.port.request(Step::DrainAll).await;
     }
 
     async fn stop(self, is_complete: bool) -> bool {
@@ -91,10 +91,11 @@ impl Process {
 }
 
 impl World {
-    /// An operator restarts a node. During planned maintenance, all others must be running.
+    /// Restarts a node, as an operator would. During planned maintenance, all other nodes must be
+    /// running.
     pub(crate) fn restart(&mut self, node: usize) {
         let serves = |node: &Node| node.process.as_ref().is_some_and(|process| process.shutdown.is_none());
-        if !self.settings.faults.is_maintenance() || self.nodes_here().all(|node| serves(&self.nodes[node])) {
+        if !self.settings.faults.is_maintenance() || self.active_nodes().all(|node| serves(&self.nodes[node])) {
             self.shut_down(node);
         }
     }
@@ -115,8 +116,8 @@ impl World {
     pub(crate) fn continue_shutdown(&mut self, node: usize) {
         let now = self.schedule.now();
         let local = self.nodes[node].clock.read(now);
-        let process = self.nodes[node].process.as_mut().expect("void in later lives");
-        let shutdown = process.shutdown.as_mut().expect("it has begun");
+        let process = self.nodes[node].process.as_mut().expect("events of earlier generations are dropped");
+        let shutdown = process.shutdown.as_mut().expect("the shutdown has begun");
         let leads = process.role == Role::Leader;
         let is_waiting = shutdown.waiting.is_some_and(|(step, until)| {
             now < until
@@ -138,13 +139,13 @@ impl World {
     }
 
     fn begin_step(&mut self, node: usize, step: Step) {
-        let process = self.nodes[node].process.as_mut().expect("void in later lives");
-        let shutdown = process.shutdown.as_mut().expect("it has begun");
+        let process = self.nodes[node].process.as_mut().expect("events of earlier generations are dropped");
+        let shutdown = process.shutdown.as_mut().expect("the shutdown has begun");
         let limit = if let Step::HandOver = step { 2 * self.settings.raft.election_timeout } else { DRAIN_TIME_MAX };
         shutdown.waiting = Some((step, self.schedule.now() + limit));
         match step {
             Step::HandOver => {
-                self.counters.count("shutdown: a leader handed over");
+                self.counters.count("shutdown: a leader transferred leadership");
                 self.push(node, Input::TransferLeadership { target: None, waiter: Box::new(drop) });
             }
             Step::DrainForwarding => {
@@ -161,7 +162,7 @@ impl World {
     fn stop_gracefully(&mut self, node: usize, is_complete: bool) {
         let is_removed = self.is_removed(node);
         let Node { process, disks, damage, .. } = &mut self.nodes[node];
-        let process = process.as_mut().expect("void in later lives");
+        let process = process.as_mut().expect("events of earlier generations are dropped");
         if self.settings.faults.is_maintenance() {
             let open = process.requests.values().map(|pending| &pending.ask).find(|ask| ask.purpose().is_write());
             assert!(
@@ -181,7 +182,7 @@ impl World {
             return self.fail(node, &FatalError::State(error));
         }
         if is_complete {
-            // Without the note, the next start assumes a crash.
+            // Without the shutdown marker, the next start assumes a crash.
             let _ = ShutdownNote::new(Arc::new(disks.data.clone())).write(process.machine.applied().index);
         } else {
             self.counters.count("shutdown: before the state had caught up after a crash");

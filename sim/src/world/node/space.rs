@@ -13,9 +13,9 @@ impl World {
     /// Samples the state's size for the driver, and drops compacted rows.
     pub(crate) fn sample_space(&mut self, node: usize) {
         let flushes = self.random.chance(300);
-        let process = self.nodes[node].process.as_ref().expect("void in later lives");
+        let process = self.nodes[node].process.as_ref().expect("events of earlier generations are dropped");
         let reader = process.machine.reader();
-        let given_back = || -> Result<(), StateError> {
+        let reclaim = || -> Result<(), StateError> {
             if reader.compacted_revision() > reader.release()? && flushes {
                 // A row may be dropped only after the compaction is durable.
                 reader.flush(true)?;
@@ -23,7 +23,7 @@ impl World {
             }
             Ok(())
         };
-        if let Err(error) = given_back() {
+        if let Err(error) = reclaim() {
             return self.fail(node, &FatalError::State(error));
         }
         let sample = SpaceSample {

@@ -2,7 +2,7 @@
 
 use crate::environment::network::{Copy, Delivery};
 use crate::environment::schedule::Time;
-use crate::world::node::host::Order;
+use crate::world::node::host::HostRequest;
 use crate::world::node::{LogJob, Node, StateJob, index_of};
 use crate::world::{AtNode, Event, InProcess, WireMessage, World};
 use raft::{Changed, FetchSnapshot, Membership, Message, NodeId, Role};
@@ -20,13 +20,13 @@ const EPOCH_MS: u64 = 1_800_000_000_000;
 /// The timeout for fetching a snapshot.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a removed member keeps its links, so that it learns of its removal.
-const LEAVE_LINKED: Duration = Duration::from_secs(5);
+const REMOVED_LINK_TIME: Duration = Duration::from_secs(5);
 
 impl World {
     /// Schedules an event for a node's current process.
     pub(crate) fn later(&mut self, node: usize, delay: Duration, what: InProcess) {
-        let life = self.nodes[node].life;
-        self.schedule.after(delay, Event::Process { node, life, what });
+        let generation = self.nodes[node].generation;
+        self.schedule.after(delay, Event::Process { node, generation, what });
     }
 
     /// Schedules the end of a node's own work, which takes longer on a slow node.
@@ -46,17 +46,17 @@ impl World {
 
     /// Runs the driver at `at`, unless it runs earlier.
     pub(crate) fn schedule_turn(&mut self, node: usize, at: Time) {
-        let life = self.nodes[node].life;
+        let generation = self.nodes[node].generation;
         let Some(process) = &mut self.nodes[node].process else { return };
         if process.turn.is_none_or(|turn| at < turn) {
             process.turn = Some(at);
             process.turn_number += 1;
             let what = InProcess::Turn { number: process.turn_number };
-            self.schedule.at(at, Event::Process { node, life, what });
+            self.schedule.at(at, Event::Process { node, generation, what });
         }
     }
 
-    /// The clock's speed has changed, so the driver may be due at another time.
+    /// Reschedules the driver after a change of the clock, which may have moved its deadline.
     pub(crate) fn reschedule_turn(&mut self, node: usize) {
         if let Some(process) = &mut self.nodes[node].process {
             process.turn = None;
@@ -68,8 +68,8 @@ impl World {
     pub(crate) fn turn(&mut self, node: usize, number: u64) {
         let now = self.schedule.now();
         let drain_max = self.settings.drain_max;
-        let Node { clock, process, life, wall_offset_ms, .. } = &mut self.nodes[node];
-        let process = process.as_mut().expect("a turn is void in later lives");
+        let Node { clock, process, generation, wall_offset_ms, .. } = &mut self.nodes[node];
+        let process = process.as_mut().expect("events of earlier generations are dropped");
         if process.turn_number != number {
             return;
         }
@@ -86,41 +86,41 @@ impl World {
         let due = clock.when(process.driver.next_deadline());
         let more = !process.inbox.is_empty();
         self.trace.note(now, 1, node as u64);
-        self.checks.stepped(node, *life, process.driver.core());
+        self.checks.stepped(node, *generation, process.driver.core());
         let host = process.host.clone();
-        while let Some(order) = host.next() {
-            self.carry_out(node, order);
+        while let Some(request) = host.next() {
+            self.execute_request(node, request);
         }
         self.forward_answers(node);
         self.take_operator_answers(node);
-        // If the clock stands still, the driver must not run in a tight loop.
+        // If the clock has stopped, the driver must not run in a tight loop.
         let soonest = now + Duration::from_micros(1);
         self.schedule_turn(node, if more { soonest } else { due.max(soonest) });
     }
 
-    fn carry_out(&mut self, node: usize, order: Order) {
-        match order {
-            Order::Persist(job) => self.add_log_job(node, LogJob::Persist(job)),
-            Order::Compact(position) => self.add_log_job(node, LogJob::Compact(position)),
-            Order::Apply(job) => self.add_state_job(node, StateJob::Apply(job)),
-            Order::InstallSnapshot(install) => self.add_state_job(node, StateJob::Install(install)),
-            Order::Send(to, message) => self.send(node, to, message),
-            Order::Load(load) => {
+    fn execute_request(&mut self, node: usize, request: HostRequest) {
+        match request {
+            HostRequest::Persist(job) => self.add_log_job(node, LogJob::Persist(job)),
+            HostRequest::Compact(position) => self.add_log_job(node, LogJob::Compact(position)),
+            HostRequest::Apply(job) => self.add_state_job(node, StateJob::Apply(job)),
+            HostRequest::InstallSnapshot(install) => self.add_state_job(node, StateJob::Install(install)),
+            HostRequest::Send(to, message) => self.send(node, to, message),
+            HostRequest::Load(load) => {
                 let delay = self.random.latency(Duration::from_micros(20), Duration::from_millis(5));
                 self.later_at_its_speed(node, delay, InProcess::Loaded(load));
             }
-            Order::Serve(reads) => {
+            HostRequest::Serve(reads) => {
                 let delay = self.random.latency(Duration::from_micros(2), Duration::from_millis(2));
                 self.later_at_its_speed(node, delay, InProcess::Serve(reads));
             }
-            Order::Flush => {
+            HostRequest::Flush => {
                 let delay = self.random.latency(Duration::from_millis(1), Duration::from_millis(200));
                 self.later_at_its_speed(node, delay, InProcess::Flush);
             }
-            Order::FetchSnapshot(fetch) => self.fetch_snapshot(node, fetch),
-            Order::Changed(changed) => self.changed(node, changed),
-            Order::Membership { effective, committed } => self.follow_members(node, &effective, &committed),
-            Order::Repaired => {
+            HostRequest::FetchSnapshot(fetch) => self.fetch_snapshot(node, fetch),
+            HostRequest::Changed(changed) => self.changed(node, changed),
+            HostRequest::Membership { effective, committed } => self.follow_members(node, &effective, &committed),
+            HostRequest::Repaired => {
                 let delay = self.random.latency(Duration::from_micros(100), Duration::from_millis(10));
                 self.later_at_its_speed(node, delay, InProcess::Repaired);
             }
@@ -149,7 +149,7 @@ impl World {
         let members = &process.service.host().members;
         let (before, view) = (members.view(), members.follow(effective, committed));
         let gone = before.peers.members.keys().filter(|id| !view.peers.members.contains_key(id));
-        let gone: Vec<(NodeId, Time)> = gone.map(|id| (*id, now + LEAVE_LINKED)).collect();
+        let gone: Vec<(NodeId, Time)> = gone.map(|id| (*id, now + REMOVED_LINK_TIME)).collect();
         process.leaving.extend(gone);
         self.trace_line(format_args!("node {}: the members are {effective:?}, committed {committed:?}", node + 1));
     }
@@ -200,46 +200,47 @@ impl World {
         if self.network.overtakes(from, to, self.schedule.now() + delay) {
             self.counters.count("network: a message overtook another");
         }
-        let (from_life, to_life) = (self.nodes[from].life, self.nodes[to].life);
-        let what = AtNode::Deliver { from, from_life, to_life, message, late };
+        let (from_generation, to_generation) = (self.nodes[from].generation, self.nodes[to].generation);
+        let what = AtNode::Deliver { from, from_generation, to_generation, message, late };
         self.schedule.after(delay, Event::Node { node: to, what });
     }
 
-    pub(crate) fn deliver(&mut self, node: usize, from: usize, lives: (u64, u64), message: WireMessage, late: bool) {
+    pub(crate) fn deliver(&mut self, node: usize, from: usize, generations: (u64, u64), message: WireMessage, late: bool) {
         if !self.network.arrives(from, node, late) {
             return;
         }
-        let (from_life, to_life) = lives;
+        let (from_generation, to_generation) = generations;
         if self.nodes[node].process.is_none() {
             return;
         }
         if !self.accepts_peer(node, self.nodes[from].id) {
-            return self.counters.count("membership: a message of a removed node refused");
+            return self.counters.count("membership: a message from a removed node was rejected");
         }
-        if self.judge(node, from, from_life).is_none_or(|verdict| verdict == Verdict::Replaced) {
+        if self.judge(node, from, from_generation).is_none_or(|verdict| verdict == Verdict::Replaced) {
             return;
         }
-        if from_life != self.nodes[from].life {
-            self.counters.count("network: message of a former life of its sender");
+        if from_generation != self.nodes[from].generation {
+            self.counters.count("network: message sent before its sender restarted");
         }
-        if to_life != self.nodes[node].life {
-            self.counters.count("network: message for a former life of its receiver");
+        if to_generation != self.nodes[node].generation {
+            self.counters.count("network: message sent before its receiver restarted");
         }
         let message = match message {
             WireMessage::Value(message) => *message,
-            WireMessage::Encoded(body) => decode_message(body).expect("what was encoded decodes"),
+            WireMessage::Encoded(body) => decode_message(body).expect("an encoded message can be decoded"),
         };
-        self.receive_format(node, from, from_life);
+        self.receive_format(node, from, from_generation);
         let from = self.nodes[from].id;
         self.push(node, Input::Message { from, message, permit: InboundPermit::unmetered() });
     }
 
-    /// A peer announces its formats when it connects, once in each run of its process.
-    fn receive_format(&mut self, node: usize, from: usize, from_life: u64) {
+    /// Delivers the formats that a peer announces when it connects, once in each generation of its
+    /// process.
+    fn receive_format(&mut self, node: usize, from: usize, from_generation: u64) {
         let (peer, format_max) = (self.nodes[from].id, self.nodes[from].format_max);
-        let is_present = self.nodes[from].life == from_life;
+        let is_present = self.nodes[from].generation == from_generation;
         let Some(process) = &mut self.nodes[node].process else { return };
-        if is_present && process.connected.insert(peer, from_life) != Some(from_life) {
+        if is_present && process.connected.insert(peer, from_generation) != Some(from_generation) {
             self.push(node, Input::PeerFormat { peer, format_max });
         }
     }
@@ -262,7 +263,7 @@ impl World {
                 self.snapshot_failed(node, number);
             }
             Delivery::Sent(copy) | Delivery::Twice(copy, _) => {
-                let what = AtNode::OpenSnapshot { peer: node, peer_life: self.nodes[node].life, fetch, number };
+                let what = AtNode::OpenSnapshot { peer: node, peer_generation: self.nodes[node].generation, fetch, number };
                 self.schedule.after(copy.delay, Event::Node { node: source, what });
                 self.later(node, FETCH_TIMEOUT, InProcess::FetchTimedOut { number });
             }

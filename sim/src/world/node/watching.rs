@@ -1,5 +1,5 @@
-//! Watchers, and nodes that send them changes, with the production table, reads and positions.
-//! Streams take time, keep their order, and break.
+//! Watchers, and the nodes that send them changes, using the production table, reads and positions.
+//! Streams have a delay, deliver in order, and can break.
 //!
 //! Each reply is compared with the log at once, so a missed event is detected in the first reply
 //! that covers its revision. An event that never arrives is detected at the end, when every watcher
@@ -34,7 +34,7 @@ const RETRY: (Duration, Duration) = (Duration::from_millis(10), Duration::from_s
 /// The duration of a watch's step, or of gathering a part.
 const STEP_TIME: (Duration, Duration) = (Duration::from_micros(5), Duration::from_millis(20));
 /// How long a slow client takes for a batch.
-const SLUGGISH_TIME: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(20));
+const SLOW_CONSUMER_TIME: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(20));
 
 /// A client that watches.
 pub(crate) struct Watcher {
@@ -48,7 +48,7 @@ pub(crate) struct Watcher {
     /// When the last reply arrived.
     heard: Time,
     /// Whether the watcher is a slow consumer.
-    is_sluggish: bool,
+    is_slow: bool,
 }
 
 impl Watcher {
@@ -76,7 +76,7 @@ impl Watcher {
             stream: 0,
             node: 0,
             heard: Time::START,
-            is_sluggish: random.chance(300),
+            is_slow: random.chance(300),
         }
     }
 }
@@ -99,7 +99,7 @@ pub(crate) struct Watches {
     is_gathering: bool,
     progress: StreamProgress,
     /// The highest revision of an event or a notification so far, for the check of `progress`.
-    revision_told: u64,
+    revision_sent: u64,
 }
 
 struct Stream {
@@ -110,7 +110,7 @@ struct Stream {
     from: u64,
     /// Whether the stream's next step is scheduled.
     is_busy: bool,
-    /// When the last reply arrives: a stream keeps its order.
+    /// The arrival time of the last reply, which keeps the stream in order.
     arrives: Time,
     /// The events read so far of a revision that is read in parts.
     parts: Vec<wire::WatchEvent>,
@@ -134,7 +134,7 @@ impl Watches {
             streams: BTreeMap::new(),
             is_gathering: false,
             progress: StreamProgress::default(),
-            revision_told: 0,
+            revision_sent: 0,
         }
     }
 }
@@ -159,7 +159,7 @@ impl World {
                         self.schedule.after(left, Event::Watcher { watcher, what: AtWatcher::Listen { stream } });
                     }
                     None => {
-                        self.counters.count("watch: a stream was silent");
+                        self.counters.count("watch: a stream timed out");
                         self.close_stream(watcher);
                     }
                 }
@@ -181,7 +181,7 @@ impl World {
         }
     }
 
-    /// The watcher opens a stream to a node.
+    /// Opens a stream from the watcher to a node.
     fn open_stream(&mut self, watcher: usize) {
         let now = self.schedule.now();
         let node = self.node_to_watch_at();
@@ -202,7 +202,8 @@ impl World {
         self.schedule.after(SILENCE_MAX, Event::Watcher { watcher, what: AtWatcher::Listen { stream } });
     }
 
-    /// The watcher will try another node, and the old node is notified if it can be reached.
+    /// Closes the watcher's stream, so that it tries another node. The old node is notified if it
+    /// can be reached.
     fn close_stream(&mut self, watcher: usize) {
         let Watcher { client, node, .. } = self.watchers[watcher];
         let state = &mut self.watchers[watcher];
@@ -221,7 +222,7 @@ impl World {
         let now = self.schedule.now();
         let state = &mut self.watchers[watcher];
         if self.network.is_client_cut(state.client, state.node) {
-            self.counters.count("watch: a stream broke with a reply on its way");
+            self.counters.count("watch: a stream broke with a reply in transit");
             return self.close_stream(watcher);
         }
         state.heard = now;
@@ -233,8 +234,8 @@ impl World {
                 return self.close_stream(watcher);
             }
             Err(error) => {
-                assert_eq!(error.code(), ErrorCode::Compacted, "a watch is refused: {error:?}");
-                let compacted = error.compacted.expect("the error says what can be read");
+                assert_eq!(error.code(), ErrorCode::Compacted, "a watch was rejected: {error:?}");
+                let compacted = error.compacted.expect("the error has the compacted revision");
                 self.checks.check_compacted(first, compacted);
                 self.counters.count("watch: its next revision was compacted");
                 // A program would read the keys at that revision, and continue from there.
@@ -245,25 +246,25 @@ impl World {
         let through = reply.header.map_or(0, |header| header.revision);
         self.trace.line(
             now,
-            format_args!("watcher {watcher}: told {} events through revision {through}", reply.events.len()),
+            format_args!("watcher {watcher}: received {} events through revision {through}", reply.events.len()),
         );
-        self.counters.add("watch: an event told", reply.events.len() as u64);
+        self.counters.add("watch: event delivered", reply.events.len() as u64);
         let with_previous = self.checks.watch_notified(&state.request, first, &reply);
-        self.counters.add("watch: an event told with what was there before", with_previous as u64);
+        self.counters.add("watch: event delivered with its previous value", with_previous as u64);
         let taken = state.position.take(reply.clone());
         let taken =
-            taken.unwrap_or_else(|| panic!("watcher {watcher}, at {first}: a reply that makes no sense: {reply:?}"));
-        assert_eq!(taken.events.len(), reply.events.len(), "the library hands out what came");
+            taken.unwrap_or_else(|| panic!("watcher {watcher}, at {first}: invalid reply: {reply:?}"));
+        assert_eq!(taken.events.len(), reply.events.len(), "the library returns all received events");
         if self.phase == Phase::Faulty && self.random.chance(20) {
             self.counters.count("watch: a client closed its stream");
             self.close_stream(watcher);
         }
     }
 
-    /// A watch arrives at a node.
+    /// Handles a watch request that arrives at a node.
     pub(crate) fn watch_asked(&mut self, node: usize, watcher: usize, stream: u64, request: &wire::WatchRequest) {
         let Some(process) = &mut self.nodes[node].process else { return };
-        let (filter, _) = watch_filter(request).unwrap_or_else(|error| panic!("a good watch is refused: {error:?}"));
+        let (filter, _) = watch_filter(request).unwrap_or_else(|error| panic!("a valid watch was rejected: {error:?}"));
         let reader = process.machine.reader();
         let from = first_revision(request.from_revision, &reader).map_err(|cause| read_failed(&cause));
         let from = match if process.refuses_forwarding() { Err(stopping()) } else { from } {
@@ -278,18 +279,18 @@ impl World {
             }
         };
         if from > reader.revision() + 1 {
-            self.counters.count("watch: begun at a revision that the node has not reached");
+            self.counters.count("watch: started at a revision that the node has not reached");
         }
         let id = process.watches.table.add(filter.clone(), from, reader.revision());
         let stream =
             Stream { watcher, number: stream, filter, from, is_busy: true, arrives: Time::START, parts: Vec::new() };
         process.watches.streams.insert(id, stream);
-        self.tell(node, id, from - 1, Vec::new());
+        self.send_events(node, id, from - 1, Vec::new());
         self.next_watch_step(node, id);
         self.later(node, PROGRESS_INTERVAL, InProcess::WatchProgress(id));
     }
 
-    /// The client has closed the stream.
+    /// Removes a stream that the client has closed.
     pub(crate) fn unwatch(&mut self, node: usize, watcher: usize, number: u64) {
         let Some(process) = &self.nodes[node].process else { return };
         let mut streams = process.watches.streams.iter();
@@ -300,7 +301,7 @@ impl World {
         }
     }
 
-    /// The node shuts down, and sends its watchers to other nodes.
+    /// Cancels all watches of a node that shuts down, so that its watchers move to other nodes.
     pub(crate) fn end_watches(&mut self, node: usize) {
         for id in self.watches_of(node).streams.keys().copied().collect::<Vec<_>>() {
             self.send_watch(node, id, Err(stopping()));
@@ -309,7 +310,7 @@ impl World {
     }
 
     fn watches_of(&mut self, node: usize) -> &mut Watches {
-        &mut self.nodes[node].process.as_mut().expect("void in later lives").watches
+        &mut self.nodes[node].process.as_mut().expect("events of earlier generations are dropped").watches
     }
 
     fn end_stream(&mut self, node: usize, id: WatcherId) {
@@ -331,7 +332,7 @@ impl World {
     /// Reads the next part of the applied changes, for all watchers together.
     pub(crate) fn gather_watched(&mut self, node: usize) {
         let Settings { watch_part_bytes: part_bytes, watch_ring_bytes: ring_bytes, .. } = self.settings;
-        let process = self.nodes[node].process.as_mut().expect("void in later lives");
+        let process = self.nodes[node].process.as_mut().expect("events of earlier generations are dropped");
         let (reader, watches) = (process.machine.reader(), &mut process.watches);
         let Some(revisions) = watches.table.gather(reader.revision()) else {
             watches.is_gathering = false;
@@ -354,20 +355,20 @@ impl World {
                 Part::Events(through, events.collect())
             }
             Err(ReadError::Compacted { .. }) => Part::Compacted(last),
-            Err(error) => panic!("node {}: what is applied cannot be gathered: {error}", node + 1),
+            Err(error) => panic!("node {}: cannot gather the applied changes: {error}", node + 1),
         };
         let delay = self.random.latency(STEP_TIME.0, STEP_TIME.1);
         self.later_at_its_speed(node, delay, InProcess::PublishWatched(part));
     }
 
-    /// Publishes a part, notifies waiting watchers, and continues with the next.
+    /// Publishes a part, notifies waiting watchers, and continues with the next part.
     pub(crate) fn publish_watched(&mut self, node: usize, part: Part) {
-        let process = self.nodes[node].process.as_mut().expect("void in later lives");
+        let process = self.nodes[node].process.as_mut().expect("events of earlier generations are dropped");
         let mut wake = Vec::new();
         match part {
             Part::Events(through, events) => process.watches.table.publish(through, events, &mut wake),
             Part::Compacted(through) => {
-                self.counters.count("watch: what was to be gathered was compacted");
+                self.counters.count("watch: changes were compacted before they were gathered");
                 process.watches.table.skip(through, &mut wake);
             }
             Part::TooLarge(revision) => {
@@ -377,7 +378,7 @@ impl World {
         }
         for id in wake {
             // Watchers with a scheduled step find the events then.
-            let streams = &self.nodes[node].process.as_ref().expect("it publishes").watches.streams;
+            let streams = &self.nodes[node].process.as_ref().expect("the node is running").watches.streams;
             if streams.get(&id).is_some_and(|stream| !stream.is_busy) {
                 self.next_watch_step(node, id);
             }
@@ -387,12 +388,12 @@ impl World {
 
     /// Schedules a watch's next step.
     fn next_watch_step(&mut self, node: usize, id: WatcherId) {
-        let process = self.nodes[node].process.as_mut().expect("whoever steps is there");
+        let process = self.nodes[node].process.as_mut().expect("the node is running");
         let Some(stream) = process.watches.streams.get_mut(&id) else { return };
         stream.is_busy = true;
-        let is_sluggish = self.watchers[stream.watcher].is_sluggish && self.phase == Phase::Faulty;
-        let delay = if is_sluggish && self.random.chance(300) {
-            self.random.duration(SLUGGISH_TIME.0, SLUGGISH_TIME.1)
+        let is_slow = self.watchers[stream.watcher].is_slow && self.phase == Phase::Faulty;
+        let delay = if is_slow && self.random.chance(300) {
+            self.random.duration(SLOW_CONSUMER_TIME.0, SLOW_CONSUMER_TIME.1)
         } else {
             self.random.latency(STEP_TIME.0, STEP_TIME.1)
         };
@@ -402,13 +403,13 @@ impl World {
     /// Takes a step of a watch.
     pub(crate) fn watch_step(&mut self, node: usize, id: WatcherId) {
         let batch_bytes = self.settings.watch_part_bytes;
-        let watches = &mut self.nodes[node].process.as_mut().expect("void in later lives").watches;
+        let watches = &mut self.nodes[node].process.as_mut().expect("events of earlier generations are dropped").watches;
         let Some(stream) = watches.streams.get_mut(&id) else { return };
         match watches.table.step(id, batch_bytes) {
             Step::Batch { events, through } => {
                 if !events.is_empty() {
                     let events = events.iter().map(|event| event.payload.clone()).collect();
-                    self.tell(node, id, through, events);
+                    self.send_events(node, id, through, events);
                 }
                 self.next_watch_step(node, id);
             }
@@ -421,16 +422,16 @@ impl World {
         }
     }
 
-    /// A watch starts reading changes that are not in the ring.
+    /// Starts reading changes that are not in the ring.
     fn read_watched(&mut self, node: usize, id: WatcherId, from: ChangePosition, last: u64) {
         let delay = self.random.latency(STEP_TIME.0, STEP_TIME.1);
         self.later_at_its_speed(node, delay, InProcess::WatchRead(id, from, last));
     }
 
-    /// A watch has read changes that are not in the ring.
+    /// Completes a read of changes that are not in the ring.
     pub(crate) fn watch_read(&mut self, node: usize, id: WatcherId, from: ChangePosition, last: u64) {
         let batch_bytes = self.settings.watch_part_bytes;
-        let process = self.nodes[node].process.as_mut().expect("void in later lives");
+        let process = self.nodes[node].process.as_mut().expect("events of earlier generations are dropped");
         let Some(stream) = process.watches.streams.get_mut(&id) else { return };
         let reader = process.machine.reader();
         let mut interest = |key: &[u8], is_delete: bool| stream.filter.interest(key, is_delete);
@@ -449,7 +450,7 @@ impl World {
                 let events = std::mem::take(&mut stream.parts);
                 process.watches.table.have_read(id, through);
                 if !events.is_empty() {
-                    self.tell(node, id, through, events);
+                    self.send_events(node, id, through, events);
                 }
                 self.next_watch_step(node, id);
             }
@@ -457,13 +458,13 @@ impl World {
                 self.send_watch(node, id, Err(read_failed(&cause)));
                 self.end_stream(node, id);
             }
-            Err(error) => panic!("node {}: a watch cannot read what was applied: {error}", node + 1),
+            Err(error) => panic!("node {}: a watch cannot read the applied changes: {error}", node + 1),
         }
     }
 
-    /// A node that is in contact with a leader reports progress on a silent watch.
+    /// Reports progress on an idle watch, if the node is in contact with a leader.
     pub(crate) fn watch_progress(&mut self, node: usize, id: WatcherId) {
-        let process = self.nodes[node].process.as_mut().expect("void in later lives");
+        let process = self.nodes[node].process.as_mut().expect("events of earlier generations are dropped");
         let Some(stream) = process.watches.streams.get(&id) else { return };
         let hears_a_leader = process.driver.core().status().leader.is_some();
         if !stream.is_busy
@@ -471,8 +472,8 @@ impl World {
             && let Step::Wait { through } = process.watches.table.step(id, self.settings.watch_part_bytes)
         {
             if process.watches.progress.notify(through, process.machine.revision()) {
-                self.counters.count("watch: progress told");
-                self.tell_progress(node, id, through);
+                self.counters.count("watch: progress notification sent");
+                self.send_progress(node, id, through);
             } else {
                 self.counters.count("watch: an invalid progress notification was withheld");
             }
@@ -483,37 +484,37 @@ impl World {
 
     /// Answers a request for the progress of all watches, or sometimes makes a new request.
     fn request_progress(&mut self, node: usize) {
-        let process = self.nodes[node].process.as_mut().expect("void in later lives");
+        let process = self.nodes[node].process.as_mut().expect("events of earlier generations are dropped");
         let (newest, Watches { table, streams, progress, .. }) = (process.machine.revision(), &mut process.watches);
         let reached = progress.reached(streams.iter().map(|(id, stream)| (stream.from, table.taken(*id))));
         if let Some(through) = reached.filter(|through| progress.respond(*through, newest)) {
             self.counters.count("watch: a progress request was answered");
             for id in streams.keys().copied().collect::<Vec<_>>() {
-                self.tell_progress(node, id, through);
+                self.send_progress(node, id, through);
             }
         } else if self.random.chance(200) {
             progress.request(streams.values().map(|stream| stream.from), newest);
         }
     }
 
-    fn tell_progress(&mut self, node: usize, id: WatcherId, through: u64) {
-        let process = self.nodes[node].process.as_mut().expect("void in later lives");
+    fn send_progress(&mut self, node: usize, id: WatcherId, through: u64) {
+        let process = self.nodes[node].process.as_mut().expect("events of earlier generations are dropped");
         let (newest, watches) = (process.machine.revision(), &mut process.watches);
-        let least = watches.revision_told.max(watches.streams[&id].from - 1);
+        let least = watches.revision_sent.max(watches.streams[&id].from - 1);
         assert!(
             (least..=newest).contains(&through),
-            "node {}: a progress notification names revision {through}, and not one of {least} to {newest}",
+            "node {}: a progress notification names revision {through}, which is outside {least}..={newest}",
             node + 1
         );
-        watches.revision_told = through;
-        self.tell(node, id, through, Vec::new());
+        watches.revision_sent = through;
+        self.send_events(node, id, through, Vec::new());
     }
 
-    fn tell(&mut self, node: usize, id: WatcherId, through: u64, mut events: Vec<wire::WatchEvent>) {
+    fn send_events(&mut self, node: usize, id: WatcherId, through: u64, mut events: Vec<wire::WatchEvent>) {
         let watches = self.watches_of(node);
         if !events.is_empty() {
             watches.progress.events_sent(through);
-            watches.revision_told = watches.revision_told.max(through);
+            watches.revision_sent = watches.revision_sent.max(through);
         }
         // Another watcher may have wanted previous values.
         if watches.streams.get(&id).is_some_and(|stream| !stream.filter.previous) {
@@ -539,14 +540,14 @@ impl World {
 
     /// Whether every watcher has all its events.
     pub(crate) fn watchers_have_all(&self) -> bool {
-        self.watchers.iter().all(|watcher| !self.checks.owes(&watcher.request, watcher.position.next()))
+        self.watchers.iter().all(|watcher| !self.checks.is_missing_events(&watcher.request, watcher.position.next()))
     }
 
     /// The watchers' positions, for messages.
     pub(crate) fn describe_watchers(&self) -> String {
         let describe = |watcher: &Watcher| {
-            let owed = self.checks.owes(&watcher.request, watcher.position.next());
-            format!("next {} at node {}, owed more: {owed}", watcher.position.next(), watcher.node + 1)
+            let is_missing = self.checks.is_missing_events(&watcher.request, watcher.position.next());
+            format!("next {} at node {}, missing events: {is_missing}", watcher.position.next(), watcher.node + 1)
         };
         self.watchers.iter().map(describe).collect::<Vec<_>>().join("; ")
     }

@@ -42,11 +42,11 @@ impl World {
     }
 
     pub(crate) fn log_done(&mut self, node: usize) {
-        let process = self.nodes[node].process.as_mut().expect("void in later lives");
-        let work = process.log_work.take().expect("work is under way");
+        let process = self.nodes[node].process.as_mut().expect("events of earlier generations are dropped");
+        let work = process.log_work.take().expect("work is in progress");
         let replaces = self.note_log_work(node, &work);
         let installed = matches!(work, LogWork::Install(_));
-        let process = self.nodes[node].process.as_mut().expect("void in later lives");
+        let process = self.nodes[node].process.as_mut().expect("events of earlier generations are dropped");
         let done = process.do_log_work(work);
         if replaces {
             self.counters.count("log: entries replaced by a new leader");
@@ -65,7 +65,7 @@ impl World {
 
     /// Records the data that is about to be on the disk. Returns whether it replaces entries.
     pub(crate) fn note_log_work(&mut self, node: usize, work: &LogWork) -> bool {
-        let process = self.nodes[node].process.as_mut().expect("whoever works runs");
+        let process = self.nodes[node].process.as_mut().expect("the node is running");
         let mut replaces = false;
         match work {
             LogWork::Write(gathered) => {
@@ -77,7 +77,7 @@ impl World {
             }
             LogWork::Compact(position) => {
                 self.counters.count("log: compacted");
-                self.trace.line(self.schedule.now(), format_args!("node {}: log dropped up to {position}", node + 1));
+                self.trace.line(self.schedule.now(), format_args!("node {}: log compacted up to {position}", node + 1));
             }
             LogWork::Install(install) => process.note_installed(install),
         }
@@ -108,9 +108,9 @@ impl World {
     }
 
     pub(crate) fn state_done(&mut self, node: usize) {
-        let process = self.nodes[node].process.as_mut().expect("void in later lives");
+        let process = self.nodes[node].process.as_mut().expect("events of earlier generations are dropped");
         process.state_busy = false;
-        let job = process.state_jobs.pop_front().expect("a job is under way");
+        let job = process.state_jobs.pop_front().expect("a job is in progress");
         let done = match job {
             StateJob::Apply(job) => self.apply(node, job),
             StateJob::Install(install) => self.switch_state(node, install),
@@ -136,9 +136,9 @@ impl World {
         if matches!(job.entries, ApplyEntries::OnDisk(_)) {
             self.counters.count("log: entries to apply read from disk");
         }
-        self.read_meanwhile(node);
+        self.read_before_publish(node);
         let checks = &mut self.checks;
-        let process = self.nodes[node].process.as_mut().expect("void in later lives");
+        let process = self.nodes[node].process.as_mut().expect("events of earlier generations are dropped");
         let term = process.driver.core().status().term;
         let shared = &process.service.host().state;
         let format = process.machine.format();
@@ -146,7 +146,7 @@ impl World {
             shared.publish(machine);
             checks.applied(now, node, term, entries, machine.state_hash());
         })?;
-        let process = self.nodes[node].process.as_mut().expect("void in later lives");
+        let process = self.nodes[node].process.as_mut().expect("events of earlier generations are dropped");
         if self.random.chance(300) {
             process.machine.reader().engine().flush_step();
         }
@@ -162,7 +162,7 @@ impl World {
         *applied_ever = (*applied_ever).max(index);
         self.trace.note(now, 2, index.0);
         if facts.format != format {
-            self.counters.count("upgrade: a node applied a raise of the format");
+            self.counters.count("upgrade: a node applied a format upgrade");
         }
         self.push(node, Input::Applied { index, flushed, facts });
         self.notify_watches(node);
@@ -175,18 +175,18 @@ impl World {
             self.counters.count("snapshot: installed over a log that holds its last entry");
         }
         let Node { disks, process, id, format_max, .. } = &mut self.nodes[node];
-        let process = process.as_mut().expect("void in later lives");
+        let process = process.as_mut().expect("events of earlier generations are dropped");
         if let Err(source) = process.intent.begin(install.position) {
             let path = process.intent.path();
             return Err(FatalError::Install(replica::failure::InstallError::Intent { path, source }));
         }
-        let received = process.received.take().expect("the core installs what was received");
+        let received = process.received.take().expect("the core installs only a received snapshot");
         let mut machine = StateMachine::open_existing(received.clone()).map_err(FatalError::State)?;
         machine.bound_runs(run_bounds(*id));
         machine
             .hold_format(*format_max)
             .map_err(|error| FatalError::Install(replica::failure::InstallError::Format(error)))?;
-        assert_eq!(machine.applied(), install.position, "node {id}: the snapshot switched to is the one verified");
+        assert_eq!(machine.applied(), install.position, "node {id}: the installed snapshot must be the verified snapshot");
         self.checks.state(node, install.position, machine.state_hash());
         disks.engine = received;
         process.machine = machine;
@@ -202,7 +202,7 @@ impl World {
 
     pub(crate) fn loaded(&mut self, node: usize, load: Load) {
         self.counters.count("log: entries for a follower read from disk");
-        let process = self.nodes[node].process.as_mut().expect("void in later lives");
+        let process = self.nodes[node].process.as_mut().expect("events of earlier generations are dropped");
         let entries = match process.log_reader.entries(load.entries, load.bytes_max) {
             Ok(entries) => entries,
             Err(LogError::Compacted { .. } | LogError::NotWritten { .. }) => Vec::new(),
@@ -212,7 +212,7 @@ impl World {
     }
 
     pub(crate) fn flush_state(&mut self, node: usize) {
-        let process = self.nodes[node].process.as_mut().expect("void in later lives");
+        let process = self.nodes[node].process.as_mut().expect("events of earlier generations are dropped");
         let flushed = process.machine.flush(self.random.chance(700)).map_err(FatalError::State);
         match flushed.and_then(|()| process.machine.flushed().map_err(FatalError::State)) {
             Ok(position) => self.push(node, Input::Flushed { index: position.index }),
@@ -233,57 +233,57 @@ impl World {
         process.is_some_and(|process| process.fetching.take_if(|current| *current == fetch).is_some())
     }
 
-    /// A peer asks for a snapshot, and gets a copy of the state.
+    /// Handles a peer's snapshot request by sending a copy of the state.
     pub(crate) fn open_snapshot(
         &mut self,
         node: usize,
         peer: usize,
-        peer_life: u64,
+        peer_generation: u64,
         fetch: FetchSnapshot,
         number: u64,
     ) {
         let at_least = fetch.at_least;
-        if self.nodes[peer].life != peer_life {
+        if self.nodes[peer].generation != peer_generation {
             return;
         }
         let given = self.nodes[node].process.as_ref().and_then(|process| {
             (process.machine.applied() >= at_least).then(|| process.machine.reader().engine().fork())
         });
-        let from_life = self.nodes[node].life;
+        let from_generation = self.nodes[node].generation;
         match given {
             Some(engine) => {
                 let delay = self.random.latency(TRANSFER_TIME.0, TRANSFER_TIME.1);
-                let what = InProcess::SnapshotArrived { fetch: number, from: node, from_life, engine };
+                let what = InProcess::SnapshotArrived { fetch: number, from: node, from_generation, engine };
                 self.later(peer, delay, what);
             }
             None => self.snapshot_failed(peer, number),
         }
     }
 
-    pub(crate) fn snapshot_arrived(&mut self, node: usize, fetch: u64, from: usize, from_life: u64, engine: SimEngine) {
+    pub(crate) fn snapshot_arrived(&mut self, node: usize, fetch: u64, from: usize, from_generation: u64, engine: SimEngine) {
         let fails = self.settings.faults.is_on(FaultKind::SnapshotFailures) && self.random.chance(300);
-        let gone = self.nodes[from].life != from_life || self.nodes[from].process.is_none();
+        let gone = self.nodes[from].generation != from_generation || self.nodes[from].process.is_none();
         if fails {
-            self.counters.count("snapshot: broken off on its way");
+            self.counters.count("snapshot: transfer interrupted");
         }
         if fails || gone || self.network.is_cut(from, node) {
-            self.counters.count("snapshot: transfer failed half way");
+            self.counters.count("snapshot: transfer failed partway");
             return self.snapshot_failed(node, fetch);
         }
         if !self.takes_fetch(node, fetch) {
             return;
         }
-        let machine = StateMachine::open_existing(engine.clone()).expect("a copy of a state is a state");
+        let machine = StateMachine::open_existing(engine.clone()).expect("a copy of a valid state can be opened");
         let (position, membership) = (machine.applied(), machine.membership().clone());
-        let process = self.nodes[node].process.as_mut().expect("void in later lives");
+        let process = self.nodes[node].process.as_mut().expect("events of earlier generations are dropped");
         process.received = Some(engine);
-        self.trace_line(format_args!("node {}: a snapshot at {position} has come from node {}", node + 1, from + 1));
+        self.trace_line(format_args!("node {}: a snapshot at {position} has arrived from node {}", node + 1, from + 1));
         self.push(node, Input::SnapshotFetched { position, membership });
     }
 
     /// Records that the node has been repaired.
     pub(crate) fn repaired(&mut self, node: usize) {
-        let process = self.nodes[node].process.as_ref().expect("void in later lives");
+        let process = self.nodes[node].process.as_ref().expect("events of earlier generations are dropped");
         if let Err(source) = process.repair.finish() {
             let path = process.repair.path();
             return self.fail(node, &FatalError::Marker { path, source });
@@ -297,11 +297,11 @@ impl World {
     /// Handles the driver's responses to the operator.
     pub(crate) fn take_operator_answers(&mut self, node: usize) {
         let Some(process) = &mut self.nodes[node].process else { return };
-        for word in process.operator_answers.take() {
-            match word {
+        for response in process.operator_answers.take() {
+            match response {
                 OperatorAnswer::Change(answer) => self.change_answered(node, answer),
                 OperatorAnswer::Transfer(true) => self.counters.count("leadership: transfer completed"),
-                OperatorAnswer::Transfer(false) => self.counters.count("leadership: transfer given up"),
+                OperatorAnswer::Transfer(false) => self.counters.count("leadership: transfer aborted"),
             }
         }
     }
@@ -314,13 +314,13 @@ impl World {
             return self.kill(node);
         }
         let damage = self.nodes[node].damage;
-        assert!(damage.hidden || damage.full, "node {} stops, and nothing was done to its disk: {error:?}", node + 1);
-        self.counters.count("process: stopped by its disk");
+        assert!(damage.hidden || damage.full, "node {} stopped, but its disk was not damaged: {error:?}", node + 1);
+        self.counters.count("process: stopped by a disk error");
         let process = self.nodes[node].process.as_ref();
         let has_peers = process.is_some_and(|process| process.service.host().members.have_other_voters());
         if let Some(loss) = Loss::behind_failure(error).filter(|_| has_peers) {
             self.counters.count("repair: damage found while running");
-            // If the note fails too, the next start finds the damage by itself.
+            // If writing the damage marker fails too, the next start finds the damage by itself.
             let _ = DamageNote::new(Arc::new(self.nodes[node].disks.data.clone())).write(loss);
         }
         self.kill(node);

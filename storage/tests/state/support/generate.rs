@@ -24,7 +24,7 @@ fn bounds() -> impl Strategy<Value = OwnedRange> {
     prop_oneof![(prop_oneof![Just(Vec::new()), keys()], prop::option::of(keys())), single]
 }
 
-/// Often lower than the size of a range.
+/// Generates limits that are often lower than the size of a range.
 fn limits() -> impl Strategy<Value = RangeLimits> {
     prop_oneof![
         4 => Just(NO_LIMITS),

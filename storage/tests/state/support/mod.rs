@@ -93,7 +93,7 @@ pub(crate) fn in_session(session: u64, sequence: u64, oldest: u64, command: Comm
     EncodedCommand::new(&command, Some(SessionCall { session, sequence, oldest }))
 }
 
-/// An entry with these commands, and with the cluster's time if it is given.
+/// An entry with these commands, and with the cluster time if it is given.
 pub(crate) fn batch_entry(index: u64, time_ms: Option<u64>, commands: &[EncodedCommand]) -> Entry {
     let mut encoder = BatchEncoder::new();
     commands.iter().for_each(|command| encoder.append_encoded(command));

@@ -66,12 +66,12 @@ impl Used {
     }
 }
 
-/// The number of keys that a pair counts for when it is read.
+/// The number of keys that a key-value pair counts as when it is read.
 fn keys_read(pair: &KeyValue) -> u64 {
     1 + pair.value.len() as u64 / 4096
 }
 
-/// The number of keys that a pair counts for when it moves to history.
+/// The number of keys that a key-value pair counts as when it moves to history.
 fn moved(pair: &KeyValue) -> u64 {
     pair.value.len() as u64 / 1024
 }
@@ -301,7 +301,7 @@ impl Model {
         self.set(key, None);
     }
 
-    /// Unbinds a key from its lease.
+    /// Detaches a key from its lease.
     fn leave(&mut self, lease: u64) {
         if self.leases.get(&lease).is_some_and(|lease| lease.of_one_key) {
             self.leases.remove(&lease);
@@ -329,7 +329,7 @@ impl Model {
         id
     }
 
-    /// Ends a lease at a revision of its own.
+    /// Removes a lease and deletes its keys at a separate revision.
     fn end_lease(&mut self, id: u64) -> u64 {
         let keys = self.lease_keys(id);
         keys.iter().for_each(|key| self.delete(key));
@@ -360,7 +360,8 @@ impl Model {
         CommandOutcome::Expired { leases, sessions: due.len() as u64, deleted }
     }
 
-    /// The branches of a transaction and of its nested ones, before any operation.
+    /// Chooses the branches of a transaction and of its nested transactions, before any operation
+    /// runs.
     fn branches(&self, transaction: &Transaction<'_>, used: &mut Used) -> Result<Vec<bool>, CommandOutcome> {
         let mut succeeds = true;
         for compare in &transaction.compares {
@@ -469,7 +470,7 @@ impl Model {
         let kept = if in_order { limit.min(pairs.len()) } else { pairs.len() };
         let without_values = read.keys_only && read.sort_by != SortBy::Value;
         let bytes = |pair: &KeyValue| if without_values { pair.key.len() } else { size(pair) };
-        // Without a count, a read in key order stops at the first pair beyond the limit.
+        // Without a count, a read in key order stops at the first key beyond the limit.
         let keys_read = match pairs.get(limit) {
             Some(first_over) if in_order && !read.count => {
                 all.iter().position(|(key, _)| *key == first_over.key).expect("it is one of them") + 1
@@ -486,7 +487,7 @@ impl Model {
             SortBy::Value => (0, pair.value.clone()),
         });
         if read.descending {
-            // Equal pairs stay in key order.
+            // Keys that compare equal stay in key order.
             let mut groups: Vec<Vec<KeyValue>> = Vec::new();
             for pair in pairs {
                 match groups.last_mut() {

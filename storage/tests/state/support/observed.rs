@@ -19,7 +19,7 @@ pub(crate) struct ObservedEngine {
 #[derive(Debug, Default)]
 struct Writes {
     bytes: Vec<usize>,
-    /// How many more writes succeed; `None` for all.
+    /// How many more writes succeed, or `None` if all writes succeed.
     left: Option<usize>,
 }
 
@@ -29,7 +29,7 @@ impl ObservedEngine {
         std::mem::take(&mut self.writes.lock().unwrap().bytes)
     }
 
-    /// Makes all writes fail after this many; `None` for never.
+    /// Makes all writes fail after this many more writes. With `None`, no write fails.
     pub(crate) fn fail_after(&self, writes: Option<usize>) {
         self.writes.lock().unwrap().left = writes;
     }
