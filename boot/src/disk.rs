@@ -1,11 +1,11 @@
-//! What the log needs from a disk, and what can be wrong with one.
+//! The disk interface that the log uses, and its errors.
 
 use crate::settings::Identity;
 use alloc::string::String;
 
 /// The unit of reading and writing. A disk must write one sector entirely or not at all.
 pub const SECTOR_BYTES: usize = 512;
-/// The part of a disk that is used. Smaller disks are refused.
+/// The number of bytes that are used on a disk. Smaller disks are refused.
 pub const DISK_BYTES: usize = 8 << 20;
 
 /// A block device. Buffers are whole sectors.
@@ -20,35 +20,35 @@ pub trait Disk {
     fn flush(&mut self) -> Result<(), DiskError>;
 }
 
-/// Why a machine cannot work with its disk. Each message ends with the next step.
+/// Why a machine cannot use its disk. Each message ends with the next step.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum DiskError {
-    #[error("small disk: it has {bytes} bytes. Attach one of at least 8 MiB.")]
+    #[error("small disk: it has {bytes} bytes. Attach a disk of at least 8 MiB.")]
     Small { bytes: u64 },
-    #[error("foreign disk: it holds other data, which stays as it is. Attach this member's disk, or a blank one.")]
+    #[error("foreign disk: it holds other data, which was not changed. Attach this member's disk, or a blank one.")]
     Foreign,
     #[error("foreign disk: it belongs to {owner}. Attach this member's disk, or correct the command line.")]
     OtherMember { owner: Identity },
     #[error("foreign disk: it has format {version}. Start the image that wrote it.")]
     OtherFormat { version: u8 },
     #[error(
-        "damaged disk: sector {sector} is not what was written. Keep the disk, and attach a blank one. \
-         The other members, if there are any, will repair this one."
+        "damaged disk: sector {sector} is corrupt. Keep the disk, and attach a blank one. \
+         The other members, if there are any, will repair this member."
     )]
     Damaged { sector: usize },
     #[error(
-        "blank disk: a cluster of one has no other copy. Attach its disk, or found a new cluster with \
+        "blank disk: a single-member cluster has no other copy. Attach its disk, or create a new cluster with \
          raftkv-boot-format."
     )]
     BlankAndAlone,
-    #[error("full disk: elections have used up the reserve of the log. Found a new cluster.")]
+    #[error("full disk: elections have used up the log's reserved space. Create a new cluster.")]
     Full,
     #[error("failed disk: {cause}. Check the disk, then reset the machine.")]
     Failed { cause: String },
 }
 
-/// A disk in memory, for making disk images.
+/// A disk in memory, for creating disk images.
 impl Disk for &mut [u8] {
     fn sectors(&self) -> u64 {
         (self.len() / SECTOR_BYTES) as u64

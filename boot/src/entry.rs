@@ -1,5 +1,5 @@
-//! The bytes of a log entry, on the disk and on the wire: term, kind, length, payload. The index
-//! follows from the place of the entry.
+//! The encoding of a log entry, on the disk and on the wire: term, kind, length, payload. The index
+//! follows from the position of the entry.
 
 use crate::disk::SECTOR_BYTES;
 use bytes::{Buf, BufMut, Bytes};

@@ -1,5 +1,5 @@
-//! The part of a machine without an operating system that needs no hardware. It is tested on the
-//! host. The drivers are in `bin/image/`, and the manual is `docs/boot.md`.
+//! The hardware-independent part of a machine that runs without an operating system. It is tested
+//! on the host. The drivers are in `bin/image/`, and the manual is `docs/boot.md`.
 //!
 //! This is a demonstration for a trusted network: nothing is encrypted or authenticated.
 

@@ -1,5 +1,6 @@
-//! Where the other members are. Every member broadcasts a hello, and the source of any datagram is
-//! its sender's address. So no address has to be known in advance, and DHCP may change it.
+//! Discovers the addresses of the other members. Every member broadcasts a hello, and the source of
+//! any datagram is its sender's address. No address has to be known in advance, and DHCP may change
+//! an address.
 
 use crate::settings::Identity;
 use alloc::collections::BTreeMap;
@@ -9,17 +10,18 @@ use raft::{Instant, NodeId};
 
 /// The time between two hellos.
 pub const HELLO_INTERVAL: Duration = Duration::from_millis(500);
-/// A member that is silent for this long has no address. Nothing is sent to it until it is heard.
+/// The address of a member that is silent for this long is forgotten. Nothing is sent to the member
+/// until it is heard from again.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// The members that were heard.
+/// The members that this machine has heard from.
 #[derive(Debug)]
 pub struct Peers {
     own: Identity,
     heard: BTreeMap<NodeId, (Ipv4Addr, Instant)>,
 }
 
-/// Who sent a datagram.
+/// The kind of machine that sent a datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sender {
     /// A member at its known address.
@@ -28,7 +30,8 @@ pub enum Sender {
     Found,
     /// A member of a cluster with another name, which may share the network.
     Stranger,
-    /// A machine of this cluster with another count of members, or with a number that is in use.
+    /// A machine of this cluster with a different number of members, or with an ID that is already
+    /// in use.
     Conflict,
 }
 
@@ -38,7 +41,7 @@ impl Peers {
         Peers { own, heard: BTreeMap::new() }
     }
 
-    /// Notes the sender of a datagram. Only messages of members may reach the core.
+    /// Records the sender of a datagram. Only messages from members may reach the core.
     pub fn hear(&mut self, now: Instant, from: &Identity, address: Ipv4Addr) -> Sender {
         if from.cluster != self.own.cluster {
             return Sender::Stranger;

@@ -1,4 +1,4 @@
-//! The protocol of clients: over TCP, one line for a request and one for its answer.
+//! The client protocol. It runs over TCP, and each request and each response is one line.
 
 use crate::store::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use alloc::format;
@@ -9,10 +9,10 @@ use raft::{LogIndex, NodeId};
 
 /// The TCP port for clients.
 pub const CLIENT_PORT: u16 = 7420;
-/// No valid request and no answer is longer.
+/// The maximum length of a valid request or of a response.
 pub const LINE_BYTES_MAX: usize = 512;
 
-/// What a client asks for.
+/// A client's request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
     /// `put KEY VALUE`, or `delete KEY` if there is no value.
@@ -30,7 +30,7 @@ pub enum Request {
     Invalid(&'static str),
 }
 
-/// What a client is told.
+/// The response to a client's request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
     /// The write is on the disks of a majority, at this index.
@@ -39,7 +39,7 @@ pub enum Answer {
     Value(Option<Bytes>),
     /// The state of this machine.
     Status(String),
-    /// The write was not applied. This member leads.
+    /// The write was not applied. The named member is the leader.
     Redirect(NodeId),
     /// The request was certainly not applied, for this reason.
     Refused(&'static str),
@@ -54,13 +54,13 @@ pub struct Lines {
 }
 
 impl Lines {
-    /// Consumes bytes up to the end of a line. Returns their number and, if the line is complete,
-    /// its request.
+    /// Consumes bytes up to the end of a line. Returns the number of bytes consumed and, if the
+    /// line is complete, its request.
     pub fn feed(&mut self, bytes: &[u8]) -> (usize, Option<Request>) {
         let end = bytes.iter().position(|byte| *byte == b'\n');
         // The start of a line that is too long is enough to refuse it.
-        let room = LINE_BYTES_MAX - self.line.len();
-        self.line.extend_from_slice(&bytes[..end.unwrap_or(bytes.len()).min(room)]);
+        let remaining = LINE_BYTES_MAX - self.line.len();
+        self.line.extend_from_slice(&bytes[..end.unwrap_or(bytes.len()).min(remaining)]);
         let Some(end) = end else { return (bytes.len(), None) };
         let request = parse(self.line.strip_suffix(b"\r").unwrap_or(&self.line));
         self.line.clear();

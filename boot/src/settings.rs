@@ -6,17 +6,17 @@ use core::fmt;
 use core::net::Ipv4Addr;
 use raft::{Membership, NodeId};
 
-/// The most members of a cluster.
+/// The maximum number of members in a cluster.
 pub const MEMBERS_MAX: u8 = 7;
-/// The longest name of a cluster.
+/// The maximum length of a cluster name.
 pub const CLUSTER_BYTES_MAX: usize = 32;
 
 /// Everything that the command line sets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
-    /// Who this machine is.
+    /// The identity of this machine.
     pub identity: Identity,
-    /// The fixed address and the length of its prefix. `None` asks a DHCP server.
+    /// The static address and its prefix length. With `None`, the machine uses DHCP.
     pub address: Option<(Ipv4Addr, u8)>,
 }
 
@@ -25,13 +25,13 @@ pub struct Settings {
 pub struct Identity {
     /// The name of the cluster.
     pub cluster: String,
-    /// The number of this member, from 1 to `members`.
+    /// The ID of this member, from 1 to `members`.
     pub node: u8,
     /// The number of members.
     pub members: u8,
 }
 
-/// What is wrong with a command line.
+/// Why a command line is invalid.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum SettingsError {
@@ -73,12 +73,12 @@ impl Settings {
 }
 
 impl Identity {
-    /// Returns this member's id in the core.
+    /// Returns this member's ID in the core.
     pub fn id(&self) -> NodeId {
         NodeId(self.node.into())
     }
 
-    /// Returns the membership with which the cluster was founded.
+    /// Returns the initial membership of the cluster.
     pub fn founders(&self) -> Membership {
         Membership::new((1..=self.members).map(|node| NodeId(node.into())))
     }

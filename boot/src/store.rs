@@ -5,9 +5,9 @@ use alloc::collections::BTreeMap;
 use bytes::Bytes;
 use raft::{Entry, EntryKind};
 
-/// The longest key.
+/// The maximum length of a key.
 pub const KEY_BYTES_MAX: usize = 64;
-/// The longest value.
+/// The maximum length of a value.
 pub const VALUE_BYTES_MAX: usize = 400;
 
 const PUT: u8 = 1;
@@ -29,7 +29,8 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// Applies a committed entry. One that holds no valid command changes nothing, on every member.
+    /// Applies a committed entry. An entry that holds no valid command changes nothing, on every
+    /// member.
     pub(crate) fn apply(&mut self, entry: &Entry) {
         let (EntryKind::Command, &[operation, key_bytes, ..]) = (entry.kind, &entry.payload[..]) else { return };
         let key_end = 2 + usize::from(key_bytes);

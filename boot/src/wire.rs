@@ -1,7 +1,7 @@
 //! Datagrams between members: magic, version, the sender's identity, and at most one message.
 //!
 //! Numbers are big-endian. Raft tolerates loss, duplication and reordering, so UDP is enough. A
-//! datagram always fits in one Ethernet frame: a long append is sent as several short ones.
+//! datagram always fits in one Ethernet frame: a long append is sent as several short appends.
 
 use crate::entry;
 use crate::settings::Identity;
@@ -12,12 +12,12 @@ use raft::{AppendOutcome, Body, Entry, LogIndex, LogPosition, Message, RepairId,
 
 /// The UDP port for members.
 pub const PEER_PORT: u16 = 7421;
-/// The longest datagram.
+/// The maximum size of a datagram.
 pub const DATAGRAM_BYTES_MAX: usize = 1472;
 
 /// The last byte is the version.
 const MAGIC: &[u8] = b"rkvb\x01";
-/// The room for entries. The fields before them take at most 81 bytes.
+/// The space for entries in a datagram. The fields before them take at most 81 bytes.
 const ENTRIES_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - 96;
 
 /// Returns a datagram without a message, which tells the receiver where the sender is.
@@ -63,7 +63,7 @@ pub fn decode(datagram: &[u8]) -> Option<(Identity, Option<Message>)> {
     input.is_empty().then_some((from, Some(message)))
 }
 
-/// Writes the kind of a message, then its fields as numbers of 64 bits, then its entries.
+/// Writes the kind of a message, then its fields as 64-bit numbers, then its entries.
 fn encode_body(body: &Body, out: &mut Vec<u8>) {
     let mut put = |kind: u8, fields: &[u64]| {
         out.put_u8(kind);

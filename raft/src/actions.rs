@@ -1,4 +1,4 @@
-//! Everything that a node can ask for. Together with [`Event`](crate::Event), this is the core's
+//! The actions that a node can request. Together with [`Event`](crate::Event), this is the core's
 //! whole interface.
 
 use crate::{ChangeInvalid, HardState, LogIndex, LogMark, LogPosition, LogRange, Message, NodeId, Role, Term};
@@ -23,29 +23,29 @@ pub struct Actions {
     /// node's log. If they are no longer in memory, read them from disk. Report with
     /// [`Event::Applied`](crate::Event::Applied).
     pub apply: Option<LogRange>,
-    /// The answer to [`Event::Propose`](crate::Event::Propose).
+    /// The response to [`Event::Propose`](crate::Event::Propose).
     pub proposal: Option<Result<LogPosition, ProposeError>>,
-    /// The answer to [`Event::ChangeMembership`](crate::Event::ChangeMembership): the position of
-    /// the change in the log. It takes effect there at once (thesis §4.1). It is complete when a
-    /// membership that is not joint has been committed after it.
+    /// The response to [`Event::ChangeMembership`](crate::Event::ChangeMembership): the position of
+    /// the change in the log. The change takes effect as soon as it is appended (thesis §4.1). It
+    /// is complete when a non-joint membership has been committed after it.
     pub membership_proposal: Option<Result<LogPosition, ChangeError>>,
-    /// The answer to [`Event::TransferLeadership`](crate::Event::TransferLeadership): the node that
-    /// is to take over. The leader gives up after an election timeout.
+    /// The response to [`Event::TransferLeadership`](crate::Event::TransferLeadership): the node
+    /// that will take over. The leader gives up after an election timeout.
     pub transfer: Option<Result<NodeId, TransferError>>,
     /// The membership in effect has changed, by an appended or truncated entry or by a snapshot.
-    /// [`Status::membership`](crate::Status::membership) has the new one. Links to peers should
-    /// follow it.
+    /// [`Status::membership`](crate::Status::membership) returns the new membership. Links to peers
+    /// should be updated to match it.
     pub membership_changed: bool,
-    /// Note durably that this node has been repaired, so that its next start passes no
+    /// Record durably that this node has been repaired, so that its next start passes no
     /// [`Restored::repair`](crate::Restored::repair). Then report
     /// [`Event::Repaired`](crate::Event::Repaired).
     pub repaired: bool,
     /// Reads whose index is known.
     pub reads: Vec<ReadReady>,
-    /// Reads that this node cannot serve. Repeat them, or try another node.
+    /// Reads that this node cannot serve. Retry them, or try another node.
     pub reads_refused: Vec<u64>,
-    /// Read entries from disk for a follower that needs older ones than are in memory, then report
-    /// [`Event::Loaded`](crate::Event::Loaded).
+    /// Read entries from disk for a follower that needs entries that are no longer in memory, then
+    /// report [`Event::Loaded`](crate::Event::Loaded).
     pub load: Vec<Load>,
     /// Fetch a snapshot from this node, and report
     /// [`Event::SnapshotFetched`](crate::Event::SnapshotFetched) or
@@ -56,16 +56,17 @@ pub struct Actions {
     /// requested earlier. Applies that were requested earlier and not yet carried out are
     /// cancelled. Until the report, the core requests only writes of hard state, and no applies.
     pub install_snapshot: Option<InstallSnapshot>,
-    /// Role, term or leader changed: the values after the step.
+    /// The values after the step, if the role, term or leader changed.
     pub changed: Option<Changed>,
-    /// The commit index moved: its value after the step.
+    /// The commit index after the step, if it advanced.
     pub committed: Option<LogIndex>,
-    /// A peer's message was dropped because it is invalid in this state. For counting only.
+    /// A peer's message was dropped because it is invalid in this state. The caller only needs to
+    /// count it.
     pub dropped: Option<DropReason>,
 }
 
 impl Actions {
-    /// Empties it, and keeps its memory.
+    /// Clears all actions, but keeps the allocated memory.
     pub fn clear(&mut self) {
         let Actions {
             persist,
@@ -110,7 +111,7 @@ impl Actions {
 pub struct Persist {
     /// Term and vote, if they changed.
     pub hard_state: Option<HardState>,
-    /// The number of the newest hard state requested so far; reported back in
+    /// The sequence number of the newest hard state requested so far; reported back in
     /// [`Event::Durable`](crate::Event::Durable).
     pub hard_state_sequence: u64,
     /// Entries to append. Read them from [`Node::log`](crate::Node::log) before the next step. If
@@ -129,12 +130,13 @@ pub struct Send {
     pub to: NodeId,
     /// The message, without its entries if `entries` has their range.
     pub message: Message,
-    /// Entries to attach to an append. They are in memory; read them from
+    /// The entries to attach to an append. They are in memory; read them from
     /// [`Node::log`](crate::Node::log) before the next step. If empty, send the message unchanged.
     pub entries: LogRange,
 }
 
-/// Entries to read from disk, because a peer needs older ones than are in memory (Raft §5.3).
+/// Entries to read from disk, because a peer needs entries that are no longer in memory (Raft
+/// §5.3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Load {
     /// The peer that needs them.
@@ -154,13 +156,13 @@ pub struct ReadReady {
     pub index: LogIndex,
 }
 
-/// A snapshot to fetch from the leader that offers it (Raft §7; here the follower fetches it, and
-/// the leader does not push).
+/// A snapshot to fetch from the leader that offers it (Raft §7). Unlike in the paper, the follower
+/// pulls the snapshot, and the leader does not push it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FetchSnapshot {
     /// The leader that offers it.
     pub from: NodeId,
-    /// It must be at least this new.
+    /// The snapshot must include at least this position.
     pub at_least: LogPosition,
 }
 
@@ -169,8 +171,8 @@ pub struct FetchSnapshot {
 pub struct InstallSnapshot {
     /// The last entry that it includes.
     pub position: LogPosition,
-    /// The log has this very entry, so the entries after it are kept. Otherwise the whole log is
-    /// discarded.
+    /// Whether the log contains the entry at `position`. If so, the entries after it are kept.
+    /// Otherwise the whole log is discarded.
     pub keep_suffix: bool,
 }
 
@@ -181,21 +183,21 @@ pub struct Changed {
     pub role: Role,
     /// The term after the step.
     pub term: Term,
-    /// The leader of that term, as far as known.
+    /// The leader of that term, if it is known.
     pub leader: Option<NodeId>,
 }
 
-/// Why a proposal was refused (Raft §5.3, §8). Nothing entered the log.
+/// Why a proposal was refused (Raft §5.3, §8). Nothing was appended to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProposeError {
-    /// Another node leads, or none does, or this leader is being removed.
+    /// Another node is the leader, there is no leader, or this leader is being removed.
     NotLeader {
-        /// The leader, as far as known.
+        /// The leader, if it is known.
         leader: Option<NodeId>,
     },
     /// Leadership is being transferred.
     Transferring {
-        /// The node that is to take over.
+        /// The node that will take over.
         target: NodeId,
     },
     /// Too many bytes are proposed and not committed
@@ -203,17 +205,17 @@ pub enum ProposeError {
     Overloaded,
 }
 
-/// Why a change of the membership was refused (Raft §6, thesis §4). Nothing entered the log.
+/// Why a membership change was refused (Raft §6, thesis §4). Nothing was appended to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ChangeError {
-    /// Another node leads, or none does.
+    /// Another node is the leader, or there is no leader.
     NotLeader {
-        /// The leader, as far as known.
+        /// The leader, if it is known.
         leader: Option<NodeId>,
     },
     /// Leadership is being transferred.
     Transferring {
-        /// The node that is to take over.
+        /// The node that will take over.
         target: NodeId,
     },
     /// The leader has not committed an entry in its term yet. A change by its predecessor could
@@ -231,14 +233,14 @@ pub enum ChangeError {
 /// Why leadership is not transferred (thesis §3.10).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TransferError {
-    /// Another node leads, or none does.
+    /// Another node is the leader, or there is no leader.
     NotLeader {
-        /// The leader, as far as known.
+        /// The leader, if it is known.
         leader: Option<NodeId>,
     },
-    /// The target is this node, which leads already.
+    /// The target is this node, which is already the leader.
     LeadsAlready,
-    /// The target does not vote, or no longer does.
+    /// The target is not a voter, or is being removed from the voters.
     NotAVoter {
         /// The target.
         target: NodeId,
@@ -248,7 +250,8 @@ pub enum TransferError {
         /// The target.
         target: NodeId,
     },
-    /// The target has not answered for an election timeout. Waiting for it would only stop writes.
+    /// The target has not responded for an election timeout. Waiting for it would only block
+    /// writes.
     Silent {
         /// The target.
         target: NodeId,
@@ -257,21 +260,22 @@ pub enum TransferError {
     NobodyElse,
 }
 
-/// Why a peer's message was dropped (Raft §5.1 for those of older terms). No rule needs a message
-/// to arrive (Raft §5.5).
+/// Why a peer's message was dropped (see Raft §5.1 for messages from older terms). Raft tolerates
+/// the loss of any message (Raft §5.5).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DropReason {
     /// The sender is not a member.
     UnknownSender,
-    /// From an older term, and of a kind that needs no reply.
+    /// The message is from an older term and needs no reply.
     StaleTerm,
     /// A reply to a request that this node has not sent in its current role and term.
     Unexpected,
-    /// It breaks a rule of the protocol, such as entries out of order or two leaders in one term.
+    /// The message violates the protocol, for example with entries out of order or two leaders in
+    /// one term.
     Malformed,
-    /// The sender refuses entries that it had acknowledged to this leader, and reports no loss. Its
-    /// log is gone, and it does not know. Reported once each time that this is found. Restart the
-    /// peer, so that it notices the loss.
+    /// The sender rejects entries that it had acknowledged to this leader, but does not report a
+    /// loss. It has lost its log without noticing. This is reported once each time it is detected.
+    /// Restart the peer, so that it notices the loss.
     LostLog {
         /// The sender.
         peer: NodeId,

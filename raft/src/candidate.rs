@@ -21,11 +21,11 @@ pub(crate) enum Tally {
 /// A node that requests votes or pre-votes.
 #[derive(Debug, Clone)]
 pub(crate) struct Candidate {
-    /// In the pre-vote.
+    /// Whether this is the pre-vote phase.
     pub(crate) is_pre: bool,
-    /// The leader requested this election (thesis §3.10).
+    /// Whether the leader requested this election (thesis §3.10).
     transfer: bool,
-    /// The requests have been sent, and the own vote is counted.
+    /// Whether the requests have been sent and the candidate's own vote has been counted.
     announced: bool,
     granted: Vec<NodeId>,
     refused: Vec<NodeId>,
@@ -34,8 +34,8 @@ pub(crate) struct Candidate {
 }
 
 impl Candidate {
-    /// Asks the other voters whether it would win in the next term. The answers bind nobody, so
-    /// nothing has to be durable.
+    /// Asks the other voters whether this node would win in the next term. The responses are not
+    /// binding, so nothing has to be durable.
     pub(crate) fn pre_campaign(core: &mut Core, actions: &mut Actions) -> Candidate {
         core.postpone_election();
         let body = Body::PreVote { last: core.log.last() };
@@ -82,7 +82,7 @@ impl Candidate {
         self.announced
     }
 
-    /// Counts an answer. Each voter counts once, and a grant takes precedence over a refusal.
+    /// Counts a response. Each voter counts once, and a grant takes precedence over a refusal.
     pub(crate) fn count(&mut self, from: NodeId, granted: bool) {
         let list = if granted { &mut self.granted } else { &mut self.refused };
         if !list.contains(&from) {

@@ -8,16 +8,16 @@
 //!
 //! Only one change is pending at a time, and none starts before the leader has committed an entry
 //! of its own term. Otherwise a change by its predecessor could be pending without its knowledge
-//! (erratum of thesis §4.1). The leader at the time when a joint membership is committed leaves it
-//! by itself. A leader that is not in the new membership leads until that is committed, without
-//! counting itself or accepting proposals. Then it asks a voter to take over and steps down
-//! (thesis §4.2.2).
+//! (erratum of thesis §4.1). Once a joint membership is committed, the current leader leaves it
+//! automatically. A leader that is not in the new membership leads until that membership is
+//! committed, without counting itself or accepting proposals. Then it asks a voter to take over and
+//! steps down (thesis §4.2.2).
 //!
 //! A removed member gets messages until its removal is committed and for an election timeout after
-//! that, so that it usually learns of it.
+//! that, so that it usually learns of the removal.
 //!
-//! This file also makes members learners when they have lost persistent state, and voters again
-//! when they are repaired: see `repair.rs`.
+//! This module also demotes members to learners when they have lost persistent state, and promotes
+//! them to voters again when they are repaired. See `repair.rs`.
 
 use crate::leader::{Leader, Peer};
 use crate::progress::{Progress, Replication};
@@ -42,7 +42,7 @@ impl Leader {
         }
         self.may_change(core)?;
         for (node, role) in &change.roles {
-            let under_repair = self.progress(*node).is_some_and(Progress::tells_of_a_loss);
+            let under_repair = self.progress(*node).is_some_and(Progress::may_have_lost_state);
             if *role == MemberRole::Voter && under_repair {
                 return Err(ChangeError::Invalid(ChangeInvalid::UnderRepair(*node)));
             }
@@ -104,9 +104,9 @@ impl Leader {
         }
     }
 
-    /// Makes a member that has lost persistent state a learner, and a repaired one with the log a
-    /// voter again.
-    pub(crate) fn tend_repairs(&mut self, core: &mut Core, actions: &mut Actions) {
+    /// Demotes a member that has lost persistent state to a learner, or promotes a repaired member
+    /// that has caught up back to a voter.
+    pub(crate) fn advance_repairs(&mut self, core: &mut Core, actions: &mut Actions) {
         if self.transfer_target().is_some() || self.may_change(core).is_err() {
             return;
         }
@@ -116,7 +116,7 @@ impl Leader {
         });
         let next = lost.or_else(|| {
             let repairs = core.membership().repairs();
-            let done = repairs.iter().find(|repair| self.has_the_log_again(core, repair.node))?;
+            let done = repairs.iter().find(|repair| self.is_repaired_and_caught_up(core, repair.node))?;
             core.membership().with_repair_done(done.node).ok()
         });
         if let Some(next) = next {
@@ -126,25 +126,25 @@ impl Leader {
 
     /// Returns whether a member under repair has reported that it is repaired, and has nearly all
     /// of the log.
-    fn has_the_log_again(&self, core: &Core, node: NodeId) -> bool {
+    fn is_repaired_and_caught_up(&self, core: &Core, node: NodeId) -> bool {
         self.progress(node).is_some_and(|progress| {
-            !progress.tells_of_a_loss()
+            !progress.may_have_lost_state()
                 && progress.replication() == Replication::Replicate
                 && progress.matched >= core.configurations.effective_index()
                 && progress.matched.0 + PROMOTION_LAG_MAX >= core.commit.0
         })
     }
 
-    /// Returns whether this leader has no vote in a committed membership. A leader that was elected
-    /// without a vote must first commit an entry of its own, because before that perhaps no other
-    /// node can be elected (thesis §4.2.2).
+    /// Returns whether this leader is not a voter in a committed membership. A leader that was
+    /// elected as a non-voter must first commit an entry of its own, because until then it may be
+    /// the only node that can be elected (thesis §4.2.2).
     pub(crate) fn is_removed(&self, core: &Core) -> bool {
         core.knows_commit() && !core.configurations.is_pending() && !core.membership().is_voter(core.id())
     }
 
     /// Asks the voter with the most complete log to take over from a removed leader.
     pub(crate) fn hand_over(&self, core: &Core, actions: &mut Actions) {
-        if let Some(target) = self.furthest_voter(core) {
+        if let Some(target) = self.most_up_to_date_voter(core) {
             core.send(target, Body::TimeoutNow, actions);
         }
     }

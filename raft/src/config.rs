@@ -1,41 +1,44 @@
-//! Input for a node's start: its settings, and the contents of its disk.
+//! The input for starting a node: its settings and the contents of its disk.
 
 use crate::{HardState, LogIndex, LogPosition, Membership, NodeId, RepairId, Term};
 use alloc::vec::Vec;
 use core::time::Duration;
 
-/// Settings of one node. Timeouts: Raft §5.2, §5.6; limits for pipelining: thesis §10.2.2.
+/// The settings of one node. See Raft §5.2 and §5.6 for timeouts, and thesis §10.2.2 for the
+/// pipelining limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Config {
     /// This node.
     pub id: NodeId,
     /// A follower starts an election when it has not heard from a leader for this long, plus a
-    /// random time of up to the same length (Raft §5.2). 50 ms to 60 s; several times
-    /// `heartbeat_interval`. Default 1 s.
+    /// random time of up to the same length (Raft §5.2). It must be between 50 ms and 60 s, and
+    /// several times as long as `heartbeat_interval`. Default 1 s.
     pub election_timeout: Duration,
     /// An idle leader sends heartbeats this often. Default 100 ms.
     pub heartbeat_interval: Duration,
-    /// Unacknowledged appends to one follower. 1 to 1024. Default 256.
+    /// The maximum number of unacknowledged appends to one follower, from 1 to 1024. Default 256.
     pub inflight_messages_max: usize,
-    /// Payload bytes in unacknowledged appends to one follower. At least one entry is always
-    /// allowed. Default 16 MiB.
+    /// The maximum number of payload bytes in unacknowledged appends to one follower. At least one
+    /// entry is always allowed. Default 16 MiB.
     pub inflight_bytes_max: usize,
-    /// Payload bytes in one append. At least one entry is always allowed. Default 1 MiB.
+    /// The maximum number of payload bytes in one append. At least one entry is always allowed.
+    /// Default 1 MiB.
     pub append_bytes_max: usize,
-    /// Payload bytes proposed and not yet committed. Above this, proposals are refused with
-    /// [`ProposeError::Overloaded`](crate::ProposeError::Overloaded). One proposal is always
-    /// allowed if no other is pending. Default 64 MiB.
+    /// The maximum number of payload bytes that are proposed but not yet committed. Above this,
+    /// proposals are refused with [`ProposeError::Overloaded`](crate::ProposeError::Overloaded).
+    /// One proposal is always allowed if no other is pending. Default 64 MiB.
     pub uncommitted_bytes_max: usize,
-    /// Bytes of entries kept in memory: payload, and a fixed overhead for each. Older ones are read
-    /// from disk. Entries that are not durable yet, or not yet passed on for applying, are always
-    /// kept. Default 32 MiB.
+    /// The size of the entry cache in bytes, counting the payload and a fixed overhead per entry.
+    /// Older entries are read from disk. Entries that are not durable yet, or have not been handed
+    /// to the state machine yet, are always kept. Default 32 MiB.
     pub cache_bytes_max: usize,
-    /// Reads that wait for an index. Above this, reads are refused. Default 65,536.
+    /// The maximum number of reads that wait for a read index. Above this, reads are refused.
+    /// Default 65,536.
     pub reads_waiting_max: usize,
-    /// Whether [`Event::LeaseRead`](crate::Event::LeaseRead) may be answered from the leader's
-    /// lease (thesis §6.4.1). All members must have the same value, because voters respect leases
-    /// only if it is on, and then also during the first election timeout after a restart. Correct
-    /// only if no two members' clocks differ in speed by a quarter or more. Default off.
+    /// Whether [`Event::LeaseRead`](crate::Event::LeaseRead) may be served from the leader's lease
+    /// (thesis §6.4.1). All members must have the same value, because voters respect leases only if
+    /// it is on, and then also during the first election timeout after a restart. Lease reads are
+    /// correct only if no two members' clocks differ in speed by a quarter or more. Default off.
     pub lease_reads: bool,
 }
 
@@ -66,21 +69,22 @@ pub struct Restored {
     pub hard_state: HardState,
     /// The committed membership as of `applied`.
     pub membership: Membership,
-    /// The entry just before the first one in the log: the last compacted one, or `(0, 0)`.
+    /// The entry just before the first one in the log: the last compacted entry, or `(0, 0)`.
     pub log_start: LogPosition,
     /// The last index in the log; equal to `log_start.index` if the log is empty.
     pub log_last: LogIndex,
     /// The terms in the log: the `(first index, term)` of each run of entries with the same term,
-    /// ascending. Empty if the log is.
+    /// in ascending order. Empty if the log is empty.
     pub term_runs: Vec<(LogIndex, Term)>,
-    /// Everything up to here has been applied to the state machine, so it is committed. Within the
-    /// log or at its start.
+    /// Everything up to here has been applied to the state machine, so it is committed. The index
+    /// must be within the log or at its start.
     pub applied: LogIndex,
     /// The memberships in the log after `applied`, ascending. They take effect even if they are not
     /// committed (thesis §4.1).
     pub memberships: Vec<(LogIndex, Membership)>,
-    /// Set if this node has lost persistent state (log, vote or disk): the number of that loss. The
-    /// node neither votes nor counts until its peers have repaired it: see `repair.rs`.
+    /// Set if this node has lost persistent state (log, vote or disk): the ID of that loss. The
+    /// node neither votes nor counts toward a quorum until its peers have repaired it. See
+    /// `repair.rs`.
     pub repair: Option<RepairId>,
 }
 

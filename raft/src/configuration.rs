@@ -1,13 +1,13 @@
-//! The newest membership that is certainly committed, and the one in effect.
+//! Tracks the newest membership that is known to be committed, and the membership in effect.
 //!
 //! A membership takes effect on every node when it is appended (Raft §6, thesis §4.1), and is
-//! undone when its entry is truncated. At most one is uncommitted at a time, because a leader
-//! appends the next one only after the previous one is committed. So these two are enough. If a
-//! follower appends the next one without having heard that the previous one is committed, the new
-//! entry itself proves it.
+//! undone when its entry is truncated. At most one membership is uncommitted at a time, because a
+//! leader appends the next one only after the previous one is committed. It is therefore enough to
+//! track two memberships. If a follower appends a membership without having heard that the previous
+//! one is committed, the new entry itself proves it.
 //!
-//! Invariants: the committed membership is never undone; the one in effect is at or after it in the
-//! log.
+//! Invariants: the committed membership is never undone; the membership in effect is at or after it
+//! in the log.
 //!
 //! Caveat: an installed snapshot has its own committed membership. If the log is discarded, its
 //! memberships are discarded with it. If the entries after the snapshot are kept, their memberships
@@ -21,9 +21,9 @@ use alloc::vec::Vec;
 #[derive(Debug, Clone)]
 pub(crate) struct Configurations {
     committed: Membership,
-    /// Its log index, or a later index at which it was known.
+    /// The log index of the committed membership, or a later index at which it was known.
     committed_index: LogIndex,
-    /// In effect, but not known to be committed.
+    /// The membership that is in effect but not known to be committed, with its log index.
     pending: Option<(LogIndex, Membership)>,
     /// Increases with each change of the membership in effect.
     version: u64,
@@ -59,7 +59,7 @@ impl Configurations {
         &self.committed
     }
 
-    /// Returns its log index, or a later index at which it was known.
+    /// Returns the log index of the committed membership, or a later index at which it was known.
     pub(crate) fn committed_index(&self) -> LogIndex {
         self.committed_index
     }
@@ -74,7 +74,7 @@ impl Configurations {
         self.version
     }
 
-    /// Notes a membership that was appended at `index`.
+    /// Records a membership that was appended at `index`.
     pub(crate) fn appended(&mut self, index: LogIndex, membership: Membership) {
         assert!(
             index > self.effective_index(),
@@ -88,7 +88,7 @@ impl Configurations {
         self.version += 1;
     }
 
-    /// Notes that everything from `from` on was truncated.
+    /// Records that everything from `from` on was truncated.
     pub(crate) fn truncated(&mut self, from: LogIndex) {
         if self.pending.as_ref().is_some_and(|(index, _)| *index >= from) {
             self.pending = None;
@@ -96,15 +96,15 @@ impl Configurations {
         }
     }
 
-    /// Notes that everything up to `index` is committed.
+    /// Records that everything up to `index` is committed.
     pub(crate) fn committed_to(&mut self, index: LogIndex) {
         if let Some((at, membership)) = self.pending.take_if(|(at, _)| *at <= index) {
             (self.committed_index, self.committed) = (at, membership);
         }
     }
 
-    /// Notes a snapshot that replaced the log up to `index`. `suffix_kept` tells whether the log
-    /// after it stays.
+    /// Records a snapshot that replaced the log up to `index`. `suffix_kept` tells whether the log
+    /// after it is kept.
     pub(crate) fn snapshot_installed(&mut self, index: LogIndex, membership: Membership, suffix_kept: bool) {
         assert!(
             suffix_kept || self.committed_index <= index,

@@ -5,7 +5,7 @@ use crate::{Entry, LogIndex, LogMark, LogPosition, Membership, MembershipChange,
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// A message, the passing of time, a request, or a finished write (Raft §5; Figure 2). The caller
+/// A message, the passing of time, a request, or a completed write (Raft §5; Figure 2). The caller
 /// passes it to [`Node::step`](crate::Node::step) with the time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
@@ -16,20 +16,20 @@ pub enum Event {
         /// The message, with the entries of an append attached.
         message: Message,
     },
-    /// A batch of client commands to replicate. Answered in the same step by
+    /// A batch of client commands to replicate. The result is returned in the same step, in
     /// [`Actions::proposal`](crate::Actions::proposal).
     Propose {
         /// The batch, opaque to the core. Not empty.
         payload: Bytes,
     },
-    /// Requests a read index for a linearizable read. Answered, in this step or a later one, by
-    /// [`Actions::reads`](crate::Actions::reads) or
+    /// Requests a read index for a linearizable read. The result is returned in this step or a
+    /// later one, in [`Actions::reads`](crate::Actions::reads) or
     /// [`Actions::reads_refused`](crate::Actions::reads_refused) with the same token.
     Read {
         /// Chosen by the caller; unique among the pending reads.
         token: u64,
     },
-    /// As [`Event::Read`], but the leader's lease is enough if the cluster has enabled leases
+    /// Like [`Event::Read`], but the leader's lease is enough if the cluster has enabled leases
     /// ([`Config::lease_reads`](crate::Config::lease_reads)). That needs no round of messages, and
     /// is correct only if the members' clocks run at about the same speed (thesis §6.4.1). Without
     /// a valid lease it is treated as an [`Event::Read`].
@@ -37,16 +37,16 @@ pub enum Event {
         /// Chosen by the caller; unique among the pending reads.
         token: u64,
     },
-    /// Changes the members (thesis §4). Answered in the same step by
+    /// Changes the members (thesis §4). The result is returned in the same step, in
     /// [`Actions::membership_proposal`](crate::Actions::membership_proposal).
     ChangeMembership {
         /// The change.
         change: MembershipChange,
     },
-    /// Transfers leadership to another voter (thesis §3.10). Answered in the same step by
-    /// [`Actions::transfer`](crate::Actions::transfer).
+    /// Transfers leadership to another voter (thesis §3.10). The result is returned in the same
+    /// step, in [`Actions::transfer`](crate::Actions::transfer).
     TransferLeadership {
-        /// The new leader. `None`: the voter with the most complete log.
+        /// The new leader. `None` selects the voter with the most complete log.
         target: Option<NodeId>,
     },
     /// The log thread has finished writes. Everything up to here has been synced to disk.
@@ -77,7 +77,7 @@ pub enum Event {
         position: Option<LogPosition>,
     },
     /// A snapshot requested with [`Actions::fetch_snapshot`](crate::Actions::fetch_snapshot) is
-    /// complete, verified and durable on disk, next to the state in use. The core answers in the
+    /// complete, verified and durable on disk, next to the state in use. The core responds in the
     /// same step with [`Actions::install_snapshot`](crate::Actions::install_snapshot), unless the
     /// snapshot is no longer needed.
     SnapshotFetched {
@@ -86,7 +86,7 @@ pub enum Event {
         /// The committed membership in the snapshot.
         membership: Membership,
     },
-    /// The snapshot could not be fetched. The leader will offer again.
+    /// The snapshot could not be fetched. The leader will offer it again.
     SnapshotFailed,
     /// The snapshot of [`Actions::install_snapshot`](crate::Actions::install_snapshot) is in use:
     /// the state has been switched and the log reset, and both are durable.
@@ -100,16 +100,16 @@ pub enum Event {
         /// The last entry dropped.
         position: LogPosition,
     },
-    /// The node has durably noted that it is repaired, as requested by
+    /// The node has durably recorded that it is repaired, as requested by
     /// [`Actions::repaired`](crate::Actions::repaired). From now on it votes and acknowledges
     /// normally.
     Repaired,
-    /// The transport lost the connection to a peer, or dropped messages for it. If that is the
-    /// leader, and it stays silent, an election begins early.
+    /// The transport lost the connection to a peer, or dropped messages for it. If the peer is the
+    /// leader and stays silent, an election begins early.
     Unreachable {
         /// The peer.
         peer: NodeId,
     },
-    /// The deadline of [`Node::next_deadline`](crate::Node::next_deadline) has come.
+    /// The deadline of [`Node::next_deadline`](crate::Node::next_deadline) has been reached.
     Wake,
 }

@@ -1,14 +1,14 @@
 //! The follower's side of replication (Raft §5.3).
 //!
 //! A follower acknowledges an append when its entries are durable, not when they arrive. It
-//! remembers how far its log matches the leader's, and acknowledges the smaller of that and the
-//! durable index. Such an acknowledgement is always true, so it may be sent at any time and any
+//! remembers how far its log matches the leader's, and acknowledges the smaller of that index and
+//! the durable index. Such an acknowledgement is always true, so it may be sent at any time and any
 //! number of times. It is sent at once if an append has nothing to write or has a new read round,
-//! and otherwise when the disk reports. It is never sent before the current term is durable.
+//! and otherwise when the write is durable. It is never sent before the current term is durable.
 //!
-//! The committed entries match the log of every present and later leader (Leader Completeness, Raft
-//! §5.4.3), so they count as matching from the start. A conflict among them cannot be repaired, and
-//! the node halts.
+//! The committed entries match the log of the current leader and of every later leader (Leader
+//! Completeness, Raft §5.4.3), so they count as matching from the start. A conflict among them
+//! cannot be repaired, and the node halts.
 
 use crate::log::well_formed;
 use crate::membership::Membership;
@@ -23,9 +23,10 @@ pub(crate) struct Follower {
     /// The index in the last acknowledgement to the leader, and its time.
     acknowledged: Option<LogIndex>,
     acknowledged_at: Instant,
-    /// A reply is due, as soon as it may be sent.
+    /// Whether a reply must be sent as soon as that is allowed.
     owed: bool,
-    /// The newest read round of this term's leader (thesis §6.4), and the newest one echoed.
+    /// The newest read round of this term's leader (thesis §6.4), and the newest round that was
+    /// echoed.
     read_round: u64,
     read_round_answered: u64,
 }
@@ -69,13 +70,13 @@ impl Follower {
         // log need not match (Figure 2, AppendEntries 5).
         core.commit_to(commit.min(verified));
         let new_round = self.read_round > self.read_round_answered;
-        // An append that only raises the commit index needs no reply if the leader has just had
-        // one.
+        // An append that only raises the commit index needs no reply if the leader has recently
+        // received one.
         let half_interval = core.config.heartbeat_interval / 2;
-        let only_note = commit_moves
+        let only_raises_commit = commit_moves
             && self.acknowledged == Some(self.match_index(core))
             && core.now.since(self.acknowledged_at) < half_interval;
-        self.owed |= new_round || (!wrote && !only_note);
+        self.owed |= new_round || (!wrote && !only_raises_commit);
     }
 
     /// Handles the leader's offer of a snapshot.
@@ -87,7 +88,7 @@ impl Follower {
         }
     }
 
-    /// Notes that a snapshot has replaced the log up to `position`.
+    /// Records that a snapshot has replaced the log up to `position`.
     pub(crate) fn on_snapshot_installed(&mut self, position: LogPosition) {
         self.matched = self.matched.max(position.index);
         self.owed = true;
@@ -100,11 +101,11 @@ impl Follower {
             return;
         }
         let match_index = self.match_index(core);
-        let is_news = match self.acknowledged {
+        let match_advanced = match self.acknowledged {
             Some(acknowledged) => match_index > acknowledged,
             None => match_index >= self.matched && self.matched > LogIndex::ZERO,
         };
-        if !self.owed && !is_news {
+        if !self.owed && !match_advanced {
             return;
         }
         let outcome = AppendOutcome::Durable { match_index };
@@ -124,7 +125,7 @@ impl Follower {
         self.matched.max(core.commit).min(core.writes.durable_index())
     }
 
-    /// Refuses an append, because the logs differ at `previous` or this one ends before it. A
+    /// Refuses an append, because the logs differ at `previous` or this log ends before it. A
     /// refusal does not depend on the disk, so it is sent at once.
     fn refuse(&mut self, core: &Core, previous: LogPosition, actions: &mut Actions) {
         assert!(
@@ -152,8 +153,8 @@ fn memberships_can_be_read(entries: &[Entry]) -> bool {
 }
 
 /// Makes the log match the leader's entries, whose predecessor is known to match. Skips entries
-/// that are there, replaces conflicting ones, and appends new ones (Raft §5.3). Returns whether
-/// anything has to be written.
+/// that are already present, replaces conflicting ones, and appends new ones (Raft §5.3). Returns
+/// whether anything has to be written.
 fn write_entries(core: &mut Core, matched: LogIndex, entries: alloc::vec::Vec<Entry>) -> bool {
     let mut wrote = false;
     for entry in entries {

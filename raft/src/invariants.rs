@@ -5,7 +5,7 @@ use crate::node::{Node, RoleState};
 use crate::state::Core;
 use crate::{EntryKind, HardState, LogIndex, LogRange, NodeId, Role};
 
-/// Values from before a step, to check that it did not take them back.
+/// Values from before a step, to check that it did not move any of them backward.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Before {
     pub(crate) hard_state: HardState,
@@ -49,7 +49,7 @@ pub(crate) fn check(before: &Before, node: &Node) {
                 "the leader of term {term} has no vote in the committed membership {:?}",
                 core.membership()
             );
-            assert!(!core.is_amnesiac(), "the leader of term {term} has lost what it had promised");
+            assert!(!core.is_under_repair(), "the leader of term {term} is under repair");
             for peer in &leader.peers {
                 peer.progress.check(core.log.last_index(), &core.config);
             }
@@ -120,10 +120,10 @@ fn check_log(before: &Before, core: &Core) {
     let last_term = core.log.last().term;
     assert!(last_term <= core.term(), "the log ends in term {last_term}, after the present term {}", core.term());
     let membership_at = core.configurations.effective_index();
-    assert!(membership_at <= last, "the membership in effect stands at {membership_at}, after the log's end {last}");
+    assert!(membership_at <= last, "the membership in effect is at {membership_at}, after the log's end {last}");
     assert!(
         !core.configurations.is_pending() || membership_at > core.commit,
-        "the membership at {membership_at} is taken for uncommitted, the commit index is {}",
+        "the membership at {membership_at} is marked as pending, but the commit index is {}",
         core.commit
     );
     if core.configurations.version() != before.membership_version {
@@ -132,13 +132,14 @@ fn check_log(before: &Before, core: &Core) {
     core.log.check();
 }
 
-/// Checks that the membership in effect is the newest in the log, or that of the snapshot before
-/// the log (Raft §6), and that none is between the committed one and the one in effect. It reads
-/// only cached entries, and runs only after a change, because its cost is linear in their number.
+/// Checks that the membership in effect is the newest in the log, or the membership of the snapshot
+/// before the log (Raft §6), and that no other membership lies between it and the committed
+/// membership. It reads only cached entries, and runs only after a change, because its cost is
+/// linear in their number.
 fn check_membership(core: &Core) {
     let (committed_at, effective_at) = (core.configurations.committed_index(), core.configurations.effective_index());
     let range = LogRange { first: core.log.cache_first().max(committed_at.next()), last: core.log.last_index() };
-    let entries = core.log.entries(range).expect("what begins with the first entry in memory is in memory");
+    let entries = core.log.entries(range).expect("the range starts within the cache");
     for entry in entries.filter(|entry| entry.kind == EntryKind::Membership) {
         assert!(
             core.configurations.is_pending() && entry.index == effective_at,

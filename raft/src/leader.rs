@@ -1,13 +1,14 @@
-//! The leader (Raft §5.3, §5.4.2): proposes entries, counts copies, and steps down when it loses
+//! The leader (Raft §5.3, §5.4.2): proposes entries, counts replicas, and steps down when it loses
 //! its authority.
 //!
-//! A leader commits by counting copies only for entries of its own term; all earlier entries are
-//! committed with them. Its own copy counts when it is durable, like any other. It first appends a
-//! no-op, so that it can commit at once and learns how far the log is committed (Raft §8).
+//! A leader commits by counting replicas only for entries of its own term; all earlier entries are
+//! committed with them. Its own replica counts only when it is durable, like any other replica. It
+//! first appends a no-op, so that it can commit at once and learns how far the log is committed
+//! (Raft §8).
 //!
 //! It steps down when it has not heard from a quorum for an election timeout (Raft §6, thesis
-//! §6.2), and when one of its own writes has been pending for as long. Heartbeats of a leader that
-//! cannot write would only keep others from being elected.
+//! §6.2), or when one of its own writes has been pending for that long. Heartbeats from a leader
+//! that cannot write would only keep other nodes from being elected.
 //!
 //! `replication.rs` sends the entries to the peers.
 
@@ -26,8 +27,8 @@ use bytes::Bytes;
 pub(crate) struct Peer {
     pub(crate) id: NodeId,
     pub(crate) progress: Progress,
-    /// Set if the peer is no longer a member. It gets messages until then, so that it learns of its
-    /// removal.
+    /// Set if the peer is no longer a member. It gets messages until this time, so that it learns
+    /// of its removal.
     pub(crate) leaving_until: Option<Instant>,
 }
 
@@ -37,14 +38,14 @@ struct Transfer {
     target: NodeId,
     /// The transfer is abandoned at this time.
     until: Instant,
-    /// The target has been asked to start an election since the last heartbeat.
+    /// Whether the target has been asked to start an election since the last heartbeat.
     asked: bool,
 }
 
 /// State of a leader.
 #[derive(Debug, Clone)]
 pub(crate) struct Leader {
-    /// Ascending by id.
+    /// The peers, sorted by ID.
     pub(crate) peers: Vec<Peer>,
     pub(crate) heartbeat_at: Instant,
     /// The newest read round (thesis §6.4).
@@ -90,12 +91,12 @@ impl Leader {
             return Err(ProposeError::Transferring { target: transfer.target });
         }
         // Once its removal is committed, this node gets no more entries. It would never learn the
-        // outcome of an entry after that one.
+        // outcome of an entry that follows its removal.
         if !core.membership().contains(core.id()) {
             return Err(ProposeError::NotLeader { leader: None });
         }
-        let with_it = self.uncommitted_bytes.saturating_add(payload.len());
-        if self.uncommitted_bytes > 0 && with_it > core.config.uncommitted_bytes_max {
+        let total_bytes = self.uncommitted_bytes.saturating_add(payload.len());
+        if self.uncommitted_bytes > 0 && total_bytes > core.config.uncommitted_bytes_max {
             return Err(ProposeError::Overloaded);
         }
         let position = self.append(core, EntryKind::Command, payload);
@@ -113,7 +114,7 @@ impl Leader {
         position
     }
 
-    /// Handles the answer to an append.
+    /// Handles the response to an append.
     pub(crate) fn on_append_reply(
         &mut self,
         core: &mut Core,
@@ -124,7 +125,8 @@ impl Leader {
         actions: &mut Actions,
     ) {
         let newest_round = self.read_round;
-        // The leader has sent only positions within its log, so answers cannot name others.
+        // The leader has sent only positions within its log, so a valid response cannot name any
+        // other position.
         let claimed = match outcome {
             AppendOutcome::Durable { match_index } => match_index,
             AppendOutcome::Mismatch { previous, .. } => previous,
@@ -137,20 +139,20 @@ impl Leader {
             drop_message(DropReason::Unexpected, actions);
             return;
         }
-        let progress = self.progress_mut(from).expect("a repair is noted of a peer only");
+        let progress = self.progress_mut(from).expect("note_repair accepts only peers");
         (progress.heard, progress.heard_at) = (true, core.now);
         progress.read_round = progress.read_round.max(read_round);
         match outcome {
             AppendOutcome::Durable { match_index } => {
                 progress.acknowledged(match_index, core.log.start().index);
-                progress.doubt = progress.doubt.after_acknowledgement(match_index, read_round);
+                progress.log_loss = progress.log_loss.after_acknowledgement(match_index, read_round);
             }
             AppendOutcome::Mismatch { previous, .. } if previous <= progress.matched && progress.repair.is_none() => {
                 self.on_impossible_refusal(core, from, previous, read_round, actions);
             }
             AppendOutcome::Mismatch { previous, hint } if progress.refusal_is_current(previous) => {
-                // The last position that both logs may share (Raft §5.3). This side skips its later
-                // terms too.
+                // The last position that both logs may share (Raft §5.3). The leader also skips its
+                // own entries from later terms.
                 let bound = hint.index.min(previous.previous());
                 match core.log.newest_not_above(bound, hint.term) {
                     Some(position) => progress.probe_from(position.index.next()),
@@ -164,12 +166,12 @@ impl Leader {
         }
         self.advance_commit(core, actions);
         self.send_to(core, from, actions);
-        self.note_commit(core, from, actions);
+        self.send_commit_index(core, from, actions);
         self.advance_transfer(core, actions);
         self.confirm_reads(core, actions);
     }
 
-    /// Notes that more of this node's own log is durable.
+    /// Records that more of this node's own log is durable.
     pub(crate) fn on_durable(&mut self, core: &mut Core, actions: &mut Actions) {
         self.advance_commit(core, actions);
         self.confirm_reads(core, actions);
@@ -196,7 +198,7 @@ impl Leader {
         core.commit_to(best);
         for position in 0..self.peers.len() {
             let id = self.peers[position].id;
-            self.note_commit(core, id, actions);
+            self.send_commit_index(core, id, actions);
         }
         self.after_commit(core, actions);
     }
@@ -221,7 +223,7 @@ impl Leader {
         core.membership().has_quorum(hears) && !core.disk_hangs()
     }
 
-    /// Takes a local read. Returns false if it is refused.
+    /// Accepts a local read. Returns false if it is refused.
     pub(crate) fn on_read(&mut self, core: &mut Core, token: u64, actions: &mut Actions) -> bool {
         if self.transfer.is_some() || !core.can_gather_read() {
             return false;
@@ -231,8 +233,8 @@ impl Leader {
         true
     }
 
-    /// Answers a local read from the lease, or takes it as a normal one. Returns false if it is
-    /// refused.
+    /// Serves a local read from the lease, or falls back to a ReadIndex read. Returns false if the
+    /// read is refused.
     pub(crate) fn on_lease_read(&mut self, core: &mut Core, token: u64, actions: &mut Actions) -> bool {
         if self.has_lease(core) {
             actions.reads.push(ReadReady { token, index: core.commit });
@@ -241,7 +243,7 @@ impl Leader {
         self.on_read(core, token, actions)
     }
 
-    /// Takes a follower's read.
+    /// Handles a follower's request for a read index.
     pub(crate) fn on_read_index(&mut self, core: &mut Core, from: NodeId, request: u64, actions: &mut Actions) {
         if self.transfer.is_some() || !core.can_gather_read() {
             core.send(from, Body::ReadIndexReply { request, index: None }, actions);
@@ -251,8 +253,8 @@ impl Leader {
         self.confirm_reads(core, actions);
     }
 
-    /// Ends the current round if a quorum has echoed it, and starts the next if reads have
-    /// gathered.
+    /// Ends the current round if a quorum has echoed it, and starts the next round if reads are
+    /// waiting.
     fn confirm_reads(&mut self, core: &mut Core, actions: &mut Actions) {
         loop {
             if let Some(round) = core.reads.confirmation() {
@@ -281,14 +283,14 @@ impl Leader {
     }
 
     /// Starts to transfer leadership (thesis §3.10). Waiting reads are refused, and so are new
-    /// proposals. So a target that does not answer is not accepted.
+    /// proposals. An unresponsive target is therefore rejected.
     pub(crate) fn on_transfer(
         &mut self,
         core: &mut Core,
         target: Option<NodeId>,
         actions: &mut Actions,
     ) -> Result<NodeId, TransferError> {
-        let target = target.or_else(|| self.furthest_voter(core)).ok_or(TransferError::NobodyElse)?;
+        let target = target.or_else(|| self.most_up_to_date_voter(core)).ok_or(TransferError::NobodyElse)?;
         if !core.membership().voters().contains(&target) {
             return Err(TransferError::NotAVoter { target });
         }
@@ -296,7 +298,7 @@ impl Leader {
         if !progress.counts() {
             return Err(TransferError::UnderRepair { target });
         }
-        if !progress.answers(core.now, &core.config) {
+        if !progress.is_responsive(core.now, &core.config) {
             return Err(TransferError::Silent { target });
         }
         if self.transfer.is_some_and(|transfer| transfer.target == target) {
@@ -314,13 +316,13 @@ impl Leader {
         self.transfer.map(|transfer| transfer.target)
     }
 
-    /// Returns the other voter with the most complete log. Voters that answer are preferred.
-    pub(crate) fn furthest_voter(&self, core: &Core) -> Option<NodeId> {
+    /// Returns the other voter with the most complete log. Responsive voters are preferred.
+    pub(crate) fn most_up_to_date_voter(&self, core: &Core) -> Option<NodeId> {
         let usable = |peer: &&Peer| core.membership().voters().contains(&peer.id) && peer.progress.counts();
         let voters = self.peers.iter().filter(usable);
         let preference = |peer: &&Peer| {
             let progress = &peer.progress;
-            (progress.answers(core.now, &core.config), progress.matched, progress.heard_at)
+            (progress.is_responsive(core.now, &core.config), progress.matched, progress.heard_at)
         };
         voters.max_by_key(preference).map(|peer| peer.id)
     }
@@ -355,7 +357,7 @@ impl Leader {
         }
         self.advance_transfer(core, actions);
         self.peers.retain(|peer| peer.leaving_until.is_none_or(|until| core.now < until));
-        self.tend_repairs(core, actions);
+        self.advance_repairs(core, actions);
         if core.config.lease_reads {
             self.read_round += 1;
             self.lease.round_sent(self.read_round, core.now);

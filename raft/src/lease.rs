@@ -1,20 +1,20 @@
 //! Reads from the leader's lease (thesis §6.4.1). They must be enabled, because they rely on
 //! clocks.
 //!
-//! A voter that hears from its leader ignores other candidates for an election timeout. So if a
-//! quorum heard from the leader at `t`, no other leader can be elected before `t` plus an election
-//! timeout, by the voters' clocks. The leader counts from the moment at which it *sent* the
-//! heartbeat that was answered, and only for three quarters of the time. That allows for clocks of
-//! different speeds.
+//! A voter that hears from its leader ignores other candidates for an election timeout. Therefore,
+//! if a quorum heard from the leader at `t`, no other leader can be elected before `t` plus an
+//! election timeout, by the voters' clocks. The leader counts from the moment at which it *sent*
+//! the heartbeat that was acknowledged, and only for three quarters of the time. This margin allows
+//! for clocks of different speeds.
 //!
 //! Three cases would break this, and each is excluded:
 //! - A restarted voter has forgotten when it heard from a leader. With leases on, it grants no vote
 //!   during its first election timeout.
 //! - A voter that learns of a higher term forgets its leader. With leases on, it still remembers
-//!   when it heard from it.
-//! - An election that the leader itself requested is not ignored (thesis §3.10). So once a leader
-//!   has told another node to start one, it serves no more lease reads in its term, even if the
-//!   transfer fails: the message may still be on its way.
+//!   when it last heard from that leader.
+//! - An election that the leader itself requested is not ignored (thesis §3.10). Therefore, once a
+//!   leader has told another node to start an election, it serves no more lease reads in its term,
+//!   even if the transfer fails: the message may still be in transit.
 //!
 //! A leader that was paused compares its lease with the time of the current step, so it notices
 //! that the lease has expired. The only danger that remains is a clock that stands still while
@@ -25,7 +25,7 @@ use crate::{Instant, leader::Leader};
 use alloc::collections::VecDeque;
 use core::time::Duration;
 
-/// The number of rounds whose time is remembered. A lease never depends on older ones.
+/// The number of rounds whose send time is remembered. A lease never depends on older rounds.
 const ROUNDS_MAX: usize = 64;
 
 /// The times at which the newest rounds were sent, and whether the lease is void.
@@ -40,7 +40,7 @@ impl Lease {
         Lease { rounds: VecDeque::with_capacity(ROUNDS_MAX), void: false }
     }
 
-    /// Notes that round `number` is being sent.
+    /// Records that round `number` is being sent.
     pub(crate) fn round_sent(&mut self, number: u64, now: Instant) {
         if self.rounds.len() == ROUNDS_MAX {
             self.rounds.pop_front();
@@ -48,7 +48,7 @@ impl Lease {
         self.rounds.push_back((number, now));
     }
 
-    /// Ends the lease for the rest of this term, because another node was told to start an
+    /// Gives up the lease for the rest of this term, because another node was told to start an
     /// election.
     pub(crate) fn give_up(&mut self) {
         self.void = true;
@@ -61,7 +61,7 @@ impl Lease {
     }
 }
 
-/// Returns how long a leader may rely on an answered heartbeat.
+/// Returns how long a leader may rely on an acknowledged heartbeat.
 fn duration(election_timeout: Duration) -> Duration {
     election_timeout / 4 * 3
 }

@@ -77,10 +77,10 @@ pub use types::{
 pub enum Role {
     /// Follows a leader, or waits for one.
     Follower,
-    /// Asks whether it could win an election, without disturbing the others (thesis §9.6).
+    /// Asks whether it could win an election, without disturbing the other nodes (thesis §9.6).
     PreCandidate,
     /// Asks for votes.
     Candidate,
-    /// Leads.
+    /// Is the leader of its term.
     Leader,
 }

@@ -2,14 +2,14 @@
 //! entries.
 //!
 //! Terms are stored as runs, one for each change of term, so the term of any entry is known without
-//! the disk. The newest entries are cached, always up to the end of the log. The oldest cached ones
-//! are dropped when the cache is over its limit, and they are durable and have been passed on for
-//! applying. Older entries have to be read from disk.
+//! the disk. The newest entries are cached, always up to the end of the log. When the cache exceeds
+//! its limit, the oldest entries are evicted, provided that they are durable and have been handed
+//! to the state machine. Older entries have to be read from disk.
 //!
 //! Invariants: terms never decrease along the log; the runs cover exactly the entries after
 //! `start`; the cache has exactly the entries `cache_first ..= last`.
 //!
-//! Not here: how much is durable (`writes.rs`) and how much is committed (`state.rs`).
+//! The durable index is tracked in `writes.rs`, and the commit index in `state.rs`.
 
 use crate::{Entry, LogIndex, LogPosition, LogRange, Term};
 use alloc::collections::VecDeque;
@@ -31,12 +31,12 @@ const INDEX_MAX: LogIndex = LogIndex(1 << 62);
 /// The log, without its older payloads.
 #[derive(Debug, Clone)]
 pub(crate) struct Log {
-    /// The position before the first entry, which is the last compacted one.
+    /// The position before the first entry, which is the position of the last compacted entry.
     start: LogPosition,
     last: LogIndex,
     runs: VecDeque<Run>,
     cache: VecDeque<Entry>,
-    /// The index of the first cached entry; the one after `last` if nothing is cached.
+    /// The index of the first cached entry, or the index after `last` if nothing is cached.
     cache_first: LogIndex,
     cache_bytes: usize,
 }
@@ -75,7 +75,7 @@ impl Log {
         LogPosition { term: self.runs.back().map_or(self.start.term, |run| run.term), index: self.last }
     }
 
-    /// Returns the first cached index; the one after the last if nothing is cached.
+    /// Returns the first cached index, or the index after the last entry if nothing is cached.
     pub(crate) fn cache_first(&self) -> LogIndex {
         self.cache_first
     }
@@ -94,19 +94,19 @@ impl Log {
         Some(run.term)
     }
 
-    /// Position and term of `index`, if known.
+    /// Returns the position of the entry at `index`, if its term is known.
     pub(crate) fn position(&self, index: LogIndex) -> Option<LogPosition> {
         self.term(index).map(|term| LogPosition { term, index })
     }
 
-    /// Returns whether the log has exactly this entry, or starts after it.
+    /// Returns whether the log has exactly this entry, or starts directly after it.
     pub(crate) fn holds(&self, position: LogPosition) -> bool {
         self.term(position.index) == Some(position.term)
     }
 
-    /// Returns the newest position at or before `index` whose term is not above `term`. With it,
-    /// both sides of a mismatch skip whole terms (Raft §5.3). `None` if it would be before the
-    /// start.
+    /// Returns the newest position at or before `index` whose term is not above `term`. It lets
+    /// leader and follower skip whole terms after a mismatch (Raft §5.3). `None` if it would be
+    /// before the start.
     pub(crate) fn newest_not_above(&self, index: LogIndex, term: Term) -> Option<LogPosition> {
         let mut end = index.min(self.last);
         for run in self.runs.iter().rev() {
@@ -207,7 +207,8 @@ impl Log {
     }
 
     /// Returns the longest cached range from `first` on with at most `bytes_max` payload bytes, or
-    /// a single entry if that is larger. Also returns its payload bytes. `first` must be cached.
+    /// a single entry if that entry alone is larger. Also returns its payload bytes. `first` must
+    /// be cached.
     pub(crate) fn batch(&self, first: LogIndex, bytes_max: usize) -> (LogRange, usize) {
         assert!(
             first >= self.cache_first && first <= self.last,
@@ -218,11 +219,11 @@ impl Log {
         let mut range = LogRange { first, last: first };
         let mut bytes = 0;
         for entry in self.cache.range(self.offset(first)..) {
-            let with_it = bytes + entry.payload.len();
-            if with_it > bytes_max && entry.index > first {
+            let total_bytes = bytes + entry.payload.len();
+            if total_bytes > bytes_max && entry.index > first {
                 break;
             }
-            bytes = with_it;
+            bytes = total_bytes;
             range.last = entry.index;
         }
         (range, bytes)
@@ -270,13 +271,15 @@ impl<'a> LogView<'a> {
         self.log.entries(range)
     }
 
-    /// Returns the position before the first entry, which is the last compacted one.
+    /// Returns the position before the first entry, which is the position of the last compacted
+    /// entry.
     #[must_use]
     pub fn start(&self) -> LogPosition {
         self.log.start()
     }
 
-    /// Returns the first index of the log; the one after [`LogView::last_index`] if it is empty.
+    /// Returns the first index of the log, or the index after [`LogView::last_index`] if it is
+    /// empty.
     #[must_use]
     pub fn first_index(&self) -> LogIndex {
         self.log.start().index.next()
@@ -288,14 +291,15 @@ impl<'a> LogView<'a> {
         self.log.last_index()
     }
 
-    /// Returns the first index in memory; the one after [`LogView::last_index`] if there is none.
+    /// Returns the first index in memory, or the index after [`LogView::last_index`] if nothing is
+    /// cached.
     #[must_use]
     pub fn cached_first_index(&self) -> LogIndex {
         self.log.cache_first()
     }
 
-    /// Returns the term of the entry at `index`, or of the last compacted one. `None` if it is
-    /// older or does not exist yet.
+    /// Returns the term of the entry at `index`, or of the last compacted entry. `None` if the
+    /// entry is older or does not exist yet.
     #[must_use]
     pub fn term(&self, index: LogIndex) -> Option<Term> {
         self.log.term(index)

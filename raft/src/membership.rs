@@ -1,50 +1,50 @@
-//! The members of a group, and changes of them.
+//! The members of a group, and membership changes.
 //!
 //! A membership is a set of voters and a set of learners, which receive the log and do not vote.
 //! During a change it also has the previous voters (joint consensus, Raft §6, thesis §4.3). A
 //! decision needs a majority of each set of voters that is not empty.
 //!
-//! A change of voters goes through a *joint* membership, in which old and new voters both decide.
-//! The leader leaves it by itself as soon as it is committed. A change of learners alone affects no
-//! majority and takes one step. A voter that becomes a learner is among the outgoing voters and
-//! among the learners until the change is complete.
+//! A change of voters goes through a *joint* membership, in which old and new voters must both form
+//! a majority. The leader leaves it automatically as soon as it is committed. A change of learners
+//! alone affects no majority and takes one step. A voter that becomes a learner is among the
+//! outgoing voters and among the learners until the change is complete.
 //!
 //! A *repair* records that a member has lost persistent state: its log, its vote, or its whole
 //! disk. The member is a learner until it has been repaired, because acknowledgements and votes of
-//! learners do not count. The repair has a number, which the node chose when it noticed the loss.
-//! When the node finds its number in a committed membership, it knows that nobody relies on its
-//! earlier votes and acknowledgements any more. See `repair.rs`.
+//! learners do not count. The repair has an ID, which the node chose when it noticed the loss. When
+//! the node finds its ID in a committed membership, it knows that nobody relies on its earlier
+//! votes and acknowledgements any more. See `repair.rs`.
 //!
 //! The core does not need the members' names and addresses. A membership stores them as an opaque
-//! *context*, from the proposal of a change to the log and the snapshots.
+//! *context*, which is carried from the proposal of a change into the log and the snapshots.
 
 use crate::NodeId;
 use alloc::vec::Vec;
 use bytes::{BufMut, Bytes, BytesMut};
 use core::fmt;
 
-/// The most members of one membership. The cost of decisions is linear in their number.
+/// The maximum number of members in a membership. The cost of decisions is linear in their number.
 pub const MEMBERS_MAX: usize = 64;
 
-/// The most bytes of [`Membership::context`].
+/// The maximum size of [`Membership::context`] in bytes.
 pub const CONTEXT_BYTES_MAX: usize = 256 << 10;
 
 /// The version of the encoding.
 const FORMAT: u8 = 1;
 
-/// Identifies one loss of one node. The node chooses a random number when it notices the loss, and
-/// keeps it until it is repaired. The papers have no such number, because they assume that data on
-/// disk is never lost (thesis §3.8).
+/// Identifies one loss of persistent state on one node. The node chooses a random number when it
+/// notices the loss, and keeps it until it is repaired. The papers have no such ID, because they
+/// assume that data on disk is never lost (thesis §3.8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RepairId(pub u64);
 
 /// A member's report that it has lost persistent state (thesis §3.8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct RepairReport {
-    /// The number of the loss.
+    /// The ID of the loss.
     pub id: RepairId,
-    /// The member is repaired, and knows the committed membership that proves it. Its answers count
-    /// again.
+    /// Whether the member is repaired, and knows the committed membership that proves it. If so,
+    /// its responses count again.
     pub done: bool,
 }
 
@@ -54,9 +54,9 @@ pub struct RepairReport {
 pub struct Repair {
     /// The member.
     pub node: NodeId,
-    /// The number of its loss.
+    /// The ID of its loss.
     pub id: RepairId,
-    /// It was a voter, and becomes one again when it has the log.
+    /// Whether it was a voter. If so, it becomes a voter again once it has caught up.
     pub promote: bool,
 }
 
@@ -71,25 +71,25 @@ pub enum MemberRole {
     Removed,
 }
 
-/// One change of the membership, carried out as a whole (thesis §4.3).
+/// One membership change, which is applied atomically (thesis §4.3).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MembershipChange {
     /// The new roles. All other members keep theirs.
     pub roles: Vec<(NodeId, MemberRole)>,
-    /// The new context. `None` keeps the current one.
+    /// The new context. `None` keeps the current context.
     pub context: Option<Bytes>,
 }
 
-/// Why a change is invalid (Raft §6). Nothing entered the log.
+/// Why a change is invalid (Raft §6). Nothing was appended to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ChangeInvalid {
     /// No voter would be left.
     NoVoters,
-    /// The membership is the same already.
+    /// The change would leave the membership as it is.
     NothingChanges,
     /// It names a node twice.
     NamedTwice(NodeId),
-    /// It removes a node that is no member.
+    /// It removes a node that is not a member.
     NotAMember(NodeId),
     /// More than [`MEMBERS_MAX`] members, or more than [`CONTEXT_BYTES_MAX`] bytes of context.
     TooLarge,
@@ -143,7 +143,7 @@ pub struct Membership {
     voters: Vec<NodeId>,
     voters_outgoing: Vec<NodeId>,
     learners: Vec<NodeId>,
-    /// Ascending by node; each is a learner.
+    /// Sorted by node ID. Each of these nodes is a learner.
     repairs: Vec<Repair>,
     context: Bytes,
 }
@@ -177,7 +177,7 @@ impl Membership {
         &self.learners
     }
 
-    /// Returns the learners that have lost persistent state, ascending by node.
+    /// Returns the learners that have lost persistent state, sorted by node ID.
     #[must_use]
     pub fn repairs(&self) -> &[Repair] {
         &self.repairs
@@ -250,8 +250,8 @@ impl Membership {
         majority(&self.voters) && (self.voters_outgoing.is_empty() || majority(&self.voters_outgoing))
     }
 
-    /// Returns the membership after `change`: a joint one if voters change (Raft §6, thesis §4.3),
-    /// otherwise the final one.
+    /// Returns the membership after `change`: a joint membership if voters change (Raft §6, thesis
+    /// §4.3), otherwise the final membership.
     ///
     /// # Errors
     ///
@@ -261,7 +261,7 @@ impl Membership {
     ///
     /// If this membership is joint, because only one change is allowed at a time.
     pub fn changed(&self, change: &MembershipChange) -> Result<Membership, ChangeInvalid> {
-        assert!(!self.is_joint(), "a change of a membership that is being changed: {self:?}");
+        assert!(!self.is_joint(), "cannot change a joint membership: {self:?}");
         let mut next = self.clone();
         for (position, (node, role)) in change.roles.iter().enumerate() {
             if change.roles[..position].iter().any(|(other, _)| other == node) {
@@ -270,7 +270,7 @@ impl Membership {
             if *role == MemberRole::Removed && !self.contains(*node) {
                 return Err(ChangeInvalid::NotAMember(*node));
             }
-            next.take_out(*node);
+            next.remove_member(*node);
             match role {
                 MemberRole::Voter => insert(&mut next.voters, *node),
                 MemberRole::Learner => {
@@ -295,13 +295,13 @@ impl Membership {
     /// [`ChangeInvalid::NotAMember`]; [`ChangeInvalid::NoVoters`] if it is the only voter;
     /// [`ChangeInvalid::NothingChanges`].
     pub fn with_repair(&self, node: NodeId, id: RepairId) -> Result<Membership, ChangeInvalid> {
-        assert!(!self.is_joint(), "a change of a membership that is being changed: {self:?}");
+        assert!(!self.is_joint(), "cannot change a joint membership: {self:?}");
         if !self.contains(node) {
             return Err(ChangeInvalid::NotAMember(node));
         }
         let promote = self.is_voter(node) || self.repair_of(node).is_some_and(|repair| repair.promote);
         let mut next = self.clone();
-        next.take_out(node);
+        next.remove_member(node);
         insert(&mut next.learners, node);
         next.repairs.push(Repair { node, id, promote });
         next.repairs.sort_unstable_by_key(|repair| repair.node);
@@ -314,10 +314,10 @@ impl Membership {
     ///
     /// [`ChangeInvalid::NothingChanges`] if it is not under repair.
     pub fn with_repair_done(&self, node: NodeId) -> Result<Membership, ChangeInvalid> {
-        assert!(!self.is_joint(), "a change of a membership that is being changed: {self:?}");
+        assert!(!self.is_joint(), "cannot change a joint membership: {self:?}");
         let Some(repair) = self.repair_of(node) else { return Err(ChangeInvalid::NothingChanges) };
         let mut next = self.clone();
-        next.take_out(node);
+        next.remove_member(node);
         insert(if repair.promote { &mut next.voters } else { &mut next.learners }, node);
         next.enter_from(self)
     }
@@ -339,20 +339,20 @@ impl Membership {
         Ok(self)
     }
 
-    /// Returns the membership after a joint one (`C_new` of Raft §6).
+    /// Returns the membership that follows a joint membership (`C_new` of Raft §6).
     #[must_use]
     pub fn left(&self) -> Membership {
         Membership { voters_outgoing: Vec::new(), ..self.clone() }
     }
 
-    fn take_out(&mut self, node: NodeId) {
+    fn remove_member(&mut self, node: NodeId) {
         self.voters.retain(|id| *id != node);
         self.learners.retain(|id| *id != node);
         self.repairs.retain(|repair| repair.node != node);
     }
 
     /// Encodes the payload of an [`EntryKind::Membership`](crate::EntryKind::Membership) entry: a
-    /// version, three lists of ids, the repairs, and the context. Numbers are big-endian.
+    /// version, three lists of IDs, the repairs, and the context. Numbers are big-endian.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::new();

@@ -28,8 +28,8 @@ impl Message {
 /// none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Timestamps {
-    /// The sender's own timestamp, which has a meaning only for the sender. It comes back in
-    /// `heard`.
+    /// The sender's own timestamp, which is meaningful only to the sender. The receiver echoes it
+    /// in `heard`.
     pub sent: u64,
     /// Echo of the newest `sent` that the sender has received from the receiver; zero if there is
     /// none.
@@ -52,7 +52,7 @@ pub enum Body {
         /// The end of the candidate's log.
         last: LogPosition,
     },
-    /// The answer to a pre-vote. A refusal carries the voter's own term.
+    /// The response to a pre-vote. A refusal carries the voter's own term.
     PreVoteReply {
         /// Whether the voter would grant its vote.
         granted: bool,
@@ -65,13 +65,13 @@ pub enum Body {
         /// that leader.
         transfer: bool,
     },
-    /// The answer to a vote. A grant is sent only when the vote is durable.
+    /// The response to a vote request. A grant is sent only when the vote is durable.
     VoteReply {
         /// Whether the vote was granted.
         granted: bool,
     },
-    /// AppendEntries (Raft §5.3). Without entries it is a heartbeat, or a probe: for where the logs
-    /// match, or for whether earlier appends have arrived.
+    /// AppendEntries (Raft §5.3). Without entries it is a heartbeat, or a probe. A probe finds out
+    /// where the logs match, or whether earlier appends have arrived.
     Append {
         /// The position just before the first entry.
         previous: LogPosition,
@@ -79,25 +79,25 @@ pub enum Body {
         /// receiver's log reaches after this message; the receiver uses only the part that the
         /// message covers.
         commit: LogIndex,
-        /// The newest read round of the leader (thesis §6.4). Zero before the first one in a term.
-        /// Also zero in a probe for whether earlier appends have arrived, which should not overtake
-        /// them, while a heartbeat should not wait for them. Transports distinguish the two by
-        /// this.
+        /// The leader's newest read round (thesis §6.4), or zero before the first round of a term.
+        /// It is also zero in a probe that checks whether earlier appends have arrived. Such a
+        /// probe should not overtake those appends, whereas a heartbeat should not wait for them,
+        /// and transports use this field to tell the two apart.
         read_round: u64,
         /// Consecutive entries after `previous`. When their range is in
         /// [`Send::entries`](crate::Send::entries), this is empty, and the driver fills it in from
         /// the log. Entries that were loaded from disk are already here.
         entries: Vec<Entry>,
     },
-    /// The answer to an append.
+    /// The response to an append.
     AppendReply {
         /// The result.
         outcome: AppendOutcome,
         /// Echo of the append's `read_round`: the sender still regards the receiver as its leader.
         read_round: u64,
         /// Set if the sender has lost persistent state. Until it is repaired, its replies do not
-        /// count towards a majority, the leader removes its vote, and its log may be shorter than
-        /// it had acknowledged. After the repair it is still set until the sender votes again.
+        /// count towards a majority, the leader demotes it to a learner, and its log may be shorter
+        /// than it had acknowledged. After the repair it is still set until the sender votes again.
         repair: Option<RepairReport>,
     },
     /// The entries that the receiver needs have been compacted. It should fetch a snapshot from the
@@ -113,7 +113,7 @@ pub enum Body {
     },
     /// The leader has confirmed its leadership since the request came in.
     ReadIndexReply {
-        /// The number of the answered request.
+        /// The number of the request that this message responds to.
         request: u64,
         /// Reads are linearizable once this index is applied. `None` if this node does not lead, or
         /// cannot serve the read.
@@ -139,8 +139,8 @@ pub enum AppendOutcome {
         /// one.
         previous: LogIndex,
         /// The newest position of the receiver's log that could still match: the last entry at or
-        /// before `previous` whose term is not above `previous`' term. The leader skips whole terms
-        /// with it.
+        /// before `previous` whose term is not above the term of `previous`. The leader uses it to
+        /// skip whole terms.
         hint: LogPosition,
     },
 }

@@ -3,8 +3,8 @@
 //! A step has four parts. First it checks whether a leader still has its authority, so that a
 //! leader that was paused does nothing on stale authority. Then it handles the event. Then it does
 //! everything that is due by now. At the end it sends messages that waited for a durable write, and
-//! passes on newly committed entries. Terms are compared here, before any role sees a message (Raft
-//! §5.1), so a message can change the term in only one place.
+//! hands newly committed entries to the caller. Terms are compared here, before any role sees a
+//! message (Raft §5.1), so a message can change the term in only one place.
 
 use crate::candidate::{Candidate, Tally};
 use crate::follower::{Append, Follower};
@@ -19,7 +19,7 @@ use crate::{
 };
 use bytes::Bytes;
 
-/// Elections alone never reach this term, so a message with a higher one is forged or corrupt. The
+/// Elections alone never reach this term, so a message with a higher term is forged or corrupt. The
 /// limit keeps terms from overflowing.
 const TERM_MAX: Term = Term(1 << 62);
 
@@ -53,7 +53,7 @@ impl Node {
     /// Handles one event, following the rules for servers in Raft, Figure 2. Clears `actions`, and
     /// fills it with the work for the caller. Never blocks and never does I/O. If `now` goes back,
     /// the latest time seen is used instead. Panics when the node's own state is impossible, but
-    /// not because of a peer's message, unless that contradicts committed entries.
+    /// not because of a peer's message, unless the message contradicts committed entries.
     pub fn step(&mut self, now: Instant, event: Event, actions: &mut Actions) {
         actions.clear();
         self.core.now = self.core.now.max(now);
@@ -69,8 +69,9 @@ impl Node {
     }
 
     /// Sets the payload of the first entry of this term, in case this node wins the election that
-    /// it is in. The bytes are opaque, and decide nothing: a driver may put signed votes there.
-    /// Has no effect unless the role is [`Role::Candidate`], and none on later elections.
+    /// it is in. The bytes are opaque, and do not affect any decision. For example, a driver may
+    /// put signed votes there. This method has no effect unless the role is [`Role::Candidate`],
+    /// and it does not affect later elections.
     pub fn set_certificate(&mut self, certificate: Bytes) {
         if let RoleState::Candidate(candidate) = &mut self.role {
             candidate.certificate = certificate;
@@ -121,14 +122,14 @@ impl Node {
         }
     }
 
-    /// Returns a leader's knowledge about each peer, ascending by id. Empty on other nodes.
+    /// Returns the leader's view of each peer, sorted by ID. The iterator is empty on other nodes.
     pub fn peer_progress(&self) -> impl Iterator<Item = PeerProgress> + '_ {
         let peers = match &self.role {
             RoleState::Leader(leader) => leader.peers.as_slice(),
             RoleState::Follower(_) | RoleState::Candidate(_) => &[],
         };
         peers.iter().map(|peer| {
-            let (inflight_messages, inflight_bytes) = peer.progress.flights();
+            let (inflight_messages, inflight_bytes) = peer.progress.inflight();
             PeerProgress {
                 id: peer.id,
                 replication: peer.progress.replication(),
@@ -139,7 +140,7 @@ impl Node {
                 heard: peer.progress.heard,
                 silent_for: self.core.now.since(peer.progress.heard_at),
                 repair: peer.progress.repair,
-                lost: peer.progress.doubt.is_lost(),
+                lost: peer.progress.log_loss.is_lost(),
             }
         })
     }
@@ -235,13 +236,13 @@ impl Node {
         }
     }
 
-    /// Handles a peer's message. Vote requests get a reply whoever sends them, and any leader is
-    /// followed. The node may not know yet that the sender is a member, or that it is one itself
-    /// (thesis §4.2.2). Everything else is accepted only from members, and from a leader's peers
-    /// that are being removed.
+    /// Handles a peer's message. The node replies to vote requests from any sender and follows any
+    /// leader, because it may not know yet that the sender is a member, or that it is a member
+    /// itself (thesis §4.2.2). Everything else is accepted only from members, and from a leader's
+    /// peers that are being removed.
     fn on_message(&mut self, from: NodeId, message: Message, actions: &mut Actions) {
         let Message { term, body, marks: _ } = message;
-        let is_for_anybody = matches!(
+        let accepts_any_sender = matches!(
             body,
             Body::Vote { .. }
                 | Body::PreVote { .. }
@@ -252,10 +253,11 @@ impl Node {
         if from == self.core.id() || term > TERM_MAX {
             return drop_message(DropReason::Malformed, actions);
         }
-        if !self.core.membership().contains(from) && !is_for_anybody && !self.is_peer(from) {
+        if !self.core.membership().contains(from) && !accepts_any_sender && !self.is_peer(from) {
             return drop_message(DropReason::UnknownSender, actions);
         }
-        // These two name the term of the planned election, and change no node's term (thesis §9.6).
+        // These two messages carry the term of the planned election, and change no node's term
+        // (thesis §9.6).
         if let Body::PreVote { last } = body {
             return self.core.on_pre_vote(from, term, last, actions);
         }
@@ -263,8 +265,8 @@ impl Node {
             return self.on_vote_reply(from, term, true, true, actions);
         }
         if let Body::Vote { transfer, .. } = body {
-            let no_longer_led = term == self.core.term() && self.core.leader.is_none();
-            let disrupts = (term > self.core.term() || no_longer_led) && !transfer && self.core.is_in_lease();
+            let has_no_leader = term == self.core.term() && self.core.leader.is_none();
+            let disrupts = (term > self.core.term() || has_no_leader) && !transfer && self.core.is_in_lease();
             if disrupts {
                 return;
             }
@@ -320,7 +322,8 @@ impl Node {
         }
     }
 
-    /// Follows the sender as this term's leader (Raft §5.2), unless there is another.
+    /// Follows the sender as this term's leader (Raft §5.2), unless the term already has another
+    /// leader.
     fn follow(&mut self, from: NodeId, actions: &mut Actions) -> Option<(&mut Core, &mut Follower)> {
         if self.core.leader.is_some_and(|leader| leader != from) {
             drop_message(DropReason::Malformed, actions);
@@ -360,7 +363,7 @@ impl Node {
         matches!(&self.role, RoleState::Leader(leader) if leader.progress(id).is_some())
     }
 
-    /// If a leader has no vote in a committed membership, it transfers leadership and steps down
+    /// If a leader is not a voter in a committed membership, it transfers leadership and steps down
     /// (thesis §4.2.2).
     fn leave_if_removed(&mut self, actions: &mut Actions) {
         if let RoleState::Leader(leader) = &self.role
@@ -403,7 +406,7 @@ impl Node {
             Tally::Won if candidate.is_pre => {
                 self.role = RoleState::Candidate(Candidate::campaign(&mut self.core, false, actions));
             }
-            // Grants cannot arrive before the candidacy is announced. Such grants are from an
+            // Grants cannot arrive before the candidacy is announced. Any that do are from an
             // earlier run.
             Tally::Won if !candidate.is_announced() => {}
             Tally::Won => {
@@ -414,10 +417,10 @@ impl Node {
         }
     }
 
-    fn on_read(&mut self, token: u64, lease_will_do: bool, actions: &mut Actions) {
+    fn on_read(&mut self, token: u64, allow_lease: bool, actions: &mut Actions) {
         let core = &mut self.core;
         let taken = match &mut self.role {
-            RoleState::Leader(leader) if lease_will_do => leader.on_lease_read(core, token, actions),
+            RoleState::Leader(leader) if allow_lease => leader.on_lease_read(core, token, actions),
             RoleState::Leader(leader) => leader.on_read(core, token, actions),
             RoleState::Candidate(_) => false,
             RoleState::Follower(_) => {
@@ -519,7 +522,7 @@ impl Node {
         actions.apply = core.hand_out();
         core.release_repaired(actions);
         actions.membership_changed = core.configurations.version() != before.membership_version;
-        actions.persist = core.writes.ask(core.hard_state, core.log.last_index(), core.now);
+        actions.persist = core.writes.take_persist(core.hard_state, core.log.last_index(), core.now);
         actions.committed = (core.commit > before.commit).then_some(core.commit);
         let changed = Changed { role: self.role(), term: self.core.term(), leader: self.core.leader };
         let was = Changed { role: before.role, term: before.hard_state.term, leader: before.leader };
@@ -527,7 +530,7 @@ impl Node {
     }
 }
 
-/// Sends a follower's request to its leader for the reads that have gathered.
+/// Asks the leader for a read index for the reads that are queued on this follower.
 fn request_reads(core: &mut Core, actions: &mut Actions) {
     let Some(leader) = core.leader else { return };
     if core.reads.wants_confirmation() {
@@ -536,7 +539,7 @@ fn request_reads(core: &mut Core, actions: &mut Actions) {
     }
 }
 
-/// Repeats a follower's unanswered request, and gives up after an election timeout.
+/// Resends a follower's unanswered request, and gives up after an election timeout.
 fn tick_reads(core: &mut Core, actions: &mut Actions) {
     let (Some(request), Some(leader)) = (core.reads.confirmation(), core.leader) else { return };
     if core.now.since(request.started_at) >= core.config.election_timeout {

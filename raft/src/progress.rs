@@ -1,4 +1,4 @@
-//! A leader's knowledge about one peer, and how it may send to it.
+//! The leader's view of one peer, and the flow control for sending to it.
 //!
 //! ```text
 //!            append confirmed                    needs compacted entries
@@ -8,12 +8,13 @@
 //!     └──────────────── snapshot sent, or an acknowledgement past the log's start
 //! ```
 //!
-//! `Probe` sends one append and waits for the answer or the next heartbeat. `Replicate` sends
-//! appends without waiting for answers, limited in messages and bytes, and asks with each heartbeat
-//! whether all have arrived. `Snapshot` only sends offers. Heartbeats are sent in every state. They
-//! are empty appends at a position that the peer is known to have, so they are never refused.
+//! `Probe` sends one append and waits for the response or the next heartbeat. `Replicate` sends
+//! appends without waiting for responses, up to a limit of messages and bytes, and checks with each
+//! heartbeat whether all appends have arrived. `Snapshot` only sends snapshot offers. Heartbeats
+//! are sent in every state. They are empty appends at a position that the peer is known to have, so
+//! they are never refused.
 
-use crate::log_loss::Doubt;
+use crate::log_loss::LogLoss;
 use crate::{Config, Instant, LogIndex, LogRange, RepairId};
 use alloc::collections::VecDeque;
 
@@ -24,13 +25,13 @@ pub enum Replication {
     Probe,
     /// Appends in a pipeline.
     Replicate,
-    /// The entries that it needs have been compacted, so it is offered a snapshot.
+    /// The entries that the peer needs have been compacted, so it is offered a snapshot.
     Snapshot,
 }
 
 /// One unacknowledged append.
 #[derive(Debug, Clone, Copy)]
-struct Flight {
+struct InflightAppend {
     last: LogIndex,
     bytes: usize,
 }
@@ -38,38 +39,38 @@ struct Flight {
 /// The state of one peer on the leader.
 #[derive(Debug, Clone)]
 pub(crate) struct Progress {
-    /// The highest index that is known to match and to be durable there.
+    /// The highest index that is known to match and to be durable on the peer.
     pub(crate) matched: LogIndex,
     /// The index of the next entry to send.
     pub(crate) next: LogIndex,
     replication: Replication,
-    /// In `Probe`: nothing more is sent before an answer or the next heartbeat.
+    /// In `Probe`: nothing more is sent before a response or the next heartbeat.
     waiting: bool,
-    flights: VecDeque<Flight>,
-    flights_bytes: usize,
-    /// Since then, there has always been an unacknowledged append.
-    flying_since: Instant,
-    /// The time of its last answer in this term; before the first one, the time at which it became
-    /// a peer.
+    inflight: VecDeque<InflightAppend>,
+    inflight_bytes: usize,
+    /// The time since which at least one append has always been unacknowledged.
+    inflight_since: Instant,
+    /// The time of the peer's last response in this term or, before its first response, the time at
+    /// which it became a peer.
     pub(crate) heard_at: Instant,
-    /// Whether it has answered in this term.
+    /// Whether the peer has responded in this term.
     pub(crate) heard: bool,
-    /// The newest read round it has echoed (thesis §6.4).
+    /// The newest read round that the peer has echoed (thesis §6.4).
     pub(crate) read_round: u64,
-    /// The highest commit index that it was sent in an append that covers it.
+    /// The highest commit index that was sent to the peer in an append that covers that index.
     pub(crate) commit_sent: LogIndex,
-    /// Set if it has lost persistent state and is not repaired. Nothing it sends counts
-    /// (`repair.rs`).
+    /// Set if the peer has lost persistent state and is not repaired yet. Its responses do not
+    /// count toward a quorum (`repair.rs`).
     pub(crate) repair: Option<RepairId>,
-    /// Whether it refuses entries that it had acknowledged (`log_loss.rs`).
-    pub(crate) doubt: Doubt,
-    /// A reported loss that differs from `repair` and may be over, and the read round that was
-    /// started to find out.
+    /// Whether the peer refuses entries that it had acknowledged (`log_loss.rs`).
+    pub(crate) log_loss: LogLoss,
+    /// A reported loss that differs from `repair` and may already be repaired, and the read round
+    /// that was started to find out.
     pub(crate) reported: Option<(RepairId, u64)>,
-    /// Entries that are being read from disk for it.
+    /// Entries that are being read from disk for the peer.
     pub(crate) load: Option<LogRange>,
-    /// The next entry on disk does not fit into the remaining limit. Nothing more is read until all
-    /// appends are answered.
+    /// Whether the next entry on disk exceeds the remaining in-flight limit. If so, nothing more is
+    /// read until all appends are acknowledged.
     waits_for_idle: bool,
 }
 
@@ -82,15 +83,15 @@ impl Progress {
             next,
             replication: Replication::Probe,
             waiting: false,
-            flights: VecDeque::with_capacity(config.inflight_messages_max),
-            flights_bytes: 0,
-            flying_since: now,
+            inflight: VecDeque::with_capacity(config.inflight_messages_max),
+            inflight_bytes: 0,
+            inflight_since: now,
             heard_at: now,
             heard: false,
             read_round: 0,
             commit_sent: LogIndex::ZERO,
             repair: None,
-            doubt: Doubt::None,
+            log_loss: LogLoss::None,
             reported: None,
             load: None,
             waits_for_idle: false,
@@ -102,14 +103,15 @@ impl Progress {
         *self = Progress { repair: Some(id), ..Progress::new(next, now, config) };
     }
 
-    /// Returns whether it has lost persistent state, or may have. It must not get a vote then.
-    pub(crate) fn tells_of_a_loss(&self) -> bool {
+    /// Returns whether the peer has or may have lost persistent state. Such a peer must not become
+    /// a voter.
+    pub(crate) fn may_have_lost_state(&self) -> bool {
         self.repair.is_some() || self.reported.is_some()
     }
 
-    /// Returns whether its acknowledgements count towards majorities.
+    /// Returns whether the peer's acknowledgements count towards majorities.
     pub(crate) fn counts(&self) -> bool {
-        self.repair.is_none() && !self.doubt.is_lost()
+        self.repair.is_none() && !self.log_loss.is_lost()
     }
 
     pub(crate) fn replication(&self) -> Replication {
@@ -118,11 +120,11 @@ impl Progress {
 
     /// Returns whether there are no unacknowledged appends.
     pub(crate) fn is_idle(&self) -> bool {
-        self.flights.is_empty()
+        self.inflight.is_empty()
     }
 
-    pub(crate) fn flights(&self) -> (usize, usize) {
-        (self.flights.len(), self.flights_bytes)
+    pub(crate) fn inflight(&self) -> (usize, usize) {
+        (self.inflight.len(), self.inflight_bytes)
     }
 
     /// Probes again for the last shared position, from `next` on.
@@ -130,13 +132,13 @@ impl Progress {
         self.replication = Replication::Probe;
         self.waiting = false;
         self.next = next.max(self.matched.next());
-        self.flights.clear();
-        self.flights_bytes = 0;
+        self.inflight.clear();
+        self.inflight_bytes = 0;
         self.load = None;
         self.waits_for_idle = false;
     }
 
-    /// Changes to offering a snapshot.
+    /// Switches to offering a snapshot.
     pub(crate) fn need_snapshot(&mut self) {
         self.probe_from(self.next);
         self.replication = Replication::Snapshot;
@@ -152,7 +154,7 @@ impl Progress {
         self.waiting = false;
     }
 
-    /// Returns the payload bytes that may be sent now; `None` if no message may.
+    /// Returns the payload bytes that may be sent now; `None` if no message may be sent.
     pub(crate) fn allowance(&self, config: &Config) -> Option<usize> {
         if self.load.is_some() {
             return None;
@@ -160,10 +162,10 @@ impl Progress {
         match self.replication {
             Replication::Snapshot => None,
             Replication::Probe => (!self.waiting).then_some(config.append_bytes_max),
-            Replication::Replicate if self.flights.is_empty() => Some(config.append_bytes_max),
+            Replication::Replicate if self.inflight.is_empty() => Some(config.append_bytes_max),
             Replication::Replicate => {
-                let left = config.inflight_bytes_max.saturating_sub(self.flights_bytes);
-                (self.flights.len() < config.inflight_messages_max && left > 0)
+                let left = config.inflight_bytes_max.saturating_sub(self.inflight_bytes);
+                (self.inflight.len() < config.inflight_messages_max && left > 0)
                     .then_some(left.min(config.append_bytes_max))
             }
         }
@@ -171,48 +173,48 @@ impl Progress {
 
     /// Returns whether an append of `bytes` is within the limits. One append is always allowed.
     pub(crate) fn fits(&self, bytes: usize, config: &Config) -> bool {
-        self.flights.is_empty() || self.flights_bytes.saturating_add(bytes) <= config.inflight_bytes_max
+        self.inflight.is_empty() || self.inflight_bytes.saturating_add(bytes) <= config.inflight_bytes_max
     }
 
-    /// Returns whether entries may be read from disk for it. There must be room for a whole append,
-    /// or the read may have been in vain.
+    /// Returns whether entries may be read from disk for the peer. The in-flight limit must allow a
+    /// whole append, or the read could be wasted.
     pub(crate) fn may_load(&self, config: &Config) -> bool {
-        let left = config.inflight_bytes_max.saturating_sub(self.flights_bytes);
-        self.flights.is_empty() || (!self.waits_for_idle && left >= config.append_bytes_max)
+        let left = config.inflight_bytes_max.saturating_sub(self.inflight_bytes);
+        self.inflight.is_empty() || (!self.waits_for_idle && left >= config.append_bytes_max)
     }
 
-    /// Notes that an entry read from disk does not fit.
+    /// Records that an entry read from disk does not fit.
     pub(crate) fn does_not_fit(&mut self) {
         self.load = None;
         self.waits_for_idle = true;
     }
 
-    /// Notes that an append was sent.
+    /// Records that an append was sent.
     pub(crate) fn sent(&mut self, last: LogIndex, bytes: usize, now: Instant) {
         match self.replication {
             Replication::Probe => self.waiting = true,
             Replication::Replicate => {
                 assert!(last >= self.next, "an append up to {last} was sent where {} was next", self.next);
-                if self.flights.is_empty() {
-                    self.flying_since = now;
+                if self.inflight.is_empty() {
+                    self.inflight_since = now;
                 }
-                self.flights.push_back(Flight { last, bytes });
-                self.flights_bytes += bytes;
+                self.inflight.push_back(InflightAppend { last, bytes });
+                self.inflight_bytes += bytes;
                 self.next = last.next();
             }
             Replication::Snapshot => panic!("an append up to {last} was sent to a peer that needs a snapshot"),
         }
     }
 
-    /// Notes that the peer has acknowledged everything up to `index`. `log_start` is the start of
+    /// Records that the peer has acknowledged everything up to `index`. `log_start` is the start of
     /// the leader's log.
     pub(crate) fn acknowledged(&mut self, index: LogIndex, log_start: LogIndex) {
         self.matched = self.matched.max(index);
-        while let Some(flight) = self.flights.front().filter(|flight| flight.last <= self.matched) {
-            self.flights_bytes -= flight.bytes;
-            self.flights.pop_front();
+        while let Some(append) = self.inflight.front().filter(|append| append.last <= self.matched) {
+            self.inflight_bytes -= append.bytes;
+            self.inflight.pop_front();
         }
-        self.waits_for_idle &= !self.flights.is_empty();
+        self.waits_for_idle &= !self.inflight.is_empty();
         let confirmed = match self.replication {
             Replication::Probe => index.next() >= self.next,
             Replication::Replicate => false,
@@ -227,7 +229,8 @@ impl Progress {
         self.load = self.load.filter(|load| load.first == self.next);
     }
 
-    /// Returns whether a refusal after `previous` answers the latest append, and not an older one.
+    /// Returns whether a refusal after `previous` refers to the latest append, and not to an older
+    /// append.
     pub(crate) fn refusal_is_current(&self, previous: LogIndex) -> bool {
         match self.replication {
             Replication::Probe => previous.next() == self.next,
@@ -236,30 +239,30 @@ impl Progress {
         }
     }
 
-    /// Notes that an append up to `covered` has told the peer the commit index.
+    /// Records that an append up to `covered` has told the peer the commit index.
     pub(crate) fn note_commit_sent(&mut self, commit: LogIndex, covered: LogIndex) {
         self.commit_sent = self.commit_sent.max(commit.min(covered));
     }
 
-    /// Returns whether it has answered within an election timeout.
-    pub(crate) fn answers(&self, now: Instant, config: &Config) -> bool {
+    /// Returns whether the peer has responded within an election timeout.
+    pub(crate) fn is_responsive(&self, now: Instant, config: &Config) -> bool {
         now.since(self.heard_at) < config.election_timeout
     }
 
-    /// Returns whether its unacknowledged appends must be considered lost, because it has been
-    /// silent for too long. A peer that answers either reports missing entries itself
-    /// (`Leader::ask_after_flights`), or has them and waits for its disk.
+    /// Returns whether the peer's unacknowledged appends must be considered lost, because it has
+    /// been silent for too long. A peer that responds either reports missing entries itself
+    /// (`Leader::probe_inflight`), or has them and waits for its disk.
     pub(crate) fn seems_lost(&self, now: Instant, config: &Config) -> bool {
         self.replication == Replication::Replicate
-            && !self.flights.is_empty()
-            && now.since(self.flying_since.max(self.heard_at)) >= config.election_timeout
+            && !self.inflight.is_empty()
+            && now.since(self.inflight_since.max(self.heard_at)) >= config.election_timeout
     }
 
     /// Panics unless the state of the peer is consistent.
     pub(crate) fn check(&self, log_last: LogIndex, config: &Config) {
         assert!(self.matched < self.next, "matched {} is not before next {}", self.matched, self.next);
         assert!(self.matched <= log_last, "matched {} is after the log's end {log_last}", self.matched);
-        let (messages, bytes) = self.flights();
+        let (messages, bytes) = self.inflight();
         assert!(messages <= config.inflight_messages_max, "{messages} appends under way");
         assert!(messages <= 1 || bytes <= config.inflight_bytes_max, "{messages} appends under way with {bytes} bytes");
     }
@@ -301,7 +304,7 @@ mod tests {
         }
         assert_eq!(progress.allowance(&config()), None);
         progress.acknowledged(LogIndex(6), LogIndex::ZERO);
-        assert_eq!(progress.flights(), (1, 1));
+        assert_eq!(progress.inflight(), (1, 1));
         assert!(progress.allowance(&config()).is_some());
     }
 

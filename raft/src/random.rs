@@ -1,5 +1,5 @@
-//! A small deterministic random generator (SplitMix64), for election timeouts and the numbers of
-//! read requests. It is not suited for secrets.
+//! A small deterministic random number generator (SplitMix64), for election timeouts and the
+//! numbers of read requests. It is not suitable for secrets.
 
 /// The generator. Equal seeds give equal sequences.
 #[derive(Debug, Clone)]
@@ -23,7 +23,7 @@ impl Random {
 
     /// A number below `bound`, which must not be zero. Its bias is below `bound` / 2^64.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
-        assert!(bound > 0, "a number below zero was asked for");
+        assert!(bound > 0, "the bound must not be zero");
         self.next() % bound
     }
 }

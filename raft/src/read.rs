@@ -4,18 +4,18 @@
 //! The read index is the leader's commit index at some time after the read arrived, and it is valid
 //! only if the leader was still the leader after that time. To find out, the leader sends a *round*
 //! number with its appends, and peers echo it. A quorum of echoes confirms the round, and every
-//! read that had gathered before it started.
+//! read that was queued before it started.
 //!
-//! Only one round is pending at a time, and later reads gather for the next. The leader numbers its
-//! rounds from zero in each term, so an echo refers only to this leader's term. A duplicate or late
-//! echo can only confirm a round that had started before the echo was sent.
+//! Only one round is pending at a time, and later reads are queued for the next round. The leader
+//! numbers its rounds from zero in each term, so an echo refers only to this leader's term. A
+//! duplicate or late echo can only confirm a round that had started before the echo was sent.
 //!
-//! A follower does the same with requests to the leader instead of rounds: one is pending, and
-//! later reads gather for the next. Requests are numbered from a random start, so a reply to an
-//! earlier run of this node matches no current request.
+//! A follower does the same with requests to the leader instead of rounds: one request is pending,
+//! and later reads are queued for the next request. Requests are numbered from a random start, so a
+//! reply to an earlier run of this node matches no current request.
 //!
-//! Every read ends: it gets an index, or it is refused when the role or leader changes, or after an
-//! election timeout.
+//! Every read completes: either it gets an index, or it is refused when the role or leader changes,
+//! or after an election timeout.
 //!
 //! Reads from the leader's lease need no round: see `lease.rs`.
 
@@ -25,7 +25,7 @@ use alloc::vec::Vec;
 
 /// The origin of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Asker {
+enum Requester {
     /// The caller, with its token.
     Local(u64),
     /// A follower, with its request.
@@ -46,10 +46,10 @@ pub(crate) struct Confirmation {
 /// Reads that wait for an index.
 #[derive(Debug, Clone)]
 pub(crate) struct Reads {
-    gathering: Vec<Asker>,
-    confirming: Vec<Asker>,
+    gathering: Vec<Requester>,
+    confirming: Vec<Requester>,
     confirmation: Option<Confirmation>,
-    /// The arrival of the oldest read that gathers for the next round.
+    /// The arrival time of the oldest read that is queued for the next round.
     gathering_since: Option<Instant>,
     /// The number of the newest request that this node has sent as a follower.
     request: u64,
@@ -77,7 +77,7 @@ impl Reads {
         self.confirmation.is_none() && !self.gathering.is_empty()
     }
 
-    /// Returns when the oldest read that gathers for the next round arrived.
+    /// Returns when the oldest read that is queued for the next round arrived.
     pub(crate) fn gathering_since(&self) -> Option<Instant> {
         self.gathering_since
     }
@@ -85,24 +85,24 @@ impl Reads {
     /// Adds a local read.
     pub(crate) fn gather(&mut self, token: u64, now: Instant) {
         self.gathering_since.get_or_insert(now);
-        self.gathering.push(Asker::Local(token));
+        self.gathering.push(Requester::Local(token));
     }
 
-    /// Adds a follower's read. Followers repeat unanswered requests, and one answer is enough.
+    /// Adds a follower's read. Followers resend unanswered requests, and one response is enough.
     pub(crate) fn gather_from(&mut self, peer: NodeId, request: u64, now: Instant) {
-        let asker = Asker::Peer(peer, request);
-        if self.confirming.contains(&asker) {
+        let requester = Requester::Peer(peer, request);
+        if self.confirming.contains(&requester) {
             return;
         }
         self.gathering_since.get_or_insert(now);
-        let earlier = self.gathering.iter_mut().find(|other| matches!(other, Asker::Peer(id, _) if *id == peer));
+        let earlier = self.gathering.iter_mut().find(|other| matches!(other, Requester::Peer(id, _) if *id == peer));
         match earlier {
-            Some(Asker::Peer(_, earlier)) => *earlier = request,
-            Some(Asker::Local(_)) | None => self.gathering.push(asker),
+            Some(Requester::Peer(_, earlier)) => *earlier = request,
+            Some(Requester::Local(_)) | None => self.gathering.push(requester),
         }
     }
 
-    /// Starts round `number` for all gathered reads, which will get `index`.
+    /// Starts round `number` for all queued reads, which will get `index`.
     pub(crate) fn start_round(&mut self, number: u64, index: LogIndex, now: Instant) {
         assert!(self.confirmation.is_none(), "round {number} started while one is under way");
         core::mem::swap(&mut self.gathering, &mut self.confirming);
@@ -110,14 +110,14 @@ impl Reads {
         self.confirmation = Some(Confirmation { number, started_at: now, sent_at: now, index });
     }
 
-    /// Starts a follower's request for all gathered reads.
+    /// Starts a follower's request for all queued reads.
     pub(crate) fn start_request(&mut self, now: Instant) -> u64 {
         self.request += 1;
         self.start_round(self.request, LogIndex::ZERO, now);
         self.request
     }
 
-    /// Notes that the pending request is sent again.
+    /// Records that the pending request is sent again.
     pub(crate) fn repeated(&mut self, now: Instant) {
         if let Some(confirmation) = &mut self.confirmation {
             confirmation.sent_at = now;
@@ -127,12 +127,12 @@ impl Reads {
     /// Ends the leader's round successfully: all its reads get their index.
     pub(crate) fn confirmed(&mut self, term: Term, actions: &mut Actions) {
         let confirmation = self.confirmation.take().expect("only a round under way is confirmed");
-        for asker in self.confirming.drain(..) {
-            answer(asker, Some(confirmation.index), term, actions);
+        for requester in self.confirming.drain(..) {
+            answer(requester, Some(confirmation.index), term, actions);
         }
     }
 
-    /// Handles the leader's answer to `request`. Returns whether that is the pending request.
+    /// Handles the leader's response to `request`. Returns whether that is the pending request.
     pub(crate) fn answered(
         &mut self,
         request: u64,
@@ -144,8 +144,8 @@ impl Reads {
             return false;
         }
         self.confirmation = None;
-        for asker in self.confirming.drain(..) {
-            answer(asker, index, term, actions);
+        for requester in self.confirming.drain(..) {
+            answer(requester, index, term, actions);
         }
         true
     }
@@ -154,17 +154,17 @@ impl Reads {
     pub(crate) fn refuse_all(&mut self, term: Term, actions: &mut Actions) {
         self.confirmation = None;
         self.gathering_since = None;
-        for asker in self.confirming.drain(..).chain(self.gathering.drain(..)) {
-            answer(asker, None, term, actions);
+        for requester in self.confirming.drain(..).chain(self.gathering.drain(..)) {
+            answer(requester, None, term, actions);
         }
     }
 }
 
-fn answer(asker: Asker, index: Option<LogIndex>, term: Term, actions: &mut Actions) {
-    match (asker, index) {
-        (Asker::Local(token), Some(index)) => actions.reads.push(ReadReady { token, index }),
-        (Asker::Local(token), None) => actions.reads_refused.push(token),
-        (Asker::Peer(to, request), index) => {
+fn answer(requester: Requester, index: Option<LogIndex>, term: Term, actions: &mut Actions) {
+    match (requester, index) {
+        (Requester::Local(token), Some(index)) => actions.reads.push(ReadReady { token, index }),
+        (Requester::Local(token), None) => actions.reads_refused.push(token),
+        (Requester::Peer(to, request), index) => {
             let message = Message::new(term, Body::ReadIndexReply { request, index });
             actions.send.push(Send { to, message, entries: LogRange::EMPTY });
         }
@@ -204,7 +204,7 @@ mod tests {
         assert_eq!(reads.len(), 0);
     }
 
-    /// A late or duplicate reply must not answer a later request.
+    /// A late or duplicate reply must not complete a later request.
     #[test]
     fn answer_to_another_request_answers_nothing() {
         let (mut reads, mut actions) = (reads(), Actions::default());

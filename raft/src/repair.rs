@@ -3,39 +3,39 @@
 //!
 //! Such a node is *amnesiac*. It may have voted in a term that it no longer knows, and acknowledged
 //! entries that it no longer has. If it voted or acknowledged again, an entry that was committed
-//! with its earlier acknowledgement could be lost. So its peers must first stop relying on its
-//! earlier votes and acknowledgements, and they decide that through the log:
+//! with its earlier acknowledgement could be lost. Its peers must therefore first stop relying on
+//! its earlier votes and acknowledgements, and they decide that through the log:
 //!
 //! ```text
-//!   node:   notices the loss, chooses a number, notes it durably (Restored::repair)
-//!   node:   neither votes nor starts elections; its answers to appends report the number
-//!   leader: does not count such answers. It starts a read round, and when the number is reported
+//!   node:   notices the loss, chooses an ID, records it durably (Restored::repair)
+//!   node:   neither votes nor starts elections; its responses to appends report the ID
+//!   leader: does not count such responses. It starts a read round, and when the ID is reported
 //!           again with the echo of that round, it appends a membership in which the node is a
-//!           learner under repair with that number
+//!           learner under repair with that ID
 //!           ... committed by a majority without the node ...
-//!   node:   has applied a committed membership with its own number: it is a normal learner now,
-//!           and notes that durably. From then on its answers report that it is repaired, with the
-//!           number, until the membership no longer has it
-//!   leader: makes the node a voter again, if it was one, when it has the log
+//!   node:   has applied a committed membership with its own ID: it is a normal learner now,
+//!           and records that durably. From then on its responses report that it is repaired, with
+//!           the ID, until the membership no longer lists the repair
+//!   leader: makes the node a voter again, if it was one, once it has caught up
 //! ```
 //!
 //! Why this is safe: let B be the node, and let the membership that removes its vote be committed
-//! at index d. Its quorum is a majority of the old voters without B, because answers of B do not
-//! count. A candidate without the entry at d could win only with an earlier vote of B and a
-//! majority less one of the others. One of these others has the entry at d. Either it refuses the
-//! candidate, whose log is behind, or it voted before it got the entry. But then it had voted in a
-//! higher term, and would have refused the entry. A candidate with the entry at d does not count B.
-//! So nothing depends on B's earlier vote. Entries that B had acknowledged are in the logs of all
-//! future leaders, as long as one other node with these entries does not lose them too. The number
-//! distinguishes this loss from earlier ones: when the log is sent again, a membership from an
-//! earlier repair does not end this one.
+//! at index d. Its quorum is a majority of the old voters without B, because responses from B do
+//! not count. A candidate without the entry at d could win only with an earlier vote of B and the
+//! votes of enough other nodes to complete a majority. One of these other nodes has the entry at d.
+//! Either it refuses the candidate, whose log is behind, or it voted before it got the entry. In
+//! the second case it had voted in a higher term, and would have refused the entry. A candidate
+//! with the entry at d does not count B. So nothing depends on B's earlier vote. Entries that B had
+//! acknowledged are in the logs of all future leaders, as long as one other node with these entries
+//! does not lose them too. The ID distinguishes this loss from earlier losses: when the log is sent
+//! again, a membership from an earlier repair does not end this repair.
 //!
-//! The report that the node is repaired has the number too. An answer without a number may be a
-//! late one from before the loss, which refers to a log that no longer exists. A report of a loss
-//! may also be late, from a loss that has been repaired since. It would make a healthy voter a
-//! learner. So a leader believes a report only if it was sent after the first one had arrived,
-//! which the echo of a read round proves (thesis §6.4), and if no other report sent since then has
-//! arrived before it.
+//! The report that the node is repaired also carries the ID. A response without an ID may be a
+//! delayed message from before the loss, and then refers to a log that no longer exists. A report
+//! of a loss may also be delayed, and refer to a loss that has been repaired since. It would demote
+//! a healthy voter to a learner. A leader therefore trusts a report only if it was sent after the
+//! first report had arrived, which the echo of a read round proves (thesis §6.4), and if no other
+//! report sent since then has arrived before it.
 //!
 //! Caveat: a loss that the node does not notice cannot be repaired. Storage and recovery detect
 //! losses, not the core.
@@ -46,11 +46,11 @@ use crate::{Actions, LogIndex, NodeId, RepairId, RepairReport};
 
 impl Core {
     /// Returns whether this node has lost persistent state and is not repaired yet.
-    pub(crate) fn is_amnesiac(&self) -> bool {
+    pub(crate) fn is_under_repair(&self) -> bool {
         self.repair.is_some()
     }
 
-    /// Returns the report about this node's loss, which is part of every answer to an append.
+    /// Returns the report about this node's loss, which is part of every response to an append.
     pub(crate) fn repair_report(&self) -> Option<RepairReport> {
         let pending = self.repair.map(|id| RepairReport { id, done: false });
         pending.or_else(|| {
@@ -59,31 +59,31 @@ impl Core {
         })
     }
 
-    /// Asks the caller to note that this node is repaired, once it has applied the proof: a
-    /// committed membership with the number of its loss.
+    /// Asks the caller to record that this node is repaired, once it has applied the proof: a
+    /// committed membership with the ID of its loss.
     pub(crate) fn release_repaired(&mut self, actions: &mut Actions) {
         let Some(id) = self.repair else { return };
         let proven = self.configurations.committed_index() <= self.handed_out
             && self.configurations.committed().repair_of(self.id()).is_some_and(|repair| repair.id == id)
             && !self.configurations.committed().is_voter(self.id());
-        if proven && !self.repair_asked {
-            self.repair_asked = true;
+        if proven && !self.repaired_requested {
+            self.repaired_requested = true;
             actions.repaired = true;
         }
     }
 
-    /// Handles the caller's report that this is noted.
+    /// Handles the caller's confirmation that it has durably recorded the repair.
     pub(crate) fn on_repaired(&mut self) {
-        assert!(self.repair_asked, "node {} was called repaired and is under repair {:?}", self.id(), self.repair);
+        assert!(self.repaired_requested, "node {} was reported as repaired too early, its repair is {:?}", self.id(), self.repair);
         self.repair = None;
-        self.repair_asked = false;
+        self.repaired_requested = false;
     }
 }
 
 impl Leader {
-    /// Returns whether an answer of `from` with the report `repair` and the echo `echoed` may be
+    /// Returns whether a response from `from` with the report `repair` and the echo `echoed` may be
     /// processed. Starts a read round when a new loss is reported, and resets the peer's progress
-    /// when the loss is confirmed. `from_index` is the index in the answer.
+    /// when the loss is confirmed. `from_index` is the index in the response.
     pub(crate) fn note_repair(
         &mut self,
         core: &Core,
@@ -108,7 +108,7 @@ impl Leader {
         }
         match (progress.repair, repair) {
             (None, None | Some(RepairReport { done: true, .. })) => true,
-            // The node can be repaired only after its vote was removed.
+            // The node can be repaired only after it was demoted to a learner.
             (Some(known), Some(RepairReport { id, done: true })) if known == id && is_known_as_learner(known) => {
                 progress.repair = None;
                 true
@@ -124,7 +124,7 @@ impl Leader {
                 Some((reported, _)) if reported == id => false,
                 _ => {
                     progress.reported = Some((id, next_round));
-                    self.ask_in_a_new_round(core, from, actions);
+                    self.start_round_with_peer(core, from, actions);
                     false
                 }
             },

@@ -1,21 +1,21 @@
-//! Sends a leader's entries to its peers: appends, heartbeats, offers of snapshots.
+//! Sends a leader's entries to its peers: appends, heartbeats and snapshot offers.
 //!
-//! For entries in memory, an action has only their range, and the caller attaches them. Others are
-//! read from disk first. A heartbeat is an empty append at a position that the peer is known to
-//! have. So it is never refused, it may overtake appends with entries, and it changes the peer's
-//! term in the same way as any other append.
+//! For entries in memory, an action has only their range, and the caller attaches them. Other
+//! entries are read from disk first. A heartbeat is an empty append at a position that the peer is
+//! known to have. It is therefore never refused, it may overtake appends with entries, and it
+//! changes the peer's term in the same way as any other append.
 //!
-//! A lost append is noticed when the next one is refused. If there is no next one, the leader sends
-//! a probe with its heartbeat: an empty append after the last entry. A peer that misses an entry
-//! refuses the probe, and gets the missing entries at once. A peer that has all entries but a slow
-//! disk accepts it, and nothing is sent twice.
+//! A lost append is noticed when the next append is refused. If no other append follows, the leader
+//! sends a probe with its heartbeat: an empty append after the last entry. A peer that is missing
+//! an entry refuses the probe, and gets the missing entries at once. A peer that has all entries
+//! but a slow disk accepts it, and nothing is sent twice.
 //!
-//! The probe should not overtake the entries, or it would be refused without need. It has no read
+//! The probe should not overtake the entries, or it would be refused unnecessarily. It has no read
 //! round, so a transport with several streams can distinguish it from a heartbeat.
 //!
-//! Every append has the leader's whole commit index (Raft Figure 2, AppendEntries). The peer knows
-//! which entries the append covers, and uses only that part. So even a peer that is behind learns
-//! how far the others are.
+//! Every append carries the leader's full commit index (Raft Figure 2, AppendEntries). The peer
+//! knows which entries the append covers, and uses only that part. Even a peer that is behind
+//! therefore learns how far the log is committed.
 
 use crate::leader::Leader;
 use crate::log::well_formed;
@@ -72,13 +72,14 @@ impl Leader {
     }
 
     /// Sends entries that have been read from disk for a peer. If there are none, or not the
-    /// requested ones, the next heartbeat tries again.
+    /// requested entries, the next heartbeat tries again.
     pub(crate) fn on_loaded(&mut self, core: &Core, to: NodeId, entries: Vec<Entry>, actions: &mut Actions) {
         let read_round = self.read_round;
         let Some(progress) = self.progress_mut(to) else { return };
         let Some(asked) = progress.load else { return };
         if entries.first().is_some_and(|entry| entry.index != asked.first) {
-            // The answer to a cancelled request. The answer to the current one is still to come.
+            // These entries belong to a cancelled request. The result of the current request has
+            // not arrived yet.
             return;
         }
         let previous = core.log.position(asked.first.previous());
@@ -96,8 +97,8 @@ impl Leader {
         };
         let bytes = entries.iter().map(|entry| entry.payload.len()).sum();
         if !progress.fits(bytes, &core.config) {
-            // A single entry larger than the limit for appends. It is read again when all pending
-            // appends are answered.
+            // This is a single entry that is larger than the limit for appends. It is read again
+            // when all pending appends are acknowledged.
             progress.does_not_fit();
             return;
         }
@@ -123,7 +124,7 @@ impl Leader {
             if needs_snapshot {
                 self.offer_snapshot(core, id, actions);
             } else {
-                self.ask_after_flights(core, id, actions);
+                self.probe_inflight(core, id, actions);
                 self.send_to(core, id, actions);
             }
         }
@@ -139,8 +140,8 @@ impl Leader {
         core.send(to, Body::Append { previous, commit: core.commit, read_round, entries: Vec::new() }, actions);
     }
 
-    /// Sends a probe for whether all pending appends have arrived.
-    fn ask_after_flights(&mut self, core: &Core, to: NodeId, actions: &mut Actions) {
+    /// Sends a probe to check whether all pending appends have arrived.
+    fn probe_inflight(&mut self, core: &Core, to: NodeId, actions: &mut Actions) {
         let Some(progress) = self.progress_mut(to) else { return };
         if progress.is_idle() {
             return;
@@ -154,9 +155,9 @@ impl Leader {
         core.send(to, Body::Append { previous, commit: core.commit, read_round: 0, entries: Vec::new() }, actions);
     }
 
-    /// Starts a read round with one peer. Answers that echo it were sent after this moment (thesis
-    /// §6.4).
-    pub(crate) fn ask_in_a_new_round(&mut self, core: &Core, peer: NodeId, actions: &mut Actions) {
+    /// Starts a read round with one peer. Responses that echo it were sent after this moment
+    /// (thesis §6.4).
+    pub(crate) fn start_round_with_peer(&mut self, core: &Core, peer: NodeId, actions: &mut Actions) {
         self.read_round += 1;
         self.lease.round_sent(self.read_round, core.now);
         self.send_heartbeat(core, peer, actions);
@@ -164,7 +165,7 @@ impl Leader {
 
     /// Sends the commit index to a peer that has no pending appends. Other peers get it with the
     /// next append.
-    pub(crate) fn note_commit(&mut self, core: &Core, to: NodeId, actions: &mut Actions) {
+    pub(crate) fn send_commit_index(&mut self, core: &Core, to: NodeId, actions: &mut Actions) {
         let Some(progress) = self.progress(to) else { return };
         let is_quiet = progress.replication() == Replication::Replicate
             && progress.is_idle()
@@ -179,8 +180,8 @@ impl Leader {
         core.send(to, Body::SnapshotOffer { position: core.log.start() }, actions);
     }
 
-    /// Handles the end of a transfer to a peer. If it failed, the next heartbeat offers a snapshot
-    /// again.
+    /// Handles the end of a snapshot transfer to a peer. If it failed, the next heartbeat offers a
+    /// snapshot again.
     pub(crate) fn on_snapshot_sent(
         &mut self,
         core: &Core,
@@ -196,7 +197,8 @@ impl Leader {
             && progress.replication() == Replication::Snapshot
         {
             progress.probe_from(index.next());
-            // The peer still has to install it, so the first probe is sent with the next heartbeat.
+            // The peer still has to install the snapshot, so the first probe is sent with the next
+            // heartbeat.
             progress.wait_for_heartbeat();
             self.send_heartbeat(core, to, actions);
         }

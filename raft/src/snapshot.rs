@@ -5,11 +5,11 @@
 //!                └─ failed: the leader offers again
 //! ```
 //!
-//! One snapshot is fetched at a time, and one is installed at a time. During the installation the
-//! log does not change: appends are answered with the durable position and not accepted, the node
-//! starts no election, and nothing is applied. If the log has the snapshot's last entry, the
-//! entries after it are kept. Otherwise the whole log is discarded, because the rest could conflict
-//! with the snapshot.
+//! Only one snapshot is fetched or installed at a time. During the installation the log does not
+//! change: the node responds to appends with its durable position without accepting them, it starts
+//! no election, and nothing is applied. If the log has the snapshot's last entry, the entries after
+//! it are kept. Otherwise the whole log is discarded, because the rest could conflict with the
+//! snapshot.
 
 use crate::{InstallSnapshot, LogPosition, Membership};
 
@@ -26,15 +26,15 @@ impl SnapshotReceiver {
         self.installing.is_some()
     }
 
-    /// Starts to fetch a snapshot, unless one is being fetched or installed. Returns whether it
-    /// did.
+    /// Starts to fetch a snapshot, unless one is being fetched or installed. Returns whether a
+    /// fetch was started.
     pub(crate) fn start_fetching(&mut self) -> bool {
         let start = !self.fetching && self.installing.is_none();
         self.fetching |= start;
         start
     }
 
-    /// Notes that the fetch has ended, successfully or not.
+    /// Records that the fetch has ended, successfully or not.
     pub(crate) fn fetch_ended(&mut self) {
         assert!(self.fetching, "a snapshot arrived that was not asked for");
         self.fetching = false;
@@ -48,8 +48,8 @@ impl SnapshotReceiver {
 
     /// Ends the installation.
     pub(crate) fn installed(&mut self, position: LogPosition) -> (InstallSnapshot, Membership) {
-        let (install, membership) = self.installing.take().expect("a snapshot was installed that was not ordered");
-        assert_eq!(install.position, position, "another snapshot was installed than was ordered");
+        let (install, membership) = self.installing.take().expect("only a requested snapshot is installed");
+        assert_eq!(install.position, position, "the installed snapshot is not the requested snapshot");
         (install, membership)
     }
 }
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
     use crate::{LogIndex, Term};
 
-    /// Neither two fetches nor a fetch during an installation.
+    /// A fetch cannot start during another fetch or during an installation.
     #[test]
     fn one_snapshot_at_a_time() {
         let mut receiver = SnapshotReceiver::default();

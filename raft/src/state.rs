@@ -2,7 +2,7 @@
 //!
 //! A message that must wait for the disk is not queued. Instead, the core derives it from this
 //! state: a vote is sent, a candidacy announced and an append acknowledged when the state shows
-//! that it is durable. A change of term changes the state, and so cancels them.
+//! that the write is durable. A change of term changes the state, and so cancels these messages.
 
 use crate::configuration::Configurations;
 use crate::log::Log;
@@ -20,35 +20,35 @@ use crate::{
 pub(crate) struct Core {
     pub(crate) config: Config,
     pub(crate) configurations: Configurations,
-    /// The number of this node's loss, until it is repaired: see `repair.rs`.
+    /// The ID of this node's loss, until the node is repaired. See `repair.rs`.
     pub(crate) repair: Option<RepairId>,
-    /// The caller was asked to note the repair.
-    pub(crate) repair_asked: bool,
+    /// Whether the caller was asked to record that the node is repaired.
+    pub(crate) repaired_requested: bool,
     pub(crate) hard_state: HardState,
-    /// The leader of this term, as far as known.
+    /// The leader of this term, if it is known.
     pub(crate) leader: Option<NodeId>,
     pub(crate) log: Log,
     pub(crate) writes: Writes,
     /// The highest index known to be committed.
     pub(crate) commit: LogIndex,
-    /// The last index passed on for applying.
+    /// The last index handed to the caller to be applied.
     pub(crate) handed_out: LogIndex,
     /// The last index reported as applied.
     pub(crate) applied: LogIndex,
     pub(crate) reads: Reads,
     pub(crate) snapshot: SnapshotReceiver,
-    /// The candidate that gets this node's vote once it is durable.
+    /// The candidate that gets this node's vote once the vote is durable.
     pub(crate) vote_owed: Option<NodeId>,
-    /// Since a leader was last heard, this node has refused a pre-vote only because its own log is
-    /// newer. So others count it as a voter, even if its own membership does not, and perhaps none
-    /// of them can be elected without it: see [`Core::may_campaign`].
+    /// Whether, since it last heard from a leader, this node has refused a pre-vote only because
+    /// its own log is newer. Other nodes then count it as a voter, even if its own membership does
+    /// not, and they may be unable to win an election without it. See [`Core::may_campaign`].
     pub(crate) is_needed: bool,
     /// The time at which this node starts an election, if it hears from no leader.
     pub(crate) election_at: Instant,
     /// The time at which the leader was last heard. Elections by others are ignored until an
     /// election timeout later (thesis §4.2.3).
     pub(crate) leader_heard_at: Instant,
-    /// The link to the leader has broken since then: see `election.rs`.
+    /// Whether the link to the leader has broken since `leader_heard_at`. See `election.rs`.
     pub(crate) is_leader_unreachable: bool,
     pub(crate) now: Instant,
     pub(crate) random: Random,
@@ -78,7 +78,7 @@ impl Core {
             config,
             configurations: Configurations::restored(membership, applied, memberships),
             repair,
-            repair_asked: false,
+            repaired_requested: false,
             hard_state,
             leader: None,
             log,
@@ -117,7 +117,7 @@ impl Core {
     }
 
     /// Returns whether an entry of this term is committed. Only then does a leader know which
-    /// entries are (Raft §8).
+    /// entries are committed (Raft §8).
     pub(crate) fn knows_commit(&self) -> bool {
         self.log.term(self.commit) == Some(self.term())
     }
@@ -145,24 +145,24 @@ impl Core {
                 && self.now.since(self.leader_heard_at) < self.election_timeout())
     }
 
-    /// Returns whether a write has been pending for an election timeout or longer. The disk then
-    /// counts as hanging.
+    /// Returns whether a write has been pending for an election timeout or longer. The disk is then
+    /// considered stalled.
     pub(crate) fn disk_hangs(&self) -> bool {
-        self.writes.oldest_asked_at().is_some_and(|asked_at| self.now.since(asked_at) >= self.config.election_timeout)
+        self.writes.oldest_requested_at().is_some_and(|requested_at| self.now.since(requested_at) >= self.config.election_timeout)
     }
 
     /// Returns whether this node may start an election now. It may not while a snapshot replaces
-    /// its log, because the log that it would stand for is about to change. A membership counts as
-    /// soon as it is in the log, so none has to be applied first.
+    /// its log, because the log that voters would judge it by is about to change. A membership
+    /// counts as soon as it is in the log, so it does not have to be applied first.
     ///
-    /// A node that is no voter in its own membership may start one too, if it is needed. Others
-    /// count it as a voter, by a membership that is older or newer than its own, and it cannot vote
-    /// for them because its log is newer than theirs (thesis §4.2.2). It needs a quorum of the
-    /// voters in its own membership and does not count itself, so it is as safe a leader as any
-    /// other.
+    /// A node that is not a voter in its own membership may also start an election, if it is
+    /// needed. Other nodes count it as a voter, according to a membership that is older or newer
+    /// than its own, and it cannot vote for them because its log is newer than theirs (thesis
+    /// §4.2.2). It needs a quorum of the voters in its own membership and does not count itself, so
+    /// it is as safe a leader as any other.
     pub(crate) fn may_campaign(&self) -> bool {
         (self.membership().is_voter(self.id()) || self.is_needed)
-            && !self.is_amnesiac()
+            && !self.is_under_repair()
             && !self.snapshot.is_installing()
             && !self.disk_hangs()
     }
@@ -198,7 +198,7 @@ impl Core {
         }
     }
 
-    /// Raises the commit index. It never goes back.
+    /// Raises the commit index. It never decreases.
     pub(crate) fn commit_to(&mut self, index: LogIndex) {
         assert!(index <= self.log.last_index(), "commit {index} after the log's end {}", self.log.last());
         self.commit = self.commit.max(index);
@@ -206,8 +206,8 @@ impl Core {
     }
 
     /// Returns the entries to apply next. Only durable entries are applied: the state machine must
-    /// never be ahead of the log on disk, because after a crash the log could not explain its
-    /// state. Nothing is applied while a snapshot replaces the state.
+    /// never be ahead of the log on disk, because after a crash the log would lack entries that the
+    /// state machine has applied. Nothing is applied while a snapshot replaces the state.
     pub(crate) fn hand_out(&mut self) -> Option<LogRange> {
         let last = self.commit.min(self.writes.durable_index());
         if last <= self.handed_out || self.snapshot.is_installing() {
@@ -218,13 +218,13 @@ impl Core {
         Some(range)
     }
 
-    /// Notes that the state machine has applied everything up to `index`.
+    /// Records that the state machine has applied everything up to `index`.
     pub(crate) fn on_applied(&mut self, index: LogIndex) {
         assert!(index <= self.handed_out, "{index} was applied, only {} was handed out", self.handed_out);
         self.applied = self.applied.max(index);
     }
 
-    /// Notes that the beginning of the log on disk has been dropped.
+    /// Records that the beginning of the log on disk has been dropped.
     pub(crate) fn on_compacted(&mut self, position: LogPosition) {
         assert!(position.index <= self.applied, "compacted up to {position}, applied only up to {}", self.applied);
         self.log.compact(position);
@@ -248,7 +248,7 @@ impl Core {
         }
     }
 
-    /// Returns whether there is room for another waiting read.
+    /// Returns whether the limit on waiting reads allows another read.
     pub(crate) fn can_gather_read(&self) -> bool {
         self.reads.len() < self.config.reads_waiting_max
     }
@@ -297,7 +297,7 @@ mod tests {
         let (mut core, mut actions) = (core(3, 0), Actions::default());
         core.on_vote(NodeId(2), LogPosition::default(), &mut actions);
         core.enter_term(Term(2), &mut actions);
-        core.writes.ask(core.hard_state, LogIndex::ZERO, core.now);
+        core.writes.take_persist(core.hard_state, LogIndex::ZERO, core.now);
         core.writes.durable(None, 1);
         core.release_vote(&mut actions);
         assert!(actions.send.is_empty(), "{:?}", actions.send);
@@ -307,7 +307,7 @@ mod tests {
     fn disk_hangs_after_an_election_timeout() {
         let mut core = core(3, 0);
         core.writes.hard_state_changed();
-        core.writes.ask(core.hard_state, LogIndex::ZERO, core.now);
+        core.writes.take_persist(core.hard_state, LogIndex::ZERO, core.now);
         core.now = core.now + (core.config.election_timeout - Duration::from_millis(1));
         assert!(!core.disk_hangs() && core.may_campaign());
         core.now = core.now + Duration::from_millis(1);

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use core::fmt;
 use core::time::Duration;
 
-/// A member of the group. Chosen when the node is provisioned, never used again after the node is
-/// removed.
+/// The ID of a member of the group. It is chosen when the node is provisioned, and is never reused
+/// after the node is removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 
@@ -23,7 +23,7 @@ impl GroupId {
     pub const ONLY: GroupId = GroupId(1);
 }
 
-/// An election term (Raft §5.1). Never goes back on a node.
+/// An election term (Raft §5.1). A node's term never decreases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Term(pub u64);
 
@@ -53,7 +53,7 @@ impl LogIndex {
         LogIndex(self.0 + 1)
     }
 
-    /// The position before this one; [`LogIndex::ZERO`] stays where it is.
+    /// The position before this one; [`LogIndex::ZERO`] is returned unchanged.
     #[must_use]
     pub fn previous(self) -> LogIndex {
         LogIndex(self.0.saturating_sub(1))
@@ -115,10 +115,10 @@ pub struct LogPosition {
 /// Identifies an append to the log: the term of the leader that asked for it, and the last index.
 ///
 /// Ordered lexicographically. An index alone does not identify an append. After a truncation the
-/// same index is written again, and a late acknowledgement of the first write would be taken for
-/// one of the second. An append for a later leader always has a higher `leader_term`, so the two
-/// never compare equal. That makes it safe to write the log in parallel with replication (thesis
-/// §10.2.1).
+/// same index is written again, and a late acknowledgement of the first write would be mistaken for
+/// an acknowledgement of the second write. An append for a later leader always has a higher
+/// `leader_term`, so the two never compare equal. That makes it safe to write the log in parallel
+/// with replication (thesis §10.2.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct LogMark {
     /// The term of the leader that asked for the append, not the term of the entry.
@@ -127,7 +127,8 @@ pub struct LogMark {
     pub index: LogIndex,
 }
 
-/// Must be on disk before a vote or an acknowledgement is sent (Raft Figure 2, "persistent state").
+/// The state that must be on disk before a vote or an acknowledgement is sent (Raft Figure 2,
+/// "persistent state").
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct HardState {
     /// The latest term this node has seen.
@@ -142,7 +143,8 @@ pub struct HardState {
 pub enum EntryKind {
     /// A batch of client commands. Opaque to the core.
     Command,
-    /// A leader appends it first, to learn which entries are committed (Raft §8). Empty, or from
+    /// The first entry of a leader's term, which it appends to learn which entries are committed
+    /// (Raft §8). The payload is empty, or comes from
     /// [`Node::set_certificate`](crate::Node::set_certificate).
     Noop,
     /// A membership, encoded by the core.

@@ -20,7 +20,7 @@ struct Pending {
     /// The index up to which the current log is durable after this write.
     covers: LogIndex,
     hard_state_sequence: u64,
-    asked_at: Instant,
+    requested_at: Instant,
 }
 
 /// The writes of one node.
@@ -32,7 +32,7 @@ pub(crate) struct Writes {
     durable_index: LogIndex,
     hard_state_sequence: u64,
     hard_state_durable: u64,
-    /// Changes in this step, for the next [`Writes::ask`].
+    /// The changes made in this step, for the next [`Writes::take_persist`].
     hard_state_changed: bool,
     append_first: Option<LogIndex>,
 }
@@ -63,11 +63,11 @@ impl Writes {
     }
 
     /// Returns when the oldest pending write was requested.
-    pub(crate) fn oldest_asked_at(&self) -> Option<Instant> {
-        self.pending.front().map(|write| write.asked_at)
+    pub(crate) fn oldest_requested_at(&self) -> Option<Instant> {
+        self.pending.front().map(|write| write.requested_at)
     }
 
-    /// Notes that term or vote changed in this step.
+    /// Records that the term or the vote changed in this step.
     pub(crate) fn hard_state_changed(&mut self) {
         if !self.hard_state_changed {
             self.hard_state_changed = true;
@@ -75,14 +75,14 @@ impl Writes {
         }
     }
 
-    /// Notes that entries from `first` on were appended in this step.
+    /// Records that entries from `first` on were appended in this step.
     pub(crate) fn appended(&mut self, first: LogIndex) {
         let from = self.append_first.map_or(first, |earlier| earlier.min(first));
         self.append_first = Some(from);
     }
 
-    /// Notes that everything from `from` on is replaced. No write requested so far makes any of
-    /// that durable.
+    /// Records that everything from `from` on is replaced. No write requested so far makes any of
+    /// the new entries durable.
     pub(crate) fn truncated(&mut self, from: LogIndex) {
         let kept = from.previous();
         self.durable_index = self.durable_index.min(kept);
@@ -91,7 +91,7 @@ impl Writes {
         }
     }
 
-    /// Notes that a snapshot has replaced the whole log, or its beginning.
+    /// Records that a snapshot has replaced the whole log, or its beginning.
     pub(crate) fn snapshot_installed(&mut self, position: LogPosition, suffix_kept: bool) {
         if suffix_kept {
             self.durable_index = self.durable_index.max(position.index);
@@ -102,7 +102,7 @@ impl Writes {
     }
 
     /// Returns the write that this step needs, if any.
-    pub(crate) fn ask(&mut self, hard_state: HardState, last: LogIndex, now: Instant) -> Option<Persist> {
+    pub(crate) fn take_persist(&mut self, hard_state: HardState, last: LogIndex, now: Instant) -> Option<Persist> {
         let hard_state_changed = core::mem::take(&mut self.hard_state_changed);
         let append_first = self.append_first.take();
         if !hard_state_changed && append_first.is_none() {
@@ -117,12 +117,13 @@ impl Writes {
         }
         let covers = mark.map_or(LogIndex::ZERO, |mark| mark.index);
         let hard_state_sequence = self.hard_state_sequence;
-        self.pending.push_back(Pending { mark, covers, hard_state_sequence, asked_at: now });
+        self.pending.push_back(Pending { mark, covers, hard_state_sequence, requested_at: now });
         let hard_state = hard_state_changed.then_some(hard_state);
         Some(Persist { hard_state, hard_state_sequence, entries, mark })
     }
 
-    /// Notes that writes up to this mark and this hard state are durable. Reports may be repeated.
+    /// Records that writes up to this mark and this hard state are durable. Reports may be
+    /// repeated.
     pub(crate) fn durable(&mut self, mark: Option<LogMark>, hard_state_sequence: u64) {
         assert!(mark <= self.newest_mark, "{mark:?} reported durable, {:?} was asked for", self.newest_mark);
         assert!(
@@ -154,7 +155,7 @@ mod tests {
     fn append(writes: &mut Writes, term: u64, first: u64, last: u64) -> Persist {
         writes.appended(LogIndex(first));
         let hard_state = HardState { term: Term(term), vote: None };
-        writes.ask(hard_state, LogIndex(last), Instant::from_nanos(last)).expect("there is something to write")
+        writes.take_persist(hard_state, LogIndex(last), Instant::from_nanos(last)).expect("there is something to write")
     }
 
     #[test]
@@ -168,7 +169,7 @@ mod tests {
         writes.durable(Some(mark(1, 6)), 0);
         writes.durable(Some(mark(1, 5)), 0);
         assert_eq!(writes.durable_index(), LogIndex(6));
-        assert_eq!(writes.oldest_asked_at(), None);
+        assert_eq!(writes.oldest_requested_at(), None);
     }
 
     /// The ABA problem of asynchronous appends.
@@ -202,7 +203,7 @@ mod tests {
         writes.durable(None, 1);
         assert!(writes.hard_state_is_durable());
         assert_eq!(writes.durable_index(), LogIndex::ZERO);
-        assert_eq!(writes.oldest_asked_at(), Some(Instant::from_nanos(1)));
+        assert_eq!(writes.oldest_requested_at(), Some(Instant::from_nanos(1)));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Makes the disk of a founder of a new cluster.
+//! Creates the disk of an initial member of a new cluster.
 
 use raftkv_boot::disk::DISK_BYTES;
 use raftkv_boot::log::Log;
@@ -10,8 +10,9 @@ use std::process::ExitCode;
 
 const USAGE: &str = "usage: raftkv-boot-format FILE cluster=NAME node=N members=N
 
-Makes the disk of one founder of a new cluster. Never use it to replace a lost disk: the member
-would vote as if it had forgotten nothing. Give that member a blank disk: truncate -s 8M FILE";
+Creates the disk of one initial member of a new cluster. Never use it to replace a lost disk,
+because the member would vote without knowing that it has lost data. Give that member a blank disk
+instead: truncate -s 8M FILE";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -29,7 +30,7 @@ fn main() -> ExitCode {
 fn format(path: &str, line: &str) -> Result<(), Box<dyn Error>> {
     let mut disk = vec![0; DISK_BYTES];
     Log::found(&mut disk[..], &Settings::parse(line)?.identity)?;
-    // A file that exists may be the disk of a member.
+    // Never overwrite an existing file, because it may be the disk of a member.
     let mut file = File::create_new(path)?;
     file.write_all(&disk)?;
     Ok(file.sync_all()?)

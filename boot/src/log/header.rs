@@ -1,4 +1,5 @@
-//! Sector 0: whose disk this is, its term and vote, and where its log ends.
+//! The header in sector 0: the member that owns the disk, its term and vote, and the end of its
+//! log.
 
 use crate::disk::{DiskError, SECTOR_BYTES};
 use crate::settings::Identity;

@@ -1,12 +1,12 @@
 //! The Raft log on a raw disk. Sector 0 is the header, and sector `n` holds entry `n`.
 //!
 //! Entries are written and flushed first. Then the header is written with the new end of the log,
-//! and flushed. Only then is anything acknowledged. So a torn write and damage cannot be confused:
-//! a bad sector after the end was never acknowledged, and a bad one before it is damage, even if it
-//! is the last.
+//! and flushed. Only then is anything acknowledged. A torn write therefore cannot be confused with
+//! corruption: an invalid sector after the end was never acknowledged, and an invalid sector within
+//! the log is corruption, even if it holds the last entry.
 //!
-//! Every sector ends with a CRC-32C. That of an entry also covers the checksum before it, so an old
-//! entry that a lost write has left behind is found too.
+//! Every sector ends with a CRC-32C. The checksum of an entry also covers the previous checksum, so
+//! a stale entry that a lost write has left behind is detected too.
 //!
 //! All entries are also kept in memory. There is no compaction: the log has a fixed capacity.
 
@@ -24,7 +24,7 @@ use raft::{Entry, EntryKind, HardState, LogIndex, LogRange, Membership, RepairId
 
 /// The capacity of the log.
 pub const ENTRIES_MAX: u64 = (DISK_BYTES / SECTOR_BYTES) as u64 - 1;
-/// Sectors in one request to the disk.
+/// The maximum number of sectors in one disk request.
 const CHUNK_SECTORS: usize = 128;
 const CHECKSUM_AT: usize = SECTOR_BYTES - 4;
 
@@ -39,24 +39,26 @@ pub struct Log<D> {
     hard_state: HardState,
     repair: Option<RepairId>,
     entries: Vec<Entry>,
-    /// One for each entry that is on the disk and has not been replaced.
+    /// One checksum for each entry that is on the disk and has not been replaced.
     checksums: Vec<u32>,
 }
 
-/// What was on a disk that can be used.
+/// The state in which a usable disk was found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Found {
     /// This member's log.
     Intact,
     /// This member's log, and after its end a write that was interrupted or has been replaced.
     TornTail,
-    /// Only zeros. The member may have lost a vote and entries, so it is under repair.
+    /// The disk contains only zeros. The member may have lost a vote and entries, so it is under
+    /// repair.
     Blank,
 }
 
 impl<D: Disk> Log<D> {
-    /// Prepares the disk of a founder, which votes from its first start. Do this once for each
-    /// member: on a later disk it would hide the loss of the earlier one.
+    /// Prepares the disk of an initial member of a new cluster, which votes from its first start.
+    /// Do this only once for each member: on a replacement disk, it would hide the loss of the
+    /// earlier disk.
     pub fn found(disk: D, owner: &Identity) -> Result<Log<D>, DiskError> {
         Log::create(disk, owner, None)
     }
@@ -86,7 +88,7 @@ impl<D: Disk> Log<D> {
         Ok((log, if is_clean { Found::Intact } else { Found::TornTail }))
     }
 
-    /// Returns what the core needs for its start. Call it before any change.
+    /// Returns the state that the core needs to start. Call it before any change.
     pub fn restored(&self) -> Restored {
         let Header { ref owner, hard_state, repair, applied, last, .. } = self.written;
         let mut restored = Restored { hard_state, repair, applied, log_last: last, ..Restored::new(owner.founders()) };
@@ -111,7 +113,7 @@ impl<D: Disk> Log<D> {
         if range.is_empty() { &[] } else { &self.entries[range.first.0 as usize - 1..range.last.0 as usize] }
     }
 
-    /// Adds an entry. It replaces the one at its index and all later ones (Raft §5.3).
+    /// Adds an entry. It replaces the entry at its index and all later entries (Raft §5.3).
     pub fn append(&mut self, entry: Entry) {
         let before = entry.index.0 as usize - 1;
         assert!(before <= self.entries.len(), "entry {} after {}", entry.index, self.entries.len());
@@ -125,19 +127,19 @@ impl<D: Disk> Log<D> {
         self.hard_state = hard_state;
     }
 
-    /// Notes that the repair is complete.
+    /// Records that the repair is complete.
     pub fn set_repaired(&mut self) {
         self.repair = None;
     }
 
-    /// Makes all changes durable, and notes that the log is applied up to `applied`. After an
+    /// Makes all changes durable, and records that the log is applied up to `applied`. After an
     /// error, the log must not be used any more.
     pub fn sync(&mut self, applied: LogIndex) -> Result<(), DiskError> {
         if self.entries.len() as u64 > ENTRIES_MAX {
             return Err(DiskError::Full);
         }
-        // Replaced entries leave the log before their sectors are overwritten. Otherwise a reset in
-        // between would look like damage.
+        // Replaced entries are removed from the log before their sectors are overwritten. Otherwise
+        // a reset in between would look like corruption.
         if (self.checksums.len() as u64) < self.written.last.0 {
             self.write_header(self.written.applied)?;
         }
@@ -196,7 +198,8 @@ impl<D: Disk> Log<D> {
     }
 }
 
-/// Visits the sectors from `first` to `last` until one yields `false`. Returns whether none did.
+/// Visits the sectors from `first` to `last` until `visit` returns `false`. Returns whether `visit`
+/// returned `true` for every sector.
 fn scan(
     disk: &mut impl Disk,
     first: usize,
@@ -238,7 +241,7 @@ fn seal(sector: &mut [u8], previous: u32) -> u32 {
     checksum
 }
 
-/// Returns the checksum of a sector if it is right.
+/// Returns the checksum of a sector if it is valid.
 fn verify(sector: &[u8], previous: u32) -> Option<u32> {
     Some(checksum(sector, previous)).filter(|checksum| sector[CHECKSUM_AT..] == checksum.to_be_bytes())
 }

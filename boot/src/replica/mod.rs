@@ -1,8 +1,9 @@
-//! One member: the Raft core, its log and its store. The caller brings the network and the clock.
+//! One member: the Raft core, its log and its store. The caller provides the network and the clock.
 //!
-//! The caller passes in what has arrived, sends the messages, and then calls [`Replica::sync`]. So
-//! one flush covers many appends, and a leader writes while its followers do. The core holds back
-//! votes and acknowledgements until they are durable. Every request gets exactly one answer.
+//! The caller passes in the received messages and requests, sends the messages, and then calls
+//! [`Replica::sync`]. One flush therefore covers many appends, and a leader writes in parallel with
+//! its followers. The core holds back votes and acknowledgements until they are durable. Every
+//! request gets exactly one response.
 
 #[cfg(test)]
 mod tests;
@@ -19,8 +20,8 @@ use core::time::Duration;
 use raft::{Actions, Body, Config, Event, Instant, Load, LogIndex, LogMark, LogPosition, LogRange, Message};
 use raft::{Node, NodeId, ProposeError, Role};
 
-/// Writes are refused when the log has this many entries. The rest of it is a reserve for elections
-/// and repairs, so that a full cluster can still be read.
+/// Writes are refused when the log has this many entries. The rest of the log is reserved for
+/// elections and repairs, so that a cluster with a full log still serves reads.
 pub const WRITES_MAX: u64 = 12_000;
 /// A request waits at most this long.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -49,11 +50,11 @@ pub struct Replica<D> {
 struct Waiting {
     client: usize,
     deadline: Instant,
-    wish: Wish,
+    operation: Operation,
 }
 
 #[derive(Debug)]
-enum Wish {
+enum Operation {
     Write(LogPosition),
     Read { token: u64, key: Vec<u8>, index: Option<LogIndex> },
 }
@@ -88,12 +89,12 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// Handles a message of another member.
+    /// Handles a message from another member.
     pub fn receive(&mut self, now: Instant, from: NodeId, message: Message) {
         self.step(now, Event::Receive { from, message });
     }
 
-    /// Handles a request. A client must wait for the answer before it makes the next one.
+    /// Handles a request. A client must wait for the response before it sends its next request.
     pub fn request(&mut self, now: Instant, client: usize, request: Request) {
         let deadline = now + REQUEST_TIMEOUT;
         let answer = match request {
@@ -102,7 +103,7 @@ impl<D: Disk> Replica<D> {
             Request::Get(key) => {
                 let token = self.next_token;
                 self.next_token += 1;
-                self.waiting.push(Waiting { client, deadline, wish: Wish::Read { token, key, index: None } });
+                self.waiting.push(Waiting { client, deadline, operation: Operation::Read { token, key, index: None } });
                 self.step(now, Event::Read { token });
                 return;
             }
@@ -113,7 +114,7 @@ impl<D: Disk> Replica<D> {
                 let payload = store::command(&key, value.as_deref());
                 match self.step(now, Event::Propose { payload }).expect("a proposal is answered in its step") {
                     Ok(position) => {
-                        return self.waiting.push(Waiting { client, deadline, wish: Wish::Write(position) });
+                        return self.waiting.push(Waiting { client, deadline, operation: Operation::Write(position) });
                     }
                     Err(ProposeError::NotLeader { leader }) => leader.map_or(NO_LEADER, Answer::Redirect),
                     Err(ProposeError::Transferring { .. } | ProposeError::Overloaded) => {
@@ -125,7 +126,7 @@ impl<D: Disk> Replica<D> {
         self.answers.push((client, answer));
     }
 
-    /// Does what is due. Call it several times in each heartbeat interval.
+    /// Runs the timers that are due. Call it several times in each heartbeat interval.
     pub fn tick(&mut self, now: Instant) {
         if self.node.next_deadline().is_some_and(|deadline| deadline <= now) {
             self.step(now, Event::Wake);
@@ -155,7 +156,7 @@ impl<D: Disk> Replica<D> {
         core::mem::take(&mut self.messages)
     }
 
-    /// Takes the answers, each with its client.
+    /// Takes the responses, each with its client.
     pub fn take_answers(&mut self) -> Vec<(usize, Answer)> {
         core::mem::take(&mut self.answers)
     }
@@ -175,8 +176,8 @@ impl<D: Disk> Replica<D> {
         format!("node={id} role={role} term={term} commit={commit} leader={leader} keys={}", self.store.keys())
     }
 
-    /// Passes an event to the core, and those that follow from it. Returns the result of a
-    /// proposal.
+    /// Passes an event to the core, and then the events that result from it. Returns the result of
+    /// a proposal.
     fn step(&mut self, now: Instant, event: Event) -> Option<Result<LogPosition, ProposeError>> {
         let (mut events, mut actions, mut proposal) = (VecDeque::from([event]), Actions::default(), None);
         while let Some(event) = events.pop_front() {
@@ -232,7 +233,7 @@ impl<D: Disk> Replica<D> {
 
     fn note_reads(&mut self, actions: &Actions) {
         self.waiting.retain_mut(|waiting| {
-            let Wish::Read { token, index, .. } = &mut waiting.wish else { return true };
+            let Operation::Read { token, index, .. } = &mut waiting.operation else { return true };
             if let Some(ready) = actions.reads.iter().find(|ready| ready.token == *token) {
                 *index = Some(ready.index);
             }
@@ -246,8 +247,8 @@ impl<D: Disk> Replica<D> {
 
     fn answer_waiting(&mut self, now: Instant) {
         self.waiting.retain(|waiting| {
-            let answer = match &waiting.wish {
-                Wish::Write(position) if position.index <= self.applied => {
+            let answer = match &waiting.operation {
+                Operation::Write(position) if position.index <= self.applied => {
                     if self.node.log().term(position.index) == Some(position.term) {
                         Answer::Written(position.index)
                     } else {
@@ -255,12 +256,12 @@ impl<D: Disk> Replica<D> {
                     }
                 }
                 // thesis §6.4
-                Wish::Read { key, index: Some(index), .. } if *index <= self.applied => {
+                Operation::Read { key, index: Some(index), .. } if *index <= self.applied => {
                     Answer::Value(self.store.value(key))
                 }
                 _ if now < waiting.deadline => return true,
-                Wish::Write(_) => Answer::Unknown,
-                Wish::Read { .. } => Answer::Refused("this member is behind: try another"),
+                Operation::Write(_) => Answer::Unknown,
+                Operation::Read { .. } => Answer::Refused("this member is behind: try another"),
             };
             self.answers.push((waiting.client, answer));
             false

@@ -1,12 +1,12 @@
 //! Machines on a private network, and a client for them.
 //!
-//! A QEMU without a machine is the hub. The machines reach it through Unix sockets. Its user
-//! network is the DHCP server, and forwards ports of the host's loopback to the machines. With
-//! `restrict=on`, the machines can reach nothing else.
+//! The hub is a QEMU process that emulates no machine. The machines connect to it through Unix
+//! sockets. Its user-mode network acts as the DHCP server, and forwards ports on the host's
+//! loopback interface to the machines. With `restrict=on`, the machines can reach nothing else.
 
 use crate::Result;
 use crate::qemu::{Qemu, drive};
-use crate::wait::{self, PATIENCE, ensure};
+use crate::wait::{self, WAIT_TIMEOUT, ensure};
 use raftkv_boot::disk::DISK_BYTES;
 use raftkv_boot::log::Log;
 use raftkv_boot::protocol::CLIENT_PORT;
@@ -16,10 +16,10 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 
-/// This member has a fixed address. The others use DHCP.
+/// This member has a static address. The others use DHCP.
 const FIXED_NODE: u8 = 3;
 
-/// The hub, and the machines that have power.
+/// The hub, and the machines that are powered on.
 pub struct Cluster {
     image: PathBuf,
     members: u8,
@@ -30,7 +30,7 @@ pub struct Cluster {
 /// One member.
 pub struct Machine {
     pub qemu: Qemu,
-    /// The port of the host's loopback that leads to it.
+    /// The port on the host's loopback interface that is forwarded to this machine.
     pub port: u16,
 }
 
@@ -71,26 +71,27 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns the QEMU of a member that has power.
+    /// Returns the QEMU process of a member that is powered on.
     pub fn qemu(&mut self, node: u8) -> &mut Qemu {
-        &mut self.machines.get_mut(&node).expect("the machine has power").qemu
+        &mut self.machines.get_mut(&node).expect("the machine is powered on").qemu
     }
 
-    /// Sends one request, and returns the answer.
+    /// Sends one request, and returns the response.
     pub fn ask(&self, node: u8, request: &str) -> Result<String> {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.machines[&node].port))?;
-        stream.set_read_timeout(Some(PATIENCE / 4))?;
+        stream.set_read_timeout(Some(WAIT_TIMEOUT / 4))?;
         stream.write_all(format!("{request}\n").as_bytes())?;
         let mut answer = String::new();
         BufReader::new(stream).read_line(&mut answer)?;
-        Ok(answer.strip_suffix('\n').ok_or("the connection ended without an answer")?.to_owned())
+        Ok(answer.strip_suffix('\n').ok_or("the connection was closed without a response")?.to_owned())
     }
 
-    /// Waits until one of these members leads and the others follow it, and returns it.
+    /// Waits until one of these members leads and the others follow it, and returns the leader's
+    /// ID.
     pub fn leader(&self, nodes: &[u8]) -> Result<u8> {
         wait::until("a leader", || {
             let leader = field(&self.ask(nodes[0], "status")?, "leader")? as u8;
-            ensure(nodes.contains(&leader), format!("node {leader} is taken for the leader"))?;
+            ensure(nodes.contains(&leader), format!("node {leader} is still reported as the leader"))?;
             for node in nodes {
                 let (status, role) = (self.ask(*node, "status")?, if *node == leader { "leader" } else { "follower" });
                 ensure(
@@ -114,7 +115,7 @@ impl Cluster {
         })
     }
 
-    /// Reads a key. Only refusals are repeated: an old value is a failure.
+    /// Reads a key. Only refusals are retried: a stale value is a failure.
     pub fn expect(&self, node: u8, key: &str, expected: &str) -> Result {
         let answer = wait::until("a read", || {
             let answer = self.ask(node, &format!("get {key}"))?;
@@ -125,7 +126,7 @@ impl Cluster {
     }
 }
 
-/// Returns a member of the demo's cluster.
+/// Returns the identity of a member of the demo's cluster.
 pub fn identity(node: u8, members: u8) -> Identity {
     Identity { cluster: "demo".into(), node, members }
 }
@@ -135,8 +136,8 @@ pub fn disk_file(node: u8) -> String {
     format!("node{node}.disk")
 }
 
-/// Returns the bytes of a founder's disk.
-pub fn founder_disk(node: u8, members: u8) -> Result<Vec<u8>> {
+/// Returns the disk image of an initial member of a new cluster.
+pub fn initial_member_disk(node: u8, members: u8) -> Result<Vec<u8>> {
     let mut disk = vec![0; DISK_BYTES];
     Log::found(&mut disk[..], &identity(node, members))?;
     Ok(disk)

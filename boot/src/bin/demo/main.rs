@@ -1,7 +1,7 @@
 //! `make boot-demo`: starts the image in QEMU, and checks what `docs/boot.md` promises.
 //!
-//! Every wait has a condition and a deadline. Every QEMU ends with this program. After a failure,
-//! the folder with the disks and the consoles is kept.
+//! Every wait has a condition and a deadline. Every QEMU process exits with this program. After a
+//! failure, the directory with the disks and the console logs is kept.
 
 mod cluster;
 mod qemu;
@@ -38,7 +38,7 @@ fn main() -> ExitCode {
 fn run(image: &Path, folder: &Path, holds: bool) -> Result {
     fs::create_dir(folder)?;
     let image = &image.canonicalize().map_err(|error| format!("{}: {error}; run: make boot", image.display()))?;
-    // Paths of Unix sockets must be short, so all paths are relative to the folder.
+    // Paths of Unix sockets must be short, so all paths are relative to the directory.
     env::set_current_dir(folder)?;
     let bytes = fs::metadata(image)?.len();
     println!("A demonstration on a trusted network, without TLS.");

@@ -1,7 +1,7 @@
 //! One QEMU process, with its monitor and its serial console.
 
 use crate::Result;
-use crate::wait::{self, PATIENCE, ensure};
+use crate::wait::{self, WAIT_TIMEOUT, ensure};
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 /// The memory of every machine.
 pub const MEMORY_MIB: u32 = 32;
 
-/// A running QEMU. Dropping it cuts its power.
+/// A running QEMU process. Dropping it powers off the machine.
 pub struct Qemu {
     name: String,
     child: Child,
@@ -30,9 +30,9 @@ impl Qemu {
         Qemu::start(name, options.split_whitespace().chain([image, "-append", command_line]))
     }
 
-    /// Starts QEMU, and waits until its monitor answers.
+    /// Starts QEMU, and waits until its monitor responds.
     pub fn start<'a>(name: &str, options: impl Iterator<Item = &'a str>) -> Result<Qemu> {
-        // The kernel ends QEMU even if this program is killed.
+        // The kernel kills QEMU even if this program is killed.
         let child = Command::new("setpriv")
             .args(["--pdeathsig", "KILL", "qemu-system-x86_64", "-nodefaults", "-display", "none"])
             .args(["-monitor", &format!("unix:{name}.monitor,server=on,wait=off")])
@@ -47,14 +47,14 @@ impl Qemu {
             None => qemu.monitor("info status").map(|_| None),
         })?;
         let errors = fs::read_to_string(format!("{name}.errors"))?;
-        ensure(exit.is_none(), format!("QEMU ended: {errors}If it is missing, run: scripts/setup qemu"))?;
+        ensure(exit.is_none(), format!("QEMU exited: {errors}If it is missing, run: scripts/setup qemu"))?;
         Ok(qemu)
     }
 
-    /// Runs a command of the monitor, and returns its output.
+    /// Runs a monitor command, and returns its output.
     pub fn monitor(&self, command: &str) -> Result<String> {
         let mut stream = UnixStream::connect(format!("{}.monitor", self.name))?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
         read_to_prompt(&mut stream)?;
         stream.write_all(format!("{command}\n").as_bytes())?;
         read_to_prompt(&mut stream)

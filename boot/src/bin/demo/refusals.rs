@@ -1,7 +1,8 @@
-//! Single machines that lack something. Each must name what it is, and the next step.
+//! Starts single machines with a faulty setup. Each machine must report the cause and the next
+//! step.
 
 use crate::Result;
-use crate::cluster::{Cluster, disk_file, founder_disk, identity};
+use crate::cluster::{Cluster, disk_file, initial_member_disk, identity};
 use crate::qemu::{Qemu, drive};
 use crate::wait::ensure;
 use raft::{Entry, EntryKind, HardState, LogIndex, Term};
@@ -12,13 +13,13 @@ use std::fs;
 use std::path::Path;
 
 const LINE: &str = "cluster=demo node=1 members=1";
-/// A card without a cable.
+/// A network card that is not connected to any network.
 const CARD: &str = "-device virtio-net-pci,romfile=";
 
-/// Starts one machine for each mistake.
+/// Starts one machine for each kind of fault.
 pub fn run(image: &Path) -> Result {
-    println!("\n== Bad input is named, and the disk stays as it is");
-    let good = founder_disk(1, 1)?;
+    println!("\n== Bad input is reported, and the disk is left unchanged");
+    let good = initial_member_disk(1, 1)?;
     let mut damaged = disk_with_entries(2)?;
     damaged[2 * SECTOR_BYTES + 20] ^= 1;
     let both = format!("{CARD} {}", drive("bad.disk"));
@@ -30,7 +31,7 @@ pub fn run(image: &Path) -> Result {
         (LINE, &both, &vec![0; 1 << 20], "small disk", "at least 8 MiB"),
         (LINE, &both, &vec![0; DISK_BYTES], "blank disk", "raftkv-boot-format"),
         (LINE, &both, &vec![b'x'; DISK_BYTES], "foreign disk: it holds other data", "Attach"),
-        (LINE, &both, &founder_disk(2, 3)?, "foreign disk: it belongs to cluster=demo node=2", "Attach"),
+        (LINE, &both, &initial_member_disk(2, 3)?, "foreign disk: it belongs to cluster=demo node=2", "Attach"),
         (LINE, &both, &damaged, "damaged disk: sector 2", "attach a blank one"),
         (LINE, &format!("{both} -m 16"), &good, "too little memory", "-m 32"),
         (LINE, &format!("{both} -cpu qemu64"), &good, "no random numbers", "-cpu max"),
@@ -38,8 +39,8 @@ pub fn run(image: &Path) -> Result {
     ] {
         fs::write("bad.disk", disk)?;
         let qemu = Qemu::boot("bad", image, line, devices)?;
-        let said = qemu.show("stopped: ")?;
-        ensure(said.contains(cause) && said.contains(next_step), format!("expected `{cause}` and `{next_step}`"))?;
+        let stop_line = qemu.show("stopped: ")?;
+        ensure(stop_line.contains(cause) && stop_line.contains(next_step), format!("expected `{cause}` and `{next_step}`"))?;
         ensure(qemu.top_row()? == "stopped", "the screen must show that the machine has stopped")?;
         ensure(fs::read("bad.disk")? == *disk, "the disk was changed")?;
     }
@@ -49,7 +50,7 @@ pub fn run(image: &Path) -> Result {
 
 /// The longest entries with different keys need the most memory.
 fn full_log(image: &Path) -> Result {
-    println!("\n== A full log fits in memory, refuses writes and is still read");
+    println!("\n== A full log fits in memory, refuses writes and still serves reads");
     let entries = ENTRIES_MAX - 10;
     fs::write(disk_file(1), disk_with_entries(entries)?)?;
     let mut cluster = Cluster::new(image, 1)?;

@@ -1,7 +1,7 @@
 //! Three machines: an election, writes and reads, resets, and the repair of a lost disk.
 
 use crate::Result;
-use crate::cluster::{Cluster, disk_file, field, founder_disk};
+use crate::cluster::{Cluster, disk_file, field, initial_member_disk};
 use crate::wait::{self, ensure};
 use raftkv_boot::disk::{DISK_BYTES, SECTOR_BYTES};
 use std::fs;
@@ -20,23 +20,23 @@ pub fn run(image: &Path) -> Result {
     tear_and_lose_a_disk(&mut cluster)
 }
 
-/// Starts the three machines, and leaves them to the user until Enter is pressed.
+/// Starts the three machines, and keeps them running until the user presses Enter.
 pub fn hold(image: &Path) -> Result {
     let cluster = start(image)?;
     println!("\nConsoles and monitors are in {}", std::env::current_dir()?.display());
     for (node, machine) in &cluster.machines {
         println!("   node{node}: echo status | nc -N 127.0.0.1 {}", machine.port);
     }
-    println!("Press Enter to end the machines and delete their disks.");
+    println!("Press Enter to stop the machines and delete their disks.");
     std::io::stdin().read_line(&mut String::new())?;
     Ok(())
 }
 
 fn start(image: &Path) -> Result<Cluster> {
-    println!("\n== Three machines take addresses, find each other and elect a leader");
+    println!("\n== Three machines obtain addresses, find each other and elect a leader");
     let mut cluster = Cluster::new(image, 3)?;
     for node in ALL {
-        fs::write(disk_file(node), founder_disk(node, 3)?)?;
+        fs::write(disk_file(node), initial_member_disk(node, 3)?)?;
         cluster.power_on(node)?;
     }
     cluster.qemu(1).show("found node 3 at 10.0.2.100")?;
@@ -86,16 +86,16 @@ fn reset_leader(cluster: &mut Cluster) -> Result {
     let survivors = others(old);
     // Each survivor's clock is read before the reset, so the measured time is an upper bound.
     let clocks = [cluster.ask(survivors[0], "status")?, cluster.ask(survivors[1], "status")?];
-    // The machine is held, or it could be back in time to win the election itself.
+    // The machine is held in reset. Otherwise it could reboot in time to win the election itself.
     cluster.qemu(old).reset()?;
     let new = cluster.leader(&survivors)?;
     let term = field(&cluster.ask(new, "status")?, "term")?;
     let line = cluster.qemu(new).show(&format!("role=leader term={term} "))?;
     let led_at_ms: u64 = line.split(']').next().unwrap_or_default().replace(['[', ' ', '.'], "").parse()?;
     let failover_ms = led_at_ms.saturating_sub(field(&clocks[usize::from(new == survivors[1])], "time_ms")?);
-    println!("   node{new} leads after {failover_ms} ms of its own time");
+    println!("   node{new} became leader after {failover_ms} ms on its own clock");
     ensure(term > field(&before, "term")?, "the new leader must have a later term")?;
-    ensure(failover_ms <= FAILOVER_MS_MAX, "that is more than 3 s")?;
+    ensure(failover_ms <= FAILOVER_MS_MAX, "the failover took more than 3 s")?;
     cluster.write(new, "put missed while one was away")?;
 
     cluster.qemu(old).release()?;
@@ -142,7 +142,7 @@ fn tear_and_lose_a_disk(cluster: &mut Cluster) -> Result {
         cluster.qemu(lost).show(text)?;
     }
     cluster.expect(lost, "missed", "value while one was away")?;
-    // The two that are left are a majority only if the repaired member counts again.
+    // The two remaining members form a majority only if the repaired member counts again.
     cluster.write(other, "put repaired yes")?;
     cluster.machines.remove(&other);
     cluster.write(cluster.leader(&others(other))?, "put voters two")

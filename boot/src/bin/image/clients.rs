@@ -11,16 +11,17 @@ use smoltcp::socket::tcp::{Socket, SocketBuffer, State};
 /// Further clients get a TCP reset.
 const CONNECTIONS_MAX: usize = 8;
 const BUFFER_BYTES: usize = 4096;
-/// A connection without a request for this long is reset, so that others can use its place.
+/// A connection without a request for this long is reset, so that other clients can use its slot.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// The connections. A client is known by its place among them.
+/// The connections. A client is identified by the index of its slot.
 pub struct Clients(Vec<Connection>);
 
 struct Connection {
     handle: SocketHandle,
     lines: Lines,
-    /// The place is not reused before the answer has come, so no answer reaches the wrong client.
+    /// Whether a request is pending. The slot is not reused until the response is ready, so no
+    /// response reaches the wrong client.
     is_waiting: bool,
     active_at: Instant,
 }
@@ -38,17 +39,18 @@ impl Clients {
         Clients((0..CONNECTIONS_MAX).map(connection).collect())
     }
 
-    /// Returns the new requests. Each needs an answer.
+    /// Returns the new requests. Each request needs a response.
     pub fn receive(&mut self, now: Instant, sockets: &mut SocketSet<'_>) -> Vec<(usize, Request)> {
         let ready = self.0.iter_mut().enumerate().filter(|(_, connection)| !connection.is_waiting);
         ready.filter_map(|(client, it)| Some((client, it.receive(now, sockets.get_mut(it.handle))?))).collect()
     }
 
-    /// Queues the answer to a client's request.
+    /// Queues the response to a client's request.
     pub fn answer(&mut self, sockets: &mut SocketSet<'_>, client: usize, line: &[u8]) {
         let connection = &mut self.0[client];
         connection.is_waiting = false;
-        // There was room when the request was taken, so this fails only if the client has left.
+        // The send buffer had space when the request was accepted, so this fails only if the client
+        // has disconnected.
         let _ = sockets.get_mut::<Socket>(connection.handle).send_slice(line);
     }
 }

@@ -1,4 +1,4 @@
-//! Time since the start, from the counter of the HPET. Counting timer interrupts would lose time
+//! The time since boot, read from the HPET counter. Counting timer interrupts would lose time
 //! whenever the machine is busy.
 
 use raft::Instant;
@@ -17,14 +17,14 @@ pub fn init() {
     if !(1..=PERIOD_FEMTOS_MAX).contains(&read(PERIOD_FEMTOS)) {
         stop!("no clock: the machine has no HPET. Start QEMU with -machine pc,hpet=on.");
     }
-    // SAFETY: an HPET is there, and this bit only starts its counter.
+    // SAFETY: an HPET is present, and this bit only starts its counter.
     unsafe { ((HPET + CONFIGURATION) as *mut u32).write_volatile(1) };
 }
 
 /// Returns the time.
 pub fn now() -> Instant {
     loop {
-        // The halves are read one by one, and the lower may overflow in between.
+        // The two halves are read separately, and the lower half may overflow in between.
         let (high, low) = (read(COUNTER_HIGH), read(COUNTER_LOW));
         if high == read(COUNTER_HIGH) {
             let ticks = u128::from(high) << 32 | u128::from(low);

@@ -6,11 +6,11 @@ use uart_16550::{Config, Uart16550};
 use x86_64::instructions::port::Port;
 
 /// Prints one line.
-macro_rules! say {
+macro_rules! print_line {
     ($($text:tt)*) => { $crate::console::message(format_args!($($text)*)) };
 }
 
-/// Prints why the machine cannot go on and what to do, and halts.
+/// Prints why the machine cannot continue and what to do, and halts.
 macro_rules! stop {
     ($($text:tt)*) => { $crate::console::halt(format_args!($($text)*)) };
 }
@@ -35,7 +35,7 @@ pub fn init() {
     (0..CELLS).for_each(|cell| set(cell, glyph(b' ', GREY_ON_BLACK)));
 }
 
-/// Prints a line on both.
+/// Prints a line on the serial port and on the screen.
 pub fn message(text: fmt::Arguments<'_>) {
     serial(text);
     let _ = Scrolling { column: COLUMNS }.write_fmt(text);

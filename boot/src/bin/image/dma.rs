@@ -4,7 +4,7 @@ use alloc::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use core::ptr::NonNull;
 use virtio_drivers::{BufferDirection, Hal, PAGE_SIZE, PhysAddr};
 
-/// The end of what `entry.rs` maps.
+/// The end of the address range that `entry.rs` maps.
 const MAPPED_BYTES: u64 = 4 << 30;
 
 /// Shares the heap with devices.
@@ -20,14 +20,14 @@ unsafe impl Hal for Dma {
     }
 
     unsafe fn dma_dealloc(_: PhysAddr, memory: NonNull<u8>, pages: usize) -> i32 {
-        // SAFETY: the caller passes what `dma_alloc` has returned for this many pages.
+        // SAFETY: the caller passes the pointer that `dma_alloc` returned for this many pages.
         unsafe { dealloc(memory.as_ptr(), layout(pages)) };
         0
     }
 
     unsafe fn mmio_phys_to_virt(address: PhysAddr, bytes: usize) -> NonNull<u8> {
         if address + bytes as u64 > MAPPED_BYTES {
-            stop!("unusable device: its registers lie above 4 GiB. Start QEMU with -m 32 and fewer devices.");
+            stop!("unusable device: its registers are above 4 GiB. Start QEMU with -m 32 and fewer devices.");
         }
         NonNull::new(address as *mut u8).expect("the driver refuses a device without an address")
     }

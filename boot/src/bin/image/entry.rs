@@ -1,8 +1,8 @@
-//! From the loader to Rust. PVH starts in 32-bit protected mode without paging, with the address of
-//! the start info in `ebx`.
+//! The boot code that runs between the loader and Rust. PVH starts in 32-bit protected mode without
+//! paging, with the address of the start info in `ebx`.
 //!
-//! The first 4 GiB are mapped to themselves, and the upper half of them, where devices lie, is not
-//! cached. SSE is switched on, because the prebuilt `core` library uses it.
+//! The first 4 GiB are identity-mapped, and the upper half of that range, which contains the
+//! devices, is not cached. SSE is enabled, because the prebuilt `core` library uses it.
 
 core::arch::global_asm!(
     r#"

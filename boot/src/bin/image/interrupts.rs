@@ -1,8 +1,9 @@
-//! Sleeping until the timer or the network card wakes the processor, and naming its exceptions.
+//! Halts the processor until the timer or the network card wakes it, and reports CPU exceptions.
 //!
 //! The code is compiled for Linux, so it keeps data in the red zone below the stack pointer and in
-//! SSE registers. An interrupt would overwrite the first, and a handler in Rust the second. So
-//! interrupts are on only inside [`sleep`], and their handler is assembly that changes no register.
+//! SSE registers. An interrupt would overwrite the red zone, and a handler written in Rust would
+//! overwrite the SSE registers. Interrupts are therefore enabled only inside [`sleep`], and their
+//! handler is assembly that changes no register.
 
 use alloc::boxed::Box;
 use core::arch::{asm, global_asm};
@@ -88,7 +89,8 @@ pub fn init() {
     }
 }
 
-/// Lets a line wake the processor. A device without a line is served at the next tick.
+/// Lets an interrupt line wake the processor. A device without an interrupt line is served at the
+/// next timer tick.
 pub fn wake_on(line: u8) {
     if line >= LINES {
         return;

@@ -1,8 +1,8 @@
 //! UDP to the other members.
 //!
-//! A socket sends in order, and waits while ARP looks for a receiver. So each member has its own
-//! socket for sending, and a dead one delays nobody else. A full socket drops the datagram, which
-//! Raft tolerates.
+//! A socket sends in order, and waits while ARP resolves the receiver's address. There is therefore
+//! one sending socket per member, so that a dead member does not delay the others. A full socket
+//! drops the datagram, which Raft tolerates.
 
 use alloc::collections::BTreeMap;
 use alloc::vec;
@@ -53,7 +53,7 @@ impl Links {
         self.peers.address(now, id)
     }
 
-    /// Returns the next message of a member. Other datagrams are dropped.
+    /// Returns the next message from a member. Other datagrams are dropped.
     pub fn receive(&mut self, now: Instant, sockets: &mut SocketSet<'_>) -> Option<(NodeId, Message)> {
         loop {
             let (datagram, source) = sockets.get_mut::<Socket>(self.listener).recv().ok()?;
@@ -62,8 +62,8 @@ impl Links {
             match self.peers.hear(now, &from, address) {
                 Sender::Known => {}
                 Sender::Found => {
-                    say!("found node {} at {address}", from.node);
-                    // Closing drops what was queued for an earlier address.
+                    print_line!("found node {} at {address}", from.node);
+                    // Closing drops the datagrams that were queued for an earlier address.
                     let socket = sockets.get_mut::<Socket>(self.senders[&from.id()]);
                     socket.close();
                     socket.bind(SOURCE_PORT).expect("the socket is closed");
@@ -71,7 +71,7 @@ impl Links {
                 Sender::Stranger => continue,
                 Sender::Conflict => {
                     if !core::mem::replace(&mut self.has_reported_conflict, true) {
-                        say!("conflict: ignoring {address}, which has {from}. Compare the command lines.");
+                        print_line!("conflict: ignoring {address}, which has {from}. Compare the command lines.");
                     }
                     continue;
                 }
@@ -91,7 +91,7 @@ impl Links {
     }
 
     /// Broadcasts a hello when one is due.
-    pub fn greet(&mut self, now: Instant, sockets: &mut SocketSet<'_>) {
+    pub fn send_hellos(&mut self, now: Instant, sockets: &mut SocketSet<'_>) {
         if now < self.hello_at {
             return;
         }
@@ -103,7 +103,8 @@ impl Links {
             match self.peers.address(now, *id) {
                 // This keeps the ARP cache filled, so an election between followers need not wait.
                 Some(address) => _ = socket.send_slice(&hello, (address, PEER_PORT)),
-                // The stack asks for one address each second. A dead member must not use that up.
+                // The stack sends only one ARP request per second. A dead member must not use up
+                // that budget.
                 None => socket.close(),
             }
         }

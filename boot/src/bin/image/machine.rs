@@ -1,4 +1,4 @@
-//! The loop: receive, step the replica, send, write to the disk, sleep.
+//! The main loop: receive, step the replica, send, write to the disk, sleep.
 
 use crate::block::Block;
 use crate::clients::Clients;
@@ -35,7 +35,7 @@ impl Machine {
     pub fn run(mut self) -> ! {
         loop {
             self.receive();
-            // After an answer, the client's next request may be in its socket already.
+            // After a response, the client's next request may be in its socket already.
             let has_answered = self.send();
             let has_written = self.replica.sync(clock::now).unwrap_or_else(|error| stop!("{error}"));
             self.show_status();
@@ -57,12 +57,12 @@ impl Machine {
         self.replica.tick(now);
     }
 
-    /// Returns whether a client was answered.
+    /// Returns whether a response was sent to a client.
     fn send(&mut self) -> bool {
         let (now, is_up) = (clock::now(), self.network.is_up());
         let (sockets, messages) = (&mut self.network.sockets, self.replica.take_messages());
         if is_up {
-            self.links.greet(now, sockets);
+            self.links.send_hellos(now, sockets);
             messages.iter().for_each(|(to, message)| self.links.send(now, sockets, *to, message));
         }
         let answers = self.replica.take_answers();

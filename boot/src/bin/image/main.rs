@@ -1,8 +1,8 @@
 //! The image: one member of a cluster on an x86_64 machine, without an operating system.
 //!
 //! One processor runs one loop, and sleeps when there is nothing to do. Interrupts only wake it.
-//! Virtual and physical addresses are the same. Whatever stops the machine is named on the serial
-//! console and on the screen, with the next step.
+//! Virtual and physical addresses are the same. When the machine stops, it prints the reason on the
+//! serial console and on the screen, with the next step.
 
 #![no_std]
 #![no_main]
@@ -39,12 +39,12 @@ use x86_64::instructions::random::RdRand;
 extern "C" fn start(start_info: u32) -> ! {
     console::init();
     clock::init();
-    say!("raftkv-boot: a demonstration for a trusted network, without TLS");
+    print_line!("raftkv-boot: a demonstration for a trusted network, without TLS");
     // SAFETY: the loader has passed this address, and nothing has used memory outside the image.
     let command_line = unsafe { pvh::take_over(start_info) };
     interrupts::init();
     let Settings { identity, address } = Settings::parse(&command_line)
-        .unwrap_or_else(|error| stop!("bad command line: {error}. Start with one like: {}", Settings::EXAMPLE));
+        .unwrap_or_else(|error| stop!("bad command line: {error}. Start with a command line such as: {}", Settings::EXAMPLE));
 
     let nic = Nic::find();
     let (log, found) = Log::open(Block::find(), &identity, RepairId(random())).unwrap_or_else(|error| stop!("{error}"));
@@ -57,20 +57,20 @@ extern "C" fn start(start_info: u32) -> ! {
 fn report_disk(log: &Log<Block>, found: Found) {
     let restored = log.restored();
     match found {
-        Found::Blank => say!("blank disk: this member may have lost a vote and entries"),
-        Found::TornTail => say!("torn tail: ignoring an unfinished or replaced write after the end of the log"),
+        Found::Blank => print_line!("blank disk: this member may have lost a vote and entries"),
+        Found::TornTail => print_line!("torn tail: ignoring an unfinished or replaced write after the end of the log"),
         Found::Intact => {}
     }
-    say!("restored term={} entries={}", restored.hard_state.term, restored.log_last);
+    print_line!("restored term={} entries={}", restored.hard_state.term, restored.log_last);
     if restored.repair.is_some() {
-        say!(
-            "this member does not vote until the others have repaired it. Start them. To found a new cluster, make \
-             the disks with raftkv-boot-format."
+        print_line!(
+            "this member does not vote until the others have repaired it. Start them. To start a new cluster, \
+             create the disks with raftkv-boot-format."
         );
     }
 }
 
-/// The number of a loss must never repeat, so the clock is not good enough as a source.
+/// The ID of a loss must never repeat, so the clock is not a good enough source of randomness.
 fn random() -> u64 {
     let number = RdRand::new().and_then(|source| (0..10).find_map(|_| source.get_u64()));
     number.unwrap_or_else(|| stop!("no random numbers: the processor lacks RDRAND. Start QEMU with -cpu max."))

@@ -1,4 +1,4 @@
-//! The IPv4 stack and this machine's address, fixed or from DHCP.
+//! The IPv4 stack and this machine's address, static or from DHCP.
 
 use crate::clock;
 use crate::nic::Nic;
@@ -10,9 +10,10 @@ use smoltcp::iface::{Config, Interface, PollResult, SocketHandle, SocketSet};
 use smoltcp::socket::dhcpv4;
 use smoltcp::wire::Ipv4Cidr;
 
-/// The wait for a DHCP server before the console says that none answers.
-const DHCP_PATIENCE: Duration = Duration::from_secs(3);
-/// Frames in one turn of the loop. A flood must not keep the timers from running.
+/// How long to wait for a DHCP server before printing a warning on the console.
+const DHCP_WARNING_DELAY: Duration = Duration::from_secs(3);
+/// The maximum number of frames in one iteration of the main loop. A flood must not keep the timers
+/// from running.
 const FRAMES_MAX: usize = 64;
 
 /// The card, the stack and all sockets.
@@ -21,20 +22,20 @@ pub struct Network {
     interface: Interface,
     pub sockets: SocketSet<'static>,
     dhcp: Option<SocketHandle>,
-    complain_at: Option<Instant>,
+    warn_at: Option<Instant>,
 }
 
 impl Network {
-    /// Takes the fixed address, or starts to ask for one.
+    /// Configures the static address, or starts to request an address through DHCP.
     pub fn new(mut nic: Nic, fixed: Option<(Ipv4Addr, u8)>, seed: u64) -> Network {
         let mut config = Config::new(nic.address().into());
         config.random_seed = seed;
         let interface = Interface::new(config, &mut nic, stack_time());
         let mut network =
-            Network { nic, interface, sockets: SocketSet::new(Vec::new()), dhcp: None, complain_at: None };
+            Network { nic, interface, sockets: SocketSet::new(Vec::new()), dhcp: None, warn_at: None };
         if let Some((address, prefix)) = fixed {
             network.set_address(Some(Ipv4Cidr::new(address, prefix)), None);
-            say!("address {address}/{prefix}, fixed");
+            print_line!("address {address}/{prefix}, fixed");
         } else {
             let mut socket = dhcpv4::Socket::new();
             let mut retries = socket.get_retry_config();
@@ -55,7 +56,7 @@ impl Network {
         self.nic.has_frame()
     }
 
-    /// Passes arrived frames to the sockets.
+    /// Passes received frames to the sockets.
     pub fn receive(&mut self) {
         self.nic.acknowledge();
         let now = stack_time();
@@ -69,7 +70,7 @@ impl Network {
         self.follow_dhcp();
     }
 
-    /// Sends what the sockets have queued.
+    /// Sends the packets that the sockets have queued.
     pub fn transmit(&mut self) {
         let now = stack_time();
         while self.interface.poll_egress(now, &mut self.nic, &mut self.sockets) != PollResult::None {}
@@ -80,17 +81,17 @@ impl Network {
         match self.sockets.get_mut::<dhcpv4::Socket>(dhcp).poll() {
             Some(dhcpv4::Event::Configured(dhcpv4::Config { address, router, .. })) => {
                 self.set_address(Some(address), router);
-                self.complain_at = None;
-                say!("address {address}, from DHCP");
+                self.warn_at = None;
+                print_line!("address {address}, from DHCP");
             }
             Some(dhcpv4::Event::Deconfigured) => {
                 self.set_address(None, None);
-                self.complain_at = Some(clock::now() + DHCP_PATIENCE);
+                self.warn_at = Some(clock::now() + DHCP_WARNING_DELAY);
             }
             None => {}
         }
-        if self.complain_at.take_if(|at| *at <= clock::now()).is_some() {
-            say!("no address: no DHCP server has answered yet. Start one, or set ip=ADDRESS/PREFIX.");
+        if self.warn_at.take_if(|at| *at <= clock::now()).is_some() {
+            print_line!("no address: no DHCP server has responded yet. Start one, or set ip=ADDRESS/PREFIX.");
         }
     }
 

@@ -25,7 +25,7 @@ impl Nic {
         let Some(transport) = crate::pci::open(DeviceType::Network, true) else {
             stop!("no network card: PCI bus 0 has no virtio card. Start QEMU with -device virtio-net-pci,netdev=ID.")
         };
-        Nic(working(VirtIONet::new(transport, BUFFER_BYTES)))
+        Nic(ok_or_stop(VirtIONet::new(transport, BUFFER_BYTES)))
     }
 
     /// Returns its hardware address.
@@ -38,7 +38,7 @@ impl Nic {
         self.0.ack_interrupt();
     }
 
-    /// Returns whether a frame waits.
+    /// Returns whether a received frame is waiting.
     pub fn has_frame(&self) -> bool {
         self.0.can_recv()
     }
@@ -52,9 +52,9 @@ impl Device for Nic {
         if !self.has_frame() {
             return None;
         }
-        let buffer = working(self.0.receive());
+        let buffer = ok_or_stop(self.0.receive());
         let frame = Received(buffer.packet().to_vec());
-        working(self.0.recycle_rx_buffer(buffer));
+        ok_or_stop(self.0.recycle_rx_buffer(buffer));
         Some((frame, self))
     }
 
@@ -80,11 +80,11 @@ impl TxToken for &mut Nic {
     fn consume<R, F: FnOnce(&mut [u8]) -> R>(self, bytes: usize, fill: F) -> R {
         let mut buffer = self.0.new_tx_buffer(bytes);
         let result = fill(buffer.packet_mut());
-        working(self.0.send(buffer));
+        ok_or_stop(self.0.send(buffer));
         result
     }
 }
 
-fn working<T>(result: virtio_drivers::Result<T>) -> T {
+fn ok_or_stop<T>(result: virtio_drivers::Result<T>) -> T {
     result.unwrap_or_else(|error| stop!("failed network card: {error}. Check the card, then reset the machine."))
 }

@@ -10,43 +10,43 @@ const ADDRESS_PORT: u16 = 0xcf8;
 const DATA_PORT: u16 = 0xcfc;
 const INTERRUPT_LINE_REGISTER: u8 = 0x3c;
 
-/// Returns the first device of this type. If it `wakes`, its interrupts end the processor's sleep.
+/// Returns the first device of this type. If `wakes` is set, its interrupts wake the processor.
 pub fn open(kind: DeviceType, wakes: bool) -> Option<PciTransport> {
     let mut root = PciRoot::new(Ports);
-    let (place, _) = root.enumerate_bus(0).find(|(_, info)| virtio_device_type(info) == Some(kind))?;
+    let (location, _) = root.enumerate_bus(0).find(|(_, info)| virtio_device_type(info) == Some(kind))?;
     let mut command = Command::MEMORY_SPACE | Command::BUS_MASTER;
-    // Devices share lines. One that is never served would keep the processor awake.
+    // Devices share interrupt lines. A device that is never served would keep the processor awake.
     command.set(Command::INTERRUPT_DISABLE, !wakes);
-    root.set_command(place, command);
+    root.set_command(location, command);
     if wakes {
-        crate::interrupts::wake_on(Ports.read_word(place, INTERRUPT_LINE_REGISTER) as u8);
+        crate::interrupts::wake_on(Ports.read_word(location, INTERRUPT_LINE_REGISTER) as u8);
     }
-    say!("pci {place}: virtio {kind:?}");
-    let transport = PciTransport::new::<Dma, _>(&mut root, place);
-    Some(transport.unwrap_or_else(|error| stop!("unusable device at {place}: {error} Attach a virtio 1.0 device.")))
+    print_line!("pci {location}: virtio {kind:?}");
+    let transport = PciTransport::new::<Dma, _>(&mut root, location);
+    Some(transport.unwrap_or_else(|error| stop!("unusable device at {location}: {error} Attach a virtio 1.0 device.")))
 }
 
 /// The configuration space, through I/O ports.
 struct Ports;
 
 impl Ports {
-    fn select(place: DeviceFunction, register: u8) -> Port<u32> {
-        let address = u32::from_be_bytes([0x80, place.bus, place.device << 3 | place.function, register]);
-        // SAFETY: this only chooses a register, and no other thread can choose another.
+    fn select(location: DeviceFunction, register: u8) -> Port<u32> {
+        let address = u32::from_be_bytes([0x80, location.bus, location.device << 3 | location.function, register]);
+        // SAFETY: this only selects a register, and no other thread can select another.
         unsafe { Port::new(ADDRESS_PORT).write(address) };
         Port::new(DATA_PORT)
     }
 }
 
 impl ConfigurationAccess for Ports {
-    fn read_word(&self, place: DeviceFunction, register: u8) -> u32 {
+    fn read_word(&self, location: DeviceFunction, register: u8) -> u32 {
         // SAFETY: reading the configuration space changes no memory.
-        unsafe { Ports::select(place, register).read() }
+        unsafe { Ports::select(location, register).read() }
     }
 
-    fn write_word(&mut self, place: DeviceFunction, register: u8, data: u32) {
+    fn write_word(&mut self, location: DeviceFunction, register: u8, data: u32) {
         // SAFETY: the driver writes only the registers of the device that it owns.
-        unsafe { Ports::select(place, register).write(data) };
+        unsafe { Ports::select(location, register).write(data) };
     }
 
     unsafe fn unsafe_clone(&self) -> Ports {

@@ -1,4 +1,4 @@
-//! What the loader passes: the command line and the map of the memory (Xen's `hvm_start_info`).
+//! The data that the loader passes: the command line and the memory map (Xen's `hvm_start_info`).
 
 use alloc::string::String;
 use core::ffi::{CStr, c_char};
@@ -34,7 +34,7 @@ unsafe extern "C" {
     static image_end: u8;
 }
 
-/// Makes the memory after the image the heap, and returns the command line.
+/// Initializes the heap with the memory after the image, and returns the command line.
 ///
 /// # Safety
 /// `start_info` must come from the loader, and the memory outside the image must be unused.
@@ -42,7 +42,7 @@ pub unsafe fn take_over(start_info: u32) -> String {
     // SAFETY: guaranteed by the caller. The loader need not align it.
     let info = unsafe { (start_info as usize as *const StartInfo).read_unaligned() };
     if info.magic != MAGIC || info.version < 1 {
-        stop!("no memory map: the loader does not speak PVH version 1. Start the image with QEMU's -kernel.");
+        stop!("no memory map: the loader does not support PVH version 1. Start the image with QEMU's -kernel.");
     }
     // The loader may have put the command line where the heap will be, so it is copied first.
     let mut line = [0; COMMAND_LINE_BYTES_MAX];

@@ -1,8 +1,9 @@
-//! What compiled Rust expects from libc and std: a heap, a panic handler, and memory functions.
+//! The runtime support that compiled Rust expects from libc and std: a heap, a panic handler, and
+//! memory functions.
 
 use linked_list_allocator::LockedHeap;
 
-/// Empty until `pvh.rs` has read the map of the memory.
+/// Empty until `pvh.rs` has read the memory map.
 #[global_allocator]
 pub static HEAP: LockedHeap = LockedHeap::empty();
 
@@ -11,7 +12,8 @@ fn panic(info: &core::panic::PanicInfo<'_>) -> ! {
     stop!("bug: {info}. Report this line, then reset the machine.")
 }
 
-// They are in assembly, because the compiler would turn a loop in Rust into a call of itself.
+// These functions are written in assembly, because the compiler would turn a Rust loop into a
+// recursive call to the same function.
 core::arch::global_asm!(
     r#"
     .globl memcpy, memmove, memset, memcmp, bcmp, strlen, rust_eh_personality, _Unwind_Resume
