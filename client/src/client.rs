@@ -14,13 +14,14 @@ use crate::routing::limits::Excess;
 use crate::routing::policy::{self, Failure, Purpose, judge};
 use crate::routing::route::Route;
 use crate::routing::writing::SharedSession;
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use protocol::kv::Watch;
 use protocol::kv::header;
 use protocol::kv::{Delete, Get, Level, Put, Scan};
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 use transport::proto::client as wire;
@@ -509,27 +510,27 @@ impl Client {
 
     pub(crate) fn endpoint(&self, address: &Address) -> Arc<Endpoint> {
         let known = &self.shared.endpoints;
-        if let Some(endpoint) = known.read().unwrap_or_else(PoisonError::into_inner).get(address) {
+        if let Some(endpoint) = known.read().get(address) {
             return endpoint.clone();
         }
-        let mut known = known.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = known.write();
         let connections = self.shared.connections;
         known.entry(address.clone()).or_insert_with(|| Arc::new(Endpoint::new(address.clone(), connections))).clone()
     }
 
     pub(crate) fn directory(&self) -> RwLockReadGuard<'_, Directory> {
-        self.shared.directory.read().unwrap_or_else(PoisonError::into_inner)
+        self.shared.directory.read()
     }
 
     pub(crate) fn directory_mut(&self) -> RwLockWriteGuard<'_, Directory> {
-        self.shared.directory.write().unwrap_or_else(PoisonError::into_inner)
+        self.shared.directory.write()
     }
 
     /// Records a member list, and closes the connections to nodes that are no longer known.
     pub(crate) fn learn<'a>(&self, client_addresses: impl IntoIterator<Item = &'a str>) {
         let mut directory = self.directory_mut();
         directory.learn(client_addresses);
-        let mut endpoints = self.shared.endpoints.write().unwrap_or_else(PoisonError::into_inner);
+        let mut endpoints = self.shared.endpoints.write();
         endpoints.retain(|address, _| directory.all().any(|known| known == address));
     }
 

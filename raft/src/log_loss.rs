@@ -90,7 +90,9 @@ impl Leader {
             }
             // This is a delayed refusal. The response to the round has not arrived yet.
             LogLoss::Suspected { matched, .. } if previous <= matched => return,
-            LogLoss::None | LogLoss::Suspected { .. } => progress.log_loss = LogLoss::Suspected { round: next_round, matched },
+            LogLoss::None | LogLoss::Suspected { .. } => {
+                progress.log_loss = LogLoss::Suspected { round: next_round, matched }
+            }
         }
         self.start_round_with_peer(core, from, actions);
     }

@@ -74,7 +74,12 @@ impl Core {
 
     /// Handles the caller's confirmation that it has durably recorded the repair.
     pub(crate) fn on_repaired(&mut self) {
-        assert!(self.repaired_requested, "node {} was reported as repaired too early, its repair is {:?}", self.id(), self.repair);
+        assert!(
+            self.repaired_requested,
+            "node {} was reported as repaired too early, its repair is {:?}",
+            self.id(),
+            self.repair
+        );
         self.repair = None;
         self.repaired_requested = false;
     }

@@ -148,7 +148,9 @@ impl Core {
     /// Returns whether a write has been pending for an election timeout or longer. The disk is then
     /// considered stalled.
     pub(crate) fn disk_hangs(&self) -> bool {
-        self.writes.oldest_requested_at().is_some_and(|requested_at| self.now.since(requested_at) >= self.config.election_timeout)
+        self.writes
+            .oldest_requested_at()
+            .is_some_and(|requested_at| self.now.since(requested_at) >= self.config.election_timeout)
     }
 
     /// Returns whether this node may start an election now. It may not while a snapshot replaces

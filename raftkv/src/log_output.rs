@@ -4,9 +4,9 @@
 //! may stop the node. Lines therefore wait in a bounded queue, and lines that do not fit or cannot
 //! be written are dropped and counted.
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::collections::VecDeque;
 use std::io::{self, Write};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// The maximum total size of the queued lines.
@@ -48,7 +48,7 @@ impl Write for LogOutput {
 
     /// Waits until the queue is empty, for at most `FLUSH_TIMEOUT`.
     fn flush(&mut self) -> io::Result<()> {
-        drop(CHANGED.wait_timeout_while(lock(), FLUSH_TIMEOUT, |queue| queue.bytes > 0));
+        CHANGED.wait_while_for(&mut lock(), |queue| queue.bytes > 0, FLUSH_TIMEOUT);
         Ok(())
     }
 }
@@ -71,8 +71,8 @@ pub(crate) fn dropped_lines() -> u64 {
 fn write_lines() {
     let mut reported = 0;
     loop {
-        let mut queue =
-            CHANGED.wait_while(lock(), |queue| queue.lines.is_empty()).unwrap_or_else(PoisonError::into_inner);
+        let mut queue = lock();
+        CHANGED.wait_while(&mut queue, |queue| queue.lines.is_empty());
         let line = queue.lines.pop_front().expect("the queue is not empty");
         drop(queue);
         let is_written = io::stderr().write_all(&line).is_ok();
@@ -93,5 +93,5 @@ fn write_lines() {
 }
 
 fn lock() -> MutexGuard<'static, Queue> {
-    QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
+    QUEUE.lock()
 }

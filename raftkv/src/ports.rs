@@ -1,8 +1,8 @@
 //! Finds free ports on loopback, for the demo and for tests.
 
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
-use std::sync::Mutex;
 
 /// These ports are below the kernel's ephemeral port range, so no outgoing socket takes them first.
 const CANDIDATES: std::ops::Range<u16> = 10_000..32_000;
@@ -19,7 +19,7 @@ static TAKEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 /// # Errors
 /// Fails if no free range is found, because most ports are in use.
 pub fn free_runs_of_three(count: u16) -> std::io::Result<Vec<u16>> {
-    let mut taken = TAKEN.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let mut taken = TAKEN.lock();
     let mut ports = Vec::new();
     for _ in 0..ATTEMPTS {
         if ports.len() == usize::from(count) {

@@ -7,11 +7,12 @@
 
 use crate::directory::MemberDirectory;
 use crate::moves::{Addresses, Move};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use protocol::PeerSet;
 use protocol::proto::client as wire;
 use raft::{Membership, NodeId};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 
 /// A node's membership status in its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -166,7 +167,7 @@ impl Members {
     }
 
     fn lock_moves(&self) -> MutexGuard<'_, Moves> {
-        self.moves.lock().unwrap_or_else(PoisonError::into_inner)
+        self.moves.lock()
     }
 
     /// This node.
@@ -181,7 +182,7 @@ impl Members {
 
     /// The current members.
     pub fn view(&self) -> Arc<MemberView> {
-        self.view.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.view.read().clone()
     }
 
     /// Updates the view after the effective or the committed membership has changed.
@@ -193,7 +194,7 @@ impl Members {
             open.is_due_for(member) || effective != committed
         });
         let view = moves.apply(view);
-        *self.view.write().unwrap_or_else(PoisonError::into_inner) = view.clone();
+        *self.view.write() = view.clone();
         view
     }
 

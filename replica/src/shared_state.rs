@@ -3,8 +3,8 @@
 //! When the node installs a snapshot, the reader is replaced. Reads in progress finish on the old
 //! state, which stays open until they are done.
 
+use parking_lot::RwLock;
 use raft::LogPosition;
-use std::sync::{PoisonError, RwLock};
 use storage::state::{Engine, RocksEngine, StateMachine, StateReader};
 
 /// The state's position at one moment.
@@ -39,28 +39,28 @@ impl<E: Engine> SharedState<E> {
     /// The current reader.
     #[must_use]
     pub fn reader(&self) -> StateReader<E> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).0.clone()
+        self.0.read().0.clone()
     }
 
     /// Whether access control is enabled.
     #[must_use]
     pub fn is_guarded(&self) -> bool {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).0.is_guarded()
+        self.0.read().0.is_guarded()
     }
 
     /// The current position.
     #[must_use]
     pub fn published(&self) -> Published {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).1
+        self.0.read().1
     }
 
     /// Publishes the position of `machine` after it has applied more entries.
     pub fn publish(&self, machine: &StateMachine<E>) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).1 = Published::of(machine);
+        self.0.write().1 = Published::of(machine);
     }
 
     /// Switches readers to `machine`, which has replaced the state.
     pub fn replace(&self, machine: &StateMachine<E>) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = (machine.reader(), Published::of(machine));
+        *self.0.write() = (machine.reader(), Published::of(machine));
     }
 }

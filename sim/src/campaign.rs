@@ -2,10 +2,11 @@
 
 use crate::counters::Counters;
 use crate::world::{Report, run};
+use parking_lot::Mutex;
 use std::cell::RefCell;
 use std::panic::{self, AssertUnwindSafe};
+use std::sync::Once;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, Once, PoisonError};
 use std::time::Duration;
 
 /// The seeds to run.
@@ -69,12 +70,12 @@ pub fn run_campaign(campaign: &Campaign) -> CampaignOutcome {
                     if done.is_err() && !campaign.keep_going {
                         stop.store(true, Ordering::Relaxed);
                     }
-                    outcome.lock().unwrap_or_else(PoisonError::into_inner).add(done);
+                    outcome.lock().add(done);
                 }
             });
         }
     });
-    let mut outcome = outcome.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let mut outcome = outcome.into_inner();
     outcome.failures.sort_by_key(|failure| failure.seed);
     outcome
 }

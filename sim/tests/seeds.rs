@@ -26,7 +26,11 @@ fn nothing_acknowledged_is_lost_and_everything_meant_to_happen_happens() {
     assert!(operations >= 1000, "a seed checked only {operations} operations");
     assert!(simulated.as_secs() >= 60, "a seed lasted only {simulated:?} of simulated time");
     let missing = outcome.counters.missing();
-    assert!(campaign.seeds < 500 || missing.is_empty(), "required events that never occurred in {} seeds: {missing:?}", campaign.seeds);
+    assert!(
+        campaign.seeds < 500 || missing.is_empty(),
+        "required events that never occurred in {} seeds: {missing:?}",
+        campaign.seeds
+    );
 }
 
 #[test]

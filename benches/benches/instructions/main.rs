@@ -8,11 +8,7 @@
 //!
 //! To accept new counts, run `make record-instructions` and commit the file.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::print_stdout,
-    reason = "a benchmark stops on an error and prints its results"
-)]
+#![expect(clippy::unwrap_used, clippy::print_stdout, reason = "a benchmark stops on an error and prints its results")]
 
 mod baseline;
 mod paths;
@@ -46,7 +42,10 @@ fn main() -> anyhow::Result<()> {
     if !env::args().any(|argument| argument == "--bench") {
         return Ok(());
     }
-    ensure!(!cfg!(debug_assertions), "a development build has different instruction counts; run this with `cargo bench`");
+    ensure!(
+        !cfg!(debug_assertions),
+        "a development build has different instruction counts; run this with `cargo bench`"
+    );
     let measured =
         PATHS.iter().map(|(name, _)| Ok(((*name).to_owned(), measure(name)?))).collect::<anyhow::Result<Counts>>()?;
     if env::args().any(|argument| argument == "--record") {

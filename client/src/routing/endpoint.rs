@@ -7,8 +7,9 @@
 
 use crate::routing::directory::Address;
 use crate::routing::limits::Limits;
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use transport::{ClientConnection, ConnectError, Credentials};
 
@@ -74,11 +75,11 @@ impl Endpoint {
         let failures_before = slot.failures.load(Ordering::Acquire);
         let timed_out = || ConnectError::TimedOut { address: self.address.to_string(), after: timeout };
         let _dialling = tokio::time::timeout(timeout, slot.dialling.lock()).await.map_err(|_| timed_out())?;
-        if let Some(connected) = lock(&slot.current).clone() {
+        if let Some(connected) = slot.current.lock().clone() {
             return Ok(connected);
         }
         if slot.failures.load(Ordering::Acquire) != failures_before
-            && let Some(failure) = lock(&slot.failure).clone()
+            && let Some(failure) = slot.failure.lock().clone()
         {
             return Err(failure);
         }
@@ -89,12 +90,12 @@ impl Endpoint {
                 );
                 let limits = Limits { key_bytes_max: hello.key_bytes_max, value_bytes_max: hello.value_bytes_max };
                 let connected = Arc::new(Connected { connection, limits });
-                *lock(&slot.current) = Some(connected.clone());
+                *slot.current.lock() = Some(connected.clone());
                 Ok(connected)
             }
             Err(error) => {
                 tracing::debug!(endpoint = %self.address, %error, "no connection");
-                *lock(&slot.failure) = Some(error.clone());
+                *slot.failure.lock() = Some(error.clone());
                 slot.failures.fetch_add(1, Ordering::Release);
                 Err(error)
             }
@@ -105,16 +106,10 @@ impl Endpoint {
     /// until they complete.
     pub(crate) fn discard(&self, connected: &Arc<Connected>) {
         for slot in &self.slots {
-            let mut current = lock(&slot.current);
+            let mut current = slot.current.lock();
             if current.as_ref().is_some_and(|known| Arc::ptr_eq(known, connected)) {
                 *current = None;
             }
         }
     }
-}
-
-/// Locks a mutex and ignores poisoning. The values behind these mutexes are only ever replaced as a
-/// whole, so a panic cannot leave them inconsistent.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

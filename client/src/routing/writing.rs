@@ -11,8 +11,9 @@ use crate::error::{Error, Human};
 use crate::routing::clock::Clock;
 use crate::routing::directory::Address;
 use crate::routing::policy::Purpose;
+use parking_lot::{Mutex, MutexGuard};
 use protocol::session::{Number, Sessions, Standing, WINDOW};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use transport::proto::client as wire;
@@ -62,9 +63,7 @@ impl SharedSession {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // No caller's code runs under the lock, so only a failed assertion in this file can poison
-        // it, and that is reported anyway.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Takes a sequence number if the session that `free_slots` belongs to is still open. The

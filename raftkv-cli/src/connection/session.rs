@@ -8,8 +8,8 @@
 use crate::connection::globals::Globals;
 use crate::failure::Failure;
 use client::Client;
+use parking_lot::Mutex;
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 /// The maximum number of cached clients.
@@ -49,7 +49,7 @@ impl Session {
         settings: Settings,
         build: impl FnOnce() -> Result<Client, Failure>,
     ) -> Result<Client, Failure> {
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.lock();
         if let Some((_, client)) = clients.iter().find(|(known, _)| *known == settings) {
             return Ok(client.clone());
         }
@@ -63,7 +63,7 @@ impl Session {
 
     /// Closes the sessions of all clients, when the shell exits.
     pub(crate) async fn close_all(&self) {
-        let clients = std::mem::take(&mut *self.clients.lock().unwrap_or_else(PoisonError::into_inner));
+        let clients = std::mem::take(&mut *self.clients.lock());
         for (_, client) in clients {
             client.close_session().await;
         }

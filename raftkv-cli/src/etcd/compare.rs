@@ -4,7 +4,7 @@ use super::pairs::Pairs;
 use super::{Etcd, format_count, is_token};
 use crate::connection::globals::Format;
 use crate::failure::{Code, Failure};
-use crate::output::{Output, printable, print_stderr};
+use crate::output::{Output, print_stderr, printable};
 use client::{Client, Delete, Range, Scan};
 use serde_json::{Value, json};
 use std::cmp::Ordering;

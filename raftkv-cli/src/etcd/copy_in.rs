@@ -9,7 +9,7 @@ use super::leases::{Leases, local_lease_id};
 use super::pairs::{Pairs, bounds};
 use super::{Etcd, format_count, is_transient, progress};
 use crate::failure::{Code, Failure};
-use crate::output::{printable, print_stderr};
+use crate::output::{print_stderr, printable};
 use crate::pending_writes::Writes;
 use crate::process::interrupt;
 use bytes::Bytes;

@@ -84,13 +84,17 @@ pub(crate) fn implied(argument: StdinArgument) -> Result<File, Failure> {
 }
 
 /// Rejects a file that another process has partly read.
-pub(crate) fn check_position(input: impl AsFd, StdinArgument { name, direct_example, stdin_example }: StdinArgument) -> Result<(), Failure> {
+pub(crate) fn check_position(
+    input: impl AsFd,
+    StdinArgument { name, direct_example, stdin_example }: StdinArgument,
+) -> Result<(), Failure> {
     // A pipe or a terminal has no position.
     let Ok(position @ 1..) = seek(input, SeekFrom::Current(0)) else { return Ok(()) };
     let cause = format!(
         "no {name} given, and something else, such as a `while read` loop, has already read {position} bytes of standard input"
     );
-    Err(Failure::usage(cause).with_next(format!("{direct_example}; or {stdin_example}, to use the rest of standard input")))
+    Err(Failure::usage(cause)
+        .with_next(format!("{direct_example}; or {stdin_example}, to use the rest of standard input")))
 }
 
 fn check(input: &File, argument: StdinArgument) -> Result<(), Failure> {
@@ -137,7 +141,8 @@ mod tests {
     use crate::failure::Code;
     use std::io::{Read, Seek, Write};
 
-    const STDIN_ARGUMENT: StdinArgument = StdinArgument { name: "value", direct_example: "put KEY VALUE", stdin_example: "put KEY -" };
+    const STDIN_ARGUMENT: StdinArgument =
+        StdinArgument { name: "value", direct_example: "put KEY VALUE", stdin_example: "put KEY -" };
 
     #[test]
     fn a_file_is_taken_from_its_beginning_only() {

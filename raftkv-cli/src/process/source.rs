@@ -138,7 +138,8 @@ mod tests {
     use std::ffi::OsString;
     use std::os::unix::ffi::OsStringExt;
 
-    const STDIN_ARGUMENT: StdinArgument = StdinArgument { name: "value", direct_example: "put KEY VALUE", stdin_example: "put KEY -" };
+    const STDIN_ARGUMENT: StdinArgument =
+        StdinArgument { name: "value", direct_example: "put KEY VALUE", stdin_example: "put KEY -" };
 
     fn literal(bytes: &'static [u8]) -> Source {
         Source::Literal(Bytes::from_static(bytes))

@@ -8,13 +8,14 @@ use crate::node::blocking::blocking;
 use crate::node::failure::FailureReporter;
 use backup::{Contents, Source};
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use protocol::formats::{date, unix_seconds};
 use replica::failure::FatalError;
 use replica::requests::{Refused, error};
 use replica::shared_state::SharedState;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 use storage::state::{StateError, Summary};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -133,7 +134,7 @@ impl Downloads {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Download>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 }
 

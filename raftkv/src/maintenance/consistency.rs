@@ -18,13 +18,14 @@ use crate::node::status::StatusReporter;
 use crate::service::report_damage;
 use bytes::Bytes;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use raft::NodeId;
 use replica::failure::{Diverged, FatalError};
 use replica::marker::Marker;
 use replica::requests::{Refused, error};
 use replica::shared_state::SharedState;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use storage::state::{ReadError, ScanOptions, StateReader};
 use tokio::sync::{Notify, watch};
@@ -83,7 +84,7 @@ impl Comparisons {
     }
 
     fn enter(&self, asked: HashRound) -> watch::Receiver<Option<Hashes>> {
-        let mut rounds = self.rounds.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rounds = self.rounds.lock();
         if let Some(known) = rounds.iter().find(|known| known.asked == asked) {
             return known.hashes.clone();
         }
@@ -95,7 +96,7 @@ impl Comparisons {
     }
 
     fn next(&self) -> Option<(HashRound, watch::Sender<Option<Hashes>>)> {
-        let mut rounds = self.rounds.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rounds = self.rounds.lock();
         rounds.iter_mut().find_map(|round| Some((round.asked, round.sender.take()?)))
     }
 }

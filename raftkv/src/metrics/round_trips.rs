@@ -6,10 +6,10 @@
 //! therefore the round-trip time, which under load includes the follower's fdatasync.
 
 use crate::clock::Clock;
+use parking_lot::RwLock;
 use raft::{Body, Instant, Message, NodeId};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
 /// Older timestamps are ignored, because they belong to an earlier run or to a delayed message.
@@ -46,18 +46,18 @@ impl RoundTrips {
 
     /// Returns the round-trip time to a peer that has responded to this node as its leader.
     pub(crate) fn of(&self, peer: NodeId) -> Option<Duration> {
-        let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
+        let peers = self.peers.read();
         peers.get(&peer).map(|nanos| Duration::from_nanos(nanos.load(Ordering::Relaxed)))
     }
 
     fn measured(&self, peer: NodeId, time: Duration) {
         let nanos = u64::try_from(time.as_nanos()).expect("it is at most a minute");
-        if let Some(known) = self.peers.read().unwrap_or_else(PoisonError::into_inner).get(&peer) {
+        if let Some(known) = self.peers.read().get(&peer) {
             let before = known.load(Ordering::Relaxed);
             // If two responses arrive at the same time, one measurement may be lost.
             return known.store(before - before / SMOOTHING + nanos / SMOOTHING, Ordering::Relaxed);
         }
-        self.peers.write().unwrap_or_else(PoisonError::into_inner).insert(peer, AtomicU64::new(nanos));
+        self.peers.write().insert(peer, AtomicU64::new(nanos));
     }
 }
 

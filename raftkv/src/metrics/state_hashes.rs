@@ -8,10 +8,10 @@
 //! Caveat: each node divides the log into batches independently. Under load, the leader may have no
 //! hash at a peer's index, so the check waits for a later comparison.
 
+use parking_lot::{Mutex, MutexGuard};
 use raft::NodeId;
 use replica::shared_state::Published;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The number of hashes to remember. Under full load, a node applies a few thousand batches per
 /// second, and a response takes milliseconds.
@@ -65,7 +65,7 @@ impl StateHashes {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 #[cfg(test)]

@@ -5,11 +5,12 @@
 //! published a new index. So either the request sees the new index, or the apply thread sees the
 //! request.
 
+use parking_lot::{Mutex, MutexGuard};
 use raft::LogIndex;
 use replica::shared_state::SharedState;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering, fence};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::oneshot;
 
 /// The requests that wait for a log index to be applied.
@@ -78,7 +79,7 @@ impl AppliedEntries {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 

@@ -13,6 +13,7 @@ use crate::node::threads::apply::StateJob;
 use crate::node::threads::log::LogJob;
 use bytes::Bytes;
 use flume::Sender;
+use parking_lot::{Mutex, MutexGuard};
 use proof::{SignedVote, Vote};
 use raft::{
     Changed, FetchSnapshot, InstallSnapshot, Instant, Load, LogIndex, LogPosition, Membership, Message, NodeId, Role,
@@ -24,7 +25,7 @@ use replica::failure::FatalError;
 use replica::marker::InstallIntent;
 use replica::members::Members;
 use replica::shared_state::SharedState;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::watch;
 use transport::PeerTransport;
 
@@ -232,7 +233,7 @@ impl Host for ThreadHost {
 }
 
 fn lock(linked: &Mutex<LinkedMembers>) -> MutexGuard<'_, LinkedMembers> {
-    linked.lock().unwrap_or_else(PoisonError::into_inner)
+    linked.lock()
 }
 
 /// Holds the lock while it updates the links, so that the newest membership wins.

@@ -5,10 +5,11 @@
 //! progress, the client port limits client requests, and permits limit the messages from peers.
 
 use crate::node::host::ThreadHost;
+use parking_lot::{Mutex, MutexGuard};
 use raft::Instant;
 use replica::driver::{Driver, Input};
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 /// Sends inputs to the driver.
@@ -105,7 +106,7 @@ impl Inbox {
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

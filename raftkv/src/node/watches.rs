@@ -24,12 +24,13 @@
 
 use crate::node::failure::FailureReporter;
 use flume::{Receiver, Sender};
+use parking_lot::{Mutex, MutexGuard};
 use replica::failure::FatalError;
 use replica::shared_state::SharedState;
 use replica::watch::{Gathered, Step, WatchFilter, WatchTable, WatcherId, watch_event};
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering, fence};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use storage::state::{ChangePosition, Interest, PartBounds, ReadError};
 use tokio::sync::{Notify, Semaphore};
 use transport::EncodedWatchEvent;
@@ -116,7 +117,7 @@ impl WatchHub {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Changes the table, and notifies watchers.

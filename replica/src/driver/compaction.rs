@@ -96,7 +96,8 @@ impl Compaction {
             (Some(target), None) | (None, Some(target)) => target,
             (None, None) => return None,
         };
-        let last_proposed = self.last_proposed.filter(|(_, asked_in)| *asked_in == term).map_or(0, |(revision, _)| revision);
+        let last_proposed =
+            self.last_proposed.filter(|(_, asked_in)| *asked_in == term).map_or(0, |(revision, _)| revision);
         let gained = target.saturating_sub(sample.compacted.max(last_proposed));
         let least = match (self.keep_revisions, self.keep_age) {
             // The records are already a tenth of the retention period apart.

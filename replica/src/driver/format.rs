@@ -122,7 +122,10 @@ impl<H: Host> Driver<H> {
     pub(super) fn raise_format(&mut self, now: Instant) {
         let status = self.node.status();
         let next = self.formats.in_effect + 1;
-        if status.role != Role::Leader || next > self.formats.own || self.formats.last_proposed == Some((next, status.term)) {
+        if status.role != Role::Leader
+            || next > self.formats.own
+            || self.formats.last_proposed == Some((next, status.term))
+        {
             return;
         }
         let knows = |id: NodeId| id == status.id || self.formats.is_supported_by(id, next);

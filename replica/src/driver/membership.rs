@@ -445,7 +445,8 @@ impl<H: Host> Driver<H> {
         let refusal = match answer {
             Ok(position) => {
                 report.index = Some(position.index);
-                let pending = PendingChange { position, proposed_at: now, proposed, is_committed: false, report, waiter };
+                let pending =
+                    PendingChange { position, proposed_at: now, proposed, is_committed: false, report, waiter };
                 return self.membership_changes.changes.push(pending);
             }
             Err(ChangeError::NotLeader { leader }) => ChangeRefusal::NotLeader { leader },

@@ -422,11 +422,8 @@ impl<H: Host> Driver<H> {
         }
         let asked = std::mem::take(&mut self.reads_awaiting_index).into_values();
         let indexed = std::mem::take(&mut self.reads_awaiting_apply).into_values();
-        for waiter in asked
-            .chain(indexed)
-            .flatten()
-            .chain(self.batched_reads.drain(..))
-            .chain(self.batched_lease_reads.drain(..))
+        for waiter in
+            asked.chain(indexed).flatten().chain(self.batched_reads.drain(..)).chain(self.batched_lease_reads.drain(..))
         {
             waiter(Err(ReadRefusal::Stopping));
         }

@@ -73,7 +73,13 @@ impl TimestampEchoes {
 
     /// The last moment at which this node, the leader of `term`, certainly had no successor. `None`
     /// until a quorum has answered.
-    pub(super) fn last_confirmed_leadership(&self, now: Instant, own: NodeId, term: Term, membership: &Membership) -> Option<Instant> {
+    pub(super) fn last_confirmed_leadership(
+        &self,
+        now: Instant,
+        own: NodeId,
+        term: Term,
+        membership: &Membership,
+    ) -> Option<Instant> {
         let responded_at = |id: NodeId| {
             if id == own {
                 return Some(now);
@@ -123,7 +129,8 @@ mod tests {
     fn a_leader_counts_from_the_quorum_that_answered_in_its_term() {
         let members = Membership::new([ONE, TWO, NodeId(3)]);
         let mut one = TimestampEchoes::new(1);
-        let last_confirmed_leadership = |one: &TimestampEchoes| one.last_confirmed_leadership(at(10), ONE, Term(4), &members);
+        let last_confirmed_leadership =
+            |one: &TimestampEchoes| one.last_confirmed_leadership(at(10), ONE, Term(4), &members);
         assert_eq!(last_confirmed_leadership(&one), None);
         one.record_response(TWO, Term(3), at(9));
         assert_eq!(last_confirmed_leadership(&one), None, "that was as the leader of another term");
@@ -132,6 +139,9 @@ mod tests {
         assert_eq!(last_confirmed_leadership(&one), Some(at(7)));
         one.record_response(NodeId(3), Term(4), at(8));
         assert_eq!(last_confirmed_leadership(&one), Some(at(8)), "one of the two is enough");
-        assert_eq!(TimestampEchoes::new(1).last_confirmed_leadership(at(10), ONE, Term(1), &Membership::new([ONE])), Some(at(10)));
+        assert_eq!(
+            TimestampEchoes::new(1).last_confirmed_leadership(at(10), ONE, Term(1), &Membership::new([ONE])),
+            Some(at(10))
+        );
     }
 }

@@ -91,7 +91,9 @@ impl History {
     /// Returns whether the previous attempt had the same sequence number.
     pub(crate) fn sent_in_session(&mut self, operation: OperationId, session: Option<wire::SessionCall>) -> bool {
         let position = usize::try_from(operation).expect("few operations") - 1;
-        let ClientRequest::Call(request) = &mut self.operations[position].ask else { unreachable!("scans are not forwarded") };
+        let ClientRequest::Call(request) = &mut self.operations[position].ask else {
+            unreachable!("scans are not forwarded")
+        };
         request.session_mut().is_some_and(|field| std::mem::replace(field, session) == session && session.is_some())
     }
 
@@ -111,7 +113,10 @@ impl History {
 
     /// Returns the number of compactions that clients requested.
     pub(crate) fn compactions_requested(&self) -> usize {
-        self.operations.iter().filter(|operation| matches!(operation.ask, ClientRequest::Call(Request::Compact(_)))).count()
+        self.operations
+            .iter()
+            .filter(|operation| matches!(operation.ask, ClientRequest::Call(Request::Compact(_))))
+            .count()
     }
 
     /// Compares all operations with the log. On a mismatch, panics with a message that shows both
@@ -174,7 +179,11 @@ impl History {
                         })?;
                         Some(positions.remove(at))
                     });
-                    assert!(found.is_some(), "an acknowledged write is not in the log: {}", nearest(model, operation, &kind));
+                    assert!(
+                        found.is_some(),
+                        "an acknowledged write is not in the log: {}",
+                        nearest(model, operation, &kind)
+                    );
                     commands[number] = found;
                 }
                 // A command that the state machine rejected is in the log too, and changed nothing.
@@ -309,7 +318,8 @@ impl Operation {
     fn is_answered_as_done(&self, model: &Model, kind: &Kind, reply: &Reply) -> bool {
         let index = LogIndex(index_of(reply));
         if index == LogIndex::ZERO && matches!(kind, Kind::InSession { .. }) {
-            let carried_out = |done: &&AppliedCommand| done.kind == *kind && !done.repeats && was_executed(&done.outcome);
+            let carried_out =
+                |done: &&AppliedCommand| done.kind == *kind && !done.repeats && was_executed(&done.outcome);
             return model.done.iter().filter(carried_out).any(|done| self.agrees(done, reply));
         }
         model.done_at(index).any(|done| self.agrees(done, reply))
@@ -362,7 +372,10 @@ impl Operation {
                 let transaction = LIMITS.transaction(transaction).expect("it was answered");
                 let outcome = model.outcome_at(&transaction, revision);
                 let expected = write_reply(WriteOutcome { index: LogIndex::ZERO, revision, outcome }, asked(request));
-                assert!(expected == *answer, "a wrong read: {self:?}\nat revision {revision} the result should be {expected:?}");
+                assert!(
+                    expected == *answer,
+                    "a wrong read: {self:?}\nat revision {revision} the result should be {expected:?}"
+                );
             }
             (ClientRequest::Scan(scan), Reply::Scan(replies)) => {
                 self.check_not_stale(revision);
@@ -504,5 +517,7 @@ fn nearest(model: &Model, operation: &Operation, kind: &Kind) -> String {
     let found: Vec<&AppliedCommand> = model.done.iter().filter(|done| done.kind == *kind).take(8).collect();
     let answered = if let Outcome::Answered(reply) = &operation.outcome { index_of(reply) } else { 0 };
     let there: Vec<&AppliedCommand> = model.done_at(LogIndex(answered)).collect();
-    format!("{operation:?}\ncommands of this kind in the log: {found:?}\ncommands in the entry that the response names: {there:?}")
+    format!(
+        "{operation:?}\ncommands of this kind in the log: {found:?}\ncommands in the entry that the response names: {there:?}"
+    )
 }

@@ -87,12 +87,12 @@ impl Safety {
             let new = Written { payload, chain };
             let known = self.written.entry((entry.index, entry.term)).or_insert(new);
             let (node, position) = (node + 1, entry.position());
-            assert!(known.payload == payload, "log matching: node {node} writes different contents for entry {position}");
-            let same = known.chain.is_none() || chain.is_none() || known.chain == chain;
             assert!(
-                same,
-                "log matching: node {node} writes entry {position} after different preceding entries"
+                known.payload == payload,
+                "log matching: node {node} writes different contents for entry {position}"
             );
+            let same = known.chain.is_none() || chain.is_none() || known.chain == chain;
+            assert!(same, "log matching: node {node} writes entry {position} after different preceding entries");
             known.chain = known.chain.or(chain);
             before = known.chain;
             if entry.kind == EntryKind::Membership {

@@ -130,6 +130,10 @@ mod tests {
         let order: String = std::iter::from_fn(|| schedule.advance()).collect();
         assert_eq!((order.as_str(), schedule.now()), ("abcd", Time(30)));
         schedule.at(Time(5), 'e');
-        assert_eq!((schedule.advance(), schedule.now()), (Some('e'), Time(30)), "an event in the past happens immediately");
+        assert_eq!(
+            (schedule.advance(), schedule.now()),
+            (Some('e'), Time(30)),
+            "an event in the past happens immediately"
+        );
     }
 }

@@ -144,7 +144,10 @@ impl Checks {
     /// revisions before `compacted` are compacted.
     pub(crate) fn check_compacted(&self, first: u64, compacted: u64) {
         let known = self.reference.model.compacted();
-        assert!(first < compacted && compacted <= known, "a watch from revision {first} got a compaction error for {compacted}; the compacted revision is {known}");
+        assert!(
+            first < compacted && compacted <= known,
+            "a watch from revision {first} got a compaction error for {compacted}; the compacted revision is {known}"
+        );
     }
 
     /// Whether a watch that has received all events before revision `next` is still missing events.

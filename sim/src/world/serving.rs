@@ -197,7 +197,8 @@ impl World {
         {
             self.clients[client].workload.saw_revision(header.revision);
         }
-        if let (ClientRequest::Call(Request::SessionOpen(_)), Reply::Call(Response::SessionOpen(reply))) = (ask, reply) {
+        if let (ClientRequest::Call(Request::SessionOpen(_)), Reply::Call(Response::SessionOpen(reply))) = (ask, reply)
+        {
             self.counters.count("client: session opened");
             self.clients[client].session_opened(reply, invoked);
         }

@@ -13,10 +13,11 @@
 use super::disk::{Disk, DiskFile};
 use super::error::{LogError, OpenError};
 use super::format::{FORMAT_VERSION, u32_at, u64_at};
+use parking_lot::Mutex;
 use raft::LogIndex;
 use std::io::IoSlice;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The name of the file.
 pub(super) const FILE: &str = "high-water";
@@ -138,7 +139,7 @@ impl HighWater {
 
     /// Raises the mark without a flush.
     pub(super) fn write(&self, mark: &Mark) -> Result<(), LogError> {
-        *self.mark.lock().unwrap_or_else(PoisonError::into_inner) = *mark;
+        *self.mark.lock() = *mark;
         let offset = SLOT_OFFSETS[usize::from(mark.write_sequence % 2 == 1)];
         self.file
             .write_at(&mut [IoSlice::new(&mark.encode())], offset)
@@ -148,8 +149,8 @@ impl HighWater {
     /// Makes the mark durable.
     pub(super) fn sync(&self) -> Result<(), LogError> {
         // Locked during the flush: the other anchor must not be written before this one is on disk.
-        let mut next_anchor = self.next_anchor.lock().unwrap_or_else(PoisonError::into_inner);
-        let mark = *self.mark.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut next_anchor = self.next_anchor.lock();
+        let mark = *self.mark.lock();
         self.file
             .write_at(&mut [IoSlice::new(&mark.encode())], ANCHOR_OFFSETS[*next_anchor])
             .map_err(|source| LogError::io("write", &self.path, source))?;
@@ -187,8 +188,8 @@ mod tests {
             }
             let (reopened, found) = HighWater::open(&disk).unwrap();
             assert_eq!(found, mark(flushed));
-            let next = *reopened.next_anchor.lock().unwrap();
-            assert_eq!(next, *high_water.next_anchor.lock().unwrap(), "the older anchor is next");
+            let next = *reopened.next_anchor.lock();
+            assert_eq!(next, *high_water.next_anchor.lock(), "the older anchor is next");
         }
     }
 
@@ -202,7 +203,7 @@ mod tests {
             high_water.write(&mark(sequence)).unwrap();
             high_water.sync().unwrap();
         }
-        let next_anchor = *high_water.next_anchor.lock().unwrap();
+        let next_anchor = *high_water.next_anchor.lock();
         for offset in SLOT_OFFSETS.into_iter().chain([ANCHOR_OFFSETS[next_anchor]]) {
             high_water.file.write_at(&mut [IoSlice::new(&[0xaa; 40])], offset).unwrap();
         }

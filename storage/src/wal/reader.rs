@@ -5,10 +5,11 @@ use super::contents::{Contents, RecordItem};
 use super::error::{Damage, LogError};
 use super::format::{RECORD_HEADER_BYTES, RecordHeader, RecordKind, decode_entries};
 use bytes::Bytes;
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use raft::{Entry, LogRange};
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, OnceLock};
 
 /// The first failure of a log. After it, every call fails.
 #[derive(Debug, Default)]
@@ -53,11 +54,11 @@ impl Shared {
     /// The lock protects look-ups, and changes that were checked before. So the contents are
     /// consistent even after a panic elsewhere.
     pub(super) fn contents(&self) -> RwLockReadGuard<'_, Contents> {
-        self.contents.read().unwrap_or_else(PoisonError::into_inner)
+        self.contents.read()
     }
 
     pub(super) fn contents_mut(&self) -> RwLockWriteGuard<'_, Contents> {
-        self.contents.write().unwrap_or_else(PoisonError::into_inner)
+        self.contents.write()
     }
 
     fn read(&self, range: LogRange, bytes_max: usize) -> Result<Vec<Entry>, LogError> {

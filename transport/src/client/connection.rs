@@ -22,6 +22,7 @@ use crate::quic::frame::{FrameError, FrameReader, put_frame};
 use crate::quic::tls::{self, Credentials, Negotiated, Protocol};
 use crate::quic::{self, Endpoint};
 use bytes::{Bytes, BytesMut};
+use parking_lot::{Mutex, MutexGuard};
 use pki::Role;
 use prost::Message as _;
 use protocol::CallError;
@@ -30,7 +31,7 @@ use protocol::{Request, Response};
 use quinn::{Connection, SendStream, WriteError};
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, Semaphore, oneshot};
 
@@ -500,7 +501,7 @@ impl Drop for Call<'_> {
 
 impl Inner {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn not_sent(&self) -> CallError {

@@ -11,6 +11,7 @@ use crate::quic;
 use crate::quic::error::{Refusal, RefusalCode};
 use crate::quic::frame::{Envelope, Frame, FrameError, FrameReader, put_frame};
 use bytes::{Buf, Bytes, BytesMut};
+use parking_lot::{Mutex, MutexGuard};
 use pki::{Identity, Role};
 use prost::Message as _;
 use protocol::proto::client as wire;
@@ -19,8 +20,8 @@ use protocol::{Request, Response};
 use quinn::{Connection, RecvStream, SendStream};
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, watch};
@@ -114,7 +115,7 @@ struct RepliesState {
 
 impl Replies {
     fn lock(&self) -> MutexGuard<'_, RepliesState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -317,7 +318,7 @@ impl Gets<'_> {
     const MAX: usize = 32;
 
     fn push(&self, request: wire::GetRequest, responder: Responder) {
-        let mut gathered = self.gathered.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut gathered = self.gathered.lock();
         gathered.push((request, responder));
         if gathered.len() >= Gets::MAX {
             drop(gathered);
@@ -326,7 +327,7 @@ impl Gets<'_> {
     }
 
     fn flush(&self) {
-        let gets = self.gathered.lock().unwrap_or_else(PoisonError::into_inner).split_off(0);
+        let gets = self.gathered.lock().split_off(0);
         if !gets.is_empty() {
             self.connection.listener.service.gets(&self.connection.client, gets);
         }

@@ -13,11 +13,12 @@
 //! Messages are passed as values. The tests of `convert.rs` cover their encoding.
 
 use crate::peer::{Inbound, InboundHandler, PeerTransport, SendError};
+use parking_lot::{Mutex, MutexGuard};
 use protocol::InboundPermit;
 use protocol::PeerSet;
 use raft::{Message, NodeId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The behaviour of a link, in one direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -171,7 +172,7 @@ impl MemoryHub {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -251,7 +252,7 @@ mod tests {
                             Inbound::Format { peer, format_max } => format!("{id} hears {peer} f{format_max}"),
                             Inbound::Disconnected(peer) => format!("{id} down {peer}"),
                         };
-                        log.lock().unwrap().push(line);
+                        log.lock().push(line);
                     }),
                 )
             })
@@ -264,7 +265,7 @@ mod tests {
     }
 
     fn taken(log: &Log) -> Vec<String> {
-        std::mem::take(&mut *log.lock().unwrap())
+        std::mem::take(&mut *log.lock())
     }
 
     #[test]

@@ -17,6 +17,7 @@ use crate::quic::socket::QuicSocket;
 use crate::quic::tls::{self, Negotiated};
 use crate::quic::{self, Endpoint};
 use bytes::{Bytes, BytesMut};
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use protocol::Verdict;
 use protocol::proto::peer as wire;
@@ -26,8 +27,8 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tracing::{debug, info, warn};
@@ -85,7 +86,7 @@ impl SendQueue {
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 
     fn set_open(&self, open: bool) -> usize {
@@ -140,7 +141,7 @@ impl Outgoing {
     }
 
     pub(crate) fn negotiated(&self) -> Option<Negotiated> {
-        self.negotiated.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.negotiated.lock().clone()
     }
 
     pub(crate) fn stop(&self) {
@@ -180,7 +181,7 @@ impl Outgoing {
     }
 
     fn open(&self, negotiated: Negotiated) {
-        *self.negotiated.lock().unwrap_or_else(PoisonError::into_inner) = Some(negotiated);
+        *self.negotiated.lock() = Some(negotiated);
         self.control.set_open(true);
         self.bulk.set_open(true);
         self.open.store(true, Ordering::Release);
@@ -189,7 +190,7 @@ impl Outgoing {
     /// Closes both streams. Returns the number of messages lost.
     fn close(&self) -> usize {
         self.open.store(false, Ordering::Release);
-        *self.negotiated.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.negotiated.lock() = None;
         self.control.set_open(false) + self.bulk.set_open(false)
     }
 }

@@ -21,10 +21,11 @@ use crate::peer::Shared;
 use crate::peer::outgoing::{self, Outgoing};
 use crate::quic::Endpoint;
 use crate::quic::error::{Refusal, RefusalCode};
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use protocol::PeerSet;
 use raft::NodeId;
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
@@ -211,11 +212,11 @@ impl Roster {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, State> {
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
+        self.state.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, State> {
-        self.state.write().unwrap_or_else(PoisonError::into_inner)
+        self.state.write()
     }
 }
 

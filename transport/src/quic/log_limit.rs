@@ -1,7 +1,7 @@
 //! Limits the rate of log lines that unauthenticated clients can cause. A client that connects a
 //! thousand times a second must not fill the disk.
 
-use std::sync::{Mutex, PoisonError};
+use parking_lot::Mutex;
 use std::time::{Duration, Instant};
 
 /// The maximum number of lines in one [`WINDOW`].
@@ -33,7 +33,7 @@ impl LogLimit {
     }
 
     fn admit_at(&self, moment: Instant) -> Option<u64> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if moment.duration_since(state.window_start) >= WINDOW {
             state.window_start = moment;
             state.written = 0;

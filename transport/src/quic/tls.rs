@@ -19,6 +19,7 @@
 use crate::quic::error::{Refusal, RefusalCode};
 use crate::quic::verifier::{ClientVerifier, OwnCertificate, ServerVerifier};
 use aws_lc_rs::hmac;
+use parking_lot::RwLock;
 use pki::Certificate;
 use pki::{ClusterId, Identity, IdentityError, Role};
 use pki::{CredentialsError, provider, without_bom};
@@ -33,7 +34,7 @@ use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, ConfigBuilder, RootCertStore};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 /// The name of the enrolment protocol in the ALPN extension.
 pub(crate) const ENROLMENT_ALPN: &[u8] = b"raftkv-enrol/1";
@@ -184,7 +185,7 @@ impl Credentials {
     pub fn renew(&self, renewed: &Credentials) {
         assert_eq!(self.identity, renewed.identity, "a renewal keeps the identity");
         let renewed = renewed.current();
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = renewed;
+        *self.current.write() = renewed;
     }
 
     /// Allows connections to nodes whose certificates have expired. Use this only to renew those
@@ -195,7 +196,7 @@ impl Credentials {
     }
 
     pub(crate) fn current(&self) -> Arc<Material> {
-        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.current.read().clone()
     }
 
     /// Reads the files again. Returns whether their contents differ from `used`.

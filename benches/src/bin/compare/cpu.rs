@@ -39,7 +39,8 @@ impl CpuClock {
 
 fn process_time(process: &str) -> anyhow::Result<Duration> {
     let path = format!("/proc/{process}/stat");
-    let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {path}: has the process exited?"))?;
+    let text =
+        std::fs::read_to_string(&path).with_context(|| format!("cannot read {path}: has the process exited?"))?;
     parse_process(&text).with_context(|| format!("cannot parse {path}"))
 }
 

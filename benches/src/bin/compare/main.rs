@@ -151,7 +151,9 @@ async fn run(arguments: &Arguments) -> anyhow::Result<Results> {
         }
         for scenario in &arguments.scenarios {
             say(&format!("round {round} of {}: {scenario:?}\n", arguments.rounds));
-            for score in (Stage { arguments, programs: &programs, folder: folder.path() }).run_scenario(*scenario).await? {
+            for score in
+                (Stage { arguments, programs: &programs, folder: folder.path() }).run_scenario(*scenario).await?
+            {
                 say(&format!("  {}: {:.1}; {}: {:.1}\n", score.name, score.ours, score.against, score.theirs));
                 results.scores.push(score);
             }

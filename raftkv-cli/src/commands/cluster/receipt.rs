@@ -1,6 +1,6 @@
 //! `receipt`: saves and verifies proofs of writes, and prints the public keys that verify them.
 
-use super::audit::{KeyChange, extend_trust, auditing_disabled, nodes};
+use super::audit::{KeyChange, auditing_disabled, extend_trust, nodes};
 use crate::connection::connect;
 use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
@@ -8,7 +8,7 @@ use crate::failure::{Code, Failure};
 use crate::formats::proof_files::{self, invalid};
 use crate::options::bytes_of;
 use crate::options::{self};
-use crate::output::{Output, printable, table, print_stderr, write_table};
+use crate::output::{Output, print_stderr, printable, table, write_table};
 use crate::process::source::Source;
 use crate::quoting::quoted;
 use clap::Subcommand;

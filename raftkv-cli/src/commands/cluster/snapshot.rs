@@ -4,7 +4,7 @@ use crate::connection::connect;
 use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
 use crate::failure::{Code, Failure};
-use crate::output::{Output, human_bytes, printable, table, print_stderr, write_table};
+use crate::output::{Output, human_bytes, print_stderr, printable, table, write_table};
 use crate::process::interrupt;
 use backup::{Header, ReadError, Reader};
 use clap::{Args, Subcommand};

@@ -6,7 +6,7 @@ use crate::connection::globals::Globals;
 use crate::failure::{Code, Failure};
 use crate::options::bytes_of;
 use crate::options::{self};
-use crate::output::{Output, printable, print_stderr};
+use crate::output::{Output, print_stderr, printable};
 use crate::process::interrupt;
 use crate::quoting::quoted;
 use bytes::Bytes;
@@ -84,7 +84,9 @@ async fn campaign(client: &Client, arguments: &ElectArguments, globals: &Globals
     let won = client.campaign_unless(election, value.clone(), interrupt::interrupted()).await;
     let won = won.map_err(|error| match error {
         ElectionError::Request(error) => error.into(),
-        ElectionError::Lost(loss) => Failure::of_lost_queue_position("the candidacy", &loss, connect::endpoints_text(globals)),
+        ElectionError::Lost(loss) => {
+            Failure::of_lost_queue_position("the candidacy", &loss, connect::endpoints_text(globals))
+        }
     })?;
     let interrupted = || Failure::new(Code::Interrupted, "interrupted before the election was won");
     let leadership = won.ok_or_else(interrupted)?;

@@ -5,7 +5,7 @@ use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
 use crate::failure::Failure;
 use crate::options::{self};
-use crate::output::{Output, print_result, printable, table, print_stderr, write_table};
+use crate::output::{Output, print_result, print_stderr, printable, table, write_table};
 use crate::process::interrupt;
 use bytes::Bytes;
 use clap::Subcommand;

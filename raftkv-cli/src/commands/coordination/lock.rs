@@ -6,7 +6,7 @@ use crate::connection::globals::Globals;
 use crate::failure::{Code, Failure};
 use crate::options::bytes_of;
 use crate::options::{self};
-use crate::output::{Output, printable, print_stderr};
+use crate::output::{Output, print_stderr, printable};
 use crate::process::interrupt;
 use crate::process::supervise::{self, Ended};
 use crate::quoting::quoted;
@@ -109,7 +109,9 @@ pub(crate) async fn run(arguments: LockArguments, globals: &Globals) -> Result<(
         match supervise::run(&arguments.command, &environment, guard.lost(), arguments.grace).await {
             Ok(Ended::Exited(0)) => Ok(()),
             Ok(Ended::Exited(code)) => Err(Failure::of_child_exit(code)),
-            Ok(Ended::Lost(loss)) => Err(Failure::of_lost_queue_position(&what, &loss, connect::endpoints_text(globals))),
+            Ok(Ended::Lost(loss)) => {
+                Err(Failure::of_lost_queue_position(&what, &loss, connect::endpoints_text(globals)))
+            }
             Err(failure) => Err(failure),
         }
     };
@@ -118,7 +120,10 @@ pub(crate) async fn run(arguments: LockArguments, globals: &Globals) -> Result<(
             // It is not an error if the lease has already expired.
             Ok(_) | Err(Error::LeaseUnknown { .. }) => {}
             Err(error) => {
-                print_stderr(&format!("the lock could not be released, and will expire within {:?}: {error}", arguments.ttl));
+                print_stderr(&format!(
+                    "the lock could not be released, and will expire within {:?}: {error}",
+                    arguments.ttl
+                ));
             }
         }
     }
@@ -186,7 +191,9 @@ async fn wait_timeout(wait: Option<Duration>) {
 fn failure(error: LockError, globals: &Globals) -> Failure {
     match error {
         LockError::Request(error) => error.into(),
-        LockError::Lost(loss) => Failure::of_lost_queue_position("the place in line", &loss, connect::endpoints_text(globals)),
+        LockError::Lost(loss) => {
+            Failure::of_lost_queue_position("the place in line", &loss, connect::endpoints_text(globals))
+        }
     }
 }
 

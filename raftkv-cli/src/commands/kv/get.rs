@@ -7,7 +7,7 @@ use crate::failure::Failure;
 use crate::options::bytes_of;
 use crate::options::{self, LevelArguments};
 use crate::output::{
-    Output, Reader, columns_of, printable, table, warn_if_escaped, text_column_widths, write_table, write_value,
+    Output, Reader, columns_of, printable, table, text_column_widths, warn_if_escaped, write_table, write_value,
 };
 use crate::quoting::quoted;
 use clap::Args;

@@ -31,7 +31,8 @@ use tokio::sync::mpsc;
 /// The maximum number of key-value pairs that the thread reads ahead.
 const PAIRS_AHEAD: usize = 64;
 /// The wording of the error if no file is given.
-const STDIN_ARGUMENT: StdinArgument = StdinArgument { name: "file", direct_example: "raftkv-cli import FILE", stdin_example: "raftkv-cli import -" };
+const STDIN_ARGUMENT: StdinArgument =
+    StdinArgument { name: "file", direct_example: "raftkv-cli import FILE", stdin_example: "raftkv-cli import -" };
 
 /// Import keys and values from a file
 ///

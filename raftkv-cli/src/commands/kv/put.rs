@@ -22,8 +22,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// The wording of the error if no value is given.
-const STDIN_ARGUMENT: StdinArgument =
-    StdinArgument { name: "value", direct_example: "raftkv-cli put KEY \"$value\", with quotes", stdin_example: "raftkv-cli put KEY -" };
+const STDIN_ARGUMENT: StdinArgument = StdinArgument {
+    name: "value",
+    direct_example: "raftkv-cli put KEY \"$value\", with quotes",
+    stdin_example: "raftkv-cli put KEY -",
+};
 
 /// Write one key
 ///

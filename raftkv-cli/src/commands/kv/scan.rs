@@ -6,7 +6,7 @@ use crate::connection::globals::Globals;
 use crate::failure::Failure;
 use crate::options::LevelArguments;
 use crate::options::bytes_of;
-use crate::output::{Output, columns_of, printable, table, print_stderr, text_column_widths, write_table};
+use crate::output::{Output, columns_of, print_stderr, printable, table, text_column_widths, write_table};
 use crate::quoting::quoted;
 use bytes::Bytes;
 use clap::{Args, ValueEnum};

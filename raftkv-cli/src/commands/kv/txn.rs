@@ -19,7 +19,11 @@ use std::path::{Path, PathBuf};
 /// The maximum display width of a key or a value on a terminal, in columns.
 const DISPLAY_WIDTH_MAX: usize = 72;
 /// The wording of the error if no transaction is given.
-const STDIN_ARGUMENT: StdinArgument = StdinArgument { name: "transaction", direct_example: "raftkv-cli txn -f FILE", stdin_example: "raftkv-cli txn -f -" };
+const STDIN_ARGUMENT: StdinArgument = StdinArgument {
+    name: "transaction",
+    direct_example: "raftkv-cli txn -f FILE",
+    stdin_example: "raftkv-cli txn -f -",
+};
 
 /// Run a transaction: compare keys, then read or write several keys atomically
 ///

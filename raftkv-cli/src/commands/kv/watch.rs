@@ -5,7 +5,7 @@ use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
 use crate::failure::Failure;
 use crate::options::KeysArguments;
-use crate::output::{Output, printable, print_stderr};
+use crate::output::{Output, print_stderr, printable};
 use crate::quoting::quoted;
 use clap::{Args, ValueEnum};
 use client::formats;

@@ -16,7 +16,7 @@
 //! trailing whitespace is an error.
 
 use super::pair::{Fields, Pair};
-use super::{HEADER_LINES, LINE_BYTES_MAX, Problem, PairSink, excerpt, read_line};
+use super::{HEADER_LINES, LINE_BYTES_MAX, PairSink, Problem, excerpt, read_line};
 use csv::{Reader, ReaderBuilder, StringRecord};
 use std::cell::Cell;
 use std::collections::BTreeSet;

@@ -7,7 +7,7 @@
 
 use super::json::Object;
 use super::pair::Pair;
-use super::{LINE_BYTES_MAX, Problem, PairSink, read_line, utf8};
+use super::{LINE_BYTES_MAX, PairSink, Problem, read_line, utf8};
 use std::collections::BTreeSet;
 use std::io::BufRead;
 

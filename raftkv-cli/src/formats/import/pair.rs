@@ -83,8 +83,8 @@ impl Fields {
 
     /// Builds the key-value pair.
     pub(super) fn pair(self) -> Result<Pair, String> {
-        let key =
-            text_or_base64("key", self.key, self.key_base64).map_err(|problem| format!("the key-value pair {problem}"))?;
+        let key = text_or_base64("key", self.key, self.key_base64)
+            .map_err(|problem| format!("the key-value pair {problem}"))?;
         let of_key = |problem: String| format!("`{}` {problem}", excerpt(&String::from_utf8_lossy(&key)));
         let value = text_or_base64("value", self.value, self.value_base64).map_err(of_key)?;
         let ttl =

@@ -45,7 +45,8 @@ impl<R: Read> Text<R> {
     /// Detects the encoding from the first bytes. Uses `named` if they do not identify an encoding.
     pub(super) fn new(mut input: R, named: Option<&'static Encoding>) -> Result<Text<R>, Problem> {
         let mut raw = Vec::new();
-        while raw.len() < SIGNATURE_BYTES && fill(&mut input, &mut raw).map_err(|cause| Problem::of_io(1, cause))? > 0 {}
+        while raw.len() < SIGNATURE_BYTES && fill(&mut input, &mut raw).map_err(|cause| Problem::of_io(1, cause))? > 0 {
+        }
         if let Some((_, what, next)) = UNSUPPORTED_FILE_TYPES.iter().find(|(mark, _, _)| raw.starts_with(mark)) {
             return Err(Problem::new(1, format!("this is {what}")).with_next(*next));
         }

@@ -17,12 +17,13 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, StatusCode, Version, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use parking_lot::Mutex;
 use pki::token::{TokenRow, key_of, parse};
 use protocol::kv::{Get, Level};
 use replica::access::Requester;
 use replica::login::TOKEN_TTL;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tonic::Status;
 
 /// Routes that describe the node and show no keys.
@@ -51,7 +52,7 @@ impl Connection {
     /// As in etcd, a token does not expire while it is in use, because some client libraries never
     /// log in again. A password change still invalidates it.
     fn user_of(&self, token: &str, now_ms: u64, user_at: impl FnOnce(u64) -> Option<String>) -> Option<String> {
-        let mut login = self.login.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut login = self.login.lock();
         let is_recent = |login: &Login| u128::from(now_ms.saturating_sub(login.last_used_ms)) < TOKEN_TTL.as_millis();
         if let Some(login) = login.as_mut().filter(|login| login.token == token && is_recent(login)) {
             login.last_used_ms = now_ms;

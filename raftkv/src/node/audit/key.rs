@@ -4,11 +4,12 @@
 //! A node generates the seed when a leader first asks for its public key. A lost or damaged key
 //! therefore needs no repair: the leader sees a different public key, and commits it.
 
+use parking_lot::Mutex;
 use proof::{SEED_BYTES, SigningKey};
 use replica::marker::Marker;
 use std::io::{self, Write};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use storage::wal::disk::Disk;
 
 const FILE_NAME: &str = "signing.key";
@@ -47,7 +48,7 @@ impl OwnKey {
 
     /// Returns the key, generating it if necessary. A new key is durable before it is used. Blocks.
     pub(crate) fn existing_or_new(&self) -> io::Result<&SigningKey> {
-        let _making = self.making.lock().unwrap_or_else(PoisonError::into_inner);
+        let _making = self.making.lock();
         if let Some(key) = self.key.get() {
             return Ok(key);
         }

@@ -13,12 +13,13 @@ pub(crate) use in_use::InUse;
 use crate::config::Config;
 use anyhow::{Context, ensure};
 use files::CertificateFiles;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use protocol::formats::unix_seconds;
 use replica::error::StartError;
 use rustls::ServerConfig;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 use tokio::sync::watch;
 use transport::proto::admin as wire;
@@ -229,5 +230,5 @@ impl NewKeys {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }

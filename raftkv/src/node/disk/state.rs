@@ -3,12 +3,13 @@
 //! A snapshot is installed in two steps: first the state, then the log. `replica::marker` records
 //! that an installation is in progress.
 
+use parking_lot::Mutex;
 use raft::LogPosition;
 use replica::driver::StateFacts;
 use replica::failure::InstallError;
 use replica::marker::InstallIntent;
 use replica::shared_state::SharedState;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use storage::state::{StateMachine, StateStore};
 
 /// The state machine, its store and the readers' view, which change together when a snapshot is
@@ -51,7 +52,7 @@ impl NodeState {
     pub(crate) fn switch_to_received(&mut self, position: LogPosition) -> Result<(), InstallError> {
         let begun = self.intent.begin(position);
         begun.map_err(|source| InstallError::Intent { path: self.intent.path(), source })?;
-        let mut store = self.store.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut store = self.store.lock();
         let mut machine = store.switch_to_incoming(&self.machine)?;
         machine.hold_format(self.machine.format_max()).map_err(InstallError::Format)?;
         assert_eq!(machine.applied(), position, "the snapshot switched to is the one that was verified");

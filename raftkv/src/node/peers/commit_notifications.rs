@@ -6,9 +6,10 @@
 //! message to be delayed or lost. No message is delayed while requests on followers wait for a
 //! commit.
 
+use parking_lot::{Mutex, MutexGuard};
 use raft::{Body, LogIndex, Message, NodeId, Term};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use transport::PeerTransport;
@@ -82,7 +83,7 @@ impl CommitNotifications {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -4,12 +4,13 @@ use crate::node::blocking::blocking;
 use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
 use futures_util::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use raft::{Changed, NodeId, Term};
 use replica::data_loss::RepairMarker;
 use replica::failure::FatalError;
 use replica::incarnation::{Confirmations, Incarnations};
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::watch;
 use transport::{Introductions, Verdict};
 
@@ -80,5 +81,5 @@ impl Introductions for IncarnationChecker {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }

@@ -6,13 +6,14 @@
 
 use crate::metrics::Metrics;
 use crate::node::inbox::Inbox;
+use parking_lot::Mutex;
 use raft::{FetchSnapshot, LogPosition, NodeId};
 use replica::driver::Input;
 use replica::shared_state::SharedState;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use storage::state::StateStore;
 use transport::{OpenSnapshot, SnapshotSource, describe_directory};
@@ -55,7 +56,7 @@ impl SnapshotSource for LocalSnapshots {
         let checkpoint = self.number.fetch_add(1, Ordering::Relaxed);
         let directory = self.folder.join(format!("{checkpoint:06}"));
         {
-            let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut open = self.open.lock();
             // A peer that asks again has abandoned its earlier request, although its old connection
             // may not have timed out yet.
             let abandoned: Vec<u64> =
@@ -93,7 +94,7 @@ impl SnapshotSource for LocalSnapshots {
     }
 
     fn release(&self, checkpoint: u64) {
-        let released = self.open.lock().unwrap_or_else(PoisonError::into_inner).remove(&checkpoint);
+        let released = self.open.lock().remove(&checkpoint);
         if let Some((_, directory)) = released {
             remove(&directory);
         }
@@ -163,7 +164,7 @@ async fn receive(
 ) -> anyhow::Result<Input> {
     let incoming = store.clone();
     let directory = tokio::task::spawn_blocking(move || {
-        let store = incoming.lock().unwrap_or_else(PoisonError::into_inner);
+        let store = incoming.lock();
         match store.resume_incoming()? {
             Some(directory) => Ok(directory),
             None => store.prepare_incoming(),
@@ -181,7 +182,7 @@ async fn receive(
     );
     let incoming = store.clone();
     let verified = tokio::task::spawn_blocking(move || {
-        let store = incoming.lock().unwrap_or_else(PoisonError::into_inner);
+        let store = incoming.lock();
         let verified = store.verify_incoming(&cluster);
         if verified.is_err() {
             // All files match the sender's files, but together they are not a valid state, so the

@@ -7,7 +7,7 @@ use replica::access::Requester;
 use replica::forwarding::{Forwarder, outcome_unknown};
 use replica::requests::{Refused, error, removed};
 use std::ops::ControlFlow;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use tokio::time::{Instant, sleep, timeout_at};
 use transport::proto::client as wire;
 use transport::{CallError, ClientConnection, Request, Response};
@@ -64,7 +64,7 @@ impl Forwarder for OneCall<'_> {
 
     fn connected_leader(&self) -> Option<LeaderLink> {
         let leader = self.caller.role.borrow().filter(|changed| changed.role == Role::Follower)?.leader?;
-        let last = self.caller.last_leader.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = self.caller.last_leader.lock();
         last.as_ref().filter(|link| link.id == leader).cloned()
     }
 
@@ -72,7 +72,7 @@ impl Forwarder for OneCall<'_> {
         let connected = self.caller.connection(leader, CONNECT_TIMEOUT).await;
         let connection = connected.inspect_err(|error| tracing::debug!(%error, "the leader cannot be reached")).ok()?;
         let link = LeaderLink { id: NodeId(leader.id), connection };
-        *self.caller.last_leader.lock().unwrap_or_else(PoisonError::into_inner) = Some(link.clone());
+        *self.caller.last_leader.lock() = Some(link.clone());
         Some(link)
     }
 

@@ -6,6 +6,7 @@ mod sessions;
 use crate::service::request_times;
 use crate::service::{ServerHost, readable};
 use forwarder::{LeaderLink, OneCall};
+use parking_lot::Mutex;
 use raft::{Changed, NodeId, Role};
 use replica::access::Requester;
 use replica::forwarding::carry_out;
@@ -13,7 +14,7 @@ use replica::requests::{ReadLevel, error};
 use replica::service::{Answer, Interest, Service};
 use sessions::UserSessions;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout_at};
@@ -153,7 +154,7 @@ impl Caller {
     ) -> Result<Arc<ClientConnection>, String> {
         let (address, deadline) = (member.peer_address.as_str(), Instant::now() + timeout);
         let dialled = {
-            let mut members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut members = self.members.lock();
             // Members change over time, but there are never many at once.
             if members.len() >= ADDRESSES_MAX && !members.contains_key(address) {
                 members.clear();

@@ -6,12 +6,13 @@
 //! leader fails.
 
 use super::forwarder::{LeaderLink, OneCall};
+use parking_lot::{Mutex, MutexGuard};
 use protocol::session::{Number, Sessions, Standing, WINDOW};
 use replica::access::Requester;
 use replica::forwarding::Forwarder;
 use std::collections::HashMap;
 use std::ops::ControlFlow::{self, Break, Continue};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use storage::state::FORMAT_WITH_TRANSACTIONS;
 use tokio::sync::Notify;
@@ -160,5 +161,5 @@ impl OneCall<'_> {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }

@@ -128,7 +128,14 @@ impl Model {
             let (outcome, repeats) = self.item(&item);
             let changes = self.revision > before;
             let kind = kind(&item);
-            self.done.push(AppliedCommand { index: entry.index, revision: self.revision, changes, kind, outcome, repeats });
+            self.done.push(AppliedCommand {
+                index: entry.index,
+                revision: self.revision,
+                changes,
+                kind,
+                outcome,
+                repeats,
+            });
         }
     }
 

@@ -56,7 +56,8 @@ impl World {
 
     /// Restarts the next node with the new version.
     pub(crate) fn upgrade(&mut self) {
-        let older: Vec<usize> = self.active_nodes().filter(|node| self.nodes[*node].format_max < STATE_FORMAT).collect();
+        let older: Vec<usize> =
+            self.active_nodes().filter(|node| self.nodes[*node].format_max < STATE_FORMAT).collect();
         if !older.is_empty() {
             let node = *self.random.pick(&older);
             self.install_newest(node);
@@ -78,7 +79,11 @@ impl World {
             | FatalError::Panicked { .. } => false,
         };
         if unknown {
-            assert!(self.nodes[node].format_max < STATE_FORMAT, "node {}: the newest version does not support the format", node + 1);
+            assert!(
+                self.nodes[node].format_max < STATE_FORMAT,
+                "node {}: the newest version does not support the format",
+                node + 1
+            );
             self.counters.count("upgrade: the old version stopped at a newer format");
             self.install_newest(node);
         }

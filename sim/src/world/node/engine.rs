@@ -4,7 +4,8 @@
 //! thread, so it runs such reads from this hook.
 
 use bytes::Bytes;
-use std::sync::{Arc, Mutex, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use storage::state::{
     Engine, EngineError, Layered, LayeredBatch, LayeredSnapshot, MemoryEngine, MemorySnapshot, Table,
 };
@@ -35,7 +36,7 @@ impl SimEngine {
     /// Loses the layers, and all data that the base has not flushed.
     pub(crate) fn crash(&mut self) {
         // Pending reads are lost with the process.
-        *self.before_publish.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.before_publish.lock() = None;
         self.inner.base().crash();
         *self = SimEngine::on(self.inner.base().clone());
     }
@@ -62,7 +63,7 @@ impl SimEngine {
 
     /// Runs `work` once, right after the next batch is written.
     pub(crate) fn before_publish(&self, work: PublishHook) {
-        *self.before_publish.lock().unwrap_or_else(PoisonError::into_inner) = Some(work);
+        *self.before_publish.lock() = Some(work);
     }
 }
 
@@ -92,7 +93,7 @@ impl Engine for SimEngine {
 
     fn write(&self, batch: LayeredBatch) -> Result<(), EngineError> {
         self.inner.write(batch)?;
-        let work = self.before_publish.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let work = self.before_publish.lock().take();
         if let Some(work) = work {
             work();
         }

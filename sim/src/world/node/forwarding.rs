@@ -187,7 +187,8 @@ impl World {
 
     fn resume_call(&mut self, node: usize, number: u64, result: Option<Attempted>) {
         let (now, generation) = (self.schedule.now(), self.nodes[node].generation);
-        let Process { forwarding, requests, .. } = self.nodes[node].process.as_mut().expect("events of earlier generations are dropped");
+        let Process { forwarding, requests, .. } =
+            self.nodes[node].process.as_mut().expect("events of earlier generations are dropped");
         let (call, client) = (forwarding.calls.get_mut(&number).expect("it is in progress"), requests[&number].client);
         call.clock.set(self.clients[client].std_time(now));
         (call.wait, call.replaceable) = (call.wait + 1, None);

@@ -32,6 +32,7 @@ use crate::world::node::host::SimHost;
 use crate::world::node::service::SimServiceHost;
 use crate::world::node::shutdown::Shutdown;
 use crate::world::node::watching::Watches;
+use parking_lot::Mutex;
 use raft::{Entry, InstallSnapshot, LogIndex, LogPosition, MembershipChange, NodeId, RepairId, Role, Term};
 use replica::apply_worker::ApplyWorker;
 use replica::data_loss::{FIRST_START, Loss, RepairMarker};
@@ -49,7 +50,7 @@ use replica::service::Service;
 use replica::shutdown_note::ShutdownNote;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use storage::state::{Bootstrap, RunBounds, STATE_FORMAT, StateMachine};
 use storage::wal::disk::Disk;
 use storage::wal::{LogConfig, LogError, LogReader, LogStore, Preparation, SegmentedLog};
@@ -205,15 +206,15 @@ impl<T> Default for Outbox<T> {
 
 impl<T> Outbox<T> {
     pub(crate) fn put(&self, item: T) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(item);
+        self.0.lock().push(item);
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
+        self.0.lock().is_empty()
     }
 
     pub(crate) fn take(&self) -> Vec<T> {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.0.lock())
     }
 }
 

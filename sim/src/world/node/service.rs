@@ -7,6 +7,7 @@ use crate::workload::{LIMITS, user_name};
 use crate::world::node::engine::SimEngine;
 use crate::world::node::{Outbox, Pending, StateJob};
 use crate::world::{AtClient, Event, InProcess, World};
+use parking_lot::Mutex;
 use raft::{Membership, NodeId};
 use replica::access::{Permissions, Requester};
 use replica::directory::MemberDirectory;
@@ -15,7 +16,7 @@ use replica::members::Members;
 use replica::requests::{Query, QueryError, ReadLevel, Refused, ScanReplies, read_failed};
 use replica::service::{Answer, Interest, Service, ServiceHost};
 use replica::shared_state::SharedState;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use storage::state::{ReadError, StateMachine};
 use transport::Response;
@@ -73,7 +74,7 @@ impl ServiceHost for SimServiceHost {
     }
 
     fn age(&self) -> Option<Duration> {
-        *self.age.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.age.lock()
     }
 
     fn has_gone_back(&self) -> bool {
@@ -146,7 +147,9 @@ impl World {
         let is_cut = self.network.is_client_cut(pending.client, node);
         let Some(process) = self.nodes[node].process.as_mut().filter(|_| !is_cut) else { return };
         let forwarded = match &pending.ask {
-            ClientRequest::Call(request) if self.clients[pending.client].is_forwarded && pending.ask.purpose().is_write() => {
+            ClientRequest::Call(request)
+                if self.clients[pending.client].is_forwarded && pending.ask.purpose().is_write() =>
+            {
                 Some(request.clone())
             }
             ClientRequest::Call(_) | ClientRequest::Scan(_) => None,
@@ -178,11 +181,13 @@ impl World {
         }
         let answers = process.answers.clone();
         let service_host = process.service.host().clone();
-        *service_host.age.lock().unwrap_or_else(PoisonError::into_inner) = process.host.age(local);
+        *service_host.age.lock() = process.host.age(local);
         let user = user_name(client);
         let requester = Requester::User(&user);
         match ask {
-            ClientRequest::Call(request) => process.service.call(requester, request, ResponseSender { number, answers }),
+            ClientRequest::Call(request) => {
+                process.service.call(requester, request, ResponseSender { number, answers })
+            }
             ClientRequest::Scan(scan) => {
                 let (service_host, sender) = (service_host.clone(), process.service.permissions(requester));
                 process.service.when_readable(level, scan.revision_min, move |allowed| {
@@ -205,7 +210,10 @@ impl World {
             let is_served = !service_host.reads.is_empty();
             let (applied, before) = (service_host.state.published().applied.index, self.nodes[node].applied_ever);
             assert!(
-                !is_served || applied >= before || !self.settings.checks_read_age() || self.nodes[node].damage.reinstalled,
+                !is_served
+                    || applied >= before
+                    || !self.settings.checks_read_age()
+                    || self.nodes[node].damage.reinstalled,
                 "node {}: a stale read goes back to entry {applied}, after the node had applied {before}",
                 node + 1
             );

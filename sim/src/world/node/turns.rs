@@ -205,7 +205,14 @@ impl World {
         self.schedule.after(delay, Event::Node { node: to, what });
     }
 
-    pub(crate) fn deliver(&mut self, node: usize, from: usize, generations: (u64, u64), message: WireMessage, late: bool) {
+    pub(crate) fn deliver(
+        &mut self,
+        node: usize,
+        from: usize,
+        generations: (u64, u64),
+        message: WireMessage,
+        late: bool,
+    ) {
         if !self.network.arrives(from, node, late) {
             return;
         }
@@ -263,7 +270,8 @@ impl World {
                 self.snapshot_failed(node, number);
             }
             Delivery::Sent(copy) | Delivery::Twice(copy, _) => {
-                let what = AtNode::OpenSnapshot { peer: node, peer_generation: self.nodes[node].generation, fetch, number };
+                let what =
+                    AtNode::OpenSnapshot { peer: node, peer_generation: self.nodes[node].generation, fetch, number };
                 self.schedule.after(copy.delay, Event::Node { node: source, what });
                 self.later(node, FETCH_TIMEOUT, InProcess::FetchTimedOut { number });
             }

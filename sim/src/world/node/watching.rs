@@ -252,8 +252,7 @@ impl World {
         let with_previous = self.checks.watch_notified(&state.request, first, &reply);
         self.counters.add("watch: event delivered with its previous value", with_previous as u64);
         let taken = state.position.take(reply.clone());
-        let taken =
-            taken.unwrap_or_else(|| panic!("watcher {watcher}, at {first}: invalid reply: {reply:?}"));
+        let taken = taken.unwrap_or_else(|| panic!("watcher {watcher}, at {first}: invalid reply: {reply:?}"));
         assert_eq!(taken.events.len(), reply.events.len(), "the library returns all received events");
         if self.phase == Phase::Faulty && self.random.chance(20) {
             self.counters.count("watch: a client closed its stream");
@@ -403,7 +402,8 @@ impl World {
     /// Takes a step of a watch.
     pub(crate) fn watch_step(&mut self, node: usize, id: WatcherId) {
         let batch_bytes = self.settings.watch_part_bytes;
-        let watches = &mut self.nodes[node].process.as_mut().expect("events of earlier generations are dropped").watches;
+        let watches =
+            &mut self.nodes[node].process.as_mut().expect("events of earlier generations are dropped").watches;
         let Some(stream) = watches.streams.get_mut(&id) else { return };
         match watches.table.step(id, batch_bytes) {
             Step::Batch { events, through } => {

@@ -186,7 +186,11 @@ impl World {
         machine
             .hold_format(*format_max)
             .map_err(|error| FatalError::Install(replica::failure::InstallError::Format(error)))?;
-        assert_eq!(machine.applied(), install.position, "node {id}: the installed snapshot must be the verified snapshot");
+        assert_eq!(
+            machine.applied(),
+            install.position,
+            "node {id}: the installed snapshot must be the verified snapshot"
+        );
         self.checks.state(node, install.position, machine.state_hash());
         disks.engine = received;
         process.machine = machine;
@@ -260,7 +264,14 @@ impl World {
         }
     }
 
-    pub(crate) fn snapshot_arrived(&mut self, node: usize, fetch: u64, from: usize, from_generation: u64, engine: SimEngine) {
+    pub(crate) fn snapshot_arrived(
+        &mut self,
+        node: usize,
+        fetch: u64,
+        from: usize,
+        from_generation: u64,
+        engine: SimEngine,
+    ) {
         let fails = self.settings.faults.is_on(FaultKind::SnapshotFailures) && self.random.chance(300);
         let gone = self.nodes[from].generation != from_generation || self.nodes[from].process.is_none();
         if fails {

@@ -12,9 +12,10 @@ use super::layered::{Base, Row, write_rows};
 use super::{Batch, Cursor, Engine, EngineError, Snapshot, Table};
 use crate::state::reclaim::is_dead;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 type Image = [BTreeMap<Bytes, Bytes>; Table::ALL.len()];
 
@@ -75,7 +76,7 @@ impl MemoryEngine {
     }
 
     fn lock(&self) -> MutexGuard<'_, Content> {
-        self.content.lock().expect("no code panics while it holds the lock: it only changes maps")
+        self.content.lock()
     }
 }
 

@@ -40,9 +40,9 @@ use crate::state::engine::rocks::RocksEngine;
 use crate::state::engine::{Engine, Snapshot, Table};
 use crate::state::error::ReadError;
 use crate::state::tables::meta;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 /// The maximum time for which a revision stays pinned after a compaction has passed it.
@@ -84,7 +84,7 @@ impl PinnedRevisions {
 
 impl Pins {
     fn lock(&self) -> MutexGuard<'_, PinnedRevisions> {
-        self.0.lock().expect("no code panics while it holds the lock: it only changes a map and the discard revision")
+        self.0.lock()
     }
 }
 

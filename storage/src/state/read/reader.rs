@@ -35,10 +35,11 @@ use crate::state::tables::meta::{self, Progress};
 use crate::state::tables::session;
 use crate::state::work::rows_of;
 use bytes::Bytes;
+use parking_lot::RwLock;
 use raft::LogPosition;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use xxhash_rust::xxh3::Xxh3;
 
 /// Reads a state machine. Clones are cheap and may be used on any thread.
@@ -128,7 +129,7 @@ impl<E: Engine> StateReader<E> {
     /// anything written after a change is checked against the changed permissions.
     pub(crate) fn publish_access(&self, access: &Arc<Access>) {
         if !Arc::ptr_eq(&self.access(), access) {
-            *self.shared.access.write().unwrap_or_else(PoisonError::into_inner) = access.clone();
+            *self.shared.access.write() = access.clone();
             self.shared.is_guarded.store(access.is_on(), Ordering::Release);
         }
     }
@@ -136,7 +137,7 @@ impl<E: Engine> StateReader<E> {
     /// Users and roles.
     #[must_use]
     pub fn access(&self) -> Arc<Access> {
-        self.shared.access.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.shared.access.read().clone()
     }
 
     /// Whether access control is on.

@@ -6,13 +6,14 @@ use crate::peer::snapshot::{FILE_NAME_BYTES_MAX, OpenSnapshot, PIECE_BYTES, Snap
 use crate::quic::error::{Refusal, RefusalCode};
 use crate::quic::frame::{FrameReader, put_frame};
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use prost::Message as _;
 use protocol::proto::peer as wire;
 use quinn::{Connection, RecvStream, SendStream};
 use raft::NodeId;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tracing::warn;
 
 /// Requests are short: a position, or a name and an offset.
@@ -172,8 +173,8 @@ impl SnapshotSession {
         }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, State> {
+        self.state.lock()
     }
 }
 

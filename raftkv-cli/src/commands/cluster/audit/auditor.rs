@@ -4,7 +4,7 @@
 //! nodes, the checkpoint of the previous round, and those in the given files. Nodes that present
 //! different logs are therefore detected in the same way as a rewritten log.
 
-use super::{AuditArguments, KeyChange, describe_double_vote, extend_trust, auditing_disabled, nodes};
+use super::{AuditArguments, KeyChange, auditing_disabled, describe_double_vote, extend_trust, nodes};
 use crate::connection::connect;
 use crate::connection::globals::Globals;
 use crate::failure::{Code, Failure};
@@ -254,7 +254,12 @@ impl<'a> Auditor<'a> {
     }
 
     /// Returns whether `new` extends `old`. One valid consistency proof from any node is enough.
-    async fn extends_checkpoint(&self, reports: &[Report], old: &Checkpoint, new: &Checkpoint) -> Result<bool, Failure> {
+    async fn extends_checkpoint(
+        &self,
+        reports: &[Report],
+        old: &Checkpoint,
+        new: &Checkpoint,
+    ) -> Result<bool, Failure> {
         if old.size == new.size {
             return Ok(old.root == new.root);
         }

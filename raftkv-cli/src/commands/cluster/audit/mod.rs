@@ -90,7 +90,9 @@ pub(crate) async fn run(arguments: AuditArguments, globals: &Globals) -> Result<
         None => check(&arguments, globals).await,
         Some(AuditCommand::Enable { interval }) => {
             connect::client(globals)?.set_auditing(Some(*interval)).await?;
-            print_stderr("auditing is on. Keep the public keys outside the cluster:  raftkv-cli receipt keys > cluster.keys");
+            print_stderr(
+                "auditing is on. Keep the public keys outside the cluster:  raftkv-cli receipt keys > cluster.keys",
+            );
             Ok(())
         }
         Some(AuditCommand::Disable) => {

@@ -23,11 +23,12 @@ use clap::{Args, Subcommand};
 use client::{CONNECTIONS_MAX, Client, Error, Get, Level, MemberStatus, Put};
 use hdrhistogram::Histogram;
 use humantime::format_duration;
+use parking_lot::Mutex;
 use report::{Report, histogram};
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
@@ -292,7 +293,7 @@ impl Recorder {
     /// Records the latency of an operation of client number `client`.
     fn record(&self, client: usize, latency: Duration) {
         let nanoseconds = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX);
-        let mut histogram = self.histograms[client % HISTOGRAMS].lock().unwrap_or_else(PoisonError::into_inner);
+        let mut histogram = self.histograms[client % HISTOGRAMS].lock();
         histogram.saturating_record(nanoseconds);
     }
 
@@ -304,7 +305,7 @@ impl Recorder {
     fn report(&self, operation: String, load: &BenchArguments, elapsed: Duration) -> Report {
         let mut all = histogram();
         for part in &self.histograms {
-            let part = part.lock().unwrap_or_else(PoisonError::into_inner);
+            let part = part.lock();
             all.add(&*part).expect("both have the same bounds");
         }
         Report {
@@ -432,12 +433,12 @@ impl Bench {
     /// Records an error. If the error is permanent, returns a failure, which ends the run.
     fn record_error(&self, error: Error) -> Result<(), Failure> {
         let failure = Failure::from(error.clone());
-        *self.error.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
+        *self.error.lock() = Some(error);
         if matches!(failure.code, Code::Unavailable | Code::OutcomeUnknown) { Ok(()) } else { Err(failure) }
     }
 
     fn last_error(&self) -> Option<Error> {
-        self.error.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.error.lock().clone()
     }
 
     /// Returns the results for gets and for puts.

@@ -8,7 +8,7 @@ use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
 use crate::connection::{connect, settings};
 use crate::failure::Failure;
-use crate::output::{Output, table, print_stderr, write_table};
+use crate::output::{Output, print_stderr, table, write_table};
 use clap::{Args, Subcommand};
 use client::authority_directory::AuthorityDirectory;
 use client::formats::date;

@@ -79,7 +79,12 @@ pub(super) fn warnings(lines: &[MemberStatus]) -> Vec<String> {
         };
         Some(format!("{}: {remark}", title(line)))
     };
-    lines.iter().filter_map(of_node).chain(quota_warning(lines)).chain(lines.iter().filter_map(background_errors)).collect()
+    lines
+        .iter()
+        .filter_map(of_node)
+        .chain(quota_warning(lines))
+        .chain(lines.iter().filter_map(background_errors))
+        .collect()
 }
 
 /// Returns a warning if the leader's state has reached its quota.

@@ -7,7 +7,7 @@ use crate::connection::connect;
 use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
 use crate::failure::Failure;
-use crate::output::{Output, PADDING, columns_of, human_bytes, printable, table, print_stderr, write_table};
+use crate::output::{Output, PADDING, columns_of, human_bytes, print_stderr, printable, table, write_table};
 use certificates::Expiry;
 use clap::Args;
 use client::{MemberStatus, Status};

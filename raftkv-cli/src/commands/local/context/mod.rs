@@ -11,7 +11,7 @@ use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
 use crate::connection::settings::VARIABLES;
 use crate::failure::Failure;
-use crate::output::{Output, table, print_stderr, write_table};
+use crate::output::{Output, print_stderr, table, write_table};
 use clap::{Args, Subcommand};
 use serde_json::json;
 use std::io::{self, Write};
@@ -71,7 +71,10 @@ fn remove(name: &str) -> Result<(), Failure> {
         }
         Ok(was_current)
     })?;
-    print_stderr(&format!("context {name} is removed{}", if was_current { "; no context is in use any more" } else { "" }));
+    print_stderr(&format!(
+        "context {name} is removed{}",
+        if was_current { "; no context is in use any more" } else { "" }
+    ));
     Ok(())
 }
 

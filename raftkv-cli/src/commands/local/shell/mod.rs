@@ -51,7 +51,11 @@ use tokio::task::block_in_place;
 /// The maximum number of lines in the history.
 const HISTORY_LINES_MAX: usize = 1000;
 /// The wording of the error if standard input cannot be used as the script.
-const STDIN_ARGUMENT: StdinArgument = StdinArgument { name: "script", direct_example: "raftkv-cli shell < FILE", stdin_example: "cat | raftkv-cli shell" };
+const STDIN_ARGUMENT: StdinArgument = StdinArgument {
+    name: "script",
+    direct_example: "raftkv-cli shell < FILE",
+    stdin_example: "cat | raftkv-cli shell",
+};
 /// The prompt for the lines of a transaction.
 const TRANSACTION_PROMPT: &str = "txn> ";
 

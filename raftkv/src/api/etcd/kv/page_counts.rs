@@ -5,8 +5,8 @@
 //! Such a client reads every page at the same revision, so the next count is the previous count
 //! minus the size of the page.
 
+use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 use transport::proto::client::KeyRange;
 
 /// The maximum number of cached counts. A range whose count was evicted is counted again.
@@ -25,14 +25,14 @@ struct Counted {
 impl PageCounts {
     /// Records the number of keys in a range at a revision.
     pub(crate) fn insert(&self, revision: u64, range: KeyRange, count: u64) {
-        let mut lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lists = self.0.lock();
         lists.truncate(LISTS_MAX - 1);
         lists.push_front(Counted { revision, range, count });
     }
 
     /// Removes and returns the count of a range at a revision.
     pub(crate) fn take(&self, revision: u64, range: &KeyRange) -> Option<u64> {
-        let mut lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lists = self.0.lock();
         let position = lists.iter().position(|list| list.revision == revision && list.range == *range)?;
         lists.remove(position).map(|list| list.count)
     }
