@@ -30,7 +30,7 @@ pub trait Forwarder {
     /// Whether the request may be carried out by another member.
     fn may_forward(&self) -> bool;
     /// Returns the reason why no further attempt from this node can succeed, if there is one.
-    fn objection(&self) -> Option<Refused>;
+    fn reason_to_stop(&self) -> Option<Refused>;
     /// Returns the connection to the leader, if that is another member and was dialled before.
     fn connected_leader(&self) -> Option<Self::Link>;
     /// Connects to the leader. Returns `None` if it cannot be reached.
@@ -57,7 +57,7 @@ pub trait Forwarder {
 }
 
 /// Tries a request on this node and at the leader until it has an outcome or its deadline passes.
-pub async fn carry_out<F: Forwarder>(node: &F, request: Request) -> Response {
+pub async fn execute<F: Forwarder>(node: &F, request: Request) -> Response {
     let mut call = Call { node, request, number: None, may_be_applied: false };
     // The driver would only name the leader. The futures for forwarding are boxed because they are
     // large, and most requests do not need them.
@@ -77,8 +77,8 @@ pub async fn carry_out<F: Forwarder>(node: &F, request: Request) -> Response {
         if !node.may_forward() && refused.code() != ErrorCode::Unavailable {
             return call.fail(*refused);
         }
-        if let Some(objection) = node.objection() {
-            return call.fail(*objection);
+        if let Some(reason_to_stop) = node.reason_to_stop() {
+            return call.fail(*reason_to_stop);
         }
         // Only a node that is not the leader names another node as the leader.
         if let Some(leader) = refused.leader.as_ref().filter(|leader| !leader.client_address.is_empty())
@@ -96,7 +96,7 @@ pub async fn carry_out<F: Forwarder>(node: &F, request: Request) -> Response {
 /// Whether the same request may be accepted a moment later: there may be no leader yet, it may be
 /// overloaded, or a new cluster may not be ready. A removal is permanent.
 #[must_use]
-pub fn may_pass(refused: &wire::Error) -> bool {
+pub fn is_transient(refused: &wire::Error) -> bool {
     matches!(refused.code(), ErrorCode::NotLeader | ErrorCode::Unavailable) && !is_from_removed_node(refused)
 }
 
@@ -166,7 +166,7 @@ impl<F: Forwarder> Call<'_, F> {
             }
             *self.request.session_mut().expect("the request has had a number") = None;
             return Continue(crate::requests::error(ErrorCode::Unavailable, "no session could be opened in time"));
-        } else if !may_pass(&error) {
+        } else if !is_transient(&error) {
             return Break(self.fail(error));
         }
         Continue(Box::new(error))

@@ -40,7 +40,7 @@ const KEEP_ALIVES: u32 = 3;
 /// The pause after a failed keep-alive is the time to live divided by this number.
 const RETRY_DIVISOR: u32 = 20;
 /// A timer that fires this late means that the process did not run meanwhile.
-const STANDSTILL_MIN: Duration = Duration::from_secs(1);
+const SUSPENSION_MIN: Duration = Duration::from_secs(1);
 
 /// A lease to create.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -274,7 +274,7 @@ fn not_kept_alive(ttl: Duration, cause: impl Into<String>) -> LeaseLoss {
 /// not run when it had to act.
 fn too_late(clock: &Clock, ttl: Duration, acts_by: Instant, otherwise: impl Into<String>) -> LeaseLoss {
     match clock.now().saturating_duration_since(acts_by) {
-        standstill if standstill >= STANDSTILL_MIN => LeaseLoss::StoodStill { ttl, standstill },
+        standstill if standstill >= SUSPENSION_MIN => LeaseLoss::StoodStill { ttl, standstill },
         _ => not_kept_alive(ttl, otherwise),
     }
 }

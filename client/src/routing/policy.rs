@@ -145,10 +145,10 @@ pub fn judge(purpose: Purpose, endpoint: &str, failure: Failure) -> Verdict {
             Verdict::Retry { leader: Some(leader), error, weight: Weight::Silence }
         }
         Failure::NotSent(cause) => retry(Error::Unavailable { endpoint: endpoint_owned(), cause }, Weight::Silence),
-        Failure::Lost(cause) => arrived_maybe(purpose, endpoint, cause, Weight::Silence),
+        Failure::Lost(cause) => possibly_delivered(purpose, endpoint, cause, Weight::Silence),
         Failure::Silent(after) => match purpose {
             Purpose::Write | Purpose::RepeatableWrite | Purpose::OpenSession => {
-                arrived_maybe(purpose, endpoint, format!("no response within {}", Human(after)), Weight::Silence)
+                possibly_delivered(purpose, endpoint, format!("no response within {}", Human(after)), Weight::Silence)
             }
             Purpose::Read | Purpose::LeaseRead | Purpose::StaleRead => {
                 let cause = "the node did not respond".to_owned();
@@ -170,7 +170,7 @@ fn retry(error: Error, weight: Weight) -> Verdict {
 }
 
 /// Returns the verdict for a request that may have arrived and whose result is unknown.
-fn arrived_maybe(purpose: Purpose, endpoint: &str, cause: String, weight: Weight) -> Verdict {
+fn possibly_delivered(purpose: Purpose, endpoint: &str, cause: String, weight: Weight) -> Verdict {
     let endpoint = endpoint.to_owned();
     match purpose {
         Purpose::Write => Verdict::Fail(Error::OutcomeUnknown { endpoint, cause }),
@@ -212,10 +212,10 @@ fn node_error(purpose: Purpose, endpoint: &str, error: wire::Error) -> Verdict {
         ErrorCode::Unavailable => return retry(Error::Unavailable { endpoint, cause }, Weight::Reason),
         // The write may have entered the log before the failure.
         ErrorCode::OutcomeUnknown | ErrorCode::Timeout => {
-            return arrived_maybe(purpose, &endpoint, cause, Weight::Reason);
+            return possibly_delivered(purpose, &endpoint, cause, Weight::Reason);
         }
         ErrorCode::Internal if purpose.is_write() => {
-            return arrived_maybe(purpose, &endpoint, format!("internal error: {cause}"), Weight::Reason);
+            return possibly_delivered(purpose, &endpoint, format!("internal error: {cause}"), Weight::Reason);
         }
         ErrorCode::Internal => Error::Internal { endpoint, cause },
         ErrorCode::TooLarge => match keys_limit {

@@ -45,7 +45,7 @@ impl ClientService for QuicApi {
 
     fn call(&self, client: &Identity, request: Request, responder: Responder) {
         if client.node_id().is_some() {
-            self.service.host().commit_notifications.hurry();
+            self.service.host().commit_notifications.suspend_coalescing();
         }
         request_times::call(&self.service, requester(client), request, QuicAnswer(responder));
     }
@@ -56,7 +56,7 @@ impl ClientService for QuicApi {
     }
 
     fn call_of_user(&self, user: &str, request: Request, responder: Responder) {
-        self.service.host().commit_notifications.hurry();
+        self.service.host().commit_notifications.suspend_coalescing();
         request_times::call(&self.service, Requester::User(user), request, QuicAnswer(responder));
     }
 

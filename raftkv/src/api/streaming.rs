@@ -3,7 +3,7 @@
 
 use crate::service::caller::{CALL_TIMEOUT, RETRY_INTERVAL};
 use crate::service::scans::ScanSink;
-use replica::forwarding::may_pass;
+use replica::forwarding::is_transient;
 use replica::requests::error;
 use std::fmt;
 use tokio::sync::mpsc;
@@ -15,9 +15,9 @@ use wire::ErrorCode;
 pub(crate) type Part<T> = Result<T, wire::Error>;
 
 /// The client has stopped reading.
-pub(crate) struct Gone;
+pub(crate) struct ClientDisconnected;
 
-impl fmt::Display for Gone {
+impl fmt::Display for ClientDisconnected {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("the client closed the connection")
     }
@@ -27,8 +27,8 @@ impl fmt::Display for Gone {
 pub(crate) struct Parts<T>(mpsc::Sender<Part<T>>);
 
 impl<T: Send> Parts<T> {
-    pub(crate) async fn send(&self, part: T) -> Result<(), Gone> {
-        self.0.send(Ok(part)).await.map_err(|_| Gone)
+    pub(crate) async fn send(&self, part: T) -> Result<(), ClientDisconnected> {
+        self.0.send(Ok(part)).await.map_err(|_| ClientDisconnected)
     }
 
     pub(crate) async fn refuse(self, error: wire::Error) {
@@ -42,20 +42,20 @@ impl<T: Send> Parts<T> {
 }
 
 /// A response whose first part has arrived, so that its status is known.
-pub(crate) struct Begun<T> {
+pub(crate) struct StartedResponse<T> {
     pub(crate) first: T,
     pub(crate) rest: mpsc::Receiver<Part<T>>,
 }
 
 /// Starts a response with `start`, and retries while it fails with a transient error.
-pub(crate) async fn begin<T>(start: impl Fn(Parts<T>)) -> Result<Begun<T>, wire::Error> {
+pub(crate) async fn begin<T>(start: impl Fn(Parts<T>)) -> Result<StartedResponse<T>, wire::Error> {
     let deadline = Instant::now() + CALL_TIMEOUT;
     loop {
         let (parts, mut rest) = mpsc::channel(1);
         start(Parts(parts));
         match rest.recv().await {
-            Some(Ok(first)) => return Ok(Begun { first, rest }),
-            Some(Err(refused)) if may_pass(&refused) && Instant::now() + RETRY_INTERVAL < deadline => {
+            Some(Ok(first)) => return Ok(StartedResponse { first, rest }),
+            Some(Err(refused)) if is_transient(&refused) && Instant::now() + RETRY_INTERVAL < deadline => {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
             Some(Err(refused)) => return Err(refused),
@@ -65,14 +65,14 @@ pub(crate) async fn begin<T>(start: impl Fn(Parts<T>)) -> Result<Begun<T>, wire:
 }
 
 impl ScanSink for Parts<wire::ScanReply> {
-    type Closed = Gone;
+    type Closed = ClientDisconnected;
 
-    async fn send(&mut self, reply: wire::ScanReply) -> Result<(), Gone> {
+    async fn send(&mut self, reply: wire::ScanReply) -> Result<(), ClientDisconnected> {
         if reply.header.is_some() {
             return Parts::send(self, reply).await;
         }
         // A reply without a header only signals that the scan is still running.
-        if self.0.is_closed() { Err(Gone) } else { Ok(()) }
+        if self.0.is_closed() { Err(ClientDisconnected) } else { Ok(()) }
     }
 
     async fn refuse(self, error: wire::Error) {

@@ -192,7 +192,7 @@ impl Watch {
                 tokio::select! {
                     () = watching.woken() => {}
                     () = sender.sink.closed() => return Err(End::Closed),
-                    () = self.host.removal.turned_away() => return Err(End::Removed),
+                    () = self.host.removal.rejected_by_peer() => return Err(End::Removed),
                     // Changes to other keys do not wake this watch, so only the next step knows the
                     // progress.
                     () = until(sender.next_progress) => {}

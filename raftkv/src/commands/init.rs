@@ -13,7 +13,7 @@ use transport::{Algorithm, ClusterId};
 )]
 pub(crate) struct Arguments {
     #[command(flatten)]
-    founding: FoundingArguments,
+    founding: BootstrapArguments,
     /// The maximum size of a key, in bytes
     #[arg(long, value_name = "BYTES", default_value_t = ClusterSettings::default().key_bytes_max)]
     key_bytes_max: u64,
@@ -24,7 +24,7 @@ pub(crate) struct Arguments {
 
 /// The options shared by the commands that create a cluster.
 #[derive(clap::Args)]
-pub(crate) struct FoundingArguments {
+pub(crate) struct BootstrapArguments {
     /// The output directory; must be new or empty
     #[arg(long, value_name = "OUT")]
     pub(super) dir: PathBuf,
@@ -57,7 +57,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-impl FoundingArguments {
+impl BootstrapArguments {
     pub(super) fn founding(&self, settings: ClusterSettings) -> Founding {
         let mut founding = Founding::new(&self.cluster.clone().unwrap_or_else(random_cluster_id), settings);
         (founding.algorithm, founding.lifetime) = (self.algorithm, self.valid_for);

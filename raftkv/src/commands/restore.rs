@@ -3,7 +3,7 @@
 //! Every node receives the same state, and an empty log that starts after that state. As with
 //! `init`, no file appears in the output directory until all files are complete.
 
-use super::init::FoundingArguments;
+use super::init::BootstrapArguments;
 use super::new_start::NewStartArguments;
 use super::{Failure, progress_bar, tell};
 use anyhow::{Context, anyhow};
@@ -48,7 +48,7 @@ pub(crate) struct Arguments {
     #[arg(long)]
     trust_clock: bool,
     #[command(flatten)]
-    founding: FoundingArguments,
+    founding: BootstrapArguments,
     #[command(flatten)]
     start: NewStartArguments,
 }
@@ -64,7 +64,7 @@ struct Prepared {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let (file, FoundingArguments { dir: out, nodes, .. }) = (&arguments.file, &arguments.founding);
+    let (file, BootstrapArguments { dir: out, nodes, .. }) = (&arguments.file, &arguments.founding);
     let reader = Reader::open(file, arguments.identity.as_deref()).map_err(|cause| unreadable(file, &cause))?;
     let contents = reader.header().contents.clone();
     if !arguments.trust_clock {

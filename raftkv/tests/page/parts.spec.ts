@@ -1,10 +1,10 @@
 // Tests the dashboard's calculations without a browser.
 
 import { expect, test } from "@playwright/test";
-import { Cluster, type Member } from "../../src/api/http/page/cluster.js";
-import { after, display, escaped, unescaped } from "../../src/api/http/page/keys.js";
-import { between, parse } from "../../src/api/http/page/metrics.js";
-import { merged } from "../../src/api/http/page/tables.js";
+import { Cluster, type Member } from "../../src/api/http/dashboard/cluster.js";
+import { after, display, escaped, unescaped } from "../../src/api/http/dashboard/keys.js";
+import { between, parse } from "../../src/api/http/dashboard/metrics.js";
+import { merged } from "../../src/api/http/dashboard/tables.js";
 
 /** Builds a cluster in which node 1 is the leader. */
 function cluster(voters: number[], outgoing: number[], down: number[]): Cluster {

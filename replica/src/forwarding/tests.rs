@@ -27,7 +27,7 @@ impl Forwarder for Follower {
         true
     }
 
-    fn objection(&self) -> Option<Refused> {
+    fn reason_to_stop(&self) -> Option<Refused> {
         None
     }
 
@@ -61,7 +61,7 @@ impl Forwarder for Follower {
 /// Forwards a put. Returns the code of its error, and the session of each attempt.
 fn put(session: u64, results: Vec<Result<Response, CallError>>) -> (Option<ErrorCode>, Vec<Option<u64>>) {
     let node = Follower { results: RefCell::new(results.into()), session: session.into(), sent: RefCell::default() };
-    let call = std::pin::pin!(carry_out(&node, Request::Put(Default::default())));
+    let call = std::pin::pin!(execute(&node, Request::Put(Default::default())));
     let Poll::Ready(response) = call.poll(&mut Context::from_waker(Waker::noop())) else { panic!("nothing waits") };
     let code = if let Response::Error(error) = response { Some(error.code()) } else { None };
     (code, node.sent.take())
@@ -104,5 +104,5 @@ fn a_refusal_does_not_hide_an_earlier_attempt() {
 #[test]
 fn a_request_outlasts_the_removal_of_the_leader_but_not_of_its_own_node() {
     assert_eq!(put(0, vec![Ok(Response::Error(*removed(NodeId(3)))), done()]).0, None);
-    assert!(!may_pass(&removed(NodeId(3))));
+    assert!(!is_transient(&removed(NodeId(3))));
 }

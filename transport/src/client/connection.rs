@@ -639,7 +639,7 @@ impl ScanStream {
         let broken = |cause: String| ScanError::Broken { cause };
         let frame = self.reader.next(REPLY_BYTES_MAX).await.map_err(|cause| {
             let not_taken = "the client stopped reading for too long, so the node closed the stream".to_owned();
-            broken(if cause.is_not_taken() { not_taken } else { cause.to_string() })
+            broken(if cause.is_reset_as_unread() { not_taken } else { cause.to_string() })
         })?;
         let frame = frame.ok_or_else(|| broken("the stream ended before the last reply".to_owned()))?;
         match frame.kind {

@@ -86,7 +86,7 @@ async fn receive_within<T>(
     data: impl Future<Output = Result<T, FrameError>>,
 ) -> Result<T, WatchError> {
     match tokio::time::timeout(silence_max, data).await {
-        Ok(outcome) => outcome.map_err(|cause| if cause.is_not_taken() { overloaded() } else { broken(cause) }),
+        Ok(outcome) => outcome.map_err(|cause| if cause.is_reset_as_unread() { overloaded() } else { broken(cause) }),
         Err(_) => Err(WatchError::Silent { after: silence_max }),
     }
 }

@@ -35,7 +35,7 @@ use tracing::info;
 pub(crate) const LINGER: Duration = Duration::from_secs(2);
 
 /// The maximum number of non-members that may be connected.
-const VISITORS_MAX: usize = 16;
+const NON_MEMBERS_MAX: usize = 16;
 
 /// A node that is connected to us.
 struct InboundPeer {
@@ -122,7 +122,7 @@ impl Roster {
         let state = &mut *state;
         let is_member = |id: &NodeId| state.peers.members.contains_key(id);
         let others = state.inbound_peers.keys().filter(|id| !is_member(id) && **id != peer).count();
-        if !is_member(&peer) && others >= VISITORS_MAX {
+        if !is_member(&peer) && others >= NON_MEMBERS_MAX {
             let reason = format!("{others} nodes that are not members are already connected");
             // The code is not `WrongNode`, which means "not a member": the peer may be a member
             // that this node does not know yet.

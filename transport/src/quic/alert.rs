@@ -34,10 +34,10 @@ const NO_APPLICATION_PROTOCOL: u8 = 120;
 /// The explanation of a protocol mismatch, which is the same on both sides.
 const OTHER_PROTOCOL: &str =
     "it speaks another protocol (ALPN): clients belong on the client port, nodes on the peer port";
-const NOTHING_IN_COMMON: &str = "it has no TLS version, cipher or key exchange in common with us";
+const NO_COMMON_PARAMETERS: &str = "it has no TLS version, cipher or key exchange in common with us";
 
 /// Describes the other side's fault, for a handshake that we aborted.
-pub(crate) fn fault_of_peer(alert: u8) -> &'static str {
+pub(crate) fn describe_peer_fault(alert: u8) -> &'static str {
     match alert {
         NO_APPLICATION_PROTOCOL => OTHER_PROTOCOL,
         // A certificate that merely names our CA as its issuer fails the signature check.
@@ -48,13 +48,13 @@ pub(crate) fn fault_of_peer(alert: u8) -> &'static str {
         BAD_CERTIFICATE | UNSUPPORTED_CERTIFICATE | CERTIFICATE_UNKNOWN | DECODE_ERROR => {
             "its certificate is malformed or of an unsupported kind"
         }
-        HANDSHAKE_FAILURE | PROTOCOL_VERSION | INSUFFICIENT_SECURITY => NOTHING_IN_COMMON,
+        HANDSHAKE_FAILURE | PROTOCOL_VERSION | INSUFFICIENT_SECURITY => NO_COMMON_PARAMETERS,
         _ => "it violated the TLS protocol",
     }
 }
 
 /// Describes our fault, for a handshake that the other side aborted.
-pub(crate) fn fault_of_ours(alert: u8) -> &'static str {
+pub(crate) fn describe_local_fault(alert: u8) -> &'static str {
     match alert {
         NO_APPLICATION_PROTOCOL => OTHER_PROTOCOL,
         UNKNOWN_CA | DECRYPT_ERROR => "it does not accept our certificate: not from its cluster's authority",
@@ -64,7 +64,7 @@ pub(crate) fn fault_of_ours(alert: u8) -> &'static str {
         BAD_CERTIFICATE | UNSUPPORTED_CERTIFICATE | CERTIFICATE_UNKNOWN | DECODE_ERROR | ACCESS_DENIED => {
             "it does not accept our certificate"
         }
-        HANDSHAKE_FAILURE | PROTOCOL_VERSION | INSUFFICIENT_SECURITY => NOTHING_IN_COMMON,
+        HANDSHAKE_FAILURE | PROTOCOL_VERSION | INSUFFICIENT_SECURITY => NO_COMMON_PARAMETERS,
         _ => "it ended the handshake",
     }
 }
@@ -76,7 +76,7 @@ pub(crate) fn explain_rejected_peer(alert: u8, detail: &str) -> String {
         CERTIFICATE_EXPIRED => "; if the clock is correct, renew the certificate: raftkv-cli cert renew --ca DIR",
         _ => "",
     };
-    format!("{}{advice} (alert {alert}: {detail})", fault_of_peer(alert))
+    format!("{}{advice} (alert {alert}: {detail})", describe_peer_fault(alert))
 }
 
 /// Explains why the node that we dialled refused us, with advice.
@@ -90,7 +90,7 @@ pub(crate) fn explain_rejected_us(alert: u8, detail: &str) -> String {
         }
         _ => "",
     };
-    format!("{}{advice} (alert {alert}: {detail})", fault_of_ours(alert))
+    format!("{}{advice} (alert {alert}: {detail})", describe_local_fault(alert))
 }
 
 /// Explains a failed handshake, for the log of the listening side.
@@ -98,13 +98,13 @@ pub(crate) fn explain_handshake(error: &ConnectionError) -> String {
     if let ConnectionError::TransportError(error) = error
         && let Some(alert) = alert_of(error.code)
     {
-        return format!("handshake failed: {} (alert {alert}: {})", fault_of_peer(alert), error.reason);
+        return format!("handshake failed: {} (alert {alert}: {})", describe_peer_fault(alert), error.reason);
     }
     if let ConnectionError::ConnectionClosed(close) = error
         && let Some(alert) = alert_of(close.error_code)
     {
         let detail = String::from_utf8_lossy(&close.reason);
-        return format!("handshake failed: {} (alert {alert}: {detail})", fault_of_ours(alert));
+        return format!("handshake failed: {} (alert {alert}: {detail})", describe_local_fault(alert));
     }
     format!("handshake failed: {error}")
 }
@@ -135,7 +135,7 @@ mod tests {
             (NO_APPLICATION_PROTOCOL, "clients belong on the client port"),
             (PROTOCOL_VERSION, "TLS version"),
         ] {
-            for said in [fault_of_peer(alert), fault_of_ours(alert)] {
+            for said in [describe_peer_fault(alert), describe_local_fault(alert)] {
                 let said = said.replace("we presented none", "we presented no certificate");
                 assert!(said.contains(word), "alert {alert}: {said} lacks {word}");
             }

@@ -68,7 +68,7 @@ pub(crate) enum FrameError {
 
 impl FrameError {
     /// Returns whether the sender reset the stream because it was not read for too long.
-    pub(crate) fn is_not_taken(&self) -> bool {
+    pub(crate) fn is_reset_as_unread(&self) -> bool {
         matches!(self, FrameError::Stream(ReadError::Reset(code)) if RefusalCode::from_wire(*code) == RefusalCode::NotTaken)
     }
 }

@@ -25,7 +25,7 @@ use bytes::{Bytes, BytesMut};
 use protocol::kv::KeyValue;
 use protocol::kv::Put;
 use protocol::kv::{Compare, Operation, Transaction};
-use reading::{Found, Wanted, find};
+use reading::{Found, SearchTarget, find};
 use std::time::Duration;
 
 /// How long to wait for the reason why an entry was lost. Its holder has to stop soon, whatever the
@@ -167,7 +167,7 @@ pub(crate) fn is_transient(error: &Error) -> bool {
 
 /// Returns the first entry in the queue, which is the key that was created first.
 pub(crate) async fn first(client: &Client, prefix: &Bytes) -> Result<Option<KeyValue>, Error> {
-    Ok(find(client, prefix, Wanted::First).await?.entry)
+    Ok(find(client, prefix, SearchTarget::First).await?.entry)
 }
 
 /// Joins the queue and waits to reach the front. If `given_up` completes first, leaves the queue
@@ -244,7 +244,7 @@ impl QueueEntry {
 
     /// Finds the predecessor: the newest of the keys created earlier.
     pub(crate) async fn ahead(&self) -> Result<Predecessor, Error> {
-        let wanted = Wanted::Before { key: &self.key, create_revision: self.create_revision };
+        let wanted = SearchTarget::Before { key: &self.key, create_revision: self.create_revision };
         let Found { entry, own } = find(&self.client, &self.prefix, wanted).await?;
         if own.is_none_or(|kv| kv.create_revision != self.create_revision) {
             return Ok(Predecessor::EntryGone);

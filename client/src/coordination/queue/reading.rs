@@ -19,7 +19,7 @@ const PAGE_KEYS: u64 = 1000;
 
 /// The entry to find in a queue.
 #[derive(Clone, Copy)]
-pub(super) enum Wanted<'a> {
+pub(super) enum SearchTarget<'a> {
     /// The oldest entry.
     First,
     /// The newest entry that is older than the given entry. Its value may be omitted.
@@ -29,7 +29,7 @@ pub(super) enum Wanted<'a> {
 /// The result of reading a queue at one revision.
 pub(super) struct Found {
     pub(super) entry: Option<KeyValue>,
-    /// The key that [`Wanted::Before`] names.
+    /// The key that [`SearchTarget::Before`] names.
     pub(super) own: Option<KeyValue>,
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn all_entries(prefix: &Bytes) -> Range {
 }
 
 /// Finds an entry in the queue whose native keys start with `prefix`.
-pub(super) async fn find(client: &Client, prefix: &Bytes, wanted: Wanted<'_>) -> Result<Found, Error> {
+pub(super) async fn find(client: &Client, prefix: &Bytes, wanted: SearchTarget<'_>) -> Result<Found, Error> {
     // A lease ID is positive, and etcd writes it without leading zeros.
     let mut etcd_ranges = [(b"1", b":"), (b"a", b"g")]
         .map(|(from, to)| (key_under_name(prefix, from), key_under_name(prefix, to)))
@@ -74,12 +74,12 @@ pub(super) async fn find(client: &Client, prefix: &Bytes, wanted: Wanted<'_>) ->
 async fn find_in(
     client: &Client,
     prefix: &Bytes,
-    wanted: Wanted<'_>,
+    wanted: SearchTarget<'_>,
     etcd_ranges: &[(Bytes, Bytes)],
 ) -> Result<Found, Error> {
     let (own, create_revision_max) = match wanted {
-        Wanted::First => (None, None),
-        Wanted::Before { key, create_revision } => (Some(Operation::get(key.clone())), Some(create_revision - 1)),
+        SearchTarget::First => (None, None),
+        SearchTarget::Before { key, create_revision } => (Some(Operation::get(key.clone())), Some(create_revision - 1)),
     };
     let scan =
         |range: Range| wire::ScanRequest { range: Some(range.into_wire()), create_revision_max, ..Default::default() };
@@ -97,8 +97,8 @@ async fn find_in(
     let outcome = client.transaction(operations.fold(Transaction::new(), Transaction::then)).await?;
     let (revision, mut outcomes) = (Some(outcome.revision), outcome.operations.into_iter());
     let own = match wanted {
-        Wanted::First => None,
-        Wanted::Before { .. } => range_of(outcomes.next())?.0.pop(),
+        SearchTarget::First => None,
+        SearchTarget::Before { .. } => range_of(outcomes.next())?.0.pop(),
     };
     let mut entries = range_of(outcomes.next())?.0;
     for (_, to) in etcd_ranges {
@@ -110,7 +110,7 @@ async fn find_in(
             (keys, more) = read(client, page(&next, to, revision)).await?;
         }
     }
-    if let Wanted::Before { .. } = wanted {
+    if let SearchTarget::Before { .. } = wanted {
         return Ok(Found { entry: entries.into_iter().max_by_key(|kv| kv.create_revision), own });
     }
     let entry = match entries.into_iter().min_by_key(|kv| kv.create_revision) {

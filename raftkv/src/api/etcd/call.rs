@@ -55,7 +55,7 @@ impl EtcdApi {
             reached = timeout(CALL_TIMEOUT, host.applied.reached(LogIndex(index))) => reached.map_err(|_| timed_out())?,
             () = removed => {}
             // This member was too far behind to find its removal in its own log.
-            () = host.removal.turned_away() => {}
+            () = host.removal.rejected_by_peer() => {}
         }
         Ok(self.header(revision))
     }

@@ -139,7 +139,7 @@ enum Reply {
 /// Why the stream ends.
 enum End {
     /// The client no longer receives responses.
-    Gone,
+    ClientDisconnected,
     Failed(Status),
 }
 
@@ -180,7 +180,7 @@ impl WatchStream {
             };
             match handled {
                 Ok(()) => {}
-                Err(End::Gone) => return None,
+                Err(End::ClientDisconnected) => return None,
                 Err(End::Failed(error)) => return Some(error),
             }
         }
@@ -188,7 +188,7 @@ impl WatchStream {
 
     async fn answer(&self, revision: u64, response: WatchResponse) -> Result<(), End> {
         let response = WatchResponse { header: Some(self.api.header(revision)), ..response };
-        self.answers.send(Ok(response)).await.map_err(|_| End::Gone)
+        self.answers.send(Ok(response)).await.map_err(|_| End::ClientDisconnected)
     }
 
     fn newest(&self) -> u64 {

@@ -11,14 +11,14 @@
 //! | `routes::{ranges, watches, transactions, sessions}` | the other routes under `/v1/` |
 //! | `routes::{node, cluster}` | `/raft/…`, `/livez`, `/readyz` |
 //! | `routes::{metrics, etcd_json}` | `/metrics`; etcd's JSON gateway under `/v3/` |
-//! | `page` | the dashboard at `/` |
+//! | `dashboard` | the dashboard at `/` |
 //! | `problem` | errors |
 
 mod access;
 mod body;
 pub(crate) mod connection;
+mod dashboard;
 mod limits;
-mod page;
 mod parameters;
 mod problem;
 pub(crate) mod routes;
@@ -153,8 +153,8 @@ impl HttpApi {
         Router::new()
             .route("/livez", get(node::is_alive))
             .route("/readyz", get(node::is_ready))
-            .route("/", get(page::page))
-            .route("/assets/{version}/{name}", get(page::file))
+            .route("/", get(dashboard::page))
+            .route("/assets/{version}/{name}", get(dashboard::file))
             .route("/openapi.json", get(openapi))
             .merge(for_all.with_state(()))
             .merge(for_clients)

@@ -99,7 +99,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     }
     writeln!(io::stdout(), "{}/{name}", to.trim_end_matches('/'))?;
     let Some(keep) = arguments.keep else { return Ok(()) };
-    for old in retention::surplus(&destination.list()?, &name, keep.get()) {
+    for old in retention::backups_to_delete(&destination.list()?, &name, keep.get()) {
         destination.remove(old)?;
         tell(&format!("removed {old}"));
     }

@@ -13,7 +13,7 @@ pub(super) fn name_for(contents: &Contents, is_encrypted: bool) -> String {
 ///
 /// Backups are ordered by revision, because a clock may have been wrong. Backups newer than `good`
 /// also remain, but do not count toward `keep`, because they have not been verified.
-pub(super) fn surplus<'n>(names: &'n [String], good: &str, keep: usize) -> Vec<&'n str> {
+pub(super) fn backups_to_delete<'n>(names: &'n [String], good: &str, keep: usize) -> Vec<&'n str> {
     let (cluster, newest) = parse(good).expect("it has a name from `name_for`");
     let older =
         names.iter().filter_map(|name| Some((parse(name).filter(|it| it.0 == cluster && it.1 < newest)?, &**name)));
@@ -46,8 +46,8 @@ mod tests {
             "notes.txt",
         ]
         .map(str::to_owned);
-        assert_eq!(surplus(&names, &names[2], 1), [&names[1], &names[0]]);
-        assert_eq!(surplus(&names, &names[2], 2), [&names[0]]);
-        assert!(surplus(&names, &names[2], 3).is_empty());
+        assert_eq!(backups_to_delete(&names, &names[2], 1), [&names[1], &names[0]]);
+        assert_eq!(backups_to_delete(&names, &names[2], 2), [&names[0]]);
+        assert!(backups_to_delete(&names, &names[2], 3).is_empty());
     }
 }

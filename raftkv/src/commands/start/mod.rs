@@ -88,7 +88,7 @@ async fn serve(config: Config, bootstrap: Bootstrap) -> Result<(), Failure> {
             Err(StartError::Credentials(cause @ CredentialsError::NotYetValid { .. })) => cause,
             started => break started?,
         };
-        tell_clock_is_behind(&cause, &mut has_warned);
+        warn_that_clock_is_behind(&cause, &mut has_warned);
         tokio::select! {
             () = tokio::time::sleep(CLOCK_INTERVAL) => {}
             _ = interrupt.recv() => return Ok(()),
@@ -105,7 +105,7 @@ async fn serve(config: Config, bootstrap: Bootstrap) -> Result<(), Failure> {
             _ = interrupt.recv() => break None,
             _ = terminate.recv() => break None,
             () = hang_ups.next() => break None,
-            () = watchdog.due() => watchdog.send_word(&server),
+            () = watchdog.due() => watchdog.ping(&server),
         }
     };
     if failure.as_ref().is_some_and(FatalError::is_reinstalled) {
@@ -151,7 +151,7 @@ async fn release_memory() {
 /// A machine without a battery boots with a clock that is years behind, until it has asked the
 /// network. So the node waits for a certificate that is not valid yet. It does not wait for an
 /// expired one, which stays expired.
-fn tell_clock_is_behind(cause: &CredentialsError, has_warned: &mut bool) {
+fn warn_that_clock_is_behind(cause: &CredentialsError, has_warned: &mut bool) {
     let now = humantime::format_rfc3339_seconds(SystemTime::now());
     if !*has_warned {
         tracing::warn!("{cause}: it says {now}; the node starts as soon as the certificate is valid");

@@ -44,7 +44,7 @@ impl Watchdog {
 
     /// Pings systemd if the driver has responded to the last probe, and then probes the driver
     /// again.
-    pub(crate) fn send_word(&self, server: &Server) {
+    pub(crate) fn ping(&self, server: &Server) {
         if self.answered.swap(false, Ordering::Relaxed) {
             notify(&[NotifyState::Watchdog]);
             let answered = self.answered.clone();

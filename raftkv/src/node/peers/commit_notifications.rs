@@ -40,7 +40,7 @@ struct Recent {
 
 impl CommitNotifications {
     /// Suspends coalescing, because a follower is waiting for a commit.
-    pub(crate) fn hurry(&self) {
+    pub(crate) fn suspend_coalescing(&self) {
         self.lock().bypass_until = Some(Instant::now() + BYPASS_PERIOD);
     }
 
@@ -48,7 +48,7 @@ impl CommitNotifications {
     /// of a Tokio runtime.
     pub(crate) fn pass(&self, to: NodeId, message: Message, links: &Arc<dyn PeerTransport>) -> Option<Message> {
         if let Body::ReadIndexReply { .. } = message.body {
-            self.hurry();
+            self.suspend_coalescing();
         }
         let Body::Append { commit, read_round, ref entries, .. } = message.body else { return Some(message) };
         let mut state = self.lock();
@@ -118,7 +118,7 @@ mod tests {
         assert!(passes(3, note(3, 1)), "another follower has its own interval");
         assert!(passes(3, note(4, 2)), "a read waits for this round");
         assert_eq!(tokio::time::timeout(Duration::from_secs(30), sent.recv()).await.unwrap(), Some(note(3, 1)));
-        notes.hurry();
+        notes.suspend_coalescing();
         assert!(passes(2, note(4, 1)) && passes(2, note(5, 1)));
     }
 }

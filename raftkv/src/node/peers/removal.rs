@@ -59,7 +59,7 @@ impl Removal {
     }
 
     /// Waits until a peer rejects this node because it was removed.
-    pub(crate) async fn turned_away(&self) {
+    pub(crate) async fn rejected_by_peer(&self) {
         if let Some(mut reception) = self.reception.get().cloned()
             && reception.wait_for(|reception| reception.turned_away_by().is_some()).await.is_ok()
         {

@@ -51,7 +51,7 @@ impl Forwarder for OneCall<'_> {
         self.may_forward
     }
 
-    fn objection(&self) -> Option<Refused> {
+    fn reason_to_stop(&self) -> Option<Refused> {
         let host = self.caller.service.host();
         // A removed node may still know a leader, but that leader no longer accepts its requests.
         if host.removal.is_known() {

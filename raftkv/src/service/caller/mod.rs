@@ -9,7 +9,7 @@ use forwarder::{LeaderLink, OneCall};
 use parking_lot::Mutex;
 use raft::{Changed, NodeId, Role};
 use replica::access::Requester;
-use replica::forwarding::carry_out;
+use replica::forwarding::execute;
 use replica::requests::{ReadLevel, error};
 use replica::service::{Answer, Interest, Service};
 use sessions::UserSessions;
@@ -120,7 +120,7 @@ impl Caller {
     /// Executes a request, and counts the error if it fails.
     async fn execute(&self, requester: Requester<'_>, request: Request, may_forward: bool) -> Response {
         let call = OneCall { caller: self, requester, may_forward, deadline: Instant::now() + CALL_TIMEOUT };
-        let response = carry_out(&call, request).await;
+        let response = execute(&call, request).await;
         if let Response::Error(error) = &response {
             self.service.host().request_times.count(error);
         }

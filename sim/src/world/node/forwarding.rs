@@ -13,7 +13,7 @@ use crate::world::node::{Pending, Process, index_of};
 use crate::world::{AtNode, Event, InProcess, World};
 use client::session::{Number, Sessions, Standing, WINDOW};
 use raft::Role;
-use replica::forwarding::{Forwarder, carry_out};
+use replica::forwarding::{Forwarder, execute};
 use replica::members::{self, Members};
 use replica::requests::{Refused, removed};
 use std::cell::{Cell, RefCell};
@@ -106,7 +106,7 @@ impl Forwarder for SimForwarder {
         true
     }
 
-    fn objection(&self) -> Option<Refused> {
+    fn reason_to_stop(&self) -> Option<Refused> {
         (self.members.view().standing == members::Standing::Removed).then(|| removed(self.members.own()))
     }
 
@@ -171,7 +171,7 @@ impl World {
                 clock: clock.clone(),
                 deadline: self.clients[client].std_time(deadline),
             };
-            async move { carry_out(&forwarder, request).await }
+            async move { execute(&forwarder, request).await }
         });
         process.forwarding.calls.insert(number, Call { task, clock, deadline, operation, wait: 0, replaceable: None });
         self.resume_call(node, number, None);

@@ -31,7 +31,7 @@ impl<'a, E: Engine> Run<'a, E> {
                 if matches!(outcome, CommandOutcome::AccessOutdated { .. }) {
                     return Ok(outcome);
                 }
-                let answer = answer::encode(&outcome);
+                let answer = stored_response::encode(&outcome);
                 self.writer.hash_meta(&row_key, &answer);
                 self.sessions.keep(call, answer);
                 return Ok(outcome);
@@ -42,7 +42,7 @@ impl<'a, E: Engine> Run<'a, E> {
                 row.ok_or_else(|| CorruptRow::new(Table::Meta, &row_key, LayoutError::Missing))?
             }
         };
-        Ok(answer::decode(&answer).map_err(|cause| CorruptRow::new(Table::Meta, &row_key, cause))?)
+        Ok(stored_response::decode(&answer).map_err(|cause| CorruptRow::new(Table::Meta, &row_key, cause))?)
     }
 
     pub(super) fn open_session(

@@ -251,7 +251,8 @@ impl<E: Engine> StateReader<E> {
         let revision = progress(snapshot.load(Table::Meta, meta::PROGRESS)?.as_ref())?.revision;
         self.publish(revision);
         let row_key = session::response_row(call.session, call.sequence);
-        let outcome = answer::decode(&answer).map_err(|cause| CorruptRow::new(Table::Meta, &row_key, cause))?;
+        let outcome =
+            stored_response::decode(&answer).map_err(|cause| CorruptRow::new(Table::Meta, &row_key, cause))?;
         Ok(Some((revision, outcome)))
     }
 

@@ -1,9 +1,9 @@
 //! The rows of the state: their encoding, and the parts of them that are also kept in memory.
 
 pub(crate) mod access;
-pub(crate) mod answer;
 pub(crate) mod counts;
 pub(crate) mod layout;
 pub(crate) mod lease;
 pub(crate) mod meta;
 pub(crate) mod session;
+pub(crate) mod stored_response;

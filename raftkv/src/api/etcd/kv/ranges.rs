@@ -10,7 +10,7 @@ use crate::api::etcd::call::reply;
 use crate::api::etcd::errors::{compacted, empty_key, invalid_sort_option, request_too_large, status_of, stopped};
 use crate::api::etcd::grpc::start_message;
 use crate::api::etcd::{EtcdApi, signed};
-use crate::api::streaming::{Begun, begin};
+use crate::api::streaming::{StartedResponse, begin};
 use crate::service::scans::run_scan;
 use bytes::Bytes;
 use etcd_api::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -96,7 +96,7 @@ impl EtcdApi {
         scan: wire::ScanRequest,
     ) -> Result<BoxStream<'static, Result<wire::ScanReply, Status>>, Status> {
         let begun = begin(|pieces| run_scan(self.caller.service(), self.client.requester(), scan.clone(), pieces));
-        let Begun { first, rest } = begun.await.map_err(|error| status_of(&error))?;
+        let StartedResponse { first, rest } = begun.await.map_err(|error| status_of(&error))?;
         let rest = unfold((!first.last).then_some(rest), |rest| async {
             let mut rest = rest?;
             let piece = rest.recv().await.ok_or_else(stopped);

@@ -227,7 +227,7 @@ async fn serve(stream: TcpStream, shared: Shared, budget: Budget, watcher: Watch
     let counted = is_http2.then(|| unread.clone());
     let (read_ahead, reading_ahead) = ReadAhead::new(budget);
     let stream: Box<dyn Socket> =
-        if is_http2 { Box::new(read_ahead.in_turns(Coalescing::new(stream))) } else { stream };
+        if is_http2 { Box::new(read_ahead.throttle(Coalescing::new(stream))) } else { stream };
     let service = service_fn(move |request: Request<Incoming>| {
         let is_stream = is_http2 && has_request_stream(request.uri().path());
         let request = request.map(Body::new).map(|body| if is_stream { read_ahead.of(body) } else { body });

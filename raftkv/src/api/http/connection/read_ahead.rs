@@ -75,8 +75,8 @@ impl ReadAhead {
     }
 
     /// Returns a socket that reads at most [`TURN_BYTES`] between two runs of the readers.
-    pub(crate) fn in_turns<S>(&self, socket: S) -> InTurns<S> {
-        InTurns { socket, allowance: self.allowance.clone() }
+    pub(crate) fn throttle<S>(&self, socket: S) -> ThrottledSocket<S> {
+        ThrottledSocket { socket, allowance: self.allowance.clone() }
     }
 
     /// Returns a body with the same bytes, which are read as soon as they arrive.
@@ -130,13 +130,13 @@ async fn read(body: Body, chunks: &mpsc::UnboundedSender<Chunk>, total: Budget) 
 }
 
 /// A socket that limits how much is read between two runs of the readers. See
-/// [`ReadAhead::in_turns`].
-pub(crate) struct InTurns<S> {
+/// [`ReadAhead::throttle`].
+pub(crate) struct ThrottledSocket<S> {
     socket: S,
     allowance: Arc<AtomicUsize>,
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for InTurns<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for ThrottledSocket<S> {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let (left, before) = (self.allowance.load(Ordering::Relaxed), into.filled().len());
         if left == 0 {
@@ -149,7 +149,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for InTurns<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for InTurns<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for ThrottledSocket<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.socket).poll_write(context, bytes)
     }

@@ -4,7 +4,7 @@ use crate::api::http::HttpApi;
 use crate::api::http::parameters::Parameters;
 use crate::api::http::problem::Problem;
 use crate::api::http::stream::{Aborted, body_of};
-use crate::api::streaming::{Begun, Part, begin};
+use crate::api::streaming::{Part, StartedResponse, begin};
 use crate::service::caller::ApiClient;
 use crate::service::scans::run_scan;
 use axum::extract::{Extension, State};
@@ -28,7 +28,7 @@ pub(crate) async fn range(
     let request = scan.to_wire();
     let service = api.caller.service().clone();
     let scan = |replies| run_scan(&service, client.requester(), request.clone(), replies);
-    let Begun { first, rest } = begin(scan).await?;
+    let StartedResponse { first, rest } = begin(scan).await?;
     let revision = first.header.unwrap_or_default().revision;
     let mut writer = RangeWriter { parts, is_first: true, is_complete: false };
     let mut start = format!("{{\"revision\":{revision},\"kvs\":[").into_bytes();

@@ -10,7 +10,7 @@ use crate::api::http::parameters::Parameters;
 use crate::api::http::problem::Problem;
 use crate::api::http::stream::{Aborted, body_of};
 use crate::api::leaderless::leaderless;
-use crate::api::streaming::{Begun, Gone, Part, Parts, begin};
+use crate::api::streaming::{ClientDisconnected, Part, Parts, StartedResponse, begin};
 use crate::api::watches::{WatchSink, run_watch};
 use crate::service::caller::ApiClient;
 use axum::extract::{Extension, State};
@@ -49,7 +49,7 @@ pub(crate) async fn watch(
         .map_err(|_| Problem::unavailable("this node has reached its limit of HTTP watches; try another node"))?;
     let service = api.caller.service().clone();
     let watch = |events| run_watch(&service, client.requester(), request.clone(), Events(events));
-    let Begun { first, rest } = begin(watch).await?;
+    let StartedResponse { first, rest } = begin(watch).await?;
     let election_timeout = Duration::from_millis(service.host().cluster.election_timeout_ms);
     let leaderless = Box::pin(leaderless(api.role.clone(), election_timeout));
     let body = body_of(first, Some(Rest { events: rest, leaderless, _slot: slot }), next);
@@ -124,7 +124,7 @@ fn text<'e>(through: Option<u64>, events: impl Iterator<Item = &'e EncodedWatchE
 
 impl WatchSink for Events {
     type Frame = Bytes;
-    type Closed = Gone;
+    type Closed = ClientDisconnected;
 
     fn reply<'e>(
         &self,
@@ -144,7 +144,7 @@ impl WatchSink for Events {
         text(None, events, with_previous)
     }
 
-    async fn send(&mut self, text: Bytes) -> Result<(), Gone> {
+    async fn send(&mut self, text: Bytes) -> Result<(), ClientDisconnected> {
         self.0.send(text).await
     }
 

@@ -20,10 +20,10 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
                       'none'";
 /// The placeholder in `index.html` for the version of the files.
 const VERSION_MARK: &str = "VERSION";
-const INDEX: &str = include_str!("page/index.html");
+const INDEX: &str = include_str!("dashboard/index.html");
 
 macro_rules! files {
-    ($($name:literal),* $(,)?) => { &[$(($name, include_bytes!(concat!("page/", $name)))),*] };
+    ($($name:literal),* $(,)?) => { &[$(($name, include_bytes!(concat!("dashboard/", $name)))),*] };
 }
 
 /// The files that the dashboard loads.
