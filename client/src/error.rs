@@ -1,7 +1,9 @@
 //! The client's errors, and what each error says about whether a write was applied.
 
 use crate::admin::member::MemberChange;
+use protocol::ErrorReason;
 use protocol::kv::KeyValue;
+use protocol::proto::client::ErrorCode;
 use protocol::session::OpenRefusal;
 use std::fmt;
 use std::time::Duration;
@@ -334,6 +336,16 @@ impl Error {
             Error::Internal { .. } => "see the node's log",
             Error::Corrupt { .. } => "see the node's log; do not delete anything; the other nodes hold the data",
         }
+    }
+}
+
+impl Error {
+    /// Returns the reason why a node rejected the request as invalid, if it is a well-known one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reason(&self) -> Option<ErrorReason> {
+        let Error::Invalid { cause, .. } = self else { return None };
+        ErrorReason::decode(ErrorCode::Invalid, cause)
     }
 }
 

@@ -114,8 +114,6 @@ pub use pki::token;
 pub use pki::{CertificateAuthority, NodeConfig, NodeDirectoryError, check_absent, clean_up, describe_holder};
 /// Checks receipts, checkpoints and votes, without a cluster.
 pub use proof;
-#[doc(hidden)]
-pub use protocol::formats;
 /// The released name of [`formats`].
 #[doc(hidden)]
 pub use protocol::formats as notation;
@@ -126,6 +124,8 @@ pub use protocol::kv::{
 };
 #[doc(hidden)]
 pub use protocol::session;
+#[doc(hidden)]
+pub use protocol::{ErrorReason, formats};
 #[doc(hidden)]
 pub use routing::clock;
 #[doc(hidden)]

@@ -7,6 +7,7 @@
 
 pub mod audit;
 mod call_error;
+mod error_reason;
 #[doc(hidden)]
 pub mod formats;
 pub mod kv;
@@ -17,5 +18,6 @@ mod request;
 pub mod session;
 
 pub use call_error::CallError;
+pub use error_reason::ErrorReason;
 pub use peer::{InboundPermit, PeerSet, Verdict};
 pub use request::{Request, Response};

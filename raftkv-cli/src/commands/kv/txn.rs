@@ -11,6 +11,7 @@ use crate::process::input::StdinArgument;
 use crate::process::source::Source;
 use bytes::Bytes;
 use clap::Args;
+use client::ErrorReason;
 use client::formats::{Parts, asked_parts, branch, outcome_json};
 use client::{Error, KeyValue, Level, OperationOutcome, Transaction, TransactionOutcome};
 use std::io::{self, Write};
@@ -151,10 +152,7 @@ pub(crate) async fn run(arguments: TxnArguments, globals: &Globals) -> Result<()
 /// Adds the next step to a transaction's error. An invalid transaction must be corrected in its
 /// source.
 fn failure(error: Error) -> Failure {
-    let is_twice = |cause: &str| cause.contains("twice");
-    let next = if matches!(&error, Error::Invalid { cause, .. } if is_twice(cause)) {
-        // Nodes give the reason only as text. If its wording changes, the general advice below is
-        // given.
+    let next = if error.reason() == Some(ErrorReason::DuplicateKey) {
         "write each key only once, because all writes of a transaction share one revision, or use two transactions"
     } else if matches!(error, Error::Invalid { .. }) {
         "correct the transaction; raftkv-cli txn --help describes the syntax"

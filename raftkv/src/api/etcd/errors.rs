@@ -1,7 +1,9 @@
 //! Errors with etcd's exact codes and messages, because clients match on both.
 
-use replica::driver::WriteRefusal;
+use protocol::ErrorReason;
 use replica::forwarding::is_from_removed_node;
+use std::error::Error as _;
+use std::sync::Arc;
 use tonic::{Code, Status};
 use transport::proto::client as wire;
 use wire::ErrorCode;
@@ -23,7 +25,6 @@ errors! {
     duplicate_key = InvalidArgument "duplicate key given in txn request";
     invalid_sort_option = InvalidArgument "invalid sort option";
     request_too_large = InvalidArgument "request is too large";
-    compacted = OutOfRange "mvcc: required revision has been compacted";
     future_revision = OutOfRange "mvcc: required revision is a future revision";
     lease_not_found = NotFound "requested lease not found";
     lease_exists = FailedPrecondition "lease already exists";
@@ -59,6 +60,21 @@ errors! {
     timed_out = Unavailable "request timed out";
 }
 
+/// The source of the status that [`compacted`] returns, by which [`is_compacted`] recognizes it.
+#[derive(Debug, thiserror::Error)]
+#[error("etcdserver: mvcc: required revision has been compacted")]
+struct Compacted;
+
+pub(crate) fn compacted() -> Status {
+    let mut status = Status::out_of_range(Compacted.to_string());
+    status.set_source(Arc::new(Compacted));
+    status
+}
+
+pub(crate) fn is_compacted(status: &Status) -> bool {
+    status.source().is_some_and(<dyn std::error::Error>::is::<Compacted>)
+}
+
 /// The error for a request that this member has certainly not applied and never will. The Go client
 /// sends a write to another member only after an error with exactly this text.
 pub(super) fn try_another_member() -> Status {
@@ -68,6 +84,18 @@ pub(super) fn try_another_member() -> Status {
 /// Converts a service error to the matching etcd error. An error that has no equivalent in etcd
 /// keeps its own message.
 pub(super) fn status_of(error: &wire::Error) -> Status {
+    match ErrorReason::of(error) {
+        Some(ErrorReason::Overloaded) => too_many_requests(),
+        Some(ErrorReason::Stopping) => stopped(),
+        Some(ErrorReason::DuplicateKey) => duplicate_key(),
+        // A transaction that is nested too deeply for raftkv has more operations than etcd allows
+        // at that level.
+        Some(ErrorReason::TooDeep) => too_many_operations(),
+        Some(_) | None => status_of_code(error),
+    }
+}
+
+fn status_of_code(error: &wire::Error) -> Status {
     match error.code() {
         ErrorCode::Compacted => compacted(),
         ErrorCode::FutureRevision => future_revision(),
@@ -82,14 +110,37 @@ pub(super) fn status_of(error: &wire::Error) -> Status {
         ErrorCode::NotLeader if is_from_removed_node(error) => try_another_member(),
         ErrorCode::NotLeader => no_leader(),
         ErrorCode::OutcomeUnknown | ErrorCode::Timeout => timed_out(),
-        // The protocol has one code for all of these.
-        ErrorCode::Unavailable if error.message == WriteRefusal::Overloaded.to_string() => too_many_requests(),
-        ErrorCode::Unavailable if error.message == WriteRefusal::Stopping.to_string() => stopped(),
         ErrorCode::Unavailable => Status::unavailable(format!("etcdserver: {}", error.message)),
         ErrorCode::Unsupported => Status::unimplemented(error.message.clone()),
         ErrorCode::Invalid => Status::invalid_argument(error.message.clone()),
         ErrorCode::Internal | ErrorCode::SessionUnknown | ErrorCode::AnswerForgotten | ErrorCode::NotHandedOver => {
             Status::unknown(error.message.clone())
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use replica::driver::WriteRefusal;
+    use storage::command::TransactionError;
+
+    #[test]
+    fn the_errors_that_a_node_sends_have_their_reasons() {
+        for (code, message, expected) in [
+            (ErrorCode::Unavailable, WriteRefusal::Overloaded.to_string(), too_many_requests()),
+            (ErrorCode::Unavailable, WriteRefusal::Stopping.to_string(), stopped()),
+            (ErrorCode::Invalid, TransactionError::WritesTwice.to_string(), duplicate_key()),
+            (ErrorCode::Invalid, TransactionError::TooDeep.to_string(), too_many_operations()),
+        ] {
+            let status = status_of(&wire::Error { code: code.into(), message, ..wire::Error::default() });
+            assert_eq!((status.code(), status.message()), (expected.code(), expected.message()));
+        }
+    }
+
+    #[test]
+    fn a_compacted_revision_is_recognized_by_its_type() {
+        assert!(is_compacted(&compacted()));
+        assert!(!is_compacted(&Status::out_of_range(compacted().message())));
     }
 }

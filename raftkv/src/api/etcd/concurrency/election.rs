@@ -2,7 +2,7 @@
 
 use super::queue::{EventFilter, after, created_at, operation, prefix};
 use crate::api::etcd::EtcdApi;
-use crate::api::etcd::errors::compacted;
+use crate::api::etcd::errors::is_compacted;
 use crate::api::etcd::kv::ranges::range_of;
 use bytes::Bytes;
 use etcd_api::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -129,7 +129,7 @@ impl Observer {
                 None => 0,
             };
             let found = match self.api.first_in_line(&self.name, revision).await {
-                Err(error) if error.message() == compacted().message() => continue,
+                Err(error) if is_compacted(&error) => continue,
                 found => found?,
             };
             self.seen = Some(if revision == 0 { found.header.unwrap_or_default().revision } else { revision });

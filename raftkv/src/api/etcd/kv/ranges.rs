@@ -7,7 +7,7 @@
 
 use super::key_value;
 use crate::api::etcd::call::reply;
-use crate::api::etcd::errors::{compacted, empty_key, invalid_sort_option, request_too_large, status_of, stopped};
+use crate::api::etcd::errors::{empty_key, invalid_sort_option, is_compacted, request_too_large, status_of, stopped};
 use crate::api::etcd::grpc::start_message;
 use crate::api::etcd::{EtcdApi, signed};
 use crate::api::streaming::{StartedResponse, begin};
@@ -59,7 +59,7 @@ impl EtcdApi {
                 }
                 // A compaction ran between the two reads. The client accepts any revision, so
                 // retry.
-                Err(error) if scan.revision.is_none() && error.message() == compacted().message() => {}
+                Err(error) if scan.revision.is_none() && is_compacted(&error) => {}
                 Err(error) => return Err(error),
             }
         }

@@ -3,7 +3,7 @@
 use super::ranges::{range_of, scan};
 use super::{delete, key_value, put};
 use crate::api::etcd::call::reply;
-use crate::api::etcd::errors::{duplicate_key, empty_key, key_not_found, status_of, too_many_operations};
+use crate::api::etcd::errors::{empty_key, key_not_found, status_of, too_many_operations};
 use crate::api::etcd::{EtcdApi, signed};
 use etcd_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use etcd_api::etcdserverpb::request_op::Request as OpRequest;
@@ -12,7 +12,6 @@ use etcd_api::etcdserverpb::{
     Compare, DeleteRangeResponse, PutResponse, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest,
     TxnResponse,
 };
-use storage::command::TransactionError;
 use tonic::Status;
 use transport::Response;
 use transport::proto::client as wire;
@@ -51,13 +50,7 @@ impl EtcdApi {
 }
 
 fn refused(error: &wire::Error) -> Status {
-    let is_double = error.code() == ErrorCode::Invalid && error.message == TransactionError::WritesTwice.to_string();
-    // A transaction that is nested too deeply for raftkv has more operations than etcd allows at
-    // that level.
-    let is_deep = error.code() == ErrorCode::Invalid && error.message == TransactionError::TooDeep.to_string();
-    if is_double {
-        duplicate_key()
-    } else if is_deep || error.code() == ErrorCode::TooLarge && error.keys_limit.is_some() && error.limit == 0 {
+    if error.code() == ErrorCode::TooLarge && error.keys_limit.is_some() && error.limit == 0 {
         too_many_operations()
     } else {
         status_of(error)
