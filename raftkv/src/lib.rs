@@ -20,11 +20,12 @@ mod api;
 mod clock;
 pub mod config;
 #[doc(hidden)]
+pub mod launch;
+#[doc(hidden)]
 pub mod log_output;
 mod maintenance;
 mod metrics;
 mod node;
-pub mod ports;
 pub mod provision;
 mod server;
 mod service;
@@ -44,6 +45,8 @@ pub mod amnesia {
 
 pub use client;
 pub use config::{Config, ConfigError};
+#[doc(inline)]
+pub use launch::ports;
 pub use node::certificates::node_credentials;
 pub use node::observer::{NoObserver, Observer};
 pub use node::status;

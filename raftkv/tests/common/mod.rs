@@ -13,7 +13,7 @@ pub use programs::{RAFTKV, cli_binary, tool, with_mount};
 
 use raftkv::config::{Config, FILE_NAME};
 use raftkv::http::fetch_status;
-use raftkv::ports::free_runs_of_three;
+use raftkv::launch;
 use raftkv::status::NodeStatus;
 use std::fs;
 use std::os::unix::process::ExitStatusExt;
@@ -210,13 +210,7 @@ impl Cluster {
         cli_binary();
         let folder = tempfile::Builder::new().prefix("raftkv-test-").tempdir().unwrap();
         let out = folder.path().join("out");
-        let mut init = Command::new(RAFTKV);
-        init.args(["init", "--dir"]).arg(&out).args(arguments);
-        for (number, port) in free_runs_of_three(count).unwrap().into_iter().enumerate() {
-            init.arg("--node").arg(format!("n{}=127.0.0.1:{port}", number + 1));
-        }
-        let output = init.output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        launch::init(RAFTKV.as_ref(), &out, count, arguments).unwrap();
         let nodes = (1..=count)
             .map(|number| {
                 let name = format!("n{number}");
@@ -258,15 +252,9 @@ impl Cluster {
     }
 
     async fn leader_now(&self) -> Option<usize> {
-        let mut statuses = Vec::new();
-        for node in self.nodes.iter().filter(|node| node.child.is_some()) {
-            statuses.push(node.status().await?);
-        }
-        let leader = statuses.first()?.leader?;
-        let term = statuses.first()?.term;
-        let agreed = statuses.iter().all(|status| status.leader == Some(leader) && status.term == term);
-        let leads = statuses.iter().any(|status| status.node == leader && status.role == "leader");
-        (agreed && leads).then(|| self.nodes.iter().position(|node| node.config.node.id == leader)).flatten()
+        let running: Vec<usize> = (0..self.nodes.len()).filter(|node| self.nodes[*node].child.is_some()).collect();
+        let pages: Vec<_> = running.iter().map(|node| self.nodes[*node].config.node.listen_http.unwrap()).collect();
+        launch::agreed_leader(&pages).await.map(|leader| running[leader])
     }
 
     /// Fails the test if a node has ended by itself.
@@ -303,12 +291,8 @@ impl Cluster {
     }
 
     pub fn logs(&self) -> String {
-        let tail = |node: &TestNode| {
-            let log = node.log();
-            let lines: Vec<&str> = log.lines().collect();
-            format!("--- {}\n{}", node.name, lines[lines.len().saturating_sub(15)..].join("\n"))
-        };
-        self.nodes.iter().map(tail).collect::<Vec<_>>().join("\n")
+        let tail = |node: &TestNode| format!("--- {}\n{}", node.name, launch::log_tail(&node.folder.join("log")));
+        self.nodes.iter().map(tail).collect()
     }
 
     /// Returns the client addresses of all nodes, separated by commas.

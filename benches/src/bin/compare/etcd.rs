@@ -7,7 +7,6 @@
 mod connection;
 mod tls;
 
-use crate::ports;
 use crate::scenarios::Members;
 use crate::supervised::{Supervised, stop_all};
 use crate::target::{Cluster, Endpoints};
@@ -57,7 +56,7 @@ impl Etcd {
     pub(crate) async fn start(folder: &Path, settings: &EtcdSettings) -> anyhow::Result<Etcd> {
         fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
         let tls = if settings.tls { Some(TlsFiles::create(folder)?) } else { None };
-        let client_ports = ports::free_runs(NODES)?;
+        let client_ports = raftkv::ports::free_runs_of_three(NODES.try_into()?)?;
         let mut etcd = Etcd { processes: Vec::new(), client_ports, endpoints: settings.endpoints, tls };
         for number in 0..NODES {
             let name = member_name(number);

@@ -16,7 +16,6 @@ mod growth;
 mod machine;
 mod measurement;
 mod memory;
-mod ports;
 mod raftkv;
 mod raftkv_etcd;
 mod raftkv_http;

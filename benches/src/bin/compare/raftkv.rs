@@ -5,21 +5,17 @@
 //! admin's certificate. So all traffic uses QUIC with mutual TLS 1.3, between the nodes as well.
 
 use crate::etcd::{EtcdConnection, TlsFiles};
-use crate::ports;
 use crate::scenarios::Members;
 use crate::supervised::{Supervised, stop_all};
 use crate::target::{Cluster, Endpoints, Target};
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use client::{Client, CredentialPaths, Credentials};
-use serde::Deserialize;
+use raftkv::launch;
 use std::fs;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 const NODES: usize = 3;
 /// The status page's port, relative to the node's client port.
@@ -27,10 +23,6 @@ const STATUS_PORT_OFFSET: u16 = 2;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a starting node is asked for its leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The timeout for reading a status page.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// The largest status page that is read.
-const STATUS_BYTES_MAX: u64 = 64 << 10;
 /// The timeout for one operation, including retries.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -40,13 +32,6 @@ pub(crate) struct Raftkv {
     client_ports: Vec<u16>,
     admin: PathBuf,
     endpoints: Endpoints,
-}
-
-/// The part of a node's status page that is used here.
-#[derive(Deserialize)]
-struct NodeStatus {
-    node: u64,
-    leader: Option<u64>,
 }
 
 /// Finds the binary `raftkv` in `folder`, or beside this binary if no folder is given.
@@ -79,17 +64,9 @@ impl Raftkv {
         endpoints: Endpoints,
     ) -> anyhow::Result<Raftkv> {
         fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
-        let client_ports = ports::free_runs(nodes)?;
         let out = folder.join("cluster");
-        let mut init = Command::new(program);
-        init.args(["init", "--dir"]).arg(&out);
-        for (number, port) in client_ports.iter().enumerate() {
-            init.arg("--node").arg(format!("{}=127.0.0.1:{port}", node_name(number)));
-        }
-        let output = init.output().with_context(|| format!("cannot run {}", program.display()))?;
-        if !output.status.success() {
-            bail!("raftkv init failed ({}):\n{}", output.status, String::from_utf8_lossy(&output.stderr));
-        }
+        let client_ports = launch::init::<&str>(program, &out, nodes.try_into()?, &[])
+            .with_context(|| format!("cannot create a cluster with {}", program.display()))?;
         let mut raftkv = Raftkv { processes: Vec::new(), client_ports, admin: out.join("admin"), endpoints };
         for number in 0..nodes {
             let name = node_name(number);
@@ -118,13 +95,8 @@ impl Raftkv {
 
     /// Returns the position of the leader, if all nodes agree on one.
     async fn agreed_leader(&self) -> Option<usize> {
-        let mut statuses = Vec::new();
-        for port in &self.client_ports {
-            statuses.push(status(port + STATUS_PORT_OFFSET).await?);
-        }
-        let leader = statuses[0].leader?;
-        let agreed = statuses.iter().all(|status| status.leader == Some(leader));
-        statuses.iter().position(|status| agreed && status.node == leader)
+        let status_page = |port: &u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port + STATUS_PORT_OFFSET));
+        launch::agreed_leader(&self.client_ports.iter().map(status_page).collect::<Vec<_>>()).await
     }
 }
 
@@ -159,19 +131,6 @@ impl Members for Raftkv {
     fn processes(&mut self) -> &mut [Supervised] {
         &mut self.processes
     }
-}
-
-/// Reads the status page of one node. `None` if it does not respond.
-async fn status(port: u16) -> Option<NodeStatus> {
-    let fetch = async {
-        let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.ok()?;
-        stream.write_all(b"GET /status HTTP/1.0\r\nHost: localhost\r\n\r\n").await.ok()?;
-        let mut answer = Vec::new();
-        stream.take(STATUS_BYTES_MAX).read_to_end(&mut answer).await.ok()?;
-        let body = answer.windows(4).position(|window| window == b"\r\n\r\n")? + 4;
-        serde_json::from_slice(&answer[body..]).ok()
-    };
-    tokio::time::timeout(STATUS_TIMEOUT, fetch).await.ok().flatten()
 }
 
 fn node_name(number: usize) -> String {

@@ -24,8 +24,6 @@ pub(crate) const FLAG: &str = "--supervised";
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// The interval between checks whether a child has stopped.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The number of log lines that an error message quotes.
-const LOG_LINES: usize = 12;
 
 /// Replaces this process by a program. `arguments` are the parent's process id, the program, and
 /// its arguments. Returns only if that fails.
@@ -106,9 +104,7 @@ impl Supervised {
 
     /// Returns the end of the log, indented.
     pub(crate) fn log_tail(&self) -> String {
-        let text = fs::read_to_string(&self.log).unwrap_or_default();
-        let lines: Vec<&str> = text.lines().collect();
-        lines[lines.len().saturating_sub(LOG_LINES)..].iter().map(|line| format!("  {line}\n")).collect()
+        raftkv::launch::log_tail(&self.log)
     }
 
     fn terminate(&mut self) {

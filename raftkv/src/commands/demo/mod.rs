@@ -14,6 +14,7 @@ use anyhow::{Context, anyhow, bail};
 use client::hang_up::HangUps;
 use raftkv::config::{Config, MemberConfig};
 use raftkv::exit::{UNSAFE, USAGE};
+use raftkv::launch::log_tail;
 use raftkv::ports::{free_runs_of_three, is_free_run_of_three};
 use raftkv::provision::{ClusterSettings, NodeSpec, provision, random_cluster_id};
 use std::fs;
@@ -316,7 +317,7 @@ async fn wait_for_leader(nodes: &mut Vec<NodeProcess>) -> anyhow::Result<Vec<Mem
             if let Some(status) = node.child.try_wait().context("cannot check whether a node is running")?
                 && !status.success()
             {
-                bail!("{} exited while starting ({status}):\n{}", node.name, log_tail(&node.folder));
+                bail!("{} exited while starting ({status}):\n{}", node.name, log_tail(&node.folder.join("log")));
             }
         }
         let follows = |node: &NodeProcess| {
@@ -335,8 +336,10 @@ async fn wait_for_leader(nodes: &mut Vec<NodeProcess>) -> anyhow::Result<Vec<Mem
                 return Ok(status.members.clone());
             }
             None if is_late => {
-                let logs: Vec<String> =
-                    nodes.iter().map(|node| format!("{}:\n{}", node.name, log_tail(&node.folder))).collect();
+                let logs: Vec<String> = nodes
+                    .iter()
+                    .map(|node| format!("{}:\n{}", node.name, log_tail(&node.folder.join("log"))))
+                    .collect();
                 bail!("no leader after {} s\n{}", START_TIMEOUT.as_secs(), logs.join("\n"));
             }
             Some(_) | None => tokio::time::sleep(POLL_INTERVAL).await,
@@ -353,12 +356,6 @@ async fn stop_removed(nodes: &mut Vec<NodeProcess>, members: &[MemberConfig]) {
     for node in removed {
         print_removed(&node.name, &node.folder);
     }
-}
-
-fn log_tail(folder: &Path) -> String {
-    let text = fs::read_to_string(folder.join("log")).unwrap_or_default();
-    let lines: Vec<&str> = text.lines().collect();
-    lines[lines.len().saturating_sub(10)..].iter().map(|line| format!("  {line}\n")).collect()
 }
 
 fn greeting(folder: &Path, nodes: &[NodeProcess]) -> String {
