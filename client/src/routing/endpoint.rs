@@ -62,7 +62,7 @@ impl Endpoint {
     /// Returns the next slot's connection, or the index of that slot if it has to dial first.
     pub(crate) fn open(&self) -> Result<Arc<Connected>, usize> {
         let turn = if self.slots.len() == 1 { 0 } else { self.turn.fetch_add(1, Ordering::Relaxed) % self.slots.len() };
-        lock(&self.slots[turn].current).clone().ok_or(turn)
+        self.slots[turn].current.lock().clone().ok_or(turn)
     }
 
     pub(crate) async fn dial(

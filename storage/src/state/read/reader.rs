@@ -26,7 +26,7 @@ use crate::state::outcome::{CommandOutcome, RangeOutcome};
 use crate::state::range::{Offered, RangeSelection, RevisionFilter};
 use crate::state::reclaim::is_dead;
 use crate::state::tables::access::Access;
-use crate::state::tables::answer;
+use crate::state::tables::stored_response;
 use crate::state::tables::counts::KeyCounts;
 use crate::state::tables::layout::{KeyValue, LayoutError, RecordHeader, is_ahead};
 use crate::state::tables::lease::{self, LeaseStatus};
