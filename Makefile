@@ -129,14 +129,12 @@ lint: toolchain ## Check formatting, lints, API documentation, dependencies, scr
 	@scripts/setup lints page
 	npm --prefix raftkv/tests/page run check --silent
 	cargo fmt --all --check
-	cargo fmt --manifest-path raft/freestanding/Cargo.toml --check
 	shellcheck .ci/run scripts/demo-tour scripts/fuzz scripts/setup scripts/test scripts/test-robustness raftkv/tests/power_loss/init
 	$(TOOLS)/python-lints/bin/ruff check --quiet --no-cache docs/examples
 	$(TOOLS)/python-lints/bin/mypy --strict --cache-dir /dev/null docs/examples
 	$(TOOLS)/actionlint/bin/actionlint .github/workflows/*.yml
 	$(TOOLS)/cargo-deny/bin/cargo-deny --locked check licenses bans sources
 	cargo clippy --locked --workspace --all-targets --features raftkv-fuzz/libfuzzer -- -D warnings
-	cargo clippy --locked --manifest-path raft/freestanding/Cargo.toml -- -D warnings
 	@$(MAKE) --no-print-directory boot-check BOOT_TARGET_DIR="$(BOOT_TARGET_DIR)"
 	RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --document-private-items
 
@@ -167,7 +165,6 @@ test-deploy: deb ## Install, bootstrap, kill and upgrade a cluster of three Debi
 
 fmt: ## Format the code
 	cargo fmt --all
-	cargo fmt --manifest-path raft/freestanding/Cargo.toml
 	cargo fmt --manifest-path boot/Cargo.toml
 	@scripts/setup page
 	npm --prefix raftkv/tests/page run format --silent

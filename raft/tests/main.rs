@@ -4,7 +4,6 @@
 
 mod allocation;
 mod common;
-mod freestanding;
 mod lost_log;
 mod model;
 mod model_support;
