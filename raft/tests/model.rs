@@ -5,7 +5,7 @@
 #![expect(clippy::print_stdout, reason = "`make model` prints what was covered")]
 
 use crate::model_support::explorer::{Explored, explore};
-use crate::model_support::world::{Bounds, Change, Disk};
+use crate::model_support::world::{Bounds, Change, DiskBehaviour};
 
 const SMALL: Bounds = Bounds {
     voters: 3,
@@ -16,7 +16,7 @@ const SMALL: Bounds = Bounds {
     link: 1,
     duplicates: 0,
     change: None,
-    disk: Disk::Honest { at_once: true },
+    disk: DiskBehaviour::Honest { at_once: true },
 };
 
 /// Whether the two largest of the small configurations have their full bounds.
@@ -48,7 +48,7 @@ fn two_candidates_and_an_entry() {
 #[test]
 fn a_crash_with_writes_under_way() {
     let (timeouts, candidates) = if is_full() { (2, "two candidates") } else { (1, "one candidate") };
-    let bounds = Bounds { timeouts, proposals: 0, crashes: 1, disk: Disk::Honest { at_once: false }, ..SMALL };
+    let bounds = Bounds { timeouts, proposals: 0, crashes: 1, disk: DiskBehaviour::Honest { at_once: false }, ..SMALL };
     let explored = covers(&format!("{candidates}, a crash, writes under way"), bounds);
     explored.requires(&["elected", "committed", "crashed after a vote", "crashed with a write under way"]);
 }
@@ -77,7 +77,7 @@ fn a_voter_is_removed() {
 /// The exploration must find the rule that a lying disk breaks.
 #[test]
 fn a_disk_that_forgets_votes_is_found_out() {
-    let bounds = Bounds { timeouts: 2, proposals: 0, crashes: 1, disk: Disk::ForgetsVotes, ..SMALL };
+    let bounds = Bounds { timeouts: 2, proposals: 0, crashes: 1, disk: DiskBehaviour::ForgetsVotes, ..SMALL };
     let counterexample = explore(bounds).unwrap_err();
     assert!(counterexample.rule.contains("two leaders") || counterexample.rule.contains("voted"), "{counterexample}");
     println!("{counterexample}");
@@ -86,7 +86,7 @@ fn a_disk_that_forgets_votes_is_found_out() {
 /// A disk that reports writes as durable too early: acknowledged entries are gone after a crash.
 #[test]
 fn a_disk_that_lies_about_flushes_is_found_out() {
-    let bounds = Bounds { timeouts: 2, proposals: 1, crashes: 1, disk: Disk::Lies, ..SMALL };
+    let bounds = Bounds { timeouts: 2, proposals: 1, crashes: 1, disk: DiskBehaviour::Lies, ..SMALL };
     let counterexample = explore(bounds).unwrap_err();
     println!("{counterexample}");
     assert!(counterexample.steps.len() < 40, "the shortest way there: {counterexample}");

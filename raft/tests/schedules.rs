@@ -30,14 +30,13 @@ fn disturb(cluster: &mut Cluster) {
         19..=24 => cluster.cut.clear(),
         25 => {
             let pause = Duration::from_micros(cluster.dice.below(400_000));
-            let until = cluster.now + pause;
-            cluster.machines.get_mut(&id).unwrap().paused_until = Some(until);
+            cluster.paused_until.insert(id, cluster.now + pause);
         }
         26..=27 => {
             let stall = cluster.dice.below(250_000);
-            cluster.machines.get_mut(&id).unwrap().disk_stall_micros = stall;
+            cluster.disk_stall_micros.insert(id, stall);
         }
-        28..=32 => cluster.machines.get_mut(&id).unwrap().disk_stall_micros = 0,
+        28..=32 => _ = cluster.disk_stall_micros.remove(&id),
         33..=36 => cluster.machines.get_mut(&id).unwrap().flush(),
         37..=39 => cluster.compact(id),
         40 => {

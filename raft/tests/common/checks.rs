@@ -1,7 +1,7 @@
 //! Checks that hold for the whole group at any time (Raft Figure 3), whatever faults there are.
 
 use super::machine::{Machine, memberships_in};
-use raftkv_raft::{Entry, Instant, LogIndex, LogPosition, Membership, Node, NodeId, ReadReady, Role, Term};
+use raftkv_raft::{Actions, Entry, LogIndex, LogPosition, Membership, Node, NodeId, ReadReady, Role, Term};
 use std::collections::BTreeMap;
 
 /// Everything that the checks have seen so far, on any node.
@@ -62,10 +62,26 @@ impl Checks {
         LogPosition { term: term.expect("only what was applied is asked for"), index }
     }
 
+    /// Checks and counts the actions of a step, before any write of that step finishes.
+    pub fn stepped(&mut self, id: NodeId, machine: &Machine, actions: &Actions) {
+        let node = machine.node.as_ref().expect("only running nodes are stepped");
+        let appended = actions.persist.map(|persist| persist.entries).filter(|entries| !entries.is_empty());
+        self.truncations += u64::from(appended.is_some_and(|entries| machine.disk.last() >= entries.first));
+        self.installs += u64::from(actions.install_snapshot.is_some());
+        self.loads += actions.load.len() as u64;
+        self.repairs += u64::from(actions.repaired);
+        if let Some(changed) = actions.changed.filter(|changed| changed.role == Role::Leader) {
+            self.elected(id, changed.term, node);
+        }
+        self.committed_somewhere(id, node);
+        actions.reads.iter().for_each(|ready| self.read_ready(id, *ready));
+        actions.reads_refused.iter().for_each(|token| self.read_refused(id, *token));
+    }
+
     /// Election Safety and Leader Completeness (Raft §5.2, §5.4.3): a leader has all entries
     /// committed in earlier terms. If its last vote arrived very late, a later leader may have
     /// committed entries that it lacks, but then it will never commit anything.
-    pub fn elected(&mut self, id: NodeId, term: Term, node: &Node) {
+    fn elected(&mut self, id: NodeId, term: Term, node: &Node) {
         let earlier = self.leaders.insert(term, id);
         assert_eq!(earlier, None, "node {id} leads in term {term}, which had a leader");
         self.elections += 1;
@@ -98,7 +114,7 @@ impl Checks {
 
     /// Notes the entries that a node knows to be committed. A leader may commit and transfer
     /// leadership in one step, but what it commits is still of its own term.
-    pub fn committed_somewhere(&mut self, id: NodeId, node: &Node) {
+    fn committed_somewhere(&mut self, id: NodeId, node: &Node) {
         let status = node.status();
         self.commit_known = self.commit_known.max(status.commit);
         if status.role == Role::Leader {
@@ -117,7 +133,7 @@ impl Checks {
     }
 
     /// Linearizable reads (thesis §6.4).
-    pub fn read_ready(&mut self, id: NodeId, ready: ReadReady) {
+    fn read_ready(&mut self, id: NodeId, ready: ReadReady) {
         let at_least = self.reads.remove(&(id, ready.token)).expect("a read is answered once");
         assert!(
             ready.index >= at_least,
@@ -127,7 +143,7 @@ impl Checks {
         self.reads_served += 1;
     }
 
-    pub fn read_refused(&mut self, id: NodeId, token: u64) {
+    fn read_refused(&mut self, id: NodeId, token: u64) {
         self.reads.remove(&(id, token)).expect("a read is answered once");
         self.reads_refused += 1;
     }
@@ -149,7 +165,7 @@ impl Checks {
         }
     }
 
-    pub fn after_step(&mut self, _id: NodeId, machines: &BTreeMap<NodeId, Machine>, _now: Instant) {
+    pub fn after_step(&mut self, machines: &BTreeMap<NodeId, Machine>) {
         self.steps += 1;
         if self.steps.is_multiple_of(64) {
             check_log_matching(machines);

@@ -1,10 +1,14 @@
 //! One node with its disk, its state machine, and its pending writes.
+//!
+//! A machine carries out a node's actions as a driver would, and checks that no message is sent
+//! before the state that it depends on is durable. It never decides when pending work finishes,
+//! because that is where its users differ: the schedules draw delays from a seed, the scenarios
+//! follow commands, and the model checker tries every order.
 
 use super::checks::Checks;
 use raftkv_raft::{
-    Actions, AppendOutcome, Body, ChangeError, Config, Entry, EntryKind, Event, FetchSnapshot, HardState,
-    InstallSnapshot, Instant, LogIndex, LogMark, LogPosition, LogRange, Membership, Message, Node, NodeId, Persist,
-    ProposeError, RepairId, Restored, Role, Term,
+    Actions, AppendOutcome, Body, Config, Entry, EntryKind, Event, HardState, InstallSnapshot, Instant, LogIndex,
+    LogMark, LogPosition, LogRange, Membership, Message, Node, NodeId, Persist, RepairId, Restored, Term,
 };
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,9 +20,7 @@ pub struct Disk {
     pub entries: BTreeMap<LogIndex, Entry>,
     /// The state machine is flushed up to here.
     pub flushed: LogIndex,
-    /// The membership with which the node was set up.
-    pub founding: Membership,
-    /// Applied memberships, by log index.
+    /// Applied memberships, by log index. The initial membership is at index zero.
     pub memberships: BTreeMap<LogIndex, Membership>,
     /// The number of a loss that is not repaired yet.
     pub repair: Option<RepairId>,
@@ -31,22 +33,14 @@ impl Disk {
             start: LogPosition::default(),
             entries: BTreeMap::new(),
             flushed: LogIndex::ZERO,
-            memberships: BTreeMap::from([(LogIndex::ZERO, membership.clone())]),
-            founding: membership,
+            memberships: BTreeMap::from([(LogIndex::ZERO, membership)]),
             repair: None,
         }
     }
 
-    /// Loses the log, and the state machine too if `everything`. The node notices the loss.
-    pub fn lose(&mut self, everything: bool, start: LogPosition, repair: RepairId) {
-        let lost = Disk::new(self.founding.clone());
-        *self = if everything {
-            lost
-        } else {
-            Disk { start, flushed: start.index, memberships: self.memberships.clone(), ..lost }
-        };
-        self.hard_state.term = self.start.term;
-        self.repair = Some(repair);
+    /// Returns the disk with which this node was set up.
+    pub fn wiped(&self) -> Disk {
+        Disk::new(self.memberships[&LogIndex::ZERO].clone())
     }
 
     pub fn last(&self) -> LogIndex {
@@ -60,7 +54,7 @@ impl Disk {
         self.entries.get(&index).map(|entry| entry.term)
     }
 
-    fn restored(&self) -> Restored {
+    pub fn restored(&self) -> Restored {
         let mut term_runs: Vec<(LogIndex, Term)> = Vec::new();
         for entry in self.entries.values() {
             if term_runs.last().is_none_or(|run| run.1 != entry.term) {
@@ -105,37 +99,33 @@ impl Disk {
 }
 
 /// One pending write.
-#[derive(Debug)]
-enum Write {
+#[derive(Debug, Clone)]
+pub enum Write {
     Persist { persist: Persist, entries: Vec<Entry> },
     Install(InstallSnapshot, Membership),
 }
 
-/// The parts of a step's actions that concern the rest of the group.
+/// The work of a step that the caller must schedule.
 #[derive(Debug, Default)]
 pub struct Orders {
     pub messages: Vec<(NodeId, Message)>,
-    /// Numbers of the writes that were started.
+    /// Numbers of the writes that were started. Writes are counted from 1.
     pub writes: Vec<u64>,
-    pub applies: bool,
+    /// Reports of work that is already finished.
     pub events: Vec<Event>,
-    pub fetch: Option<FetchSnapshot>,
 }
 
-/// A node with everything around it.
+/// A node with its disk and its state machine.
+#[derive(Debug, Clone)]
 pub struct Machine {
-    config: Config,
+    pub config: Config,
     pub node: Option<Node>,
-    pub actions: Actions,
     pub disk: Disk,
     pub life: u64,
-    pub paused_until: Option<Instant>,
-    pub disk_stall_micros: u64,
     pub applied: LogIndex,
-    pub last_proposal: Option<Result<LogPosition, ProposeError>>,
-    pub last_change: Option<Result<LogPosition, ChangeError>>,
-    writes: VecDeque<(u64, Write)>,
-    next_write: u64,
+    /// Pending writes, oldest first.
+    pub writes: VecDeque<Write>,
+    pub writes_finished: u64,
     newest_durable: (Option<LogMark>, u64),
     applies: VecDeque<LogRange>,
 }
@@ -145,16 +135,11 @@ impl Machine {
         let mut machine = Machine {
             config,
             node: None,
-            actions: Actions::default(),
             disk,
             life: 0,
-            paused_until: None,
-            disk_stall_micros: 0,
             applied: LogIndex::ZERO,
-            last_proposal: None,
-            last_change: None,
             writes: VecDeque::new(),
-            next_write: 0,
+            writes_finished: 0,
             newest_durable: (None, 0),
             applies: VecDeque::new(),
         };
@@ -170,16 +155,27 @@ impl Machine {
         self.newest_durable = (None, 0);
     }
 
+    /// Stops the node at once. The state machine loses everything that it has not flushed.
     pub fn crash(&mut self, writes_surviving: u64) {
         self.node = None;
-        for _ in 0..writes_surviving {
-            let (_, write) = self.writes.pop_front().unwrap();
-            self.disk.write(&write);
-        }
+        self.finish_writes(writes_surviving);
         self.writes.clear();
         self.applies.clear();
         self.life += 1;
         self.applied = self.disk.flushed;
+        self.disk.memberships.split_off(&self.applied.next());
+    }
+
+    /// Loses the log, and the state machine too if `everything`. The node notices the loss.
+    pub fn lose_disk(&mut self, everything: bool, repair: RepairId, checks: &Checks) {
+        let start = checks.position(if everything { LogIndex::ZERO } else { self.disk.flushed });
+        self.disk.memberships.split_off(&start.index.next());
+        self.disk.entries.clear();
+        self.disk.hard_state = HardState { term: start.term, vote: None };
+        self.disk.start = start;
+        self.disk.flushed = start.index;
+        self.disk.repair = Some(repair);
+        self.applied = start.index;
     }
 
     pub fn is_up(&self) -> bool {
@@ -190,44 +186,39 @@ impl Machine {
         self.writes.len() as u64
     }
 
-    /// Returns the number of the newest write.
-    pub fn newest_write(&self) -> u64 {
-        self.next_write
+    /// Returns the log from the node's memory and its disk; for a stopped node, from its disk.
+    pub fn log(&self) -> impl Iterator<Item = &Entry> {
+        let log = self.node.as_ref().map(Node::log);
+        let (start, last) =
+            log.as_ref().map_or((self.disk.start, self.disk.last()), |log| (log.start(), log.last_index()));
+        (start.index.0 + 1..=last.0).map(LogIndex).map(|index| {
+            let range = LogRange { first: index, last: index };
+            let in_memory = self.node.as_ref().and_then(|node| node.log().entries(range)?.next());
+            in_memory.or_else(|| self.disk.entries.get(&index)).expect("the log has no holes")
+        })
     }
 
-    pub fn wakes_at(&self) -> Option<Instant> {
-        let deadline = self.node.as_ref()?.next_deadline()?;
-        Some(self.paused_until.map_or(deadline, |until| until.max(deadline)))
-    }
-
-    /// Returns whether the node is up.
-    pub fn step(&mut self, now: Instant, event: Event) -> bool {
-        let Some(node) = &mut self.node else { return false };
-        node.step(now, event, &mut self.actions);
-        true
-    }
-
-    /// Carries out the actions of the last step.
-    pub fn carry_out(&mut self, id: NodeId, checks: &mut Checks) -> Orders {
-        let node = self.node.as_ref().unwrap();
+    /// Steps the node, and starts the work that it leaves in `actions`.
+    pub fn step(&mut self, now: Instant, event: Event, actions: &mut Actions) -> Orders {
+        let id = self.config.id;
+        let node = self.node.as_mut().expect("only running nodes are stepped");
+        let fetched =
+            if let Event::SnapshotFetched { membership, .. } = &event { Some(membership.clone()) } else { None };
+        node.step(now, event, actions);
         let mut orders = Orders::default();
-        if let Some(persist) = self.actions.persist {
-            let entries: Vec<Entry> = node.log().entries(persist.entries).unwrap().cloned().collect();
-            self.next_write += 1;
-            let truncates = entries.first().is_some_and(|entry| self.disk.last() >= entry.index);
-            checks.truncations += u64::from(truncates);
-            self.writes.push_back((self.next_write, Write::Persist { persist, entries }));
-            orders.writes.push(self.next_write);
+        let persist = actions.persist.map(|persist| Write::Persist {
+            persist,
+            entries: node.log().entries(persist.entries).unwrap().cloned().collect(),
+        });
+        let install = actions
+            .install_snapshot
+            .map(|install| Write::Install(install, fetched.expect("only a fetched snapshot is installed")));
+        for write in persist.into_iter().chain(install) {
+            self.writes.push_back(write);
+            orders.writes.push(self.writes_finished + self.writes.len() as u64);
         }
-        if let Some(install) = self.actions.install_snapshot {
-            checks.installs += 1;
-            self.next_write += 1;
-            let membership = checks.membership_at(install.position.index);
-            self.writes.push_back((self.next_write, Write::Install(install, membership)));
-            orders.writes.push(self.next_write);
-        }
-        for send in self.actions.send.drain(..) {
-            let mut message = send.message;
+        for send in &actions.send {
+            let mut message = send.message.clone();
             assert!(
                 self.disk.repair.is_none()
                     || !matches!(message.body, Body::Vote { .. } | Body::VoteReply { granted: true }),
@@ -242,44 +233,25 @@ impl Machine {
             }
             orders.messages.push((send.to, message));
         }
-        if let Some(range) = self.actions.apply {
-            self.applies.push_back(range);
-            orders.applies = true;
-        }
-        for load in &self.actions.load {
-            checks.loads += 1;
+        self.applies.extend(actions.apply);
+        for load in &actions.load {
             let entries = read_bounded(&self.disk, load.entries, load.bytes_max);
             orders.events.push(Event::Loaded { peer: load.peer, entries });
         }
-        orders.fetch = self.actions.fetch_snapshot;
-        if self.actions.repaired {
-            checks.repairs += 1;
+        if actions.repaired {
             self.disk.repair = None;
             orders.events.push(Event::Repaired);
-        }
-        self.last_proposal = self.actions.proposal;
-        self.last_change = self.actions.membership_proposal;
-        if let Some(changed) = self.actions.changed
-            && changed.role == Role::Leader
-        {
-            checks.elected(id, changed.term, node);
-        }
-        checks.committed_somewhere(id, node);
-        for ready in &self.actions.reads {
-            checks.read_ready(id, *ready);
-        }
-        for token in &self.actions.reads_refused {
-            checks.read_refused(id, *token);
         }
         orders
     }
 
-    /// Writes up to `number` reach the disk. Several appends are reported at once.
-    pub fn finish_writes(&mut self, number: u64) -> Vec<Event> {
+    /// The oldest `count` pending writes reach the disk. Several appends are reported at once.
+    pub fn finish_writes(&mut self, count: u64) -> Vec<Event> {
         let mut events = Vec::new();
         let mut to_report = false;
-        while self.writes.front().is_some_and(|(of, _)| *of <= number) {
-            let (_, write) = self.writes.pop_front().unwrap();
+        for _ in 0..count {
+            let Some(write) = self.writes.pop_front() else { break };
+            self.writes_finished += 1;
             self.disk.write(&write);
             match write {
                 Write::Persist { persist, .. } => {
@@ -308,13 +280,14 @@ impl Machine {
         Event::Durable { mark: self.newest_durable.0, hard_state_sequence: self.newest_durable.1 }
     }
 
-    /// Applies the oldest pending range, read from the disk.
-    pub fn finish_apply(&mut self, id: NodeId, checks: &mut Checks) -> Option<Event> {
+    /// Applies the oldest pending range, read from the disk, and passes each entry to `on_entry`.
+    pub fn finish_apply(&mut self, mut on_entry: impl FnMut(&Entry)) -> Option<Event> {
+        let id = self.config.id;
         let range = self.applies.pop_front()?;
         assert_eq!(range.first, self.applied.next(), "node {id} was told to apply {range:?} after {}", self.applied);
         for index in (range.first.0..=range.last.0).map(LogIndex) {
             let entry = self.disk.entries.get(&index).expect("what is handed out for applying is on disk");
-            checks.applied(id, entry);
+            on_entry(entry);
             self.disk.memberships.extend(memberships_in([entry]));
         }
         self.applied = range.last;

@@ -2,8 +2,7 @@
 //! duplicates, delays and reorders messages; slow disks that lose unsynced data; crashes, restarts,
 //! partitions, pauses, and disks that hang.
 //!
-//! Each node's machine carries out its actions as a driver would. It also checks that no message is
-//! sent before the state that it depends on is durable. `checks.rs` has the checks for the whole
+//! `machine.rs` has each node's disk and state machine, and `checks.rs` has the checks for the whole
 //! group.
 
 #![allow(unreachable_pub, reason = "a module of tests has no public face")]
@@ -17,7 +16,7 @@ pub mod rig;
 use checks::Checks;
 use machine::{Disk, Machine};
 use raftkv_raft::{
-    Config, Event, Instant, LogIndex, LogPosition, MemberRole, Membership, MembershipChange, Message, NodeId,
+    Actions, Config, Event, Instant, LogIndex, LogPosition, MemberRole, Membership, MembershipChange, Message, NodeId,
     ProposeError, RepairId, Role,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,6 +92,10 @@ pub struct Cluster {
     pub dice: Dice,
     pub weather: Weather,
     pub machines: BTreeMap<NodeId, Machine>,
+    /// The actions of the last step, on any node.
+    actions: Actions,
+    pub paused_until: BTreeMap<NodeId, Instant>,
+    pub disk_stall_micros: BTreeMap<NodeId, u64>,
     coming: BTreeMap<(Instant, u64), (NodeId, Coming)>,
     sequence: u64,
     /// Links that lose all messages, each in one direction.
@@ -137,6 +140,9 @@ impl Cluster {
             dice: Dice::new(seed),
             weather: Weather::FAIR,
             machines: BTreeMap::new(),
+            actions: Actions::default(),
+            paused_until: BTreeMap::new(),
+            disk_stall_micros: BTreeMap::new(),
             coming: BTreeMap::new(),
             sequence: 0,
             cut: BTreeSet::new(),
@@ -191,7 +197,11 @@ impl Cluster {
 
     /// Handles the next event, unless it is after `end`.
     fn run_one(&mut self, end: Instant) -> bool {
-        let wake = self.machines.iter().filter_map(|(id, machine)| machine.wakes_at().map(|at| (at, *id))).min();
+        let wakes = self.machines.iter().filter_map(|(id, machine)| {
+            let deadline = machine.node.as_ref()?.next_deadline()?;
+            Some((self.paused_until.get(id).map_or(deadline, |until| deadline.max(*until)), *id))
+        });
+        let wake = wakes.min();
         let coming = self.coming.keys().next().copied();
         let at = coming.map(|(at, _)| at).into_iter().chain(wake.map(|(at, _)| at)).min();
         let Some(at) = at.filter(|at| *at <= end) else { return false };
@@ -209,7 +219,7 @@ impl Cluster {
 
     fn happen(&mut self, node: NodeId, coming: Coming) {
         let machine = self.machines.get_mut(&node).unwrap();
-        if let Some(until) = machine.paused_until.filter(|until| *until > self.now) {
+        if let Some(until) = self.paused_until.get(&node).filter(|until| **until > self.now) {
             let micros = u64::try_from(until.since(self.now).as_micros()).unwrap() + 1;
             return self.schedule(micros, node, coming);
         }
@@ -217,12 +227,12 @@ impl Cluster {
         match coming {
             Coming::Deliver { from, message } => self.step(node, Event::Receive { from, message }),
             Coming::Written { life: of, number } if of == life => {
-                for event in machine.finish_writes(number) {
+                for event in machine.finish_writes(number.saturating_sub(machine.writes_finished)) {
                     self.step(node, event);
                 }
             }
             Coming::Applied { life: of } if of == life => {
-                if let Some(event) = machine.finish_apply(node, &mut self.checks) {
+                if let Some(event) = machine.finish_apply(|entry| self.checks.applied(node, entry)) {
                     self.step(node, event);
                 }
             }
@@ -234,19 +244,20 @@ impl Cluster {
     /// Steps a node that is up, and carries out its actions.
     pub fn step(&mut self, id: NodeId, event: Event) {
         let machine = self.machines.get_mut(&id).unwrap();
-        if !machine.step(self.now, event) {
+        if !machine.is_up() {
             return;
         }
-        let orders = machine.carry_out(id, &mut self.checks);
+        let orders = machine.step(self.now, event, &mut self.actions);
+        self.checks.stepped(id, machine, &self.actions);
         for (to, message) in orders.messages {
             self.transmit(id, to, message);
         }
         let life = self.machines[&id].life;
         for number in orders.writes {
-            let micros = self.dice.below(self.weather.write_micros_max) + self.machines[&id].disk_stall_micros;
+            let micros = self.dice.below(self.weather.write_micros_max) + self.disk_stall_micros.get(&id).unwrap_or(&0);
             self.schedule(micros, id, Coming::Written { life, number });
         }
-        if orders.applies {
+        if self.actions.apply.is_some() {
             let micros = self.dice.below(self.weather.write_micros_max);
             self.schedule(micros, id, Coming::Applied { life });
         }
@@ -254,10 +265,10 @@ impl Cluster {
             let micros = self.dice.below(self.weather.write_micros_max);
             self.schedule(micros, id, Coming::Event { life, event });
         }
-        if let Some(fetch) = orders.fetch {
+        if let Some(fetch) = self.actions.fetch_snapshot {
             self.fetch_snapshot(id, fetch.from);
         }
-        self.checks.after_step(id, &self.machines, self.now);
+        self.checks.after_step(&self.machines);
     }
 
     fn transmit(&mut self, from: NodeId, to: NodeId, message: Message) {
@@ -320,9 +331,7 @@ impl Cluster {
             return;
         }
         let (everything, repair) = (self.dice.chance(50), RepairId(self.dice.next()));
-        let start = self.checks.position(self.machines[&id].disk.flushed);
-        self.machines.get_mut(&id).unwrap().disk.lose(everything, start, repair);
-        self.machines.get_mut(&id).unwrap().applied = if everything { LogIndex::ZERO } else { start.index };
+        self.machines.get_mut(&id).unwrap().lose_disk(everything, repair, &self.checks);
     }
 
     /// Requests a random change of the membership.
@@ -363,7 +372,7 @@ impl Cluster {
             payload.push('.');
         }
         self.step(id, Event::Propose { payload: payload.into() });
-        self.machines[&id].last_proposal
+        self.actions.proposal
     }
 
     /// Requests a read index from a node.
@@ -399,11 +408,10 @@ impl Cluster {
     pub fn heal(&mut self) {
         self.weather = Weather::FAIR;
         self.cut.clear();
+        self.paused_until.clear();
+        self.disk_stall_micros.clear();
         for id in self.ids() {
-            let machine = self.machines.get_mut(&id).unwrap();
-            machine.paused_until = None;
-            machine.disk_stall_micros = 0;
-            if !machine.is_up() {
+            if !self.machines[&id].is_up() {
                 self.restart(id);
             }
         }

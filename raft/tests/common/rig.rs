@@ -1,5 +1,6 @@
 //! One node that a test steps by hand, with one line for each event and check.
 
+use super::machine::Disk;
 use raftkv_raft::{
     Actions, AppendOutcome, Body, Config, Entry, EntryKind, Event, HardState, Instant, LogIndex, LogMark, LogPosition,
     LogRange, Membership, Message, Node, NodeId, Restored, Role, Term,
@@ -42,20 +43,13 @@ impl Rig {
 
     /// Node 1 of `size` with a log of these terms, of which the first `applied` are applied.
     pub fn restored(size: u64, hard_state: HardState, terms: &[u64], applied: u64) -> Rig {
-        let mut term_runs: Vec<(LogIndex, Term)> = Vec::new();
-        for (term, index) in terms.iter().zip(1..) {
-            if term_runs.last().is_none_or(|run| run.1 != Term(*term)) {
-                term_runs.push((LogIndex(index), Term(*term)));
-            }
-        }
-        let restored = Restored {
+        let disk = Disk {
             hard_state,
-            log_last: LogIndex(terms.len() as u64),
-            term_runs,
-            applied: LogIndex(applied),
-            ..Restored::new(Membership::new((1..=size).map(NodeId)))
+            entries: entries(1, terms).into_iter().map(|entry| (entry.index, entry)).collect(),
+            flushed: LogIndex(applied),
+            ..Disk::new(Membership::new((1..=size).map(NodeId)))
         };
-        Rig::with(super::small_config(NodeId(1)), restored)
+        Rig::with(super::small_config(NodeId(1)), disk.restored())
     }
 
     pub fn with(config: Config, restored: Restored) -> Rig {

@@ -98,13 +98,13 @@ impl Tables {
         input
     }
 
-    fn step(&mut self, machine: u32, input: u32, founders: &Membership, bounds: &Bounds) -> Step {
+    fn step(&mut self, machine: u32, input: u32, bounds: &Bounds) -> Step {
         let key = (machine, input);
         if let Some(known) = self.steps.get(&key) {
             return known.clone();
         }
         let before = &self.machines[machine as usize];
-        let (next, sent) = before.after(&self.inputs[input as usize], founders, bounds.disk.behaviour());
+        let (next, sent) = before.after(&self.inputs[input as usize], bounds.disk);
         let sent: Vec<(u8, u32)> =
             sent.into_iter().map(|(to, message)| (u8::try_from(to.0).unwrap(), self.message(message))).collect();
         let next = self.machine(next);
@@ -140,12 +140,9 @@ fn fingerprint(value: &impl Hash) -> u128 {
 
 /// Explores every state within the bounds.
 pub(crate) fn explore(bounds: Bounds) -> Result<Explored, Counterexample> {
-    let founders = Membership::new((1..=bounds.voters).map(NodeId));
+    let voters = Membership::new((1..=bounds.voters).map(NodeId));
     let mut tables = Tables::default();
-    let machines = [1, 2, 3].map(|id| {
-        let membership = if id <= bounds.voters { founders.clone() } else { Membership::default() };
-        tables.machine(Machine::new(NodeId(id), membership))
-    });
+    let machines = [1, 2, 3].map(|id| tables.machine(Machine::new(NodeId(id), &voters)));
     let start = World {
         machines,
         mail: Vec::new(),
@@ -159,7 +156,6 @@ pub(crate) fn explore(bounds: Bounds) -> Result<Explored, Counterexample> {
     };
     let mut explorer = Explorer {
         bounds,
-        founders,
         tables,
         ways: HashMap::from([(fingerprint(&start), (0, 0, 0))]),
         frontier: VecDeque::from([(start, 0)]),
@@ -177,7 +173,6 @@ pub(crate) fn explore(bounds: Bounds) -> Result<Explored, Counterexample> {
 
 struct Explorer {
     bounds: Bounds,
-    founders: Membership,
     tables: Tables,
     /// The first path to each state: the previous state, the node, and its input.
     ways: HashMap<u128, (u128, u8, u32)>,
@@ -221,11 +216,15 @@ impl Explorer {
         self.explored.transitions += 1;
         let place = usize::from(id - 1);
         let before = next.machines[place];
-        let stepped = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            self.tables.step(before, input, &self.founders, &self.bounds)
-        }));
+        let stepped =
+            std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.tables.step(before, input, &self.bounds)));
         let Ok((after, sent)) = stepped else {
-            return Err(self.counterexample("an assertion of the core failed".to_owned(), from, id, input));
+            return Err(self.counterexample(
+                "an assertion of the core or the machine failed".to_owned(),
+                from,
+                id,
+                input,
+            ));
         };
         next.machines[place] = after;
         for (to, message) in &sent {
@@ -234,10 +233,10 @@ impl Explorer {
         let seen = &mut self.explored.seen;
         let (was, machine) = (&self.tables.machines[before as usize], &self.tables.machines[after as usize]);
         if let Input::Crash(_) = self.tables.inputs[input as usize] {
-            if was.node.status().vote.is_some() {
+            if was.status().vote.is_some() {
                 *seen.entry("crashed after a vote").or_default() += 1;
             }
-            if !was.storage.pending.is_empty() {
+            if was.writes_under_way() > 0 {
                 *seen.entry("crashed with a write under way").or_default() += 1;
             }
         }

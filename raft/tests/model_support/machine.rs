@@ -1,4 +1,4 @@
-//! One node with its disk, and the effect of one step.
+//! The inputs that the model checker gives to one machine, and the effect of each input.
 //!
 //! A machine's state is identified by its *print*: the Debug form of the node and of the disk, with
 //! two changes. Past instants become ages, limited to the election timeout, because the core does
@@ -6,9 +6,10 @@
 //! distance and a clock only moves past it. Random numbers, which only spread timeouts, and
 //! counters that only distinguish moments, are omitted.
 
+use super::world::DiskBehaviour;
+use crate::common::machine::{self, Disk};
 use raftkv_raft::{
-    Actions, Body, Config, Entry, EntryKind, Event, HardState, Instant, LogIndex, LogMark, LogRange, MemberRole,
-    Membership, MembershipChange, Message, Node, NodeId, Restored, Term,
+    Actions, Config, Entry, Event, Instant, MemberRole, Membership, MembershipChange, Message, NodeId, Status,
 };
 use std::collections::VecDeque;
 use std::fmt::Write;
@@ -17,57 +18,14 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(3);
 const HEARTBEAT: Duration = Duration::from_secs(1);
 
-/// One write under way.
-#[derive(Debug, Clone)]
-pub(crate) struct Pending {
-    hard_state: Option<HardState>,
-    entries: Vec<Entry>,
-    mark: Option<LogMark>,
-    hard_state_sequence: u64,
-    /// The node has been notified that it is finished.
-    is_notified: bool,
-}
-
-/// Data that survives a crash, or may survive it.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Storage {
-    pub(crate) hard_state: HardState,
-    pub(crate) log: Vec<Entry>,
-    pub(crate) pending: VecDeque<Pending>,
-}
-
-impl Storage {
-    fn finish_first(&mut self) -> Pending {
-        let write = self.pending.pop_front().expect("a write is under way");
-        if let Some(hard_state) = write.hard_state {
-            self.hard_state = hard_state;
-        }
-        if let Some(first) = write.entries.first() {
-            self.log.truncate(usize::try_from(first.index.0 - 1).unwrap());
-            self.log.extend(write.entries.iter().cloned());
-        }
-        write
-    }
-}
-
-/// How disks behave: see [`super::world::Disk`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Behaviour {
-    /// Writes finish in the step that requests them.
-    pub(crate) at_once: bool,
-    /// The node is notified before a write is finished.
-    pub(crate) lies: bool,
-    /// A crash loses the vote.
-    pub(crate) forgets_votes: bool,
-}
-
-/// A node with its disk.
+/// The shared machine, with its own clock.
 #[derive(Debug, Clone)]
 pub(crate) struct Machine {
-    pub(crate) id: NodeId,
-    pub(crate) node: Node,
-    pub(crate) now: Instant,
-    pub(crate) storage: Storage,
+    inner: machine::Machine,
+    now: Instant,
+    /// The disk as it was before each write that a lying disk has reported too early, oldest first.
+    /// A crash can return to any of these states.
+    unsynced: VecDeque<Disk>,
     pub(crate) applied: Vec<Entry>,
 }
 
@@ -84,28 +42,42 @@ pub(crate) enum Input {
     /// The oldest pending write finishes.
     Written,
     /// The process ends and starts again. This many of its pending writes are on the disk.
-    Crash(usize),
+    Crash(u64),
 }
 
 /// The messages sent by a step.
 pub(crate) type Sent = Vec<(NodeId, Message)>;
 
 impl Machine {
-    pub(crate) fn new(id: NodeId, membership: Membership) -> Machine {
-        let restored = Restored::new(membership);
-        Machine {
-            id,
-            node: start(id, restored, Instant::ORIGIN),
-            now: Instant::ORIGIN,
-            storage: Storage::default(),
-            applied: Vec::new(),
-        }
+    pub(crate) fn new(id: NodeId, voters: &Membership) -> Machine {
+        let config = Config { election_timeout: TIMEOUT, heartbeat_interval: HEARTBEAT, ..Config::new(id) };
+        let known = if voters.voters().contains(&id) { voters.clone() } else { Membership::default() };
+        let mut inner = machine::Machine::new(config, Disk::new(known), Instant::ORIGIN, id.0);
+        // A node that joins later starts without a membership, and restarts with the initial voters.
+        inner.disk = Disk::new(voters.clone());
+        Machine { inner, now: Instant::ORIGIN, unsynced: VecDeque::new(), applied: Vec::new() }
+    }
+
+    pub(crate) fn status(&self) -> Status<'_> {
+        self.inner.node.as_ref().expect("a crashed node restarts at once").status()
+    }
+
+    pub(crate) fn log(&self) -> Vec<&Entry> {
+        self.inner.log().collect()
+    }
+
+    /// Returns the data that is certain to survive a crash.
+    pub(crate) fn durable(&self) -> &Disk {
+        self.unsynced.front().unwrap_or(&self.inner.disk)
+    }
+
+    pub(crate) fn writes_under_way(&self) -> u64 {
+        self.inner.writes_under_way() + self.unsynced.len() as u64
     }
 
     /// Returns the state after `input`, and the messages sent.
-    pub(crate) fn after(&self, input: &Input, founders: &Membership, behaviour: Behaviour) -> (Machine, Sent) {
+    pub(crate) fn after(&self, input: &Input, disk: DiskBehaviour) -> (Machine, Sent) {
         let mut next = self.clone();
-        let mut sent = Vec::new();
         let event = match input {
             Input::Receive(from, message) => Event::Receive { from: *from, message: message.clone() },
             Input::Timeout => {
@@ -116,133 +88,61 @@ impl Machine {
                 next.now = next.now + HEARTBEAT;
                 Event::Wake
             }
-            Input::Propose => Event::Propose { payload: bytes::Bytes::from(format!("by node {}", self.id)) },
-            Input::Change(change) => Event::ChangeMembership { change: change.of(self.node.status().membership) },
-            Input::Written => {
-                let write = next.storage.finish_first();
-                if write.is_notified {
-                    return (next, sent);
-                }
-                Event::Durable { mark: write.mark, hard_state_sequence: write.hard_state_sequence }
+            Input::Propose => Event::Propose { payload: bytes::Bytes::from(format!("by node {}", self.status().id)) },
+            Input::Change(change) => Event::ChangeMembership { change: change.of(self.status().membership) },
+            Input::Written if disk == DiskBehaviour::Lies => {
+                next.unsynced.pop_front();
+                return (next, Vec::new());
             }
+            Input::Written => next.inner.finish_writes(1).pop().expect("a write is under way"),
             Input::Crash(kept) => {
-                next.crash(*kept, founders, behaviour);
-                return (next, sent);
+                next.crash(*kept, disk);
+                return (next, Vec::new());
             }
         };
-        next.step(event, behaviour, &mut sent);
+        let sent = next.step(event, disk);
         (next, sent)
     }
 
-    fn step(&mut self, event: Event, behaviour: Behaviour, sent: &mut Sent) {
+    /// Handles an event. Only writes can stay pending; all other work finishes at once.
+    fn step(&mut self, event: Event, disk: DiskBehaviour) -> Sent {
         let mut events = VecDeque::from([event]);
         let mut actions = Actions::default();
+        let mut sent = Vec::new();
         while let Some(event) = events.pop_front() {
-            self.node.step(self.now, event, &mut actions);
-            for mut send in actions.send.drain(..) {
-                if let Body::Append { entries, .. } = &mut send.message.body
-                    && !send.entries.is_empty()
-                {
-                    *entries = self.entries(send.entries);
-                }
-                sent.push((send.to, send.message));
+            let orders = self.inner.step(self.now, event, &mut actions);
+            sent.extend(orders.messages);
+            events.extend(self.inner.finish_apply(|entry| self.applied.push(entry.clone())));
+            events.extend(orders.events);
+            if disk == DiskBehaviour::Lies && !orders.writes.is_empty() {
+                self.unsynced.push_back(self.inner.disk.clone());
             }
-            if let Some(range) = actions.apply.take() {
-                self.applied.extend(self.entries(range));
-                events.push_back(Event::Applied { index: range.last });
-            }
-            for load in actions.load.drain(..) {
-                // Loaded at once, and only from the disk.
-                let entries = self.entries(load.entries);
-                events.push_back(Event::Loaded { peer: load.peer, entries });
-            }
-            if let Some(persist) = actions.persist.take() {
-                self.storage.pending.push_back(Pending {
-                    hard_state: persist.hard_state,
-                    entries: self.entries(persist.entries),
-                    mark: persist.mark,
-                    hard_state_sequence: persist.hard_state_sequence,
-                    is_notified: behaviour.lies,
-                });
-                let done = Event::Durable { mark: persist.mark, hard_state_sequence: persist.hard_state_sequence };
-                if behaviour.at_once {
-                    self.storage.finish_first();
-                }
-                if behaviour.at_once || behaviour.lies {
-                    events.push_back(done);
-                }
+            if disk != (DiskBehaviour::Honest { at_once: false }) {
+                events.extend(self.inner.finish_writes(u64::MAX));
             }
         }
+        sent
     }
 
-    /// Returns the entries of a range from the core's memory, or from the disk if they have not
-    /// been in memory since the last start.
-    fn entries(&self, range: LogRange) -> Vec<Entry> {
-        if range.is_empty() {
-            return Vec::new();
+    fn crash(&mut self, kept: u64, disk: DiskBehaviour) {
+        if let Some(survivor) = self.unsynced.drain(..).nth(usize::try_from(kept).unwrap()) {
+            self.inner.disk = survivor;
         }
-        let cached = self.node.log().entries(range).map(|entries| entries.cloned().collect());
-        cached.unwrap_or_else(|| {
-            let place = |index: LogIndex| usize::try_from(index.0 - 1).unwrap();
-            self.storage.log[place(range.first)..=place(range.last)].to_vec()
-        })
-    }
-
-    fn crash(&mut self, kept: usize, founders: &Membership, behaviour: Behaviour) {
-        for _ in 0..kept {
-            self.storage.finish_first();
+        self.inner.crash(kept);
+        if disk == DiskBehaviour::ForgetsVotes {
+            self.inner.disk.hard_state.vote = None;
         }
-        self.storage.pending.clear();
-        if behaviour.forgets_votes {
-            self.storage.hard_state.vote = None;
-        }
-        let log = &self.storage.log;
-        let mut term_runs: Vec<(LogIndex, Term)> = Vec::new();
-        let mut memberships = Vec::new();
-        for entry in log {
-            if term_runs.last().is_none_or(|(_, term)| *term != entry.term) {
-                term_runs.push((entry.index, entry.term));
-            }
-            if entry.kind == EntryKind::Membership {
-                memberships.push((entry.index, Membership::decode(&entry.payload).unwrap()));
-            }
-        }
-        let restored = Restored {
-            hard_state: self.storage.hard_state,
-            log_last: LogIndex(log.len() as u64),
-            term_runs,
-            memberships,
-            ..Restored::new(founders.clone())
-        };
         self.now = self.now + 3 * TIMEOUT;
-        self.node = start(self.id, restored, self.now);
-        // The state machine restarts too, and applies the log again.
+        self.inner.start(self.now, self.inner.config.id.0);
+        // The state machine is never flushed, so it applies the whole log again.
         self.applied.clear();
-    }
-
-    /// The whole log, from memory or disk, as (term, contents).
-    pub(crate) fn log(&self) -> Vec<(u64, Vec<u8>)> {
-        let view = self.node.log();
-        let entry = |index: u64| {
-            let range = LogRange { first: LogIndex(index), last: LogIndex(index) };
-            let cached = view.entries(range).and_then(|mut entries| entries.next().cloned());
-            let entry = cached.unwrap_or_else(|| self.storage.log[usize::try_from(index - 1).unwrap()].clone());
-            (entry.term.0, [&[entry.kind as u8][..], &entry.payload].concat())
-        };
-        (1..=view.last_index().0).map(entry).collect()
     }
 
     /// Returns the text that identifies this state: see the module.
     pub(crate) fn print(&self) -> String {
-        let mut text = String::new();
-        write!(text, "{:?} {:?} {:?}", self.node, self.storage, self.applied).unwrap();
-        relative(&text, self.now)
+        let machine::Machine { node, disk, writes, .. } = &self.inner;
+        relative(&format!("{node:?} {disk:?} {writes:?} {:?} {:?}", self.unsynced, self.applied), self.now)
     }
-}
-
-fn start(id: NodeId, restored: Restored, now: Instant) -> Node {
-    let config = Config { election_timeout: TIMEOUT, heartbeat_interval: HEARTBEAT, ..Config::new(id) };
-    Node::new(config, restored, now, id.0)
 }
 
 /// Replaces instants by their distance from `now`, and omits random numbers and counters.

@@ -1,8 +1,8 @@
 //! A group of machines, the messages in transit, the remaining bounds, and the rules that must
 //! always hold.
 
-use super::machine::{Behaviour, Input, Machine};
-use raftkv_raft::{Body, Message, NodeId, Role};
+use super::machine::{Input, Machine};
+use raftkv_raft::{Body, Entry, Message, NodeId, Role};
 use std::collections::BTreeMap;
 
 /// The membership change of a configuration.
@@ -16,24 +16,13 @@ pub(crate) enum Change {
 
 /// How disks behave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Disk {
+pub(crate) enum DiskBehaviour {
     /// Reports writes truthfully. With `at_once`, no write is ever pending.
     Honest { at_once: bool },
     /// Reports a write before it is finished.
     Lies,
     /// Loses the vote in a crash.
     ForgetsVotes,
-}
-
-impl Disk {
-    pub(crate) fn behaviour(self) -> Behaviour {
-        let (at_once, lies, forgets_votes) = match self {
-            Disk::Honest { at_once } => (at_once, false, false),
-            Disk::Lies => (false, true, false),
-            Disk::ForgetsVotes => (true, false, true),
-        };
-        Behaviour { at_once, lies, forgets_votes }
-    }
 }
 
 /// Bounds of an exploration, and the group that it starts with.
@@ -52,7 +41,7 @@ pub(crate) struct Bounds {
     /// Messages that arrive twice.
     pub(crate) duplicates: u8,
     pub(crate) change: Option<Change>,
-    pub(crate) disk: Disk,
+    pub(crate) disk: DiskBehaviour,
 }
 
 /// One state of the whole group. Machines and messages are numbers in the explorer's tables.
@@ -96,7 +85,7 @@ pub(crate) struct History {
     /// Each node's vote in each term, by its own messages.
     votes: BTreeMap<(u8, u64), u8>,
     /// The entry that was first applied at each index, on any node.
-    committed: Vec<(u64, Vec<u8>)>,
+    committed: Vec<Entry>,
 }
 
 /// Events that an exploration must have covered to show anything.
@@ -111,10 +100,10 @@ impl History {
         sent: &[(NodeId, Message)],
         seen: &mut Seen,
     ) -> Result<(), String> {
-        let id = machine.id;
+        let (was, status) = (before.status(), machine.status());
+        let (log_before, log) = (before.log(), machine.log());
+        let id = status.id;
         let own = u8::try_from(id.0).unwrap();
-        let (was, status) = (before.node.status(), machine.node.status());
-        let log = machine.log();
         for (to, message) in sent {
             if let Body::VoteReply { granted: true } = message.body {
                 let candidate = u8::try_from(to.0).unwrap();
@@ -130,15 +119,15 @@ impl History {
             if known != own {
                 return Err(format!("two leaders in term {}: {known} and {id}", status.term));
             }
-            let complete = log.len() >= self.committed.len() && log[..self.committed.len()] == self.committed[..];
+            let complete = log.iter().copied().take(self.committed.len()).eq(&self.committed);
             // Entries committed in this leader's own term or later were committed after its
             // election.
-            let earlier = self.committed.iter().all(|(term, _)| *term < status.term.0);
+            let earlier = self.committed.iter().all(|entry| entry.term < status.term);
             if earlier && !complete {
                 return Err(format!("leader {id} of term {} lacks a committed entry", status.term));
             }
         }
-        if before.log().len() > log.len() || before.log().iter().zip(&log).any(|(old, new)| old != new) {
+        if !log.starts_with(&log_before) {
             *seen.entry("an entry replaced").or_default() += 1;
             if was.role == Role::Leader && status.role == Role::Leader && was.term == status.term {
                 return Err(format!("leader {id} of term {} replaced an entry of its own log", status.term));
@@ -146,15 +135,14 @@ impl History {
         }
         for entry in &machine.applied {
             let place = usize::try_from(entry.index.0 - 1).unwrap();
-            let held = (entry.term.0, [&[entry.kind as u8][..], &entry.payload].concat());
             match self.committed.get(place) {
-                Some(known) if *known != held => {
+                Some(known) if known != entry => {
                     return Err(format!("node {id} applies another entry {} than was applied before", entry.index));
                 }
                 Some(_) => {}
                 None if place == self.committed.len() => {
                     *seen.entry("committed").or_default() += 1;
-                    self.committed.push(held);
+                    self.committed.push(entry.clone());
                 }
                 None => return Err(format!("node {id} applies entry {} after a gap", entry.index)),
             }
@@ -172,7 +160,7 @@ pub(crate) fn check(machines: [&Machine; 3], history: &History, seen: &mut Seen)
     let logs = machines.map(Machine::log);
     for (one, log) in logs.iter().enumerate() {
         for (other, theirs) in logs.iter().enumerate().skip(one + 1) {
-            let shared = log.iter().zip(theirs).rposition(|(left, right)| left.0 == right.0);
+            let shared = log.iter().zip(theirs).rposition(|(left, right)| left.term == right.term);
             if let Some(last) = shared.filter(|last| log[..=*last] != theirs[..=*last]) {
                 return Err(format!(
                     "logs of nodes {} and {} agree at {} and differ before",
@@ -183,20 +171,16 @@ pub(crate) fn check(machines: [&Machine; 3], history: &History, seen: &mut Seen)
             }
         }
     }
-    let leads = |machine: &&Machine| machine.node.status().role == Role::Leader;
+    let leads = |machine: &&Machine| machine.status().role == Role::Leader;
     if machines.iter().filter(|machine| leads(machine)).count() > 1 {
         *seen.entry("two leaders, of different terms").or_default() += 1;
     }
     // Committed entries are on the disks of a quorum of the members that decide.
-    let newest = machines.iter().max_by_key(|machine| machine.node.status().commit).expect("three machines");
-    let membership = newest.node.status().membership_committed;
+    let newest = machines.iter().max_by_key(|machine| machine.status().commit).expect("three machines");
+    let membership = newest.status().membership_committed;
     let holds = |id: NodeId| {
-        let disk = &machines[usize::try_from(id.0 - 1).unwrap()].storage.log;
-        history
-            .committed
-            .iter()
-            .enumerate()
-            .all(|(place, (term, _))| disk.get(place).is_some_and(|entry| entry.term.0 == *term))
+        let disk = machines[usize::try_from(id.0 - 1).unwrap()].durable();
+        history.committed.iter().all(|entry| disk.term(entry.index) == Some(entry.term))
     };
     if !membership.is_joint()
         && !membership.is_empty()
@@ -206,11 +190,11 @@ pub(crate) fn check(machines: [&Machine; 3], history: &History, seen: &mut Seen)
         return Err(format!("{} committed entries are not on the disks of a quorum", history.committed.len()));
     }
     for machine in machines {
-        let status = machine.node.status();
+        let status = machine.status();
         if status.membership != status.membership_committed && status.membership_committed.is_joint() {
             // The final membership follows the joint one, and no other may be pending.
             if status.membership.is_joint() {
-                return Err(format!("node {} has two memberships under way", machine.id));
+                return Err(format!("node {} has two memberships under way", status.id));
             }
         }
     }
@@ -220,7 +204,7 @@ pub(crate) fn check(machines: [&Machine; 3], history: &History, seen: &mut Seen)
 /// Returns the events that a machine may have by itself, within the remaining bounds.
 pub(crate) fn inputs(world: &World, machine: &Machine, bounds: &Bounds) -> Vec<Input> {
     let mut inputs = Vec::new();
-    let status = machine.node.status();
+    let status = machine.status();
     let leads = status.role == Role::Leader;
     if world.timeouts > 0 {
         inputs.push(Input::Timeout);
@@ -234,11 +218,11 @@ pub(crate) fn inputs(world: &World, machine: &Machine, bounds: &Bounds) -> Vec<I
     if let Some(change) = bounds.change.filter(|_| !world.changed && leads) {
         inputs.push(Input::Change(change));
     }
-    if !machine.storage.pending.is_empty() {
+    if machine.writes_under_way() > 0 {
         inputs.push(Input::Written);
     }
     if world.crashes > 0 {
-        inputs.extend((0..=machine.storage.pending.len()).map(Input::Crash));
+        inputs.extend((0..=machine.writes_under_way()).map(Input::Crash));
     }
     inputs
 }

@@ -12,8 +12,8 @@ use super::words;
 use crate::common::checks::{Checks, check_log_matching};
 use crate::common::machine::{Disk, Machine};
 use raftkv_raft::{
-    Config, Entry, EntryKind, Event, FetchSnapshot, HardState, Instant, LogIndex, LogPosition, Membership, Message,
-    NodeId, RepairId, Role, Term,
+    Actions, Config, Entry, EntryKind, Event, FetchSnapshot, HardState, Instant, LogIndex, LogPosition, Membership,
+    Message, NodeId, RepairId, Role, Term,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -54,7 +54,8 @@ struct Surroundings {
 pub struct World {
     machines: BTreeMap<NodeId, Machine>,
     surroundings: BTreeMap<NodeId, Surroundings>,
-    config: Option<Config>,
+    /// The actions of the last step, on any node.
+    actions: Actions,
     checks: Checks,
     network: VecDeque<Envelope>,
     held: VecDeque<Envelope>,
@@ -87,7 +88,6 @@ impl World {
         let members =
             if learners.is_empty() { voting } else { voting.changed(&change).map_err(|it| it.to_string())? };
         self.checks = Checks::new(members.clone());
-        self.config = Some(config);
         for id in voters.iter().chain(learners).chain(spares) {
             let disk = Disk::new(if spares.contains(id) { Membership::default() } else { members.clone() });
             self.surroundings.insert(*id, Surroundings::default());
@@ -103,8 +103,7 @@ impl World {
         if machine.disk.hard_state.term > Term::ZERO || !machine.is_up() {
             return Err(format!("node {id} has a past already"));
         }
-        let founding = machine.disk.founding.clone();
-        let mut disk = Disk::new(founding);
+        let (config, mut disk) = (machine.config, machine.disk.wiped());
         for (index, term) in (1..).map(LogIndex).zip(terms) {
             let entry = Entry { term: Term(*term), index, kind: EntryKind::Command, payload: "old".into() };
             if index.0 <= applied {
@@ -114,7 +113,6 @@ impl World {
         }
         disk.hard_state = HardState { term: Term(term), vote: None };
         disk.flushed = LogIndex(applied);
-        let config = Config { id, ..self.config.expect("there are nodes") };
         self.machines.insert(id, Machine::new(config, disk, self.surroundings[&id].clock, seed(id, 1)));
         Ok(())
     }
@@ -182,12 +180,11 @@ impl World {
     fn step_once(&mut self, id: NodeId, event: Event) -> Vec<Event> {
         let now = self.surroundings[&id].clock;
         let shows_nothing = matches!(event, Event::Durable { .. } | Event::Applied { .. } | Event::Repaired);
-        self.machine_mut(id).step(now, event);
-        let machine = &self.machines[&id];
-        let node = machine.node.as_ref().expect("only running nodes are stepped");
-        let changed = machine.actions.changed.map(words::changed);
-        let lines = words::orders(&machine.actions, node);
-        let orders = self.machines.get_mut(&id).expect("it was just stepped").carry_out(id, &mut self.checks);
+        let machine = self.machines.get_mut(&id).expect("the caller has looked the node up");
+        let orders = machine.step(now, event, &mut self.actions);
+        self.checks.stepped(id, machine, &self.actions);
+        let changed = self.actions.changed.map(words::changed);
+        let lines = words::orders(&self.actions, machine.node.as_ref().expect("it was just stepped"));
         if let Some(changed) = &changed {
             let indent = if self.indent && self.detail == Detail::All { "  " } else { "" };
             self.output.push(format!("{indent}{id}: {changed}"));
@@ -201,14 +198,14 @@ impl World {
         for (to, message) in orders.messages {
             self.send(Envelope { from: id, to, message });
         }
-        if orders.fetch.is_some() {
-            self.surroundings_mut(id).fetch = orders.fetch;
+        if self.actions.fetch_snapshot.is_some() {
+            self.surroundings_mut(id).fetch = self.actions.fetch_snapshot;
         }
         let mut events = orders.events;
-        if let (Some(newest), false) = (orders.writes.last(), self.surroundings[&id].slow_disk) {
-            events.extend(self.machine_mut(id).finish_writes(*newest));
+        if !orders.writes.is_empty() && !self.surroundings[&id].slow_disk {
+            events.extend(self.machine_mut(id).finish_writes(u64::MAX));
         }
-        if orders.applies && !self.surroundings[&id].slow_apply {
+        if self.actions.apply.is_some() && !self.surroundings[&id].slow_apply {
             events.extend(self.finish_applies(id));
         }
         check_log_matching(&self.machines);
@@ -217,7 +214,7 @@ impl World {
 
     fn finish_applies(&mut self, id: NodeId) -> Vec<Event> {
         let machine = self.machines.get_mut(&id).expect("the caller has looked the node up");
-        std::iter::from_fn(|| machine.finish_apply(id, &mut self.checks)).collect()
+        std::iter::from_fn(|| machine.finish_apply(|entry| self.checks.applied(id, entry))).collect()
     }
 
     fn send(&mut self, envelope: Envelope) {
@@ -368,11 +365,7 @@ impl World {
 
     /// Finishes and reports the oldest `count` writes of a node.
     pub fn persist(&mut self, id: NodeId, count: u64) -> Result<(), String> {
-        let machine = self.machine_mut(id);
-        let under_way = machine.writes_under_way();
-        let newest = machine.newest_write();
-        let count = count.min(under_way);
-        for event in machine.finish_writes(newest - (under_way - count)) {
+        for event in self.machine_mut(id).finish_writes(count) {
             self.step(id, event)?;
         }
         Ok(())
@@ -425,11 +418,8 @@ impl World {
             return Err(format!("node {id} runs; crash it first"));
         }
         self.losses += 1;
-        let loss = RepairId(self.losses);
-        let start = self.checks.position(self.machines[&id].disk.flushed);
-        let machine = self.machine_mut(id);
-        machine.disk.lose(everything, start, loss);
-        machine.applied = if everything { LogIndex::ZERO } else { start.index };
+        let machine = self.machines.get_mut(&id).expect("it was just looked up");
+        machine.lose_disk(everything, RepairId(self.losses), &self.checks);
         Ok(())
     }
 
@@ -511,23 +501,14 @@ impl World {
         Ok(())
     }
 
-    /// Returns the log from the node's memory and its disk; for a stopped node, from its disk.
     pub fn show_log(&mut self, id: NodeId) -> Result<(), String> {
         let machine = self.machine(id)?;
-        let (start, last) = match &machine.node {
-            Some(node) => (node.log().start(), node.log().last_index()),
-            None => (machine.disk.start, machine.disk.last()),
-        };
+        let start = machine.node.as_ref().map_or(machine.disk.start, |node| node.log().start());
         let mut parts = Vec::new();
         if start.index > LogIndex::ZERO {
             parts.push(format!("(after {})", words::position(start)));
         }
-        for index in (start.index.0 + 1..=last.0).map(LogIndex) {
-            let range = raftkv_raft::LogRange { first: index, last: index };
-            let in_memory = machine.node.as_ref().and_then(|node| node.log().entries(range)?.next());
-            let entry = in_memory.or_else(|| machine.disk.entries.get(&index)).expect("the log has no holes");
-            parts.push(words::entry(entry));
-        }
+        parts.extend(machine.log().map(words::entry));
         let text = if parts.is_empty() { "empty".to_owned() } else { parts.join(" | ") };
         self.say(&format!("{id}: {text}"));
         Ok(())
