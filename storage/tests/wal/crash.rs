@@ -1,13 +1,14 @@
-//! The log on a disk that fails at any operation, any number of times. All acknowledged writes must
-//! survive. The interrupted operation may be there as well, and nothing else.
+//! Tests of the log on a disk that fails at any operation, any number of times. All acknowledged
+//! writes must survive. The interrupted operation may survive as well, but nothing else may appear.
 
 #![allow(missing_docs, reason = "test code")]
 
-use super::support::{Fault, FaultDisk, Model, read_all, run, small_config};
+use super::support::{Model, read_all, run, small_config};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use raft::{HardState, LogIndex, LogPosition, NodeId, Term};
 use raftkv_storage::wal::{LogError, LogStore, LogWrite, OpenError, SegmentedLog};
+use sim::disk::SimDisk;
 use std::sync::Arc;
 
 #[derive(Clone, Debug)]
@@ -48,8 +49,8 @@ fn operation() -> impl Strategy<Value = Operation> {
     ]
 }
 
-/// A valid operation for the current state. [`plan`] derives it from a random one and applies it to
-/// the model.
+/// An operation that is valid in the current state. The log panics on invalid operations, so [`plan`]
+/// derives a step from each random operation and applies the step to the model.
 enum Step {
     Write(Vec<LogWrite>),
     Compact(LogPosition),
@@ -101,15 +102,15 @@ fn run_step(log: &mut SegmentedLog, step: &Step) -> Result<(), LogError> {
     }
 }
 
-/// Opens the log, however often the disk fails meanwhile.
-fn open_at_last(disk: &FaultDisk, crashes: &mut impl Iterator<Item = Crash>) -> (SegmentedLog, Model) {
+/// Opens the log, and retries after every crash because recovery can be interrupted too.
+fn open_at_last(disk: &SimDisk, crashes: &mut impl Iterator<Item = Crash>) -> (SegmentedLog, Model) {
     loop {
         match SegmentedLog::open_on(Arc::new(disk.clone()), small_config()) {
             Ok((log, recovered)) => {
                 let model = Model::of(&log, &recovered);
                 return (log, model);
             }
-            Err(OpenError::Log(_)) if disk.is_dead() => crash(disk, crashes),
+            Err(OpenError::Log(_)) if disk.is_interrupted() => crash(disk, crashes),
             Err(error) => panic!("the log does not open: {error}"),
         }
     }
@@ -117,24 +118,27 @@ fn open_at_last(disk: &FaultDisk, crashes: &mut impl Iterator<Item = Crash>) -> 
 
 #[derive(Clone, Debug)]
 struct Crash {
-    after: u64,
+    /// The disk operation that the crash interrupts, counted from 1.
+    after: u32,
+    /// Whether the previous crash cuts the power instead of only killing the process.
     power: bool,
 }
 
 /// Crashes now, and schedules the next crash.
-fn crash(disk: &FaultDisk, crashes: &mut impl Iterator<Item = Crash>) {
+fn crash(disk: &SimDisk, crashes: &mut impl Iterator<Item = Crash>) {
     let next = crashes.next();
     if next.as_ref().is_none_or(|crash| crash.power) {
-        disk.cut_power()
+        disk.crash_with_bias()
     } else {
-        disk.crash_process()
+        disk.kill()
     }
-    let at = next.map(|crash| Fault::Dies { at: disk.operations() + crash.after });
-    disk.set_fault(at);
+    if let Some(crash) = next {
+        disk.interrupt_after(crash.after - 1);
+    }
 }
 
 fn check(seed: u64, operations: &[Operation], crashes: Vec<Crash>) {
-    let disk = FaultDisk::new(seed);
+    let disk = SimDisk::new(seed);
     let mut crashes = crashes.into_iter();
     crash(&disk, &mut crashes);
     let (mut log, mut model) = open_at_last(&disk, &mut crashes);
@@ -148,7 +152,7 @@ fn check(seed: u64, operations: &[Operation], crashes: Vec<Crash>) {
             continue;
         }
         drop(log);
-        if disk.is_dead() {
+        if disk.is_interrupted() {
             crash(&disk, &mut crashes);
         }
         let (reopened, found) = open_at_last(&disk, &mut crashes);
@@ -160,7 +164,7 @@ fn check(seed: u64, operations: &[Operation], crashes: Vec<Crash>) {
         (log, model) = (reopened, found);
     }
     drop(log);
-    disk.cut_power();
+    disk.crash_with_bias();
     let (_, found) = open_at_last(&disk, &mut std::iter::empty());
     assert_eq!(found, model);
 }
@@ -177,14 +181,14 @@ proptest! {
     fn acknowledged_writes_survive_any_crash(
         seed in any::<u64>(),
         operations in prop::collection::vec(operation(), 1..60),
-        crashes in prop::collection::vec((1..60u64, any::<bool>()).prop_map(|(after, power)| Crash { after, power }), 0..12),
+        crashes in prop::collection::vec((1..60u32, any::<bool>()).prop_map(|(after, power)| Crash { after, power }), 0..12),
     ) {
         check(seed, &operations, crashes);
     }
 }
 
-/// Recycling, new segments, and a write larger than a segment, with a crash at every single
-/// operation.
+/// Random crashes can miss a short window, so this test crashes at every operation of a workload that
+/// recycles segments, creates segments, and includes a write larger than a segment.
 #[test]
 fn crash_at_every_operation_of_recycling_recovers() {
     let plain = |count, bytes| Operation::Write {
@@ -198,7 +202,7 @@ fn crash_at_every_operation_of_recycling_recovers() {
     for power in [false, true] {
         for after in 1..160 {
             for seed in 0..3 {
-                check(seed, &operations, vec![Crash { after, power }, Crash { after: u64::MAX / 2, power }]);
+                check(seed, &operations, vec![Crash { after, power }, Crash { after: u32::MAX, power }]);
             }
         }
     }

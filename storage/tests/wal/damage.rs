@@ -1,30 +1,30 @@
-//! Damage to a log that was closed or killed. Every flipped bit is noticed or harmless. A torn tail
-//! is dropped. Lost acknowledged data is refused with its location. A refusal changes nothing.
+//! Tests of damage to a log. Every flipped bit must be detected or harmless, and a torn tail must be
+//! dropped. If acknowledged data is lost, the log must refuse to open, report the location, and leave
+//! the files unchanged.
 
 #![allow(clippy::wildcard_enum_match_arm, missing_docs, reason = "test code")]
 
-use super::support::{Fault, FaultDisk, Model, entries_write, entry, open, position, run, small_config};
+use super::support::{Model, entries_write, entry, open, position, run, small_config};
 use raft::{GroupId, HardState, NodeId, Term};
 use raftkv_storage::wal::{Damage, LogConfig, LogError, LogStore, LogWrite, OpenError, RecoveredLog, SegmentedLog};
+use sim::disk::{DiskFault, SimDisk};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const FIRST: &str = "00000000000000000001.wal";
 const SECOND: &str = "00000000000000000002.wal";
 
-fn try_open(disk: &FaultDisk) -> Result<(SegmentedLog, RecoveredLog), OpenError> {
+fn try_open(disk: &SimDisk) -> Result<(SegmentedLog, RecoveredLog), OpenError> {
     SegmentedLog::open_on(Arc::new(disk.clone()), small_config())
 }
 
-fn disk_with(files: &BTreeMap<String, Vec<u8>>) -> FaultDisk {
-    let disk = FaultDisk::new(99);
-    disk.set_files(files);
-    disk
+fn disk_with(files: &BTreeMap<String, Vec<u8>>) -> SimDisk {
+    SimDisk::with_files(99, files)
 }
 
-/// The files of a log after these writes and a kill of the process, and the expected contents.
+/// Returns the files and the expected contents of a log whose process was killed after `writes`.
 fn killed_after(writes: &[Vec<LogWrite>]) -> (BTreeMap<String, Vec<u8>>, Model) {
-    let disk = FaultDisk::new(5);
+    let disk = SimDisk::new(5);
     let mut model = Model::default();
     let (mut log, _) = open(&disk);
     for write in writes {
@@ -45,8 +45,8 @@ fn three_writes() -> Vec<Vec<LogWrite>> {
     ]
 }
 
-/// Opens a damaged copy. It must have its original contents, or refuse to open without any change.
-/// Returns whether it refused.
+/// Opens a damaged copy. The log must either have its original contents, or refuse to open and leave
+/// the files unchanged. Returns whether the log refused to open.
 fn assert_noticed_or_harmless(files: &BTreeMap<String, Vec<u8>>, model: &Model, what: &str) -> bool {
     let disk = disk_with(files);
     match try_open(&disk) {
@@ -75,7 +75,7 @@ fn every_flipped_bit_is_noticed_or_harmless() {
             noticed += usize::from(assert_noticed_or_harmless(&damaged, &model, &format!("{name} bit {bit}")));
         }
     }
-    // All bits of the records except their padding, and those of the file header.
+    // Checksums cover the file header and all bits of the records except their padding.
     assert!(noticed > (used - 4096 - 64 - 64) * 8, "only {noticed} flipped bits were noticed");
 }
 
@@ -132,7 +132,7 @@ fn damaged_body_of_an_acknowledged_write_is_corruption() {
 fn the_high_water_mark_distinguishes_a_lost_last_write_from_a_torn_tail() {
     let (mut files, model) = killed_after(&three_writes());
     let (shorter, shorter_model) = killed_after(&three_writes()[..2]);
-    // The same log without its last write, but with the high-water mark of that write.
+    // Erase the last write but keep the high-water mark, which proves that it was acknowledged.
     let end = shorter[FIRST].iter().rposition(|byte| *byte != 0).unwrap() / 8 * 8 + 8;
     files.get_mut(FIRST).unwrap()[end..].fill(0);
     match try_open(&disk_with(&files)) {
@@ -143,18 +143,18 @@ fn the_high_water_mark_distinguishes_a_lost_last_write_from_a_torn_tail() {
         }
         other => panic!("{other:?}"),
     }
-    // With its own high-water mark, the log shows that the last write was never acknowledged.
+    // With the earlier high-water mark, the log shows that the last write was never acknowledged.
     files.insert("high-water".to_owned(), shorter["high-water"].clone());
     assert!(!assert_noticed_or_harmless(&files, &shorter_model, "unacknowledged"));
 }
 
 #[test]
 fn torn_last_write_of_several_records_is_dropped_as_a_whole() {
-    let disk = FaultDisk::new(1);
+    let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk);
     log.write(&[run(1, 1, 2, 100)]).unwrap();
     let before = disk.files();
-    // Three records of 1 KiB each.
+    // A record holds at most 1 KiB, so this write needs three records.
     log.write(&[run(1, 3, 3, 1000)]).unwrap();
     let mut files = disk.files();
     files.insert("high-water".to_owned(), before["high-water"].clone());
@@ -172,7 +172,7 @@ fn torn_last_write_of_several_records_is_dropped_as_a_whole() {
         // No later write may bring parts of the torn write back.
         log.write(&[run(2, 3, 1, 900)]).unwrap();
         drop(log);
-        disk.crash_process();
+        disk.kill();
         let (_, recovered) = open(&disk);
         assert_eq!((recovered.last.0, recovered.torn_tail), (3, None), "{what}");
     }
@@ -187,7 +187,7 @@ fn a_truncation_is_not_taken_for_lost_data() {
 
 #[test]
 fn old_data_in_recycled_segments_is_never_read() {
-    let disk = FaultDisk::new(8);
+    let disk = SimDisk::new(8);
     let (mut log, _) = open(&disk);
     let mut model = Model::default();
     let mut recycled = false;
@@ -243,7 +243,7 @@ fn truncated_high_water_mark_is_refused_at_every_length() {
     assert!(!assert_noticed_or_harmless(&files, &model, "whole"));
 }
 
-/// The error that the log returns for `files` after `damage`.
+/// Returns the error from opening a copy of `files` to which `damage` was applied.
 fn refusal(files: &BTreeMap<String, Vec<u8>>, damage: impl FnOnce(&mut BTreeMap<String, Vec<u8>>)) -> OpenError {
     let mut damaged = files.clone();
     damage(&mut damaged);
@@ -296,7 +296,7 @@ fn unknown_version_and_foreign_group_are_clear_errors() {
 
 #[test]
 fn damage_to_an_open_log_poisons_it_when_it_is_read() {
-    let disk = FaultDisk::new(2);
+    let disk = SimDisk::new(2);
     let (mut log, _) = open(&disk);
     log.write(&[run(1, 1, 1, 500)]).unwrap();
     let mut files = disk.files();
@@ -313,33 +313,33 @@ fn damage_to_an_open_log_poisons_it_when_it_is_read() {
 #[test]
 fn failed_flush_poisons_the_log_and_its_pages_are_written_again() {
     // The flush fails, the pages are marked clean, the process restarts, and then the power fails.
-    let disk = FaultDisk::new(3);
+    let disk = SimDisk::new(3);
     let (mut log, _) = open(&disk);
     let mut model = Model::default();
     log.write(&[run(1, 1, 2, 300)]).unwrap();
     model.write(&[run(1, 1, 2, 300)]);
-    disk.set_fault(Some(Fault::LosesFlush { suffix: "", at: 1 }));
+    disk.fail_next_on(FIRST, DiskFault::SyncForgets);
     let error = log.write(&[run(1, 3, 2, 700)]).unwrap_err();
     assert!(matches!(error, LogError::Io { operation: "flush", .. }), "{error}");
     assert!(matches!(log.write(&[run(1, 3, 1, 1)]), Err(LogError::Poisoned { .. })));
     assert!(matches!(log.compact(position(1, 1)), Err(LogError::Poisoned { .. })));
     assert!(matches!(log.reset(position(1, 1)), Err(LogError::Poisoned { .. })));
     drop(log);
-    disk.crash_process();
+    disk.kill();
     let (log, recovered) = open(&disk);
     let believed = Model::of(&log, &recovered);
     model.write(&[run(1, 3, 2, 700)]);
     assert_eq!(believed, model, "the write reached the page cache");
     drop(log);
-    disk.cut_power();
+    disk.crash_with_bias();
     let (log, recovered) = open(&disk);
     assert_eq!(Model::of(&log, &recovered), believed, "data that was reported once survives the power failure");
 }
 
 #[test]
 fn full_disk_is_a_clear_error_and_a_restart_works() {
-    let disk = FaultDisk::new(4);
-    disk.set_capacity(Some(3 * (16 << 10)));
+    let disk = SimDisk::new(4);
+    disk.set_capacity(3 * (16 << 10));
     let (mut log, _) = open(&disk);
     let mut model = Model::default();
     let error = loop {

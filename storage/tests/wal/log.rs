@@ -1,12 +1,13 @@
-//! The log in a real directory: writes, reads, compaction, inspection.
+//! Tests of writes, reads, compaction and inspection without faults, mostly in a real directory.
 
 #![allow(clippy::wildcard_enum_match_arm, missing_docs, reason = "test code")]
 
-use super::support::{FaultDisk, Model, entries_write, entry, position, run};
+use super::support::{Model, entries_write, entry, position, run};
 use raft::{GroupId, HardState, LogIndex, LogRange, NodeId, Term};
 use raftkv_storage::wal::{
     Inspection, LogConfig, LogError, LogStore, LogWrite, OpenError, RecordKind, SegmentedLog, Verdict,
 };
+use sim::disk::SimDisk;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -44,15 +45,15 @@ fn all_writes_are_there_after_reopening() {
 
 #[test]
 fn writes_do_not_wait_for_blocks_that_left_the_page_cache() {
-    let disk = FaultDisk::new(1);
+    let disk = SimDisk::new(1);
     let config = LogConfig { segment_bytes: 256 << 10, ..super::support::small_config() };
     let (mut log, _) = SegmentedLog::open_on(Arc::new(disk.clone()), config).unwrap();
     log.write(&[run(1, 1, 1, 10)]).unwrap();
-    disk.evict();
+    disk.evict_page_cache();
     for (index, bytes) in (2..).zip([1, 300, 4096, 5000, 8, 20_000].repeat(6)) {
         log.write(&[run(1, index, 1, bytes)]).unwrap();
     }
-    assert_eq!(disk.reads_for_writes(), 1, "only the block that had been begun is read");
+    assert_eq!(disk.reads_for_writes(|name| name.ends_with(".wal")), 1, "only the block that had been begun is read");
 }
 
 #[test]

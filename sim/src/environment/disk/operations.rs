@@ -1,5 +1,6 @@
 //! The operations that a process performs on the disk, and the points at which faults affect them.
 
+use super::faults::Progress;
 use super::file::FileState;
 use super::{DiskFault, NameChange, SECTOR_BYTES, SimDisk, State};
 use std::io::{self, IoSlice};
@@ -20,23 +21,22 @@ impl Disk for SimDisk {
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let mut state = self.lock();
-        state.spend_power()?;
-        state.refuse_if_full()?;
-        let file = state.next_file;
-        state.next_file += 1;
-        state.files.insert(file, FileState::default());
+        let progress = state.power.spend()?;
+        state.refuse_if_full(0)?;
+        let file = state.add_file(FileState::default());
         state.change(NameChange::Set(name.to_owned(), file));
+        progress.result()?;
         Ok(self.handle(&state, file))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut state = self.lock();
-        state.spend_power()?;
+        let progress = state.power.spend()?;
         if !state.names.contains_key(from) {
             return Err(io::ErrorKind::NotFound.into());
         }
         state.change(NameChange::Rename(from.to_owned(), to.to_owned()));
-        Ok(())
+        progress.result()
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
@@ -44,14 +44,14 @@ impl Disk for SimDisk {
         if !state.names.contains_key(name) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        state.spend_power()?;
+        let progress = state.power.spend()?;
         state.change(NameChange::Remove(name.to_owned()));
-        Ok(())
+        progress.result()
     }
 
     fn sync_directory(&self) -> io::Result<()> {
         let mut state = self.lock();
-        state.spend_power()?;
+        state.power.spend()?.result()?;
         state.changes.clear();
         state.durable_names = state.names.clone();
         Ok(())
@@ -73,7 +73,7 @@ struct Handle {
 }
 
 impl Handle {
-    /// The disk, if the process that opened the file is still running.
+    /// Locks the disk, if the process that opened the file is still running.
     fn state(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.disk.lock();
         if state.life == self.life {
@@ -84,12 +84,6 @@ impl Handle {
     }
 }
 
-impl State {
-    fn file(&mut self, file: u64) -> &mut FileState {
-        self.files.get_mut(&file).expect("a file lasts as long as the process that has it open")
-    }
-}
-
 impl DiskFile for Handle {
     fn length(&self) -> io::Result<u64> {
         Ok(self.state()?.file(self.file).length())
@@ -97,7 +91,7 @@ impl DiskFile for Handle {
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         let mut state = self.state()?;
-        if state.hit(DiskFault::Read) {
+        if state.hit(DiskFault::Read, self.file) {
             state.statistics.failed_reads += 1;
             return Err(reported());
         }
@@ -106,18 +100,26 @@ impl DiskFile for Handle {
 
     fn write_at(&self, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
         let mut state = self.state()?;
-        state.spend_power()?;
+        let progress = state.power.spend()?;
         let bytes = slices.iter().map(|slice| &slice[..]).collect::<Vec<_>>().concat();
-        if offset + bytes.len() as u64 > state.file(self.file).length() {
-            state.refuse_if_full()?;
+        let growth_bytes = (offset + bytes.len() as u64).saturating_sub(state.file(self.file).length());
+        if growth_bytes > 0 {
+            state.refuse_if_full(growth_bytes)?;
         }
-        if state.hit(DiskFault::Write) {
+        if progress == Progress::Interrupted {
+            // A uniform prefix would almost never be the whole write, so that case is drawn separately.
+            let prefix = state.random.index(bytes.len() + 1);
+            let kept = if state.random.chance(500) { prefix } else { bytes.len() };
+            state.file(self.file).write(&bytes[..kept], offset);
+            return progress.result();
+        }
+        if state.hit(DiskFault::Write, self.file) {
             state.statistics.failed_writes += 1;
             state.file(self.file).write(&bytes[..bytes.len() / 2], offset);
             return Err(reported());
         }
         let mut offset = offset;
-        if state.hit(DiskFault::Misdirected) {
+        if state.hit(DiskFault::Misdirected, self.file) {
             state.statistics.misdirected += 1;
             offset += SECTOR_BYTES as u64;
         }
@@ -127,12 +129,12 @@ impl DiskFile for Handle {
 
     fn sync(&self) -> io::Result<()> {
         let mut state = self.state()?;
-        state.spend_power()?;
-        if state.hit(DiskFault::Sync) {
+        state.power.spend()?.result()?;
+        if state.hit(DiskFault::Sync, self.file) {
             state.statistics.failed_flushes += 1;
             return Err(reported());
         }
-        if state.hit(DiskFault::SyncForgets) {
+        if state.hit(DiskFault::SyncForgets, self.file) {
             state.statistics.forgotten += 1;
             state.file(self.file).forget();
             return Err(reported());
@@ -149,21 +151,13 @@ impl SimDisk {
 }
 
 impl State {
-    /// Checks whether another change may succeed.
-    fn spend_power(&mut self) -> io::Result<()> {
-        match &mut self.power_left {
-            Some(0) => Err(io::Error::other("the power is out")),
-            Some(left) => {
-                *left -= 1;
-                Ok(())
-            }
-            None => Ok(()),
-        }
+    fn file(&mut self, file: u64) -> &mut FileState {
+        self.files.get_mut(&file).expect("a file lasts as long as the process that has it open")
     }
 
-    /// Takes the pending fault if it equals `fault`.
-    fn hit(&mut self, fault: DiskFault) -> bool {
-        let hit = self.fault == Some(fault);
+    /// Consumes the pending fault if it equals `fault` and applies to `file`.
+    fn hit(&mut self, fault: DiskFault, file: u64) -> bool {
+        let hit = self.fault == Some(fault) && self.fault_file.is_none_or(|chosen| chosen == file);
         if hit {
             self.fault = None;
         }
@@ -171,17 +165,13 @@ impl State {
     }
 
     fn change(&mut self, change: NameChange) {
-        let again = match &change {
-            NameChange::Set(name, file) => NameChange::Set(name.clone(), *file),
-            NameChange::Rename(from, to) => NameChange::Rename(from.clone(), to.clone()),
-            NameChange::Remove(name) => NameChange::Remove(name.clone()),
-        };
-        again.apply(&mut self.names);
+        change.clone().apply(&mut self.names);
         self.changes.push(change);
     }
 
-    fn refuse_if_full(&mut self) -> io::Result<()> {
-        if self.full {
+    fn refuse_if_full(&mut self, growth_bytes: u64) -> io::Result<()> {
+        let used_bytes = || self.names.values().map(|file| self.files[file].length()).sum::<u64>();
+        if self.full || self.capacity_bytes.is_some_and(|capacity| used_bytes() + growth_bytes > capacity) {
             self.statistics.full += 1;
             return Err(io::ErrorKind::StorageFull.into());
         }

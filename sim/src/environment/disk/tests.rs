@@ -121,3 +121,62 @@ fn rot_hits_one_bit_of_the_file_asked_for() {
     assert_eq!(bytes.iter().map(|byte| byte.count_ones()).sum::<u32>(), 1);
     assert_eq!(read(&disk, "b").unwrap(), [0; 1024]);
 }
+
+#[test]
+fn a_power_cut_after_a_kill_can_restore_a_removed_file() {
+    let mut restored = 0;
+    for seed in 0..50 {
+        let disk = SimDisk::new(1);
+        let file = disk.create("file").unwrap();
+        write(&*file, b"flushed", 0);
+        file.sync().unwrap();
+        disk.remove("file").unwrap();
+        disk.kill();
+        disk.crash(&mut Random::new(seed));
+        if let Some(bytes) = read(&disk, "file") {
+            assert_eq!(bytes, b"flushed");
+            restored += 1;
+        }
+    }
+    assert!(restored > 0, "no power cut kept the creation and lost the removal");
+}
+
+#[test]
+fn an_interrupted_write_stores_all_or_a_prefix_of_its_data() {
+    let mut whole = 0;
+    for seed in 0..100 {
+        let disk = SimDisk::new(seed);
+        disk.interrupt_after(1);
+        let file = disk.create("file").unwrap();
+        assert!(!disk.is_interrupted());
+        assert!(file.write_at(&mut [IoSlice::new(&[1; 1000])], 0).is_err());
+        assert!(disk.is_interrupted() && file.sync().is_err());
+        disk.kill();
+        whole += usize::from(read(&disk, "file").unwrap() == [1; 1000]);
+    }
+    assert!((30..70).contains(&whole), "{whole} of 100 writes were stored as a whole");
+}
+
+#[test]
+fn a_biased_power_cut_sometimes_keeps_or_loses_every_sector() {
+    let sectors_kept = |seed| {
+        let disk = SimDisk::new(seed);
+        let file = disk.create("file").unwrap();
+        disk.sync_directory().unwrap();
+        write(&*file, &[1; 64 * 512], 0);
+        disk.crash_with_bias();
+        read(&disk, "file").unwrap().chunks(512).filter(|sector| sector[0] == 1).count()
+    };
+    let kept: Vec<usize> = (0..50).map(sectors_kept).collect();
+    assert!(kept.contains(&0) && kept.contains(&64) && kept.iter().any(|count| (1..64).contains(count)), "{kept:?}");
+}
+
+#[test]
+fn a_fault_for_one_file_spares_the_others() {
+    let disk = SimDisk::new(1);
+    let (chosen, other) = (disk.create("chosen").unwrap(), disk.create("other").unwrap());
+    disk.fail_next_on("chosen", DiskFault::SyncForgets);
+    other.sync().unwrap();
+    assert!(chosen.sync().is_err());
+    chosen.sync().unwrap();
+}
