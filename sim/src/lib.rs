@@ -2,7 +2,7 @@
 //!
 //! # The idea
 //!
-//! A run consists of one thread, one seed and a queue of events. It has a cluster of three or five
+//! A run consists of one thread, one seed and a queue of events. It has a cluster of one, three or five
 //! nodes and a few clients. The nodes run the production code of `replica`, `raft` and `storage`:
 //! the core, the driver, the log with its recovery, the state machine on its in-memory engine, the
 //! service for clients, forwarding and the shutdown sequence. The clients run the production

@@ -8,7 +8,7 @@
 //! Caveat: each node divides the log into batches independently. Under load, the leader may have no
 //! hash at a peer's index, so the check waits for a later comparison.
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use raft::NodeId;
 use replica::shared_state::Published;
 use std::collections::{BTreeMap, VecDeque};
@@ -31,7 +31,7 @@ pub(crate) struct StateHashes {
 impl StateHashes {
     /// Remembers the hash after this node has applied a batch.
     pub(crate) fn remember(&self, state: Published) {
-        let mut own = lock(&self.own);
+        let mut own = self.own.lock();
         if own.len() == REMEMBERED {
             own.pop_front();
         }
@@ -39,33 +39,29 @@ impl StateHashes {
     }
 
     pub(crate) fn remembered(&self) -> VecDeque<Published> {
-        lock(&self.own).clone()
+        self.own.lock().clone()
     }
 
     pub(crate) fn note_round(&self, peer: NodeId, differs: bool) {
-        lock(&self.differed_in_round).insert(peer, differs);
+        self.differed_in_round.lock().insert(peer, differs);
     }
 
     /// Compares a peer's hash at the index `applied`. Returns whether a new divergence was found.
     pub(crate) fn compare(&self, peer: NodeId, applied: u64, state_hash: &[u8]) -> bool {
         let own = {
-            let own = lock(&self.own);
+            let own = self.own.lock();
             let position = own.binary_search_by_key(&applied, |state| state.applied.index.0);
             position.map(|position| own[position].state_hash)
         };
         let Ok(own) = own else { return false };
         let differs = own != state_hash;
-        lock(&self.differs).insert(peer, differs) != Some(true) && differs
+        self.differs.lock().insert(peer, differs) != Some(true) && differs
     }
 
     /// Whether a peer's state differs, or `None` if the states were never compared.
     pub(crate) fn differs(&self, peer: NodeId) -> Option<bool> {
-        lock(&self.differs).get(&peer).max(lock(&self.differed_in_round).get(&peer)).copied()
+        self.differs.lock().get(&peer).max(self.differed_in_round.lock().get(&peer)).copied()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }
 
 #[cfg(test)]

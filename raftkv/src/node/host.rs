@@ -13,7 +13,7 @@ use crate::node::threads::apply::StateJob;
 use crate::node::threads::log::LogJob;
 use bytes::Bytes;
 use flume::Sender;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use proof::{SignedVote, Vote};
 use raft::{
     Changed, FetchSnapshot, InstallSnapshot, Instant, Load, LogIndex, LogPosition, Membership, Message, NodeId, Role,
@@ -220,7 +220,7 @@ impl Host for ThreadHost {
             "current membership"
         );
         let now = std::time::Instant::now();
-        let has_removals = lock(&self.linked).follow(view.peers.clone(), now);
+        let has_removals = self.linked.lock().follow(view.peers.clone(), now);
         set_links(&self.linked, &*self.links);
         if has_removals {
             let (links, linked) = (self.links.clone(), self.linked.clone());
@@ -232,12 +232,8 @@ impl Host for ThreadHost {
     }
 }
 
-fn lock(linked: &Mutex<LinkedMembers>) -> MutexGuard<'_, LinkedMembers> {
-    linked.lock()
-}
-
 /// Holds the lock while it updates the links, so that the newest membership wins.
 fn set_links(linked: &Mutex<LinkedMembers>, links: &dyn PeerTransport) {
-    let mut linked = lock(linked);
+    let mut linked = linked.lock();
     links.set_peers(linked.links(std::time::Instant::now()));
 }

@@ -2,7 +2,7 @@
 //! step.
 
 use crate::Result;
-use crate::cluster::{Cluster, disk_file, initial_member_disk, identity};
+use crate::cluster::{Cluster, disk_file, identity, initial_member_disk};
 use crate::qemu::{Qemu, drive};
 use crate::wait::ensure;
 use raft::{Entry, EntryKind, HardState, LogIndex, Term};
@@ -40,7 +40,10 @@ pub fn run(image: &Path) -> Result {
         fs::write("bad.disk", disk)?;
         let qemu = Qemu::boot("bad", image, line, devices)?;
         let stop_line = qemu.show("stopped: ")?;
-        ensure(stop_line.contains(cause) && stop_line.contains(next_step), format!("expected `{cause}` and `{next_step}`"))?;
+        ensure(
+            stop_line.contains(cause) && stop_line.contains(next_step),
+            format!("expected `{cause}` and `{next_step}`"),
+        )?;
         ensure(qemu.top_row()? == "stopped", "the screen must show that the machine has stopped")?;
         ensure(fs::read("bad.disk")? == *disk, "the disk was changed")?;
     }

@@ -18,7 +18,9 @@ pub fn until<T>(what: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T>
     loop {
         match attempt() {
             Ok(value) => return Ok(value),
-            Err(error) if Instant::now() > deadline => return Err(format!("timed out waiting for {what}: {error}").into()),
+            Err(error) if Instant::now() > deadline => {
+                return Err(format!("timed out waiting for {what}: {error}").into());
+            }
             Err(_) => std::thread::sleep(POLL_INTERVAL),
         }
     }

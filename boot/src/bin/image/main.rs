@@ -43,8 +43,9 @@ extern "C" fn start(start_info: u32) -> ! {
     // SAFETY: the loader has passed this address, and nothing has used memory outside the image.
     let command_line = unsafe { pvh::take_over(start_info) };
     interrupts::init();
-    let Settings { identity, address } = Settings::parse(&command_line)
-        .unwrap_or_else(|error| stop!("bad command line: {error}. Start with a command line such as: {}", Settings::EXAMPLE));
+    let Settings { identity, address } = Settings::parse(&command_line).unwrap_or_else(|error| {
+        stop!("bad command line: {error}. Start with a command line such as: {}", Settings::EXAMPLE)
+    });
 
     let nic = Nic::find();
     let (log, found) = Log::open(Block::find(), &identity, RepairId(random())).unwrap_or_else(|error| stop!("{error}"));

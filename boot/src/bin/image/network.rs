@@ -31,8 +31,7 @@ impl Network {
         let mut config = Config::new(nic.address().into());
         config.random_seed = seed;
         let interface = Interface::new(config, &mut nic, stack_time());
-        let mut network =
-            Network { nic, interface, sockets: SocketSet::new(Vec::new()), dhcp: None, warn_at: None };
+        let mut network = Network { nic, interface, sockets: SocketSet::new(Vec::new()), dhcp: None, warn_at: None };
         if let Some((address, prefix)) = fixed {
             network.set_address(Some(Ipv4Cidr::new(address, prefix)), None);
             print_line!("address {address}/{prefix}, fixed");

@@ -13,7 +13,7 @@ pub(crate) use in_use::InUse;
 use crate::config::Config;
 use anyhow::{Context, ensure};
 use files::CertificateFiles;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prost::Message;
 use protocol::formats::unix_seconds;
 use replica::error::StartError;
@@ -94,12 +94,12 @@ impl Certificates {
     }
 
     pub(crate) fn in_use(&self) -> Arc<InUse> {
-        lock(&self.in_use).clone()
+        self.in_use.lock().clone()
     }
 
     /// Records why the files on disk cannot be used, or that they can.
     pub(crate) fn set_unusable(&self, cause: Option<String>) {
-        *lock(&self.unusable) = cause;
+        *self.unusable.lock() = cause;
     }
 
     /// Records whether the last attempt to reach a member with an issuer has failed.
@@ -117,8 +117,8 @@ impl Certificates {
             certificates: in_use.describe(renews && !in_use.is_rotating()),
             lifetime: in_use.chosen_lifetime().map(|lifetime| lifetime.as_secs()),
             rotating: in_use.is_rotating(),
-            unusable: lock(&self.unusable).clone(),
-            nonce: lock(&self.nonce).to_vec().into(),
+            unusable: self.unusable.lock().clone(),
+            nonce: self.nonce.lock().to_vec().into(),
         }
     }
 
@@ -131,13 +131,13 @@ impl Certificates {
 
     /// Executes a verified order. Blocks.
     pub(crate) fn execute(&self, order: wire::Order, profile: &NodeProfile) -> anyhow::Result<wire::OrderReply> {
-        let mut prepared = lock(&self.changing);
+        let mut prepared = self.changing.lock();
         let nonce: [u8; 16] = rand::random();
         ensure!(
-            order.nonce == lock(&self.nonce)[..],
+            order.nonce == self.nonce.lock()[..],
             "the node has restarted or accepted another certificate request in the meantime"
         );
-        *lock(&self.nonce) = nonce;
+        *self.nonce.lock() = nonce;
         let keys = match order.kind.context("this node does not support this kind of certificate request")? {
             wire::order::Kind::Prepare(algorithm) => {
                 let keys = NewKeys::generate(algorithm.parse().map_err(anyhow::Error::msg)?)?;
@@ -153,7 +153,7 @@ impl Certificates {
 
     /// Replaces these parts, unless the certificates have changed since `seen`. Blocks.
     pub(crate) fn change_from(&self, seen: &Arc<InUse>, parts: Texts) -> anyhow::Result<()> {
-        let _changing = lock(&self.changing);
+        let _changing = self.changing.lock();
         if Arc::ptr_eq(seen, &self.in_use()) { self.change(parts) } else { Ok(()) }
     }
 
@@ -174,7 +174,7 @@ impl Certificates {
 
     /// Reloads the files if they have changed. Blocks.
     pub(crate) fn reload(&self) -> Result<(), StartError> {
-        let _changing = lock(&self.changing);
+        let _changing = self.changing.lock();
         let texts = self.files.read()?;
         if texts != self.in_use().texts {
             self.switch_to(self.check(texts)?);
@@ -197,7 +197,7 @@ impl Certificates {
             issuer = checked.issuer.is_some(),
             "new certificates are in use"
         );
-        *lock(&self.in_use) = Arc::new(checked);
+        *self.in_use.lock() = Arc::new(checked);
     }
 }
 
@@ -227,8 +227,4 @@ impl NewKeys {
         let pairs = pairs.into_iter().filter_map(|(part, new, key)| Some((part, vec![new?, key.pem().to_owned()])));
         pairs.chain(authorities.map(|trusted| (Part::Authorities, vec![trusted]))).collect()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }

@@ -4,7 +4,7 @@ use crate::node::blocking::blocking;
 use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
 use futures_util::future::BoxFuture;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use raft::{Changed, NodeId, Term};
 use replica::data_loss::RepairMarker;
 use replica::failure::FatalError;
@@ -56,7 +56,7 @@ impl Introductions for IncarnationChecker {
     fn judge(&self, peer: NodeId, incarnation: Option<u64>) -> BoxFuture<'static, io::Result<Verdict>> {
         let (incarnations, term) =
             (self.directories.incarnations.clone(), self.role.borrow().map_or(Term(0), |role| role.term));
-        Box::pin(blocking(move || lock(&incarnations).judge(peer, incarnation, term)))
+        Box::pin(blocking(move || incarnations.lock().judge(peer, incarnation, term)))
     }
 
     fn judged(&self, by: NodeId, verdict: Verdict) {
@@ -64,22 +64,18 @@ impl Introductions for IncarnationChecker {
             (self.directories.clone(), self.failures.clone());
         if verdict == Verdict::Replaced {
             tokio::task::spawn_blocking(move || {
-                let mut incarnations = lock(&incarnations);
+                let mut incarnations = incarnations.lock();
                 failures.report(match incarnations.note_replaced() {
                     Ok(()) => FatalError::reinstalled(by, incarnations.path()),
                     Err(source) => FatalError::Marker { path: incarnations.path(), source },
                 });
             });
         } else if let Some(confirmations) = confirmations.filter(|_| verdict == Verdict::AcceptedByNewNode) {
-            self.inbox.run(move |driver, _| match lock(&confirmations).confirm(by, driver, &repair) {
+            self.inbox.run(move |driver, _| match confirmations.lock().confirm(by, driver, &repair) {
                 Ok(true) => tracing::info!("all initial members are new, so they create the cluster"),
                 Ok(false) => {}
                 Err(source) => failures.report(FatalError::Marker { path: repair.path(), source }),
             });
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }

@@ -6,7 +6,7 @@
 //! leader fails.
 
 use super::forwarder::{LeaderLink, OneCall};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use protocol::session::{Number, Sessions, Standing, WINDOW};
 use replica::access::Requester;
 use replica::forwarding::Forwarder;
@@ -49,14 +49,14 @@ pub(super) struct Numbered {
 
 impl Numbered {
     pub(super) fn forget_session(self) {
-        lock(&self.session.numbers).forget(self.number.session());
+        self.session.numbers.lock().forget(self.number.session());
         self.session.released.notify_waiters();
     }
 }
 
 impl Drop for Numbered {
     fn drop(&mut self) {
-        let released = lock(&self.session.numbers).release(self.number);
+        let released = self.session.numbers.lock().release(self.number);
         for _ in 0..released {
             self.session.released.notify_one();
         }
@@ -65,7 +65,7 @@ impl Drop for Numbered {
 
 impl UserSessions {
     fn of(&self, user: &str) -> Arc<UserSession> {
-        let mut users = lock(&self.0);
+        let mut users = self.0.lock();
         if let Some(session) = users.get(user) {
             return session.clone();
         }
@@ -87,7 +87,7 @@ impl UserSession {
         loop {
             let mut released = std::pin::pin!(self.released.notified());
             {
-                let (mut numbers, now) = (lock(&self.numbers), std::time::Instant::now());
+                let (mut numbers, now) = (self.numbers.lock(), std::time::Instant::now());
                 match numbers.standing(now) {
                     Standing::Ready => {
                         let number = numbers.take(now);
@@ -132,7 +132,7 @@ impl OneCall<'_> {
         }
         let mut refused_at = session.opening.lock().await;
         let (ttl_ms, asked_at) = (TTL.as_secs() * 1000, std::time::Instant::now());
-        if lock(&session.numbers).standing(asked_at) != Standing::ToOpen {
+        if session.numbers.lock().standing(asked_at) != Standing::ToOpen {
             return Continue(true);
         }
         if refused_at.is_some_and(|at| at.elapsed() < PAUSE) {
@@ -140,7 +140,7 @@ impl OneCall<'_> {
         }
         match self.send(leader, &Request::SessionOpen(wire::SessionOpenRequest { ttl_ms }), true).await {
             Ok(Response::SessionOpen(reply)) => {
-                lock(&session.numbers).opened(reply.session, TTL, asked_at);
+                session.numbers.lock().opened(reply.session, TTL, asked_at);
                 Continue(true)
             }
             Ok(Response::Error(error))
@@ -158,8 +158,4 @@ impl OneCall<'_> {
             Err(_) => Break(()),
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }

@@ -28,8 +28,9 @@ pub use statistics::DiskStatistics;
 use crate::environment::random::Random;
 use faults::Power;
 use file::FileState;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The size of a sector, which is the unit that a power cut keeps, loses or tears.
 pub const SECTOR_BYTES: usize = 512;
@@ -144,7 +145,7 @@ impl SimDisk {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -3,9 +3,10 @@
 use super::faults::Progress;
 use super::file::FileState;
 use super::{DiskFault, NameChange, SECTOR_BYTES, SimDisk, State};
+use parking_lot::MutexGuard;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 use storage::wal::disk::{Disk, DiskFile};
 
 impl Disk for SimDisk {

@@ -31,9 +31,9 @@ impl DiskStatistics {
         counters.add("disk: a read failed", self.failed_reads);
         counters.add("disk: a write failed", self.failed_writes);
         counters.add("disk: a flush failed", self.failed_flushes);
-        counters.add("disk: a flush failed and passed for clean", self.forgotten);
-        counters.add("disk: a write went elsewhere", self.misdirected);
-        counters.add("disk: a write was refused for want of room", self.full);
+        counters.add("disk: a flush failed and marked its pages clean", self.forgotten);
+        counters.add("disk: a write was misdirected", self.misdirected);
+        counters.add("disk: a write failed because the disk was full", self.full);
         counters.add("disk: a sector was lost at a power cut", self.lost);
         counters.add("disk: a sector was torn at a power cut", self.torn);
         counters.add("disk: a name was lost at a power cut", self.names_lost);

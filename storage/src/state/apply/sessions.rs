@@ -14,9 +14,9 @@ use super::super::outcome::CommandOutcome;
 use super::Run;
 use super::change::Stop;
 use crate::command::{Command, SessionCall};
-use crate::state::tables::stored_response;
 use crate::state::tables::layout::LayoutError;
 use crate::state::tables::session::{CallAction, response_row};
+use crate::state::tables::stored_response;
 
 impl<'a, E: Engine> Run<'a, E> {
     /// Applies a command, unless it has been applied before.

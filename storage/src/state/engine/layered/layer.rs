@@ -8,15 +8,14 @@
 //! therefore sorted only once, when it is flushed.
 
 use super::row::{self, Row};
-use super::{read, write};
 use crate::state::engine::Table;
 use bytes::Bytes;
 use hashbrown::hash_table::{Entry, HashTable};
+use parking_lot::{RwLock, RwLockReadGuard};
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::ops::Bound;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{RwLock, RwLockReadGuard};
 
 /// Approximate memory overhead per row, in addition to its key and value.
 const ROW_BYTES: usize = 64;
@@ -82,7 +81,7 @@ impl Layer {
     }
 
     pub(super) fn rows(&self) -> RwLockReadGuard<'_, Rows> {
-        read(&self.rows)
+        self.rows.read()
     }
 
     pub(super) fn lengths(&self) -> Lengths {
@@ -99,7 +98,7 @@ impl Layer {
 
     /// Appends rows, and returns the bytes of memory that the layer and its flush need.
     pub(super) fn append(&self, new: Vec<(Table, Row)>) -> usize {
-        let mut rows = write(&self.rows);
+        let mut rows = self.rows.write();
         new.into_iter().for_each(|(table, row)| rows.push(table, row));
         rows.bytes + FLUSH_COPIES * rows.newest_bytes
     }
@@ -158,10 +157,10 @@ impl Layer {
     /// The ordered index, with at least the first `visible` rows.
     fn ordered(&self, table: Table, visible: u32) -> RwLockReadGuard<'_, Index<BTreeMap<Bytes, u32>>> {
         let lock = &self.ordered[table as usize];
-        if let Some(index) = Some(read(lock)).filter(|index| index.older.len() >= visible as usize) {
+        if let Some(index) = Some(lock.read()).filter(|index| index.older.len() >= visible as usize) {
             return index;
         }
-        let mut index = write(lock);
+        let mut index = lock.write();
         let first = index.older.len();
         // Copied, so that the writer does not wait for the sorting.
         let new = self.rows().tables[table as usize][first..].to_vec();
@@ -172,7 +171,7 @@ impl Layer {
         }
         self.ordered_rows[table as usize].store(index.older.len(), Ordering::Release);
         drop(index);
-        read(lock)
+        lock.read()
     }
 }
 

@@ -24,7 +24,7 @@ pub use row::{LayeredBatch, Row};
 use super::{Batch, Engine, EngineError, Snapshot, Table};
 use bytes::Bytes;
 use layer::{Layer, Lengths};
-use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{Mutex, RwLock};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -109,17 +109,17 @@ impl<B: Base> Layered<B> {
 
     /// Whether [`flush_step`](Layered::flush_step) has work.
     pub fn is_flushing(&self) -> bool {
-        read(&self.layers).is_flushing
+        self.layers.read().is_flushing
     }
 
     /// Does the next step of the flush that is under way, if there is one.
     pub fn flush_step(&self) -> Result<(), EngineError> {
-        self.advance(&mut lock(&self.step))
+        self.advance(&mut self.step.lock())
     }
 
     /// Flushes, and runs `work` while the base holds whole batches only.
     pub fn while_flushed<T>(&self, work: impl FnOnce(&B) -> T) -> Result<T, EngineError> {
-        let mut step = lock(&self.step);
+        let mut step = self.step.lock();
         self.freeze(&mut step)?;
         self.finish(&mut step)?;
         Ok(work(&self.base))
@@ -146,17 +146,17 @@ impl<B: Base> Layered<B> {
     }
 
     fn unflushed(&self, measure: fn(&Layer) -> usize) -> u64 {
-        let layers = read(&self.layers);
+        let layers = self.layers.read();
         (measure(&layers.active) + if layers.is_flushing { measure(&layers.frozen) } else { 0 }) as u64
     }
 
     /// Finishes the flush that is under way, and begins the next.
     fn freeze(&self, step: &mut Option<Step>) -> Result<(), EngineError> {
         self.finish(step)?;
-        let frozen = read(&self.layers).active.clone();
+        let frozen = self.layers.read().active.clone();
         if frozen.lengths() != Lengths::default() {
             let next = Layers { active: Arc::new(frozen.successor()), frozen, is_flushing: true };
-            *lock(&self.replaced) = Some(std::mem::replace(&mut *write(&self.layers), next).frozen);
+            *self.replaced.lock() = Some(std::mem::replace(&mut *self.layers.write(), next).frozen);
             *step = Some(Step::Changes);
         }
         Ok(())
@@ -172,8 +172,8 @@ impl<B: Base> Layered<B> {
     fn advance(&self, step: &mut Option<Step>) -> Result<(), EngineError> {
         self.check()?;
         let Some(now) = *step else { return Ok(()) };
-        *lock(&self.replaced) = None;
-        let frozen = read(&self.layers).frozen.clone();
+        *self.replaced.lock() = None;
+        let frozen = self.layers.read().frozen.clone();
         let rows = frozen.rows();
         let (done, next) = match now {
             Step::Changes => (self.base.ingest(Table::Changes, &rows.sorted(Table::Changes)), Some(Step::History)),
@@ -186,7 +186,7 @@ impl<B: Base> Layered<B> {
         };
         done.map_err(|error| self.failure.get_or_init(|| error).clone())?;
         *step = next;
-        write(&self.layers).is_flushing = next.is_some();
+        self.layers.write().is_flushing = next.is_some();
         Ok(())
     }
 }
@@ -204,17 +204,17 @@ impl<B: Base> Engine for Layered<B> {
 
     fn snapshot(&self) -> Self::Snapshot<'_> {
         // The snapshot is taken under the lock, so the base has no row of the active layer.
-        let layers = read(&self.layers);
+        let layers = self.layers.read();
         LayeredSnapshot { visible: layers.active.lengths(), base: self.base.snapshot(), layers: layers.clone() }
     }
 
     fn load(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        let known = read(&self.layers).load(table, key, u32::MAX);
+        let known = self.layers.read().load(table, key, u32::MAX);
         known.map_or_else(|| self.base.load(table, key), Ok)
     }
 
     fn load_many(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, EngineError> {
-        let layers = read(&self.layers);
+        let layers = self.layers.read();
         layers.active.prefetch(table, keys);
         let known: Vec<_> = keys.iter().map(|key| layers.load(table, key, u32::MAX)).collect();
         drop(layers);
@@ -228,20 +228,20 @@ impl<B: Base> Engine for Layered<B> {
     }
 
     fn batch(&self, _bytes_hint: usize) -> LayeredBatch {
-        LayeredBatch { spare: std::mem::take(&mut lock(&self.spare)), rows: Vec::with_capacity(64) }
+        LayeredBatch { spare: std::mem::take(&mut self.spare.lock()), rows: Vec::with_capacity(64) }
     }
 
     fn write(&self, batch: LayeredBatch) -> Result<(), EngineError> {
         self.check()?;
-        *lock(&self.spare) = batch.spare;
-        let weight = read(&self.layers).active.append(batch.rows);
+        *self.spare.lock() = batch.spare;
+        let weight = self.layers.read().active.append(batch.rows);
         if weight < self.layer_bytes {
             return Ok(());
         }
         self.is_stalled.store(self.is_flushing(), Ordering::Relaxed);
-        let mut step = lock(&self.step);
+        let mut step = self.step.lock();
         // Another thread may have frozen the layer meanwhile.
-        let is_active = read(&self.layers).active.bytes() > 0;
+        let is_active = self.layers.read().active.bytes() > 0;
         let frozen = if is_active { self.freeze(&mut step) } else { Ok(()) };
         self.is_stalled.store(false, Ordering::Relaxed);
         frozen
@@ -252,7 +252,7 @@ impl<B: Base> Engine for Layered<B> {
     }
 
     fn flush(&self, wait: bool) -> Result<(), EngineError> {
-        if wait { self.while_flushed(|_| ()) } else { self.freeze(&mut lock(&self.step)) }
+        if wait { self.while_flushed(|_| ()) } else { self.freeze(&mut self.step.lock()) }
     }
 
     fn discard(&self, revision: u64) {
@@ -302,16 +302,4 @@ impl<S: Snapshot> Snapshot for LayeredSnapshot<S> {
         let below = LayeredCursor::new(frozen, table, unflushed, (lower, upper), self.base.cursor(table, lower, upper));
         LayeredCursor::new(active, table, self.visible[table as usize], (lower, upper), below)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
-}
-
-fn read<T>(lock: &RwLock<T>) -> RwLockReadGuard<'_, T> {
-    lock.read()
-}
-
-fn write<T>(lock: &RwLock<T>) -> RwLockWriteGuard<'_, T> {
-    lock.write()
 }
