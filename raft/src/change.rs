@@ -7,11 +7,11 @@
 //! ```
 //!
 //! Only one change is pending at a time, and none starts before the leader has committed an entry
-//! of its own term. Otherwise a change by its predecessor could be pending without its knowledge
-//! (erratum of thesis §4.1). Once a joint membership is committed, the current leader leaves it
-//! automatically. A leader that is not in the new membership leads until that membership is
-//! committed, without counting itself or accepting proposals. Then it asks a voter to take over and
-//! steps down (thesis §4.2.2).
+//! of its own term. Otherwise the leader could be unaware of a pending change by the previous
+//! leader (erratum of thesis §4.1). Once a joint membership (C_old,new) is committed, the current
+//! leader appends C_new automatically. A leader that is not in the new membership leads until that
+//! membership is committed, but does not count itself toward the quorum or accept proposals. Then it
+//! asks a voter to take over and steps down (thesis §4.2.2).
 //!
 //! A removed member gets messages until its removal is committed and for an election timeout after
 //! that, so that it usually learns of the removal.

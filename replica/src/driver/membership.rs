@@ -2,15 +2,17 @@
 //!
 //! The core knows how to make a change safely, but not whether the group remains available
 //! afterwards. The driver therefore first checks which voters are *reachable*, meaning that they
-//! have responded to this leader within an election timeout. A voter that this leader has only just
-//! contacted may still respond, so a change that depends on it has to wait. A change is rejected if
-//! fewer voters would be reachable than a quorum needs. The error shows the quorum before and
-//! after, and a *dry run* gives the same result without making the change. A learner that is far
-//! behind is not promoted: it would count toward the quorum before it has caught up.
+//! have responded to this leader within an election timeout. If the leader has only just contacted a
+//! voter, the response may still arrive, so a change that depends on that voter has to wait. A
+//! change is rejected if fewer voters would be reachable than a quorum needs. The error shows the
+//! quorum before and after the change. A *dry run* gives the same result without making the change.
+//! A learner that is far behind is not promoted: it would count toward the quorum before it has
+//! caught up.
 //!
 //! A change is done when its final membership is committed; then the waiter is called. If
 //! leadership is lost meanwhile, the next leader finishes every change whose joint membership is
-//! committed. So this node waits for the result as long as for a write.
+//! committed. A node that has lost leadership therefore keeps waiting for the result, with the same
+//! timeout as for a write.
 //!
 //! Invariants: each waiter is called exactly once. "Not the leader" is returned only if the change
 //! certainly never takes effect.

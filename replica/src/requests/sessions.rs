@@ -1,9 +1,9 @@
 //! Requests about sessions, which make retries safe
 //! (`docs/decisions/0009-commands-of-format-4.md`).
 //!
-//! The client chooses, within limits, how long a session lives without a write. That time must be
-//! far longer than its retries: after the session has expired, nobody can tell whether a write was
-//! applied.
+//! The client chooses, within limits, how long a session lives without a write. This time to live
+//! must be far longer than the time that the client spends retrying a write: after the session has
+//! expired, nobody can tell whether the write was applied.
 
 use super::writes::{Asked, Write};
 use super::{Refused, RequestLimits, error};

@@ -149,7 +149,7 @@ impl<R: BufRead> WholeRows<R> {
             if is_open && (read == 0 || self.row.len() as u64 == LINE_BYTES_MAX) {
                 let problem = Problem::new(first, "a quoted field begins here and is never closed");
                 return Err(io::Error::other(
-                    problem.with_next("\"\" for a quote in a value, with quotes around the whole value"),
+                    problem.with_next("quote the whole value, and write each quote inside it as \"\""),
                 ));
             }
             self.next += u64::from(read > 0);

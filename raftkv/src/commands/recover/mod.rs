@@ -165,7 +165,10 @@ impl Storage {
     fn open(config: &Config, StoppedNode { disk, .. }: &StoppedNode) -> Result<Storage, Failure> {
         let (wal, state) = (disk.path("wal"), disk.path("state"));
         let empty = || {
-            Failure::new(UNSAFE, anyhow!("this node has no log or no state; use another survivor, or `raftkv restore`"))
+            Failure::new(
+                UNSAFE,
+                anyhow!("this node's log or state is missing; use another survivor, or `raftkv restore`"),
+            )
         };
         if !state.exists() || !holds_log(&RealDisk::read_only(&wal)).unwrap_or(false) {
             return Err(empty());

@@ -1,5 +1,5 @@
-//! Jobs that take simulated time: writing the log, applying, snapshots. Production code does the
-//! work when a job ends.
+//! Jobs that take simulated time: writing the log, applying entries and transferring snapshots. When
+//! a job's simulated duration has elapsed, the simulator runs the production code that does the work.
 
 use crate::faults::FaultKind;
 use crate::world::node::engine::SimEngine;

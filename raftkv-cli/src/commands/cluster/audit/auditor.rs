@@ -1,8 +1,9 @@
 //! The checks of `audit`. The auditor trusts no node: every statement that it prints is signed.
 //!
-//! The largest checkpoint that any node has must extend all other checkpoints: those of the other
-//! nodes, the checkpoint of the previous round, and those in the given files. Nodes that present
-//! different logs are therefore detected in the same way as a rewritten log.
+//! The auditor selects the largest of the nodes' checkpoints. That checkpoint must extend all other
+//! checkpoints: those of the other nodes, the checkpoint of the previous round, and those in the
+//! given files. Nodes that present different logs are therefore detected in the same way as a
+//! rewritten log.
 
 use super::{AuditArguments, KeyChange, auditing_disabled, describe_double_vote, extend_trust, nodes};
 use crate::connection::connect;

@@ -128,7 +128,7 @@ impl Renewed {
         // can be replaced.
         let despite_expiry = || (trusts_clock && has_expired(signer)).then(|| Validity::lasting(lifetime));
         let validity = ca.validity_for(&holder, lifetime).or_else(despite_expiry).ok_or_else(|| {
-            Failure::new(Code::Unsafe, "by this machine's clock the CA does not exist yet, or has expired").with_next(
+            Failure::new(Code::Unsafe, "by this machine's clock, the CA is not valid yet or has expired").with_next(
                 "correct the clock; if it is right, see \"After the CA has expired\" in docs/operations/certificates.md",
             )
         })?;
