@@ -1,4 +1,5 @@
-//! Code that the benchmarks in `benches/` share with the comparison with etcd in `src/bin/compare/`.
+//! Code that is shared by the benchmarks in `benches/` and by the program in `src/bin/compare/`,
+//! which compares raftkv with etcd.
 
 /// Prints a warning if this is a development build, whose figures are meaningless.
 #[expect(clippy::print_stderr, reason = "only the benchmark programs call this")]

@@ -1,6 +1,6 @@
-//! Discovers the addresses of the other members. Every member broadcasts a hello, and the source of
-//! any datagram is its sender's address. No address has to be known in advance, and DHCP may change
-//! an address.
+//! Discovers the addresses of the other members. Every member broadcasts a hello message, and a
+//! receiver learns the sender's address from the source address of any datagram. No address has to
+//! be known in advance, and DHCP may change an address.
 
 use crate::settings::Identity;
 use alloc::collections::BTreeMap;

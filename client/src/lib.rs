@@ -1,8 +1,8 @@
 //! The async Rust client of raftkv.
 //!
 //! A [`Client`] needs the address of one node and a client certificate. It finds the leader, learns
-//! the other members while it runs, and uses them when nodes fail. It is cheap to clone, and all
-//! clones share its connections.
+//! the other members while it runs, and uses those members when nodes fail. A client is cheap to
+//! clone, and all clones share its connections.
 //!
 //! ```no_run
 //! use raftkv_client::{Client, CredentialPaths, Credentials};
@@ -29,13 +29,13 @@
 //! Until the deadline, the client retries a write that was certainly not applied. It also retries a
 //! write whose response was lost, because each write has a sequence number in the client's
 //! *session*: the cluster applies each sequence number once, and returns the same response every
-//! time. The client does not retry if the write could take effect twice. That is the case without a
-//! session ([`Builder::without_session`], or a cluster without sessions), and when the cluster no
-//! longer knows the session. Reads are always retried.
+//! time. The client does not retry if the write could take effect twice. A retried write could take
+//! effect twice if the client has no session ([`Builder::without_session`], or a cluster without
+//! sessions), or if the cluster no longer knows the session. Reads are always retried.
 //!
 //! If the cluster cannot open another session, or cannot open it in time, the client sends writes
-//! without a session for 1 to 30 seconds and then tries again. If a response is lost during that
-//! time, the outcome is unknown, but nothing is applied twice.
+//! without a session for 1 to 30 seconds and then tries again to open a session. If a response is
+//! lost during that time, the outcome is unknown, but nothing is applied twice.
 //!
 //! # Overview
 //!
@@ -61,17 +61,18 @@
 //!
 //! Writes go to the leader. Linearizable reads go to any node, which asks the leader for the read
 //! index. A client keeps reading from the same node for as long as that node responds. Stale reads
-//! go only to the endpoints that the caller configured, in order, because they read the state of a
-//! specific node.
+//! go only to the endpoints that the caller configured, in order, because a stale read returns the
+//! state of a specific node.
 //!
 //! # Limits
 //!
 //! A client has at most [`CONNECTIONS_MAX`] connections to a node and knows at most
 //! [`ENDPOINTS_MAX`] nodes. Each connection carries at most [`CALLS_MAX`] requests at once, and a
-//! session has at most 1,024 writes in progress. A scan holds one reply at a time.
+//! session has at most 1,024 writes in progress. A scan keeps only one of the node's replies in
+//! memory at a time.
 //!
-//! A watch buffers two batches. A node accepts 1,024 watches per connection. For more watches, use
-//! more connections ([`Builder::connections`]).
+//! A watch buffers two batches of events. A node accepts 1,024 watches per connection. For more
+//! watches, use more connections ([`Builder::connections`]).
 
 #[doc(hidden)]
 pub mod admin;

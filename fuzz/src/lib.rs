@@ -2,10 +2,10 @@
 //!
 //! Each module has a function `check`, which panics if a parser misbehaves on an input, and a
 //! function `samples` with valid inputs to start from. `make fuzz` runs the checks under libFuzzer.
-//! The tests run them on seeded mutations of the samples.
+//! The tests run the checks on seeded mutations of the samples.
 //!
-//! Where a format has checksums, the check corrects them. Otherwise nearly every input would be
-//! rejected before it reaches the parser.
+//! Where a format has checksums, the check first corrects the checksums in the input. Otherwise
+//! nearly every input would be rejected before it reaches the parser.
 
 pub mod backups;
 pub mod commands;

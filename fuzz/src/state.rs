@@ -1,4 +1,4 @@
-//! A small state in memory, to which the checks apply what they have parsed.
+//! A small state machine in memory, to which the checks apply what they have parsed.
 
 use bytes::Bytes;
 use raft::{Entry, EntryKind, Membership, NodeId, Term};

@@ -1,4 +1,5 @@
-//! Transactions as JSON, which the HTTP API and `raftkv-cli txn` read, and in the CLI's text form.
+//! Transactions in two formats: the JSON that the HTTP API and `raftkv-cli txn` read, and the CLI's
+//! text form.
 
 use client::formats::{parse_operation, parse_transaction};
 

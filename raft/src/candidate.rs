@@ -1,9 +1,10 @@
-//! The candidate's side of elections (Raft §5.2), with the pre-vote before it (thesis §9.6).
+//! The candidate's side of elections (Raft §5.2), including the pre-vote that precedes an election
+//! (thesis §9.6).
 //!
 //! A candidate sends its vote requests only when its new term and its vote for itself are durable,
 //! and counts its own vote only then. Otherwise it could crash, restart in the older term with a
-//! shorter log, and start an election in the same term again. Votes that were granted to its
-//! earlier, longer log could then still arrive.
+//! shorter log, and start an election in the same term again. Votes that were granted on the basis
+//! of its earlier, longer log could then still arrive.
 
 use crate::state::Core;
 use crate::{Actions, Body, Membership, NodeId};

@@ -10,8 +10,8 @@
 //! of its own term. Otherwise the leader could be unaware of a pending change by the previous
 //! leader (erratum of thesis §4.1). Once a joint membership (C_old,new) is committed, the current
 //! leader appends C_new automatically. A leader that is not in the new membership leads until that
-//! membership is committed, but does not count itself toward the quorum or accept proposals. Then it
-//! asks a voter to take over and steps down (thesis §4.2.2).
+//! membership is committed, but does not count itself toward the quorum or accept proposals. Then
+//! it asks a voter to take over and steps down (thesis §4.2.2).
 //!
 //! A removed member gets messages until its removal is committed and for an election timeout after
 //! that, so that it usually learns of the removal.

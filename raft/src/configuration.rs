@@ -2,17 +2,18 @@
 //!
 //! A membership takes effect on every node when it is appended (Raft §6, thesis §4.1), and is
 //! undone when its entry is truncated. At most one membership is uncommitted at a time, because a
-//! leader appends the next one only after the previous one is committed. It is therefore enough to
-//! track two memberships. If a follower appends a membership without having heard that the previous
-//! one is committed, the new entry itself proves it.
+//! leader appends the next membership only after the previous membership is committed. It is
+//! therefore enough to track two memberships. If a follower appends a membership without having
+//! heard that the previous membership is committed, the new entry itself proves that the previous
+//! membership is committed.
 //!
-//! Invariants: the committed membership is never undone; the membership in effect is at or after it
-//! in the log.
+//! Invariants: the committed membership is never undone; the membership in effect is at or after
+//! the committed membership in the log.
 //!
-//! Caveat: an installed snapshot has its own committed membership. If the log is discarded, its
-//! memberships are discarded with it. If the entries after the snapshot are kept, their memberships
-//! stay, committed or not. The snapshot may be older than a membership that is known to be
-//! committed.
+//! Caveat: an installed snapshot has its own committed membership. If the log is discarded, the
+//! memberships in the log are discarded too. If the entries after the snapshot are kept, their
+//! memberships stay, committed or not. The snapshot may be older than a membership that is known to
+//! be committed.
 
 use crate::{LogIndex, Membership};
 use alloc::vec::Vec;

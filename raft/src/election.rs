@@ -6,19 +6,19 @@
 //! the candidate's next term, and the response is not binding (thesis §9.6).
 //!
 //! A node that has lost persistent state grants no votes until it is repaired (`repair.rs`).
-//! Learners respond like voters, because a candidate may know of a membership in which they vote
-//! (thesis §4.2.2). A node that refuses because its own log is newer may be the only node that can
-//! be elected. It therefore starts an election itself when there is no leader, even if it is not a
-//! voter in its own membership.
+//! Learners respond like voters, because a candidate may know of a membership in which those
+//! learners are voters (thesis §4.2.2). A node that refuses a vote because its own log is newer
+//! than the candidate's log may be the only node that can be elected. It therefore starts an
+//! election itself when there is no leader, even if it is not a voter in its own membership.
 //!
 //! When the link to the leader breaks, the leader's process has probably died. The election timeout
 //! is then shortened to two heartbeat intervals, both for starting an election and for granting
 //! votes. If the leader is in fact alive, the nodes that still hear from it reject the candidate.
-//! With leases enabled, the leader relies on the full timeout, so it is not shortened.
+//! With leases enabled, the leader relies on the full timeout, so the timeout is not shortened.
 //!
-//! A node with a higher term than all others must not remain stuck. So refused pre-votes, refused
-//! votes, and replies to appends and snapshot offers from an older term contain the receiver's own
-//! term, and a node that learns of a higher term enters it.
+//! A node with a higher term than all others must not remain stuck. A node therefore includes its
+//! own term when it refuses a pre-vote or a vote, and when it replies to an append or a snapshot
+//! offer from an older term. A node that learns of a higher term enters that term.
 
 use crate::state::{Core, drop_message};
 use crate::{Actions, AppendOutcome, Body, DropReason, LogIndex, LogPosition, NodeId, Term};

@@ -1,14 +1,16 @@
 //! The follower's side of replication (Raft §5.3).
 //!
-//! A follower acknowledges an append when its entries are durable, not when they arrive. It
-//! remembers how far its log matches the leader's, and acknowledges the smaller of that index and
-//! the durable index. Such an acknowledgement is always true, so it may be sent at any time and any
-//! number of times. It is sent at once if an append has nothing to write or has a new read round,
-//! and otherwise when the write is durable. It is never sent before the current term is durable.
+//! A follower acknowledges an append when its entries are durable, not when they arrive. The
+//! follower remembers the index up to which its log matches the leader's log, and acknowledges the
+//! smaller of that index and the durable index. Such an acknowledgement is always true, so it may
+//! be sent at any time and any number of times. The acknowledgement is sent at once if an append
+//! has nothing to write or carries a new read round (a number with which the leader confirms reads;
+//! see `read.rs`). Otherwise it is sent when the write is durable. It is never sent before the
+//! current term is durable.
 //!
 //! The committed entries match the log of the current leader and of every later leader (Leader
-//! Completeness, Raft §5.4.3), so they count as matching from the start. A conflict among them
-//! cannot be repaired, and the node halts.
+//! Completeness, Raft §5.4.3), so they count as matching from the start. If a committed entry
+//! conflicts with the leader's log, the conflict cannot be repaired, and the node halts.
 
 use crate::log::well_formed;
 use crate::membership::Membership;

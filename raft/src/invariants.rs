@@ -1,5 +1,5 @@
 //! Invariants that are checked after every step, also in release builds. A violation is a bug in
-//! this node or a broken disk. Continuing would spread it, so the check panics.
+//! this node or a broken disk. Continuing would spread the damage, so the check panics.
 
 use crate::node::{Node, RoleState};
 use crate::state::Core;

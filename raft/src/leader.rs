@@ -2,13 +2,13 @@
 //! its authority.
 //!
 //! A leader commits by counting replicas only for entries of its own term; all earlier entries are
-//! committed with them. Its own replica counts only when it is durable, like any other replica. It
-//! first appends a no-op, so that it can commit at once and learns how far the log is committed
-//! (Raft §8).
+//! committed with them. Like any other replica, the leader's own replica of an entry counts only
+//! when that replica is durable. A new leader first appends a no-op entry, so that it can commit an
+//! entry at once and thereby learn how far the log is committed (Raft §8).
 //!
-//! It steps down when it has not heard from a quorum for an election timeout (Raft §6, thesis
-//! §6.2), or when one of its own writes has been pending for that long. Heartbeats from a leader
-//! that cannot write would only keep other nodes from being elected.
+//! The leader steps down when it has not heard from a quorum for an election timeout (Raft §6,
+//! thesis §6.2), or when one of its own writes has been pending for that long. Heartbeats from a
+//! leader that cannot write would only keep other nodes from being elected.
 //!
 //! `replication.rs` sends the entries to the peers.
 

@@ -1,24 +1,25 @@
-//! Reads from the leader's lease (thesis §6.4.1). They must be enabled, because they rely on
-//! clocks.
+//! Reads from the leader's lease (thesis §6.4.1). Lease reads have to be enabled explicitly,
+//! because they rely on clocks.
 //!
 //! A voter that hears from its leader ignores other candidates for an election timeout. Therefore,
 //! if a quorum heard from the leader at `t`, no other leader can be elected before `t` plus an
-//! election timeout, by the voters' clocks. The leader counts from the moment at which it *sent*
-//! the heartbeat that was acknowledged, and only for three quarters of the time. This margin allows
-//! for clocks of different speeds.
+//! election timeout, by the voters' clocks. The leader's lease starts at the moment at which the
+//! leader *sent* the heartbeat that was acknowledged, and lasts only three quarters of an election
+//! timeout. This margin allows for clocks of different speeds.
 //!
-//! Three cases would break this, and each is excluded:
+//! Three cases would break this guarantee, and each is excluded:
 //! - A restarted voter has forgotten when it heard from a leader. With leases on, it grants no vote
 //!   during its first election timeout.
 //! - A voter that learns of a higher term forgets its leader. With leases on, it still remembers
 //!   when it last heard from that leader.
-//! - An election that the leader itself requested is not ignored (thesis §3.10). Therefore, once a
-//!   leader has told another node to start an election, it serves no more lease reads in its term,
-//!   even if the transfer fails: the message may still be in transit.
+//! - Voters do not ignore a candidate in an election that the leader itself requested
+//!   (thesis §3.10). Therefore, once a leader has told another node to start an election, the
+//!   leader serves no more lease reads in its term, even if the leadership transfer fails: the
+//!   message may still be in transit.
 //!
 //! A leader that was paused compares its lease with the time of the current step, so it notices
 //! that the lease has expired. The only danger that remains is a clock that stands still while
-//! others run.
+//! other clocks run.
 
 use crate::state::Core;
 use crate::{Instant, leader::Leader};

@@ -1,8 +1,8 @@
 //! The consensus core of raftkv: Raft without I/O.
 //!
-//! The caller passes [`Event`]s to [`Node::step`] and carries out the resulting [`Actions`]. It
-//! owns the disk, the network, the clock and the state machine. The same events at the same times
-//! with the same seed give the same actions.
+//! The caller passes [`Event`]s to [`Node::step`] and carries out the resulting [`Actions`]. The
+//! caller owns the disk, the network, the clock and the state machine. The same events at the same
+//! times with the same seed give the same actions.
 //!
 //! | topic | files |
 //! |---|---|

@@ -1,10 +1,10 @@
 //! The log as the core knows it: its start and end, the term of every entry, and the newest
 //! entries.
 //!
-//! Terms are stored as runs, one for each change of term, so the term of any entry is known without
-//! the disk. The newest entries are cached, always up to the end of the log. When the cache exceeds
-//! its limit, the oldest entries are evicted, provided that they are durable and have been handed
-//! to the state machine. Older entries have to be read from disk.
+//! Terms are stored as runs of consecutive entries that have the same term, so the term of any
+//! entry is known without reading the disk. The newest entries are cached, always up to the end of
+//! the log. When the cache exceeds its limit, the oldest entries are evicted, provided that they
+//! are durable and have been handed to the state machine. Older entries have to be read from disk.
 //!
 //! Invariants: terms never decrease along the log; the runs cover exactly the entries after
 //! `start`; the cache has exactly the entries `cache_first ..= last`.

@@ -1,10 +1,11 @@
-//! Detects a peer that has lost its log without noticing.
+//! Detects a peer that has lost its log and has not noticed the loss.
 //!
-//! A node that notices a loss reports it and is repaired (`repair.rs`). A node may also not notice,
-//! for instance because its files were removed while it ran. It then refuses appends at positions
-//! that it had acknowledged. Within one term that cannot happen to an intact log, since entries
-//! that match the leader's log stay (Raft §5.3). But the refusal may also be a delayed message that
-//! was sent before the acknowledgement. The leader distinguishes the two cases with a read round
+//! A node that notices a loss reports it and is repaired (`repair.rs`). A node may also fail to
+//! notice the loss, for instance because its files were removed while it ran. It then refuses
+//! appends at positions that it had acknowledged. Within one term that cannot happen to an intact
+//! log, since entries that match the leader's log stay (Raft §5.3). However, such a refusal may
+//! also be a delayed message that was sent before the acknowledgement. The leader distinguishes the
+//! two cases with a read round, a number that the leader sends with its appends and that peers echo
 //! (thesis §6.4):
 //!
 //! ```text
@@ -16,15 +17,15 @@
 //!     ──▶ the log is back
 //! ```
 //!
-//! Once the loss is proven, the peer's earlier acknowledgements do not count: an entry that has a
-//! majority only with the lost log must not be committed. The caller is notified once
+//! Once the loss is proven, the peer's earlier acknowledgements do not count: an entry must not be
+//! committed if it reaches a majority only by counting the lost log. The caller is notified once
 //! ([`DropReason::LostLog`]), and sees the state in
 //! [`PeerProgress::lost`](crate::PeerProgress::lost).
 //!
-//! The leader does not repair such a peer. The peer must detect the loss itself, at its next start,
-//! because it may also have lost its vote, and must not receive a log before that is resolved. A
-//! new leader has no acknowledgements to compare with, so it notices no loss, and sends the peer
-//! its log as if it were merely behind.
+//! The leader does not repair such a peer. The peer must detect the loss itself, at its next start.
+//! The reason is that the peer may also have lost its vote, and must not receive a log before the
+//! possible loss of its vote is resolved. A new leader has no acknowledgements to compare with, so
+//! it notices no loss, and replicates its log to the peer as if the peer were merely behind.
 
 use crate::leader::Leader;
 use crate::state::{Core, drop_message};

@@ -1,13 +1,14 @@
 //! The members of a group, and membership changes.
 //!
-//! A membership is a set of voters and a set of learners, which receive the log and do not vote.
-//! During a change it also has the previous voters (joint consensus, Raft §6, thesis §4.3). A
-//! decision needs a majority of each set of voters that is not empty.
+//! A membership is a set of voters and a set of learners. Learners receive the log and do not vote.
+//! During a change, the membership also has the previous voters (joint consensus, Raft §6,
+//! thesis §4.3). A decision needs a majority of each set of voters that is not empty.
 //!
-//! A change of voters goes through a *joint* membership, in which old and new voters must both form
-//! a majority. The leader leaves it automatically as soon as it is committed. A change of learners
-//! alone affects no majority and takes one step. A voter that becomes a learner is among the
-//! outgoing voters and among the learners until the change is complete.
+//! A change of voters goes through a *joint* membership, in which a decision needs both a majority
+//! of the old voters and a majority of the new voters. As soon as the joint membership is
+//! committed, the leader automatically appends the final membership. A change of learners alone
+//! affects no majority and takes one step. A voter that becomes a learner is both among the old
+//! voters and among the learners until the change is complete.
 //!
 //! A *repair* records that a member has lost persistent state: its log, its vote, or its whole
 //! disk. The member is a learner until it has been repaired, because acknowledgements and votes of

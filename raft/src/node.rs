@@ -1,10 +1,11 @@
 //! The core's only entry point, [`Node::step`].
 //!
-//! A step has four parts. First it checks whether a leader still has its authority, so that a
-//! leader that was paused does nothing on stale authority. Then it handles the event. Then it does
-//! everything that is due by now. At the end it sends messages that waited for a durable write, and
-//! hands newly committed entries to the caller. Terms are compared here, before any role sees a
-//! message (Raft §5.1), so a message can change the term in only one place.
+//! A step has four parts. First, the step checks whether a leader still has its authority, so that
+//! a leader that was paused does not act on authority that it has lost. Second, the step handles
+//! the event. Third, it does all work that is due at the current time. Finally, it sends messages
+//! that waited for a durable write, and hands newly committed entries to the caller. Terms are
+//! compared here, before any role sees a message (Raft §5.1), so a message can change the term in
+//! only one place.
 
 use crate::candidate::{Candidate, Tally};
 use crate::follower::{Append, Follower};

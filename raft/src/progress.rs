@@ -11,8 +11,8 @@
 //! `Probe` sends one append and waits for the response or the next heartbeat. `Replicate` sends
 //! appends without waiting for responses, up to a limit of messages and bytes, and checks with each
 //! heartbeat whether all appends have arrived. `Snapshot` only sends snapshot offers. Heartbeats
-//! are sent in every state. They are empty appends at a position that the peer is known to have, so
-//! they are never refused.
+//! are sent in every state. A heartbeat is an empty append at a position that the peer is known to
+//! have, so it is never refused.
 
 use crate::log_loss::LogLoss;
 use crate::{Config, Instant, LogIndex, LogRange, RepairId};

@@ -1,21 +1,23 @@
 //! Linearizable reads without writing to the log: ReadIndex (Raft §8, thesis §6.4).
 //!
 //! A read may be served from the state machine once everything up to its *read index* is applied.
-//! The read index is the leader's commit index at some time after the read arrived, and it is valid
-//! only if the leader was still the leader after that time. To find out, the leader sends a *round*
-//! number with its appends, and peers echo it. A quorum of echoes confirms the round, and every
-//! read that was queued before it started.
+//! The read index is the leader's commit index at some time after the read arrived, and the index
+//! is valid only if the leader was still the leader after that time. To confirm that it is still
+//! the leader, the leader sends a *round* number with its appends, and peers echo that number.
+//! Echoes from a quorum confirm the round, and with it every read that was queued before the round
+//! started.
 //!
 //! Only one round is pending at a time, and later reads are queued for the next round. The leader
 //! numbers its rounds from zero in each term, so an echo refers only to this leader's term. A
 //! duplicate or late echo can only confirm a round that had started before the echo was sent.
 //!
-//! A follower does the same with requests to the leader instead of rounds: one request is pending,
-//! and later reads are queued for the next request. Requests are numbered from a random start, so a
-//! reply to an earlier run of this node matches no current request.
+//! A follower batches its reads in the same way, but asks the leader for the read index instead of
+//! starting rounds: one request is pending, and later reads are queued for the next request.
+//! Requests are numbered from a random start, so a reply to an earlier run of this node matches no
+//! current request.
 //!
-//! Every read completes: either it gets an index, or it is refused when the role or leader changes,
-//! or after an election timeout.
+//! Every read completes: either it gets a read index, or it is refused. A read is refused when the
+//! node's role or the leader changes, or when the read has waited for an election timeout.
 //!
 //! Reads from the leader's lease need no round: see `lease.rs`.
 

@@ -4,7 +4,7 @@
 //! Such a node is *amnesiac*. It may have voted in a term that it no longer knows, and acknowledged
 //! entries that it no longer has. If it voted or acknowledged again, an entry that was committed
 //! with its earlier acknowledgement could be lost. Its peers must therefore first stop relying on
-//! its earlier votes and acknowledgements, and they decide that through the log:
+//! its earlier votes and acknowledgements, and they agree on that through the log:
 //!
 //! ```text
 //!   node:   notices the loss, chooses an ID, records it durably (Restored::repair)
@@ -19,26 +19,30 @@
 //!   leader: makes the node a voter again, if it was one, once it has caught up
 //! ```
 //!
-//! Why this is safe: let B be the node, and let the membership that removes its vote be committed
-//! at index d. Its quorum is a majority of the old voters without B, because responses from B do
-//! not count. A candidate without the entry at d could win only with an earlier vote of B and the
-//! votes of enough other nodes to complete a majority. One of these other nodes has the entry at d.
-//! Either it refuses the candidate, whose log is behind, or it voted before it got the entry. In
-//! the second case it had voted in a higher term, and would have refused the entry. A candidate
-//! with the entry at d does not count B. So nothing depends on B's earlier vote. Entries that B had
-//! acknowledged are in the logs of all future leaders, as long as one other node with these entries
-//! does not lose them too. The ID distinguishes this loss from earlier losses: when the log is sent
-//! again, a membership from an earlier repair does not end this repair.
+//! Why this is safe: let B be the amnesiac node, and let the membership that removes B's vote be
+//! committed at index d. The quorum that commits this membership is a majority of the old voters
+//! that does not include B, because responses from B do not count. A candidate without the entry at
+//! d could win only with an earlier vote of B and the votes of enough other nodes to complete a
+//! majority. One of these other nodes has the entry at d. Either that node refuses the candidate,
+//! whose log is behind, or it voted before it got the entry. The second case is impossible: the
+//! node would have voted in a higher term, and would therefore have refused the entry. A candidate
+//! with the entry at d does not count B's vote. So nothing depends on B's earlier vote. Entries
+//! that B had acknowledged are in the logs of all future leaders, as long as at least one other
+//! node that has these entries keeps them. The ID distinguishes this loss from earlier losses: when
+//! the leader sends the log to B again, a membership from an earlier repair does not end this
+//! repair.
 //!
 //! The report that the node is repaired also carries the ID. A response without an ID may be a
 //! delayed message from before the loss, and then refers to a log that no longer exists. A report
-//! of a loss may also be delayed, and refer to a loss that has been repaired since. It would demote
-//! a healthy voter to a learner. A leader therefore trusts a report only if it was sent after the
-//! first report had arrived, which the echo of a read round proves (thesis §6.4), and if no other
-//! report sent since then has arrived before it.
+//! of a loss may also be delayed, and refer to a loss that has been repaired since. Acting on such
+//! a report would demote a healthy voter to a learner. When the first report of a loss arrives, the
+//! leader therefore waits for a second report of the same loss, and trusts the second report only
+//! under two conditions. It must have been sent after the first report had arrived, which the echo
+//! of a read round proves (thesis §6.4). In addition, no different report that was also sent after
+//! that moment may have arrived before it.
 //!
-//! Caveat: a loss that the node does not notice cannot be repaired. Storage and recovery detect
-//! losses, not the core.
+//! Caveat: a loss that the node does not notice cannot be repaired. Losses are detected by the
+//! storage and recovery code, not by the core.
 
 use crate::leader::Leader;
 use crate::state::Core;

@@ -1,21 +1,23 @@
 //! Sends a leader's entries to its peers: appends, heartbeats and snapshot offers.
 //!
-//! For entries in memory, an action has only their range, and the caller attaches them. Other
-//! entries are read from disk first. A heartbeat is an empty append at a position that the peer is
-//! known to have. It is therefore never refused, it may overtake appends with entries, and it
-//! changes the peer's term in the same way as any other append.
+//! For entries in memory, an action contains only the range of their indexes, and the caller
+//! attaches the entries to the message. Other entries are read from disk first. A heartbeat is an
+//! empty append at a position that the peer is known to have. It is therefore never refused, it may
+//! overtake appends with entries, and it changes the peer's term in the same way as any other
+//! append.
 //!
 //! A lost append is noticed when the next append is refused. If no other append follows, the leader
 //! sends a probe with its heartbeat: an empty append after the last entry. A peer that is missing
-//! an entry refuses the probe, and gets the missing entries at once. A peer that has all entries
-//! but a slow disk accepts it, and nothing is sent twice.
+//! an entry refuses the probe, and gets the missing entries at once. A peer that has received all
+//! entries and merely has a slow disk accepts the probe, and nothing is sent twice.
 //!
-//! The probe should not overtake the entries, or it would be refused unnecessarily. It has no read
-//! round, so a transport with several streams can distinguish it from a heartbeat.
+//! The probe should not overtake the entries, or it would be refused unnecessarily. A probe carries
+//! no read round (see `read.rs`), so a transport with several streams can distinguish a probe from
+//! a heartbeat.
 //!
 //! Every append carries the leader's full commit index (Raft Figure 2, AppendEntries). The peer
-//! knows which entries the append covers, and uses only that part. Even a peer that is behind
-//! therefore learns how far the log is committed.
+//! knows which entries the append covers, and applies the commit index only up to the last of those
+//! entries. Even a peer that is behind therefore learns how far the log is committed.
 
 use crate::leader::Leader;
 use crate::log::well_formed;

@@ -6,10 +6,10 @@
 //! ```
 //!
 //! Only one snapshot is fetched or installed at a time. During the installation the log does not
-//! change: the node responds to appends with its durable position without accepting them, it starts
-//! no election, and nothing is applied. If the log has the snapshot's last entry, the entries after
-//! it are kept. Otherwise the whole log is discarded, because the rest could conflict with the
-//! snapshot.
+//! change: the node accepts no appends, and responds to them with its durable position. It also
+//! starts no election and applies no entries. If the log has the snapshot's last entry, the entries
+//! after that entry are kept. Otherwise the whole log is discarded, because the remaining entries
+//! could conflict with the snapshot.
 
 use crate::{InstallSnapshot, LogPosition, Membership};
 

@@ -1,8 +1,9 @@
 //! State that a node has in every role: term and vote, log, commit index, reads, pending writes.
 //!
-//! A message that must wait for the disk is not queued. Instead, the core derives it from this
-//! state: a vote is sent, a candidacy announced and an append acknowledged when the state shows
-//! that the write is durable. A change of term changes the state, and so cancels these messages.
+//! A message that must wait for the disk is not queued. Instead, the core derives the message from
+//! this state. The core sends a vote, announces a candidacy or acknowledges an append when the
+//! state shows that the corresponding write is durable. A change of term changes the state, and so
+//! cancels these messages.
 
 use crate::configuration::Configurations;
 use crate::log::Log;

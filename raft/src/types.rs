@@ -1,8 +1,8 @@
 //! Basic types of the core: identifiers, terms, log positions, time, entries.
 //!
 //! Everything is a newtype, so that a term cannot be passed as an index. A missing value is `None`
-//! and never zero, except for [`LogIndex::ZERO`] and [`Term::ZERO`], the position and the term
-//! before the first entry (Raft §5.3).
+//! and never zero, except for [`LogIndex::ZERO`] and [`Term::ZERO`], which are the position and the
+//! term before the first entry (Raft §5.3).
 
 use bytes::Bytes;
 use core::fmt;

@@ -1,14 +1,15 @@
 //! Pending writes, and how much of the log is durable.
 //!
-//! Writes are requested in order and finish in order, perhaps several at once. Each append is
-//! identified by a [`LogMark`]: the leader's term, then the last index. Marks increase from one
-//! append to the next. Within one term, a log that has accepted an entry from the leader is a
-//! prefix of the leader's and only grows. An append in a later term has a higher mark, whatever its
-//! index.
+//! Writes are requested in order and finish in order. Several writes may finish at once. Each
+//! append is identified by a [`LogMark`], which consists of the leader's term and the append's last
+//! index, compared in that order. Marks increase from one append to the next. Within one term, a
+//! log that has accepted an entry from the leader is a prefix of the leader's log and only grows.
+//! An append in a later term has a higher mark, whatever its index.
 //!
-//! When an append was truncated meanwhile, its acknowledgement must not make the entries written in
-//! its place durable (the ABA problem of asynchronous appends). So a truncation immediately lowers
-//! the durable index, and the index that each pending write will make durable.
+//! The entries of an append may be truncated and replaced while their write is pending. The
+//! completion of that write must not mark the replacement entries as durable (the ABA problem of
+//! asynchronous appends). A truncation therefore immediately lowers both the durable index and the
+//! index that each pending write will make durable.
 
 use crate::{HardState, LogIndex, LogMark, LogPosition};
 use crate::{Instant, LogRange, Persist};

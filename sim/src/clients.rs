@@ -1,5 +1,5 @@
-//! A simulated client, which runs one operation at a time through the production library's
-//! directory, routes and retry policy.
+//! A simulated client, which runs one operation at a time. It uses the production client library's
+//! directory of nodes, its routing of requests and its retry policy.
 
 use crate::environment::random::Random;
 use crate::environment::schedule::Time;

@@ -1,7 +1,9 @@
-//! Counts the events in a run, because a check proves nothing if its case never occurs.
+//! Counts the events in a run, because a check proves nothing if the situation that it checks never
+//! occurs.
 //!
-//! [`SOMETIMES`] lists the events that must occur at least once in a large enough set of seeds, in
-//! addition to each kind of fault. `sim/tests/seeds.rs` and the simulator program enforce this.
+//! [`SOMETIMES`] lists the events that must occur at least once in a large enough set of seeds.
+//! Each kind of fault must also occur at least once. `sim/tests/seeds.rs` and the simulator program
+//! enforce this.
 
 use crate::faults::FaultKind;
 use std::collections::BTreeMap;

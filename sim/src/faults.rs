@@ -1,9 +1,9 @@
 //! The fault plan: which faults happen, how often, and for how long.
 //!
-//! A plan never damages the durable data of more than a minority at a time (see
-//! `world/disruptions/damage.rs`). All acknowledged data therefore has an intact quorum in the end,
-//! and any loss is a bug. Crashes, pauses and partitions damage no data, so they may hit all nodes
-//! at once.
+//! A plan never damages the durable data of more than a minority of the nodes at a time (see
+//! `world/disruptions/damage.rs`). In the end, a quorum of intact nodes therefore has all
+//! acknowledged data, and any loss is a bug. Crashes, pauses and partitions damage no data, so they
+//! may hit all nodes at once.
 
 use crate::environment::random::Random;
 use std::time::Duration;

@@ -2,8 +2,8 @@
 //! kinds of faults.
 //!
 //! Only some kinds of faults happen in one run, because a few frequent kinds would hide the rest.
-//! Limits are small, so that within a minute segments fill up, caches evict entries, logs are
-//! compacted and snapshots are needed.
+//! Limits are small, so that within a simulated minute log segments fill up, caches evict entries,
+//! logs are compacted and snapshots are needed.
 
 use crate::environment::network::NetworkSettings;
 use crate::environment::random::Random;

@@ -1,5 +1,5 @@
-//! The trace of a run. It has a line for every event if there is a sink, and always a hash, which
-//! is used to compare two runs of the same seed.
+//! The trace of a run. If the caller provides a sink, the trace writes a line for every event to
+//! that sink. The trace always computes a hash, which is used to compare two runs of the same seed.
 
 use crate::environment::schedule::Time;
 use std::fmt;

@@ -2,11 +2,12 @@
 //!
 //! Entries are written and flushed first. Then the header is written with the new end of the log,
 //! and flushed. Only then is anything acknowledged. A torn write therefore cannot be confused with
-//! corruption: an invalid sector after the end was never acknowledged, and an invalid sector within
-//! the log is corruption, even if it holds the last entry.
+//! corruption: an invalid sector after the end of the log was never acknowledged, and an invalid
+//! sector within the log is corruption, even if it holds the last entry.
 //!
-//! Every sector ends with a CRC-32C. The checksum of an entry also covers the previous checksum, so
-//! a stale entry that a lost write has left behind is detected too.
+//! Every sector ends with a CRC-32C. The checksum of an entry also covers the checksum of the
+//! previous entry. If a write is lost and leaves a stale entry in its sector, the checksums
+//! therefore detect that too.
 //!
 //! All entries are also kept in memory. There is no compaction: the log has a fixed capacity.
 

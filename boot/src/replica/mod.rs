@@ -1,9 +1,9 @@
 //! One member: the Raft core, its log and its store. The caller provides the network and the clock.
 //!
-//! The caller passes in the received messages and requests, sends the messages, and then calls
-//! [`Replica::sync`]. One flush therefore covers many appends, and a leader writes in parallel with
-//! its followers. The core holds back votes and acknowledgements until they are durable. Every
-//! request gets exactly one response.
+//! The caller passes in the received messages and requests, sends the outgoing messages, and then
+//! calls [`Replica::sync`]. One flush therefore covers many appends, and a leader writes in
+//! parallel with its followers. The core holds back votes and acknowledgements until the state that
+//! they confirm is durable. Every request gets exactly one response.
 
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,5 @@
-//! Installs new certificates on a running node, using orders that are signed with the CA's key
-//! (`docs/decisions/0014-certificates.md`).
+//! Installs new certificates on a running node. Each request to do so, called an order, is signed
+//! with the CA's key (`docs/decisions/0014-certificates.md`).
 
 use crate::admin::messages::{Order, OrderReply, SignedOrder, order, request::Kind};
 use crate::client::Client;

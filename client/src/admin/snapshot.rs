@@ -1,7 +1,8 @@
 //! Downloads a snapshot file from a node.
 //!
-//! The node keeps a checkpoint, and the client requests its blocks by number, a few at a time. A
-//! broken connection therefore loses only the blocks that were in flight.
+//! The node keeps a checkpoint of its state, and the client requests the blocks of the snapshot by
+//! number, a few at a time. A broken connection therefore loses only the blocks that were in
+//! flight.
 
 use crate::admin::messages::{self, request::Kind};
 use crate::client::{Client, Deadline};

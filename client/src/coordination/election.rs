@@ -1,8 +1,8 @@
 //! Elections: one leader among several candidates, visible to everybody.
 //!
 //! An election is a [queue](mod@crate::coordination::queue) whose first client is the leader. The
-//! value of the leader's key is the value that it publishes, usually its address. The notes on lost
-//! leases and fencing tokens for a [`lock`](crate::Lock) also apply here.
+//! leader publishes a value, usually its address, as the value of its key in the queue. The notes
+//! on lost leases and fencing tokens for a [`lock`](crate::Lock) also apply here.
 //!
 //! An observer may miss leaders that came and went between two of its reads.
 

@@ -9,18 +9,18 @@
 //! # When a lease is lost
 //!
 //! The cluster counts the time to live from when it receives a keep-alive. The client counts from
-//! when it sent the keep-alive, which is earlier, so it considers the lease lost before the lease
-//! expires in the cluster. From then on, [`Lease::is_lost`] always returns true, regardless of
-//! later responses.
+//! when it sent the keep-alive, which is earlier, so the client considers the lease lost before the
+//! lease expires in the cluster. From then on, [`Lease::is_lost`] always returns true, regardless
+//! of later responses.
 //!
 //! The client also counts the time during which its machine was suspended, if the system has a
 //! clock for that (`CLOCK_BOOTTIME` on Linux). After the machine resumes, [`Lease::is_lost`] is
 //! correct immediately, and [`Lease::lost`] returns within a quarter of a second. A process may
-//! still act during that time, although another process has taken over. To guard against that, send
-//! the fencing token of a [lock](crate::LockGuard) with each action.
+//! still act during that quarter of a second, although another process has taken over. To guard
+//! against that, send the fencing token of a [lock](crate::LockGuard) with each action.
 //!
-//! Dropping the handle does not revoke the lease, which then expires after its time to live.
-//! [`Lease::revoke`] revokes it immediately.
+//! Dropping the handle does not revoke the lease. Instead, the lease expires after its time to
+//! live. [`Lease::revoke`] revokes the lease immediately.
 
 use crate::client::{Client, Deadline, unexpected_response};
 use crate::error::{Error, Human};

@@ -4,8 +4,9 @@
 //! long as its lease lasts. The client keeps the lease alive in the background, and
 //! [`LockGuard::lost`] returns when the lease is lost. No distributed lock can promise more: a
 //! process that was suspended may act briefly after another process has acquired the lock. Where
-//! that matters, send [`LockGuard::token`] with every action under the lock, and have the receiver
-//! reject any token that is lower than the highest token it has seen.
+//! that matters, send the fencing token, [`LockGuard::token`], with every action that the lock
+//! protects. The receiver of the actions must reject any token that is lower than the highest token
+//! it has seen.
 
 use crate::client::Client;
 use crate::coordination::lease::{LeaseLoss, RevokedLease};

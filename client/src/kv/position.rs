@@ -1,5 +1,6 @@
-//! The position of a watch, which determines the revisions that its next reply may contain and
-//! where it resumes. This module does no I/O, so the simulator's watchers use it too.
+//! The position of a watch, which determines the revisions that the node's next reply may contain,
+//! and the revision at which the watch resumes after a failure. This module does no I/O, so the
+//! simulator's watchers use it too.
 
 use crate::kv::watch::WatchBatch;
 use protocol::kv::WatchEvent;

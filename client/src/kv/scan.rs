@@ -1,13 +1,15 @@
 //! Reads a range as a stream.
 //!
-//! A scan reads at a single revision. Its node retains the unread data even if that revision is
-//! compacted in the meantime, for at most an hour, or less if the node runs low on space.
+//! A scan reads at a single revision. The node that serves the scan retains the unread data even if
+//! that revision is compacted in the meantime. The node retains the data for at most an hour, or
+//! for a shorter time if it runs low on space.
 //!
 //! If the node fails, the scan transparently resumes on another node, at the same revision and
 //! after the last key that arrived. If that revision has been compacted by then, the scan fails,
-//! because the other node retained nothing for it. A scan that is not sorted by key cannot resume
-//! after a key. It restarts and skips as many keys as had already arrived. These are the same keys,
-//! because the order at one revision does not change.
+//! because the other node retained no data for the scan. A scan that is not sorted by key cannot
+//! resume after a key. It restarts and skips as many keys as had already arrived. The skipped keys
+//! are exactly those that had arrived, because the order of the keys at one revision does not
+//! change.
 
 use crate::client::{Client, Deadline, Done, OpenScan, Work, read_purpose, scan_failure, unexpected_response};
 use crate::error::Error;

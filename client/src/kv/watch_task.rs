@@ -1,14 +1,14 @@
 //! The background task of a watch. It receives the node's replies, forwards their events, and
 //! resumes the watch after a failure.
 //!
-//! Its position is the first revision that has not arrived in full. Only a complete reply advances
-//! the position, so a stream may break at any point. `routing/policy.rs` decides which failures
-//! stop a watch. All other failures are retried forever, because a watch that gives up misses
-//! events.
+//! The watch's position is the first revision that has not arrived in full. Only a complete reply
+//! advances the position, so a stream may break at any point. `routing/policy.rs` decides which
+//! failures stop a watch. All other failures are retried forever, because a watch that gives up
+//! misses events.
 //!
 //! A program that does not consume its events must not fill the connection's flow control window,
-//! which requests and other watches share. After a while, the task therefore drops the stream, and
-//! opens a new stream once the program consumes events again.
+//! which requests and other watches share. If the program has consumed no events for a while, the
+//! task therefore drops the stream, and opens a new stream once the program consumes events again.
 
 use crate::client::{Client, Deadline, Done, OpenWatch, Work, unexpected_response};
 use crate::error::Error;

@@ -1,13 +1,14 @@
 //! A clock that keeps running while the machine is suspended.
 //!
 //! `Instant::now()` stops while a machine is suspended, but the cluster's time does not. A client
-//! that timed its lease with it could resume and believe that it still holds a lock that another
-//! client has acquired.
+//! that timed its lease with `Instant::now()` could resume and believe that it still holds a lock
+//! that another client has acquired.
 //!
-//! The times are [`Instant`]s on a separate scale, which is ahead of `Instant::now()` by the time
-//! spent suspended. Compare them only with each other.
+//! This clock returns [`Instant`]s on a separate scale, which is ahead of `Instant::now()` by the
+//! time spent suspended. Compare these instants only with each other.
 //!
-//! Timers also stop during suspend, so a sleep on this clock polls it several times a second.
+//! Timers also stop during suspend, so a sleep on this clock polls the clock several times a
+//! second.
 
 use rustix::time::{ClockId, clock_gettime};
 use std::fmt;

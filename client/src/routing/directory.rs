@@ -3,7 +3,7 @@
 //! Addresses come from three sources: the caller's configuration (kept permanently), a node's
 //! member list (replaced by the next list), and the leader hint from a node that is not the leader
 //! (one address). An address that has just failed is tried last for a while, but a failure never
-//! removes it.
+//! removes an address from the directory.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -3,7 +3,7 @@
 //! An endpoint has a fixed number of connection slots, which are used round-robin. A slot dials
 //! when it is first used, and again after its connection has closed. Of all requests that wait for
 //! a slot, one dials and the others share the result, so a node that is down delays each request by
-//! only one dial.
+//! only one connection attempt.
 
 use crate::routing::directory::Address;
 use crate::routing::limits::Limits;

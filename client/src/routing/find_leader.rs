@@ -2,12 +2,13 @@
 //!
 //! A request that waits for a dead node, or for a backoff to end, would not notice that the other
 //! nodes have elected a leader. Once a request has waited for [`FIND_LEADER_AFTER`], the client
-//! therefore also asks all other nodes. They delay their response until there is a new leader, so
-//! the request continues right after the election, whatever its own timeout. Older nodes respond
-//! immediately, and the client polls them every [`ASK_INTERVAL`].
+//! therefore also asks all other nodes who the leader is. These nodes delay their responses until
+//! there is a new leader, so the request continues right after the election, however long its own
+//! timeout is. Nodes that run an older version respond immediately, and the client polls them every
+//! [`ASK_INTERVAL`].
 //!
-//! A node counts as the leader only if it reports that itself. Other nodes may name a leader that
-//! has died, whereas a node that responds is known to be reachable.
+//! A node counts as the leader only if the node itself reports that it is the leader. Other nodes
+//! may name a leader that has died, whereas a node that responds is known to be reachable.
 //!
 //! Only one request per client searches at a time, and the other requests use its result.
 

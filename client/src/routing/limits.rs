@@ -1,4 +1,4 @@
-//! Checks a request against the size limits that a node has reported, before it is sent.
+//! Before a request is sent, checks it against the size limits that a node has reported.
 
 use crate::error::Part;
 use transport::Request;

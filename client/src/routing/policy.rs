@@ -1,15 +1,15 @@
 //! Decides what happens after a failed attempt, above all whether the request may be sent again.
 //!
 //! A write is retried only if it was certainly not applied: the connection failed, the request was
-//! not sent, or the node rejected it (`NOT_LEADER`, `UNAVAILABLE`). If it may have arrived, the
-//! result is [`Error::OutcomeUnknown`]. A read is retried after any error that another node or a
-//! later attempt might avoid.
+//! not sent, or the node rejected it (`NOT_LEADER`, `UNAVAILABLE`). If the write may have arrived,
+//! the result is [`Error::OutcomeUnknown`]. A read is retried after any error that another node or
+//! a later attempt might avoid.
 //!
 //! Some writes are idempotent: writes with a sequence number in a session
-//! ([`session`](protocol::session)), and writes such as keep-alives, which are harmless to
-//! repeat. They are retried even if an attempt may have arrived. That failure is still
-//! [`Error::OutcomeUnknown`], and [`route`](crate::routing::route) reports it unless a later
-//! attempt gets a response.
+//! ([`session`](protocol::session)), and writes such as keep-alives, which are harmless to repeat.
+//! They are retried even if an attempt may have arrived. Such an attempt still fails with
+//! [`Error::OutcomeUnknown`], and [`route`](crate::routing::route) reports that error unless a
+//! later attempt gets a response.
 //!
 //! This file does no I/O. Times and randomness are arguments.
 

@@ -4,12 +4,14 @@
 //! leader hints. Two nodes that each believe that the other is the leader therefore cannot send a
 //! request back and forth. There is a pause after each round.
 //!
-//! An attempt at a repeatable write may have been applied although no response arrived. After such
-//! an attempt, only two results are conclusive: a successful response, and a rejection by the state
-//! machine, which is the write's original response. A rejection before the write enters the log,
-//! for lack of space or of a session, says nothing about the earlier attempt. The route continues
-//! after a rejection for lack of space, because a node looks for the cached response before it
-//! rejects a write, and has that response once it has applied the write.
+//! A repeatable write is a write that is safe to send again. An attempt at such a write may have
+//! been applied although no response arrived. After such an attempt, only two results are
+//! conclusive: a successful response, and a rejection by the state machine. Such a rejection is
+//! conclusive because it is the write's original response. A rejection before the write enters the
+//! log, for lack of space or of a session, says nothing about the earlier attempt. The route
+//! continues after a rejection for lack of space, because a later attempt may still learn the
+//! outcome. A node looks for the write's cached response before it rejects the write, and the node
+//! has that response once it has applied the earlier attempt.
 
 use crate::error::Error;
 use crate::routing::directory::{Address, Directory};

@@ -1,10 +1,10 @@
 //! Sends writes, either in a session, where they can be retried, or without a session, where they
 //! are sent once.
 //!
-//! [`session`](protocol::session) assigns the sequence numbers. This file waits for a free
-//! slot in the window, and for a session to be opened. All clones of a client share one session.
-//! The first write opens it, and a later write opens a new session if the cluster no longer knows
-//! it.
+//! [`session`](protocol::session) assigns the sequence numbers. This file waits for a session to be
+//! opened, and for a free slot in the session's window, which limits the number of writes in
+//! progress. All clones of a client share one session. The first write opens the session, and a
+//! later write opens a new session if the cluster no longer knows the old session.
 
 use crate::client::{Client, Deadline, unexpected_response};
 use crate::error::{Error, Human};

@@ -1,7 +1,8 @@
 //! Tips for users who are familiar with etcdctl, Consul or redis-cli.
 //!
-//! Command names that mean the same in raftkv, such as `set` and `rm`, are aliases. These tables
-//! list the other names, each with the command to use instead. Uppercase words are placeholders.
+//! If a command of those tools means the same in raftkv, as `set` and `rm` do, its name is an
+//! alias. The tables in this file list the remaining names, each with the raftkv command to use
+//! instead. Uppercase words are placeholders.
 
 use crate::commands::arguments::Arguments;
 use clap::CommandFactory;

@@ -1,4 +1,5 @@
-//! Creates clients from settings. In a shell, commands share the clients of the session.
+//! Creates clients from settings. In `raftkv-cli shell`, commands share the clients of the shell
+//! session.
 
 use crate::connection::globals::Globals;
 use crate::connection::session::Settings;

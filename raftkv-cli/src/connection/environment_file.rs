@@ -4,7 +4,7 @@
 //! much trust. Therefore only the lines that set a raftkv variable are read, with or without
 //! `export`, and with shell quoting. `$RAFTKV_ADMIN` expands to the file's directory, as it does
 //! when bash sources the file. Any other variable in a value is rejected. Relative paths are
-//! relative to the file's directory.
+//! resolved against the file's directory.
 
 use crate::failure::Failure;
 use crate::quoting::quoted;

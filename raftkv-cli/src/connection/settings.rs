@@ -10,8 +10,8 @@
 //! sourced earlier. The context that `RAFTKV_CONTEXT` names, or else the current context, only
 //! supplies the settings that the flags and the environment leave unset.
 //!
-//! If all four settings are set, the contexts file is not opened at all. An invalid file therefore
-//! affects only the commands that need it.
+//! If all four settings are set, the contexts file is not opened at all. An invalid contexts file
+//! therefore affects only the commands that need it.
 
 use crate::connection::contexts::{Contexts, unknown};
 use crate::connection::globals::Globals;

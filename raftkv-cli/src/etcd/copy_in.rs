@@ -1,8 +1,9 @@
-//! Copies the keys and leases of a running etcd to this cluster, and follows its changes.
+//! Copies the keys and leases of a running etcd to this cluster, and follows etcd's changes.
 //!
 //! The copy reads a single revision. With `--follow`, a watch also starts at the next revision. A
 //! key may then change before the copy reaches it, so the copy skips the keys for which the watch
-//! has reported a change. Only these keys are kept in memory, not their values.
+//! has reported a change. Only the names of these changed keys are kept in memory, not their
+//! values.
 
 use super::compare::{Report, compare};
 use super::leases::{Leases, local_lease_id};

@@ -1,7 +1,7 @@
 //! Standard input, and the check that it is meant for this command.
 //!
 //! `put KEY` without a value reads standard input, so that `producer | raftkv-cli put KEY` works.
-//! The same happens by accident if a variable is empty:
+//! The command also reads standard input by accident if a variable is empty:
 //!
 //! ```text
 //! while read -r key value; do raftkv-cli put "$key" $value; done < lines
@@ -14,12 +14,13 @@
 //! - A file is read only from its beginning. It is an error if another process has already read a
 //!   part of the file.
 //! - Empty input is an error: `/dev/null`, a closed descriptor (which Rust replaces by `/dev/null`)
-//!   or a pipe that is closed without any data. Only an empty regular file is an empty value.
+//!   or a pipe that is closed without any data. Only an empty regular file is accepted as an empty
+//!   value.
 //! - There is no way to tell whether a pipe was partly read, so a pipe is always read. If the
-//!   parent process has the same standard input, as a loop does, a warning is printed to standard
-//!   error.
+//!   parent process has the same standard input, as a shell that runs such a loop does, a warning
+//!   is printed to standard error.
 //!
-//! With `-` there are no such checks.
+//! If the value is given as `-`, the command reads standard input without these checks.
 
 use crate::failure::Failure;
 use crate::output::print_stderr;

@@ -4,8 +4,9 @@
 //! process. In an interactive shell, Ctrl-C cancels only the running command, and a command that
 //! cleans up may continue until the second Ctrl-C.
 //!
-//! A signal handler stays installed. After the first command that cleans up, a shell therefore has
-//! to terminate itself on the signals whose default action would have terminated it.
+//! Once a signal handler is installed, it stays installed. After a shell has run its first command
+//! that cleans up, the signals therefore no longer have their default action. The shell then has to
+//! terminate itself whenever the default action would have terminated it.
 
 use crate::failure::Failure;
 use client::hang_up::HangUps;

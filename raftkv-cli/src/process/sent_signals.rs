@@ -1,4 +1,4 @@
-//! Signals that another process has sent to this one.
+//! Signals that another process has sent to this process.
 //!
 //! The kernel sends the signal for Ctrl-C to every foreground process, so a child of this program
 //! has already received it. A signal from a process, such as `kill`, reaches only this program.

@@ -1,4 +1,4 @@
-//! Runs a command for as long as a lock is held, and terminates it when the lock is lost.
+//! Runs a command for as long as a lock is held, and terminates the command when the lock is lost.
 //!
 //! When the lock is lost, the command and all its descendants get SIGTERM, followed by SIGKILL if
 //! they are still running after a grace period.
@@ -6,10 +6,10 @@
 //! If another process sends SIGINT, SIGQUIT, SIGTERM or SIGHUP to this program, the signal is
 //! forwarded to the command and its descendants. SIGINT and SIGQUIT from a terminal are not
 //! forwarded, because the terminal already sends them to every foreground process. After SIGTERM or
-//! SIGHUP, this program releases the lock only when all the processes have exited, and sends them
-//! SIGKILL after the grace period. SIGINT and SIGQUIT have no such deadline, because an interactive
-//! command just shows its prompt again. A command that exits by itself may leave descendants
-//! running.
+//! SIGHUP, this program releases the lock only when the command and all its descendants have
+//! exited. It sends SIGKILL to those that are still running after the grace period. SIGINT and
+//! SIGQUIT have no such deadline, because an interactive command responds to these signals by just
+//! showing its prompt again. A command that exits by itself may leave descendants running.
 //!
 //! If this program is killed with SIGKILL, the kernel sends SIGTERM to the command, but not to its
 //! descendants, and nothing waits for them to exit. The fencing token in their environment is then
@@ -17,7 +17,8 @@
 //!
 //! Orphans become children of this program (`PR_SET_CHILD_SUBREAPER`), so every descendant of this
 //! program belongs to the command, except for the processes that existed before the command
-//! started. A process group is not an option, because the command would lose the terminal.
+//! started. The descendants cannot be tracked with a separate process group, because the command
+//! would lose the terminal.
 
 use crate::failure::Failure;
 use crate::output::print_stderr;

@@ -7,7 +7,8 @@
 //! - An acknowledged write is in the log, at its index, with the effect reported to the client.
 //! - A rejected write is not in the log. A write with an unknown outcome is in the log at most
 //!   once. The log contains nothing that no client requested.
-//! - A read, or a whole scan, matches the model's state at its revision.
+//! - A read, or a whole scan, matches the state of the model (see `model`) at the revision of that
+//!   read.
 //! - Real time: an operation that began after another operation completed comes later in the order.
 
 use super::model::{AppliedCommand, Kind, Model, select, was_executed};

@@ -1,6 +1,7 @@
 //! The invariants that every run must satisfy.
 //!
-//! - `safety`: the five properties of the Raft paper, checked after every step of every driver.
+//! - `safety`: the five properties of the Raft paper, checked after every step of every node's Raft
+//!   driver.
 //! - `reference`: the log and the state, as defined by the first node that applies an entry. All
 //!   other nodes must apply the same entry and have the same state hash.
 //! - `model`: a second, simple implementation of the commands. It shares no code with the state

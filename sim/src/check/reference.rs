@@ -1,9 +1,10 @@
 //! The reference log and state.
 //!
-//! The first node that applies an entry defines it, because that node considered it committed.
-//! Every other node must apply the same entry at that index (state machine safety, Raft Figure 3).
-//! The reference has its own state machine, which applies one entry at a time, so that every node's
-//! state hash can be compared after a batch of any size.
+//! The first node that applies an entry at an index defines the reference entry for that index,
+//! because that node considered the entry committed. Every other node must apply the same entry at
+//! that index (state machine safety, Raft Figure 3). The reference has its own state machine, which
+//! applies one entry at a time, so that every node's state hash can be compared with the reference
+//! after the node has applied a batch of any size.
 
 use super::model::Model;
 use crate::environment::schedule::Time;

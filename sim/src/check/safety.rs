@@ -1,5 +1,5 @@
-//! The properties of Raft Figure 3, and values that must never decrease, checked after every step
-//! of a driver.
+//! Checks the properties of Raft Figure 3, and the values that must never decrease, after every
+//! step of a node's Raft driver.
 
 use super::reference::Reference;
 use raft::{Entry, EntryKind, LogIndex, LogPosition, Membership, NodeId, Role, Term};

@@ -1,8 +1,8 @@
 //! A node's clock, which runs at its own speed and may jump.
 //!
 //! A node reads it like an operating system's monotonic clock, which never goes back. After a
-//! backward jump, the clock stops until the time has caught up. A forward jump models a machine
-//! that was suspended, or a badly adjusted clock.
+//! backward jump, the clock stops until the underlying time has caught up with the clock's last
+//! reading. A forward jump models a machine that was suspended, or a badly adjusted clock.
 
 use crate::environment::schedule::Time;
 use raft::Instant;

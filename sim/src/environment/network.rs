@@ -1,12 +1,13 @@
-//! The network between nodes, and between clients and nodes. A message's fate is decided when it is
-//! sent.
+//! The network between nodes, and between clients and nodes. Whether and when a message arrives is
+//! decided when the message is sent.
 //!
 //! Each direction of a link can be cut by several faults at once, and works when none of them cuts
 //! it. A message is lost if its link is cut while it travels. A few messages are delayed for a long
-//! time. These late messages arrive whatever has happened to the link, the sender and the receiver,
-//! like messages from an earlier run of a process. Once the network is healed, the remaining late
-//! messages are lost: minutes of a former leader's heartbeats would otherwise prevent an election,
-//! and progress is only required of a network that works again.
+//! time. These late messages arrive regardless of what has happened to the link, the sender and the
+//! receiver. They resemble messages from an earlier run of a process. Once the network is healed,
+//! the remaining late messages are lost. Otherwise a former leader's delayed heartbeats could keep
+//! arriving for minutes and prevent an election. Dropping them is justified because the cluster
+//! only has to make progress on a network that works again.
 
 use crate::environment::random::Random;
 use crate::environment::schedule::Time;

@@ -1,7 +1,7 @@
 //! Runs an `async` function of the production code in simulated time.
 //!
-//! The function waits only through its [`Port`]. Each wait sends a request to the world, which
-//! resumes the task with the result in a later event.
+//! The function waits only through its [`Port`]. Each wait sends a request to the world (the
+//! simulator's event loop), which resumes the task with the result in a later event.
 
 use std::cell::Cell;
 use std::future::poll_fn;

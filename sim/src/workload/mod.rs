@@ -1,8 +1,8 @@
 //! The clients' workload: conditional and plain writes, deletes, transactions, leases, and all
-//! kinds of reads, on few keys, so that they conflict.
+//! kinds of reads. The operations use only a few keys, so that they conflict.
 //!
-//! Every value is unique, so a value identifies the write that wrote it. Most deletes are unique
-//! too, by the end of their range.
+//! Every value is unique, so a value identifies the write that wrote it. Most deletes can be
+//! identified too, because the end key of their range is unique.
 
 mod access;
 

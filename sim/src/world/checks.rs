@@ -1,4 +1,5 @@
-//! The checks of one run. The world reports all events to them.
+//! The checks of one run. The world (the simulator's event loop) reports all events to these
+//! checks.
 
 use crate::check::{History, OperationId, Outcome, Reference, Safety, watch};
 use crate::clients::Reply;

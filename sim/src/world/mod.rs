@@ -28,8 +28,8 @@
 //! - *Faulty*: faults start and end according to the plan, until the clients have completed enough
 //!   operations. Under some plans the clients make almost no progress. The faults then end early,
 //!   and the clients complete the remaining operations in the *calm* phase.
-//! - *Progress*: a majority is healed, and the other nodes are cut off. A write must be
-//!   acknowledged within a time limit.
+//! - *Progress*: the faults of a majority of the nodes are healed, and the other nodes are cut off.
+//!   A write must be acknowledged within a time limit.
 //! - *Agreement*: everything is healed, and the clients finish their operations. All nodes must
 //!   reach the same state within a time limit.
 

@@ -1,5 +1,5 @@
-//! CPU time from the kernel's counters. It shows whether a store is slow or the machine is fully
-//! used.
+//! CPU time from the kernel's counters. The CPU time shows whether the store itself is slow or the
+//! machine's CPUs are saturated.
 
 use crate::measurement::CpuUse;
 use anyhow::Context;

@@ -2,7 +2,7 @@
 //!
 //! The same code drives every store; only [`Target`] differs. Clients are tasks, spread evenly over
 //! the connections. After a failed operation the client pauses for [`FAILURE_PAUSE`], so that a
-//! store does not seem fast because it refuses at once.
+//! store does not seem fast because it rejects requests immediately.
 //!
 //! There is no open loop (a fixed arrival rate), which would show the queueing delay at a given
 //! load. In a closed loop, throughput determines the mean latency: clients = throughput × mean

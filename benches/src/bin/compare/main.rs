@@ -1,12 +1,15 @@
 //! `compare` benchmarks raftkv and etcd on the same machine, in one run.
 //!
-//! The program starts three nodes of a store, measures them in a closed loop, and stops them. Then
-//! it does the same with the other store, and repeats both for each round. Only one store runs at a
-//! time, so they do not compete for CPU and disk. The two runs of a round are compared with each
-//! other, so a machine that becomes slower or faster favours neither store.
+//! The program starts three nodes of a store, measures them, and stops them. The measurement is a
+//! closed loop: each client waits for a response before it sends its next operation. The program
+//! then does the same with the other store. These two runs form a round, and the program repeats
+//! them for each round. Only one store runs at a time, so the stores do not compete for CPU and
+//! disk. The two runs of a round are compared with each other, so a machine that becomes slower or
+//! faster favours neither store.
 //!
 //! Everything stays on loopback and in one temporary directory. At the end the directory is
-//! removed, and all started processes are stopped. `docs/benchmarks.md` explains the table.
+//! removed, and all started processes are stopped. `docs/benchmarks.md` explains the table of
+//! results.
 
 mod arguments;
 mod cpu;

@@ -1,4 +1,5 @@
-//! The measurement of one cell: an operation at a number of clients.
+//! The measurement of one cell of the results table: one kind of operation with a given number of
+//! clients.
 //!
 //! Throughput counts the operations that *ended* inside the measured window. Latencies are those of
 //! the operations that *began* inside it, however late they ended. So a stall at the end of the

@@ -1,8 +1,9 @@
-//! Three nodes of raftkv on loopback, set up as an operator does it: `raftkv init`, then `raftkv
-//! start` for each node.
+//! Three nodes of raftkv on loopback, set up as an operator would set them up: `raftkv init`, then
+//! `raftkv start` for each node.
 //!
 //! All settings are those that `raftkv init` writes. Clients use the `client` crate with the
-//! admin's certificate. So all traffic uses QUIC with mutual TLS 1.3, between the nodes as well.
+//! admin's certificate. All traffic, including the traffic between the nodes, therefore uses QUIC
+//! with mutual TLS 1.3.
 
 use crate::etcd::{EtcdConnection, TlsFiles};
 use crate::scenarios::Members;

@@ -1,4 +1,5 @@
-//! The raw results, which can be written as JSON: every cell of every round, and the settings.
+//! The raw results, which can be written as JSON: every measurement of every round, and the
+//! settings.
 
 use crate::machine::Machine;
 use crate::measurement::Measurement;

@@ -1,4 +1,4 @@
-//! Runs at half of the peak rate for a long time, and measures the maximum latency.
+//! Sends puts at half of the peak throughput for a long time, and measures the maximum latency.
 
 use crate::arguments::Arguments;
 use crate::growth::{CLIENTS, rate};

@@ -1,4 +1,5 @@
-//! Starts the clusters that a scenario needs, one at a time, and pairs their figures.
+//! Starts the clusters that a scenario needs, one at a time, and pairs each result of raftkv with
+//! its baseline.
 
 use crate::arguments::Arguments;
 use crate::etcd::{Etcd, EtcdSettings};

@@ -2,9 +2,9 @@
 //!
 //! A store's node is started through this same binary, as `compare --supervised PARENT PROGRAM …`.
 //! That process asks the kernel to kill it when its parent ends (`PR_SET_PDEATHSIG`, which survives
-//! `exec`). It checks that the parent is still there, and then executes the program. So no node is
-//! left, even if the comparison is killed with SIGKILL. In all other cases dropping a
-//! [`Supervised`] ends the node.
+//! `exec`). It checks that the parent is still there, and then executes the program. No node
+//! therefore keeps running, even if `compare` is killed with SIGKILL. In all other cases, the node
+//! is stopped when its [`Supervised`] is dropped.
 //!
 //! The kernel sends the signal when the *thread* that spawned the child ends. So all children are
 //! spawned on the main thread.

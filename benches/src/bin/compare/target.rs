@@ -1,4 +1,4 @@
-//! The interface between the generator and a store.
+//! The interface between the load generator and a store.
 
 use anyhow::Context;
 use bytes::Bytes;

@@ -2,8 +2,8 @@
 //!
 //! Keys have twelve bytes, contain a number, and are picked uniformly. Values are random slices of
 //! a pool of random bytes, so no store gains by compression or by detecting unchanged values. Each
-//! client has a random generator seeded with its own number. So the n-th operation of a client is
-//! the same for every store and in every round.
+//! client has a random generator that is seeded with the client's index. So the n-th operation of a
+//! client is the same for every store and in every round.
 
 use anyhow::bail;
 use bytes::Bytes;

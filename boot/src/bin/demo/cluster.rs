@@ -1,8 +1,9 @@
 //! Machines on a private network, and a client for them.
 //!
-//! The hub is a QEMU process that emulates no machine. The machines connect to it through Unix
-//! sockets. Its user-mode network acts as the DHCP server, and forwards ports on the host's
-//! loopback interface to the machines. With `restrict=on`, the machines can reach nothing else.
+//! The network's hub is a QEMU process that emulates no machine. The machines connect to the hub
+//! through Unix sockets. The hub's user-mode network acts as the DHCP server, and forwards ports on
+//! the host's loopback interface to the machines. With `restrict=on`, the machines can reach
+//! nothing else.
 
 use crate::Result;
 use crate::qemu::{Qemu, drive};

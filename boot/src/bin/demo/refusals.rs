@@ -1,5 +1,5 @@
-//! Starts single machines with a faulty setup. Each machine must report the cause and the next
-//! step.
+//! Starts single machines with a faulty setup. Each machine must report the cause of the problem
+//! and what the user should do next.
 
 use crate::Result;
 use crate::cluster::{Cluster, disk_file, identity, initial_member_disk};

@@ -1,4 +1,5 @@
-//! Three machines: an election, writes and reads, resets, and the repair of a lost disk.
+//! Takes a cluster of three machines through an election, writes and reads, resets, and the repair
+//! of a lost disk.
 
 use crate::Result;
 use crate::cluster::{Cluster, disk_file, field, initial_member_disk};

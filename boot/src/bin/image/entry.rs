@@ -1,5 +1,6 @@
-//! The boot code that runs between the loader and Rust. PVH starts in 32-bit protected mode without
-//! paging, with the address of the start info in `ebx`.
+//! The boot code that runs between the loader and Rust. The PVH boot protocol starts this code in
+//! 32-bit protected mode without paging, with the address of the loader's start info structure in
+//! `ebx`.
 //!
 //! The first 4 GiB are identity-mapped, and the upper half of that range, which contains the
 //! devices, is not cached. SSE is enabled, because the prebuilt `core` library uses it.

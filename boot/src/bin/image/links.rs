@@ -1,8 +1,8 @@
 //! UDP to the other members.
 //!
 //! A socket sends in order, and waits while ARP resolves the receiver's address. There is therefore
-//! one sending socket per member, so that a dead member does not delay the others. A full socket
-//! drops the datagram, which Raft tolerates.
+//! one sending socket per member, so that a dead member does not delay the others. If a socket's
+//! buffer is full, the datagram is dropped. Raft tolerates such losses.
 
 use alloc::collections::BTreeMap;
 use alloc::vec;

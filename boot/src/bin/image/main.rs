@@ -1,8 +1,9 @@
 //! The image: one member of a cluster on an x86_64 machine, without an operating system.
 //!
-//! One processor runs one loop, and sleeps when there is nothing to do. Interrupts only wake it.
-//! Virtual and physical addresses are the same. When the machine stops, it prints the reason on the
-//! serial console and on the screen, with the next step.
+//! One processor runs one loop, and sleeps when there is nothing to do. Interrupts do nothing but
+//! wake the processor. Virtual and physical addresses are the same. When the machine stops, it
+//! prints the reason and what the user should do next, both on the serial console and on the
+//! screen.
 
 #![no_std]
 #![no_main]

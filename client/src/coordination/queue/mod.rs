@@ -1,11 +1,12 @@
 //! A queue of clients that wait for the same resource. Locks and elections are built on it.
 //!
-//! Each client in the queue creates a key `NAME/@LEASE`, where `LEASE` is its lease ID in
-//! hexadecimal. Other keys under `NAME/`, and queues with such names, do not interfere, because no
-//! name contains `/@`. The queue is ordered by the `create_revision` of the keys, lowest first.
-//! Every other client waits until its predecessor's key is deleted and then checks again, so a
-//! deletion wakes only one client. A key is deleted with its lease, so a client that hangs is
-//! skipped after its time to live.
+//! Each client in the queue creates a key `NAME/@LEASE`, where `NAME` is the queue's name and
+//! `LEASE` is the client's lease ID in hexadecimal. Other keys under `NAME/`, and other queues
+//! whose names begin with `NAME/`, do not interfere, because no queue's name contains `/@`. The
+//! queue is ordered by the `create_revision` of the keys, lowest first. Every client except the
+//! first waits until its predecessor's key is deleted and then checks again, so a deletion wakes
+//! only one client. A key is deleted with its lease, so a client that hangs is skipped once its
+//! lease expires.
 //!
 //! etcd's clients share the same queue: see [`reading`].
 //!

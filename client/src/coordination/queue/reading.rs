@@ -2,7 +2,7 @@
 //!
 //! etcd's clients put their key at `NAME/LEASE` and wait for every older key under `NAME/`, so they
 //! also wait for raftkv's clients. raftkv's clients wait for the keys under `NAME/@`, and for keys
-//! in etcd's format, where `LEASE` is the ID of the key's own lease in hexadecimal.
+//! in etcd's format, `NAME/LEASE`, where `LEASE` is the ID of the key's own lease in hexadecimal.
 
 use super::SEPARATOR;
 use crate::client::Client;

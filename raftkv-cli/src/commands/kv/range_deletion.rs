@@ -1,8 +1,8 @@
 //! Deletes a range that is too large for a single delete, in steps.
 //!
 //! A step reads the next keys, without their values, and deletes the range from the first to the
-//! last of them. It reads at most half as many keys as one delete may remove, which leaves capacity
-//! for keys that other clients add in the meantime.
+//! last of them. A step reads at most half as many keys as one delete may remove, which leaves
+//! capacity for keys that other clients add in the meantime.
 //!
 //! A step can still be rejected, because its values are too large or many keys were added. The next
 //! attempt then uses half as many keys. After each success, the step size may grow by a quarter.

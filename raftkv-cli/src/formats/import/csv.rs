@@ -12,8 +12,8 @@
 //! a vertical bar.
 //!
 //! Values are stored unchanged. If every delimiter in the header is followed by a space
-//! (`key, value`), whitespace around fields is removed. In other files, a key with leading or
-//! trailing whitespace is an error.
+//! (`key, value`), whitespace around fields is removed. If the header has no such spaces, a key
+//! with leading or trailing whitespace is an error.
 
 use super::pair::{Fields, Pair};
 use super::{HEADER_LINES, LINE_BYTES_MAX, PairSink, Problem, excerpt, read_line};

@@ -10,8 +10,8 @@
 //! Double-quoted values support the escapes `\n`, `\r`, `\t`, `\"`, `\$` and `\\`. A quoted value
 //! may span several lines.
 //!
-//! Some programs expand `$NAME` and others do not. It is therefore an error, unless single quotes
-//! or a backslash mark it as literal text.
+//! Some programs expand `$NAME` and others do not. `$NAME` in a value is therefore an error, unless
+//! single quotes or a backslash mark it as literal text.
 
 use super::pair::Pair;
 use super::{Problem, excerpt};

@@ -10,8 +10,8 @@
 //! | `consul kv export` ([`consul`]) | a JSON array of objects with `flags` | as a whole |
 //!
 //! NDJSON and CSV are streamed, so files of any size need little memory. When an error is found in
-//! such a file, the key-value pairs before it have already been delivered. For the other formats,
-//! errors are found before any key-value pair is delivered.
+//! such a file, the key-value pairs before the error have already been delivered to the caller. For
+//! the other formats, errors are found before any key-value pair is delivered.
 //!
 //! Nothing is guessed. Ambiguous input is an error that names the line.
 

@@ -1,4 +1,4 @@
-//! Splits the text form into tokens, each with its position.
+//! Splits the text form of a transaction into tokens, each with its position.
 //!
 //! A word without special characters is written as it is. Any other word is written in double
 //! quotes, where `\n`, `\t`, `\r`, `\0`, `\\`, `\"` and `\xNN` are escapes. `#` begins a comment.

@@ -1,8 +1,10 @@
 //! A second implementation of the log's commands: etcd's revisions, transactions and leases,
 //! sessions, and users.
 //!
-//! It keeps every value of every key, so that reads can be compared at any revision, and every
-//! change in order, for watches. It is slow and simple: no overlay, no rows, no index.
+//! This model keeps every value of every key, so that reads can be checked at any revision. It also
+//! keeps every change in order, so that watches can be checked. The model is slow and simple:
+//! unlike the production state machine, it has no overlay of loaded keys, no encoded rows and no
+//! index.
 //!
 //! The reference state machine must produce the same result as the model for every command, and
 //! clients must get the response that matches this result.

@@ -1,4 +1,4 @@
-//! The end of a process or of the power supply, and the data that survives it.
+//! Process exits and power cuts, and the data that survives them.
 
 use super::faults::Power;
 use super::file::FileState;

@@ -2,17 +2,20 @@
 //!
 //! The disk is one directory of files. Written data is readable at once, as through a page cache,
 //! and survives the process. The data is certain to survive a power cut only after its file was
-//! flushed, and a new name only after the directory was flushed. In a power cut, each unflushed
-//! sector is lost, kept or *torn*, which means that its beginning is new and its end is old. A prefix
-//! of the unflushed directory changes is kept, as in a file system with a journal.
+//! flushed, and a new file name is certain to survive only after the directory was flushed. In a
+//! power cut, each unflushed sector is lost, kept or *torn*, where torn means that the beginning of
+//! the sector has the new data and its end has the old data. A prefix of the unflushed directory
+//! changes is kept, as in a file system with a journal.
 //!
 //! A disk outlives its processes. The file handles of an earlier process fail, so that the process
 //! cannot change anything after its crash.
 //!
-//! `faults` injects failures into the operations of a running process, and `crash` ends the process.
+//! `faults` injects failures into the operations of a running process, and `crash` ends the
+//! process.
 //!
-//! A seed must always reproduce the same simulation. A fault that only the tests of the log use
-//! must therefore draw no random numbers unless it has been injected.
+//! A seed must always reproduce the same simulation. Some faults are used only by the tests of the
+//! log. The code for such a fault must therefore draw no random numbers unless the fault has been
+//! injected.
 
 mod crash;
 mod faults;

@@ -3,19 +3,21 @@
 //! # The rule
 //!
 //! A node counts as *lost* while its disk may have lost data, until its peers have repaired it or a
-//! start has shown that nothing was lost. A disk is damaged only if the other nodes still have a
-//! quorum of every membership that may be in effect, including the result of a change that an
-//! operator waits for. So all acknowledged data is on an intact disk of every possible quorum, and
-//! any loss is a bug.
+//! restart of the node has shown that nothing was lost. A disk is damaged only if the other nodes
+//! still have a quorum of every membership that may be in effect, including the membership that
+//! would result from a change for which an operator is waiting. Every possible quorum therefore
+//! includes an intact disk with the acknowledged data, and any loss is a bug.
 //!
 //! # Caveats
 //!
 //! A loss, such as a flipped bit or a misdirected write, is *hidden* until the node notices it.
-//! Until its next start, such a node does not also lose power, and a node that lost power gets no
-//! flipped bits. The high-water mark is exact after a process exits, and a lower bound after a
-//! power cut. A flipped bit in the very last writes together with a power cut would be two faults
-//! of one disk, and can look like a torn write. A flush that falsely reports success is the
-//! opposite case: the process exits first, and then the power fails.
+//! Until its next start, a node with a hidden loss does not also lose power, and a node that lost
+//! power gets no flipped bits. The reason is the log's high-water mark, which records the last
+//! flushed write. The mark is exact after a process exits, but only a lower bound after a power
+//! cut. A flipped bit in the very last writes together with a power cut would be two faults of one
+//! disk, and can look like a torn write. A flush that falsely reports success is the opposite case,
+//! because its data is lost only in a power cut. After such a flush, the process exits first, and
+//! then the power fails.
 
 use crate::environment::disk::DiskFault;
 use crate::world::node::{Found, Presence};

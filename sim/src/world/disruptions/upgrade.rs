@@ -1,9 +1,9 @@
-//! Rolling upgrades from a version that supports only the previous format, and downgrades.
+//! Rolling upgrades from a version that supports only the previous data format, and downgrades.
 //!
 //! In a run with upgrades, the nodes begin with the old version. Some restarts change the version,
-//! usually to the new version. Until the format is raised, every mix of versions must work, in both
-//! directions. After that, the old version must refuse to run without changing anything, and the
-//! new version must continue.
+//! usually to the new version. Until the cluster switches to the new format, every mix of versions
+//! must work, and nodes must be able to upgrade and to downgrade. After the switch, the old version
+//! must refuse to run and must change nothing, and the new version must keep working.
 
 use crate::faults::FaultKind;
 use crate::world::{Phase, World};

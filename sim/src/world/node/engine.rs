@@ -1,4 +1,5 @@
-//! The server's layers over an engine in memory, with a hook between a write and its publication.
+//! The server's write layers, which hold recent writes, on top of an in-memory storage engine. A
+//! hook runs after a batch has been written and before it is published to readers.
 //!
 //! In a server, read threads see the state while the apply thread writes. The simulator has one
 //! thread, so it runs such reads from this hook.

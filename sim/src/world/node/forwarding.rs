@@ -1,7 +1,7 @@
 //! Nodes that forward writes for their clients, as they do for etcd's API.
 //!
-//! [`replica::forwarding`] makes the decisions. This file supplies connections, timers and sessions.
-//! A forwarded request always names its user, and each user has a session of its own.
+//! [`replica::forwarding`] makes the decisions. This file supplies connections, timers and
+//! sessions. A forwarded request always names its user, and each user has a session of its own.
 
 use crate::check::OperationId;
 use crate::clients::{Reply, node_at};

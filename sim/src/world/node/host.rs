@@ -1,5 +1,5 @@
-//! The driver's host in the simulator. It records the driver's requests, and the world executes
-//! them in simulated time.
+//! The simulator's host for the Raft driver, that is, the driver's interface to its environment.
+//! The host records the driver's requests, and the world executes them in simulated time.
 
 use raft::{
     Changed, FetchSnapshot, InstallSnapshot, Instant, Load, LogIndex, LogPosition, Membership, Message, NodeId,

@@ -1,7 +1,9 @@
 //! The handshake of the peer links, in which nodes verify each other's data directories.
 //!
-//! The simulated network has no connections. So every message is checked against the incarnation
-//! that its sender had, and each node learns its peers' verdicts about once a second.
+//! A node's *incarnation* is the ID of its data directory. The simulated network has no
+//! connections, and therefore no handshake at the start of a connection. Instead, every message is
+//! checked against the incarnation that its sender had when it sent the message. About once a
+//! second, each node learns whether its peers accept its incarnation.
 
 use crate::world::World;
 use crate::world::node::Presence;

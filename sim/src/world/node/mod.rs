@@ -1,8 +1,8 @@
-//! One simulated node: the parts that survive its process, and the process.
+//! One simulated node: its process, and the parts of the node that survive when the process exits.
 //!
-//! The process runs the production code. Queues replace the threads around the driver. Each queued
-//! job also runs production code, in a single step at the simulated moment at which the job
-//! completes.
+//! The process runs the production code. Job queues replace the worker threads that serve the Raft
+//! driver. Each queued job also runs production code, in a single step at the simulated moment at
+//! which the job completes.
 
 pub(crate) mod disks;
 pub(crate) mod engine;

@@ -1,4 +1,5 @@
-//! The work of a server's space thread, on the in-memory engine.
+//! The work of a server's space thread, on the in-memory engine: sampling the size of the state,
+//! and dropping compacted rows.
 
 use crate::world::{InProcess, World};
 use replica::driver::{Input, SpaceSample};

@@ -1,4 +1,5 @@
-//! Runs a driver: feeds it its inputs and starts its requests.
+//! Runs a node's Raft driver: passes inputs to the driver, and starts the work that the driver
+//! requests.
 
 use crate::environment::network::{Copy, Delivery};
 use crate::environment::schedule::Time;

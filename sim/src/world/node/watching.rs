@@ -1,9 +1,10 @@
-//! Watchers, and the nodes that send them changes, using the production table, reads and positions.
-//! Streams have a delay, deliver in order, and can break.
+//! Watchers, and the nodes that send them changes. They use the production code for the table of
+//! watchers, for reading changes and for tracking the position of a watch. The simulated streams
+//! have a delay, deliver in order, and can break.
 //!
 //! Each reply is compared with the log at once, so a missed event is detected in the first reply
 //! that covers its revision. An event that never arrives is detected at the end, when every watcher
-//! must have all its events.
+//! must have received all its events.
 //!
 //! For progress notifications, all watches of a process count as one stream of etcd's API.
 

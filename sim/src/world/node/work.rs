@@ -1,5 +1,6 @@
-//! Jobs that take simulated time: writing the log, applying entries and transferring snapshots. When
-//! a job's simulated duration has elapsed, the simulator runs the production code that does the work.
+//! Jobs that take simulated time: writing the log, applying entries and transferring snapshots.
+//! When a job's simulated duration has elapsed, the simulator runs the production code that does
+//! the work.
 
 use crate::faults::FaultKind;
 use crate::world::node::engine::SimEngine;

@@ -1,7 +1,8 @@
 //! A gRPC connection to one member.
 //!
-//! Measured calls go to HTTP/2 directly. tonic's client takes about as much CPU for a call as a
-//! store does, and the generator shares the CPUs with the store.
+//! Measured calls use HTTP/2 directly instead of tonic's client. That client needs about as much
+//! CPU time to make a call as a store needs to serve it, and the load generator shares the CPUs
+//! with the store.
 
 use super::tls::TlsFiles;
 use crate::target::Target;

@@ -1,4 +1,5 @@
-//! Follows a cluster's key changes, starting from the trusted keys.
+//! Follows the changes of a cluster's signing keys, starting from the keys that are already
+//! trusted.
 
 use super::{RETRY_INTERVAL, nodes};
 use crate::failure::{Code, Failure};

@@ -2,7 +2,7 @@
 //!
 //! Every value begins with the time of its put, according to this process's clock, so the age of
 //! each event can be computed from its value. If a watcher falls behind, its latency grows, because
-//! it receives every event in order.
+//! the watcher receives every event in order and skips none.
 
 use super::{BenchArguments, Recorder, client_for, interrupted_too_early, keys, print_if_terminal};
 use crate::connection::globals::Format;

@@ -1,4 +1,4 @@
-//! Connects to all nodes using only the CA's key.
+//! Connects to all nodes with a temporary client certificate, so that only the CA's key is needed.
 
 use crate::connection::connect;
 use crate::connection::globals::Globals;

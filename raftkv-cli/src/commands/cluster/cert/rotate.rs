@@ -1,7 +1,8 @@
 //! `cert rotate-ca`: replaces the cluster's CA without downtime.
 //!
-//! No node or client presents a certificate from a CA until all of its peers trust that CA. Each
-//! pass completes on every node before the next pass begins, and each pass can be repeated.
+//! No node or client presents a certificate from a CA until all of its peers trust that CA. The
+//! rotation consists of several passes over the nodes. Each pass completes on every node before the
+//! next pass begins, and each pass can be repeated.
 
 use super::nodes::Nodes;
 use super::{SigningArguments, ca_directory_failure, files};

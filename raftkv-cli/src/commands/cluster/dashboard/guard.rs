@@ -3,10 +3,11 @@
 //! Every user of this machine can reach a loopback port, and so can every page in the browser. A
 //! request therefore has to pass these checks:
 //!
-//! - `Host` is an address of this port. Another site can point its own host name at 127.0.0.1
-//!   (DNS rebinding), and its pages would then count as part of this site.
-//! - The cookie contains the secret that was printed. Only the first page load has the secret in
-//!   its URL.
+//! - `Host` is an address of this port. Another site can point its own host name at 127.0.0.1 (DNS
+//!   rebinding), and the browser would then treat that site's pages as part of the dashboard's
+//!   site.
+//! - The cookie contains the secret that the `dashboard` command printed. Only the first page load
+//!   has the secret in its URL.
 //! - `Origin` and `Sec-Fetch-Site`, which browsers add, name no other site. Browsers send cookies
 //!   to all ports of a host, so requests from pages on other ports would carry the cookie too.
 

@@ -1,7 +1,7 @@
 //! Forwards requests to the nodes' HTTPS ports, over one HTTP/2 connection to each node in use.
 //!
-//! Requests go to the node that responded last, and to the next node if it fails. A write is
-//! retried only if it certainly did not reach the first node.
+//! Requests go to the node that responded most recently. If that node fails, they go to the next
+//! node. A write is retried only if it certainly did not reach the first node.
 
 use crate::connection::connect;
 use crate::connection::globals::Globals;

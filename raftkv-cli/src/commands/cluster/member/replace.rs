@@ -1,7 +1,8 @@
 //! `member replace`: adds a member, waits until it has caught up, and swaps it for an old member.
 //!
-//! The member list alone shows how far an earlier attempt got. Promotion and removal are a single
-//! change, so the number of voters stays constant, and the old member may be down.
+//! The member list alone shows how far an earlier run of this command got. The promotion of the new
+//! member and the removal of the old member are a single membership change, so the number of voters
+//! stays constant, and the old member may be down.
 
 use super::add::add_with_directory;
 use super::change::{apply, names, show};

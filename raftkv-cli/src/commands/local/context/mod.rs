@@ -1,7 +1,8 @@
 //! `context`: manages named connection settings for clusters.
 //!
-//! [`crate::connection::contexts`] describes the format and location of the file, and
-//! [`crate::connection::settings`] describes the order of precedence.
+//! [`crate::connection::contexts`] describes the format and location of the contexts file, and
+//! [`crate::connection::settings`] describes the order of precedence among flags, environment
+//! variables and contexts.
 
 mod add;
 mod show;

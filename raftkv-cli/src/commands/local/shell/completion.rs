@@ -5,8 +5,9 @@
 //! for every argument that is called `key` or `prefix`.
 //!
 //! Keys are read with a short scan of the typed prefix. If the cluster does not respond within a
-//! second, no keys are offered. If there are more keys than the scan returns, the last key of the
-//! range is added. The common prefix of the first and the last key is common to all keys, so Tab
+//! second, no keys are offered. If there are more keys than the scan returns, the last key with
+//! that prefix is added to the candidates. Tab inserts the common prefix of the candidates. The
+//! common prefix of the first and the last key is also a prefix of every key between them, so Tab
 //! never inserts too much.
 //!
 //! There is no completion for the FILE of `@FILE`, for the lines of a transaction, or for keys that

@@ -1,9 +1,9 @@
 //! Parses a line of the shell. The line is split into words as in a POSIX shell, and the words are
 //! parsed as a command line.
 //!
-//! A `txn` that would read standard input outside the shell takes its transaction from the
-//! following lines, which are not commands. An empty line ends the transaction, unless one of its
-//! braces or quotes is still open.
+//! Outside the shell, `txn` can read its transaction from standard input. In the shell, such a
+//! `txn` takes its transaction from the following lines, which are then not treated as commands. An
+//! empty line ends the transaction, unless one of its braces or quotes is still open.
 
 use crate::commands::arguments::{Arguments, Command};
 use crate::failure::Failure;

@@ -17,9 +17,9 @@
 //! lines have their own prompt.
 //!
 //! Variables, pipes, redirections and several commands on one line are not supported. For those,
-//! call `raftkv-cli` from a system shell. Other commands cannot read standard input, because the
-//! shell reads its lines from there; use `@FILE` instead. `--verbose` applies to the whole session
-//! and has no effect on a single line.
+//! call `raftkv-cli` from a system shell. Commands other than `txn` cannot read standard input,
+//! because the shell reads its lines from there; use `@FILE` instead. `--verbose` applies to the
+//! whole session and cannot be enabled for a single line.
 
 mod completion;
 mod history;
