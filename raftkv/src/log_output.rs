@@ -1,8 +1,8 @@
 //! Writes log lines to standard error from a dedicated thread.
 //!
-//! The reader of standard error may stall or exit, and its disk may be full. None of these failures
-//! may stop the node. Lines therefore wait in a bounded queue, and lines that do not fit or cannot
-//! be written are dropped and counted.
+//! The reader of standard error may stall or exit, and the disk that stores the output may be full.
+//! The node must keep running despite these failures. Lines therefore wait in a bounded queue, and
+//! lines that do not fit or cannot be written are dropped and counted.
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::collections::VecDeque;

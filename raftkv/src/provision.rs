@@ -6,8 +6,8 @@
 //! OUT/<node>/ raftkv.toml ca.crt node.* api.* issuer.* ready to copy to the node
 //! ```
 //!
-//! It overwrites nothing: `OUT` must be new or empty. Until everything is written, the files are in
-//! `OUT/UNFINISHED.tmp`, so a crash leaves nothing that looks complete.
+//! The command overwrites nothing: `OUT` must be new or empty. Until everything is written, the
+//! files are in `OUT/UNFINISHED.tmp`, so a crash leaves nothing that looks complete.
 
 use crate::config::{
     ClusterConfig, Config, FILE_NAME, LimitsConfig, LoggingConfig, MemberConfig, NodeConfig, StorageConfig, TlsConfig,

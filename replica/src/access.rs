@@ -1,13 +1,15 @@
 //! The sender of a request, and its permissions.
 //!
-//! An API front end learns the name of its client from a certificate, a token or a password. It
-//! passes the name to the [service](crate::service), which keeps it as long as the request needs
-//! it. Writes carry the name into the log, where the state machine checks it. Reads are checked
-//! here, against the state that they read.
+//! An API front end learns the name of its client from a certificate, a token or a password. The
+//! front end passes the name to the [service](crate::service), which keeps the name for as long as
+//! the request needs it. A write carries the name into the log, and the state machine checks the
+//! permissions of that name. The permissions for a read are checked here, against the same state
+//! from which the read is served.
 //!
 //! While access control is disabled, names are not kept, which saves a copy for each request. A
 //! request that arrived before access control was enabled, and is executed afterwards, therefore
-//! has no name. It is rejected as unavailable: it had no effect, and the client retries it.
+//! has no name. Such a request is rejected as unavailable, which tells the client that the request
+//! had no effect. The client then retries.
 
 use crate::requests::{Refused, error};
 use protocol::proto::client::ErrorCode;

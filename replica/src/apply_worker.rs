@@ -1,7 +1,8 @@
 //! Applies committed entries to the state machine. The caller provides the thread.
 //!
-//! A job is a range of committed entries. They become one atomic batch in the engine, or several if
-//! they return a lot of data. Waiting clients receive their responses after each batch.
+//! A job is a range of committed entries. These entries become one atomic batch in the storage
+//! engine, or several batches if their responses contain a lot of data. Waiting clients receive
+//! their responses after each batch.
 
 use crate::driver::{ApplyEntries, ApplyJob, EntryWaiters, WriteOutcome, WriteRefusal};
 use crate::failure::FatalError;

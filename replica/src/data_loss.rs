@@ -2,26 +2,29 @@
 //!
 //! Such a node may have voted in a term that it no longer knows, and acknowledged entries that it
 //! no longer has. It must neither vote nor acknowledge until its peers have confirmed its vote and
-//! sent it the log again; the core handles that (`raft/src/repair.rs`). This module detects the
-//! loss and records it, so that the damaged files can be moved aside:
+//! sent it the log again. The Raft core handles this repair (`raft/src/repair.rs`). This module
+//! detects the loss and records it, so that the damaged files can be moved aside:
 //!
 //! ```text
 //! |  loss found ──▶ REPAIRING written, with an ID ──▶ damaged files moved aside
 //!     ──▶ start with an empty log ──▶ repaired by the peers ──▶ REPAIRING removed
 //! ```
 //!
-//! The marker is durable before anything is moved, so no crash makes the node forget its loss.
-//! Every loss gets a new ID, even during the repair of an earlier loss. Nothing is deleted: damaged
-//! files are moved to `damaged-<n>`, and the number of these directories is limited.
+//! The marker file `REPAIRING` is durable before anything is moved, so no crash makes the node
+//! forget its loss. Every loss gets a new ID, even during the repair of an earlier loss. Nothing is
+//! deleted: damaged files are moved to `damaged-<n>`, and the number of these directories is
+//! limited.
 //!
 //! An empty data directory also counts as a loss, unless it has the file [`FIRST_START`].
-//! `raftkv init` creates that file once, and the first start removes it. A joining node has no such
-//! file, because its directory could be created twice, and the second time the node would have
-//! forgotten its votes. It therefore joins through a repair. If the file is copied again, the peers
-//! detect it (`incarnation.rs`).
+//! `raftkv init` creates that file once, and the first start removes it. A node that joins an
+//! existing cluster has no such file, because its directory could be created twice, and the second
+//! time the node would have forgotten its votes. A joining node therefore starts with a repair. If
+//! a directory with `FIRST_START` is copied to a node a second time, the peers detect the
+//! reinstallation (`incarnation.rs`).
 //!
 //! Caveat: an old copy of a data directory has forgotten recent votes and entries, and nothing in
-//! the copy shows it. Never restore one; remove the node from the group and add a new one.
+//! the copy reveals this loss. Never restore such a copy. Instead, remove the node from the group
+//! and add a new node.
 
 use crate::error::StartError;
 use crate::exit::{log_failure_is_damage, log_is_damaged, state_is_damaged, store_is_damaged};

@@ -1,16 +1,16 @@
 //! The member directory: names and addresses of the members.
 //!
-//! The directory is stored as the context of the membership ([`Membership::context`]), so it
-//! changes in the same log entry, and snapshots include it. The core does not read it. Until the
-//! first change the context is empty, and the directory comes from the configurations of the
-//! initial members, which all agree.
+//! The directory is stored as the context of the membership ([`Membership::context`]), so the
+//! directory changes in the same log entry as the membership, and snapshots include it. The Raft
+//! core does not read the context. Until the first membership change, the context is empty, and the
+//! directory comes from the configurations of the initial members, which all agree.
 //!
 //! **A member ID is never reused.** Otherwise a message, vote or data directory of a removed node
 //! could be mistaken for that of a later node. The directory therefore keeps the highest ID ever
 //! used, even after that member is removed.
 //!
-//! A removed voter keeps its entry until the next change: it still votes until the joint membership
-//! is left, so it must be reachable.
+//! A removed voter stays in the directory until the next membership change. The voter must remain
+//! reachable, because it still votes until the cluster leaves the joint membership.
 //!
 //! The encoding is protobuf. Fields are only ever added: `docs/formats.md`.
 

@@ -1,7 +1,8 @@
 //! Fatal errors, which stop a running node.
 //!
 //! After one of these errors nothing more is acknowledged: the thread that failed has stopped, and
-//! an acknowledgement needs its events. The server is notified and exits.
+//! the node cannot acknowledge anything without that thread's events. The server is notified and
+//! exits.
 
 use crate::exit::{CORRUPTION, ExitStatus, OTHER, SUCCESS, UNSAFE, log_failure_is_damage, state_is_damaged};
 use raft::NodeId;

@@ -3,12 +3,14 @@
 //!
 //! "Not the leader" and "unavailable" mean that a request was certainly not applied, so it may be
 //! sent again. A write whose response is lost may have been applied, so it is sent again only in a
-//! session, in which the cluster applies it once. etcd's clients have no sessions and never repeat
-//! a write. The member that forwards a write outlives the leader's failure, so it adds a session of
-//! its own and repeats the write for them.
+//! session, where the cluster applies the write only once. etcd's clients have no sessions and
+//! never repeat a write. The member that forwards a write keeps running when the leader fails. That
+//! member therefore sends the write in a session of its own, and repeats the write on behalf of the
+//! etcd client.
 //!
 //! The order of the attempts is decided here. Connections and timers belong to a [`Forwarder`],
-//! which the server implements with tokio and the simulator with its queue of events.
+//! which the server implements with tokio, and which the simulator implements with its queue of
+//! events.
 
 use crate::members::Standing;
 use crate::requests::{Refused, error};

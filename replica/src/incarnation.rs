@@ -1,9 +1,9 @@
-//! Tells a new member from a reinstalled one, which has forgotten what it acknowledged.
+//! Distinguishes a new member from a reinstalled member, which has forgotten what it acknowledged.
 //!
-//! A provisioned data directory gets a random ID at its first start. Peers record it, and refuse
-//! the node if it returns with another one. With [`Bootstrap::Unanimous`], an empty directory is
-//! new only if all other initial members are new too. `docs/decisions/0018-incarnations.md` has the
-//! reasons and the limits.
+//! A provisioned data directory gets a random ID at its first start. Peers record this ID, and
+//! reject the node if it returns with a different ID. With [`Bootstrap::Unanimous`], a member with
+//! an empty directory counts as new only if all other initial members are new too.
+//! `docs/decisions/0018-incarnations.md` has the reasons and the limits.
 
 use crate::data_loss::RepairMarker;
 use crate::driver::{Driver, Host};

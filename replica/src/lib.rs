@@ -1,9 +1,9 @@
 //! The deterministic part of a raftkv node: its decisions and its handling of client requests,
 //! without threads, sockets or clocks of its own.
 //!
-//! Time and randomness come in as arguments, and all I/O goes through traits: the server (`raftkv`)
-//! implements them with threads and sockets, the simulator with queues in virtual time. Both run
-//! this same code, as `quinn` and its tests both run `quinn-proto`.
+//! Time and randomness come in as arguments, and all I/O goes through traits. The server (`raftkv`)
+//! implements the traits with threads and sockets, and the simulator implements them with queues in
+//! virtual time. Both run this same code, as `quinn` and its tests both run `quinn-proto`.
 //!
 //! | module | what it does |
 //! |---|---|

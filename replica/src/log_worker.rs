@@ -1,7 +1,8 @@
 //! Writes batches to the log. The caller provides the thread.
 //!
-//! Each call is durable when it returns, and returns the driver's next input. The log thread calls
-//! it for everything in its queue; the simulator calls it when the write ends in simulated time.
+//! When a call to the worker returns, its changes to the log are durable. The return value is the
+//! driver's next input. The server's log thread calls the worker for everything in the thread's
+//! queue. The simulator calls the worker when the write ends in simulated time.
 
 use crate::driver::{Input, PersistJob};
 use raft::{InstallSnapshot, LogPosition};

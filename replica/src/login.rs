@@ -1,13 +1,14 @@
 //! Password login, for APIs whose clients have no certificate.
 //!
 //! A correct password is exchanged for a short-lived token, so that not every request needs a slow
-//! hash. A token consists of a user name, an expiry time, and an HMAC of both. The key is the hash
-//! of the user's password, which every member has in its state. Every member therefore accepts the
-//! token, and no member stores it. Changing the password or deleting the user invalidates the
-//! token.
+//! hash. A token consists of a user name, an expiry time, and an HMAC of both. The HMAC key is the
+//! hash of the user's password, which every member has in its state. Every member therefore accepts
+//! the token, and no member needs to store tokens. Changing the password or deleting the user
+//! invalidates the token.
 //!
-//! Expiry uses the members' wall clocks, as for certificates. The cluster time is not suitable: it
-//! stands still while nothing is written, and the next write would make every token expire.
+//! Like certificates, tokens expire by the members' wall clocks. The cluster time is not suitable:
+//! it stands still while nothing is written, and its jump forward at the next write would make
+//! every token expire.
 
 use aws_lc_rs::hmac;
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! Small files that mark a condition of the data directory for as long as they exist.
+//! Markers: small files whose existence indicates a condition of the data directory.
 //!
-//! A marker appears completely or not at all, and is durable when [`Marker::write`] returns. It is
-//! on a [`Disk`], so the simulator's crashes test it as power cuts would.
+//! A marker appears completely or not at all, and is durable when [`Marker::write`] returns.
+//! Markers are stored on a [`Disk`], so the simulator's crashes test them as real power cuts would.
 
 use raft::{LogIndex, LogPosition, Term};
 use std::io::{self, IoSlice};

@@ -1,9 +1,10 @@
 //! The current members, for the components outside the driver.
 //!
-//! The driver updates the members on every change. Client requests, the status and the links to
-//! peers read them. They are taken from the membership in effect, but links are also kept to the
-//! members of the committed membership: a leader that is being removed stays the leader until its
-//! removal is committed, so its peers must reach it until then (thesis §4.2.2).
+//! The driver updates the members on every membership change. Client requests, the status and the
+//! links to peers read the members from here. The members are taken from the membership in effect,
+//! which may not be committed yet. However, links are also kept to the members of the committed
+//! membership. The reason is that a leader that is being removed stays the leader until its removal
+//! is committed, so its peers must be able to reach it until then (thesis §4.2.2).
 
 use crate::directory::MemberDirectory;
 use crate::moves::{Addresses, Move};

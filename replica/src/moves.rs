@@ -2,7 +2,8 @@
 //!
 //! Addresses are replicated, and changing them needs a majority. If all machines have moved, there
 //! is no majority until the nodes find each other. Each node therefore keeps the new addresses in
-//! the file `ADDRESSES`, and uses them in place of the replicated addresses until the two agree.
+//! the file `ADDRESSES`, and uses them in place of the replicated addresses until the replicated
+//! addresses match the file.
 
 use crate::marker::Marker;
 use protocol::proto::client as wire;

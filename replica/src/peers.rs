@@ -1,19 +1,20 @@
 //! Records whether other nodes could repair this node.
 //!
-//! A node that detects data loss must know, before it moves any files, whether a quorum can do
-//! without it. If so, it moves the damaged files aside and is repaired. If not, its files are the
-//! only copy, damaged or not, and it must not start. The rest of the disk may not have this
-//! information: the flushed state can be older than the last membership changes, and the log that
-//! had them is lost. The information is therefore kept in a separate file, `PEERS`. The file is
-//! updated whenever an applied membership changes the information, before that part of the log may
-//! be dropped.
+//! A node that detects data loss must know, before it moves any files, whether there are other
+//! voters that can repair it. If so, the node moves the damaged files aside and is repaired. If
+//! not, the node's files are the only copy, even if they are damaged, and the node must not start.
 //!
-//! The file is valid as of an applied index. A later membership in the log or the state takes
-//! precedence.
+//! The rest of the disk may not show which case applies: the flushed state can be older than the
+//! last membership changes, and the log that contained those changes is lost. This information is
+//! therefore kept in a separate file, `PEERS`. The file is updated whenever an applied membership
+//! changes the information, and before the log entry with that membership may be dropped.
 //!
-//! The file also stores whether the configuration had `joining` set. If it was not set then and is
-//! set now, an operator has since confirmed that there are other members, which is newer
-//! information than anything on this disk.
+//! The file records the applied index at which it was written. A later membership in the log or the
+//! state takes precedence.
+//!
+//! The file also stores whether the configuration had `joining` set. If `joining` was not set when
+//! the file was written and is set now, an operator has since confirmed that there are other
+//! members. That confirmation is newer information than anything on this disk.
 //!
 //! Caveat: the file is only a hint for use after a loss. An unreadable file is treated as missing.
 

@@ -2,14 +2,15 @@
 //! lost data, and makes them consistent.
 //!
 //! The state machine is never ahead of the log, with one exception: a crash between switching to a
-//! snapshot and resetting the log. The install intent (`marker.rs`) records that case, and the log
-//! is reset here. In all other cases the node has lost acknowledged entries if its log ends before
-//! the applied index, starts after it, is damaged, or is missing. An empty directory counts as a
-//! missing log, because that is what remains when a disk is not mounted. A node with peers
-//! (`peers.rs`) then starts under repair (`data_loss.rs`). A node without peers refuses to start.
+//! snapshot and resetting the log. A marker file, the *install intent* (`marker.rs`), records that
+//! case, and this module then resets the log. In all other cases the node has lost acknowledged
+//! entries if its log ends before the applied index, starts after the applied index, is damaged, or
+//! is missing. An empty directory counts as a missing log, because that is what remains when a disk
+//! is not mounted. A node with peers (`peers.rs`) that has lost entries starts under repair
+//! (`data_loss.rs`). A node without peers refuses to start after such a loss.
 //!
-//! [`NodeStorage`] hides where log and state are: in a data directory, or on the simulator's disks.
-//! The decisions are the same for both.
+//! [`NodeStorage`] hides where the log and the state are stored: in a data directory, or on the
+//! simulator's disks. Recovery makes the same decisions in both cases.
 
 use crate::data_loss::{DamageNote, FIRST_START, Loss, RepairMarker};
 use crate::directory::MemberDirectory;

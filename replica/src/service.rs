@@ -1,18 +1,18 @@
 //! Handles all client requests, whichever protocol they arrive on.
 //!
 //! A node accepts requests over several protocols, such as QUIC and HTTP. An adapter for each
-//! protocol translates between its messages and [`Request`] and [`Response`], and passes the
-//! request to a [`Service`]. So limits, read levels, errors and replies are the same for every
-//! protocol.
+//! protocol translates between the protocol's messages and the types [`Request`] and [`Response`],
+//! and passes the request to a [`Service`]. So limits, read levels, errors and replies are the same
+//! for every protocol.
 //!
-//! Writes go to the driver with a waiter that responds to the client. Linearizable reads ask the
-//! driver for a read index first; stale reads are served immediately. Nothing here blocks, reads a
-//! clock or starts a task: that is up to the [`ServiceHost`].
+//! Writes go to the driver with a *waiter*, a callback that responds to the client. Linearizable
+//! reads ask the driver for a read index first; stale reads are served immediately. Nothing here
+//! blocks, reads a clock or starts a task: that is up to the [`ServiceHost`].
 //!
 //! Scans and watches have many responses, so the protocol adapters run them. The adapters ask
 //! [`Service::when_readable`] when they may begin, and read with
-//! [`ScanReplies`](crate::requests::ScanReplies) or the [watch table](crate::watch). They get their
-//! clients' permissions from [`Service::permissions`].
+//! [`ScanReplies`](crate::requests::ScanReplies) or the [watch table](crate::watch). The adapters
+//! get their clients' permissions from [`Service::permissions`].
 
 use crate::access::{Permissions, Requester};
 use crate::driver::{Input, ReadRefusal, ReadWaiter, WriteOutcome, WriteRefusal, WriteRequest};

@@ -1,7 +1,7 @@
 //! The order of a graceful shutdown, after a signal or after the node's removal.
 //!
-//! Clients must not notice it. So the node replicates and applies entries until the last open
-//! request has its response, and other members never wait for an election.
+//! Clients must not notice the shutdown. So the node replicates and applies entries until the last
+//! open request has its response, and other members never wait for an election.
 
 /// A node that shuts down. Each step has a time limit, and the shutdown continues after a failure.
 pub trait ShuttingDown {

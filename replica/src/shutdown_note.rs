@@ -2,8 +2,8 @@
 //!
 //! The state is flushed only occasionally, and the commit index is not stored. After a crash the
 //! state is therefore older than the data that the node had served, until a leader reports how much
-//! of the log is committed. A graceful shutdown flushes the state, and records its position in
-//! `STOPPED`.
+//! of the log is committed. A graceful shutdown flushes the state, and records the state's applied
+//! index in the file `STOPPED`.
 
 use crate::marker::Marker;
 use raft::{LogIndex, Restored};

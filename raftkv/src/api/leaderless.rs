@@ -1,5 +1,5 @@
-//! Tells streams when their node is cut off from the cluster, so that their clients try another
-//! node.
+//! Notifies response streams when this node is cut off from the cluster, so that the streams end
+//! and their clients try another node.
 
 use raft::Changed;
 use std::time::Duration;

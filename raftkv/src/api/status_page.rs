@@ -2,9 +2,10 @@
 //!
 //! `GET /status` returns [`NodeStatus`] as JSON. `GET /health` returns 200 while the node is a
 //! member, knows a leader and has valid certificates, and 503 otherwise. `GET /metrics` returns the
-//! same metrics as the HTTPS port, for a collector on this machine. Because it has no TLS, the page
-//! must not write, return values, or be reachable from other machines, so the configuration accepts
-//! only loopback addresses.
+//! same metrics as the HTTPS port, for a collector on this machine.
+//!
+//! The status page has no TLS, so it must not accept writes, return stored values, or be reachable
+//! from other machines. The configuration therefore accepts only loopback addresses for the page.
 
 use crate::api::http::{Diagnostics, MetricsPage, metrics_page};
 use crate::node::disk::descriptors::STATUS_CONNECTIONS_MAX;

@@ -1,5 +1,5 @@
-//! Streaming responses. A task produces the parts, and waits while the client is not ready for
-//! more.
+//! Streaming responses. A task produces the parts of a response, and waits while the client is not
+//! ready for more.
 
 use crate::service::caller::{CALL_TIMEOUT, RETRY_INTERVAL};
 use crate::service::scans::ScanSink;

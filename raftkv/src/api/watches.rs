@@ -1,8 +1,9 @@
 //! The task that serves one watch. It takes events from the watch table, or reads older events from
 //! disk, and sends them.
 //!
-//! The task holds at most one batch while it waits for its client, so a client that does not read
-//! blocks only its own task. The task finds later events in the ring buffer or on disk.
+//! The task holds at most one batch of events while it waits for its client, so a client that does
+//! not read blocks only its own task. When the client reads again, the task finds the later events
+//! in the watch table's ring buffer or on disk.
 
 use crate::clock::Freshness;
 use crate::node::watches::{Progress, Watching};

@@ -1,7 +1,7 @@
 //! `raftkv inspect`: shows a node's data on disk without changing it.
 //!
-//! A running node replaces its files while they are being read, so they could appear to be missing
-//! or corrupt. The command therefore rejects the directory of a running node.
+//! A running node could replace its files while this command reads them, so the files could appear
+//! to be missing or corrupt. The command therefore rejects the directory of a running node.
 
 use super::Failure;
 use anyhow::Context;

@@ -1,7 +1,7 @@
 //! `raftkv join`: adds this machine to a running cluster with a token.
 //!
-//! The keys are written to disk before the token is used, and the configuration is written last.
-//! Repeating the command therefore resumes an interrupted attempt.
+//! The node's private keys are written to disk before the token is used, and the configuration is
+//! written last. Repeating the command therefore resumes an interrupted attempt.
 
 use super::node::NodeArguments;
 use super::{Failure, runtime, start, tell};

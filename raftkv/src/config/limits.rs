@@ -1,8 +1,9 @@
 //! `[cluster.limits]`: limits on clients' requests, and on data that the state keeps in memory.
 //!
 //! The leader includes these limits in its commands, so every node computes the same result
-//! regardless of its own configuration. They are not part of the digest that nodes compare, so they
-//! can be changed one node at a time. A lower limit affects only new requests.
+//! regardless of its own configuration. The limits are not part of the configuration digest that
+//! nodes compare when they connect, so the limits can be changed one node at a time. A lower limit
+//! affects only new requests.
 
 use super::within;
 use replica::requests::RequestLimits;

@@ -1,9 +1,10 @@
 //! A node's configuration: one strict TOML file with two kinds of settings.
 //!
-//! `[cluster]` must be the same on every node. Nodes compare a digest of it when they connect, and
-//! reject each other if it differs. Settings that only the leader uses are not part of the digest,
-//! so they can be changed one node at a time. All other sections are local to the node. Relative
-//! paths are relative to the file. An unknown key is an error that suggests a similar known key.
+//! `[cluster]` must be the same on every node. Nodes compare a digest of this section when they
+//! connect, and reject each other if the digests differ. Settings that only the leader uses are not
+//! part of the digest, so they can be changed one node at a time. All other sections are local to
+//! the node. Relative paths are relative to the file. An unknown key is an error that suggests a
+//! similar known key.
 
 mod limits;
 

@@ -1,5 +1,6 @@
 //! The steps of launching a cluster on loopback, which the demo, the tests and the benchmarks
-//! share. Each of them owns its processes, because they stop and restart nodes in different ways.
+//! share. Each of these callers manages its own processes, because each stops and restarts nodes in
+//! a different way.
 
 pub mod ports;
 

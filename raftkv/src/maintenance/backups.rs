@@ -1,7 +1,8 @@
-//! Checkpoints that clients download as snapshot files.
+//! RocksDB checkpoints that clients download as snapshot files.
 //!
 //! A checkpoint hard-links the state's files, so it uses disk space only after RocksDB has replaced
-//! them. It outlives its connection for a while, so that a download can resume.
+//! those files. A checkpoint is kept for a while after the client's connection has closed, so that
+//! the download can resume.
 
 use crate::config::ClusterConfig;
 use crate::node::blocking::blocking;

@@ -1,14 +1,14 @@
 //! Stops this node if its state differs from that of a majority
 //! (`docs/decisions/0015-backup-and-recovery.md`).
 //!
-//! Two hashes are compared. The *chained* hash covers everything that was applied and is free to
-//! obtain, but it does not detect a stored value that was corrupted later. The *content* hash
+//! Two hashes are compared. The *chained* hash covers everything that was applied and costs nothing
+//! to obtain, but it does not detect a stored value that was corrupted later. The *content* hash
 //! detects such corruption: it reads all keys and values at one revision, which also makes RocksDB
 //! verify their checksums.
 //!
-//! Any node starts a round of comparisons when its interval has elapsed. A node that is asked for
-//! its hashes joins the round, asks the other nodes for their hashes, and decides whether its own
-//! state has diverged. Each node therefore reads its state once per round.
+//! Any node can start a round of comparisons, and does so when its check interval has elapsed. A
+//! node that is asked for its hashes joins the round, asks the other nodes for their hashes, and
+//! decides whether its own state has diverged. Each node therefore reads its state once per round.
 
 use super::peers::{Peers, is_voter};
 use crate::metrics::Metrics;

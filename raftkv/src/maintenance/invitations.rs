@@ -1,8 +1,8 @@
 //! The leader's side of [invitations](pki::invitation): it issues certificates in exchange for a
 //! token, and promotes the nodes that joined with a token.
 //!
-//! A token is first bound to the keys that were presented with it. Every later step can be retried
-//! with those keys, on this leader or on the next leader.
+//! The leader first binds a token to the public keys that were presented with the token. Every
+//! later step can be retried with those keys, on this leader or on the next leader.
 
 use super::certificates::{host_of, no_issuer};
 use super::peers::{Peers, is_voter};

@@ -2,11 +2,12 @@
 //!
 //! The state hash covers everything that was ever applied. Once two nodes diverge, their hashes
 //! therefore stay different, and an occasional comparison detects the divergence. Each node
-//! remembers its hashes after its most recent batches. The leader asks the other nodes for their
-//! applied index and hash (`maintenance/consistency.rs`), and looks up its own hash at that index.
+//! remembers the hash that it had after each of the most recent batches that it applied. The leader
+//! asks the other nodes for their applied index and hash (`maintenance/consistency.rs`), and looks
+//! up its own hash at that index.
 //!
 //! Caveat: each node divides the log into batches independently. Under load, the leader may have no
-//! hash at a peer's index, so the check waits for a later comparison.
+//! hash at a peer's index, in which case that peer is not checked until a later comparison.
 
 use parking_lot::Mutex;
 use raft::NodeId;

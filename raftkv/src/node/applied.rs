@@ -1,9 +1,9 @@
 //! Lets requests wait until this node has applied an entry of the log.
 //!
-//! The apply thread takes the lock on the waiting requests only if there are any. A request is
-//! counted *before* it reads the applied index, and the apply thread reads the count *after* it has
-//! published a new index. So either the request sees the new index, or the apply thread sees the
-//! request.
+//! The apply thread takes the lock on the waiting requests only if a counter shows that there are
+//! any. A request increments the counter *before* it reads the applied index, and the apply thread
+//! reads the counter *after* it has published a new index. So either the request sees the new
+//! index, or the apply thread sees the request.
 
 use parking_lot::{Mutex, MutexGuard};
 use raft::LogIndex;

@@ -1,8 +1,9 @@
 //! The driver's inbox.
 //!
 //! The inbox is unbounded, because the log thread and the apply thread must never wait for the
-//! driver while it waits for them. Its senders are limited elsewhere: the core limits the jobs in
-//! progress, the client port limits client requests, and permits limit the messages from peers.
+//! driver while the driver waits for them. The senders to the inbox are limited elsewhere: the Raft
+//! core limits the jobs in progress, the client port limits client requests, and permits limit the
+//! messages from peers.
 
 use crate::node::host::ThreadHost;
 use parking_lot::{Mutex, MutexGuard};

@@ -10,17 +10,17 @@
 //!
 //! The table of watchers and their filters are in [`replica::watch`].
 //!
-//! This module shares the table of watchers between threads, and gathers events for it.
+//! This module shares the table of watchers between threads, and gathers events for the table.
 //!
 //! After applying entries, the apply thread only sends a notification, and only if there are
-//! watchers. The channel has a capacity of one. The gathering thread reads all changes since its
-//! last pass, so it gathers a burst of writes together. The lock on the table is held only for
-//! short lookups, and never while reading from disk, encoding or sending.
+//! watchers. The notification channel has a capacity of one. The gathering thread reads all changes
+//! since its last pass, so it gathers a burst of writes together. The lock on the table is held
+//! only for short lookups, and never while reading from disk, encoding or sending.
 //!
 //! Without watchers there are no notifications, and the table falls behind until the next watcher
-//! brings it up to date. That watcher is counted *before* it reads the newest revision, and the
-//! apply thread checks the count *after* it has published a revision. So either the watcher sees
-//! the revision, or the apply thread sees the watcher.
+//! brings it up to date. That watcher increments the count of watchers *before* it reads the newest
+//! revision, and the apply thread checks the count *after* it has published a revision. So either
+//! the watcher sees the revision, or the apply thread sees the watcher.
 
 use crate::node::failure::FailureReporter;
 use flume::{Receiver, Sender};

@@ -4,10 +4,10 @@
 //! it sends the latest term that it knows, and each node responds once it knows the leader of a
 //! later term.
 //!
-//! Only status requests wait here, never reads or writes. They take only a few bytes, and it is
-//! harmless if the client has disconnected by the time of the response. Each request sets its own
-//! timeout. At most [`WAITING_MAX`] requests wait at once, and further requests get an immediate
-//! response.
+//! Only status requests wait here, never reads or writes. A waiting status request takes only a few
+//! bytes, and it is harmless if the client has disconnected by the time of the response. Each
+//! request sets its own timeout. At most [`WAITING_MAX`] requests wait at once, and further
+//! requests get an immediate response.
 
 use raft::Changed;
 use std::sync::Arc;

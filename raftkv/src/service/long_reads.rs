@@ -2,9 +2,11 @@
 //!
 //! Such a transaction may compare and count ranges of any size, and its cost is not known in
 //! advance. The read threads also serve every get, so a transaction gets only a small budget there
-//! ([`QUICK_ROWS`]). If it needs more, it restarts in the background, first with a budget of
-//! [`FIRST_TIME_MAX`] and then of [`TIME_MAX`]. Only a few reads run at a time in each stage, so
-//! expensive reads wait only for each other. A read is canceled when its client disconnects.
+//! ([`QUICK_ROWS`]). A transaction that exceeds this budget restarts in the background, where there
+//! are two stages. The first stage has a time budget of [`FIRST_TIME_MAX`]. If that is not enough
+//! either, the transaction restarts in the second stage, with a budget of [`TIME_MAX`]. Only a few
+//! reads run at a time in each stage, so expensive reads wait only for each other. A read is
+//! canceled when its client disconnects.
 //!
 //! There is no fairness between clients that send many expensive reads. A read that waits too long
 //! is rejected, and its client is told to try another node.

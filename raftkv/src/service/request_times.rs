@@ -5,7 +5,7 @@
 //!
 //! A read takes only a few microseconds of CPU time, so reading the clock twice would be a
 //! noticeable cost. Under load, only some reads are timed, and each sample also represents the
-//! reads before it ([`Sample`]).
+//! untimed reads before it ([`Sample`]).
 
 use crate::metrics::{Histogram, Labels};
 use crate::service::ServerHost;

@@ -1,10 +1,11 @@
 //! Streams a range to a client.
 //!
 //! The next piece is read while the client receives the current piece. A scan therefore needs about
-//! 1 MiB of memory, however large the range and however slow the client, and between pieces it
+//! 1 MiB of memory, however large the range and however slow the client. Between pieces, a scan
 //! holds no thread and no RocksDB snapshot. A scan that is not in key order holds all its key-value
 //! pairs, up to 64 MiB. For these reasons the number of scans is limited, with a lower limit for
-//! sorted scans, and a scan is canceled if its client reads nothing for a long time.
+//! scans that are not in key order. A scan is also canceled if its client reads nothing for a long
+//! time.
 
 use crate::service::{ServerHost, readable};
 use replica::access::{Permissions, Requester};

@@ -1,22 +1,24 @@
 //! Admission control: a write that cannot complete in time is rejected before it enters the log.
 //!
-//! Accepted writes wait for the logs of a majority and for the state machine. If the leader accepts
-//! more than these can process, every client times out before its response arrives, and does not
-//! learn whether its write was applied. The leader therefore measures its throughput in bytes per
-//! second, and accepts no more than it can process in [`WAIT_MAX`], half of a client's default
-//! timeout. By Little's law this bounds the time that a write waits.
+//! Accepted writes wait until a majority has written them to the log and the state machine has
+//! applied them. If the leader accepts more writes than the logs and the state machine can process,
+//! every client times out before its response arrives, and does not learn whether its write was
+//! applied. The leader therefore measures its throughput in bytes per second, and accepts no more
+//! than it can process in [`WAIT_MAX`], which is half of a client's default timeout. By Little's
+//! law this bounds the time that a write waits.
 //!
-//! Only *busy* time counts, during which a write was pending: idle time says nothing about the
-//! disk. The rate is smoothed over about a second, so one slow fdatasync hardly changes it, but a
-//! hung disk does. Under light load the measured rate is too low, because it reflects the latency
-//! of single writes. A lower measurement therefore counts only if the disk was saturated the whole
-//! time ([`FULL_BYTES`]). Until a leader has a measurement, it assumes a modest disk.
+//! The measurement counts only *busy* time, which is the time during which a write was pending.
+//! Idle time says nothing about the disk. The rate is smoothed over about a second, so one slow
+//! fdatasync hardly changes it, but a hung disk does. Under light load the measured rate is too
+//! low, because it reflects the latency of single writes. A measurement below the current rate
+//! therefore counts only if the disk was saturated during the whole measurement ([`FULL_BYTES`]).
+//! Until a leader has a measurement, it assumes a modest disk.
 //!
-//! [`cost_limits`](super::cost_limits) estimates work beyond a command's own bytes. The measurement
-//! uses the real work, not the estimate.
+//! [`cost_limits`](super::cost_limits) estimates the work that a command causes in addition to
+//! writing its own bytes. The throughput measurement uses the real work, not the estimate.
 //!
-//! Invariants: bytes are subtracted exactly once. A write of any size is accepted when no other
-//! write is pending.
+//! Invariants: the bytes of an accepted write are subtracted from the pending bytes exactly once. A
+//! write of any size is accepted when no other write is pending.
 //!
 //! Not covered: fairness between clients, and the time that requests spend on the network.
 

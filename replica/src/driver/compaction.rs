@@ -1,15 +1,16 @@
 //! Automatic compaction: the leader proposes to discard old revisions, by count or by age.
 //!
 //! Retention by count keeps the newest revisions. Retention by age keeps everything that was
-//! readable at some moment within that age: each node regularly records its newest revision, and
-//! the record that has just reached that age names the oldest revision to keep. With both settings,
-//! a revision is kept if either setting keeps it. All nodes keep these records, so a new leader
-//! need not wait. A node that has just started discards nothing by age until its records are old
-//! enough.
+//! readable at some moment within the configured age. To find these revisions, each node regularly
+//! records its newest revision together with the time. The record that has just reached the
+//! configured age names the oldest revision to keep. All nodes keep these records, so a new leader
+//! need not wait to collect them. A node that has just started discards nothing by age until its
+//! records are old enough. If both a count and an age are configured, a revision is kept if either
+//! setting keeps it.
 //!
 //! A compaction costs a log entry and a flush on every node. It is therefore proposed only when it
-//! discards at least a tenth of the retained history, so up to a tenth more than configured is kept
-//! between compactions.
+//! discards at least a tenth of the retained history. Between compactions, the history can thus be
+//! up to a tenth longer than configured.
 //!
 //! Ages are measured by the driver's monotonic clock, so setting the wall clock discards nothing.
 

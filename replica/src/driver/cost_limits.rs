@@ -1,33 +1,36 @@
 //! Cost limits: bounds how many expensive commands are in the log, so that other writes do not wait
 //! long for them.
 //!
-//! Two kinds of commands are limited: commands of unknown cost, and large commands.
+//! Two classes of commands are limited: commands of unknown cost, and large commands.
 //!
 //! A command that returns or rewrites values, reads ranges or revokes leases may be a hundred bytes
 //! long and take a tenth of a second, and every write behind it in the log waits. Its real cost is
-//! known only after it is applied ([`Work`]). The average of the recent commands of one *kind* is
-//! the estimate for the next command. A single estimate may be wrong, but the sum predicts how long
-//! the log will take to apply.
+//! known only after it is applied ([`Work`]). These commands are divided into three *kinds*:
+//! commands that work on values, on ranges, and on leases. The average cost of the recent commands
+//! of one kind is the estimate for the next command of that kind. A single estimate may be wrong,
+//! but the sum of the estimates predicts how long the log will take to apply.
 //!
 //! Each kind has its own limit. Commands enter the log as long as their estimated total stays below
-//! [`LIMIT_TIME`], with a minimum of one command and a fixed maximum. The rest are queued here,
-//! outside the log, while other writes overtake them. A hundred range deletes from one client
-//! therefore delay other clients only by the few that are in the log. A command that waits too long
-//! is rejected, and was certainly not applied.
+//! [`LIMIT_TIME`]. Whatever the estimates are, one command may always enter, and the number of
+//! commands in the log has a fixed maximum. The remaining commands are queued here, outside the
+//! log, while other writes overtake them. A hundred range deletes from one client therefore delay
+//! other clients only by the cost of the few deletes that are in the log. A command that waits too
+//! long is rejected, and was certainly not applied.
 //!
-//! If there are no recent commands of a kind, only a few are admitted until the first is applied.
+//! If there are no recent commands of a kind, only a few commands of that kind are admitted until
+//! the first of them has been applied.
 //!
 //! The limits are shared by all clients, so a client with many slow commands delays other commands
 //! of the same kind. Commands that revoke leases have their own limit, so that no range read delays
 //! the release of a lock.
 //!
 //! *Large* writes, of more than [`LARGE_BYTES`], have a limit as well, whatever their kind.
-//! Otherwise a lease of a second or two would expire while a client saturates the disk. Among the
-//! large commands that the other limits admit, the oldest goes first, because a very large command
-//! would otherwise starve while smaller commands overtake it.
+//! Otherwise a lease with a time to live of a second or two would expire while a client saturates
+//! the disk. Among the large commands that the other limits admit, the oldest goes first, because a
+//! very large command would otherwise starve while smaller commands overtake it.
 //!
-//! Invariants: a command that entered is subtracted exactly once. Commands in one queue stay in
-//! order.
+//! Invariants: the cost of a command that entered the log is subtracted from the totals exactly
+//! once. Commands in one queue stay in order.
 
 use super::WriteRequest;
 use raft::Instant;

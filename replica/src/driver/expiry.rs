@@ -1,20 +1,22 @@
 //! Expires leases and sessions. Only the leader decides when they expire.
 //!
-//! The state records when the next lease or session is due, in cluster time. The leader advances
-//! that time (`time.rs`) and proposes [`Command::Expire`] when it is reached. Whether a lease has
-//! really expired is decided when the command is applied, from the batch's time: a keep-alive that
-//! was committed earlier wins. A new leader reads the same rows, so nothing is lost and nothing
-//! needs to be handed over.
+//! The state records when the next lease or session is due to expire, in cluster time. The leader
+//! advances the cluster time (`time.rs`), and proposes [`Command::Expire`] when the due time is
+//! reached. Whether a lease has really expired is decided when the command is applied, using the
+//! time in the command's batch. A keep-alive that was committed before the command therefore keeps
+//! the lease alive. A new leader reads the same due times from its own state, so nothing is lost
+//! and nothing needs to be handed over.
 //!
-//! The command is also proposed when the state's time has fallen [`MARK_INTERVAL`] behind while a
-//! lease or session exists. It may expire nothing in that case, but it writes the time to the log.
-//! Otherwise the time of an idle cluster would exist only in the leader's memory, and a failover
-//! would extend every lease by the idle time.
+//! The command is also proposed when a lease or session exists and the time in the state has fallen
+//! [`MARK_INTERVAL`] behind the leader's cluster time. The command may expire nothing in that case,
+//! but it writes the time to the log. Otherwise the time of an idle cluster would exist only in the
+//! leader's memory, and a failover would extend every lease by the idle time.
 //!
-//! Invariants: at most one such command is in progress, so they do not pile up behind a slow disk.
-//! No client waits for the command. If more is due than one command may expire, the next command
-//! follows once the first is applied. The core rejects the command during a leadership transfer and
-//! when the log is full; this node or the next leader then retries after [`RETRY_INTERVAL`].
+//! Invariants: at most one such command is in progress, so these commands do not pile up behind a
+//! slow disk. No client waits for the command. If more leases and sessions are due than one command
+//! may expire, the next command follows once the first is applied. The Raft core rejects the
+//! command during a leadership transfer and when the log is full; this node or the next leader then
+//! retries after [`RETRY_INTERVAL`].
 
 use super::{Driver, Host, StateFacts};
 use raft::{Instant, LogPosition, Role, Term};

@@ -1,8 +1,8 @@
 //! The driver's view of the state.
 //!
-//! The apply thread owns the state machine. It reports these values to the driver after each job,
-//! so later entries may already have changed them. They therefore decide when a command is
-//! *proposed*, never what the command does.
+//! The apply thread owns the state machine. It reports the values in this module to the driver
+//! after each job, so later entries may have changed the state by the time the driver uses a value.
+//! The values therefore decide when a command is *proposed*, never what the command does.
 
 use storage::state::{Engine, StateMachine, Work};
 

@@ -3,15 +3,16 @@
 //!
 //! Members announce the formats that they support when they connect. The leader proposes to raise
 //! the format once every member of both the effective and the committed membership, learners
-//! included, has announced support. If the proposal is lost, the next leader repeats it. A leader
-//! writes the new format only after it has *applied* the raise: the raise is then committed, so
-//! every log that can win an election has it before any entry that depends on it. Until then, a
-//! request that needs the new format is rejected before it enters the log, with the names of the
-//! members that block the raise.
+//! included, has announced support. This proposal is called the *raise*. If the raise is lost, the
+//! next leader repeats it. A leader writes the new format only after it has *applied* the raise.
+//! The raise is then committed, so every node that can win an election has the raise in its log,
+//! ahead of any entry in the new format. Until the leader has applied the raise, a request that
+//! needs the new format is rejected before it enters the log. The error names the members that
+//! block the raise.
 //!
-//! Caveat: a member may be restarted with an older version after its announcement and before the
-//! raise is committed. It then stops at the raise without changing anything, and continues once it
-//! runs the newer version.
+//! Caveat: a member may be restarted with an older version after it has announced support and
+//! before the raise is committed. That member then stops when it reaches the raise in its log,
+//! without changing anything, and continues once it runs the newer version.
 
 use super::{Driver, Host};
 use raft::{Instant, NodeId, Role, Term};

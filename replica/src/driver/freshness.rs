@@ -1,17 +1,20 @@
 //! Tracks how old the state is, for stale reads with a maximum age.
 //!
-//! A leader announces its commit index c. Nothing beyond c was committed before the last moment at
-//! which the leader was certainly not deposed, provided that the leader knows what is committed. It
-//! does once it has committed an entry of its own term (Raft §8). Before that it knows only what it
-//! heard as a follower, and its predecessor may have acknowledged later entries. So an announcement
-//! counts only if the entry at c has the announcement's term, which this node sees in its own log.
-//! Once c is applied here, the state is as of that moment or newer. A leader uses its own commit
-//! index the same way.
+//! A leader announces its commit index c. Let t be the last moment at which that leader had
+//! certainly not been deposed. No entry after c was committed before t. Once this node has applied
+//! c, its state is therefore at least as new as the cluster's state at t. A leader uses its own
+//! commit index in the same way.
 //!
-//! `timestamp_echoes.rs` determines that moment on this node's clock. It errs on the safe side: the
-//! age is never too small, however long a message was in transit or a process was paused. In a
-//! healthy group the age is too large by about two heartbeats and two message delays. Clocks only
-//! need to run at about the same speed.
+//! This reasoning holds only if the leader knows which entries are committed. A leader knows that
+//! once it has committed an entry of its own term (Raft §8). Until then, it knows only the commit
+//! index that it learned as a follower, and the previous leader may have acknowledged later
+//! entries. So an announcement counts only if the entry at c has the same term as the announcement.
+//! This node checks that condition in its own log.
+//!
+//! `timestamp_echoes.rs` determines t on this node's clock. It errs on the safe side: the computed
+//! age of the state is never too small, however long a message was in transit or a process was
+//! paused. In a healthy group, the computed age is too large by about two heartbeats and two
+//! message delays. Clocks only need to run at about the same speed.
 
 use raft::{Instant, LogIndex, LogView, Term};
 

@@ -1,13 +1,14 @@
 //! Decides when the beginning of the log is dropped.
 //!
-//! A follower that receives a snapshot needs all entries after it. If the leader dropped them
-//! during a slow transfer, the follower would need one snapshot after another. The leader therefore
-//! keeps its log until such a follower has caught up or stops responding, or the log exceeds a
-//! limit.
+//! A follower that receives a snapshot needs all entries after that snapshot. If the leader dropped
+//! those entries during a slow transfer, the follower would need one snapshot after another. The
+//! leader therefore keeps its log until such a follower has caught up or stops responding, or the
+//! log exceeds a limit.
 //!
-//! The limit is twice the usual size of the log plus twice the size of the state. A follower can
-//! catch up only if its link is faster than the writes, and then less than the size of the state is
-//! written during the transfer. The factor allows for the compression of the state.
+//! That limit is twice the usual size of the log plus twice the size of the state. A follower can
+//! catch up only if its link carries data faster than clients write it. In that case, the data
+//! written during the transfer is smaller than the state. The factor of two allows for the
+//! compression of the state.
 
 use super::{Driver, Host};
 use raft::{LogIndex, LogPosition, NodeId, PeerProgress, Replication};

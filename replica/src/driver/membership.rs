@@ -1,21 +1,21 @@
 //! Membership changes and leadership transfers, as operators request them.
 //!
-//! The core knows how to make a change safely, but not whether the group remains available
+//! The Raft core knows how to make a change safely, but not whether the group remains available
 //! afterwards. The driver therefore first checks which voters are *reachable*, meaning that they
-//! have responded to this leader within an election timeout. If the leader has only just contacted a
-//! voter, the response may still arrive, so a change that depends on that voter has to wait. A
+//! have responded to this leader within an election timeout. If the leader has only just contacted
+//! a voter, the response may still arrive, so a change that depends on that voter has to wait. A
 //! change is rejected if fewer voters would be reachable than a quorum needs. The error shows the
 //! quorum before and after the change. A *dry run* gives the same result without making the change.
 //! A learner that is far behind is not promoted: it would count toward the quorum before it has
 //! caught up.
 //!
-//! A change is done when its final membership is committed; then the waiter is called. If
-//! leadership is lost meanwhile, the next leader finishes every change whose joint membership is
-//! committed. A node that has lost leadership therefore keeps waiting for the result, with the same
-//! timeout as for a write.
+//! A change is done when its final membership is committed. The driver then calls the change's
+//! *waiter*, the callback that responds to the operator. If leadership is lost meanwhile, the next
+//! leader finishes every change whose joint membership is committed. A node that has lost
+//! leadership therefore keeps waiting for the result, with the same timeout as for a write.
 //!
-//! Invariants: each waiter is called exactly once. "Not the leader" is returned only if the change
-//! certainly never takes effect.
+//! Invariants: each waiter is called exactly once. "Not the leader" is returned only if it is
+//! certain that the change will never take effect.
 
 use super::{Driver, Host, ORPHAN_TIMEOUT};
 use crate::address::{check_new_address, is_new_node_name};

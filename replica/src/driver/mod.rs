@@ -1,8 +1,8 @@
 //! The driver owns a node's protocol state.
 //!
-//! It feeds events to the core ([`raft::Node`]) and passes the resulting actions to a [`Host`],
-//! which owns the threads, sockets and disks. The driver is synchronous, reads no clock and does no
-//! I/O, so the simulator can run the same code.
+//! It feeds events to the Raft core ([`raft::Node`]) and passes the resulting actions to a
+//! [`Host`], which owns the threads, sockets and disks. The driver is synchronous, reads no clock
+//! and does no I/O, so the simulator can run the same code.
 //!
 //! Writes are batched by draining the inbox, never by a timer. The caller passes all pending inputs
 //! to [`Driver::handle`], then calls [`Driver::flush`], which proposes all collected writes as one
@@ -10,12 +10,12 @@
 //! thread is busy with an fdatasync, so batches grow with the load.
 //!
 //! Invariants:
-//! - A write's waiter is called exactly once: by the apply thread with the result, by the driver
-//!   with a rejection if the write certainly did not enter the log, or by the driver with "outcome
-//!   unknown".
-//! - Entries with waiters have ascending indexes; a new proposal replaces older ones at or after
-//!   its index.
-//! - At most one apply job is in progress, and jobs are consecutive.
+//! - A write's *waiter*, the callback that responds to the client, is called exactly once. Either
+//!   the apply thread calls it with the result, or the driver calls it. The driver reports a
+//!   rejection if the write certainly did not enter the log, and "outcome unknown" otherwise.
+//! - Entries with waiters have ascending indexes. A new proposal replaces older proposals at the
+//!   same or a higher index.
+//! - At most one apply job is in progress, and each job starts where the previous job ended.
 //! - A read is served only after its read index is applied.
 
 mod admission;

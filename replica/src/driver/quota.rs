@@ -1,12 +1,14 @@
 //! The quota: how large the state may grow before writes that add data are refused.
 //!
 //! The leader uses the size of its own state, which the host samples about once a second. Writes
-//! accepted between two samples are added at their full size, so a fast writer cannot go far beyond
-//! the quota; only the next sample shows how well they compress and what they replace. A put that
-//! keeps its key's value is small but rewrites the whole value, whose size is added when the put is
-//! applied. Rejected writes have not entered the log. Deletes, compaction and commands that end a
-//! lease or session are always accepted, because they free space. Writes are accepted again as soon
-//! as there is space.
+//! accepted between two samples are added to the last sample at their full size, so a fast writer
+//! cannot go far beyond the quota. Only the next sample shows how well those writes compress and
+//! how much data they replace. A put that keeps its key's value is a small command, but it rewrites
+//! the whole value. The size of that value is added when the put is applied.
+//!
+//! A write that the quota does not allow is rejected before it enters the log. Deletes, compaction
+//! and commands that end a lease or session are always accepted, because they free space. Writes
+//! are accepted again as soon as there is space.
 //!
 //! Caveat: a delete alone frees nothing. The deleted data stays readable until it is compacted, and
 //! takes space until RocksDB has rewritten its files.

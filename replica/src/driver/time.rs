@@ -1,29 +1,30 @@
 //! The cluster's time, as the leader counts it (`docs/decisions/0009-commands-of-format-4.md`).
 //!
-//! Every node learns the time from the log: each batch carries it, and the state keeps the maximum.
-//! Leases and sessions expire by this time. From format 4 on it is not a wall clock. A new leader
-//! continues from the time in its state once it has applied everything that earlier leaders
-//! committed, and advances it with its monotonic clock. Only a state that never had a time starts
-//! at the leader's wall clock, so setting a wall clock affects no lease. No time passes while there
+//! Every node learns the time from the log: each batch of writes carries a time, and the state
+//! keeps the highest time that it has applied. Leases and sessions expire by this time. From format
+//! 4 on, the cluster time does not follow a wall clock. A new leader first applies everything that
+//! earlier leaders committed. It then continues from the time in its state, and advances that time
+//! with its monotonic clock. The leader's wall clock only provides the starting time for a state
+//! that has never had a time, so setting a wall clock affects no lease. No time passes while there
 //! is no leader, because no client could keep a lease alive.
 //!
 //! Until a leader has applied the entries of earlier leaders, it does not know the time, and its
-//! batches carry none. A restarted node begins with the last state that RocksDB flushed, which may
-//! be empty, while its log still has entries with times and formats.
+//! batches carry no time. For example, a restarted node begins with the last state that RocksDB
+//! flushed. That state may be empty, while the node's log still has entries with times and formats.
 //!
 //! Invariants:
-//! - Within one leadership the time never goes back, and it is never before that of a batch applied
-//!   here.
-//! - At most [`STEP_MAX`] passes between two readings of the clock. A process that was paused, or a
-//!   machine that was suspended, did not act as the leader meanwhile, even if it still considers
-//!   itself the leader when it resumes.
+//! - While a node remains the leader, the time never goes back, and is never earlier than the time
+//!   of a batch that this node has applied.
+//! - The time advances by at most [`STEP_MAX`] between two readings of the monotonic clock. A
+//!   process that was paused, or a machine that was suspended, did not act as the leader meanwhile,
+//!   even if it still considers itself the leader when it resumes.
 //!
-//! Caveats: the time falls behind wall clocks by every period without a leader, so it is never
-//! shown as a date. A failover loses the time since the last batch; `expiry.rs` keeps that short
-//! while a lease or session exists.
+//! Caveats: the time falls behind wall clocks by the length of every period without a leader, so it
+//! is never shown as a date. A failover loses the time that has passed since the last batch.
+//! `expiry.rs` keeps that interval short while a lease or session exists.
 //!
 //! Not covered: agreement on how fast time passes. If the leader's monotonic clock runs fast,
-//! leases expire early by that much, as in every system with leases.
+//! leases expire correspondingly early, as in every system with leases.
 
 use raft::{Instant, Term};
 use std::time::Duration;

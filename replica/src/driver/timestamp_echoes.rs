@@ -1,14 +1,15 @@
 //! Finds out how old a peer's message is, by this node's clock alone.
 //!
-//! A message may be delayed for long, by the network or by a paused process, so its arrival does
-//! not tell when it was sent. Therefore every message carries its sender's *timestamp*, and
+//! A message may be delayed for a long time, by the network or by a paused process, so its arrival
+//! does not tell when it was sent. Therefore every message carries its sender's *timestamp*, and
 //! *echoes* the newest timestamp that the sender has received from the recipient. A message that
-//! echoes one of this node's timestamps was sent after that time. It may have been sent much later,
-//! so conclusions err on the safe side.
+//! echoes one of this node's timestamps was sent after this node created that timestamp. The
+//! message may have been sent much later, so its age can be overestimated but never underestimated.
 //!
 //! A leader uses the same echoes to bound how long it may have been deposed without knowing. If a
-//! peer responds in the leader's term and echoes a timestamp, it had not followed a newer leader
-//! before that time. The leader's messages carry this bound too, as `doubt_nanos`.
+//! peer responds in the leader's term and echoes a timestamp, the peer had not followed a newer
+//! leader before the time of that timestamp. The leader's messages carry this bound too, as
+//! `doubt_nanos`.
 //!
 //! Timestamps start at a random number in each run of a process, so echoes from an earlier run are
 //! ignored.

@@ -1,10 +1,12 @@
 //! Signed votes, and the certificate of an election (`docs/decisions/0017-audit.md`).
 //!
-//! A signature travels only with a message that the core sends, and the core sends none before the
-//! vote is durable. So a correct node never signs for two candidates in one term.
+//! A signature travels only with a message that the Raft core sends, and the core sends no such
+//! message before the vote is durable. So a correct node never signs for two candidates in one
+//! term.
 //!
-//! Signatures do not affect the election. An unsigned vote counts, so a lost key cannot stop a
-//! cluster; the auditor then reports a certificate without a majority.
+//! Signatures do not affect the election. An unsigned vote counts, so a lost signing key cannot
+//! stop a cluster. If too few votes are signed, the auditor reports that the election's certificate
+//! lacks a majority.
 
 use super::{Driver, Host};
 use bytes::Bytes;

@@ -3,7 +3,8 @@
 //! All reasons to reject a write *before it enters the log* are checked here, in this order:
 //! whether this node is the leader, whether the command's format is in effect, whether there is
 //! space (`quota.rs`), and whether the write can complete in time (`admission.rs`,
-//! `cost_limits.rs`). The core decides last; a write that it rejects never enters the log either.
+//! `cost_limits.rs`). The Raft core decides last; a write that it rejects never enters the log
+//! either.
 
 use super::cost_limits::{Cost, LIMIT_TIME, Queued};
 use super::quota::Full;

@@ -1,11 +1,12 @@
 //! Requests about users and roles: validates changes, and computes the rows that they write.
 //!
 //! A change is computed from the current users and roles, and is applied only if they have not
-//! changed in the meantime. Every rule is therefore checked here, and none in the state machine.
+//! changed in the meantime. Every rule is therefore checked here, and no rule is checked in the
+//! state machine.
 //!
 //! While access control is enabled, there is always a user with the role `root`. The user who
-//! enables it must have that role, unless another such user can log in with a password. This
-//! prevents a lockout.
+//! enables access control must have that role, unless another user with the role can log in with a
+//! password. This prevents a lockout.
 
 use super::{QueryError, Refused, RequestLimits, error, range_of};
 use crate::access::Permissions;

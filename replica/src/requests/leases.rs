@@ -1,9 +1,9 @@
 //! Requests about leases.
 //!
 //! Granting, keeping alive and revoking go through the log. Queries read the state at a read index,
-//! like any linearizable read. The remaining time is as of the last applied batch, which is at most
-//! about a second old while there are leases. The reported time may therefore be slightly too long,
-//! but never too short.
+//! like any linearizable read. A lease's remaining time is computed from the time of the last
+//! applied batch. That batch is at most about a second old while there are leases. The reported
+//! time may therefore be slightly too long, but never too short.
 
 use super::writes::{Asked, Write, lease_unknown, session_call};
 use super::{QueryError, Refused, RequestLimits, error};

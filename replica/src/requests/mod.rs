@@ -1,7 +1,7 @@
 //! Validates client requests, and converts their results to the wire format. These are pure
-//! functions for any engine: they do no I/O and do not wait.
+//! functions that work with any storage engine: they do no I/O and do not wait.
 //!
-//! [`Service`](crate::service::Service) combines them, for all protocols.
+//! [`Service`](crate::service::Service) combines these functions, for all protocols.
 //!
 //! | file | contents |
 //! |---|---|

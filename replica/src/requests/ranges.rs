@@ -1,9 +1,10 @@
 //! Scans: their options, and their responses in chunks.
 //!
-//! In key order the range is read as the chunks are requested, and nothing stays open in between
-//! (`storage::state::Scan`). Any other order needs all key-value pairs before the first can be
-//! sent. They are held in memory, up to [`SORTED_BYTES_MAX`]; if the scan has a limit, only the
-//! pairs that sort first are kept. A larger scan is rejected with advice on how to reduce it.
+//! A scan in key order reads the range as the chunks are requested, and keeps nothing open between
+//! chunks (`storage::state::Scan`). A scan in any other order must read all key-value pairs before
+//! it can send the first pair. The pairs are held in memory, up to [`SORTED_BYTES_MAX`]. If the
+//! scan has a limit, only the pairs that sort first are kept. A scan that needs more memory is
+//! rejected with advice on how to reduce it.
 
 use super::{QueryError, ReadLevel, Refused, error, key_value};
 use crate::access::Permissions;

@@ -1,9 +1,9 @@
 //! Converts transactions from the wire format to a command for the log, or to a read.
 //!
-//! All rules that need no state are checked here, before a transaction enters the log: the number
-//! and nesting of operations, that no key is written twice, and that no meaningless field is set. A
-//! transaction that cannot write on either branch never enters the log. It is read at the client's
-//! read level.
+//! All rules that need no state are checked here, before a transaction enters the log. The number
+//! and nesting of operations must be within the limits, no key may be written twice, and no
+//! meaningless field may be set. A transaction that cannot write on either branch never enters the
+//! log. It is executed as a read, at the read level that the client requested.
 
 use super::writes::{Asked, Write, session_call};
 use super::{

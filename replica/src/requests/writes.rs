@@ -4,7 +4,7 @@
 //! state are included in the command, so that every node enforces the same limits.
 //!
 //! A request in a session may receive the result of an earlier request with the same sequence
-//! number. The result itself therefore determines the kind of reply.
+//! number. The kind of reply therefore depends on the result, not on the request.
 
 use super::transactions::transaction_outcome;
 use super::{Excess, Refused, RequestLimits, error, key_value, key_value_or_name, range_of};

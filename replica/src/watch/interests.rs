@@ -1,7 +1,8 @@
 //! Finds the watchers of a key.
 //!
-//! Single keys are in a hash map and ranges in a tree. The cost of a change therefore depends on
-//! the number of matching watchers, not on the total number.
+//! Watched single keys are stored in a hash map, and watched ranges are stored in a tree. The cost
+//! of a change therefore depends on the number of matching watchers, not on the total number of
+//! watchers.
 
 use super::WatcherId;
 use super::ranges::{RangeTree, WatchedRange};

@@ -1,4 +1,4 @@
-//! Watches: clients get every change once, in order, and never a part of a revision.
+//! Watches: clients get every change once, in order, and never get only part of a revision.
 //!
 //! | file | contents |
 //! |---|---|
@@ -9,9 +9,9 @@
 //!
 //! `docs/decisions/0010-watches.md` has the reasons.
 //!
-//! Only applied changes are sent, and these are committed. A node sends the changes of its own
-//! state: a node that is behind sends them late, and reports no progress while it has no contact
-//! with a leader.
+//! Only applied changes are sent, and applied changes are always committed. A node sends the
+//! changes of its own state, so a node that is behind sends them late. A node reports no progress
+//! while it has no contact with a leader.
 
 mod interests;
 mod progress;

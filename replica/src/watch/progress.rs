@@ -1,8 +1,8 @@
 //! Decides which progress notifications a stream with several watches may send.
 //!
-//! A client resumes its watches after the revision of a notification. The revision must therefore
-//! exist, and must not be lower than a revision that was sent before, or the client would receive
-//! events twice.
+//! A client that reconnects resumes its watches after the revision in the last notification. That
+//! revision must therefore exist. It must also not be lower than a revision that was sent before,
+//! or the client would receive events twice.
 
 /// The revisions that one stream has sent, and its open progress request.
 #[derive(Debug, Default)]

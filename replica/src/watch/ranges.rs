@@ -1,14 +1,15 @@
-//! Ranges of keys, and a search for those that contain a key.
+//! Ranges of keys, and a search for the ranges that contain a given key.
 //!
-//! The ranges form a search tree that is ordered by their starts. Each node stores the greatest end
-//! in its subtree. A search skips subtrees that start after the key or end before it, so it costs
-//! the tree's depth plus the ranges found. Random priorities balance the tree (a treap). They come
-//! from a fixed sequence, so the same insertions build the same tree in every simulation.
+//! The ranges form a search tree that is ordered by their start keys. Each tree node stores the
+//! greatest end key in its subtree. A search skips subtrees that start after the key or end before
+//! it, so its cost is the tree's depth plus the number of ranges found. Random priorities balance
+//! the tree (a treap). The priorities come from a fixed sequence, so the same insertions build the
+//! same tree in every simulation.
 //!
 //! Each distinct range is stored once, with all its watchers.
 //!
-//! The depth has no hard bound. With a thousand ranges, more than sixty levels are as likely as
-//! fifty lost coin tosses in a row.
+//! The depth has no hard bound. With a thousand ranges, a depth of more than sixty levels is as
+//! likely as losing fifty coin tosses in a row.
 
 use super::WatcherId;
 use bytes::Bytes;

@@ -8,22 +8,25 @@
 //!
 //! A single caller gathers events: it asks [`gather`](WatchTable::gather) which revisions to read,
 //! calls [`interest`](WatchTable::interest) for each change in them, and
-//! [`publish`](WatchTable::publish)es the wanted changes. A watcher has a position, `next`, and a
-//! flag, `has_more`, which says whether there may be events for it between its position and the
-//! newest published revision. If the flag is clear, the position counts as being after that
-//! revision, so watchers without events advance at no cost.
+//! [`publish`](WatchTable::publish)es the *wanted* changes, which are the changes that match at
+//! least one watcher. The table keeps these events in a ring buffer, the *ring*.
+//!
+//! A watcher has a position, `next`, and a flag, `has_more`. The flag says whether there may be
+//! events for the watcher between its position and the newest published revision. If the flag is
+//! clear, the position counts as being after that revision, so watchers without events advance at
+//! no cost.
 //!
 //! Invariants:
 //!
-//! - A watcher's position never goes back, and a batch has whole revisions.
+//! - A watcher's position never goes back, and a batch of events contains only whole revisions.
 //! - The ring has every event from `ring_first` to `last` that was wanted when it was gathered.
-//! - A watcher takes only events from the ring that were gathered after it was added. It reads
-//!   everything before its `gathered_from` from disk, because nobody may have wanted those events
-//!   then.
-//! - The ring never exceeds its size, however far a watcher is behind. It skips a revision that
-//!   does not fit.
+//! - From the ring, a watcher takes only events that were gathered after the watcher was added. Its
+//!   `gathered_from` is the first revision of those events. The watcher reads all earlier revisions
+//!   from disk, because the ring lacks their events if no watcher wanted them at the time.
+//! - The ring never exceeds its size, however far a watcher is behind. The ring skips a revision
+//!   that does not fit.
 //!
-//! The caller chooses the events' payload: encoded bytes in a server.
+//! The caller chooses the type of the events' payload. The server uses encoded bytes.
 
 use super::interests::Interests;
 use super::ranges::WatchedRange;

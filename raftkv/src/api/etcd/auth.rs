@@ -1,7 +1,7 @@
 //! The `Auth` service: users, roles and password logins.
 //!
-//! Clients send the token from `Authenticate` in the metadata of later calls, where
-//! `api/http/access.rs` checks it.
+//! Clients send the token from `Authenticate` in the metadata of later calls. `api/http/access.rs`
+//! checks that token.
 
 use super::EtcdApi;
 use super::call::reply;

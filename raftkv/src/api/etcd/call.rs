@@ -1,8 +1,8 @@
 //! Executes one request.
 //!
-//! etcd clients spread their calls over all members. Any member therefore accepts a write, forwards
-//! it if it is not the leader, and responds once it has applied the write itself, so that the next
-//! call to the same member sees the write.
+//! etcd clients spread their calls over all members. Any member therefore accepts a write. A member
+//! that is not the leader forwards the write to the leader. The member responds once it has applied
+//! the write to its own state, so that the next call to the same member sees the write.
 
 use super::EtcdApi;
 use super::errors::{status_of, timed_out};

@@ -3,10 +3,10 @@
 //! | limit | when it is exceeded |
 //! |---|---|
 //! | [`CALLS_MAX`], [`ANONYMOUS_CALLS_MAX`], [`REQUESTS_BYTES_MAX`] | `too many requests` |
-//! | `node.etcd_request_bytes_max` | `request is too large`; far above it, gRPC's own error |
-//! | [`SMALL_BYTES_MAX`] for a login or a new address, [`STREAMED_BYTES_MAX`] on a stream | gRPC's own error |
+//! | `node.etcd_request_bytes_max` | `request is too large`; gRPC's own error if the request is far above the limit |
+//! | [`SMALL_BYTES_MAX`] for a login, `MemberAdd` or `MemberUpdate`, [`STREAMED_BYTES_MAX`] on a stream | gRPC's own error |
 //! | [`REQUEST_TIMEOUT`] | `request timed out` |
-//! | [`ANSWERS_BYTES_MAX`] | a range is streamed to the client; otherwise `request timed out` |
+//! | [`ANSWERS_BYTES_MAX`] | a range is streamed to the client; other calls fail with `request timed out` |
 //!
 //! The limits on connections are those of the HTTPS port.
 

@@ -1,8 +1,9 @@
 //! Handles calls to a member that has no leader or is shutting down.
 //!
-//! A client that sets `hasleader: true` in its metadata asks for the `no leader` error. This is the
-//! only error on which the Go client abandons a watch instead of trying another member, so a
-//! shutdown, a removal or a quick election must never cause it.
+//! A client that sets `hasleader: true` in its metadata asks to get the `no leader` error when the
+//! member has no leader. This is the only error on which the Go client abandons a watch instead of
+//! trying another member. A member's shutdown, its removal or a quick election must therefore never
+//! cause this error.
 
 use super::EtcdApi;
 use super::errors::{no_leader, stopped, try_another_member};

@@ -1,9 +1,10 @@
 //! The `Watch` service, which multiplexes all watches of a client on one stream.
 //!
 //! As in the other APIs, each watch runs in its own task ([`run_watch`]). One more task per stream
-//! receives the client's requests and forwards the replies of the watches, so that nothing is sent
-//! for a watch after it has ended. That task blocks while the client is not reading, and the
-//! watches then block too, each holding one reply.
+//! receives the client's requests and forwards the replies of the watches. Because the stream's
+//! task does both, nothing is sent for a watch after that watch has ended. The stream's task blocks
+//! while the client is not reading. The tasks of the watches then block too, each holding one
+//! reply.
 //!
 //! etcd's clients rely on the order of the responses on a stream:
 //!

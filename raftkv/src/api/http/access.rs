@@ -1,6 +1,6 @@
 //! Authenticates clients by a certificate, a bearer token or a login token. Each credential carries
-//! a name, which is the user name while access control is enabled. While it is disabled, local
-//! programs that connect without TLS need no name.
+//! a name, which is the user name while access control is enabled. While access control is
+//! disabled, local programs that connect without TLS need no name.
 
 use super::HttpApi;
 use super::problem::Problem;

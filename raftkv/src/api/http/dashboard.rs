@@ -1,7 +1,8 @@
-//! The dashboard at `/`, a live view of the cluster for browsers. Its files are in `page/`.
+//! The dashboard at `/`, a live view of the cluster for browsers. Its files are in `dashboard/`.
 //!
-//! The files are embedded in the binary and contain no data, so they need no certificate. The
-//! dashboard gets its data from the API. `raftkv-cli dashboard` opens it.
+//! The files are embedded in the binary and contain no cluster data, so a client needs no
+//! certificate to fetch them. The dashboard gets its data from the API. `raftkv-cli dashboard`
+//! opens the dashboard.
 //!
 //! `uplot.js` and `uplot.css` come from the npm package `uplot`. `atkinson.woff2` is the font
 //! Atkinson Hyperlegible Next, reduced to the characters needed for English.

@@ -1,6 +1,7 @@
 //! Parses the parts of a URI: a key in the path, and the query parameters.
 //!
-//! Keys are bytes, so both are decoded to bytes. Any byte may be percent-encoded as `%XX`.
+//! Keys are bytes, so both the path and the parameters are decoded to bytes. Any byte may be
+//! percent-encoded as `%XX`.
 
 use super::problem::Problem;
 use axum::http::Uri;

@@ -1,8 +1,9 @@
 //! `raftkv backup`: takes a single backup, and is meant to be run by a timer.
 //!
 //! The snapshot is encrypted as it streams from the node to its destination, so an encrypted backup
-//! never reaches a disk as plaintext. Older backups are removed only after the node has read every
-//! row of the new backup and the stored copy has been read back.
+//! never reaches a disk as plaintext. Older backups are removed only after the new backup has
+//! passed two checks: the node has read every row of the backup, and this command has read the
+//! stored copy back.
 
 mod destination;
 mod retention;

@@ -1,8 +1,9 @@
 //! Finds the nodes that a demo runs, which are the members of its cluster.
 //!
-//! Members may be replaced while a demo runs, so its directory may contain a removed node and lack
-//! an added node. Before the nodes start, the membership is read from their disks, because a node
-//! that shuts down gracefully has flushed its state. Afterwards, the running nodes report it.
+//! Members may be replaced while a demo runs, so the demo's directory may contain the files of a
+//! removed node and lack the files of an added node. Before the nodes start, the membership is read
+//! from their disks. This works because a node that shuts down gracefully has flushed its state.
+//! Once the nodes are running, they report the membership.
 
 use super::super::Failure;
 use super::{NodeProcess, print_text};

@@ -1,8 +1,9 @@
 //! `raftkv demo`: a whole cluster of real processes on this machine.
 //!
 //! Each node is this binary, run as `raftkv start`, with real certificates and its own directory.
-//! The demo leaves no process behind: on a signal it stops its nodes and waits for them, and if it
-//! is killed, the kernel kills them (`PR_SET_PDEATHSIG`, which each node requests at its start).
+//! The demo leaves no process behind. On a signal, it stops its nodes and waits for them to exit.
+//! If the demo is killed, the kernel kills the nodes (`PR_SET_PDEATHSIG`, which each node requests
+//! at its start).
 
 mod members;
 

@@ -3,8 +3,8 @@
 //!
 //! The whole log is applied to a copy of the state, because any entry may have been acknowledged.
 //! The copy then receives its new membership and revision, and is installed like a snapshot. A
-//! crash before the installation changes nothing. After it, starting the node or repeating the
-//! command completes the recovery.
+//! crash before the installation changes nothing. After a later crash, starting the node or
+//! repeating the command completes the recovery.
 
 mod survivors;
 

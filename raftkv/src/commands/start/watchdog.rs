@@ -1,5 +1,5 @@
-//! Sends keep-alive pings to systemd if the node's unit sets `WatchdogSec=`. If no ping arrives for
-//! that long, systemd kills and restarts the node.
+//! Sends keep-alive pings to systemd if the node's unit sets `WatchdogSec=`. If no ping arrives
+//! within that interval, systemd kills and restarts the node.
 //!
 //! A process that is frozen, or whose driver hangs, sends no pings. A slow disk does not stop the
 //! pings, because a restart would not make the disk faster.

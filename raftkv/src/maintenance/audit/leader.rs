@@ -1,7 +1,7 @@
 //! The leader's audit task. Writes never wait for it.
 //!
-//! Its decisions depend only on the applied state, so the next leader can resume wherever the
-//! current leader stops.
+//! The task's decisions depend only on the applied state, so the next leader can resume wherever
+//! the current leader stops.
 
 use super::Auditor;
 use super::requests::{cosign, endorse, public_key};

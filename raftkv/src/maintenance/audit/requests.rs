@@ -1,7 +1,8 @@
 //! Handles audit requests (`protocol/proto/admin.proto`).
 //!
-//! Keys, votes, checkpoints and consistency proofs reveal nothing about the data, so every client
-//! may read them. A receipt requires permission to read its key.
+//! The members' public keys, votes, checkpoints and consistency proofs reveal nothing about the
+//! data, so every client may read them. To get the receipt for a write, a client needs permission
+//! to read the key that was written.
 
 use super::Auditor;
 use super::leader::{checkpoint, public_keys};

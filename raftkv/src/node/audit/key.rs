@@ -1,8 +1,9 @@
 //! The file `signing.key`, which holds the 32-byte seed from which this node's signing key is
 //! derived.
 //!
-//! A node generates the seed when a leader first asks for its public key. A lost or damaged key
-//! therefore needs no repair: the leader sees a different public key, and commits it.
+//! A node generates the seed when a leader first asks for the node's public key. A lost or damaged
+//! key therefore needs no repair: the leader sees a different public key, and commits that key to
+//! the log.
 
 use parking_lot::Mutex;
 use proof::{SEED_BYTES, SigningKey};

@@ -1,5 +1,5 @@
-//! The audit state of a node (`docs/decisions/0017-audit.md`). The driver signs votes with it, and
-//! the maintenance tasks sign checkpoints.
+//! The audit state of a node (`docs/decisions/0017-audit.md`). The driver uses this state to sign
+//! votes, and the maintenance tasks use it to sign checkpoints.
 
 mod key;
 mod votes;

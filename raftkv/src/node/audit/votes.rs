@@ -1,8 +1,8 @@
 //! The file `VOTES`, which holds the newest signed votes that this node has received, one per line.
 //!
-//! The log contains only the votes for election winners. A faulty voter's second vote went to
-//! another candidate, and the election that follows may well make that candidate's process exit.
-//! Votes are therefore kept on disk.
+//! The log contains only the votes for election winners. If a faulty voter votes twice in one term,
+//! the second vote goes to another candidate, which then holds the evidence. The election that
+//! follows may well make that candidate's process exit. Received votes are therefore kept on disk.
 
 use crate::node::blocking::blocking;
 use proof::SignedVote;

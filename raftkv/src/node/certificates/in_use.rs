@@ -1,4 +1,4 @@
-//! A validated set of certificates, and when each certificate needs attention.
+//! A validated set of certificates, and the time at which each certificate needs attention.
 
 use super::files::{CertificateFiles, Part, Texts};
 use pki::WARNING_PERIOD;

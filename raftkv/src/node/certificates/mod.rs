@@ -1,8 +1,8 @@
 //! The certificates of a running node (`docs/decisions/0014-certificates.md`).
 //!
 //! The certificates change in three ways: an operator replaces the files, the node renews them, or
-//! the holder of the CA's key orders a change. Each change is validated as at startup, then stored,
-//! and only then used.
+//! the holder of the CA's key orders a change. The new certificates first pass the same validation
+//! as at startup. They are then stored, and only then used.
 
 mod files;
 mod in_use;

@@ -1,7 +1,7 @@
 //! The apply thread's state machine, together with the readers' view of it.
 //!
-//! A snapshot is installed in two steps: first the state, then the log. `replica::marker` records
-//! that an installation is in progress.
+//! A snapshot is installed in two steps: first the state is replaced, and then the log is made to
+//! start after the snapshot. `replica::marker` records that an installation is in progress.
 
 use parking_lot::Mutex;
 use raft::LogPosition;

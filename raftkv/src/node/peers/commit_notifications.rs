@@ -1,10 +1,10 @@
 //! Coalesces the leader's messages that only advance the commit index.
 //!
 //! Each such message wakes a follower, although the next append would carry the same information. A
-//! follower therefore receives at most one per [`INTERVAL`]: the first message is sent immediately,
-//! and the newest of the remaining messages is sent at the end of the interval. Raft allows any
-//! message to be delayed or lost. No message is delayed while requests on followers wait for a
-//! commit.
+//! follower therefore receives at most one such message per [`INTERVAL`]. The first message is sent
+//! immediately, and the newest of the remaining messages is sent at the end of the interval. Raft
+//! allows any message to be delayed or lost. This module delays no message while requests on
+//! followers wait for a commit.
 
 use parking_lot::{Mutex, MutexGuard};
 use raft::{Body, LogIndex, Message, NodeId, Term};

@@ -1,7 +1,8 @@
 //! Tracks the nodes with which this node keeps links: all members, and recently removed members.
 //!
-//! The core notifies a removed member of its removal for one election timeout, so the link must
-//! last that long. Every removed member keeps its link for the same duration.
+//! For one election timeout after a removal, the Raft core keeps notifying the removed member, so
+//! the link to that member must last that long. Every removed member keeps its link for the same
+//! duration.
 
 use raft::NodeId;
 use std::collections::BTreeMap;

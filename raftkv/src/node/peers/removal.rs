@@ -1,13 +1,14 @@
 //! Finds out whether this node was removed from its cluster while it was down.
 //!
-//! A running node finds its removal in its log, and stops. A node that was down cannot find it
-//! there, because its former peers no longer send it entries. However, they reject its connections
-//! ([`Reception`]). From then on, the node does not serve requests from its state, which no longer
-//! receives changes.
+//! A running node finds its removal in its log, and stops. A node that was down cannot find its
+//! removal there, because its former peers no longer send it entries. However, those peers reject
+//! the node's connections ([`Reception`]). From then on, the node does not serve requests from its
+//! state, which no longer receives changes.
 //!
-//! A rejection persists across restarts. After `raftkv recover`, the rejected nodes may form a
-//! majority of the old members, and would otherwise elect their own leader while the survivor is
-//! down.
+//! The node stores a rejection on disk, so that the rejection persists across restarts. This
+//! matters after `raftkv recover`, which makes one surviving node the only member. The nodes that
+//! the survivor rejects may form a majority of the old members. If they forgot the rejection, they
+//! would elect their own leader while the survivor is down.
 
 use crate::node::blocking::blocking;
 use raft::NodeId;

@@ -1,8 +1,8 @@
-//! Sends snapshots to other nodes, and fetches them.
+//! Sends snapshots to other nodes, and fetches snapshots from them.
 //!
 //! A snapshot is a RocksDB checkpoint. It is created when a peer requests it, and removed after the
-//! transfer. The receiver stores it next to its state, opens it to verify it, and only then
-//! notifies the driver.
+//! transfer. The receiver stores the snapshot next to its own state, opens the snapshot for
+//! verification, and only then notifies the driver.
 
 use crate::metrics::Metrics;
 use crate::node::inbox::Inbox;

@@ -1,14 +1,16 @@
-//! Monitors the size of the state, and reclaims the disk space of compacted data. Each task has its
-//! own thread, because one step of the reclaimer can take a long time.
+//! Monitors the size of the state, and reclaims the disk space of compacted data. The space thread
+//! does the monitoring, and the reclaim thread does the reclaiming. They are separate threads
+//! because one step of reclaiming can take a long time.
 //!
 //! The space thread samples the size once a second. It reports the sample to the driver (`quota.rs`
-//! and `compaction.rs` in `replica/src/driver`), and tells RocksDB whether to throttle its
-//! compactions. If space is low, it also releases the pins of scans whose revision has been
-//! compacted, because writes take priority. The reclaim thread runs the reclaimer's steps and
-//! pauses between them.
+//! and `compaction.rs` in `replica/src/driver`), and tells RocksDB whether to throttle RocksDB
+//! compactions. A scan *pins* its revision, which keeps the data of that revision from being
+//! reclaimed. If disk space is low, the space thread releases the pins on revisions that have been
+//! compacted, because writes take priority over scans. The reclaim thread runs the reclaimer's
+//! steps and pauses between them.
 //!
 //! The space thread also detects failed RocksDB flushes and compactions. The next write would
-//! report them, but an idle node would keep running with a broken disk.
+//! report such a failure, but an idle node would keep running with a broken disk.
 
 use crate::metrics::Metrics;
 use crate::node::failure::FailureReporter;

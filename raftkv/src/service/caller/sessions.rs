@@ -2,8 +2,8 @@
 //!
 //! There is one session for each user, because the responses in a session belong to the user who
 //! opened it. While a session has [`WINDOW`] writes in flight, further writes wait. A write is sent
-//! without a session only if the cluster cannot provide one; its outcome is then unknown if the
-//! leader fails.
+//! without a session only if the cluster cannot provide a session. The outcome of such a write is
+//! unknown if the leader fails.
 
 use super::forwarder::{LeaderLink, OneCall};
 use parking_lot::Mutex;

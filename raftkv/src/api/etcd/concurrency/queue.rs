@@ -1,5 +1,6 @@
 //! The queues of keys on which etcd builds locks and elections. Each key is `NAME/LEASE`, with the
-//! lease ID in hexadecimal. The key that was created first holds the lock or is the leader.
+//! lease ID in hexadecimal. The owner of the key that was created first holds the lock, or is the
+//! leader of the election.
 
 use crate::api::etcd::errors::{lease_not_found, status_of, stopped};
 use crate::api::etcd::kv::ranges::range_of;

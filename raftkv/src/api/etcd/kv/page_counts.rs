@@ -1,9 +1,9 @@
-//! Remembers how many keys follow a page of a list.
+//! Remembers how many keys follow the current page when a client lists a range in pages.
 //!
-//! Every `Range` response contains the count of the whole range, and counting reads every key. For
-//! a client that pages through a list, the remaining keys would be counted again for each page.
-//! Such a client reads every page at the same revision, so the next count is the previous count
-//! minus the size of the page.
+//! Every `Range` response contains the number of keys in the whole range, and counting reads every
+//! key. For a client that pages through a list, the remaining keys would be counted again for each
+//! page. Such a client reads every page at the same revision, so the next count is the previous
+//! count minus the number of keys on the previous page.
 
 use parking_lot::Mutex;
 use std::collections::VecDeque;

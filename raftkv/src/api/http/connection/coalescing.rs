@@ -1,12 +1,14 @@
 //! Lets HTTP/2 send many small responses with one system call.
 //!
 //! On a socket with vectored writes, the `h2` crate flushes after each DATA frame of 256 bytes or
-//! more, to save a copy. With TLS, that costs a record and a system call for every response. On
-//! other sockets, `h2` batches frames of up to 1 KiB and writes longer frames in two steps, which
-//! the buffer in this module joins again.
+//! more, to save a copy. With TLS, these flushes cost a TLS record and a system call for every
+//! response. On a socket without vectored writes, `h2` batches frames of up to 1 KiB, but writes
+//! each longer frame in two parts. This module provides such a socket, with a buffer that joins the
+//! two parts again.
 //!
-//! In addition, tokio runs the connection's task right after the task that woke it, when other
-//! responses are almost ready. The connection therefore yields once before a small flush.
+//! In addition, tokio runs the connection's task right after the task that woke it. At that moment,
+//! other responses are almost ready. The connection therefore yields once before it flushes a small
+//! amount of data.
 
 use std::io;
 use std::pin::Pin;

@@ -1,4 +1,4 @@
-//! Reads the request streams of gRPC calls ahead of the calls themselves.
+//! Reads the request streams of gRPC calls before the calls are ready to consume the requests.
 //!
 //! The `h2` crate closes a connection that has about 2,000 small DATA frames unread, although flow
 //! control allows far more. etcd clients send each keep-alive and each watch cancellation in its
@@ -6,8 +6,8 @@
 //! from `h2` and joins them into larger chunks. It does so after every [`TURN_BYTES`] that it reads
 //! from the socket, because a separate task might not be scheduled in time.
 //!
-//! Beyond [`STREAM_BYTES_MAX`] for one stream, or [`TOTAL_BYTES_MAX`] for all streams, a stream is
-//! read only as fast as its call consumes the requests.
+//! At most [`STREAM_BYTES_MAX`] are read ahead for one stream, and [`TOTAL_BYTES_MAX`] for all
+//! streams. Beyond these limits, a stream is read only as fast as its call consumes the requests.
 
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};

@@ -1,9 +1,9 @@
 //! Detects clients that stop reading a response.
 //!
-//! Over HTTP/1.1, such a client blocks its connection, and the listener's write timeout detects it.
-//! Over HTTP/2, a client can stop reading one response while it reads others (RFC 9113 §5.2).
-//! HTTP/2 responses are therefore sent in small parts, and each part is tracked until it has been
-//! sent to the client.
+//! Over HTTP/1.1, such a client blocks its connection, and the listener's write timeout detects the
+//! blocked connection. Over HTTP/2, a client can stop reading one response while it reads others
+//! (RFC 9113 §5.2). HTTP/2 responses are therefore sent in small parts, and each part is tracked
+//! until it has been sent to the client.
 
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;

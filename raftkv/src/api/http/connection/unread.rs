@@ -1,8 +1,8 @@
 //! Drains the rest of a request body that the handler did not read.
 //!
-//! Otherwise the rest is rejected: HTTP/2 resets the stream, and HTTP/1.1 closes the connection. A
-//! client that is still sending, such as curl 7.88, may then lose the response and the error
-//! message in it.
+//! Without draining, the server rejects the rest of the body: HTTP/2 resets the stream, and
+//! HTTP/1.1 closes the connection. A client that is still sending, such as curl 7.88, may then lose
+//! the response and the error message in it.
 
 use crate::api::http::limits::BODY_TIMEOUT;
 use axum::body::{Body, Bytes, HttpBody};

@@ -1,8 +1,8 @@
 //! `/v1/sessions` and the `Idempotency-Key` header, which make it safe to retry a write.
 //!
 //! A write whose response is lost may have been applied. Within a session, the write can be sent
-//! again to any node with the same sequence number. It is applied only once, and every attempt gets
-//! the original response.
+//! again to any node with the same sequence number. The write is applied only once, and every
+//! attempt gets the original response.
 
 use crate::api::http::HttpApi;
 use crate::api::http::parameters::Parameters;

@@ -1,9 +1,10 @@
 //! `/v1/watch`: changes of keys as server-sent events.
 //!
 //! The `id` of an event is the revision up to which everything has been sent. The browser's
-//! `EventSource` and other SSE clients send it back as `Last-Event-ID` when they reconnect, and so
-//! miss nothing. In a revision with several changes, only the last event has an `id`, so all of
-//! them are sent again after an interruption.
+//! `EventSource` and other SSE clients send the last `id` back as `Last-Event-ID` when they
+//! reconnect, and so miss nothing. In a revision with several changes, only the last event has an
+//! `id`. If the stream is interrupted within such a revision, all events of that revision are
+//! therefore sent again.
 
 use crate::api::http::HttpApi;
 use crate::api::http::parameters::Parameters;
