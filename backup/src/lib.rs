@@ -1,8 +1,8 @@
 //! Snapshot files: the whole state of a cluster at one revision (`docs/formats.md`).
 //!
-//! A node turns a checkpoint into the header and blocks of a snapshot file with [`Source`].
-//! [`Reader`] verifies and unpacks a snapshot file. This crate treats the contents of the
-//! checkpoint as opaque, so the command-line client does not need RocksDB.
+//! A node uses [`Source`] to turn a RocksDB checkpoint of its state into the header and blocks of a
+//! snapshot file. [`Reader`] verifies and unpacks a snapshot file. This crate treats the contents
+//! of the checkpoint as opaque, so the command-line client does not need RocksDB.
 
 #![forbid(unsafe_code)]
 

@@ -1,7 +1,7 @@
 //! The messages and services of etcd's v3 API.
 //!
 //! The server implements the services (`raftkv/src/api/etcd/`). Tests, benchmarks and the CLI call
-//! them, on raftkv and on a real etcd. `proto/` explains the fields.
+//! these services, both on raftkv and on a real etcd. `proto/` explains the fields.
 
 #![forbid(unsafe_code)]
 #![allow(

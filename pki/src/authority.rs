@@ -1,12 +1,12 @@
 //! Issues certificates: a cluster's own authority, and the certificates that it signs.
 //!
 //! A node's certificate is valid for both ends of a connection. A client's certificate is valid for
-//! the dialling end only, so its holder cannot pose as a server, even to a program that checks
-//! nothing else. The identity is the only URI of [`crate::identity`]; these certificates have no
-//! DNS names and no addresses.
+//! the dialling end only, so its holder cannot pose as a server, even to a program that does not
+//! check the identity in the certificate. Node and client certificates contain their holder's
+//! identity ([`crate::identity`]) as their only URI. They have no DNS names and no addresses.
 //!
-//! The certificates for the HTTPS port have names and addresses but no identity, so the QUIC ports
-//! do not accept them.
+//! The certificates for the HTTPS port have DNS names and addresses but no identity, so the QUIC
+//! ports do not accept them.
 //!
 //! Revocation lists are not supported.
 

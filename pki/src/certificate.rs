@@ -1,5 +1,5 @@
 //! Reads the contents of a certificate. The verifiers in `raftkv-transport` decide whether a
-//! connection may rely on it.
+//! connection may rely on the certificate.
 
 use crate::authority::{BACKDATED_BY, Holder, ORDER_CONTEXT, Validity};
 use crate::crypto::without_bom;

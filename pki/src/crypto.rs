@@ -1,4 +1,5 @@
-//! The cryptography provider and the handling of PEM text, which TLS shares with this crate.
+//! The cryptography provider and the handling of PEM text. This crate and the TLS code both use
+//! them.
 
 use rustls::crypto::CryptoProvider;
 

@@ -1,13 +1,13 @@
 //! Identities: the cluster, the role, and the node or client.
 //!
 //! An identity is one URI among a certificate's subject alternative names:
-//! `raftkv://<cluster>/<role>/<id>`. Addresses and DNS names play no part, so a node may move. A
-//! certificate must have exactly one such URI. A certificate is refused if it has no such URI,
-//! several, or a URI that does not parse, because a certificate that can be read in two ways would
-//! undermine every identity check.
+//! `raftkv://<cluster>/<role>/<id>`. Addresses and DNS names are not part of the identity, so a
+//! node may move to another address. A certificate must have exactly one such URI. A certificate is
+//! refused if it has no such URI, several such URIs, or a URI that does not parse. A certificate
+//! that can be read in two ways would undermine every identity check.
 //!
-//! Each identity has only one spelling, so two identities are equal exactly when their texts are.
-//! Node IDs have no sign and no leading zeros, and letters are lower case.
+//! Each identity has only one spelling, so two identities are equal exactly when their texts are
+//! equal. Node IDs have no sign and no leading zeros, and letters are lower case.
 
 use raft::NodeId;
 use std::fmt;

@@ -1,8 +1,9 @@
-//! The rows that the store keeps for invitations, which are single-use tokens that are exchanged
-//! for a certificate (`docs/decisions/0014-certificates.md`).
+//! The rows that the store keeps for invitations. An invitation is a single-use token that its
+//! holder exchanges for a certificate (`docs/decisions/0014-certificates.md`).
 //!
 //! Like a [bearer token](crate::token), each invitation has a row with a lease and the hash of its
-//! secret. The rows have their own prefix, so neither kind of token can be used as the other.
+//! secret. Invitations and bearer tokens are stored under different key prefixes, so neither kind
+//! of token can be used as the other.
 
 use crate::token::TokenRow;
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! Bearer tokens, which authenticate programs without a certificate to the HTTP API.
+//! Bearer tokens, which let a program that has no certificate authenticate to the HTTP API.
 //!
 //! A token has the form `raftkv_ID_SECRET`. For each token, the store keeps a row with a hash of
 //! the secret, under a key with the prefix [`KEYS`]. The token expires with the row's lease.

@@ -1,4 +1,5 @@
-//! The voters' keys for one range of the log, and how trust passes from one key set to the next.
+//! Key sets, each of which holds the voters' keys for one range of the log, and how trust passes
+//! from one key set to the next.
 
 use crate::ProofError;
 use crate::key::{SigningKey, is_signed, key_line, key_name, parse_key_line};

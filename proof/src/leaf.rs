@@ -1,4 +1,4 @@
-//! The leaves of the tree: one for each log entry.
+//! The leaves of the Merkle tree: one for each log entry.
 //!
 //! ```text
 //! leaf   salt (32), index u64, term u64, kind u8, and by kind:
@@ -6,8 +6,9 @@
 //!        4 attestation: revision u64, SHA-256 of the value, key
 //! ```
 //!
-//! The salt is the HMAC-SHA-256 of the index under a cluster secret. The hashes in a proof
-//! therefore cannot be used to guess other entries, and one salt reveals nothing about the next.
+//! The salt is the HMAC-SHA-256 of the entry's index, keyed with a cluster secret. The hashes in a
+//! proof therefore cannot be used to guess other entries, and one salt reveals nothing about the
+//! next.
 
 use crate::tree::{Hash, sha256};
 use aws_lc_rs::hmac;

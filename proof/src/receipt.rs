@@ -1,4 +1,5 @@
-//! Receipts: a leaf, its path, and a checkpoint, in the format of c2sp.org/tlog-proof.
+//! Receipts: a leaf, its path in the Merkle tree, and a checkpoint, in the format of
+//! c2sp.org/tlog-proof.
 
 use crate::text::{self, Lines};
 use crate::tree::{Hash, is_included};

@@ -1,8 +1,9 @@
 //! Reads the text files of this crate line by line.
 //!
 //! These files pass through email, editors and version control, so the parser ignores the style of
-//! line endings, whitespace around a line, empty lines, comments, and text above the first line.
-//! Everything else has exactly one valid encoding, so that no changed bit goes unnoticed.
+//! line endings, whitespace around a line, empty lines, comments, and any text above the line that
+//! names the file's format. Everything else has exactly one valid encoding, so that no changed bit
+//! goes unnoticed.
 
 use crate::ProofError;
 use crate::tree::Hash;

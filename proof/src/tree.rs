@@ -1,8 +1,9 @@
 //! The Merkle tree of RFC 6962 §2.1.
 //!
-//! Before a checkpoint, the tree is *padded* with empty leaves to the end of a *block* of 65,536
-//! leaves. Every proof between two checkpoints then consists of whole blocks, so a node can discard
-//! the leaves. To a verifier, the result is an ordinary tree.
+//! Before a checkpoint (a signed size and root hash) is made, the tree is *padded* with empty
+//! leaves to the end of a *block* of 65,536 leaves. Every proof between two checkpoints then needs
+//! only hashes that cover whole blocks, so a node can discard the leaves. To a verifier, the padded
+//! tree is an ordinary tree.
 
 use aws_lc_rs::digest::{Context, SHA256};
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! The keys that a verifier trusts: all key sets of one cluster, and their file.
+//! The keys that a verifier trusts: all key sets of one cluster, and the file that stores them.
 
 use crate::text::Lines;
 use crate::{Endorsement, KeySet, ProofError};

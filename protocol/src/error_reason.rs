@@ -1,8 +1,9 @@
-//! The reasons for errors that share an error code.
+//! The reasons that distinguish errors with the same error code.
 //!
-//! Released clients can construct an `Error` field by field, so the message cannot gain a field for
-//! the reason. Instead, the texts below are a fixed part of the wire protocol: every released node
-//! sends exactly these texts. This file is the only place that compares them.
+//! Released clients can construct an `Error` field by field, so adding a field for the reason would
+//! break their code. Instead, the reason is recognized by the error's text. The texts below are a
+//! fixed part of the wire protocol: every released node sends exactly these texts. This file is the
+//! only place that compares them.
 
 use crate::proto::client::{Error, ErrorCode};
 

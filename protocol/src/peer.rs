@@ -1,4 +1,5 @@
-//! The values that the links between nodes exchange with a node, apart from the Raft messages.
+//! The values that pass between a node and the layer that links it to its peers, apart from the
+//! Raft messages.
 
 use raft::NodeId;
 use std::collections::{BTreeMap, BTreeSet};

@@ -10,23 +10,25 @@
 //!   caller that stops waiting (it drops the future, or gets "outcome unknown") also releases the
 //!   number, because nobody will ask for that response.
 //! - Each write also carries `oldest`, the lowest number still in use. The cluster may discard the
-//!   responses for lower numbers, and rejects a write with a lower number that arrives late. An
-//!   abandoned write therefore cannot be applied once a later write has arrived.
+//!   responses for numbers below `oldest`. If a write with such a number arrives late, the cluster
+//!   rejects it. An abandoned write therefore cannot be applied once a later write has arrived.
 //! - The range from `oldest` to the newest number never exceeds [`WINDOW`], which bounds the number
 //!   of cached responses. Once the window is full, a write that hangs therefore blocks other writes
 //!   until its own deadline.
-//! - A session that the cluster does not know is dropped, with all its numbers. The write that
-//!   discovered this may be retried in a new session only if none of its attempts may have arrived.
-//!   The caller tracks the attempts and makes that decision.
+//! - If the cluster reports that it does not know a session, the client drops the session and all
+//!   its sequence numbers. The write that got this error may be retried in a new session, but only
+//!   if it is certain that none of its earlier attempts reached the cluster. The caller tracks the
+//!   attempts and makes that decision.
 //! - If the cluster cannot open a session (older software, an older format, or too many sessions),
-//!   the client tries again after a pause. Until then, writes have no sequence number and follow
-//!   the retry rules for writes without a session.
+//!   the client tries again after a pause. Until a session is open, writes have no sequence number
+//!   and follow the retry rules for writes without a session.
 //! - A session that has been idle for half of its time to live is replaced before the next write,
-//!   because it may have expired. Otherwise, if the response that reports the expiry were lost, the
-//!   outcome of the write would be unknown unnecessarily.
+//!   because it may have expired. If the write used an expired session and the response that
+//!   reports the expiry were lost, the client could not know the outcome of the write. Replacing
+//!   the session early avoids this risk.
 //!
-//! This file does no I/O and never waits. The time is an argument. The caller opens and closes
-//! the sessions.
+//! This file does no I/O and never waits. The caller passes the current time as an argument. The
+//! caller opens and closes the sessions.
 
 use crate::proto::client as wire;
 use std::collections::VecDeque;

@@ -1,12 +1,13 @@
 //! Compiles RocksDB once for all profiles, target directories and checkouts.
 //!
 //! On its own, `librocksdb-sys` compiles RocksDB again for every profile and set of features. The
-//! workspace's `.cargo/config.toml` switches that off by setting `ROCKSDB_LIB_DIR` to a placeholder,
-//! and this script supplies the library instead, from a cache in the user's home directory.
+//! workspace's `.cargo/config.toml` disables that compilation by setting `ROCKSDB_LIB_DIR` to a
+//! placeholder, and this script supplies the library instead, from a cache in the user's home
+//! directory.
 //!
-//! Without the placeholder this script does nothing. That is the case for `cargo install --git`,
-//! for programs that depend on this crate, and for people who supply their own library.
-//! `docs/decisions/0005-builds.md` explains the choice.
+//! Without the placeholder this script does nothing. The placeholder is absent for
+//! `cargo install --git`, for programs that depend on this crate, and for people who supply their
+//! own library. `docs/decisions/0005-builds.md` explains the choice.
 
 #![expect(clippy::print_stdout, reason = "a build script gives its instructions to cargo on standard output")]
 

@@ -1,14 +1,15 @@
-//! The format in effect: the features that members may write, so that all members can read them.
+//! The format in effect: the features that members may write, because all members can read them.
 //!
 //! A feature that changes the contents of the log or the state is enabled only once every member
-//! knows it. The row `format` of a state names the format in effect. A command in the log raises it
-//! one step at a time ([`Command::RaiseFormat`]). The leader proposes it when all members have
-//! reported that they know the next format. So the format in effect is the same on every node at
-//! the same entry, it is in every snapshot, and it never goes back.
+//! knows it. The row `format` of a state names the format in effect. A command in the log raises
+//! the format one step at a time ([`Command::RaiseFormat`]). The leader proposes this command when
+//! all members have reported that they know the next format. So the format in effect is the same on
+//! every node at the same entry, it is in every snapshot, and it never goes back.
 //!
-//! A program stops before a command that raises the format beyond the newest format that it
-//! supports, and does not open a state with such a format. It changes nothing, and a newer program
-//! continues from there. Until the raise, members can be downgraded to the older program.
+//! If a command raises the format beyond the newest format that a program supports, the program
+//! stops before it applies the command. The program also refuses to open a state with such a
+//! format. In both cases it changes nothing, so a newer program can continue from the same point.
+//! Until the format is raised, members can be downgraded to the older program.
 //!
 //! | format | adds |
 //! |---|---|

@@ -5,7 +5,7 @@
 //! used, and never changes. `LOCK` is locked (flock) for as long as the process runs. The kernel
 //! releases the lock no matter how the process exits, so the lock is never stale.
 //!
-//! If there is data but no `IDENTITY`, the directory is rejected and gets no new identity.
+//! If the directory contains data but no `IDENTITY`, it is rejected and gets no new identity.
 //! Otherwise a node could come back under its old ID with the state of another node, or with no
 //! state, and contradict its earlier votes and acknowledgements.
 

@@ -5,7 +5,7 @@
 //! [`Identity`] from its certificate and check it on every connection. Nodes exchange messages over
 //! [`PeerLinks`], through the trait [`PeerTransport`]; [`MemoryHub`] implements the same trait for
 //! tests. A node serves clients with [`ClientListener`], and a client connects with
-//! [`ClientConnection`]. Snapshots have connections of their own ([`SnapshotClient`]).
+//! [`ClientConnection`]. Snapshots are transferred over separate connections ([`SnapshotClient`]).
 
 mod client;
 #[doc(hidden)]

@@ -6,8 +6,9 @@
 //! | `next.crt`, `next.key` | during a rotation: the new CA |
 //! | `retired-HASH.crt`, `.key` | after a rotation: the old CA |
 //!
-//! A rotation creates `next.crt` last when it begins and removes it last when it finishes, so the
-//! state is unambiguous after a crash between two file operations.
+//! Creating `next.crt` is the last step of beginning a rotation, and removing it is the last step
+//! of finishing a rotation. The state of the rotation is therefore unambiguous after a crash
+//! between two file operations.
 
 use crate::files::atomic_file::replace;
 use crate::files::node_directory::NodeDirectoryError;

@@ -1,8 +1,8 @@
 //! Creates a directory whose contents appear only when they are complete.
 //!
-//! Everything is written into the subdirectory `UNFINISHED.tmp` and moved up at the end. The
-//! directory may exist already if it is empty. This allows for a mount point, which a rename cannot
-//! replace.
+//! Everything is written into the subdirectory `UNFINISHED.tmp` and moved up at the end. The target
+//! directory may already exist if it is empty. It can therefore be a mount point, which could not
+//! be replaced by renaming another directory.
 
 use crate::NewFolder;
 use std::fs::{self, DirBuilder, File};

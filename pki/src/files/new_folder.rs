@@ -1,4 +1,5 @@
-//! A private directory that a failed command does not leave behind.
+//! A private directory that is removed again if the command that created it fails and leaves it
+//! empty.
 
 use std::fs::{self, DirBuilder};
 use std::io;

@@ -1,4 +1,5 @@
-//! The JSON and text formats of keys, key-value pairs and transactions, which the CLI and the HTTP API share.
+//! The JSON and text formats of keys, key-value pairs and transactions. The CLI and the HTTP API
+//! share these formats.
 //!
 //! | File | Contents |
 //! |---|---|

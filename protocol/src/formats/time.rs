@@ -1,4 +1,4 @@
-//! Converts points in time to Unix seconds for messages, and to human-readable text.
+//! Converts points in time to Unix seconds for protocol messages, and to human-readable text.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -16,10 +16,10 @@
 //! }
 //! ```
 //!
-//! Keys are given as `key`, as `prefix`, or as `from` and `to`, of which one may be left out. An
-//! empty prefix means every key. For bytes that are not UTF-8, add `_base64` to the name of such a
-//! field, or of `value`. Unknown fields are errors, and so are fields that have no meaning in their
-//! place.
+//! Keys are given as `key`, as `prefix`, or as `from` and `to`. Either `from` or `to` may be left
+//! out. An empty prefix means every key. For bytes that are not UTF-8, add `_base64` to the field
+//! name `key`, `prefix`, `from`, `to` or `value`. Unknown fields are errors, and so are fields that
+//! have no meaning in the object that contains them.
 
 use super::{
     DEPTH_MAX, KEY_IS_EMPTY, LEASE_ID_MAX, PARTS_MAX, Problem, QUOTED_MAX, Relation, SORTS, compare_number,

@@ -10,7 +10,7 @@
 //! consistency level, and never enters the log.
 //!
 //! For a key that does not exist, the version, the revisions and the lease are 0, and there is no
-//! value. A compare of its value never holds, not even "not equal".
+//! value. A compare of such a key's value never holds, even if the operator is "not equal".
 
 use super::{Delete, KeyValue, Level, Put, Range, Scan, header};
 use crate::proto::client as wire;

@@ -1,8 +1,9 @@
 //! Users and roles, as they are encoded in commands and in rows of the state.
 //!
 //! A change to users and roles is a list of complete rows. The change is validated before it enters
-//! the log, so that this format does not have to grow with the validation rules. It is applied only
-//! if the *access revision* is still the revision that its author read.
+//! the log, so that this format does not have to grow with the validation rules. The *access
+//! revision* identifies the current version of the users and roles. A change is applied only if the
+//! access revision is still the one that the author of the change read.
 
 use super::decode::Reader;
 use super::encode::put_bytes;

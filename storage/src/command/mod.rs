@@ -1,9 +1,9 @@
 //! The payload of a log entry: a batch of client commands.
 //!
-//! The same bytes are in the log, on the wire and in the state machine. The format must therefore
-//! stay readable by every node that will ever replay them (`docs/formats.md`, "Commands"). The
-//! encoding is written by hand: big-endian, every command prefixed with its length, and every
-//! optional field indicated by a flag.
+//! The log, the network and the state machine all use the same encoding of a batch. The format must
+//! therefore stay readable by every node that will ever replay the log (`docs/formats.md`,
+//! "Commands"). The encoding is written by hand: big-endian, every command prefixed with its
+//! length, and every optional field indicated by a flag.
 //!
 //! | file | contents |
 //! |---|---|
@@ -13,17 +13,19 @@
 //! | `encode`, `decode` | the encoding |
 //!
 //! There are two kinds of undecodable input. An *unknown* version, kind or flag may be a feature of
-//! a newer program. If this node applied the entry without the feature, it would differ from the
-//! others, so it has to stop ([`DecodeError::Unknown`]). *Invalid* bytes have no meaning in any
-//! version: a length past the end, or an empty key. On every node they give
+//! a newer program. If this node applied the entry without the feature, its state would differ from
+//! the other nodes' states, so the node has to stop ([`DecodeError::Unknown`]). *Invalid* bytes
+//! have no meaning in any version. Examples are a length that points past the end of the input, and
+//! an empty key. On every node, invalid bytes result in
 //! [`CommandOutcome::Invalid`](crate::state::CommandOutcome::Invalid) and change nothing.
 //!
 //! A batch of version 2 carries the cluster's time. Versions, kinds and flags are written only if
-//! the *format in effect* allows it (`format.rs`, [`EncodedCommand::format`]), and can
-//! be read forever.
+//! the *format in effect* allows them (`format.rs`, [`EncodedCommand::format`]). The format in
+//! effect is the set of features that all members can read. Every version, kind and flag stays
+//! readable forever.
 //!
 //! Every limit that affects the outcome of a command is part of the command. So the outcome is the
-//! same on every node, regardless of its configuration.
+//! same on every node, regardless of the node's configuration.
 
 mod access;
 mod decode;

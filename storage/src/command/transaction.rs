@@ -5,9 +5,9 @@
 //! before the whole transaction, even in a nested transaction. All changes get one revision, and
 //! are numbered within it in the order in which they are made.
 //!
-//! No key may be written twice on one path through the transaction, because then one revision would
-//! have two values of it. [`Transaction::check`] rejects such a transaction before it enters the
-//! log, and the state machine checks again.
+//! No key may be written twice on one path through the transaction, because the key would then have
+//! two values at one revision. [`Transaction::check`] rejects such a transaction before it enters
+//! the log, and the state machine checks again.
 
 use super::{InvalidCommand, KeyRange, Put};
 use std::collections::BTreeSet;

@@ -1,9 +1,9 @@
 //! The state machine, which applies the committed log.
 //!
 //! Applying is deterministic. The same entries give the same rows, revisions, outcomes and hash on
-//! every node, however they are grouped into runs. It uses no clock, no randomness and no limit
-//! from this node's configuration. Limits are enforced before a command enters the log, or are in
-//! the log with the command.
+//! every node, however the entries are grouped into runs (sequences that are applied in one batch).
+//! Applying uses no clock, no randomness and no limit from this node's configuration. Limits are
+//! enforced before a command enters the log, or are stored in the log as part of the command.
 //!
 //! Revisions are numbered as in etcd. An empty state is at revision 1, and every command that
 //! changes something creates the next revision. A command creates no revision if it changes
@@ -13,12 +13,13 @@
 //! After an error from [`apply`](StateMachine::apply), nothing more is applied. Part of the batch
 //! may have been written, and only a restart can determine how much.
 //!
-//! The membership is part of the state, stored as the membership entry encodes it. So a snapshot
-//! carries it, and a node that starts knows its peers before it has heard from any of them.
+//! The membership is part of the state, and is stored in the same encoding as in its log entry. So
+//! a snapshot carries the membership, and a node that starts knows its peers before it has heard
+//! from any of them.
 //!
 //! Leases, sessions, users and roles are kept in memory as well as in rows (`lease`, `session` and
-//! `access` in `tables`). They are loaded from the rows when a state is opened, a received snapshot
-//! included. Leases and sessions expire only through commands in the log.
+//! `access` in `tables`). They are loaded from the rows whenever a state is opened, even if that
+//! state is a received snapshot. Leases and sessions expire only through commands in the log.
 //! [`next_expiry_ms`](StateMachine::next_expiry_ms) tells the leader when to propose such a
 //! command.
 

@@ -22,20 +22,21 @@
 //!
 //! Invariants:
 //!
-//! - A key is in `current` if and only if it exists at the newest revision. Its history rows do not
-//!   overlap. Each holds the key's value from its mod revision up to, and not including, the
-//!   revision in the row's key.
-//! - Every change is in `changes` exactly once, at its revision, deletes included.
+//! - A key is in `current` if and only if it exists at the newest revision. The history rows of a
+//!   key cover ranges of revisions that do not overlap. Each row holds the key's value from that
+//!   value's mod revision up to, and not including, the revision in the row's key.
+//! - Every change, including a delete, is in `changes` exactly once, at its revision.
 //! - All rows of an entry become visible, and durable, together with the entry's position. The only
 //!   exceptions are `history` and `changes`: they may have rows of future revisions.
 //! - `current` alone serves reads of the newest revision, so their cost does not depend on the
 //!   length of a key's history.
-//! - Compaction sets a revision C. Rows of `history` that were superseded at or before C are dead,
-//!   and so are rows of `changes` before C. The row's own key shows whether it is dead. Each node
-//!   drops dead rows in the background, at its own pace, and only once C is durable and no scan
-//!   pins an older revision.
+//! - Compaction sets the oldest readable revision, C. Rows of `history` that were superseded at or
+//!   before C are dead, and so are rows of `changes` before C. The row's own key shows whether it
+//!   is dead. Each node drops dead rows in the background, at its own pace, and only once C is
+//!   durable and no scan pins an older revision.
 //!
-//! `docs/decisions/0003-mvcc-layout.md` gives the reasons, `docs/formats.md` the encoding.
+//! `docs/decisions/0003-mvcc-layout.md` gives the reasons for this design, and `docs/formats.md`
+//! describes the encoding.
 
 mod apply;
 mod audit;

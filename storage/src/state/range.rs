@@ -1,23 +1,25 @@
 //! The semantics of range reads and compares: which key-value pairs a read returns, in which order
 //! and how many, and whether a compare holds. These are pure functions over any source of pairs. So
-//! a transaction gives the same result whether it goes through the log or is only read.
+//! a transaction gives the same result whether it goes through the log or is served as a read
+//! without the log.
 //!
-//! As in etcd, filters on revisions come first, then the order, then the limit; `more` says that
-//! the limit left pairs out. The count covers the whole range, regardless of the filters and the
-//! limit. Counting has to read the whole range, so it is done only on request.
+//! As in etcd, a read first applies the filters on revisions, then sorts the pairs, and then
+//! applies the limit. The flag `more` says that the limit left pairs out. The count covers the
+//! whole range, regardless of the filters and the limit. Counting has to read the whole range, so
+//! it is done only on request.
 //!
 //! A [`RangeSelection`] is offered the pairs one by one, in any order or in the requested order,
-//! and keeps those that will be returned. With a limit it keeps only the best pairs so far:
-//! selecting the first ten of a million pairs by value needs memory for only ten. Its memory is
-//! also bounded in bytes, because an order other than by key needs all pairs before the first one
-//! can be returned.
+//! and keeps those that will be returned. With a limit it keeps only the pairs that sort first
+//! among those offered so far: selecting the first ten of a million pairs by value needs memory for
+//! only ten. Its memory is also bounded in bytes, because a read that is not sorted by key must see
+//! all pairs before it can return the first pair.
 //!
 //! | offered | requested by key, with a limit, without a count | otherwise |
 //! |---|---|---|
 //! | in the requested order | stops at the first pair beyond the limit | reads all |
 //! | in any order | reads all | reads all |
 //!
-//! Large ranges in key order need none of this: a [`Scan`](super::Scan) streams them.
+//! Large ranges in key order need no such selection: a [`Scan`](super::Scan) streams them.
 
 use super::outcome::RangeOutcome;
 use super::tables::layout::{KeyValue, RecordHeader};

@@ -1,46 +1,53 @@
 //! Freeing the space of rows that compaction has made dead.
 //!
 //! Compaction sets the oldest revision C that can be read. Then a row's own key tells whether the
-//! row is dead: a row of `history` if it was superseded at or before C, a row of `changes` if it is
-//! from before C. So dropping a row needs no look-up, and a compaction filter drops dead rows
-//! whenever RocksDB compacts files. RocksDB compacts rows at the bottom level again only if new
-//! rows arrive above them. For those rows a [`Reclaimer`] goes through the tables.
+//! row is dead. A row of `history` is dead if it was superseded at or before C, and a row of
+//! `changes` is dead if its revision is before C. So dropping a row needs no look-up, and a
+//! compaction filter drops dead rows whenever RocksDB compacts files. RocksDB compacts rows at the
+//! bottom level again only if new rows arrive above them. To free the dead rows at the bottom
+//! level, a [`Reclaimer`] goes through the tables.
 //!
 //! - Files of `changes` fill up in the order of revisions. Dead files are dropped whole, without
 //!   reading them, a few at a time. At most about one file of dead rows is left for RocksDB to
 //!   compact.
-//! - `history` is rewritten one span of keys at a time, without its dead rows. That writes all live
-//!   rows once more. So a pass begins when at least a third of the revisions are dead, or an hour
-//!   after the last pass. The pass includes `current` if many keys were deleted.
+//! - `history` is rewritten one span of keys at a time, without its dead rows. Such a *pass* over
+//!   the table writes all live rows again. So a pass begins only when at least a third of the
+//!   revisions are dead, or an hour after the last pass. The pass includes `current` if many keys
+//!   were deleted.
 //!
 //! **Safety** comes from the order of the steps. First C becomes durable: otherwise a node that
 //! loses its memtables would find holes at revisions that it believes are readable. Then readers
-//! refuse older revisions, and check again after they have read. Only then may rows be dropped
-//! ([`Engine::discard`]), except those that a running scan has pinned (`pin`). A snapshot of
-//! RocksDB does not protect dead rows from the filter. That is why readers check twice, and why
-//! scans pin their revision.
+//! refuse revisions older than C, and check their revision again after they have read. Only then
+//! may rows be dropped ([`Engine::discard`]), except those that a running scan has pinned (`pin`).
+//! A snapshot of RocksDB does not protect dead rows from the filter. That is why readers check
+//! twice, and why scans pin their revision.
 //!
-//! All decisions here use the revision up to which the engine may discard, not the compacted
-//! revision. So rows that a pin keeps count as live. When the pin is released, they count as if
-//! they had been compacted at that moment.
+//! All decisions in this module use the revision up to which the engine may discard rows, not the
+//! compacted revision. A pin can hold the discard revision below the compacted revision. So rows
+//! that a pin keeps count as live. When the pin is released, they count as if they had been
+//! compacted at that moment.
 //!
 //! **Throttling** keeps RocksDB compactions from disturbing clients. Every row of `history` and
 //! `changes` that RocksDB compacts passes through the filter, which sleeps for seven eighths of the
 //! time. No RocksDB compaction, automatic or manual, therefore keeps a processor busy for long. The
-//! filter sleeps less the further RocksDB is behind, and not at all while disk space is short
-//! ([`StateReader::pace_merges`]). In addition, each step is small, and the caller pauses between
-//! steps. Files are small and written to disk evenly (see `engine::rocks`), because an fsync of the
-//! log waits for other disk traffic. Each node also starts after its own delay. Manual compactions
-//! run concurrently with automatic compactions, on the same few threads.
+//! filter sleeps less as RocksDB's backlog of compactions grows, and does not sleep at all while
+//! disk space is short ([`StateReader::pace_merges`]).
+//!
+//! In addition to this throttling, each step of the reclaimer is small, and the caller pauses
+//! between steps. Files are small and written to disk evenly (see `engine::rocks`), because an
+//! fsync of the log waits for other disk traffic. After an MVCC compaction, each node waits for a
+//! different delay before it starts to reclaim space. Manual compactions run concurrently with
+//! automatic compactions, on the same few threads.
 //!
 //! All databases of a process share RocksDB's threads, so a sleeping RocksDB compaction of one
-//! database blocks the other databases. Compactions of a replaced database therefore do not sleep.
+//! database blocks the other databases. Once a database has been replaced by another, its RocksDB
+//! compactions therefore no longer sleep.
 //!
 //! Limitations:
 //!
 //! - Dead rows in files that receive no writes are removed only by the hourly pass.
-//! - The reclaimer does not know which spans have dead rows, so a pass also rewrites spans without
-//!   any.
+//! - The reclaimer does not know which spans have dead rows, so a pass also rewrites spans that
+//!   have no dead rows.
 
 use super::engine::rocks::{Database, KeySpan, RocksEngine, RocksStatistics};
 use super::engine::{Engine, EngineError, Table};

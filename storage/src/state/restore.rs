@@ -1,8 +1,9 @@
-//! Summarizes a checkpoint for a backup, and turns a state into the initial state of a new Raft
-//! group.
+//! Summarizes a RocksDB checkpoint for a backup, and turns a state into the initial state of a new
+//! Raft group.
 //!
-//! A new start is a change that is not in any log. It therefore takes its own log position, the log
-//! starts after it, and other nodes can receive it only as a copy of the state.
+//! Turning a state into an initial state is called a *new start*. This change is not in any log. It
+//! therefore gets a log position of its own, and the new log starts after that position. Other
+//! nodes can receive the change only as a copy of the state.
 
 use super::audit::Audit;
 use super::engine::rocks::{RocksEngine, RocksOptions};

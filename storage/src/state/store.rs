@@ -8,19 +8,20 @@
 //!
 //! Only `CURRENT` decides which state is current. It is replaced atomically, so a crash leaves
 //! either the old state or the new one, and both are complete. A switch takes these steps: fsync
-//! everything in `incoming`; rename it to the next number; open it; only then change `CURRENT`. A
-//! crash before the last step leaves the new database unreferenced, and a crash after it leaves the
-//! old database unreferenced. Unreferenced databases are removed when the store is opened, but only
-//! *after* the current database was opened successfully. If something is missing or damaged,
-//! opening fails and nothing is deleted.
+//! everything in `incoming`; rename `incoming` to the next `db-` number; open the new database;
+//! only then change `CURRENT`. A crash before the last step leaves the new database unreferenced,
+//! and a crash after it leaves the old database unreferenced. Unreferenced databases are removed
+//! when the store is opened, but only *after* the current database was opened successfully. If
+//! something is missing or damaged, opening fails and nothing is deleted.
 //!
 //! A new store is built in `state.creating`, and renamed when it is complete. So a `state`
 //! directory without `CURRENT` is always damaged.
 //!
 //! Caveat: this code does not touch the log. A crash between a switch and the reset of the log
-//! leaves a state that is ahead of the log, or a log that conflicts with it. The code that opens
-//! both must compare their positions. The store also does not notice if the whole directory is
-//! missing. It then creates an empty state, whose position is before the start of the log.
+//! leaves a state that is ahead of the log, or a log that conflicts with the state. The code that
+//! opens the log and the state must compare their positions. The store also does not notice if the
+//! whole directory is missing. It then creates an empty state, whose position is before the start
+//! of the log.
 
 use super::durable::{read_sealed, seal, sync_directory, sync_tree, write_durably};
 use super::engine::EngineError;

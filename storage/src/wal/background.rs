@@ -1,11 +1,11 @@
-//! Runs the [`Factory`] off the write path: on a dedicated thread, one segment ahead, or inline for
-//! the simulator.
+//! Runs the [`Factory`], which creates and recycles segments, outside the write path. The factory
+//! runs on a dedicated thread and prepares one segment in advance. In the simulator it runs inline.
 //!
-//! Jobs run one after the other. There are never many: one preparation and one flush for each
+//! Jobs run one after the other. There are never many jobs: one preparation and one flush for each
 //! segment that was filled, and one retirement for each compaction. If a segment cannot be prepared
-//! ahead of time, for example because the disk is full, this is not reported yet. It is tried again
-//! when the segment is needed, and then the write fails. Any other failure is reported by the next
-//! call of the log.
+//! ahead of time, for example because the disk is full, the failure is not reported yet. The
+//! preparation is tried again when the segment is needed. If it fails again, the write that needs
+//! the segment fails. Any other failure is reported by the next call to the log.
 
 use super::factory::Factory;
 use super::high_water::HighWater;

@@ -1,6 +1,7 @@
-//! The contents of the log in memory: the hard state, its start and end, the terms, the positions
-//! of membership entries, and one item for each record of entries. Recovery builds it and writes
-//! update it with the same functions. Readers use it to find entries.
+//! The contents of the log in memory: the hard state, the start and end of the log, the terms, the
+//! positions of membership entries, and one item for each record of entries on disk. Recovery
+//! builds this structure with the same functions that later update it after each write. Readers use
+//! the structure to find entries.
 
 use super::segment::Segment;
 use raft::{EntryKind, HardState, LogIndex, LogPosition, LogRange, Term};

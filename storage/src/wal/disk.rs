@@ -1,5 +1,5 @@
-//! The log's interface to files. The simulator implements it with a disk that can lose unflushed
-//! data, fail a flush, or be full. The log's tests use that disk too.
+//! The log's interface to files. The simulator implements this interface with a disk that can lose
+//! unflushed data, fail a flush, or be full. The log's tests use that disk too.
 
 use rustix::fs::{fdatasync, fsync};
 use rustix::io::{pread, pwritev};

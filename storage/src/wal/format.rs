@@ -1,9 +1,10 @@
-//! The encoding of a segment: file header, record headers, bodies. Little-endian; described in
-//! `docs/formats.md`.
+//! The encoding of a segment: file header, record headers, bodies. The encoding is little-endian,
+//! and is described in `docs/formats.md`.
 //!
-//! A record header has two checksums: one of the body, and one of the header itself, salted by the
-//! segment's epoch and by the record's offset. So a header is verified before its length is used,
-//! and it is valid only at the offset and in the epoch in which it was written.
+//! A record header has two checksums: one of the body, and one of the header itself. The header's
+//! checksum is salted with the record's offset and with the segment's *epoch*, a random number that
+//! changes whenever the file is reused. So a header is verified before its length is used, and it
+//! is valid only at the offset and in the epoch in which it was written.
 
 use super::error::Damage;
 use bytes::Bytes;

@@ -1,14 +1,16 @@
 //! The high-water mark: the last flushed write, kept in a file of its own.
 //!
-//! The file has two slots, each with a checksum and in a sector of its own. After each flush of the
-//! log, before the write is reported as durable, the mark is written to the slots alternately with
-//! a plain `pwrite`. In the page cache it survives a crash of the process, and it costs no flush.
-//! The file is flushed when the log is opened, starts a new segment, or is closed. So after a power
-//! failure the mark is a lower bound.
+//! The file has two slots, each with a checksum and in a sector of its own. The mark is written
+//! after each flush of the log, before the log's write is reported as durable. It is written with a
+//! plain `pwrite`, to the two slots alternately. This costs no flush, and the mark survives a crash
+//! of the process because it is in the page cache. The mark's file is flushed when the log is
+//! opened, starts a new segment, or is closed. So after a power failure, the mark is only a lower
+//! bound on the last flushed write.
 //!
-//! A power failure may tear both slots, because both may have been written since the last flush. So
-//! each flush first writes the mark to one of two *anchors*, in turn. Anchors are written at no
-//! other time. So the anchor of the previous flush is always intact on disk.
+//! A power failure may tear both slots, because both may have been written since the file was last
+//! flushed. The file therefore has two more places for the mark, called *anchors*. Each flush of
+//! the file first writes the mark to one anchor, alternating between the two. Anchors are written
+//! at no other time, so the anchor of the previous flush is always intact on disk.
 
 use super::disk::{Disk, DiskFile};
 use super::error::{LogError, OpenError};

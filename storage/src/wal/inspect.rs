@@ -1,8 +1,8 @@
-//! Inspects a log without modifying it, for `raftkv inspect wal`. Also works on a log that does not
-//! open, and reports why.
+//! Inspects a log without modifying it, for `raftkv inspect wal`. Inspection also works on a log
+//! that cannot be opened, and reports the reason.
 //!
-//! A log may be inspected while it is being written. Then its end is changing, and the verdict on
-//! the end is unreliable.
+//! A log may be inspected while it is being written. In that case the end of the log keeps
+//! changing, so the report about the end is unreliable.
 
 use super::disk::{Disk, RealDisk};
 use super::error::{Damage, OpenError};

@@ -5,21 +5,21 @@
 //! A commit waits for a disk flush, so the log is designed for the cheapest possible flush:
 //! `pwritev` and `fdatasync` over blocks that were written before. Segments are files of a fixed
 //! size. A background thread fills them with zeros ahead of time, and reuses them under a new name
-//! after compaction. Such a flush changes no file size and allocates no block.
+//! after compaction. A flush of such a segment changes no file size and allocates no block.
 //!
 //! Everything in one call of [`LogStore::write`] is one *write*: one positional vectored write into
 //! one segment, then one `fdatasync`. Its records have the same *write sequence*, a number that
-//! increases by one from write to write forever. The last record is flagged. A write without its
-//! last record is treated as if it had never happened.
+//! increases by one with each write and is never reset. A flag marks the last record of a write. A
+//! write without its last record is treated as if it had never happened.
 //!
 //! # Torn tail or corruption
 //!
 //! Write k+1 begins only after the `fdatasync` of write k has returned. That rule decides what a
-//! bad record means. Let b be the last complete write that recovery finds, in order, from the log's
-//! first segment. The next write, b+1, is incomplete or missing.
+//! bad record means. Let b be the last complete write that recovery finds when it reads the writes
+//! in order, starting at the log's first segment. The next write, b+1, is incomplete or missing.
 //!
-//! * If there is a record header of write b+2 or later anywhere after it, in this segment or in a
-//!   later one, then write b+2 had begun. So write b+1 had been flushed and may have been
+//! * If there is a record header of write b+2 or later anywhere after write b, in the same segment
+//!   or in a later one, then write b+2 had begun. So write b+1 had been flushed and may have been
 //!   acknowledged: **corruption**. The log refuses to open, names the file and the offset, and
 //!   changes nothing.
 //! * Otherwise write b+1 was the last one. The high-water mark (`high_water.rs`) decides whether it
@@ -29,46 +29,51 @@
 //!   as a whole.
 //!
 //! A record header is sufficient proof of a write, even if the record's body is damaged. The header
-//! has its own checksum, salted by the segment's random epoch and by the header's offset. Neither
-//! old data from an earlier use of the file nor a copy of a record inside a payload can therefore
-//! be mistaken for a header.
+//! has its own checksum, salted with the header's offset and with the segment's *epoch*, a random
+//! number that changes whenever the file is reused. Neither old data from an earlier use of the
+//! file nor a copy of a record inside a payload can therefore be mistaken for a header.
 //!
 //! # Old data after the end
 //!
-//! Before the log appends after a recovered tail, it overwrites everything from there to the end of
-//! the segment that is not zero, and flushes. So within an epoch, all data after the recovered end
-//! was written by the current run of the log, and a later write can never complete pieces of a
-//! dropped write. If a torn write had gone into a later segment, that segment gets a new epoch.
+//! After recovery and before the first append, the log zeroes all nonzero data between the
+//! recovered end and the end of that segment, and flushes the segment. So within an epoch, all data
+//! after the recovered end was written by the current run of the log, and a later write can never
+//! complete pieces of a dropped write. If a torn write had gone into a later segment, that segment
+//! gets a new epoch.
 //!
 //! # A failed flush
 //!
 //! After any I/O error every later call fails. A failed `fdatasync` may have marked pages as clean
 //! that never reached the disk, and a restarted process would read them from the page cache as if
-//! they had. Only the last write can be in that state. So recovery writes the last complete write
-//! again, in place, and flushes it before reporting it.
+//! they were on disk. Only the last write can be affected in this way. So recovery writes the last
+//! complete write again, in place, and flushes it before reporting that write as recovered.
 //!
 //! # Invariants
 //!
-//! * A write is within one segment. The first record of a segment is a head that repeats the hard
-//!   state, the log start and the end of the previous segment. So whole segments can be dropped,
-//!   and a missing or short segment is noticed.
-//! * A file called `*.wal` has a flushed, valid header: it gets that name only afterwards.
+//! * A write is within one segment. The first record of a segment is a *head* record, which repeats
+//!   the hard state, the log start and the end of the previous segment. So whole segments can be
+//!   dropped, and a missing or short segment is noticed.
+//! * A file called `*.wal` has a flushed, valid header, because the file gets that name only after
+//!   its header is flushed.
 //! * The high-water mark is never ahead of the flushed data.
-//! * The durable log start moves past an entry only when the record that says so is flushed.
-//!   Segments are recycled only afterwards.
+//! * The durable log start moves past an entry only when the record that contains the new start is
+//!   flushed. Segments are recycled only after that flush.
 //!
 //! # Caveats and limitations
 //!
-//! * The high-water mark survives a crash of the process exactly. A power failure may set it back
-//!   to its last flush, which happens at start, at a new segment and at close. Then damage to the
+//! * The high-water mark is still exact after a crash of the process. A power failure may set the
+//!   mark back to the value that it had when its file was last flushed. That file is flushed when
+//!   the log is opened, starts a new segment, or is closed. If the mark is set back, damage to the
 //!   last writes before the power failure looks like a torn tail.
 //! * Rewriting a sector of 512 bytes with the same bytes is assumed to be atomic. Every log that
-//!   packs writes assumes this.
+//!   packs several writes into one sector assumes this.
 //! * There is no lock: the owner of the data directory keeps a second process out. There is no
-//!   repair: a refused log is repaired from peers.
-//! * There is no compression and no encryption. There is one group; the field is reserved for more.
+//!   repair: a node whose log refuses to open is repaired from its peers.
+//! * There is no compression and no encryption. There is only one Raft group; the group field in
+//!   the headers is reserved for supporting more groups.
 //!
-//! The format is described in `docs/formats.md`, the choice in `docs/decisions/0002-log.md`.
+//! The format is described in `docs/formats.md`, and the reasons for the design are in
+//! `docs/decisions/0002-log.md`.
 
 mod background;
 mod contents;

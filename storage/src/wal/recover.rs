@@ -1,9 +1,10 @@
 //! Opens a log. Recovery first determines what the log contains, without modifying it. If the log
 //! is intact, recovery then prepares it for writes.
 //!
-//! The [module](super) explains the rules. In short: replay complete writes in order from the first
-//! segment. Where that stops, search the rest for proof that the missing write had been flushed.
-//! Compare with the high-water mark.
+//! The [module](super) explains the rules. In short, recovery replays complete writes in order,
+//! starting at the first segment. At the first write that is incomplete or missing, it searches the
+//! rest of the log for proof that this write had been flushed. Finally, it compares the last
+//! complete write with the high-water mark.
 
 use super::contents::{Contents, RecordItem, hard_state_violation};
 use super::disk::Disk;

@@ -1,5 +1,5 @@
-//! Reads segments from front to back and verifies everything. Memory is bounded, because it reads
-//! one window of the file at a time.
+//! Reads segments from front to back and verifies everything. Memory is bounded, because the scan
+//! reads one window of the file at a time.
 
 use super::disk::DiskFile;
 use super::error::Damage;

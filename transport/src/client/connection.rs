@@ -1,8 +1,9 @@
 //! A client's connection to one node.
 //!
-//! Any number of tasks may call at the same time. A call appends its frame to the output buffer and
-//! waits for the reply with its number. One task writes, and one reads. Requests that arrive during
-//! a write are sent together in the next write, or in several if they are large.
+//! Any number of tasks may make calls at the same time. A call appends its frame to the output
+//! buffer and waits for the reply that carries the request's number. One task writes to the stream,
+//! and another task reads from it. Requests that arrive during a write to the stream are sent
+//! together in the next write, or in several writes if they are large.
 //!
 //! When the connection ends, each pending call fails with an error that says what is known about
 //! its outcome. A request that was not yet handed to QUIC was not applied ([`CallError::NotSent`]).

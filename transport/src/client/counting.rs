@@ -1,5 +1,5 @@
 //! Counts the elements of an encoded request before it is decoded. An empty element takes two bytes
-//! on the wire, and up to hundreds of bytes in memory.
+//! on the wire, and up to hundreds of bytes in memory once it is decoded.
 //!
 //! Counting stops at the first malformed field, where decoding stops too.
 

@@ -10,8 +10,8 @@
 //!    ◀─ certificates ───────────────────────
 //! ```
 //!
-//! Anybody can open such a connection. So only a few are allowed at a time, and the request must be
-//! small and must arrive within the time limit of a handshake.
+//! Anybody can open such a connection. So only a few of these connections are allowed at a time,
+//! and the request must be small and must arrive within the time limit of a handshake.
 
 use crate::client::admin::{self, AdminError};
 use crate::client::codec::kind;

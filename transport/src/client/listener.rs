@@ -2,39 +2,42 @@
 //!
 //! A client opens a bidirectional stream, sends a Hello, and then sends requests on it without
 //! waiting for replies. Each request has a number, and its reply carries the same number; replies
-//! may come in any order. A request needs no task and no channel here. The service receives it with
-//! a [`Responder`], which any thread may use at any time, and which appends the reply to the
-//! stream's next write. Replies that are ready together are sent in one write. Each scan and each
-//! watch has a stream of its own, and so its own flow control.
+//! may come in any order. The listener creates no task and no channel for a request. Instead, it
+//! hands the request to the service together with a [`Responder`]. Any thread may use the responder
+//! at any time to append the reply to the stream's next write. Replies that are ready together are
+//! sent in one write. Each scan and each watch has a stream of its own, and so its own flow
+//! control.
 //!
 //! # Bounds
 //!
-//! The number and the bytes of requests in flight are limited for each connection, and the bytes
-//! also for the whole listener. Beyond these limits the stream is not read, and QUIC's flow control
-//! blocks the client. A request counts as in flight until its reply has been handed to QUIC, so a
-//! client that does not read its replies blocks itself.
+//! Each connection has limits on the number and the total size of its requests in flight. The
+//! listener also limits the total size across all connections. Beyond these limits the stream is
+//! not read, and QUIC's flow control blocks the client. A request counts as in flight until its
+//! reply has been handed to QUIC, so a client that does not read its replies blocks itself.
 //!
-//! The memory for waiting replies is bounded too. When a connection is over its limit, further
-//! *reads* fail with `UNAVAILABLE` instead of their value. The reply to a write is small, unless
-//! the client asked for previous values. Over twice the limit, such a reply is replaced by
-//! `OUTCOME_UNKNOWN`, and a client that repeats the write in its session gets the original reply.
+//! The memory for waiting replies is bounded too. When the waiting replies of a connection exceed
+//! their limit, further *reads* fail with `UNAVAILABLE` instead of returning a value. The reply to
+//! a write is small, unless the client asked for previous values. When the waiting replies exceed
+//! twice the limit, a reply with previous values is replaced by `OUTCOME_UNKNOWN`. A client that
+//! repeats the write in its session then gets the original reply.
 //!
-//! Watches stay open for a long time, so they are counted separately. A watch over the limit of the
-//! connection or of the node is refused with `TOO_MANY`. While its client does not read, a watch
-//! ties up the memory of one batch, whose size the service decides. A client that reads nothing
-//! from a stream for ten minutes loses that stream, and sooner when the bytes that wait for all
-//! clients exceed their bound.
+//! Watches stay open for a long time, so they are counted separately. A watch that would exceed the
+//! connection's or the node's limit on watches is refused with `TOO_MANY`. While its client does
+//! not read, a watch ties up the memory of one batch, whose size the service decides. A client that
+//! reads nothing from a stream for ten minutes loses that stream. It loses the stream sooner if the
+//! total size of the data that waits to be sent to all clients exceeds its limit.
 //!
-//! A frame over the limit is rejected with `TOO_LARGE`, and its body is skipped without being
-//! stored. A body that does not decode, or that has an unknown kind, gets an error reply with its
-//! number. In both cases the stream continues. An unknown envelope version ends the connection.
+//! A frame over the size limit is rejected with `TOO_LARGE`, and its body is skipped without being
+//! stored. A body that does not decode, or that has an unknown kind, gets an error reply with the
+//! number of the request. In both cases the stream continues. An unknown envelope version ends the
+//! connection.
 //!
 //! # Draining
 //!
 //! A node that shuts down stops reading requests, and sends the replies to the requests that it has
-//! already read. Then it sends an error with the number 0, which no request has, and ends the
-//! stream. So the client knows that its other requests were not applied, and sends them to another
-//! node.
+//! already read. Then it sends an error with the request number 0, which no real request uses, and
+//! ends the stream. So the client knows that its requests without a reply were not applied, and
+//! sends them to another node.
 
 use crate::client::admin::{self, AdminReply};
 use crate::client::codec::kind;

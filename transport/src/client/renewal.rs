@@ -1,5 +1,5 @@
-//! Issues the certificates of a renewal. The CLI does this with the CA's key, and a leader does it
-//! with its issuing certificate (`docs/decisions/0014-certificates.md`).
+//! Issues the certificates of a renewal. The CLI signs them with the CA's key, and a leader signs
+//! them with its issuing certificate (`docs/decisions/0014-certificates.md`).
 
 use crate::proto::admin::{Certificates, PublicKeys};
 use bytes::Bytes;

@@ -1,9 +1,9 @@
 //! Streams that respond to one request with many frames: scans and watches.
 //!
-//! While a client does not read, QUIC blocks the sender. That ties up the memory of one batch and
-//! one of a limited number of slots. So a client that reads nothing for too long loses its stream.
-//! The stream is reset with a dedicated code, because a reset arrives even when the flow-control
-//! windows are full.
+//! While a client does not read, QUIC blocks the sender. A blocked stream ties up the memory of one
+//! batch, and occupies one of a limited number of stream slots. So a client that reads nothing for
+//! too long loses its stream. The stream is reset with a dedicated code, because a reset arrives
+//! even when the flow-control windows are full.
 //!
 //! One batch may be as large as a value, so the bytes that wait on all streams together are bounded
 //! too. Above that bound a stream is reset once a frame has waited for a few seconds.

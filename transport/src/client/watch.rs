@@ -2,9 +2,10 @@
 //! sends them.
 //!
 //! An event is encoded once, in two pieces: the event itself, and the key's previous value. A
-//! watcher that wants both gets the two pieces in sequence, because the fields of a protobuf
-//! message may be concatenated. Each watcher's frames are assembled from these pieces. Large pieces
-//! are shared and not copied, so a large value is in memory once, however many streams it waits on.
+//! watcher that wants both gets the two pieces in sequence, which works because the encoded fields
+//! of a protobuf message may be concatenated. Each watcher's frames are assembled from these
+//! pieces. Large pieces are shared and not copied, so a large value is in memory once, even if it
+//! is waiting to be sent on many streams.
 
 use crate::client::codec::kind;
 use crate::client::response_stream::{AnswerClosed, ResponseStream};

@@ -1,15 +1,15 @@
 //! Tracks whether the peers consider this node a member.
 //!
 //! A node that was down while it was removed cannot learn of the removal from its own log. It finds
-//! out when it dials its former peers: they refuse the connection, because it is not a member. A
-//! member's ID is never reused (`roster.rs`), so the refusal is final.
+//! out when it dials its former peers: they refuse the connection, because the node is not a
+//! member. A member's ID is never reused (`roster.rs`), so the refusal is final.
 //!
 //! For a few seconds after the removal, the peers still accept the connection and report the
 //! removal in their reply to the Hello.
 //!
-//! A peer that has not learned of the removal yet still considers the node a member, so one peer
-//! that knows of the removal is enough. Each peer's latest response counts for as long as there is
-//! a link to that peer.
+//! A peer that has not learned of the removal yet still considers the node a member. The node
+//! therefore considers itself removed as soon as a single peer reports the removal. The node
+//! remembers each peer's latest response for as long as it has a link to that peer.
 
 use crate::quic::error::{ConnectError, RefusalCode};
 use raft::NodeId;

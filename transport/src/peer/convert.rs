@@ -1,9 +1,9 @@
-//! Converts between the core's messages and their protobuf form.
+//! Converts between the Raft core's messages and their protobuf form.
 //!
 //! Decoding checks the form of a message: required fields are present, kinds are known, and entries
-//! follow `previous` without gaps. Whether a message makes sense in the receiver's state is for the
-//! core to decide. A message that fails these checks closes its connection. A correct member never
-//! sends such a message, so one of the two nodes has a bug.
+//! follow `previous` without gaps. A message that fails these checks closes its connection. A
+//! correct member never sends such a message, so one of the two nodes has a bug. The core, not the
+//! decoder, decides whether a message makes sense in the receiver's state.
 
 use bytes::Bytes;
 use prost::Message as _;

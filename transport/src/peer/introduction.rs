@@ -1,7 +1,7 @@
 //! Lets a node check a peer's data directory when the peer connects. The caller defines the rules.
 //!
-//! The fields are appended to the fields of `Hello` and `HelloReply` in the same frames, where
-//! older versions skip them.
+//! The fields for this check are appended to the fields of `Hello` and `HelloReply`, in the same
+//! frames. Older versions skip the appended fields.
 
 use futures_util::future::BoxFuture;
 use protocol::Verdict;

@@ -2,15 +2,16 @@
 //! callbacks, but no sockets, tasks or clock.
 //!
 //! A [`MemoryHub`] has one queue of messages, in the order in which they were sent. Nothing arrives
-//! by itself. The owner calls [`MemoryHub::deliver_next`], and sets the state of each link. The
-//! same calls in the same order always give the same deliveries, so a test or simulation with a
-//! seeded random generator is reproducible.
+//! by itself. The owner of the hub calls [`MemoryHub::deliver_next`], and sets the state of each
+//! link. The same calls in the same order always give the same deliveries, so a test or simulation
+//! with a seeded random generator is reproducible.
 //!
-//! A node reaches every other node until it gets its member list ([`PeerTransport::set_peers`]).
-//! After that it reaches the members, and any admitted node that has a link to it, as with real
-//! links.
+//! Until a node gets its member list ([`PeerTransport::set_peers`]), it can send to every other
+//! node. After that, as with real links, it can send to the members, and to any non-member that it
+//! admits and that has a link to it.
 //!
-//! Messages are passed as values. The tests of `convert.rs` cover their encoding.
+//! Messages are passed as Rust values, without being encoded. The tests of `convert.rs` cover their
+//! encoding.
 
 use crate::peer::{Inbound, InboundHandler, PeerTransport, SendError};
 use parking_lot::{Mutex, MutexGuard};

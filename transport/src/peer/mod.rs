@@ -1,14 +1,15 @@
 //! Links between nodes.
 //!
-//! Every node dials every other member, and the members may change while it runs. `roster.rs`
+//! Every node dials every other member, and the members may change while the node runs. `roster.rs`
 //! decides which nodes have a link and which may connect. A connection carries only messages from
 //! the side that dialled. So nothing has to be resolved when two nodes dial each other at once, and
 //! a one-way network fault can be recognized.
 //!
-//! A connection has two ordered streams. Log entries go on the *bulk* stream, and so do the
-//! leader's probes for whether they have arrived, which must not overtake them. Everything else
-//! goes on the *control* stream. The control stream has priority, so a vote or a heartbeat never
-//! waits behind megabytes of entries. There is no order across streams, and the core needs none.
+//! A connection has two ordered streams. Log entries go on the *bulk* stream. The leader's probes,
+//! which ask whether the entries have arrived, go on the bulk stream too, because they must not
+//! overtake the entries. Everything else goes on the *control* stream. The control stream has
+//! priority, so a vote or a heartbeat never waits behind megabytes of entries. There is no order
+//! across streams, and the Raft core needs none.
 //!
 //! # Bounds
 //!

@@ -1,9 +1,10 @@
 //! The dialling half of a peer link: queues, the connection, and reconnecting.
 //!
-//! One task for each peer dials, exchanges Hello, opens the two streams, and waits for the
-//! connection to end, in a loop. One task for each stream empties its queue: it takes all queued
-//! messages, up to [`WRITE_BYTES`], and hands them to QUIC together. The next batch accumulates
-//! during that write. So batches grow with load, and no timer delays a single message.
+//! Each peer has a task that repeats these steps: it dials, exchanges Hello, opens the two streams,
+//! and waits for the connection to end. Each stream has a task that empties the stream's queue.
+//! This task takes all queued messages, up to [`WRITE_BYTES`], and hands them to QUIC together. The
+//! next batch accumulates during that write. So batches grow with load, and no timer delays a
+//! single message.
 
 use crate::peer::acceptance::PeerResponse;
 use crate::peer::convert;

@@ -1,17 +1,19 @@
-//! Decides which nodes a node has links with, and which may connect to it.
+//! Decides which nodes this node has links to, and which nodes may connect to this node.
 //!
 //! Links follow the membership while the node runs ([`Roster::set_peers`]). A new member gets a
 //! link, a removed member loses its link, and a member that moves is dialled at its new address.
 //!
 //! **Some non-members may connect.** A voter that was offline may receive vote requests or entries
 //! from a member that was added in the meantime. A joining node first hears from a leader that it
-//! does not know. Both nodes must reply, or the cluster may be left without a leader (thesis
-//! §4.2.2). So a node whose ID is higher than any ID that this node knows is admitted on its
-//! certificate alone. The cluster's CA vouches for it, and the Raft core validates its messages.
-//! IDs are never reused, so a non-member whose ID is not higher was removed and is refused.
+//! does not know. The voter and the joining node must both reply to these unknown senders, or the
+//! cluster may be left without a leader (thesis §4.2.2). So a non-member is admitted on its
+//! certificate alone if its ID is higher than any ID that this node knows. The cluster's CA vouches
+//! for such a *visitor*, and the Raft core validates its messages. IDs are never reused, so any
+//! other non-member must have been removed, and is refused.
 //!
-//! **Replies** to such a *visitor* need a link to it. Its Hello contains its address, and it has a
-//! link like a member's for as long as its connection lasts.
+//! **Replies** to a visitor need a link to the visitor. The visitor's Hello contains its address.
+//! For as long as the visitor's connection lasts, this node keeps a link to that address, as it
+//! does for a member.
 //!
 //! A link that is no longer needed and a connection that is no longer allowed stay open for
 //! [`LINGER`]. In that time, a node that is being removed still learns of its removal, and can

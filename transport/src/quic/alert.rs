@@ -2,10 +2,10 @@
 //! certificates.
 //!
 //! A failed handshake carries an alert (RFC 8446 §6.2) inside a QUIC error code (RFC 9001 §4.8).
-//! The side that ends the handshake sends it. So each alert has two explanations: the other side's
-//! fault, if we ended the handshake, and our fault, if the other side did. The listener and the
-//! dialler share these explanations. The dialler adds advice, because a user may be waiting for the
-//! connection.
+//! The side that ends the handshake sends the alert. So each alert has two explanations. If we
+//! ended the handshake, the explanation describes the other side's fault. If the other side ended
+//! it, the explanation describes our fault. The listener and the dialler share these explanations.
+//! The dialler adds advice, because a user may be waiting for the connection.
 
 use quinn::{ConnectionError, TransportErrorCode};
 

@@ -3,8 +3,9 @@
 //! A connection can be refused in three places: by our own checks; by the other side's TLS, with an
 //! alert; and by the other side's identity check, which closes the connection with a
 //! [`RefusalCode`] and a reason. In TLS 1.3 the dialling side completes its handshake before the
-//! other side has checked its certificate. So the last two refusals arrive during the Hello, and
-//! [`ConnectError`] covers handshake and Hello together.
+//! other side has checked its certificate. So both kinds of refusal by the other side arrive during
+//! the exchange of Hello messages that follows the handshake, and [`ConnectError`] covers handshake
+//! and Hello together.
 
 use crate::quic::alert::{self, alert_of};
 use pki::{Identity, IdentityError};

@@ -1,4 +1,5 @@
-//! The envelope of every frame, the same in both protocols. It has sixteen bytes, big-endian:
+//! The envelope of every frame, which is the same in the client protocol and the peer protocol. The
+//! envelope has sixteen bytes, big-endian:
 //!
 //! ```text
 //! u32 length     bytes of the body that follows the envelope
@@ -10,9 +11,10 @@
 //! ```
 //!
 //! The length is checked against the reader's limit before any memory is allocated. Each body gets
-//! an allocation of exactly its size. So a slice of it that is kept, such as a value in a cache,
-//! keeps only its own frame in memory, and never a whole receive buffer. Only get and put requests,
-//! which are not retained, are read in place.
+//! an allocation of exactly its size. So if a slice of a body is retained, such as a value in a
+//! cache, it keeps only its own frame in memory, and never a whole receive buffer. The only
+//! exceptions are get and put requests, which are not retained and are therefore read directly from
+//! the receive buffer.
 
 use crate::quic::error::RefusalCode;
 use bytes::{Buf, BufMut, Bytes, BytesMut};

@@ -2,12 +2,13 @@
 //!
 //! Its clients are programs like `curl`, which compare the host name with the server's certificate.
 //! So the port has a certificate of its own ([`Authority::issue_https`](crate::Authority)), with
-//! host names and without an identity. It may also come from another authority.
+//! host names and without a raftkv identity. That certificate may also come from a CA other than
+//! the cluster's.
 //!
 //! Clients present the same certificate as on the client port. Programs written for etcd have a
 //! certificate with only a common name, which the QUIC ports do not accept. Clients without a
-//! certificate may connect, because health checks have none; the server decides what such clients
-//! may do.
+//! certificate may connect, because health checks have no certificate; the server decides what such
+//! clients may do.
 
 use crate::quic::tls::{CredentialPaths, certificates, certified_key, read, root_store};
 use pki::{ClusterId, Identity, IdentityError, Subject};

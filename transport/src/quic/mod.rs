@@ -3,7 +3,7 @@
 //! # Admission
 //!
 //! Anybody can send a first packet, so everything before the certificate check has tight limits: on
-//! the number of concurrent handshakes ([`HANDSHAKES_MAX`]), on the time for each
+//! the number of concurrent handshakes ([`HANDSHAKES_MAX`]), on the time for each handshake
 //! ([`HANDSHAKE_TIMEOUT`]), and on buffered bytes (quinn's defaults are a hundred times larger).
 //! Once half of the handshake slots are in use, a new connection must first prove that it receives
 //! packets at its address (QUIC Retry, RFC 9000 §8.1.2). A flood with forged addresses then costs
@@ -12,12 +12,12 @@
 //! # Parameters
 //!
 //! The transport parameters are tuned for a LAN. The initial round-trip estimate is 50 ms instead
-//! of 333 ms; only loss recovery during the handshake uses it. Flow-control windows are a few MiB.
-//! Keep-alives are sent every second, and the idle timeout is a few seconds. The timeout is that
-//! short because QUIC sends no reset when a process is killed, and the process's machine may not
-//! report the closed port either (`socket.rs`). After a restart, the process resets connections
-//! that it does not know. Connection migration is disabled for peers: a node whose address changes
-//! dials again and is checked again.
+//! of 333 ms; only loss recovery during the handshake uses this estimate. Flow-control windows are
+//! a few MiB. Keep-alives are sent every second, and the idle timeout is a few seconds. The timeout
+//! is that short because QUIC sends no reset when a process is killed, and the process's machine
+//! may not report the closed port either (`socket.rs`). After a restart, the process resets
+//! connections that it does not know. Connection migration is disabled for peers: a node whose
+//! address changes dials again and is checked again.
 //!
 //! Per-address limits are not supported.
 

@@ -3,8 +3,8 @@
 //!
 //! A dead process sends nothing, but its machine responds to the next datagram with ICMP "port
 //! unreachable". Linux reports that error if `IP_RECVERR` is set (ip(7)), and quinn's own socket
-//! does not set it. A second socket for probes would not work: machines send only a few such errors
-//! per second, and QUIC's retransmissions would use them all up.
+//! does not set this option. A second socket for probes would not work: machines send only a few
+//! such errors per second, and QUIC's retransmissions would use them all up.
 
 use crate::quic;
 use crate::quic::tls::Protocol;

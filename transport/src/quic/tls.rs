@@ -4,11 +4,12 @@
 //! X25519MLKEM768 is the preferred key exchange, so that a future quantum computer cannot decrypt
 //! traffic recorded today. Classical curves are used only with programs that do not support it.
 //!
-//! Checks have two steps. The handshake proves that a certificate chains to the cluster's authority
-//! and has not expired. It ignores names, since certificates have no DNS names. Then [`check_peer`]
-//! reads the identity and decides whether this cluster and role are allowed on this connection. The
-//! second step is not part of the TLS verifier, because a refusal there is an alert without a
-//! message. A connection that is closed later can carry a reason for the other side to print.
+//! The other side's certificate is checked in two steps. The handshake proves that a certificate
+//! chains to the cluster's authority and has not expired. The handshake ignores host names, since
+//! certificates have no DNS names. Then [`check_peer`] reads the identity and decides whether this
+//! cluster and role are allowed on this connection. The second step is not part of the TLS
+//! verifier, because a refusal there is an alert without a message. Closing the connection after
+//! the handshake can instead deliver a reason for the other side to print.
 //!
 //! Session resumption is disabled on both sides, and no tickets are sent. A resumed session would
 //! skip the certificate, which must be checked on *every* connection. Without resumption there is

@@ -1,10 +1,10 @@
 //! Access control while commands are applied: changes to users and roles, and permission checks.
 //!
 //! Revoking a lease deletes its keys. A user who attaches a key to a lease, keeps the lease alive
-//! or revokes it must therefore be able to write all its keys. A lease can have many keys, and a
-//! keep-alive arrives every few seconds, so the last user who passed this check is cached for each
-//! lease. The check runs whenever a key is attached to the lease, so the cached user can still
-//! write all its keys, unless another user has attached a key since.
+//! or revokes it must therefore be able to write all keys of the lease. A lease can have many keys,
+//! and a keep-alive arrives every few seconds, so each lease caches the last user who passed this
+//! check. The check runs whenever a key is attached to the lease. The cached user can therefore
+//! still write all keys of the lease, unless another user has attached a key in the meantime.
 
 use super::super::engine::{Batch, Engine, Table};
 use super::super::outcome::CommandOutcome;

@@ -1,9 +1,10 @@
 //! Changes to keys, which are staged while a command runs and then committed or rolled back.
 //!
-//! A command changes the overlay directly, so that its later steps see its earlier ones, and
-//! records the old value of each key. Rows, the revision and the hash follow only when the whole
-//! command has succeeded. So a transaction that is rejected halfway leaves no trace, and a single
-//! put takes the same path as a transaction of a hundred operations.
+//! A command makes its changes directly in the overlay, which holds the loaded and changed keys in
+//! memory, so the command's later steps see the effects of its earlier steps. The command also
+//! records the old value of each key. The rows, the revision and the state hash are updated only
+//! when the whole command has succeeded. So a transaction that is rejected halfway leaves no trace,
+//! and a single put takes the same path as a transaction of a hundred operations.
 //!
 //! A command changes a key at most once, because a key can have only one value per revision. A
 //! transaction that would change a key twice is rejected before it is applied.

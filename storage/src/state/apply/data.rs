@@ -1,9 +1,11 @@
 //! Commands that put or delete without a transaction, and compaction.
 //!
-//! The limits in the log entry bound a range delete. The range is counted while it is read,
-//! including its values if they are returned. As soon as it exceeds the limits, reading stops, and
-//! the command changes nothing. Keys that an earlier command of the same run has put or deleted
-//! count as they will after the run. So the outcome does not depend on how entries are grouped.
+//! The log entry of a range delete contains limits on the size of the range. The size is measured
+//! while the range is read, and includes the values if the command returns them. As soon as the
+//! size exceeds the limits, reading stops, and the command changes nothing. The measurement
+//! includes the puts and deletes of earlier commands in the same run (a sequence of entries that is
+//! applied in one batch), although the engine does not have them yet. So the outcome does not
+//! depend on how entries are grouped into runs.
 
 use super::super::engine::Engine;
 use super::super::error::StateError;

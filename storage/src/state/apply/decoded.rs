@@ -1,8 +1,8 @@
 //! A run of entries, decoded before any of them is applied.
 //!
 //! If this program does not support a feature, it must stop before the first entry of the run has
-//! changed anything. So all entries are decoded first. This also collects the keys that the
-//! commands name, so that they can be loaded together.
+//! changed anything. So all entries are decoded first. Decoding also collects the keys that the
+//! commands name, so that these keys can be loaded together.
 
 use super::super::audit::AuditRecord;
 use super::super::error::StateError;

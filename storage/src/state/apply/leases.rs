@@ -4,8 +4,8 @@
 //! expiry command uses a separate revision for each lease, so that no revision holds the keys of
 //! more than one lease.
 //!
-//! Memory use is bounded by the keys of one lease, whose number is limited by the grant, and by
-//! those of their records that are held in memory (see `overlay`).
+//! Memory use is bounded by the keys of one lease, plus the records of these keys that are held in
+//! memory (see `overlay`). The command that grants a lease limits the number of its keys.
 
 use super::super::engine::Engine;
 use super::super::error::StateError;

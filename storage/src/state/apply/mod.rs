@@ -3,9 +3,9 @@
 //!
 //! Later commands must see the writes of earlier ones in the same run, but the engine makes a batch
 //! visible only once it is written. So a run begins by loading all single keys that its commands
-//! name into an *overlay*. Commands on ranges add the keys that they find. The overlay is
-//! authoritative for the keys that it holds, and the engine for all other keys. Leases, sessions,
-//! users and roles are held entirely in memory.
+//! name into an *overlay* in memory. Commands on ranges add the keys that they find. The overlay is
+//! authoritative for the keys that it holds, and the engine is authoritative for all other keys.
+//! Leases, sessions, users and roles are held entirely in memory.
 //!
 //! | file | contents |
 //! |---|---|
@@ -22,18 +22,18 @@
 //! a command, *now* is the cluster's time: the greatest time in any batch so far. A batch without a
 //! time does not advance the cluster's time; in format 4, no leader proposes such a batch.
 //!
-//! A membership entry replaces the whole row `membership`, because an entry has the complete
-//! membership and not a difference.
+//! A membership entry replaces the whole row `membership`, because such an entry contains the
+//! complete membership, not just the change.
 //!
-//! The hash is chained per entry. It covers the previous hash, the entry's position and the bytes
-//! of every mutation, including overwritten values. It does not depend on how entries are grouped
-//! into runs. A node whose stored values differ is detected at the latest when those values are
-//! overwritten.
+//! The state hash is chained: each entry produces a new hash. The new hash covers the previous
+//! hash, the entry's position and the bytes of every mutation, including overwritten values. The
+//! hash does not depend on how entries are grouped into runs. A node whose stored values differ is
+//! detected at the latest when those values are overwritten.
 //!
 //! [`RunBounds`] strictly limits the memory for loaded records and for history. There is only a
-//! soft limit on keys found in ranges, and on values that are returned or rewritten: once it is
-//! reached, the run ends with the current entry. So the code that batches commands into one entry
-//! must limit the number of such values
+//! soft limit on keys found in ranges, and on values that are returned or rewritten. Once that
+//! limit is reached, the run ends, but only after the current entry is complete. So the code that
+//! batches commands into one entry must limit the number of such values
 //! ([`values_in_memory`](crate::command::Command::values_in_memory)).
 
 mod access;

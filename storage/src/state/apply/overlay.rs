@@ -1,17 +1,18 @@
-//! The keys that a run has loaded or changed, and range reads that include them.
+//! The keys that a run of log entries has loaded or changed, and range reads that include these
+//! keys.
 //!
 //! The engine holds the state before the run. The overlay holds the keys that the run has loaded or
 //! changed since, with `None` for a key that does not exist. An entry in the overlay takes
 //! precedence over the engine.
 //!
-//! Loaded values stay in memory up to a total number of bytes. Beyond that limit, the overlay keeps
-//! only a value's header and length. The value itself is read on demand from the engine, where it
-//! remains until the run is written. A run over large values therefore takes no more memory than a
-//! run over small values, and has the same result.
+//! Loaded values stay in memory up to a limit on their total size. Beyond that limit, the overlay
+//! keeps only a value's header and length. The value itself is read on demand from the engine,
+//! where it remains until the run is written. A run over large values therefore takes no more
+//! memory than a run over small values, and has the same result.
 //!
 //! The run also creates revisions itself, and neither the engine nor the overlay has the values of
-//! keys at those revisions. [`Superseded`] keeps these values, but only in the rare run that reads
-//! at an explicit revision.
+//! keys at those revisions. [`Superseded`] keeps these values, but only if a command in the run
+//! reads at an explicit revision, which is rare.
 
 use super::super::engine::{Cursor, Engine, Snapshot, Table};
 use super::super::error::{CorruptRow, ReadError, StateError};

@@ -5,9 +5,11 @@
 //! committed earlier in the same run, which are not in the engine yet.
 //!
 //! Every key that is read counts towards the transaction's limits, even if it is not returned. A
-//! read that counts, or that sorts other than by ascending keys, reads the whole range; other reads
-//! stop at the limit. The bytes of a key-value pair count only if the pair is kept. Pairs beyond
-//! the limit of a read in key order take no memory, and neither do pairs that are only counted.
+//! read that asks for a count, or for any order other than ascending keys, reads the whole range.
+//! Other reads stop at their own limit on the number of results. The bytes of a key-value pair
+//! count towards the transaction's limits only if the pair is kept for the result. In a read in key
+//! order, pairs beyond the read's limit take no memory. Pairs that are only counted take no memory
+//! either.
 
 use super::super::engine::Engine;
 use super::super::error::StateError;

@@ -1,18 +1,22 @@
-//! Writes rows to the batch and to the hash.
+//! Writes rows to the engine's batch, and adds them to the state hash.
 //!
-//! The hash includes every row of `current`, `history` and `changes` as it is written. From `meta`
-//! it includes the rows of leases and sessions after each command, rather than at the end of the
-//! run. The hash therefore does not depend on how entries are grouped into runs.
+//! The hash includes every row of `current`, `history` and `changes` as it is written. From `meta`,
+//! the hash includes the rows of leases and sessions. These rows are hashed after each command,
+//! rather than at the end of the run. The hash therefore does not depend on how entries are grouped
+//! into runs.
 //!
-//! A run is one batch, except for large amounts of history. Those rows are written *ahead* of the
-//! batch, a few MiB at a time, so that the overwritten values are never all in memory. This is safe
-//! because rows are written in the order in which they were created: the rows that exist are always
-//! those of all changes up to some point. The first such row of a key holds a value that is
-//! superseded at a revision that does not exist yet, and `current` still holds the same value. So a
-//! read of an old revision finds the same value in either place, and a read of the newest revision
-//! does not look at history. (In another order, a later row of the key might exist alone. It would
-//! say that the key did not exist at any current revision.) Only committed changes are written, so
-//! after a crash the same entries write the same rows again.
+//! A run is written in one batch, except for large amounts of history. Those history rows are
+//! written *ahead* of the batch, a few MiB at a time, so that the overwritten values are never all
+//! in memory.
+//!
+//! Writing ahead is safe because rows are written in the order in which they were created: the rows
+//! that exist are always the rows of all changes up to some point. The first row that is written
+//! ahead for a key holds a value that is superseded at a revision that does not exist yet.
+//! `current` still holds the same value. So a read of an old revision finds the same value in
+//! either table, and a read of the newest revision does not look at history. (If rows were written
+//! in another order, a later row of the key might exist without the first row. Readers would
+//! conclude from it that the key did not exist at any revision so far.) Only committed changes are
+//! written, so replaying the same entries after a crash writes the same rows again.
 
 use super::super::engine::{Batch, Engine, EngineError, Table};
 use super::super::error::StateError;

@@ -3,10 +3,11 @@
 //! Every response is stored, including rejections: a retry of a rejected command must not be
 //! applied just because the state has changed since. The exceptions are responses that say that the
 //! command was not attempted: the session is unknown, the response was already discarded, the
-//! session stores too many responses, or users and roles have changed since the author read them.
+//! session stores too many responses, or users and roles have changed since the command's author
+//! read them.
 //!
 //! A session expires when the expiry command is applied, not when its time to live runs out. Until
-//! then, a late command still finds the session and extends it.
+//! the expiry command is applied, a late command still finds the session and extends it.
 
 use super::super::engine::{Engine, Table};
 use super::super::error::{CorruptRow, StateError};

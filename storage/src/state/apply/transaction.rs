@@ -6,13 +6,14 @@
 //! it. If any operation is rejected, the whole transaction is rejected.
 //!
 //! At its start, a run loads the keys that its commands name, in batches. If a transaction names
-//! many keys, they are instead loaded one by one on demand, so that the transaction is rejected
-//! before it has read more than its limits allow.
+//! many keys, its keys are instead loaded one by one on demand, so that an oversized transaction is
+//! rejected before it has read more than its limits allow.
 //!
 //! Everything that a transaction reads and deletes counts towards its limits, including single
-//! keys. Bytes count if they are kept: for the response, or by a put that keeps its key's value.
-//! Values that are read, overwritten or deleted count as keys, by their length. So the limits bound
-//! the memory, the size of the response, and the time.
+//! keys. Bytes count towards the limit on bytes only if they are kept, either for the response or
+//! by a put that keeps its key's value. A value that is read, overwritten or deleted counts towards
+//! the limit on keys, and a long value counts as several keys. So the limits bound the
+//! transaction's memory, the size of its response, and the time that it takes.
 
 use super::super::engine::Engine;
 use super::super::error::StateError;

@@ -1,4 +1,5 @@
-//! The row `audit/head`: four counts (8 bytes each), a flag (1), and the hashes of the frontier.
+//! The row `audit/head`: four counts (8 bytes each), a flag (1 byte), and the hashes of the Merkle
+//! tree's frontier (the complete subtrees that together cover all leaves).
 
 use crate::state::tables::layout::LayoutError;
 use crate::state::tables::meta::take_u64;

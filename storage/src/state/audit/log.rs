@@ -1,7 +1,7 @@
 //! Reads the rows of the audit log.
 //!
-//! The head is read first. It is written atomically with the rows that it counts, so those rows
-//! exist.
+//! The row `audit/head` is read first. It is written atomically with the rows that it counts, so
+//! every row that it counts exists.
 
 use super::super::engine::{Engine, Table};
 use super::super::error::{CorruptRow, ReadError};

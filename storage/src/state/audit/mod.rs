@@ -1,9 +1,11 @@
 //! The log as a Merkle tree, and the other records that an auditor needs
 //! (`docs/decisions/0017-audit.md`).
 //!
-//! While auditing is enabled in the membership, each entry becomes a leaf. Only the frontier and
-//! the hashes of whole blocks are stored. An attestation therefore closes its block, so that its
-//! path within the block is known immediately.
+//! While auditing is enabled in the membership, each entry becomes a leaf. The leaves are grouped
+//! into *blocks* of a fixed size. Only the hashes of whole blocks and the *frontier* (the complete
+//! subtrees that together cover all leaves) are stored. An *attestation* is a leaf that states the
+//! value of a key at a revision. Its path could not be computed later from the stored hashes, so an
+//! attestation closes its block, and its path within the block is known immediately.
 //!
 //! | row of `meta` | value |
 //! |---|---|
@@ -16,7 +18,8 @@
 //! | `audit/attestation/` slot (8) | log index (8), index in the tree (8), 16 hashes, leaf |
 //!
 //! The rows are derived from the entries alone, so the chained state hash leaves them out. No
-//! signature is checked here: the leader has done that, and auditors do it again.
+//! signature is checked here: the leader has already checked the signatures, and auditors check
+//! them again.
 
 mod head;
 mod log;

@@ -1,4 +1,5 @@
-//! Whether auditing is on, and the members' public keys: a part of the membership's context.
+//! The audit settings: whether auditing is on, and the members' public keys. The settings are
+//! stored in the membership's context.
 //!
 //! The context is a protobuf message. The member directory uses fields 1 and 2, and the audit
 //! settings use field 3. Each decoder skips the fields of the other.

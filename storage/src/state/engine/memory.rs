@@ -1,11 +1,12 @@
 //! An engine in memory, for the simulator: the production state machine runs on it unchanged.
 //!
-//! It keeps all rows, and for each row written since the last flush its value at that flush. So it
-//! can drop everything since the last flush ([`MemoryEngine::crash`]), like RocksDB without its
-//! write-ahead log, and neither a write nor a flush copies the data. Clones share their data: the
-//! state machine gets one clone, and another plays the disk that survives a crash.
+//! The engine keeps all rows. For each row written since the last flush, it also keeps the value
+//! that the row had at that flush. The engine can therefore drop everything written since the last
+//! flush ([`MemoryEngine::crash`]), as RocksDB does in a crash without its write-ahead log. Neither
+//! a write nor a flush has to copy the data. Clones share their data: the state machine gets one
+//! clone, and another clone represents the disk that survives a crash.
 //!
-//! A write during a snapshot copies all data. That is acceptable for simulated states of a few
+//! A write copies all data if a snapshot is open. That is acceptable for simulated states of a few
 //! thousand keys, and for short reads.
 
 use super::layered::{Base, Row, write_rows};

@@ -4,7 +4,7 @@
 //! and snapshots. It separates "written" from "durable": a crash may lose everything written since
 //! the last flush. The engine then loses all batches after some point; it never loses part of a
 //! batch, or a batch that precedes a surviving batch. Only rows of `history` and `changes` may
-//! outlive their batches. Replaying the Raft log restores the lost writes.
+//! survive when the rest of their batch is lost. Replaying the Raft log restores the lost writes.
 //!
 //! There are two engines: [`RocksEngine`](super::RocksEngine) for the disk, and
 //! [`MemoryEngine`](super::MemoryEngine) for the simulator.

@@ -1,9 +1,9 @@
 //! Limits how long a read may take.
 //!
-//! The size of a range is not known in advance, and neither is the number of rows between two keys
-//! that are deleted or newer than the revision. So the owner of the budget is asked at each row
-//! that is read whether the read may continue. If not, the read ends with
-//! [`ReadError::GivenUp`](crate::state::ReadError::GivenUp).
+//! The size of a range is not known in advance. Nor is it known how many rows the read must skip
+//! between two keys, because those rows are deleted or newer than the read's revision. So at each
+//! row, the read asks the owner of the budget whether it may continue. If it may not, the read ends
+//! with [`ReadError::GivenUp`](crate::state::ReadError::GivenUp).
 
 use std::fmt;
 use std::sync::Arc;

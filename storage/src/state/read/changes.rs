@@ -1,8 +1,8 @@
 //! Reads the changes of revisions, in order, for watches.
 //!
-//! The table `changes` says which keys a revision wrote and deleted. The values are where reads at
-//! that revision find them, in `current` or `history`. A key changes at most once in a revision, so
-//! key and revision identify the change.
+//! The table `changes` says which keys a revision wrote and deleted. It holds no values, so the
+//! values are looked up in `current` or `history`, as for any read at that revision. A key changes
+//! at most once in a revision, so key and revision identify the change.
 //!
 //! Changes are read in parts. A part has whole revisions, or a piece of a revision that is too
 //! large for one part. Each part is copied from a snapshot of its own, so a slow reader keeps no
@@ -11,9 +11,9 @@
 //!
 //! Compaction continues during a read, and rows that it makes dead may vanish even from a snapshot
 //! (`docs/decisions/0009-commands-of-format-4.md`). So the oldest readable revision is checked
-//! before and after the read: a part that begins before it is rejected rather than returned with
-//! gaps. The changes *of* the oldest readable revision are complete. The previous values of its
-//! keys may be gone, and are left out.
+//! before and after the read: a part that begins before that revision is rejected rather than
+//! returned with gaps. The changes *of* the oldest readable revision are complete. However, the
+//! values that the changed keys had before that revision may be gone, and are left out.
 
 use super::reader::{StateReader, progress};
 use super::walk;

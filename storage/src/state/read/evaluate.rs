@@ -7,8 +7,8 @@
 //! and the limit.
 //!
 //! The memory is bounded: everything kept for the result counts towards the transaction's limits on
-//! keys and bytes. For a range with a limit that is sorted other than by key, only the best pairs
-//! so far are kept. Compares and counts keep nothing; the reader's
+//! keys and bytes. If a range has a limit and is not sorted by key, only the pairs that sort first
+//! among those read so far are kept. Compares and counts keep nothing; the reader's
 //! [`ReadBudget`](crate::state::ReadBudget) bounds their time.
 
 use super::reader::StateReader;

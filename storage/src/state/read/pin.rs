@@ -1,36 +1,38 @@
 //! Pins a revision, so that a scan can finish even if a compaction passes that revision.
 //!
 //! The compacted revision belongs to the whole cluster: it limits which revisions a client may ask
-//! for. Each node drops dead rows at its own pace, and may lag behind. So a scan pins its revision
-//! until it ends. The engine may drop only rows that are dead both at the compacted revision and at
-//! every pinned revision. Only the start of a scan is rejected for being below the compacted
-//! revision.
+//! for. Each node drops dead rows at its own pace, and may do so later than the compaction. So a
+//! scan pins its revision until it ends. The engine may drop only rows that are dead both at the
+//! compacted revision and at every pinned revision. A scan's revision is compared with the
+//! compacted revision only when the scan starts.
 //!
 //! **Why no pinned row is dropped.** Let H be the revision up to which the engine may discard
 //! ([`Engine::discard_before`]). H never goes back. Everything that drops rows uses H, or an older
-//! value of H: compaction filters read it for each row, and whole files are dropped up to it. A row
-//! that is dead at H is not needed by any read at H or later. So a pin at R keeps all its rows as
-//! long as H ≤ R. Two rules under one lock ensure that:
+//! value of H: compaction filters read H for each row, and whole files are dropped only up to H. A
+//! row that is dead at H is not needed by any read at H or later. So a pin at revision R keeps all
+//! rows that its scan needs, as long as H ≤ R. Two rules, which use the same lock, ensure that H ≤
+//! R:
 //!
 //! 1. H is raised with the lock held, and at most to the oldest revision that is pinned then.
 //! 2. A pin is taken with the lock held, and only if R is not below the compacted revision that
 //!    readers see. H is never above the compacted revision, because that revision is published
 //!    before the lock is taken to raise H.
 //!
-//! The order of these two events therefore does not matter: either H stops at the pin, or the pin
-//! is rejected. This also holds for a running RocksDB compaction. The rows that it has dropped were
-//! dead at an older H, and it reads H again for each further row.
+//! It therefore does not matter whether H is raised first or the pin is taken first: either H stops
+//! at the pin, or the pin is rejected. This also holds for a running RocksDB compaction. The rows
+//! that it has dropped were dead at an older H, and it reads H again for each further row.
 //!
-//! **Bounds.** A pin expires [`PIN_TIME_MAX`] after a step of a
-//! [`Reclaimer`](crate::state::Reclaimer) first finds that a compaction has *overtaken* it, that
-//! is, passed its revision, even if its scan is still running. So no row is kept longer than that
-//! for a scan. When disk space is short, overtaken pins expire immediately
-//! ([`StateReader::end_overtaken_pins`]). A scan whose pin has expired fails once H has passed its
-//! revision: like every read of an old revision, it checks *after* it has read.
+//! **Bounds.** A compaction *overtakes* a pin when it passes the pinned revision. The
+//! [`Reclaimer`](crate::state::Reclaimer) looks for overtaken pins in its steps. A pin expires
+//! [`PIN_TIME_MAX`] after it is first found to be overtaken, even if its scan is still running. So
+//! a scan cannot keep a dead row for longer than that time. When disk space is short, overtaken
+//! pins expire immediately ([`StateReader::end_overtaken_pins`]). A scan whose pin has expired
+//! fails once H has passed the scan's revision. Like every read of an old revision, the scan checks
+//! that its revision is still readable *after* it has read the rows.
 //!
 //! Pins belong to one database and are kept in memory only. They do not survive a restart, and do
-//! not carry over to a state that replaces this state. Scans of the replaced state finish in its
-//! files, which stay until then.
+//! not carry over to a state that replaces this state. Scans of the replaced state continue to read
+//! the files of that state, which are kept until these scans have finished.
 
 use super::budget::ReadBudget;
 use super::reader::{StateReader, progress};

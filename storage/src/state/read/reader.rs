@@ -1,18 +1,19 @@
 //! Reads the state on any thread, while entries are applied.
 //!
-//! A read of a key's newest value is one look-up in `current`. A read at revision R looks there
-//! too, and in `history` only if the key has changed since. In this order no snapshot is needed: a
-//! value that leaves `current` between the two look-ups is in `history` from the same moment on.
-//! Range reads use a snapshot, so they never see half a revision.
+//! A read of a key's newest value is one look-up in `current`. A read at revision R looks in
+//! `current` first, and then in `history` only if the key has changed since R. With the look-ups in
+//! this order, no snapshot is needed: a value that leaves `current` between the two look-ups is in
+//! `history` from the same moment on. Range reads use a snapshot, so they never see half a
+//! revision.
 //!
 //! Compacted history may be dropped during a read. So a read at a revision checks afterwards
-//! whether the revision is still readable, and only then is its result valid. This works because a
-//! compaction is published before any of its rows may be dropped. Range reads pin their revision
-//! instead (`pin`).
+//! whether the revision is still readable, and only then is its result valid. This works because
+//! readers see a new compacted revision before any row that the compaction made dead may be
+//! dropped. Range reads pin their revision instead (`pin`).
 //!
-//! A reader belongs to one database. When a node switches to a snapshot, its state machine is
-//! replaced, and its readers must be replaced too. An old reader continues to see the old state,
-//! whose files stay until its last reader is dropped.
+//! A reader belongs to one database. When a node switches to a snapshot from another node, its
+//! state machine is replaced, and its readers must be replaced too. An old reader continues to see
+//! the old state, whose files stay until its last reader is dropped.
 
 use super::budget::ReadBudget;
 use super::pin::Pins;

@@ -5,12 +5,13 @@
 //! `history`. So a slow client keeps no snapshot open and no more than one part in memory. A scan
 //! may be stored, sent to another thread, or dropped at any time.
 //!
-//! A scan pins its revision (`pin`): if a compaction overtakes it, the rows that it still has to
-//! read stay on this node. This is limited in time. [`PIN_TIME_MAX`](crate::state::PIN_TIME_MAX) after the
-//! compaction the scan may still fail with [`ReadError::Compacted`].
+//! A scan pins its revision (`pin`): if a compaction passes that revision, this node keeps the rows
+//! that the scan still has to read. The pin lasts only for a limited time. Once
+//! [`PIN_TIME_MAX`](crate::state::PIN_TIME_MAX) has elapsed since the compaction, the scan may fail
+//! with [`ReadError::Compacted`].
 //!
-//! A filter on revisions is applied while reading. A part also ends after a number of pairs that
-//! were read, so its snapshot is short-lived even if no pair passes the filter.
+//! A filter on revisions is applied while reading. The number of pairs that are read for one part
+//! is limited too, so the part's snapshot is short-lived even if no pair passes the filter.
 
 use super::pin::Pin;
 use super::reader::StateReader;

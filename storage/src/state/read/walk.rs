@@ -1,11 +1,13 @@
 //! Reads the keys of a range at one revision.
 //!
-//! The newest revision is in `current` alone, however long the history is. An older revision R is a
-//! merge of two cursors in key order. `history` *settles* a key if it has a row that was superseded
-//! after R. The first such row is the key's value at R if its mod revision is at most R. Otherwise
-//! the key did not exist at R, and its current value is newer still. A key that history does not
-//! settle has not changed since R, or was created later. Then the mod revision in `current`
-//! decides.
+//! A read of the newest revision needs only `current`, however long the history is. A read of an
+//! older revision R merges two cursors in key order, one over `current` and one over `history`.
+//!
+//! `history` *settles* a key if it has a row for the key that was superseded after R. If the mod
+//! revision of the first such row is at most R, that row holds the key's value at R. Otherwise the
+//! key did not exist at R, and any value in `current` is even newer than that row. A key that
+//! `history` does not settle either has not changed since R, or was created after R. The key's mod
+//! revision in `current` tells these two cases apart.
 
 use super::budget::ReadBudget;
 use crate::command::KeyRange;

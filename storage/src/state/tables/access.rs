@@ -1,7 +1,7 @@
 //! Access control: users, their roles, and what each role allows.
 //!
-//! All of it is in memory, shared with the readers and replaced at each change. The rows in `meta`
-//! are written by the command that changes them:
+//! All users and roles are held in memory. That copy is shared with the readers, and is replaced at
+//! each change. A command that changes users or roles also writes their rows in `meta`:
 //!
 //! | key | value |
 //! |---|---|
@@ -13,13 +13,14 @@
 //! applied. Revoking a permission therefore also affects writes that are in flight.
 //!
 //! The role [`ROOT`] allows everything, regardless of its row, and exists even without a row. Other
-//! roles allow reading or writing ranges of keys. A range is allowed if the user's roles cover it
-//! together. Only `root` may write keys under [`OWN_KEYS`]: the hashes of the HTTP API's tokens are
-//! stored there, and anyone who can write such a hash can impersonate any user.
+//! roles allow reading or writing ranges of keys. A range is allowed if the user's roles, taken
+//! together, cover the whole range. Only `root` may write keys under [`OWN_KEYS`]: the hashes of
+//! the HTTP API's tokens are stored there, and anyone who can write such a hash can impersonate any
+//! user.
 //!
 //! The rules are the same as in etcd. Compares, conditions and previous values count as reads. A
-//! transaction needs the permissions for all its parts, on both branches. A user who can revoke a
-//! lease must be able to write its keys.
+//! transaction needs the permissions for all its parts, on both branches. To revoke a lease, a user
+//! must be able to write all keys of the lease.
 
 use super::layout::LayoutError;
 use super::meta::{self, take_u64};

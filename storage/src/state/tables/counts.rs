@@ -1,12 +1,13 @@
-//! Caches the number of keys in spans of the key space, so that counting a range reads only its two
-//! ends. Every range request from an etcd client asks for a count.
+//! Caches the number of keys in spans of the key space, so that counting a range reads only the
+//! keys at the two ends of the range. Every range request from an etcd client asks for a count.
 //!
 //! Counting a range creates spans for the keys that it had to read. The writer updates the spans
-//! before a revision becomes visible. It also keeps a list of the latest creations and deletions,
-//! which converts between a span's current count and its count at a slightly older revision.
+//! before a revision becomes visible. The writer also keeps a list of the latest creations and
+//! deletions of keys. This list is used to convert between a span's current count and its count at
+//! a slightly older revision.
 //!
-//! The cache uses bounded memory. After a restart, and at revisions older than that list, a count
-//! reads every key.
+//! The cache uses bounded memory. After a restart, and at revisions older than that list covers,
+//! counting reads every key in the range.
 
 use crate::command::KeyRange;
 use crate::state::error::ReadError;

@@ -8,9 +8,10 @@
 //! | changes | revision (8), number within the revision (4) | kind (1), the user's key |
 //!
 //! A *record* is `{format (1), mod (8), create (8), version (8), lease (8), value}`. It moves from
-//! `current` to `history` unchanged. An *escaped key* is the key with every `00` written as
-//! `00 FF`, followed by `00 01`. Escaped keys sort like the keys themselves, and none is a prefix
-//! of another. Appending bytes to escaped keys therefore cannot interleave the rows of two keys.
+//! `current` to `history` unchanged. An *escaped key* is the key with every `00` byte written as
+//! `00 FF`, and with `00 01` appended at the end. Escaped keys sort like the keys themselves, and
+//! none is a prefix of another. Appending bytes to escaped keys therefore cannot interleave the
+//! rows of two keys.
 
 use crate::state::engine::Table;
 use bytes::Bytes;

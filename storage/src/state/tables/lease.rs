@@ -14,17 +14,19 @@
 //! expiry (8), number of keys (4), and maximum number of keys (4).
 //!
 //! A key's record names its lease, so a delete or an overwrite knows which lease to unbind. A put
-//! with a time to live creates a *single-key lease*. No other key can be bound to it, and it is
-//! removed when its key is deleted or changes its lease.
+//! with a time to live creates a *single-key lease*. No other key can be bound to such a lease. The
+//! lease is removed when its key is deleted or is no longer bound to it.
 //!
 //! Invariants:
 //!
-//! - A record names a lease if and only if the lease exists and has a row for the key.
-//! - A lease's count of keys is the number of those rows.
-//! - `expiries` has each lease once.
+//! - A record names a lease if and only if the lease exists and has a `lease-key/` row for the
+//!   record's key.
+//! - A lease's count of keys is the number of its `lease-key/` rows.
+//! - The index `expiries` contains each lease exactly once.
 //!
 //! Each lease takes about 200 bytes of memory. The command that grants a lease carries the maximum
-//! number of leases. A put with a time to live may create leases up to [`LEASES_MAX`].
+//! number of leases. A put with a time to live may create a lease only while there are fewer than
+//! [`LEASES_MAX`] leases.
 //!
 //! Changes by the current command can be rolled back ([`Leases::roll_back`]), because a transaction
 //! may be refused at its last operation.

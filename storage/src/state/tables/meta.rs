@@ -17,9 +17,10 @@
 //! `progress` is one row so that position, revision and hash cannot disagree. It is written in the
 //! same batch as the data that it describes.
 //!
-//! Only `bootstrap` may differ between nodes at the same position. The first nodes of a group start
-//! with its initial members, and a node that joins later starts with none. So no hash covers this
-//! row, and `membership` replaces it as soon as it exists.
+//! Only `bootstrap` may differ between nodes at the same position. On the first nodes of a Raft
+//! group, this row lists the group's initial members. On a node that joins later, it lists no
+//! members. So no hash covers this row. As soon as the row `membership` exists, it is used instead
+//! of `bootstrap`.
 
 use super::layout::LayoutError;
 use crate::state::engine::Table;

@@ -21,17 +21,18 @@
 //! responses.
 //!
 //! While access control is enabled, a session is visible only to the user who opened it. Otherwise
-//! other users could request its responses, which contain data that its owner may read.
+//! other users could request the session's responses, which contain data that was read with the
+//! owner's permissions.
 //!
-//! This module treats responses as opaque bytes; `answer.rs` encodes them.
+//! This module treats responses as opaque bytes; `stored_response.rs` encodes them.
 //!
 //! A session takes 200 bytes of memory, and each response takes 100 bytes plus up to
 //! [`INLINE_BYTES_MAX`]. The command that opens a session carries the maximum number of sessions,
-//! and the maximum number of responses for the new session. Longer responses are in memory only
-//! during a run.
+//! and the maximum number of responses for the new session. Responses longer than
+//! `INLINE_BYTES_MAX` are in memory only during a run.
 //!
-//! Caveat: each run that uses a session rewrites its row, including all inline responses. A client
-//! that leaves many responses unacknowledged therefore makes every batch larger.
+//! Caveat: each run that uses a session rewrites the session's row, including all inline responses.
+//! A client that leaves many responses unacknowledged therefore makes every batch larger.
 
 use super::layout::LayoutError;
 use super::meta::{self, take_u32, take_u64};

@@ -2,10 +2,10 @@
 //!
 //! Files are written into a directory that the caller provides. An interrupted fetch leaves its
 //! files there. The next fetch into the same directory keeps every file with the right length and
-//! checksum, and resumes the other files where they end. If a resumed file has the wrong checksum,
-//! its beginning may be from another snapshot, so it is fetched once more as a whole. If the
-//! checksum is wrong again, the fetch fails. Success is reported only when every file has been
-//! verified, and files and directory have been fsynced.
+//! checksum, and resumes each of the other files from its current end. If a resumed file has the
+//! wrong checksum, its beginning may be from another snapshot, so the whole file is fetched once
+//! more. If the checksum is wrong again, the fetch fails. Success is reported only when every file
+//! has been verified, and files and directory have been fsynced.
 
 use crate::peer::convert;
 use crate::peer::introduction::Introduction;

@@ -3,9 +3,9 @@
 //!
 //! A snapshot is a directory of plain files. The fetching node opens a separate connection to the
 //! other node's peer port, so that gigabytes of files do not share a flow-control window with
-//! appends. One stream requests the manifest. Then one stream for each file requests its bytes,
-//! starting at an offset. The sender keeps the files until the connection ends, for whatever
-//! reason.
+//! Raft's append messages. One stream requests the manifest. Then each file is requested on a
+//! stream of its own, starting at an offset. The sender keeps the files until the connection ends,
+//! for whatever reason.
 
 pub(crate) mod fetch;
 pub(crate) mod serve;

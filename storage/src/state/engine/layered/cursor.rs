@@ -1,5 +1,5 @@
-//! Merges the rows of a layer with the rows of the cursor below it. If both have a key, the layer's
-//! row takes precedence.
+//! Merges the rows of a layer with the rows of the cursor below the layer. If both have a row for
+//! the same key, the layer's row takes precedence.
 
 use super::layer::Layer;
 use super::row::Row;

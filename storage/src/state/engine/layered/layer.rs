@@ -4,8 +4,8 @@
 //! to the newest row of a key, and each row links to the previous row of that key.
 //!
 //! The writer maintains a hash index of `current` and `meta`. Range readers build the ordered index
-//! lazily: each reader adds the rows that are missing from it. A table that is never scanned is
-//! therefore sorted only once, when it is flushed.
+//! lazily: each reader adds the rows that are still missing from that index. A table that is never
+//! scanned is therefore sorted only once, when it is flushed.
 
 use super::row::{self, Row};
 use crate::state::engine::Table;

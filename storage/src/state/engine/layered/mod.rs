@@ -1,17 +1,20 @@
-//! Recent writes in memory, in front of another engine (`docs/decisions/0016-write-path.md`).
+//! Keeps recent writes in memory, in front of another engine, which is called the *base*
+//! (`docs/decisions/0016-write-path.md`).
 //!
 //! Writes go to the *active* layer. A full layer is *frozen*, and flushed to the base in key order,
-//! without the rows that were overwritten meanwhile. It then stays as a cache until the next layer
-//! is frozen. Reads look in the active layer, the frozen layer, and the base.
+//! without the rows that were overwritten meanwhile. The flushed layer then stays in memory as a
+//! cache until the next layer is frozen. Reads look in the active layer, the frozen layer, and the
+//! base.
 //!
-//! A flush writes `changes` and `history` first. Then `current` and `meta`, with the position in
-//! the log, follow in one batch. A crash in between leaves rows of revisions that the state has not
-//! reached. Reads ignore them (`apply/rows.rs`), and the log writes the same rows again.
+//! A flush writes `changes` and `history` first. Then it writes `current` and `meta` in one batch,
+//! which includes the position of the last applied log entry. A crash between these two steps
+//! leaves rows of revisions that the state has not reached. Reads ignore these rows
+//! (`apply/rows.rs`), and replaying the log writes the same rows again.
 //!
 //! There are two layers at most. If the active layer fills up during a flush, the writer waits.
 //!
-//! This module starts no thread. The owner calls [`Layered::flush_step`], so the simulator runs
-//! this code too.
+//! This module starts no thread. The owner of the engine calls [`Layered::flush_step`], so the
+//! simulator runs this code too.
 
 mod cursor;
 mod layer;

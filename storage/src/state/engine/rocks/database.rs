@@ -7,18 +7,19 @@
 //! skip the memtables return only durable data ([`Engine::load_durable`]).
 //!
 //! **Sized for two cores, and bounded.** [`RocksOptions`] limits the block cache, the open files
-//! and the background jobs. Memtables hold rows only during the flush of a layer. New files are
-//! compressed with LZ4. The bottom level of `current`, whose rows live longest, uses Zstandard.
+//! and the background jobs. Memtables hold rows only while one of the in-memory write layers
+//! (`layered`) is being flushed. New files are compressed with LZ4. The bottom level of `current`,
+//! whose rows live longest, uses Zstandard.
 //!
 //! **Stalls.** RocksDB delays flushes when level 0 has 24 files. [`RocksStatistics`] shows the
-//! current number.
+//! current number of these files.
 //!
 //! **Space.** RocksDB compactions drop dead rows. `reclaim` defines which rows are dead, and
 //! rewrites files that RocksDB would not compact on its own.
 //!
 //! **Retirement.** RocksDB opens its files on demand, so a database's directory must stay while
-//! there are readers. Therefore [`Database::retire`] only marks the directory. It is removed
-//! when the last user drops the engine.
+//! there are readers. Therefore [`Database::retire`] only marks the directory for removal. The
+//! directory is removed when the last user drops the engine.
 
 use super::{RocksOptions, RocksStatistics};
 use crate::state::engine::layered::{Base, Row, prefetching, write_rows};

@@ -1,5 +1,5 @@
 //! The engine on disk: RocksDB (`database`) behind layers in memory, and the thread that flushes
-//! them.
+//! these layers.
 
 mod database;
 
