@@ -9,8 +9,8 @@
 //! reads ask the driver for a read index first; stale reads are served immediately. Nothing here
 //! blocks, reads a clock or starts a task: that is up to the [`ServiceHost`].
 //!
-//! Scans and watches have many responses, so the protocol adapters run them. The adapters ask
-//! [`Service::when_readable`] when they may begin, and read with
+//! Scans and watches stream many responses, so the protocol adapters run them. An adapter calls
+//! [`Service::when_readable`] to wait until it may begin, and then reads with
 //! [`ScanReplies`](crate::requests::ScanReplies) or the [watch table](crate::watch). The adapters
 //! get their clients' permissions from [`Service::permissions`].
 

@@ -40,7 +40,8 @@ pub(super) struct Renewer {
 impl Renewer {
     /// Executes an order that the holder of the CA's key has signed.
     pub(super) async fn execute(&self, order: wire::SignedOrder) -> Result<wire::OrderReply, Refused> {
-        let unsigned = || error(ErrorCode::Permission, "the order is not signed by a CA that this node trusts");
+        let unsigned =
+            || error(ErrorCode::Permission, "the certificate change is not signed by a CA that this node trusts");
         let order = self.certificates.verify(order).ok_or_else(unsigned)?;
         let (certificates, profile) = (self.certificates.clone(), self.profile());
         let executed = blocking(move || certificates.execute(order, &profile)).await;

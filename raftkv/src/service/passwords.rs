@@ -2,7 +2,8 @@
 //!
 //! Only etcd clients log in with a password. One Argon2id hash takes 46 MiB and tens of
 //! milliseconds, in order to slow down guessing. Only a few hashes are therefore computed at a
-//! time, and the others wait. Beyond [`WAITING_MAX`], requests are rejected.
+//! time, and the others wait. A request is rejected if [`WAITING_MAX`] passwords are already
+//! waiting or being hashed.
 
 use argon2::{Argon2, Params, PasswordHasher, PasswordVerifier};
 use replica::requests::{Refused, error};

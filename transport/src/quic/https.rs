@@ -5,10 +5,10 @@
 //! host names and without a raftkv identity. That certificate may also come from a CA other than
 //! the cluster's.
 //!
-//! Clients present the same certificate as on the client port. Programs written for etcd have a
-//! certificate with only a common name, which the QUIC ports do not accept. Clients without a
-//! certificate may connect, because health checks have no certificate; the server decides what such
-//! clients may do.
+//! Clients present the same certificate as on the QUIC client port. The HTTPS port also accepts a
+//! certificate with only a common name, as used by programs written for etcd; the QUIC ports do
+//! not. Clients without a certificate may connect, because health checks have no certificate; the
+//! server decides what such clients may do.
 
 use crate::quic::tls::{CredentialPaths, certificates, certified_key, read, root_store};
 use pki::{ClusterId, Identity, IdentityError, Subject};

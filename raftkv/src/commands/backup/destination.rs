@@ -31,7 +31,7 @@ impl Destination {
     pub(super) fn open(to: &str, with_role: bool) -> anyhow::Result<Destination> {
         match to.split_once("://") {
             Some(("s3", bucket_and_prefix)) => Destination::bucket(bucket_and_prefix, with_role),
-            Some(_) => bail!("expected a directory or s3://BUCKET/PREFIX; set the server's address in AWS_ENDPOINT"),
+            Some(_) => bail!("expected a directory or s3://BUCKET/PREFIX; set the S3 server's address in AWS_ENDPOINT"),
             None => Destination::folder(to.into()),
         }
     }

@@ -1,8 +1,9 @@
-//! Tracks the nodes with which this node keeps links: all members, and recently removed members.
+//! Tracks the nodes with which this node keeps peer connections (*links*): all members, and
+//! recently removed members.
 //!
 //! For one election timeout after a removal, the Raft core keeps notifying the removed member, so
-//! the link to that member must last that long. Every removed member keeps its link for the same
-//! duration.
+//! the link to that member must last that long. Each removed member keeps its link for
+//! [`REMOVED_LINK_GRACE`], counted from its own removal.
 
 use raft::NodeId;
 use std::collections::BTreeMap;

@@ -1,9 +1,9 @@
 //! The checks of `audit`. The auditor trusts no node: every statement that it prints is signed.
 //!
-//! The auditor selects the largest of the nodes' checkpoints. That checkpoint must extend all other
-//! checkpoints: those of the other nodes, the checkpoint of the previous round, and those in the
-//! given files. Nodes that present different logs are therefore detected in the same way as a
-//! rewritten log.
+//! From the nodes' checkpoints, the auditor selects the checkpoint that covers the longest log.
+//! That checkpoint must extend all other checkpoints: those of the other nodes, the checkpoint of
+//! the previous round, and those in the given files. Nodes that present different logs are
+//! therefore detected in the same way as a rewritten log.
 
 use super::{AuditArguments, KeyChange, auditing_disabled, describe_double_vote, extend_trust, nodes};
 use crate::connection::connect;
@@ -334,6 +334,6 @@ fn unless_behind(reports: &[Report], failure: Failure) -> Failure {
 }
 
 fn behind() -> Failure {
-    Failure::new(Code::Unavailable, "the nodes that respond have no leader, and their logs are too far behind")
+    Failure::new(Code::Unavailable, "the nodes that respond have no leader, and their logs are too far behind to audit")
         .with_next("raftkv-cli status")
 }
