@@ -5,8 +5,8 @@ use rustix::system::uname;
 use std::time::SystemTime;
 
 /// Returns user, host, process and the current time: `ann@laptop, process 304, since
-/// 2026-01-31T09:30:00Z`. This is the default value of a [`Lock`](crate::Lock). It also suits an
-/// [`Election`](crate::Election) whose leaders have nothing else to publish.
+/// 2026-01-31T09:30:00Z`. This is the default value of a lock. It also suits an
+/// election whose leaders have nothing else to publish.
 #[must_use]
 pub fn describe_holder() -> String {
     let (system, process) = (uname(), std::process::id());

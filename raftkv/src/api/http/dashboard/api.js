@@ -9,16 +9,16 @@ const RETRY_MAX = 2000;
 
 /** An error from the API, the proxy or the network. */
 export class Problem extends Error {
-  /**
-   * @param {number} status the HTTP status, or 0 if there was no response
-   * @param {string} code
-   * @param {string} detail
-   */
-  constructor(status, code, detail) {
-    super(detail);
-    this.status = status;
-    this.code = code;
-  }
+	/**
+	 * @param {number} status the HTTP status, or 0 if there was no response
+	 * @param {string} code
+	 * @param {string} detail
+	 */
+	constructor(status, code, detail) {
+		super(detail);
+		this.status = status;
+		this.code = code;
+	}
 }
 
 /**
@@ -40,19 +40,19 @@ export const access = { write: true, mayBeStale: false };
  * @returns {Promise<Response>}
  */
 async function request(path, options = {}) {
-  /** @type {Response} */
-  let response;
-  try {
-    response = await fetch(path, { signal: AbortSignal.timeout(TIMEOUT), cache: "no-store", ...options });
-  } catch (error) {
-    if (error instanceof DOMException && error.name === "TimeoutError") {
-      throw new Problem(0, "timeout", `there was no response within ${TIMEOUT / 1000} s`);
-    }
-    throw new Problem(0, "unreachable", "the dashboard's server is unreachable");
-  }
-  access.write = response.headers.get("raftkv-access") !== "read";
-  if (response.ok) return response;
-  throw problemOf(response.status, await response.text());
+	/** @type {Response} */
+	let response;
+	try {
+		response = await fetch(path, { signal: AbortSignal.timeout(TIMEOUT), cache: "no-store", ...options });
+	} catch (error) {
+		if (error instanceof DOMException && error.name === "TimeoutError") {
+			throw new Problem(0, "timeout", `there was no response within ${TIMEOUT / 1000} s`);
+		}
+		throw new Problem(0, "unreachable", "the dashboard's server is unreachable");
+	}
+	access.write = response.headers.get("raftkv-access") !== "read";
+	if (response.ok) return response;
+	throw problemOf(response.status, await response.text());
 }
 
 /**
@@ -62,12 +62,12 @@ async function request(path, options = {}) {
  * @param {string} text
  */
 function problemOf(status, text) {
-  try {
-    const { code, detail } = JSON.parse(text);
-    return new Problem(status, code, detail);
-  } catch {
-    return new Problem(status, "", text.trim() || `the server responded with status ${status}`);
-  }
+	try {
+		const { code, detail } = JSON.parse(text);
+		return new Problem(status, code, detail);
+	} catch {
+		return new Problem(status, "", text.trim() || `the server responded with status ${status}`);
+	}
 }
 
 /**
@@ -82,14 +82,14 @@ export const get = async (path) => (await request(path)).json();
  * @param {string} query
  */
 export async function getKeys(query) {
-  const path = `/v1/range?${query}`;
-  try {
-    if (!access.mayBeStale) return await get(path);
-  } catch (error) {
-    // The leader may have been lost during the request.
-    if (!access.mayBeStale) throw error;
-  }
-  return get(`${path}&level=stale`);
+	const path = `/v1/range?${query}`;
+	try {
+		if (!access.mayBeStale) return await get(path);
+	} catch (error) {
+		// The leader may have been lost during the request.
+		if (!access.mayBeStale) throw error;
+	}
+	return get(`${path}&level=stale`);
 }
 
 /**
@@ -108,13 +108,13 @@ export const getMetrics = async (node) => (await request("/metrics", { headers: 
  * @returns {Promise<boolean>}
  */
 export async function writeIf(condition, operation) {
-  const response = await request("/v1/txn", {
-    method: "POST",
-    headers: { "content-type": "application/json" },
-    // biome-ignore lint/suspicious/noThenProperty: the API gives the field this name
-    body: JSON.stringify({ if: [condition], then: [operation] }),
-  });
-  return (await response.json()).branch === "then";
+	const response = await request("/v1/txn", {
+		method: "POST",
+		headers: { "content-type": "application/json" },
+		// biome-ignore lint/suspicious/noThenProperty: the API gives the field this name
+		body: JSON.stringify({ if: [condition], then: [operation] }),
+	});
+	return (await response.json()).branch === "then";
 }
 
 /**
@@ -126,27 +126,27 @@ export async function writeIf(condition, operation) {
  * @returns {() => void}
  */
 export function listen(path, listeners) {
-  /** @type {EventSource} */
-  let source;
-  let timer = 0;
-  let pause = RETRY;
-  const open = () => {
-    source = new EventSource(path);
-    source.onopen = () => {
-      pause = RETRY;
-    };
-    source.onerror = () => {
-      source.close();
-      timer = setTimeout(open, pause);
-      pause = Math.min(2 * pause, RETRY_MAX);
-    };
-    for (const [name, listener] of Object.entries(listeners)) {
-      source.addEventListener(name, (event) => listener(JSON.parse(event.data)));
-    }
-  };
-  open();
-  return () => {
-    clearTimeout(timer);
-    source.close();
-  };
+	/** @type {EventSource} */
+	let source;
+	let timer = 0;
+	let pause = RETRY;
+	const open = () => {
+		source = new EventSource(path);
+		source.onopen = () => {
+			pause = RETRY;
+		};
+		source.onerror = () => {
+			source.close();
+			timer = setTimeout(open, pause);
+			pause = Math.min(2 * pause, RETRY_MAX);
+		};
+		for (const [name, listener] of Object.entries(listeners)) {
+			source.addEventListener(name, (event) => listener(JSON.parse(event.data)));
+		}
+	};
+	open();
+	return () => {
+		clearTimeout(timer);
+		source.close();
+	};
 }

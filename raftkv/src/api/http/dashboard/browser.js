@@ -25,180 +25,180 @@ const TYPING = 150;
  * @returns {Promise<{ rows: Row[], isComplete: boolean }>}
  */
 async function find(prefix, count) {
-  const end = after(prefix);
-  const to = end === null ? "" : `&to=${escaped(end)}`;
-  /** @type {Row[]} */
-  const rows = [];
-  /** @type {string | null} */
-  let from = prefix;
-  for (let request = 0; request < REQUESTS_MAX; request += 1) {
-    /** @type {{ kvs: Record<string, unknown>[], more: boolean }} */
-    const page = await getKeys(`from=${escaped(from)}${to}&limit=${ROWS}&keys_only`);
-    for (const kv of page.kvs) {
-      const key = fromField("key", kv);
-      const last = rows.at(-1);
-      if (last?.isFolder && key.startsWith(last.name)) continue;
-      if (rows.length === count) return { rows, isComplete: false };
-      const slash = key.indexOf("/", prefix.length);
-      const isFolder = slash >= 0 && slash < key.length - 1;
-      rows.push({ name: isFolder ? key.slice(0, slash + 1) : key, isFolder });
-    }
-    if (!page.more) return { rows, isComplete: true };
-    const last = /** @type {Row} */ (rows.at(-1));
-    from = last.isFolder ? after(last.name) : `${last.name}\0`;
-    if (from === null) return { rows, isComplete: true };
-  }
-  return { rows, isComplete: false };
+	const end = after(prefix);
+	const to = end === null ? "" : `&to=${escaped(end)}`;
+	/** @type {Row[]} */
+	const rows = [];
+	/** @type {string | null} */
+	let from = prefix;
+	for (let request = 0; request < REQUESTS_MAX; request += 1) {
+		/** @type {{ kvs: Record<string, unknown>[], more: boolean }} */
+		const page = await getKeys(`from=${escaped(from)}${to}&limit=${ROWS}&keys_only`);
+		for (const kv of page.kvs) {
+			const key = fromField("key", kv);
+			const last = rows.at(-1);
+			if (last?.isFolder && key.startsWith(last.name)) continue;
+			if (rows.length === count) return { rows, isComplete: false };
+			const slash = key.indexOf("/", prefix.length);
+			const isFolder = slash >= 0 && slash < key.length - 1;
+			rows.push({ name: isFolder ? key.slice(0, slash + 1) : key, isFolder });
+		}
+		if (!page.more) return { rows, isComplete: true };
+		const last = /** @type {Row} */ (rows.at(-1));
+		from = last.isFolder ? after(last.name) : `${last.name}\0`;
+		if (from === null) return { rows, isComplete: true };
+	}
+	return { rows, isComplete: false };
 }
 
 export class Browser {
-  #prefix = "";
-  #count = ROWS;
-  #revision = 0;
-  #mayBeStale = false;
-  #isOpen = false;
-  /** The ID of the latest search. Earlier searches may finish later, and are then ignored. */
-  #search = 0;
-  /** The earliest time at which the list may be refreshed, in milliseconds. */
-  #cooldownUntil = 0;
-  #value = new ValueView(() => this.#list());
-  #field = /** @type {HTMLInputElement} */ (byId("prefix"));
+	#prefix = "";
+	#count = ROWS;
+	#revision = 0;
+	#mayBeStale = false;
+	#isOpen = false;
+	/** The ID of the latest search. Earlier searches may finish later, and are then ignored. */
+	#search = 0;
+	/** The earliest time at which the list may be refreshed, in milliseconds. */
+	#cooldownUntil = 0;
+	#value = new ValueView(() => this.#list());
+	#field = /** @type {HTMLInputElement} */ (byId("prefix"));
 
-  constructor() {
-    let timer = 0;
-    this.#field.addEventListener("input", () => {
-      clearTimeout(timer);
-      timer = setTimeout(() => this.#type(), TYPING);
-    });
-    byId("search").addEventListener("submit", (event) => {
-      event.preventDefault();
-      this.#type();
-    });
-    byId("more").addEventListener("click", () => {
-      this.#count += ROWS;
-      void this.#list();
-    });
-  }
+	constructor() {
+		let timer = 0;
+		this.#field.addEventListener("input", () => {
+			clearTimeout(timer);
+			timer = setTimeout(() => this.#type(), TYPING);
+		});
+		byId("search").addEventListener("submit", (event) => {
+			event.preventDefault();
+			this.#type();
+		});
+		byId("more").addEventListener("click", () => {
+			this.#count += ROWS;
+			void this.#list();
+		});
+	}
 
-  /**
-   * Shows the prefix and the key that a URL fragment names.
-   *
-   * @param {string} hash
-   */
-  open(hash) {
-    const parameters = new Map(
-      hash
-        .split("?")[1]
-        ?.split("&")
-        .map((part) => /** @type {[string, string]} */ (part.split("=", 2))),
-    );
-    const prefix = unescaped(parameters.get("prefix") ?? "");
-    const key = parameters.get("key");
-    if (prefix !== this.#prefix) this.#count = ROWS;
-    this.#prefix = prefix;
-    this.#isOpen = true;
-    if (document.activeElement !== this.#field) this.#field.value = display(prefix);
-    byId("keys").classList.toggle("selected", key !== undefined || parameters.has("new"));
-    byId("new").setAttribute("href", `${route(prefix)}&new`);
-    if (parameters.has("new")) this.#value.create(prefix);
-    else if (key === undefined) this.#value.close();
-    else void this.#value.open(unescaped(key), prefix);
-    // On a narrow screen the list is hidden, including the link that had the focus.
-    if (!document.activeElement?.checkVisibility()) byId("value").focus();
-    void this.#list();
-  }
+	/**
+	 * Shows the prefix and the key that a URL fragment names.
+	 *
+	 * @param {string} hash
+	 */
+	open(hash) {
+		const parameters = new Map(
+			hash
+				.split("?")[1]
+				?.split("&")
+				.map((part) => /** @type {[string, string]} */ (part.split("=", 2))),
+		);
+		const prefix = unescaped(parameters.get("prefix") ?? "");
+		const key = parameters.get("key");
+		if (prefix !== this.#prefix) this.#count = ROWS;
+		this.#prefix = prefix;
+		this.#isOpen = true;
+		if (document.activeElement !== this.#field) this.#field.value = display(prefix);
+		byId("keys").classList.toggle("selected", key !== undefined || parameters.has("new"));
+		byId("new").setAttribute("href", `${route(prefix)}&new`);
+		if (parameters.has("new")) this.#value.create(prefix);
+		else if (key === undefined) this.#value.close();
+		else void this.#value.open(unescaped(key), prefix);
+		// On a narrow screen the list is hidden, including the link that had the focus.
+		if (!document.activeElement?.checkVisibility()) byId("value").focus();
+		void this.#list();
+	}
 
-  close() {
-    this.#isOpen = false;
-    this.#value.close();
-  }
+	close() {
+		this.#isOpen = false;
+		this.#value.close();
+	}
 
-  /**
-   * Refreshes the list and the value if the store's revision has changed.
-   *
-   * @param {number} revision
-   */
-  onRevision(revision) {
-    // When the read level changes, search again at once: a search that needs a leader may block.
-    const isLevelChanged = access.mayBeStale !== this.#mayBeStale;
-    const isNewer = revision !== this.#revision && performance.now() >= this.#cooldownUntil;
-    if (!this.#isOpen || !(isLevelChanged || isNewer)) return;
-    [this.#revision, this.#mayBeStale] = [revision, access.mayBeStale];
-    void this.#list();
-    void this.#value.refresh();
-  }
+	/**
+	 * Refreshes the list and the value if the store's revision has changed.
+	 *
+	 * @param {number} revision
+	 */
+	onRevision(revision) {
+		// When the read level changes, search again at once: a search that needs a leader may block.
+		const isLevelChanged = access.mayBeStale !== this.#mayBeStale;
+		const isNewer = revision !== this.#revision && performance.now() >= this.#cooldownUntil;
+		if (!this.#isOpen || !(isLevelChanged || isNewer)) return;
+		[this.#revision, this.#mayBeStale] = [revision, access.mayBeStale];
+		void this.#list();
+		void this.#value.refresh();
+	}
 
-  #type() {
-    // A key that is open stays open.
-    const rest = /&(key=.*|new)$/.exec(location.hash)?.[0] ?? "";
-    history.replaceState(null, "", route(ofText(this.#field.value)) + rest);
-    this.open(location.hash);
-  }
+	#type() {
+		// A key that is open stays open.
+		const rest = /&(key=.*|new)$/.exec(location.hash)?.[0] ?? "";
+		history.replaceState(null, "", route(ofText(this.#field.value)) + rest);
+		this.open(location.hash);
+	}
 
-  async #list() {
-    this.#search += 1;
-    const search = this.#search;
-    const prefix = this.#prefix;
-    const began = performance.now();
-    this.#cooldownUntil = Number.POSITIVE_INFINITY;
-    try {
-      const { rows, isComplete } = await find(prefix, this.#count);
-      if (search === this.#search) this.#draw(prefix, rows, isComplete);
-    } catch (error) {
-      if (search !== this.#search) return;
-      setText(byId("nothing"), messageOf(error));
-      byId("nothing").hidden = false;
-    } finally {
-      // A list of many folders needs many requests, so it is refreshed less often.
-      const now = performance.now();
-      if (search === this.#search) this.#cooldownUntil = now + COOLDOWN * (now - began);
-    }
-  }
+	async #list() {
+		this.#search += 1;
+		const search = this.#search;
+		const prefix = this.#prefix;
+		const began = performance.now();
+		this.#cooldownUntil = Number.POSITIVE_INFINITY;
+		try {
+			const { rows, isComplete } = await find(prefix, this.#count);
+			if (search === this.#search) this.#draw(prefix, rows, isComplete);
+		} catch (error) {
+			if (search !== this.#search) return;
+			setText(byId("nothing"), messageOf(error));
+			byId("nothing").hidden = false;
+		} finally {
+			// A list of many folders needs many requests, so it is refreshed less often.
+			const now = performance.now();
+			if (search === this.#search) this.#cooldownUntil = now + COOLDOWN * (now - began);
+		}
+	}
 
-  /**
-   * @param {string} prefix
-   * @param {Row[]} rows
-   * @param {boolean} isComplete
-   */
-  #draw(prefix, rows, isComplete) {
-    const folder = prefix.slice(0, prefix.lastIndexOf("/") + 1);
-    const focused = document.activeElement?.getAttribute("href");
-    const items = rows.map(({ name, isFolder }) => {
-      const href = isFolder ? route(name) : route(prefix, name);
-      const label = h("bdi", {}, display(name.slice(folder.length)) || display(name));
-      const isCurrent = href === location.hash;
-      return h(
-        "li",
-        {},
-        h("a", { href, class: isFolder ? "folder" : false, "aria-current": isCurrent && "true" }, label),
-      );
-    });
-    fill(byId("rows"), ...items);
-    if (focused) {
-      const same = [...byId("rows").querySelectorAll("a")].find((link) => link.getAttribute("href") === focused);
-      same?.focus({ preventScroll: true });
-    }
-    this.#drawPath(folder);
-    byId("more").hidden = isComplete;
-    byId("new").hidden = !access.write;
-    byId("nothing").hidden = rows.length > 0;
-    if (rows.length > 0) return;
-    if (prefix !== "") setText(byId("nothing"), "No keys have this prefix.");
-    else
-      fill(
-        byId("nothing"),
-        "There are no keys yet. Create the first key here, or with ",
-        h("code", {}, "raftkv-cli put greeting hello"),
-      );
-  }
+	/**
+	 * @param {string} prefix
+	 * @param {Row[]} rows
+	 * @param {boolean} isComplete
+	 */
+	#draw(prefix, rows, isComplete) {
+		const folder = prefix.slice(0, prefix.lastIndexOf("/") + 1);
+		const focused = document.activeElement?.getAttribute("href");
+		const items = rows.map(({ name, isFolder }) => {
+			const href = isFolder ? route(name) : route(prefix, name);
+			const label = h("bdi", {}, display(name.slice(folder.length)) || display(name));
+			const isCurrent = href === location.hash;
+			return h(
+				"li",
+				{},
+				h("a", { href, class: isFolder ? "folder" : false, "aria-current": isCurrent && "true" }, label),
+			);
+		});
+		fill(byId("rows"), ...items);
+		if (focused) {
+			const same = [...byId("rows").querySelectorAll("a")].find((link) => link.getAttribute("href") === focused);
+			same?.focus({ preventScroll: true });
+		}
+		this.#drawPath(folder);
+		byId("more").hidden = isComplete;
+		byId("new").hidden = !access.write;
+		byId("nothing").hidden = rows.length > 0;
+		if (rows.length > 0) return;
+		if (prefix !== "") setText(byId("nothing"), "No keys have this prefix.");
+		else
+			fill(
+				byId("nothing"),
+				"There are no keys yet. Create the first key here, or with ",
+				h("code", {}, "raftkv-cli put greeting hello"),
+			);
+	}
 
-  /** @param {string} folder */
-  #drawPath(folder) {
-    const parts = folder.split("/").slice(0, -1);
-    const links = parts.map((part, at) => {
-      const prefix = `${parts.slice(0, at + 1).join("/")}/`;
-      return h("a", { href: route(prefix) }, h("bdi", {}, `${display(part)}/`));
-    });
-    fill(byId("path"), h("a", { href: route("") }, "All keys"), ...links);
-  }
+	/** @param {string} folder */
+	#drawPath(folder) {
+		const parts = folder.split("/").slice(0, -1);
+		const links = parts.map((part, at) => {
+			const prefix = `${parts.slice(0, at + 1).join("/")}/`;
+			return h("a", { href: route(prefix) }, h("bdi", {}, `${display(part)}/`));
+		});
+		fill(byId("path"), h("a", { href: route("") }, "All keys"), ...links);
+	}
 }

@@ -13,9 +13,9 @@
  * @returns {HTMLElementTagNameMap[T]}
  */
 export function h(tag, properties = {}, ...children) {
-  const element = document.createElement(tag);
-  apply(element, properties, children);
-  return element;
+	const element = document.createElement(tag);
+	apply(element, properties, children);
+	return element;
 }
 
 /**
@@ -28,9 +28,9 @@ export function h(tag, properties = {}, ...children) {
  * @returns {SVGElementTagNameMap[T]}
  */
 export function svg(tag, properties = {}, ...children) {
-  const element = document.createElementNS("http://www.w3.org/2000/svg", tag);
-  apply(element, properties, children);
-  return element;
+	const element = document.createElementNS("http://www.w3.org/2000/svg", tag);
+	apply(element, properties, children);
+	return element;
 }
 
 /**
@@ -39,15 +39,15 @@ export function svg(tag, properties = {}, ...children) {
  * @param {Child[]} children
  */
 function apply(element, properties, children) {
-  for (const [name, value] of Object.entries(properties)) {
-    if (value === false || value === null || value === undefined) continue;
-    if (name.startsWith("on")) {
-      element.addEventListener(name.slice(2), /** @type {EventListener} */ (value));
-    } else {
-      element.setAttribute(name, value === true ? "" : String(value));
-    }
-  }
-  fill(element, ...children);
+	for (const [name, value] of Object.entries(properties)) {
+		if (value === false || value === null || value === undefined) continue;
+		if (name.startsWith("on")) {
+			element.addEventListener(name.slice(2), /** @type {EventListener} */ (value));
+		} else {
+			element.setAttribute(name, value === true ? "" : String(value));
+		}
+	}
+	fill(element, ...children);
 }
 
 /**
@@ -57,8 +57,8 @@ function apply(element, properties, children) {
  * @param {...Child} children
  */
 export function fill(element, ...children) {
-  const wanted = children.filter((child) => child !== false && child !== null && child !== undefined);
-  element.replaceChildren(...wanted.map((child) => (child instanceof Node ? child : String(child))));
+	const wanted = children.filter((child) => child !== false && child !== null && child !== undefined);
+	element.replaceChildren(...wanted.map((child) => (child instanceof Node ? child : String(child))));
 }
 
 /**
@@ -68,7 +68,7 @@ export function fill(element, ...children) {
  * @param {string} text
  */
 export function setText(element, text) {
-  if (element.textContent !== text) element.textContent = text;
+	if (element.textContent !== text) element.textContent = text;
 }
 
 /**
@@ -78,7 +78,7 @@ export function setText(element, text) {
  * @returns {HTMLElement}
  */
 export function byId(id) {
-  const element = document.getElementById(id);
-  if (!element) throw new Error(`the page has no #${id}`);
-  return element;
+	const element = document.getElementById(id);
+	if (!element) throw new Error(`the page has no #${id}`);
+	return element;
 }

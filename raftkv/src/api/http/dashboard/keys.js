@@ -9,11 +9,11 @@ const CHUNK = 8192;
 
 /** @param {Uint8Array} bytes */
 export function ofBytes(bytes) {
-  let key = "";
-  for (let at = 0; at < bytes.length; at += CHUNK) {
-    key += String.fromCharCode(...bytes.subarray(at, at + CHUNK));
-  }
-  return key;
+	let key = "";
+	for (let at = 0; at < bytes.length; at += CHUNK) {
+		key += String.fromCharCode(...bytes.subarray(at, at + CHUNK));
+	}
+	return key;
 }
 
 /** @param {string} text */
@@ -28,11 +28,11 @@ export const toBytes = (binary) => Uint8Array.from(binary, (byte) => byte.charCo
  * @param {string} binary
  */
 export function toText(binary) {
-  try {
-    return UTF8.decode(toBytes(binary));
-  } catch {
-    return null;
-  }
+	try {
+		return UTF8.decode(toBytes(binary));
+	} catch {
+		return null;
+	}
 }
 
 /**
@@ -41,9 +41,9 @@ export function toText(binary) {
  * @param {string} binary
  */
 export function display(binary) {
-  const text = toText(binary);
-  if (text !== null) return visible(text);
-  return binary.replace(/[^ -~]/g, (byte) => `\\x${byte.charCodeAt(0).toString(16).padStart(2, "0")}`);
+	const text = toText(binary);
+	if (text !== null) return visible(text);
+	return binary.replace(/[^ -~]/g, (byte) => `\\x${byte.charCodeAt(0).toString(16).padStart(2, "0")}`);
 }
 
 /**
@@ -52,14 +52,14 @@ export function display(binary) {
  * @param {string} binary
  */
 export function escaped(binary) {
-  const encode = (/** @type {string} */ byte) => `%${byte.charCodeAt(0).toString(16).padStart(2, "0")}`;
-  return binary.replace(/[^\w./:-]/g, encode);
+	const encode = (/** @type {string} */ byte) => `%${byte.charCodeAt(0).toString(16).padStart(2, "0")}`;
+	return binary.replace(/[^\w./:-]/g, encode);
 }
 
 /** @param {string} part */
 export function unescaped(part) {
-  const decode = (/** @type {string} */ _, /** @type {string} */ code) => String.fromCharCode(parseInt(code, 16));
-  return ofText(part).replace(/%([0-9a-f]{2})/gi, decode);
+	const decode = (/** @type {string} */ _, /** @type {string} */ code) => String.fromCharCode(parseInt(code, 16));
+	return ofText(part).replace(/%([0-9a-f]{2})/gi, decode);
 }
 
 /**
@@ -69,8 +69,8 @@ export function unescaped(part) {
  * @param {string} binary
  */
 export function field(name, binary) {
-  const text = toText(binary);
-  return text === null ? { [`${name}_base64`]: btoa(binary) } : { [name]: text };
+	const text = toText(binary);
+	return text === null ? { [`${name}_base64`]: btoa(binary) } : { [name]: text };
 }
 
 /**
@@ -80,8 +80,8 @@ export function field(name, binary) {
  * @param {Record<string, unknown>} json
  */
 export function fromField(name, json) {
-  const encoded = json[`${name}_base64`];
-  return typeof encoded === "string" ? atob(encoded) : ofText(String(json[name] ?? ""));
+	const encoded = json[`${name}_base64`];
+	return typeof encoded === "string" ? atob(encoded) : ofText(String(json[name] ?? ""));
 }
 
 /**
@@ -90,9 +90,9 @@ export function fromField(name, json) {
  * @param {string} prefix
  */
 export function after(prefix) {
-  const kept = prefix.replace(/\xff+$/, "");
-  if (kept === "") return null;
-  return kept.slice(0, -1) + String.fromCharCode(kept.charCodeAt(kept.length - 1) + 1);
+	const kept = prefix.replace(/\xff+$/, "");
+	if (kept === "") return null;
+	return kept.slice(0, -1) + String.fromCharCode(kept.charCodeAt(kept.length - 1) + 1);
 }
 
 /**
@@ -102,4 +102,4 @@ export function after(prefix) {
  * @param {string} [key]
  */
 export const route = (prefix, key) =>
-  `#keys?prefix=${escaped(prefix)}${key === undefined ? "" : `&key=${escaped(key)}`}`;
+	`#keys?prefix=${escaped(prefix)}${key === undefined ? "" : `&key=${escaped(key)}`}`;

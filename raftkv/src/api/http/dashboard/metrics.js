@@ -19,15 +19,15 @@ const SAMPLE = /^raftkv_(write|read)_seconds_(?:count|bucket\{le="([^"]*)"\}) (\
  * @returns {Sample}
  */
 export function parse(text) {
-  const node = /^raftkv_node_info\{.*node="([^"]*)"/m.exec(text)?.[1] ?? "";
-  /** @type {Sample} */
-  const sample = { node, write: { count: 0, buckets: new Map() }, read: { count: 0, buckets: new Map() } };
-  for (const [, kind, bound, value] of text.matchAll(SAMPLE)) {
-    const histogram = sample[/** @type {"write" | "read"} */ (kind)];
-    if (bound === undefined) histogram.count = Number(value);
-    else histogram.buckets.set(bound === "+Inf" ? Infinity : Number(bound), Number(value));
-  }
-  return sample;
+	const node = /^raftkv_node_info\{.*node="([^"]*)"/m.exec(text)?.[1] ?? "";
+	/** @type {Sample} */
+	const sample = { node, write: { count: 0, buckets: new Map() }, read: { count: 0, buckets: new Map() } };
+	for (const [, kind, bound, value] of text.matchAll(SAMPLE)) {
+		const histogram = sample[/** @type {"write" | "read"} */ (kind)];
+		if (bound === undefined) histogram.count = Number(value);
+		else histogram.buckets.set(bound === "+Inf" ? Infinity : Number(bound), Number(value));
+	}
+	return sample;
 }
 
 /**
@@ -40,19 +40,19 @@ export function parse(text) {
  * @returns {Load}
  */
 export function between(before, now, kind, seconds) {
-  let count = 0;
-  /** @type {Map<number, number>} */
-  const buckets = new Map();
-  for (const [node, sample] of now) {
-    const earlier = before.get(node)?.[kind];
-    // A node that is new or has restarted is counted from the next sample on.
-    if (!earlier || sample[kind].count < earlier.count) continue;
-    count += sample[kind].count - earlier.count;
-    for (const [bound, value] of sample[kind].buckets) {
-      buckets.set(bound, (buckets.get(bound) ?? 0) + value - (earlier.buckets.get(bound) ?? 0));
-    }
-  }
-  return { rate: count / seconds, p50: quantile(buckets, count, 0.5), p99: quantile(buckets, count, 0.99) };
+	let count = 0;
+	/** @type {Map<number, number>} */
+	const buckets = new Map();
+	for (const [node, sample] of now) {
+		const earlier = before.get(node)?.[kind];
+		// A node that is new or has restarted is counted from the next sample on.
+		if (!earlier || sample[kind].count < earlier.count) continue;
+		count += sample[kind].count - earlier.count;
+		for (const [bound, value] of sample[kind].buckets) {
+			buckets.set(bound, (buckets.get(bound) ?? 0) + value - (earlier.buckets.get(bound) ?? 0));
+		}
+	}
+	return { rate: count / seconds, p50: quantile(buckets, count, 0.5), p99: quantile(buckets, count, 0.99) };
 }
 
 /**
@@ -64,14 +64,14 @@ export function between(before, now, kind, seconds) {
  * @param {number} share
  */
 function quantile(buckets, count, share) {
-  if (count === 0) return null;
-  let [below, until] = [0, 0];
-  for (const [bound, value] of [...buckets].sort(([a], [b]) => a - b)) {
-    if (value >= share * count) {
-      if (bound === Infinity) return below;
-      return below + ((bound - below) * (share * count - until)) / (value - until);
-    }
-    [below, until] = [bound, value];
-  }
-  return below;
+	if (count === 0) return null;
+	let [below, until] = [0, 0];
+	for (const [bound, value] of [...buckets].sort(([a], [b]) => a - b)) {
+		if (value >= share * count) {
+			if (bound === Infinity) return below;
+			return below + ((bound - below) * (share * count - until)) / (value - until);
+		}
+		[below, until] = [bound, value];
+	}
+	return below;
 }

@@ -15,19 +15,19 @@ export const number = (value) => NUMBER.format(value);
  * @param {number} value
  */
 export function short(value) {
-  if (value >= 1e6) return `${(value / 1e6).toFixed(value < 1e7 ? 2 : 1)} M`;
-  if (value >= 1e4) return `${(value / 1e3).toFixed(1)} k`;
-  return number(value < 10 ? Math.round(value * 10) / 10 : Math.round(value));
+	if (value >= 1e6) return `${(value / 1e6).toFixed(value < 1e7 ? 2 : 1)} M`;
+	if (value >= 1e4) return `${(value / 1e3).toFixed(1)} k`;
+	return number(value < 10 ? Math.round(value * 10) / 10 : Math.round(value));
 }
 
 /** @param {number} value */
 export function bytes(value) {
-  let unit = 0;
-  while (value >= 1024 && unit < UNITS.length - 1) {
-    value /= 1024;
-    unit += 1;
-  }
-  return `${unit === 0 || value >= 100 ? Math.round(value) : value.toFixed(1)} ${UNITS[unit]}`;
+	let unit = 0;
+	while (value >= 1024 && unit < UNITS.length - 1) {
+		value /= 1024;
+		unit += 1;
+	}
+	return `${unit === 0 || value >= 100 ? Math.round(value) : value.toFixed(1)} ${UNITS[unit]}`;
 }
 
 /**
@@ -36,10 +36,10 @@ export function bytes(value) {
  * @param {number} seconds
  */
 export function span(seconds) {
-  if (seconds >= 2 * DAY) return `${number(Math.floor(seconds / DAY))} days`;
-  if (seconds >= 2 * HOUR) return `${Math.floor(seconds / HOUR)} h`;
-  if (seconds >= 2 * MINUTE) return `${Math.floor(seconds / MINUTE)} min`;
-  return `${Math.max(0, Math.floor(seconds))} s`;
+	if (seconds >= 2 * DAY) return `${number(Math.floor(seconds / DAY))} days`;
+	if (seconds >= 2 * HOUR) return `${Math.floor(seconds / HOUR)} h`;
+	if (seconds >= 2 * MINUTE) return `${Math.floor(seconds / MINUTE)} min`;
+	return `${Math.max(0, Math.floor(seconds))} s`;
 }
 
 /**
@@ -48,9 +48,9 @@ export function span(seconds) {
  * @param {number} seconds
  */
 export function latency(seconds) {
-  const ms = seconds * 1000;
-  if (ms >= 1000) return `${seconds.toFixed(1)} s`;
-  return `${ms >= 10 ? Math.round(ms) : ms >= 1 ? ms.toFixed(1) : ms.toFixed(2)} ms`;
+	const ms = seconds * 1000;
+	if (ms >= 1000) return `${seconds.toFixed(1)} s`;
+	return `${ms >= 10 ? Math.round(ms) : ms >= 1 ? ms.toFixed(1) : ms.toFixed(2)} ms`;
 }
 
 /**
@@ -60,8 +60,8 @@ export function latency(seconds) {
  * @param {string} [last]
  */
 export function list(words, last = "and") {
-  if (words.length < 2) return words.join("");
-  return `${words.slice(0, -1).join(", ")} ${last} ${words.at(-1)}`;
+	if (words.length < 2) return words.join("");
+	return `${words.slice(0, -1).join(", ")} ${last} ${words.at(-1)}`;
 }
 
 // Control characters, and characters that change the text direction, could make one key look like
@@ -74,8 +74,8 @@ const HIDDEN = /[\p{Cc}\u061c\u200b\u200e\u200f\u2028-\u202e\u2060\u2066-\u2069\
  * @param {string} text
  */
 export function visible(text) {
-  return text.replace(HIDDEN, (hidden) => {
-    const known = { "\n": "\\n", "\r": "\\r", "\t": "\\t" }[hidden];
-    return known ?? `\\u{${hidden.codePointAt(0)?.toString(16)}}`;
-  });
+	return text.replace(HIDDEN, (hidden) => {
+		const known = { "\n": "\\n", "\r": "\\r", "\t": "\\t" }[hidden];
+		return known ?? `\\u{${hidden.codePointAt(0)?.toString(16)}}`;
+	});
 }

@@ -34,17 +34,17 @@ const HEX_MAX = 2048;
  * @returns {Promise<Version | null>}
  */
 async function read(key, revision) {
-  const at = revision === undefined ? "" : `&rev=${revision}`;
-  const { kvs } = await getKeys(`key=${escaped(key)}${at}`);
-  const [kv] = kvs;
-  if (!kv) return null;
-  return {
-    value: fromField("value", kv),
-    revision: kv.mod_revision,
-    created: kv.create_revision,
-    version: kv.version,
-    hasLease: kv.lease !== null,
-  };
+	const at = revision === undefined ? "" : `&rev=${revision}`;
+	const { kvs } = await getKeys(`key=${escaped(key)}${at}`);
+	const [kv] = kvs;
+	if (!kv) return null;
+	return {
+		value: fromField("value", kv),
+		revision: kv.mod_revision,
+		created: kv.create_revision,
+		version: kv.version,
+		hasLease: kv.lease !== null,
+	};
 }
 
 /**
@@ -55,344 +55,344 @@ async function read(key, revision) {
  * @returns {"\n" | "\r\n" | null}
  */
 function lineEnd(text) {
-  if (!text.includes("\r")) return "\n";
-  return /\r(?!\n)|(?<!\r)\n/.test(text) ? null : "\r\n";
+	if (!text.includes("\r")) return "\n";
+	return /\r(?!\n)|(?<!\r)\n/.test(text) ? null : "\r\n";
 }
 
 /** @param {string} binary */
 function hex(binary) {
-  const rows = [];
-  for (let at = 0; at < Math.min(binary.length, HEX_MAX); at += 16) {
-    const row = binary.slice(at, at + 16);
-    const codes = [...row].map((byte) => byte.charCodeAt(0).toString(16).padStart(2, "0")).join(" ");
-    rows.push(`${at.toString(16).padStart(6, "0")}  ${codes.padEnd(47)}  ${row.replace(/[^ -~]/g, "·")}`);
-  }
-  return rows.join("\n");
+	const rows = [];
+	for (let at = 0; at < Math.min(binary.length, HEX_MAX); at += 16) {
+		const row = binary.slice(at, at + 16);
+		const codes = [...row].map((byte) => byte.charCodeAt(0).toString(16).padStart(2, "0")).join(" ");
+		rows.push(`${at.toString(16).padStart(6, "0")}  ${codes.padEnd(47)}  ${row.replace(/[^ -~]/g, "·")}`);
+	}
+	return rows.join("\n");
 }
 
 export class ValueView {
-  #key = /** @type {string | null} */ (null);
-  #prefix = "";
-  /** The current value; `null` if the key does not exist. @type {Version | null} */
-  #current = null;
-  /** Earlier values, newest first. @type {Version[]} */
-  #earlier = [];
-  /** The message that explains why the history ends. Empty if there may be earlier values. */
-  #end = "";
-  /** The revision that is shown, if it is an earlier one. @type {number | null} */
-  #chosen = null;
-  #isEdited = false;
-  /** Unsaved edits by key. @type {Map<string, Draft>} */
-  #drafts = new Map();
-  /** A new key that is not saved yet. @type {{ name: string, text: string } | null} */
-  #newKey = null;
-  #host = byId("value");
-  #onWrite;
+	#key = /** @type {string | null} */ (null);
+	#prefix = "";
+	/** The current value; `null` if the key does not exist. @type {Version | null} */
+	#current = null;
+	/** Earlier values, newest first. @type {Version[]} */
+	#earlier = [];
+	/** The message that explains why the history ends. Empty if there may be earlier values. */
+	#end = "";
+	/** The revision that is shown, if it is an earlier one. @type {number | null} */
+	#chosen = null;
+	#isEdited = false;
+	/** Unsaved edits by key. @type {Map<string, Draft>} */
+	#drafts = new Map();
+	/** A new key that is not saved yet. @type {{ name: string, text: string } | null} */
+	#newKey = null;
+	#host = byId("value");
+	#onWrite;
 
-  /** @param {() => void} onWrite called after each change */
-  constructor(onWrite) {
-    this.#onWrite = onWrite;
-    addEventListener("beforeunload", (event) => {
-      if (this.#drafts.size > 0 || this.#newKey) event.preventDefault();
-    });
-  }
+	/** @param {() => void} onWrite called after each change */
+	constructor(onWrite) {
+		this.#onWrite = onWrite;
+		addEventListener("beforeunload", (event) => {
+			if (this.#drafts.size > 0 || this.#newKey) event.preventDefault();
+		});
+	}
 
-  close() {
-    this.#key = null;
-    this.#isEdited = false;
-    fill(this.#host, h("p", { class: "hint" }, "Choose a key to see its value and its history."));
-  }
+	close() {
+		this.#key = null;
+		this.#isEdited = false;
+		fill(this.#host, h("p", { class: "hint" }, "Choose a key to see its value and its history."));
+	}
 
-  /**
-   * @param {string} key
-   * @param {string} prefix the prefix of the list to return to
-   */
-  async open(key, prefix) {
-    this.#prefix = prefix;
-    if (key === this.#key) return;
-    this.#key = key;
-    this.#isEdited = false;
-    const draft = this.#drafts.get(key);
-    if (draft) this.#edit(draft);
-    else await this.#load();
-  }
+	/**
+	 * @param {string} key
+	 * @param {string} prefix the prefix of the list to return to
+	 */
+	async open(key, prefix) {
+		this.#prefix = prefix;
+		if (key === this.#key) return;
+		this.#key = key;
+		this.#isEdited = false;
+		const draft = this.#drafts.get(key);
+		if (draft) this.#edit(draft);
+		else await this.#load();
+	}
 
-  /** Reloads the value if it has changed. An open form stays open, and saving detects conflicts. */
-  async refresh() {
-    const key = this.#key;
-    if (key === null || this.#isEdited) return;
-    const { kvs } = await getKeys(`key=${escaped(key)}&keys_only`).catch(() => ({ kvs: null }));
-    if (!kvs || key !== this.#key || this.#isEdited) return;
-    if (kvs[0]?.mod_revision !== this.#current?.revision) await this.#load();
-  }
+	/** Reloads the value if it has changed. An open form stays open, and saving detects conflicts. */
+	async refresh() {
+		const key = this.#key;
+		if (key === null || this.#isEdited) return;
+		const { kvs } = await getKeys(`key=${escaped(key)}&keys_only`).catch(() => ({ kvs: null }));
+		if (!kvs || key !== this.#key || this.#isEdited) return;
+		if (kvs[0]?.mod_revision !== this.#current?.revision) await this.#load();
+	}
 
-  async #load() {
-    const key = /** @type {string} */ (this.#key);
-    try {
-      const current = await read(key);
-      if (key !== this.#key || this.#isEdited) return;
-      this.#current = current;
-      [this.#earlier, this.#end, this.#chosen] = [[], "", null];
-      this.#draw();
-      if (current && current.value.length < LARGE) await this.#loadEarlier();
-    } catch (error) {
-      if (key === this.#key && !this.#isEdited)
-        fill(this.#host, ...this.#head(), h("p", { class: "hint", role: "alert" }, messageOf(error)));
-    }
-  }
+	async #load() {
+		const key = /** @type {string} */ (this.#key);
+		try {
+			const current = await read(key);
+			if (key !== this.#key || this.#isEdited) return;
+			this.#current = current;
+			[this.#earlier, this.#end, this.#chosen] = [[], "", null];
+			this.#draw();
+			if (current && current.value.length < LARGE) await this.#loadEarlier();
+		} catch (error) {
+			if (key === this.#key && !this.#isEdited)
+				fill(this.#host, ...this.#head(), h("p", { class: "hint", role: "alert" }, messageOf(error)));
+		}
+	}
 
-  async #loadEarlier() {
-    const [key, current] = [this.#key, this.#current];
-    for (let count = 0; count < VERSIONS && key !== null && current && this.#end === ""; count += 1) {
-      const oldest = this.#earlier.at(-1) ?? current;
-      /** @type {Version | null} */
-      let version = null;
-      let end = "";
-      if (oldest.version === 1) {
-        end = `Created at revision ${number(oldest.revision)}.`;
-      } else {
-        try {
-          version = await read(key, oldest.revision - 1);
-        } catch (error) {
-          const isCompacted = error instanceof Problem && error.status === 410;
-          end = isCompacted ? "Older values have been compacted." : messageOf(error);
-        }
-      }
-      if (current !== this.#current) return;
-      if (version) this.#earlier.push(version);
-      this.#end = end;
-    }
-    if (!this.#isEdited) this.#draw();
-  }
+	async #loadEarlier() {
+		const [key, current] = [this.#key, this.#current];
+		for (let count = 0; count < VERSIONS && key !== null && current && this.#end === ""; count += 1) {
+			const oldest = this.#earlier.at(-1) ?? current;
+			/** @type {Version | null} */
+			let version = null;
+			let end = "";
+			if (oldest.version === 1) {
+				end = `Created at revision ${number(oldest.revision)}.`;
+			} else {
+				try {
+					version = await read(key, oldest.revision - 1);
+				} catch (error) {
+					const isCompacted = error instanceof Problem && error.status === 410;
+					end = isCompacted ? "Older values have been compacted." : messageOf(error);
+				}
+			}
+			if (current !== this.#current) return;
+			if (version) this.#earlier.push(version);
+			this.#end = end;
+		}
+		if (!this.#isEdited) this.#draw();
+	}
 
-  #head() {
-    return [
-      h("a", { href: route(this.#prefix), class: "back" }, "Back to the keys"),
-      h("h2", {}, h("bdi", {}, display(this.#key ?? ""))),
-    ];
-  }
+	#head() {
+		return [
+			h("a", { href: route(this.#prefix), class: "back" }, "Back to the keys"),
+			h("h2", {}, h("bdi", {}, display(this.#key ?? ""))),
+		];
+	}
 
-  #draw() {
-    const current = this.#current;
-    if (!current) {
-      fill(this.#host, ...this.#head(), h("p", { class: "hint" }, "This key does not exist or was deleted."));
-      return;
-    }
-    const version = this.#earlier.find(({ revision }) => revision === this.#chosen) ?? current;
-    const text = toText(version.value);
-    const isOld = version !== current;
-    const end = text === null ? null : lineEnd(text);
-    const edit = () => this.#edit({ text: text ?? "", end: end ?? "", expected: current.revision });
-    const size = bytes(version.value.length);
-    const buttons = h(
-      "div",
-      { class: "buttons" },
-      access.write &&
-        end !== null &&
-        h("button", { type: "button", onclick: edit }, isOld ? "Restore this value" : "Edit"),
-      h("button", { type: "button", onclick: () => this.#save(version.value) }, "Download"),
-      access.write && !isOld && h("button", { type: "button", onclick: () => this.#askToDelete() }, "Delete"),
-    );
-    fill(
-      this.#host,
-      ...this.#head(),
-      h(
-        "dl",
-        { class: "facts" },
-        fact("Revision", number(version.revision)),
-        fact("Written", version.version === 1 ? "once" : `${number(version.version)} times`),
-        fact("Size", text === null ? `${size}, binary` : size),
-        version.hasLease && fact("Expires", "with its lease"),
-      ),
-      h("pre", { tabindex: 0, "aria-label": "Value" }, text === null ? hex(version.value) : text.slice(0, SHOWN_MAX)),
-      text !== null && text.length > SHOWN_MAX && h("p", { class: "hint" }, "Download the value to see the rest."),
-      buttons,
-      this.#history(version),
-    );
-  }
+	#draw() {
+		const current = this.#current;
+		if (!current) {
+			fill(this.#host, ...this.#head(), h("p", { class: "hint" }, "This key does not exist or was deleted."));
+			return;
+		}
+		const version = this.#earlier.find(({ revision }) => revision === this.#chosen) ?? current;
+		const text = toText(version.value);
+		const isOld = version !== current;
+		const end = text === null ? null : lineEnd(text);
+		const edit = () => this.#edit({ text: text ?? "", end: end ?? "", expected: current.revision });
+		const size = bytes(version.value.length);
+		const buttons = h(
+			"div",
+			{ class: "buttons" },
+			access.write &&
+				end !== null &&
+				h("button", { type: "button", onclick: edit }, isOld ? "Restore this value" : "Edit"),
+			h("button", { type: "button", onclick: () => this.#save(version.value) }, "Download"),
+			access.write && !isOld && h("button", { type: "button", onclick: () => this.#askToDelete() }, "Delete"),
+		);
+		fill(
+			this.#host,
+			...this.#head(),
+			h(
+				"dl",
+				{ class: "facts" },
+				fact("Revision", number(version.revision)),
+				fact("Written", version.version === 1 ? "once" : `${number(version.version)} times`),
+				fact("Size", text === null ? `${size}, binary` : size),
+				version.hasLease && fact("Expires", "with its lease"),
+			),
+			h("pre", { tabindex: 0, "aria-label": "Value" }, text === null ? hex(version.value) : text.slice(0, SHOWN_MAX)),
+			text !== null && text.length > SHOWN_MAX && h("p", { class: "hint" }, "Download the value to see the rest."),
+			buttons,
+			this.#history(version),
+		);
+	}
 
-  /** @param {Version} chosen */
-  #history(chosen) {
-    const current = /** @type {Version} */ (this.#current);
-    const rows = [current, ...this.#earlier].map((version) => {
-      const text = toText(version.value.slice(0, 200)) ?? toText(version.value);
-      const choose = () => {
-        this.#chosen = version.revision;
-        this.#draw();
-        this.#host.querySelector(".history [aria-current]")?.parentElement?.querySelector("button")?.focus();
-      };
-      const isChosen = version === chosen;
-      return h(
-        "li",
-        {},
-        h(
-          "button",
-          { type: "button", onclick: choose, "aria-current": isChosen && "true" },
-          h("span", { class: "figure" }, number(version.revision)),
-          h(
-            "bdi",
-            {},
-            text === null
-              ? `${bytes(version.value.length)}, binary`
-              : visible(text.slice(0, 200).replace(/\s+/g, " ")) || "empty",
-          ),
-        ),
-      );
-    });
-    const older = () => void this.#loadEarlier();
-    return h(
-      "section",
-      { class: "history" },
-      h("h3", {}, "History"),
-      h("ol", {}, ...rows),
-      this.#end !== "" && h("p", { class: "hint" }, this.#end),
-      this.#end === "" && h("button", { type: "button", onclick: older }, "Older values"),
-    );
-  }
+	/** @param {Version} chosen */
+	#history(chosen) {
+		const current = /** @type {Version} */ (this.#current);
+		const rows = [current, ...this.#earlier].map((version) => {
+			const text = toText(version.value.slice(0, 200)) ?? toText(version.value);
+			const choose = () => {
+				this.#chosen = version.revision;
+				this.#draw();
+				this.#host.querySelector(".history [aria-current]")?.parentElement?.querySelector("button")?.focus();
+			};
+			const isChosen = version === chosen;
+			return h(
+				"li",
+				{},
+				h(
+					"button",
+					{ type: "button", onclick: choose, "aria-current": isChosen && "true" },
+					h("span", { class: "figure" }, number(version.revision)),
+					h(
+						"bdi",
+						{},
+						text === null
+							? `${bytes(version.value.length)}, binary`
+							: visible(text.slice(0, 200).replace(/\s+/g, " ")) || "empty",
+					),
+				),
+			);
+		});
+		const older = () => void this.#loadEarlier();
+		return h(
+			"section",
+			{ class: "history" },
+			h("h3", {}, "History"),
+			h("ol", {}, ...rows),
+			this.#end !== "" && h("p", { class: "hint" }, this.#end),
+			this.#end === "" && h("button", { type: "button", onclick: older }, "Older values"),
+		);
+	}
 
-  /** @param {string} binary */
-  #save(binary) {
-    const href = URL.createObjectURL(new Blob([toBytes(binary)]));
-    h("a", { href, download: display(this.#key ?? "").replaceAll("/", "-") }).click();
-    URL.revokeObjectURL(href);
-  }
+	/** @param {string} binary */
+	#save(binary) {
+		const href = URL.createObjectURL(new Blob([toBytes(binary)]));
+		h("a", { href, download: display(this.#key ?? "").replaceAll("/", "-") }).click();
+		URL.revokeObjectURL(href);
+	}
 
-  /** @param {Draft} draft */
-  #edit(draft) {
-    const key = /** @type {string} */ (this.#key);
-    this.#isEdited = true;
-    const write = async (/** @type {string} */ value) => {
-      const put = {
-        ...field("key", key),
-        ...field("value", ofText(value.replaceAll("\n", draft.end))),
-        keep_lease: true,
-      };
-      const condition = { mod: { ...field("key", key), op: "=", number: draft.expected } };
-      if (await writeIf(condition, { put })) return this.#written();
-      const other = await read(key);
-      if (!other) throw new Error("Another client has deleted this key. Copy your text, and create the key again.");
-      draft.expected = other.revision;
-      const preview = visible((toText(other.value) ?? "binary data").slice(0, 80));
-      throw new Error(`Another client has changed the value to: ${preview}\nSave again to overwrite it.`);
-    };
-    const keep = () => {
-      draft.text = area.value;
-      this.#drafts.set(key, draft);
-    };
-    const area = h("textarea", { id: "text", rows: 12, spellcheck: "false", "aria-label": "Value", oninput: keep });
-    area.value = draft.text;
-    fill(
-      this.#host,
-      ...this.#head(),
-      this.#form("Save", [area], () => write(area.value)),
-    );
-    area.focus();
-  }
+	/** @param {Draft} draft */
+	#edit(draft) {
+		const key = /** @type {string} */ (this.#key);
+		this.#isEdited = true;
+		const write = async (/** @type {string} */ value) => {
+			const put = {
+				...field("key", key),
+				...field("value", ofText(value.replaceAll("\n", draft.end))),
+				keep_lease: true,
+			};
+			const condition = { mod: { ...field("key", key), op: "=", number: draft.expected } };
+			if (await writeIf(condition, { put })) return this.#written();
+			const other = await read(key);
+			if (!other) throw new Error("Another client has deleted this key. Copy your text, and create the key again.");
+			draft.expected = other.revision;
+			const preview = visible((toText(other.value) ?? "binary data").slice(0, 80));
+			throw new Error(`Another client has changed the value to: ${preview}\nSave again to overwrite it.`);
+		};
+		const keep = () => {
+			draft.text = area.value;
+			this.#drafts.set(key, draft);
+		};
+		const area = h("textarea", { id: "text", rows: 12, spellcheck: "false", "aria-label": "Value", oninput: keep });
+		area.value = draft.text;
+		fill(
+			this.#host,
+			...this.#head(),
+			this.#form("Save", [area], () => write(area.value)),
+		);
+		area.focus();
+	}
 
-  /**
-   * Shows the form for a new key.
-   *
-   * @param {string} prefix
-   */
-  create(prefix) {
-    this.#prefix = prefix;
-    // The form is open, and only the list beside it has changed.
-    if (this.#key === null && this.#isEdited) return;
-    this.#key = null;
-    this.#isEdited = true;
-    const keep = () => {
-      this.#newKey = { name: name.value, text: area.value };
-    };
-    const name = h("input", { id: "name", required: true, autocomplete: "off", spellcheck: "false", oninput: keep });
-    const area = h("textarea", { id: "text", rows: 8, spellcheck: "false", oninput: keep });
-    name.value = this.#newKey?.name ?? toText(prefix) ?? "";
-    area.value = this.#newKey?.text ?? "";
-    const write = async () => {
-      const key = ofText(name.value);
-      const put = { key: name.value, value: area.value };
-      if (!(await writeIf({ absent: { key: name.value } }, { put }))) {
-        throw new Error("This key already exists. Choose it in the list to change it.");
-      }
-      this.#onWrite();
-      this.#isEdited = false;
-      this.#newKey = null;
-      location.hash = route(this.#prefix, key);
-    };
-    const fields = [h("label", { for: "name" }, "Key"), name, h("label", { for: "text" }, "Value"), area];
-    fill(
-      this.#host,
-      h("a", { href: route(prefix), class: "back" }, "Back to the keys"),
-      h("h2", {}, "New key"),
-      this.#form("Create", fields, write),
-    );
-    name.focus();
-  }
+	/**
+	 * Shows the form for a new key.
+	 *
+	 * @param {string} prefix
+	 */
+	create(prefix) {
+		this.#prefix = prefix;
+		// The form is open, and only the list beside it has changed.
+		if (this.#key === null && this.#isEdited) return;
+		this.#key = null;
+		this.#isEdited = true;
+		const keep = () => {
+			this.#newKey = { name: name.value, text: area.value };
+		};
+		const name = h("input", { id: "name", required: true, autocomplete: "off", spellcheck: "false", oninput: keep });
+		const area = h("textarea", { id: "text", rows: 8, spellcheck: "false", oninput: keep });
+		name.value = this.#newKey?.name ?? toText(prefix) ?? "";
+		area.value = this.#newKey?.text ?? "";
+		const write = async () => {
+			const key = ofText(name.value);
+			const put = { key: name.value, value: area.value };
+			if (!(await writeIf({ absent: { key: name.value } }, { put }))) {
+				throw new Error("This key already exists. Choose it in the list to change it.");
+			}
+			this.#onWrite();
+			this.#isEdited = false;
+			this.#newKey = null;
+			location.hash = route(this.#prefix, key);
+		};
+		const fields = [h("label", { for: "name" }, "Key"), name, h("label", { for: "text" }, "Value"), area];
+		fill(
+			this.#host,
+			h("a", { href: route(prefix), class: "back" }, "Back to the keys"),
+			h("h2", {}, "New key"),
+			this.#form("Create", fields, write),
+		);
+		name.focus();
+	}
 
-  /**
-   * @param {string} action
-   * @param {HTMLElement[]} fields
-   * @param {() => Promise<void>} write
-   */
-  #form(action, fields, write) {
-    const submit = h("button", { type: "submit", class: "primary" }, action);
-    const problem = h("p", { class: "problem", role: "alert" });
-    const cancel = () => {
-      if (this.#key === null) {
-        this.#newKey = null;
-        location.hash = route(this.#prefix);
-      } else {
-        this.#drafts.delete(this.#key);
-        this.#isEdited = false;
-        void this.#load();
-      }
-    };
-    const onsubmit = async (/** @type {Event} */ event) => {
-      event.preventDefault();
-      submit.disabled = true;
-      fill(problem);
-      try {
-        await write();
-      } catch (error) {
-        fill(problem, messageOf(error));
-      }
-      submit.disabled = false;
-    };
-    const onkeydown = (/** @type {KeyboardEvent} */ event) => {
-      if (event.key === "Escape") cancel();
-      if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) form.requestSubmit();
-    };
-    const form = h(
-      "form",
-      { onsubmit, onkeydown },
-      ...fields,
-      problem,
-      h("div", { class: "buttons" }, submit, h("button", { type: "button", onclick: cancel }, "Cancel")),
-    );
-    return form;
-  }
+	/**
+	 * @param {string} action
+	 * @param {HTMLElement[]} fields
+	 * @param {() => Promise<void>} write
+	 */
+	#form(action, fields, write) {
+		const submit = h("button", { type: "submit", class: "primary" }, action);
+		const problem = h("p", { class: "problem", role: "alert" });
+		const cancel = () => {
+			if (this.#key === null) {
+				this.#newKey = null;
+				location.hash = route(this.#prefix);
+			} else {
+				this.#drafts.delete(this.#key);
+				this.#isEdited = false;
+				void this.#load();
+			}
+		};
+		const onsubmit = async (/** @type {Event} */ event) => {
+			event.preventDefault();
+			submit.disabled = true;
+			fill(problem);
+			try {
+				await write();
+			} catch (error) {
+				fill(problem, messageOf(error));
+			}
+			submit.disabled = false;
+		};
+		const onkeydown = (/** @type {KeyboardEvent} */ event) => {
+			if (event.key === "Escape") cancel();
+			if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) form.requestSubmit();
+		};
+		const form = h(
+			"form",
+			{ onsubmit, onkeydown },
+			...fields,
+			problem,
+			h("div", { class: "buttons" }, submit, h("button", { type: "button", onclick: cancel }, "Cancel")),
+		);
+		return form;
+	}
 
-  async #written() {
-    this.#drafts.delete(this.#key ?? "");
-    this.#isEdited = false;
-    this.#onWrite();
-    await this.#load();
-  }
+	async #written() {
+		this.#drafts.delete(this.#key ?? "");
+		this.#isEdited = false;
+		this.#onWrite();
+		await this.#load();
+	}
 
-  #askToDelete() {
-    const key = /** @type {string} */ (this.#key);
-    const current = /** @type {Version} */ (this.#current);
-    this.#isEdited = true;
-    const remove = async () => {
-      const condition = { mod: { ...field("key", key), op: "=", number: current.revision } };
-      if (!(await writeIf(condition, { del: field("key", key) }))) {
-        throw new Error("Another client has changed this key. Cancel to see its current value.");
-      }
-      await this.#written();
-    };
-    const question = h("p", {}, "Delete this key and its value?");
-    fill(this.#host, ...this.#head(), this.#form("Delete", [question], remove));
-    this.#host.querySelector("button")?.focus();
-  }
+	#askToDelete() {
+		const key = /** @type {string} */ (this.#key);
+		const current = /** @type {Version} */ (this.#current);
+		this.#isEdited = true;
+		const remove = async () => {
+			const condition = { mod: { ...field("key", key), op: "=", number: current.revision } };
+			if (!(await writeIf(condition, { del: field("key", key) }))) {
+				throw new Error("Another client has changed this key. Cancel to see its current value.");
+			}
+			await this.#written();
+		};
+		const question = h("p", {}, "Delete this key and its value?");
+		fill(this.#host, ...this.#head(), this.#form("Delete", [question], remove));
+		this.#host.querySelector("button")?.focus();
+	}
 }
 
 /**
@@ -400,5 +400,5 @@ export class ValueView {
  * @param {string} value
  */
 function fact(name, value) {
-  return h("div", {}, h("dt", {}, name), h("dd", {}, value));
+	return h("div", {}, h("dt", {}, name), h("dd", {}, value));
 }
