@@ -63,7 +63,7 @@ pub(crate) fn decrypted(mut input: BufReader<File>, identity: Option<&Path>) -> 
     let keys = keys.iter().map(|key| &**key as &dyn Identity);
     match Decryptor::new_buffered(input).and_then(|file| file.decrypt(keys)) {
         Ok(plain) => Ok(Box::new(BufReader::new(plain))),
-        Err(DecryptError::NoMatchingKeys) => Err(unusable("it was encrypted for another key".to_owned())),
+        Err(DecryptError::NoMatchingKeys) => Err(unusable("the snapshot was encrypted for another key".to_owned())),
         Err(DecryptError::Io(cause)) => Err(cause.into()),
         Err(_) => Err(ReadError::damaged("in its encryption header")),
     }

@@ -65,7 +65,7 @@ impl From<io::Error> for ReadError {
         if error.kind() == io::ErrorKind::UnexpectedEof {
             ReadError::Truncated
         } else if error.kind() == io::ErrorKind::InvalidData {
-            ReadError::damaged("a part of it cannot be decrypted, or its end is missing")
+            ReadError::damaged("a part of the file cannot be decrypted, or the end is missing")
         } else {
             ReadError::Io(error)
         }

@@ -149,7 +149,9 @@ fn other_title(title: &[u8]) -> ReadError {
         [0, 0, .., 0xed, 0xda] => {
             "it is an etcd snapshot: restore it with etcd, then use `raftkv-cli import --from-etcd`"
         }
-        _ if title.starts_with(b"-----BEGIN AGE") => "it is encrypted as text: use `age --decrypt` first",
+        _ if title.starts_with(b"-----BEGIN AGE") => {
+            "the file is encrypted and ASCII-armored: use `age --decrypt` first"
+        }
         _ => "create a snapshot with `raftkv-cli snapshot save` or `raftkv backup`",
     };
     ReadError::Foreign { hint }

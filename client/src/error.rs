@@ -307,7 +307,7 @@ impl Error {
                 "check that a majority of the nodes is running and that an endpoint is reachable, then retry the \
                  request"
             }
-            Error::OutcomeUnknown { .. } => "read the key to see whether the write happened before repeating it",
+            Error::OutcomeUnknown { .. } => "before you retry, read the key to see whether the write happened",
             Error::Tls { .. } => "use the CA file, certificate and key that were issued for this cluster's clients",
             Error::Permission { .. } => {
                 "ask a user with the role `root` for the permission, or use another certificate"
@@ -334,7 +334,9 @@ impl Error {
             Error::SessionUnknown { .. } => "retry the request; if that does not help, see the nodes' logs",
             Error::AnswerForgotten { .. } => "read the key to see whether the write was applied",
             Error::Internal { .. } => "see the node's log",
-            Error::Corrupt { .. } => "see the node's log; do not delete anything; the other nodes hold the data",
+            Error::Corrupt { .. } => {
+                "see the node's log, and do not delete anything; the other nodes still hold the data"
+            }
         }
     }
 }

@@ -46,7 +46,7 @@ pub enum CredentialsError {
         certificate: PathBuf,
     },
     /// The certificate was signed by another authority.
-    #[error("{}: not issued by the authority in {}; the files belong to different clusters, or the CA was replaced; in the latter case, run: raftkv-cli cert renew --ca DIR --dir {}", path.display(), authority.display(), folder_of(path).display())]
+    #[error("{}: not issued by the authority in {}; the files belong to different clusters, or the CA was replaced; if the CA was replaced, run: raftkv-cli cert renew --ca DIR --dir {}", path.display(), authority.display(), folder_of(path).display())]
     OtherAuthority {
         /// The certificate's file.
         path: PathBuf,
@@ -54,7 +54,7 @@ pub enum CredentialsError {
         authority: PathBuf,
     },
     /// The certificate has expired.
-    #[error("{}: the certificate has expired, or this machine's clock is ahead; if the clock is right, renew it on the machine that has the CA key: raftkv-cli cert renew --ca DIR --dir {} --trust-clock", path.display(), folder_of(path).display())]
+    #[error("{}: the certificate has expired, or this machine's clock is ahead; if the clock is right, renew the certificate on the machine that has the CA key: raftkv-cli cert renew --ca DIR --dir {} --trust-clock", path.display(), folder_of(path).display())]
     Expired {
         /// The certificate's file.
         path: PathBuf,

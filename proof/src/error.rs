@@ -46,7 +46,7 @@ pub enum ProofError {
         until: u64,
     },
     /// Fewer than a majority of the voters have signed.
-    #[error("it has too few signatures: {found}, and a majority is {needed}")]
+    #[error("it has too few signatures: {found}, but a majority requires {needed}")]
     TooFewSignatures {
         /// The number of valid signatures.
         found: usize,
@@ -72,7 +72,9 @@ pub enum ProofError {
     #[error("its entry does not attest a write to a key")]
     NoAttestation,
     /// Too few of the previous voters have endorsed the next key set.
-    #[error("the change of the voters' keys is signed by {found} of the previous voters, but needs {needed}")]
+    #[error(
+        "the change of the voters' keys is signed by {found} of the previous voters, but needs {needed} signatures"
+    )]
     Unendorsed {
         /// The number of valid signatures.
         found: usize,
@@ -80,6 +82,8 @@ pub enum ProofError {
         needed: usize,
     },
     /// The two votes are valid, but do not contradict each other.
-    #[error("the two votes are not a double vote, which needs the same key, the same term and different candidates")]
+    #[error(
+        "the two votes are not a double vote: a double vote has the same key, the same term and different candidates"
+    )]
     NoDoubleVote,
 }

@@ -214,8 +214,9 @@ impl Failure {
     pub(crate) fn of_lost_queue_position(what: &str, loss: &LeaseLoss, endpoints: String) -> Failure {
         let failure = Failure::of_lease_loss(what, loss, endpoints);
         match loss {
-            LeaseLoss::Ended { .. } => failure
-                .with_next("find out who revoked the lease, or what kept this machine from renewing it, then retry"),
+            LeaseLoss::Ended { .. } => failure.with_next(
+                "find out who revoked the lease, or what prevented this machine from renewing the lease, then retry",
+            ),
             LeaseLoss::NotKeptAlive { .. } | LeaseLoss::StoodStill { .. } | LeaseLoss::KeyGone { .. } => failure,
         }
     }
@@ -358,13 +359,13 @@ impl From<AccessError> for Failure {
 /// Returns the suggested next step after an I/O error on a local file or a standard stream.
 fn next_step_for(kind: io::ErrorKind) -> &'static str {
     if kind == io::ErrorKind::NotFound {
-        "check the path: it does not exist"
+        "the path does not exist; check the path"
     } else if kind == io::ErrorKind::PermissionDenied {
         "check its owner and mode, and those of the directories above it"
     } else if kind == io::ErrorKind::IsADirectory {
-        "give a file: this is a directory"
+        "this is a directory; give the path of a file"
     } else if kind == io::ErrorKind::NotADirectory {
-        "give another path: a component of this path is not a directory"
+        "a component of this path is not a directory; give another path"
     } else if matches!(kind, io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
         "free some space on that file system, then retry"
     } else {

@@ -60,7 +60,7 @@ impl FromStr for NodeSpec {
         let (host, port) = check_new_address(&address)?;
         if port > u16::MAX - 2 {
             return Err(format!(
-                "port {port} leaves no room for the peer port ({port}+1) and the status port ({port}+2)"
+                "port {port} is too high to fit the peer port ({port}+1) and the status port ({port}+2)"
             ));
         }
         Ok(NodeSpec { name: name.to_owned(), host: host.to_owned(), port })
@@ -191,7 +191,7 @@ fn members(nodes: &[NodeSpec]) -> anyhow::Result<Vec<MemberConfig>> {
     for (position, node) in nodes.iter().enumerate() {
         for other in &nodes[..position] {
             if other.name == node.name {
-                bail!("two nodes are named `{}`; each needs a name of its own", node.name);
+                bail!("two nodes are named `{}`; give each node a unique name", node.name);
             }
             if other.host == node.host && other.port.abs_diff(node.port) < 3 {
                 bail!(

@@ -135,6 +135,6 @@ pub fn refused(denied: &Denied) -> Refused {
 /// Returns the error for a request that names no user.
 pub(crate) fn unnamed() -> Refused {
     let message =
-        "access control was enabled just after this request arrived, and the request names no user; send it again";
+        "access control was enabled just after this request arrived, and the request names no user; retry the request";
     error(ErrorCode::Unavailable, message)
 }

@@ -122,7 +122,7 @@ pub enum StartError {
     },
     /// Data was lost, and this node is the only voter that it knows of.
     #[error(
-        "{cause}. As far as it knows, this node is the only voter, so no other node can repair it. If the cluster has other voters, add `joining = true` under [cluster] in the configuration, or delete {} if that line is already there; see \"If the node believes that it is the only voter\" in docs/operations/troubleshooting.md", note.display()
+        "{cause}; according to its own records, this node is the only voter, so no other node can repair it; if the cluster has other voters, add `joining = true` under [cluster] in the configuration, or delete {} if that line is already there; see \"If the node believes that it is the only voter\" in docs/operations/troubleshooting.md", note.display()
     )]
     NoPeers {
         /// The loss.

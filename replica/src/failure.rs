@@ -83,7 +83,7 @@ impl FatalError {
 /// The error of a reinstalled node. It is wrapped in an [`io::Error`], like [`Diverged`].
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "node {peer} knows this node by a different data directory, so this node was reinstalled; restart it to begin the repair"
+    "node {peer} has recorded a different data directory for this node, which means that this node was reinstalled; restart this node to begin the repair"
 )]
 struct Reinstalled {
     peer: NodeId,
@@ -104,7 +104,7 @@ fn marker_message(path: &Path, source: &io::Error) -> String {
 /// because a separate variant would break the matches of programs that embed a node.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{finding}; `raftkv repair` keeps this node's files and fetches the state from the other nodes; first see \"Nodes hold different states\" in docs/operations/troubleshooting.md"
+    "{finding}; see \"Nodes hold different states\" in docs/operations/troubleshooting.md before you run `raftkv repair`, which keeps this node's files and fetches the state from the other nodes"
 )]
 pub struct Diverged {
     /// The result of the comparison.

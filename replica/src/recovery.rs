@@ -208,7 +208,7 @@ impl<P: NodeStorage> Recovery<'_, P> {
         if self.incarnations()?.origin() != Origin::Replaced {
             return Ok(());
         }
-        let cause = "this node was reinstalled: a peer knows it by a different data directory";
+        let cause = "this node was reinstalled: a peer has recorded a different data directory for this node";
         if !self.has_peers(Loss::LogAndState) {
             let cause = Box::new(self.directory_error(io::Error::other(cause)));
             return Err(StartError::NoPeers { cause, note: self.peers.path() });
@@ -252,7 +252,7 @@ impl<P: NodeStorage> Recovery<'_, P> {
         if self.provisioned.joining {
             tracing::warn!(
                 data_dir = %self.node_storage.path().display(),
-                "the data directory is empty: this node does not vote until the other members have admitted it, whether or not it has run before"
+                "the data directory is empty: even if this node has never run, it does not vote until the other members have admitted it"
             );
             return Ok(());
         }

@@ -465,7 +465,7 @@ fn read_refused(host: &impl ServiceHost, refusal: ReadRefusal) -> Refused {
         return requests::removed(host.members().own());
     }
     if refusal == (ReadRefusal::TooOld { age: None }) && host.has_gone_back() {
-        let message = "this node has not caught up with a leader since it crashed or lost its data, so its state lacks recent writes; if the majority is permanently lost, `raftkv recover` rescues the writes in a survivor's log";
+        let message = "this node has not caught up with a leader since it crashed or lost its data, so its state lacks recent writes; if the majority is permanently lost, run `raftkv recover` to keep the writes that are in a surviving node's log";
         return error(ErrorCode::Unavailable, message);
     }
     requests::read_refused(refusal, &host.members().view().members)

@@ -27,7 +27,7 @@ impl Client {
         };
         let status = self.certificates_at(address).await?;
         if status.node != node {
-            return Err(failed(format!("node {} answers at the address of node {node}", status.node)));
+            return Err(failed(format!("node {} responds at the address of node {node}", status.node)));
         }
         let prepared = send(status.nonce, order::Kind::Prepare(renewal.authority.algorithm().to_string())).await?;
         let certificates = renewal.certify(NodeId(node), prepared.keys.unwrap_or_default());

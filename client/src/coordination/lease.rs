@@ -128,7 +128,7 @@ pub enum LeaseLoss {
     },
     /// The lease was not kept alive in time because the process did not run: it was stopped, or its
     /// machine was suspended or overloaded. The cluster may have been healthy.
-    #[error("this process or its machine was paused for {} s, and so did not keep the lease alive within {}", standstill.as_secs(), Human(*ttl))]
+    #[error("this process or its machine was paused for {} s, so the lease was not kept alive within {}", standstill.as_secs(), Human(*ttl))]
     StoodStill {
         /// Its time to live.
         ttl: Duration,

@@ -147,7 +147,7 @@ impl Client {
         let (client, value_update) = (self.clone(), entry.value_update(describe_holder()));
         tokio::spawn(async move {
             if let Err(error) = client.transaction(value_update).await {
-                tracing::debug!(%error, "cannot update the lock's key, so it shows when the wait began instead of when the lock was acquired");
+                tracing::debug!(%error, "cannot update the lock's key, so the key still shows the time at which the wait began, not the time at which the lock was acquired");
             }
         });
     }

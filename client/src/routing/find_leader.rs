@@ -46,7 +46,7 @@ impl Client {
         }
         // This future is boxed, because it would otherwise enlarge the future of every request.
         let leader = Box::pin(self.poll_all_nodes(except)).await;
-        tracing::debug!(endpoint = %leader, "found the leader while a request waited");
+        tracing::debug!(endpoint = %leader, "found the leader while a request was waiting");
         *last = Some((Instant::now(), leader.clone()));
         leader
     }

@@ -212,7 +212,7 @@ impl Client {
         let request = Request::SessionClose(wire::SessionCloseRequest { session });
         let deadline = Deadline::after(CLOSE_TIMEOUT.min(self.timeout()));
         if let Err(error) = self.call_until(Purpose::RepeatableWrite, request, deadline).await {
-            tracing::debug!(%error, session, "the session was left to expire");
+            tracing::debug!(%error, session, "cannot close the session; the session remains until it expires");
         }
     }
 }

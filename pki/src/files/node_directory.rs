@@ -59,7 +59,7 @@ pub enum NodeDirectoryError {
         expected: String,
     },
     /// A file's path leads out of the directory.
-    #[error("the node names a file {path:?}, which is not within a directory")]
+    #[error("the node sent the file path {path:?}, which leads outside the output directory")]
     Path {
         /// The path.
         path: String,
@@ -164,7 +164,9 @@ impl CertificateAuthority {
     fn write_certificate(&self, folder: &Path, name: &str, holder: &Holder) -> Result<(), NodeDirectoryError> {
         let validity = self.0.validity_for(holder, LEAF_VALIDITY).ok_or_else(|| NodeDirectoryError::Authority {
             path: self.0.path().to_owned(),
-            cause: "according to this machine's clock, it is not valid yet or has expired; check the clock".to_owned(),
+            cause:
+                "according to this machine's clock, the CA certificate is not valid yet or has expired; check the clock"
+                    .to_owned(),
         })?;
         let issued = self.0.signer_for(holder).issue(holder, validity);
         let issued = issued.map_err(|cause| unusable(self.0.path(), &cause))?;

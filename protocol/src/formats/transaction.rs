@@ -187,7 +187,7 @@ impl TryFrom<CompareForm> for CompareRow {
     fn try_from(form: CompareForm) -> Result<CompareRow, String> {
         let number = |Object(mut fields): Object<Fields>, of: fn(Range) -> NumberCompare| {
             let (range, relation) = (fields.range()?, fields.relation()?);
-            let number = fields.number.take().ok_or("a compare of a number needs \"number\"")?;
+            let number = fields.number.take().ok_or("a numeric compare needs \"number\"")?;
             fields.nothing_else("a compare of a number")?;
             Ok::<_, String>(CompareRow(compare_number(of(range), relation, number)))
         };

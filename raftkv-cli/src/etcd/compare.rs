@@ -127,7 +127,7 @@ impl Report {
         named.iter().for_each(|line| print_stderr(line));
         if !is_in_etcd && only_here > 0 {
             print_stderr(
-                "if etcd has deleted these keys since an earlier copy, run this again with --prune to delete them here",
+                "if the keys that exist only here were deleted from etcd after an earlier copy, rerun with --prune to delete them from this cluster",
             );
         }
         if missing + different == 0 {

@@ -58,7 +58,7 @@ pub(crate) fn invalid(what: impl Display, cause: &ProofError) -> Failure {
     } else if matches!(cause, ProofError::OtherCluster { .. }) {
         "--trust with the keys of that cluster"
     } else if matches!(cause, ProofError::OtherKind { .. }) {
-        "check that each argument names the right file; if so, the file is damaged"
+        "check that each argument names the right file; if the arguments are correct, the file is damaged"
     } else {
         "get another copy; do not rely on this copy"
     };

@@ -129,8 +129,7 @@ pub(crate) fn warn_if_shared(input: &File, argument: StdinArgument, bytes: u64) 
     if is_shared {
         let StdinArgument { name, direct_example, stdin_example } = argument;
         print_stderr(&format!(
-            "the {name} is the rest of standard input ({bytes} bytes), and the calling program cannot read it any more. In a loop, use {direct_example}; or {stdin_example}, if this is \
-             intended"
+            "the {name} is the rest of standard input ({bytes} bytes), so the calling program cannot read it any more; in a loop, use {direct_example}; if you meant to read standard input, use {stdin_example}"
         ));
     }
 }

@@ -10,7 +10,9 @@ use std::io::{BufRead, BufReader};
 /// Reads a password, without echoing it on a terminal. `command` names the calling command in error
 /// messages.
 pub(crate) fn read_password(question: &str, command: &str) -> Result<String, Failure> {
-    let input = input::explicit().map_err(|failure| failure.with_next(format!("{command} as a command of its own")))?;
+    let input = input::explicit().map_err(|failure| {
+        failure.with_next(format!("run {command} as a separate command, outside the raftkv-cli shell"))
+    })?;
     let terminal = isatty(&input).then(|| EchoGuard::start(&input)).flatten();
     if terminal.is_some() {
         print_prompt(question);

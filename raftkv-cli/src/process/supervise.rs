@@ -198,7 +198,7 @@ impl ProcessTree<'_> {
             if let Err(error) = self.send(Signal::KILL)
                 && !std::mem::replace(&mut is_reported, true)
             {
-                print_stderr(&format!("{error}; waiting for it to exit"));
+                print_stderr(&format!("{error}; waiting for the process to exit"));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

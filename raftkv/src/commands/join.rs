@@ -67,7 +67,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     tell(&format!("{} is member {} of cluster {}, at {}.", own.name, own.id, invitation.cluster, own.client));
     if arguments.address.as_ref().is_some_and(|given| format!("{}:{}", given.host, given.port) != own.client) {
         tell(
-            "warning: the address was already set by the token or an earlier attempt; to change it, run: raftkv-cli \
+            "warning: the address was already set by the token or an earlier attempt; to change the address, run: raftkv-cli \
              member update",
         );
     }

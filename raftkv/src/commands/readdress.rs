@@ -88,7 +88,10 @@ fn moves(arguments: &Arguments) -> anyhow::Result<Vec<Move>> {
     }
     let all: Vec<&String> = moves.iter().flat_map(|it| [&it.name, &it.to.client, &it.to.peer]).collect();
     for (index, given) in all.iter().enumerate() {
-        ensure!(!all[..index].contains(given), "{given} is given twice; each member needs two ports of its own");
+        ensure!(
+            !all[..index].contains(given),
+            "{given} is given twice; each member needs its own client port and peer port"
+        );
     }
     Ok(moves)
 }

@@ -47,11 +47,13 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         noted.map_err(|cause| anyhow!("cannot write to {}: {cause}; try again", config.node.data_dir.display()))?;
     }
     drop(stopped);
-    tell("Fetching the state from the other members. If this is interrupted, run it again or start the node.");
+    tell(
+        "Fetching the state from the other members. If the repair is interrupted, run this command again or start the node.",
+    );
     let NodeStatus { name, revision, .. } = runtime.block_on(run_until_repaired(config.clone(), commit))?;
     let data = config.node.data_dir.display();
     tell(&format!(
-        "{name} is repaired, at revision {revision}. Start it. Its old files are kept: ls -d {data}/damaged-*"
+        "{name} is repaired, at revision {revision}. Start the node. The old files are kept: ls -d {data}/damaged-*"
     ));
     Ok(())
 }

@@ -125,7 +125,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     tell("The CA is new, so every client needs a new certificate: raftkv-cli user certificate NAME");
     if !prepared.other_roots.is_empty() {
         tell(&format!(
-            "Access control is enabled, and admin is not root. These users are root: {}",
+            "Access control is enabled, and the user admin does not have the role root. These users have the role root: {}",
             prepared.other_roots.join(", ")
         ));
     }

@@ -521,7 +521,7 @@ impl Config {
                 let twice = member.client == member.peer;
                 if twice || members[..position].iter().any(taken) {
                     let problem = format!(
-                        "the address {address} of member `{}` is given twice; each port serves one purpose",
+                        "the address {address} of member `{}` is given twice; each address must be unique",
                         member.name
                     );
                     return Err(("cluster.members", problem));
@@ -531,7 +531,7 @@ impl Config {
                 members[..position].iter().find(|other| other.id == member.id || other.name == member.name)
             {
                 let problem = format!(
-                    "members `{}` ({}) and `{}` ({}) share an id or a name; each needs its own",
+                    "members `{}` ({}) and `{}` ({}) share an id or a name; give each member a unique ID and name",
                     twin.name, twin.id, member.name, member.id
                 );
                 return Err(("cluster.members", problem));

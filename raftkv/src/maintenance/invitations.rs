@@ -102,7 +102,7 @@ struct Invitation<'a> {
 
 impl<'a> Invitation<'a> {
     async fn find(invitations: &'a Invitations, token: &str) -> Result<Invitation<'a>, Refused> {
-        let unknown = || error(ErrorCode::Permission, "the token has expired or was revoked; ask for a new one");
+        let unknown = || error(ErrorCode::Permission, "the token has expired or was revoked; ask for a new token");
         let (id, secret) = pki::token::parse(token).ok_or_else(unknown)?;
         let found =
             call!(invitations, Requester::Node, Get(Get::new(key_of(id)).into_wire()))?.kv.ok_or_else(unknown)?;
@@ -121,9 +121,10 @@ impl<'a> Invitation<'a> {
     fn bind(&mut self, keys: &[&PublicKey]) -> Result<bool, Refused> {
         let hash: String = keys.iter().map(|key| hex::encode(key.sha256())).collect();
         match self.row.used_by.replace(hash.clone()) {
-            Some(other) if other != hash => {
-                Err(error(ErrorCode::Permission, "the token was used already, and works only once; ask for a new one"))
-            }
+            Some(other) if other != hash => Err(error(
+                ErrorCode::Permission,
+                "the token was used already, and works only once; ask for a new token",
+            )),
             before => Ok(before.is_none()),
         }
     }
@@ -136,7 +137,7 @@ impl<'a> Invitation<'a> {
         if reply.succeeded {
             Ok(())
         } else {
-            Err(error(ErrorCode::Unavailable, "the token was used or revoked just now"))
+            Err(error(ErrorCode::Unavailable, "the token was used or revoked while this request was in progress"))
         }
     }
 

@@ -124,7 +124,7 @@ impl Maintenance {
         let unknown = || {
             error(
                 ErrorCode::Unsupported,
-                "this node does not know the request, because the client is newer than the node",
+                "this node does not support the request, because the client is newer than the node",
             )
         };
         let reply = match request.kind.ok_or_else(unknown)? {

@@ -48,7 +48,7 @@ impl Peers {
         let found = &connection.negotiated().peer;
         anyhow::ensure!(
             found.node_id() == Some(NodeId(member.id)),
-            "{found} answers at the address of {}",
+            "{found} responds at the address of {}",
             member.name
         );
         Ok(Reply::decode(connection.admin(&wire::Request { kind: Some(kind) }).await?)?)

@@ -161,7 +161,7 @@ impl Server {
         let noted = DamageNote::new(self.disk.clone()).write(loss);
         match noted {
             Ok(()) => tracing::error!(
-                "the next start sets aside the damaged files, and the other nodes then repair this node"
+                "this node's files are damaged; start the node again: the next start sets aside the damaged files, and the other nodes then repair this node"
             ),
             Err(ref error) => {
                 tracing::error!(%error, "cannot record the damage; do not remove any files, and start the node again")

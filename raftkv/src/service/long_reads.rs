@@ -94,7 +94,7 @@ impl LongReads {
             match answering.await {
                 Ok(Some(response)) => return answer.send(response),
                 Ok(None) => {}
-                Err(error) => return tracing::error!(%error, "a query was not answered"),
+                Err(error) => return tracing::error!(%error, "a read failed, so no response was sent"),
             }
         }
         answer.send(takes_too_long());

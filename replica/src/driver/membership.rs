@@ -212,7 +212,7 @@ pub enum TransferRefusal {
         target: NodeId,
     },
     /// The target has lost its log.
-    #[error("node {target} has lost its log and cannot lead before it is repaired")]
+    #[error("node {target} has lost its log and cannot become the leader until it is repaired")]
     UnderRepair {
         /// The target.
         target: NodeId,
@@ -701,7 +701,7 @@ fn without_voters(before: Quorum, change: &MembershipChange, added: Vec<NodeId>)
 fn check_quorums(report: &ChangeReport) -> Result<(), ChangeRefusal> {
     let describe = |quorum: &Quorum| {
         format!(
-            "the quorum is {} of {} voters and {} are reachable",
+            "the quorum is {} of {} voters, but only {} are reachable",
             quorum.needed,
             quorum.voters.len(),
             quorum.reachable.len()

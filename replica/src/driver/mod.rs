@@ -549,7 +549,7 @@ impl<H: Host> Driver<H> {
             if let DropReason::LostLog { peer } = reason {
                 tracing::warn!(
                     %peer,
-                    "a node rejects entries that it had acknowledged: it has lost its log without noticing, so its acknowledgements no longer count; check its disk and restart it to begin the repair"
+                    "a node rejects entries that it had acknowledged: that node has lost its log without noticing, so its acknowledgements no longer count; check the disk of that node, then restart that node to begin the repair"
                 );
             }
             tracing::debug!(?reason, "a peer's message was dropped");

@@ -37,7 +37,7 @@ pub enum WriteRefusal {
     Overloaded,
     /// The write would add data, and the state has reached its quota. The write was not applied.
     #[error(
-        "the state takes {} MiB, and the quota of the cluster is {} MiB: writes that add data are refused; delete keys and compact, or raise cluster.quota_mib",
+        "the state uses {} MiB, and the quota of the cluster is {} MiB: writes that add data are refused; delete keys and compact, or raise cluster.quota_mib",
         bytes >> 20,
         bytes_max >> 20
     )]
@@ -72,7 +72,7 @@ pub enum ReadRefusal {
     #[error("the node is stopping")]
     Stopping,
     /// The state is older than the client accepts.
-    #[error("the state of this node is {}; ask another node, or allow a greater age", describe_age(*age))]
+    #[error("the state of this node is {}; ask another node, or increase the maximum age of the read", describe_age(*age))]
     TooOld {
         /// The maximum possible age of the state. `None` if the node has not heard from a leader
         /// since it started.
@@ -83,6 +83,6 @@ pub enum ReadRefusal {
 fn describe_age(age: Option<Duration>) -> String {
     match age {
         Some(age) => format!("up to {} ms old, which is older than the request allows", age.as_millis()),
-        None => "of unknown age: it has not heard from a leader since it started".to_owned(),
+        None => "of unknown age: the node has not heard from a leader since it started".to_owned(),
     }
 }

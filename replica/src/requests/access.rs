@@ -284,7 +284,8 @@ fn enable(access: &Access, sender: &Permissions, request: &wire::AccessEnable) -
     if request.by_password && roots.iter().any(|name| access.user(name).is_some_and(|user| user.password.is_some())) {
         return Ok(Vec::new());
     }
-    let advice = "grant the role to the user who enables access control, so that this user can disable it again";
+    let advice =
+        "grant the role to the user who enables access control, so that this user can disable access control again";
     match (roots.as_slice(), own) {
         ([], Some(own)) if request.become_root => {
             check_name(own, "a user")?;

@@ -29,8 +29,7 @@ impl RequestLimits {
         let ttl_ms = if request.ttl_ms == 0 { SESSION_TTL_MS_DEFAULT } else { request.ttl_ms };
         if !(SESSION_TTL_MS_MIN..=SESSION_TTL_MS_MAX).contains(&ttl_ms) {
             let message = format!(
-                "a session cannot live for {ttl_ms} ms; {SESSION_TTL_MS_MIN} ms to {SESSION_TTL_MS_MAX} ms are allowed, or zero for \
-                 {SESSION_TTL_MS_DEFAULT} ms"
+                "a session cannot live for {ttl_ms} ms; use a time to live from {SESSION_TTL_MS_MIN} ms to {SESSION_TTL_MS_MAX} ms, or zero for the default of {SESSION_TTL_MS_DEFAULT} ms"
             );
             return Err(error(ErrorCode::Invalid, message));
         }

@@ -158,7 +158,7 @@ pub(crate) fn session_call(call: Option<&wire::SessionCall>) -> Result<Option<Se
     }
     if oldest > sequence {
         let message = format!(
-            "write {sequence} of the session releases the responses before {oldest}, which include its own response"
+            "write {sequence} of the session releases the responses before {oldest}, including its own response; `oldest` must not exceed `sequence`"
         );
         return Err(error(ErrorCode::Invalid, message));
     }
@@ -262,7 +262,7 @@ fn outcome_refused(outcome: &CommandOutcome, asked: Asked) -> Refused {
         CommandOutcome::KeyUnknown { key } => error(
             ErrorCode::KeyUnknown,
             format!(
-                "the {what} keeps the value or lease of the key `{}`, but there is no such key",
+                "the {what} asks to keep the value or lease of the key `{}`, but there is no such key",
                 key.escape_ascii()
             ),
         ),

@@ -441,7 +441,7 @@ pub enum UnknownFeature {
         found: u8,
     },
     /// A kind of row of users and roles, or the format of such a row.
-    #[error("kind or format {found} of a row of users and roles is unknown")]
+    #[error("a user or role row has the unknown kind or format {found}")]
     AccessRow {
         /// The number found.
         found: u8,

@@ -102,7 +102,7 @@ pub enum StoreError {
         path: PathBuf,
     },
     /// The received snapshot is older than the current state.
-    #[error("the received snapshot ends at entry {incoming}, before the state in use at entry {current}")]
+    #[error("the received snapshot ends at entry {incoming}, but the current state is already at entry {current}")]
     IncomingOlder {
         /// The snapshot's position.
         incoming: LogPosition,

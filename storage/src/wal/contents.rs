@@ -99,9 +99,9 @@ impl Contents {
     /// Returns why the log cannot start after `position`, if it cannot.
     pub(super) fn compact_violation(&self, position: LogPosition) -> Option<&'static str> {
         if position.index > self.last {
-            Some("a start beyond the end of the log")
+            Some("a log start index beyond the end of the log")
         } else if self.term_at(position.index).is_some_and(|term| term != position.term) {
-            Some("a start whose term differs from the term of the entry at that index")
+            Some("a log start position whose term differs from the term of the entry at that index")
         } else {
             None
         }

@@ -17,7 +17,7 @@ pub enum LogError {
         start: LogIndex,
     },
     /// The entries are after the end of the log. The log is not affected.
-    #[error("log entry {first} is not written: the log ends at {last}")]
+    #[error("log entry {first} has not been written: the log ends at {last}")]
     NotWritten {
         /// The first requested entry.
         first: LogIndex,
@@ -117,7 +117,7 @@ pub enum Damage {
     SegmentHeader,
     /// The head of the next segment records a different end for this segment.
     #[error(
-        "the next segment says that this one ends at offset {expected_end} with write {expected_sequence}, but write {found_sequence} was found"
+        "the next segment says that this segment ends at offset {expected_end} with write {expected_sequence}, but write {found_sequence} was found"
     )]
     SegmentEnd {
         /// The end according to the next segment.

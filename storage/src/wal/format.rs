@@ -236,7 +236,7 @@ impl Head {
 
     pub(super) fn decode(body: &[u8]) -> Result<Head, Damage> {
         if body.len() != HEAD_BODY_BYTES {
-            return Err(Damage::Malformed { reason: "wrong length of a head" });
+            return Err(Damage::Malformed { reason: "the segment head has the wrong length" });
         }
         Ok(Head {
             hard_state: decode_hard_state(&body[..HARD_STATE_BODY_BYTES])?,
@@ -259,7 +259,7 @@ pub(super) fn encode_hard_state(hard_state: &HardState, into: &mut Vec<u8>) {
 
 pub(super) fn decode_hard_state(body: &[u8]) -> Result<HardState, Damage> {
     if body.len() != HARD_STATE_BODY_BYTES {
-        return Err(Damage::Malformed { reason: "wrong length of a hard state" });
+        return Err(Damage::Malformed { reason: "the hard state has the wrong length" });
     }
     let vote = match u64_at(body, 8) {
         0 => None,
@@ -276,7 +276,7 @@ pub(super) fn encode_position(position: LogPosition, into: &mut Vec<u8>) {
 
 pub(super) fn decode_position(body: &[u8]) -> Result<LogPosition, Damage> {
     if body.len() != POSITION_BODY_BYTES {
-        return Err(Damage::Malformed { reason: "wrong length of a position" });
+        return Err(Damage::Malformed { reason: "the log position has the wrong length" });
     }
     Ok(LogPosition { term: Term(u64_at(body, 0)), index: LogIndex(number_at(body, 8)?) })
 }
@@ -332,7 +332,7 @@ pub(super) fn decode_table(body: &[u8], count: u32) -> Result<Vec<TableRow>, Dam
         lines.push(line);
     }
     if total != body.len() as u64 {
-        return Err(Damage::Malformed { reason: "payloads do not add up to the body" });
+        return Err(Damage::Malformed { reason: "the payload lengths do not add up to the body length" });
     }
     Ok(lines)
 }

@@ -234,7 +234,9 @@ impl<'a> Replay<'a> {
                 return Err(corrupt(
                     segment,
                     stop.offset,
-                    Damage::Malformed { reason: "a head must be the first record of a segment, and only the first" },
+                    Damage::Malformed {
+                        reason: "a segment must begin with a head record and contain no other head record",
+                    },
                 ));
             }
             if let (true, Effect::Head(head)) = (first, &effect) {

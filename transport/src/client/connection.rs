@@ -375,7 +375,7 @@ impl ClientConnection {
         let outcome = receiver.await;
         call.number = None;
         outcome.unwrap_or_else(|_| {
-            Err(CallError::OutcomeUnknown { cause: "the connection was closed on this side".to_owned() })
+            Err(CallError::OutcomeUnknown { cause: "the connection was closed by this client".to_owned() })
         })
     }
 

@@ -94,7 +94,7 @@ async fn receive_within<T>(
 /// Returns the error for a stream that the node reset because nothing was read from it for too
 /// long.
 fn overloaded() -> WatchError {
-    let message = "the client stopped reading the watch for too long, so the node ended it; resume it after the last revision that was received completely";
+    let message = "the client stopped reading the watch for too long, so the node ended the watch; resume the watch after the last revision that was received completely";
     WatchError::Node(wire::Error {
         code: wire::ErrorCode::WatchOverloaded.into(),
         message: message.to_owned(),

@@ -277,7 +277,7 @@ async fn dial_address(
     let connection = dial::handshake(&endpoint, config.clone(), address, remote).await?;
     let outcome = check_and_greet(&connection, shared, address, link.peer).await;
     if let Err(ConnectError::WrongPeer { .. } | ConnectError::PeerIdentity { .. }) = &outcome {
-        Refusal::new(RefusalCode::WrongNode, "not the node that was dialled").close(&connection);
+        Refusal::new(RefusalCode::WrongNode, "a different node responded at the dialled address").close(&connection);
     }
     outcome.map(|response| (connection, response))
 }
@@ -343,14 +343,13 @@ pub(crate) async fn greet(
             reason: settings_differ(hello.settings_digest, reply.settings_digest),
         });
     }
-    debug!(%peer, agent = reply.agent, "peer answered");
+    debug!(%peer, agent = reply.agent, "peer responded");
     Ok((reply, verdict))
 }
 
 pub(crate) fn settings_differ(ours: u64, theirs: u64) -> String {
     format!(
-        "cluster-wide settings differ (digests {ours:016x} and {theirs:016x}): give every node the same settings and \
-         restart it"
+        "cluster-wide settings differ (digests {ours:016x} and {theirs:016x}): give every node the same settings, then restart the changed nodes"
     )
 }
 

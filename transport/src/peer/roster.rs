@@ -125,7 +125,9 @@ impl Roster {
         let is_member = |id: &NodeId| state.peers.members.contains_key(id);
         let others = state.inbound_peers.keys().filter(|id| !is_member(id) && **id != peer).count();
         if !is_member(&peer) && others >= NON_MEMBERS_MAX {
-            let reason = format!("{others} nodes that are not members are already connected");
+            let reason = format!(
+                "too many connections from non-members: {others} nodes that are not members are already connected"
+            );
             // The code is not `WrongNode`, which means "not a member": the peer may be a member
             // that this node does not know yet.
             return Err(Refusal::new(RefusalCode::NotTaken, reason));

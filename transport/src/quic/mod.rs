@@ -360,7 +360,7 @@ async fn greet_in_time<Greeted, Greeting: Future<Output = Result<Greeted, String
     match tokio::time::timeout_at(deadline, greet(connection.clone())).await {
         Ok(outcome) => outcome,
         Err(_) => {
-            let refusal = Refusal::new(RefusalCode::HelloTimeout, "Hello was not finished in time");
+            let refusal = Refusal::new(RefusalCode::HelloTimeout, "the Hello exchange was not finished in time");
             refusal.close(&connection);
             Err(refusal.reason)
         }

@@ -129,7 +129,7 @@ async fn leave(lease: Lease) {
         return;
     }
     if let Err(error) = lease.revoke().await {
-        tracing::debug!(%error, "the queue entry is left to expire");
+        tracing::debug!(%error, "cannot revoke the lease of the queue entry; the entry remains until the lease expires");
     }
 }
 
@@ -295,7 +295,7 @@ impl QueueEntry {
                 Ok(()) => return,
                 Err(error) => {
                     // There is time to retry while the lease lasts.
-                    tracing::debug!(%error, "the key of a queue entry is temporarily not being watched");
+                    tracing::debug!(%error, "cannot watch the key of a queue entry at the moment");
                     backoff.pause().await;
                 }
             }

@@ -59,7 +59,7 @@ pub(super) async fn find(client: &Client, prefix: &Bytes, wanted: SearchTarget<'
                 WARNING.call_once(|| {
                     let needed = key_under_name(prefix, b"");
                     tracing::warn!(
-                        "this lock or election does not exclude etcd clients; grant this user permission to read \
+                        "this user may not read the keys of etcd clients, so this lock or election does not exclude etcd clients; grant this user permission to read \
                          the prefix \"{}\"",
                         needed.escape_ascii()
                     );

@@ -58,7 +58,8 @@ pub(crate) async fn run(arguments: LoginArguments, globals: &Globals) -> Result<
     let request = EnrolRequest { key: private.public().to_der().into(), ..EnrolRequest::default() };
     let reply = invitation.redeem(request, globals.timeout).await.map_err(|error| {
         if !error.is_permission() {
-            return Failure::from(error).with_next("the same command again, when the cluster can be reached over UDP");
+            return Failure::from(error)
+                .with_next("check that the cluster is reachable over UDP, then run the same command again");
         }
         if !is_resumed {
             let _removed = fs::remove_file(&new_key);

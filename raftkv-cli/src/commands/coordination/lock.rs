@@ -172,7 +172,7 @@ async fn acquire(
         return Ok(guard);
     }
     if !has_timed_out {
-        return Err(Failure::new(Code::Interrupted, "interrupted before the lock was free"));
+        return Err(Failure::new(Code::Interrupted, "interrupted before the lock was acquired"));
     }
     let cause = match holder(client, &arguments.name).await {
         Some(holder) => format!("the lock {name} was not released before --wait elapsed: it is held by {holder}"),
@@ -192,7 +192,7 @@ fn failure(error: LockError, globals: &Globals) -> Failure {
     match error {
         LockError::Request(error) => error.into(),
         LockError::Lost(loss) => {
-            Failure::of_lost_queue_position("the place in line", &loss, connect::endpoints_text(globals))
+            Failure::of_lost_queue_position("the position in the lock's queue", &loss, connect::endpoints_text(globals))
         }
     }
 }

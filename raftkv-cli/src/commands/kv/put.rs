@@ -116,7 +116,7 @@ pub(crate) async fn run(arguments: PutArguments, globals: &Globals) -> Result<()
     if let Some(previous) =
         outcome.previous.filter(|_| reader == Reader::Terminal && globals.output != Some(Format::Json))
     {
-        warn_if_escaped(&previous.value, "-o json shows them exactly");
+        warn_if_escaped(&previous.value, "use -o json");
     }
     Ok(())
 }

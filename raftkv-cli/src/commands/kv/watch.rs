@@ -236,7 +236,7 @@ async fn execute(command: &OsStr, event: &WatchEvent, left: usize) -> Result<(),
     match ended {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(failed(format!("failed: {status}"))),
-        Err(cause) => Err(failed(format!("cannot be waited for: {cause}"))),
+        Err(cause) => Err(failed(format!("was started, but waiting for its exit failed: {cause}"))),
     }
 }
 

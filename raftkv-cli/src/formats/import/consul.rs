@@ -33,7 +33,7 @@ pub(super) fn pairs(document: Document<'_>, ignored: &mut BTreeSet<String>) -> R
         }
         let value = base64(&encoded).map_err(|cause| {
             format!(
-                "the value of `{}` is not base64, and a file with flags is read as a Consul export: {cause}",
+                "the value of `{}` is not base64 (the file has a `flags` field, so it is read as a Consul export): {cause}",
                 excerpt(&key)
             )
         })?;

@@ -165,7 +165,8 @@ impl Lexer<'_> {
                 Token::Relation(Relation::Equal)
             }
             '<' | '>' if self.rest.peek() == Some(&'=') => {
-                let other = if first == '<' { "\"<\" and a number one greater" } else { "\">\" and a number one less" };
+                let other =
+                    if first == '<' { "\"<\" and add 1 to the number" } else { "\">\" and subtract 1 from the number" };
                 return Err(position.problem(format!("there is no \"{first}=\"; use {other}")));
             }
             '<' => Token::Relation(Relation::Less),

@@ -92,7 +92,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         let mut stored = Hashing(Xxh3::new(), io::sink());
         destination
             .read(&name, &mut stored)
-            .with_context(|| format!("cannot read {name} back; nothing was removed"))?;
+            .with_context(|| format!("cannot read {name} back to verify it; nothing was removed"))?;
         if stored.0.digest128() != hash {
             destination.remove(&name)?;
             return Err(Failure::new(CORRUPTION, anyhow!("the new backup was corrupted in {to}; check that storage")));

@@ -118,7 +118,7 @@ async fn demo(arguments: &Arguments, folder: &Path) -> Result<(), Failure> {
         outcome = started => outcome,
         _ = interrupt.recv() => Err(anyhow!("interrupted").into()),
         _ = terminate.recv() => Err(anyhow!("terminated").into()),
-        () = hang_ups.next() => Err(anyhow!("the terminal is gone").into()),
+        () = hang_ups.next() => Err(anyhow!("the terminal was closed").into()),
     };
     let mut members = match outcome {
         Ok(members) => members,

@@ -74,7 +74,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         if Marker::new(stopped.disk.clone(), PENDING_RECORD).read()?.is_some() && !arguments.dry_run {
             return finish(&stopped, name, survey.directory.epoch());
         }
-        tell(&format!("{name} is already the only voter, so there is nothing to recover. Start it."));
+        tell(&format!("{name} is already the only voter, so there is nothing to recover. Start the node."));
         return Ok(());
     }
     survey.find_others(&config, &arguments.survivors)?;
@@ -83,10 +83,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let is_in_doubt = Marker::diverged(stopped.disk.clone()).read()?.is_some()
         || DamageNote::new(stopped.disk.clone()).read()?.is_some();
     let doubt = is_in_doubt.then(|| {
-        "this node's data is damaged or differs from the majority's: use another survivor or a backup".to_owned()
+        "this node's data is damaged or differs from the majority's data: recover from another survivor, or restore a backup".to_owned()
     });
     let refusal = Marker::refused(stopped.disk.clone()).read()?.map(|peer| {
-        format!("node {} has continued without this node, so its data is newer: use that node or a backup", peer.trim())
+        format!("node {} has continued without this node, so that node's data is newer: recover from that node, or restore a backup", peer.trim())
     });
     if let Some(objection) = refusal.or(survey.objection()).or(doubt).filter(|_| !arguments.force) {
         return Err(Failure::new(UNSAFE, anyhow!("{objection}; nothing was changed (--force overrides this check)")));
@@ -101,7 +101,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let member = survey.directory.member(own).or(founding.member(own)).expect("a configuration names its own node");
     let directory = survey.directory.next_epoch(member.clone());
     let recovered = storage.recover(&stopped, &directory, &arguments.start, &report);
-    recovered.context("the recovery is not complete; fix the cause and run it again")?;
+    recovered.context("the recovery is not complete; fix the cause and run `raftkv recover` again")?;
     // Opening the storage resets the log.
     drop(Storage::open(&config, &stopped)?);
     finish(&stopped, name, directory.epoch())
@@ -111,10 +111,11 @@ fn report(config: &Config, survey: &Survey) -> String {
     let (name, last) = (&config.own_member().name, survey.survivors[&survey.own].last.index);
     format!(
         "The members of cluster {}:\n{}\n\
-         {name} becomes the only member, with all of its log, also entries that were never acknowledged.\n\
-         May be missing: every write after entry {last} that the others acknowledged without {name}. That is the last\n\
-         moments if it was up and connected until the end, and otherwise everything since it was not.\n\
-         The other members are refused from then on. Their machines can join as new members.\n",
+         {name} becomes the only member and keeps its whole log, including entries that were never acknowledged.\n\
+         May be missing: every write after entry {last} that the other members acknowledged without {name}.\n\
+         If {name} was running and connected until the cluster failed, only the most recent writes may be missing.\n\
+         Otherwise, all writes since {name} stopped or lost its connection may be missing.\n\
+         After the recovery, the cluster rejects the other members. Their machines can join as new members.\n",
         config.cluster.id,
         survey.table(),
     )
@@ -143,7 +144,7 @@ fn finish(StoppedNode { disk, .. }: &StoppedNode, name: &str, epoch: u64) -> Res
     let record = format!("recovery-{epoch}.txt");
     disk.rename(PENDING_RECORD, &record).and_then(|()| disk.sync_directory())?;
     tell(&format!(
-        "{name} is the only member, in epoch {epoch}. The record is in {}. Next:\n  \
+        "{name} is the only member, in epoch {epoch}. The recovery report is saved in {}. Next:\n  \
          1. Start {name}.\n  \
          2. Stop the other old members, and delete their data.\n  \
          3. Add members until there are three or more: raftkv-cli member add NAME --token",
@@ -214,7 +215,7 @@ impl Storage {
             let entries = ApplyEntries::OnDisk(LogRange { first: copy.applied().index.next(), last: last.index });
             ApplyWorker::new(log.reader()).apply(&mut copy, ApplyJob { entries, waiters: Vec::new() }, |_, _| {})?;
             let (kept, revision) = (copy.revision(), copy.start_anew(&start)?);
-            let result = format!("The last revision kept is {kept}. Revisions go on from {revision}.");
+            let result = format!("The last revision kept is {kept}. Revisions continue from {revision}.");
             let (when, who) = (date(unix_seconds(SystemTime::now())), pki::describe_holder());
             let record =
                 format!("Recovery into epoch {} at {when} by {who}\n\n{report}\n{result}\n", directory.epoch());

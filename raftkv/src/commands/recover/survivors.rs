@@ -67,11 +67,15 @@ impl Survey {
     /// necessary.
     pub(super) fn objection(&self) -> Option<String> {
         if let Some((id, _)) = self.survivors.iter().find(|(_, survivor)| survivor.has_leader) {
-            return Some(format!("{} has a leader, so the cluster works: see `raftkv-cli status`", self.name(*id)));
+            return Some(format!(
+                "{} has a leader, so the cluster works and needs no recovery: see `raftkv-cli status`",
+                self.name(*id)
+            ));
         }
         if self.membership.has_quorum(|id| self.survivors.get(&id).is_some_and(|survivor| survivor.can_vote)) {
             return Some(
-                "a majority of the voters survives: start those voters instead, which loses no data".to_owned(),
+                "a majority of the voters survives: start those voters instead of recovering, so that no data is lost"
+                    .to_owned(),
             );
         }
         let (best, survivor) = self.survivors.iter().max_by_key(|(_, survivor)| survivor.last)?;
@@ -86,9 +90,9 @@ impl Survey {
         let width = members.iter().map(|id| self.name(*id).len()).max().unwrap_or(0);
         let line = |id: NodeId| {
             let found = self.survivors.get(&id).map_or_else(
-                || "does not answer".to_owned(),
+                || "does not respond".to_owned(),
                 |Survivor { last, can_vote, .. }| {
-                    let loss = if *can_vote { "" } else { "; it has lost data before" };
+                    let loss = if *can_vote { "" } else { "; this member lost data earlier and is not repaired yet" };
                     format!("log ends at entry {} of term {}{loss}", last.index, last.term)
                 },
             );

@@ -110,7 +110,7 @@ async fn serve(config: Config, bootstrap: Bootstrap) -> Result<(), Failure> {
     };
     if failure.as_ref().is_some_and(FatalError::is_reinstalled) {
         tracing::warn!(
-            "a peer knows this node with a different data directory, so this node is restarting to be repaired"
+            "a peer has recorded a different data directory for this node, so this node is restarting to be repaired"
         );
         // There is no graceful shutdown. The node has nothing to flush, and while it drained, it would
         // go on voting and look healthy.
@@ -139,7 +139,7 @@ fn restart() -> anyhow::Error {
         Ok(program) => Command::new(program).args(std::env::args_os().skip(1)).exec(),
         Err(error) => error,
     };
-    anyhow!(error).context("cannot restart the node; start it again to have it repaired")
+    anyhow!(error).context("cannot restart the node; start the node again to begin the repair")
 }
 
 async fn release_memory() {
@@ -154,7 +154,7 @@ async fn release_memory() {
 fn warn_that_clock_is_behind(cause: &CredentialsError, has_warned: &mut bool) {
     let now = humantime::format_rfc3339_seconds(SystemTime::now());
     if !*has_warned {
-        tracing::warn!("{cause}: it says {now}; the node starts as soon as the certificate is valid");
+        tracing::warn!("{cause}: the clock says {now}; the node starts as soon as the certificate is valid");
         *has_warned = true;
     }
     let status = format!("waiting for the clock, which says {now}: the certificate is not valid yet");
@@ -205,7 +205,7 @@ fn start_logging(config: &Config) -> Result<(), Failure> {
 fn abort_on_panic() {
     std::panic::set_hook(Box::new(|panic| {
         let backtrace = std::backtrace::Backtrace::force_capture();
-        tracing::error!("panic, the node stops: {panic}\n{backtrace}");
+        tracing::error!("the node stops because of a panic: {panic}\n{backtrace}");
         let _flushed = LogOutput.flush();
         std::process::abort();
     }));

@@ -124,7 +124,8 @@ async fn receipt(auditor: &Auditor, client: &Identity, request: wire::Attest) ->
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    let unsigned = |_| Err(error(ErrorCode::Unavailable, "no majority of the voters has signed a checkpoint in time"));
+    let unsigned =
+        |_| Err(error(ErrorCode::Unavailable, "the checkpoint was not signed by a majority of the voters in time"));
     timeout(WAIT_TIMEOUT, signed).await.unwrap_or_else(unsigned)
 }
 

@@ -30,7 +30,7 @@ impl OwnKey {
             Marker::new(data_dir.clone(), FILE_NAME).remove()?;
         }
         let path = data_dir.path(FILE_NAME);
-        let damaged = |_| io::Error::other(format!("it does not have {SEED_BYTES} bytes"));
+        let damaged = |_| io::Error::other(format!("the key file is not {SEED_BYTES} bytes long"));
         let key = match std::fs::read(&path).and_then(|bytes| bytes.try_into().map_err(damaged)) {
             Ok(seed) => SigningKey::from_seed(&seed).into(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => OnceLock::new(),

@@ -120,7 +120,7 @@ impl ApplyThread {
         self.note_peers()?;
         let facts = StateFacts::of(self.state.machine());
         if facts.format != format {
-            tracing::info!(format = facts.format, "the format was raised because every member supports it");
+            tracing::info!(format = facts.format, "the format was raised because every member supports the new format");
         }
         self.driver.push(Input::Applied { index, flushed: flushed.0, facts });
         Ok(())

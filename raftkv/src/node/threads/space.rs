@@ -102,7 +102,7 @@ fn log_pin_change(noted: &mut Option<u64>, reader: &StateReader) {
             tracing::info!(
                 revision,
                 compacted,
-                "a compaction has overtaken a scan; the revisions that the scan reads are kept until it finishes"
+                "a compaction has overtaken a scan; the revisions that the scan reads are kept until the scan finishes"
             );
         }
         None => tracing::info!("compacted revisions are no longer kept for scans"),

@@ -43,7 +43,8 @@ impl Forwarder for OneCall<'_> {
         if !is_write {
             return response.await;
         }
-        let late = |_| outcome_unknown(&format!("it was not committed within {} s", super::CALL_TIMEOUT.as_secs()));
+        let late =
+            |_| outcome_unknown(&format!("the write was not committed within {} s", super::CALL_TIMEOUT.as_secs()));
         timeout_at(self.deadline, response).await.unwrap_or_else(late)
     }
 

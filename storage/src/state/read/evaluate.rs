@@ -32,7 +32,7 @@ pub enum EvaluationError {
     #[error(transparent)]
     Read(#[from] ReadError),
     /// The result would exceed the limits.
-    #[error("it would return more than {} keys, or {} bytes of keys and values", .0.keys_max, .0.bytes_max)]
+    #[error("the transaction would return more than {} keys, or {} bytes of keys and values", .0.keys_max, .0.bytes_max)]
     LimitExceeded(RangeLimits),
 }
 

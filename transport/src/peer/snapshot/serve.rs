@@ -41,7 +41,7 @@ enum ServeError {
     Refused(String),
     #[error("{path}: {cause}")]
     File { path: PathBuf, cause: io::Error },
-    #[error("the stream broke: {0}")]
+    #[error("the stream was interrupted: {0}")]
     Stream(#[from] quinn::WriteError),
 }
 

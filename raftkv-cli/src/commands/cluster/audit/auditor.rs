@@ -120,7 +120,9 @@ impl<'a> Auditor<'a> {
             return Err(errors.pop().expect("a client has an endpoint").into());
         }
         reports.sort_by(|a, b| a.address.cmp(&b.address));
-        let silent = errors.iter().map(|error| format!("{} gave no report, so it is not checked", error.endpoint()));
+        let silent = errors
+            .iter()
+            .map(|error| format!("{} sent no audit report, so that node is not checked", error.endpoint()));
         let mut warnings: BTreeSet<String> = silent.collect();
         if reports.iter().any(|it| it.report.current && !it.report.on && it.report.key_sets > 0) {
             warnings.insert("auditing is off, so no checkpoint covers the newest writes".to_owned());

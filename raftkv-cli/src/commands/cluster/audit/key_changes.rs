@@ -57,7 +57,7 @@ pub(crate) async fn extend_trust<F: Future<Output = Result<KeySets, client::Erro
         trust.check_cluster(&cluster).map_err(|cause| invalid("the node's response", &cause))?;
         let mut sets = sets.into_iter();
         if sets.next().is_none_or(|(set, _)| set != *trust.newest()) {
-            let cause = "the cluster's keys do not continue the trusted ones: its history was rewritten";
+            let cause = "the cluster's key history does not extend the trusted keys: the history was rewritten";
             return Err(Failure::new(Code::Corruption, cause).with_next(TRUST_AGAIN_HINT));
         }
         let unendorsed = sets.find_map(|(set, endorsement)| {
@@ -67,7 +67,7 @@ pub(crate) async fn extend_trust<F: Future<Output = Result<KeySets, client::Erro
         match unendorsed {
             None => return Ok(()),
             Some(cause) if began.elapsed() >= timeout => {
-                let next = format!("start the earlier voters that are down; or, {TRUST_AGAIN_HINT}");
+                let next = format!("start the previous voters that are down; or, {TRUST_AGAIN_HINT}");
                 return Err(Failure::new(Code::Corruption, cause).with_next(next));
             }
             Some(_) => tokio::time::sleep(RETRY_INTERVAL).await,

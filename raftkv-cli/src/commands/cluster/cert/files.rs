@@ -52,7 +52,7 @@ pub(super) fn renew_directory(
     }
     for Renewed { path, .. } in renewed.iter().filter(|it| it.is_retired) {
         print_stderr(&format!(
-            "{} was issued by a retired CA; if its key was stolen, do not use the renewed certificate",
+            "{} was issued by a retired CA; if the retired CA's key was stolen, do not use the renewed certificate",
             path.display()
         ));
     }

@@ -64,7 +64,7 @@ impl SigningArguments {
     fn load(&self, globals: &Globals) -> Result<(AuthorityDirectory, Globals), Failure> {
         let (given, globals) = settings::take_ca_directory(globals.clone());
         let directory = self.ca_dir.clone().or(given).ok_or_else(|| {
-            Failure::usage("this needs the CA's key")
+            Failure::usage("this command needs the CA's key")
                 .with_next("--ca DIR, with the directory `ca` that `raftkv init` wrote (ca.crt and ca.key)")
         })?;
         Ok((AuthorityDirectory::load(&directory).map_err(ca_directory_failure)?, settings::complete(globals)?))

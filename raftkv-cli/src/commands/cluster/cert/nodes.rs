@@ -57,7 +57,7 @@ impl Nodes {
                     format!("a rotation needs every member, and {name} cannot take part: {error}"),
                 )
                 .at(address)
-                .with_next(format!("start or upgrade it, or: raftkv-cli member remove {name}"))
+                .with_next(format!("start or upgrade that node, or remove it: raftkv-cli member remove {name}"))
             })?;
             trusted.extend(Certificate::all(&status.authorities));
         }

@@ -58,7 +58,7 @@ async fn begin(mut ca: AuthorityDirectory, arguments: &RotateArguments, globals:
     let dir = quoted(ca.path().as_os_str());
     if let Some(next) = ca.next().filter(|next| arguments.algorithm.is_some_and(|it| it != next.algorithm())) {
         return Err(Failure::usage(format!("a rotation to {} is under way", next.algorithm()))
-            .with_next(format!("raftkv-cli cert rotate-ca --ca {dir} --finish, and then another rotation")));
+            .with_next(format!("raftkv-cli cert rotate-ca --ca {dir} --finish, then start another rotation")));
     }
     let nodes = Nodes::find(&ca.trusted_pem(), ca.current(), globals).await?;
     for lost in unknown_authorities(&ca, &nodes, arguments).await? {
@@ -93,7 +93,7 @@ async fn finish(mut ca: AuthorityDirectory, arguments: &RotateArguments, globals
         // An earlier attempt may have failed at this last step.
         files::update_own_trust(&ca, globals)?;
         return Err(Failure::usage(format!(
-            "no rotation is under way in {dir}: it is finished, has not begun, or used another copy of this directory"
+            "no rotation is under way in {dir}: it is finished, has not begun, or was started with another copy of this directory"
         ))
         .with_next(&first_step));
     };

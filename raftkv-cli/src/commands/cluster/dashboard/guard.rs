@@ -77,12 +77,11 @@ impl Guard {
             return Verdict::Login;
         }
         if !self.has_cookie(headers) {
-            let reason = "This is the dashboard of raftkv-cli. Open the address that `raftkv-cli dashboard` has printed: it \
-                          has the secret that lets you in.\n";
+            let reason = "This is the dashboard of raftkv-cli. Open the address that `raftkv-cli dashboard` has printed: that address contains the access secret.\n";
             return Verdict::Reject(StatusCode::UNAUTHORIZED, reason.to_owned());
         }
         if !is_same_origin(headers) {
-            let reason = "A page of another site may not use this dashboard.\n";
+            let reason = "Requests from other sites to this dashboard are not allowed.\n";
             return Verdict::Reject(StatusCode::FORBIDDEN, reason.to_owned());
         }
         if self.is_read_only && ![Method::GET, Method::HEAD].contains(request.method()) {

@@ -91,7 +91,7 @@ pub(crate) async fn run(arguments: DashboardArguments, globals: &Globals) -> Res
     let address = guard.address();
 
     print_result(globals, &address, &json!({ "url": address }))?;
-    print_stderr("the dashboard is at this address, which you should not share; press Ctrl-C to stop it");
+    print_stderr("the dashboard is at this address; do not share the address; press Ctrl-C to stop the dashboard");
     // The temporary file is removed when this function returns.
     let _page = if arguments.no_browser { None } else { open_browser(&address) };
 

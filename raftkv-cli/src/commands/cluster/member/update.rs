@@ -51,7 +51,7 @@ pub(super) async fn run(arguments: UpdateArguments, globals: &Globals) -> Result
             show(&change, &names, globals)?;
             return Err(Failure::new(
                 Code::Unsafe,
-                format!("refused as unsafe: writes would stop until {name} has moved"),
+                format!("refused as unsafe: writes would stop until {name} responds at its new address"),
             )
             .at(endpoint)
             .with_next(

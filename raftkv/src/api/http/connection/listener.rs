@@ -96,7 +96,7 @@ impl ApiListener {
     ) -> ApiListener {
         if descriptors < CONNECTIONS_MAX {
             tracing::warn!(
-                "the limit on open files allows only {descriptors} connections to the HTTPS port; raise it (`ulimit -n`, LimitNOFILE)"
+                "the limit on open files allows only {descriptors} connections to the HTTPS port; raise the limit (`ulimit -n`, LimitNOFILE)"
             );
         }
         let limits = ConnectionLimits { connections: descriptors.min(CONNECTIONS_MAX), ..ConnectionLimits::default() };

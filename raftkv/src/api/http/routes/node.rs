@@ -50,7 +50,7 @@ pub(crate) async fn is_ready(State(api): State<Arc<HttpApi>>) -> (StatusCode, &'
         Some(status) if status.standing == Standing::Removed.name() => "this node was removed from the cluster\n",
         Some(status) if status.standing == Standing::Joining.name() => "this node has not joined the cluster yet\n",
         Some(_) if host.certificates.in_use().has_expired() => crate::node::certificates::EXPIRED,
-        Some(status) if status.under_repair => "this node has lost data, and the others are repairing it\n",
+        Some(status) if status.under_repair => "this node has lost data, and the other nodes are repairing it\n",
         Some(status) if status.leader.is_none() => "no leader is known\n",
         Some(_) if age.is_none_or(|age| age > AGE_MAX) => "this node has not caught up with the leader yet\n",
         Some(_) => return (StatusCode::OK, "ok\n"),
