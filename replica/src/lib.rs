@@ -47,5 +47,5 @@ pub mod shutdown;
 pub mod shutdown_note;
 pub mod watch;
 
-#[doc(hidden)]
+/// The released name of [`data_loss`].
 pub use data_loss as amnesia;

@@ -119,6 +119,9 @@ pub struct Members {
     moves: Mutex<Moves>,
 }
 
+// Released versions have this trait, which the locks of parking_lot would remove.
+impl std::panic::RefUnwindSafe for Members {}
+
 /// Addresses that were set offline: see [`crate::moves`].
 #[derive(Debug, Clone, Default)]
 pub struct Moves {

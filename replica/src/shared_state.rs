@@ -29,6 +29,10 @@ impl Published {
 /// The current state reader and its position, shared between the apply thread and readers.
 pub struct SharedState<E: Engine = RocksEngine>(RwLock<(StateReader<E>, Published)>);
 
+// Released versions have these traits, which the locks of parking_lot would remove.
+impl<E: Engine> std::panic::RefUnwindSafe for SharedState<E> {}
+impl<E: Engine> std::panic::UnwindSafe for SharedState<E> {}
+
 impl<E: Engine> SharedState<E> {
     /// Shares `machine` with readers.
     #[must_use]

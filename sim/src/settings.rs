@@ -18,7 +18,7 @@ use std::time::Duration;
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// The number of initial members.
-    pub initial_members: usize,
+    pub founders: usize,
     /// The number of nodes that may be added.
     pub spares: usize,
     /// The number of clients.
@@ -66,12 +66,12 @@ impl Settings {
     /// Draws the parameters.
     #[must_use]
     pub fn draw(random: &mut Random) -> Settings {
-        let initial_members = *random.pick(&[1, 3, 3, 3, 3, 3, 5, 5]);
-        let faults = FaultPlan::draw(random, initial_members);
+        let founders = *random.pick(&[1, 3, 3, 3, 3, 3, 5, 5]);
+        let faults = FaultPlan::draw(random, founders);
         let spares = if faults.is_on(FaultKind::MembershipChanges) { random.index(5) + 1 } else { 0 };
         let election_timeout = Duration::from_millis(*random.pick(&[300, 500, 1000]));
         Settings {
-            initial_members,
+            founders,
             spares,
             clients: random.index(7) + 3,
             operations: 1000,
@@ -113,19 +113,19 @@ impl Settings {
     /// Returns the total number of nodes in the run.
     #[must_use]
     pub fn nodes(&self) -> usize {
-        self.initial_members + self.spares
+        self.founders + self.spares
     }
 
     /// Returns the initial membership.
     #[must_use]
-    pub fn initial_membership(&self) -> Membership {
-        Membership::new((1..=self.initial_members as u64).map(NodeId))
+    pub fn founding_membership(&self) -> Membership {
+        Membership::new((1..=self.founders as u64).map(NodeId))
     }
 
     /// Whether stale reads must respect their age limit, which is the case only if no monotonic
     /// clock jumps.
     #[must_use]
-    pub fn checks_read_age(&self) -> bool {
+    pub fn ages_hold(&self) -> bool {
         !self.faults.is_on(FaultKind::ClockJumps)
     }
 
@@ -133,13 +133,13 @@ impl Settings {
     /// peers.
     #[must_use]
     pub fn provisioned(&self, node: NodeId, configured_to_join: bool) -> Provisioned {
-        let initial_members = self.initial_members as u64;
-        let joining = node.0 > initial_members || configured_to_join;
-        let members = (1..=initial_members).map(member_of).collect();
+        let founders = self.founders as u64;
+        let joining = node.0 > founders || configured_to_join;
+        let members = (1..=founders).map(member_of).collect();
         Provisioned {
             node,
-            membership: if joining { Membership::default() } else { self.initial_membership() },
-            directory: MemberDirectory { id_max: if joining { 0 } else { initial_members }, members },
+            membership: if joining { Membership::default() } else { self.founding_membership() },
+            directory: MemberDirectory { id_max: if joining { 0 } else { founders }, members },
             joining,
         }
     }

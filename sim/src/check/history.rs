@@ -66,12 +66,12 @@ struct Order {
 pub(crate) struct History {
     operations: Vec<Operation>,
     /// Whether stale reads must respect their age limit in this run.
-    checks_read_age: bool,
+    ages_hold: bool,
 }
 
 impl History {
-    pub(crate) fn new(checks_read_age: bool) -> History {
-        History { operations: Vec::new(), checks_read_age }
+    pub(crate) fn new(ages_hold: bool) -> History {
+        History { operations: Vec::new(), ages_hold }
     }
 
     /// Records that a client has invoked an operation.
@@ -231,7 +231,7 @@ impl History {
         if freshness.level != wire::ReadLevel::Stale {
             return operation.invoked;
         }
-        let Some(age_ms) = freshness.age_ms_max.filter(|_| self.checks_read_age) else { return Time::START };
+        let Some(age_ms) = freshness.age_ms_max.filter(|_| self.ages_hold) else { return Time::START };
         // Clocks may run up to 5% too slow.
         let age = Duration::from_millis(age_ms) * 20 / 19;
         let earlier = Duration::from_nanos(operation.invoked.0).saturating_sub(age);

@@ -101,7 +101,7 @@ impl<T> Schedule<T> {
     }
 
     /// Advances to the next event.
-    pub fn advance(&mut self) -> Option<T> {
+    pub fn go_on(&mut self) -> Option<T> {
         let Reverse(due) = self.due.pop()?;
         assert!(due.at >= self.now, "time went back from {} to {}", self.now, due.at);
         self.now = due.at;
@@ -127,11 +127,11 @@ mod tests {
         for (at, what) in [(30, 'd'), (10, 'a'), (20, 'b'), (20, 'c')] {
             schedule.at(Time(at), what);
         }
-        let order: String = std::iter::from_fn(|| schedule.advance()).collect();
+        let order: String = std::iter::from_fn(|| schedule.go_on()).collect();
         assert_eq!((order.as_str(), schedule.now()), ("abcd", Time(30)));
         schedule.at(Time(5), 'e');
         assert_eq!(
-            (schedule.advance(), schedule.now()),
+            (schedule.go_on(), schedule.now()),
             (Some('e'), Time(30)),
             "an event in the past happens immediately"
         );

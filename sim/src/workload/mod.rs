@@ -29,6 +29,9 @@ pub(crate) fn user_name(client: usize) -> String {
     format!("client-{client}")
 }
 
+/// The released name of [`ClientRequest`].
+pub use ClientRequest as Ask;
+
 /// A client's request.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ClientRequest {

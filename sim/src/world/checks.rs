@@ -22,8 +22,8 @@ pub(crate) struct Checks {
 impl Checks {
     pub(crate) fn new(settings: &Settings) -> Checks {
         Checks {
-            history: History::new(settings.checks_read_age()),
-            reference: Reference::new(crate::world::node::CLUSTER, settings.initial_membership()),
+            history: History::new(settings.ages_hold()),
+            reference: Reference::new(crate::world::node::CLUSTER, settings.founding_membership()),
             safety: Safety::default(),
         }
     }

@@ -269,7 +269,7 @@ pub fn run(seed: u64, sink: Option<Sink>) -> Report {
     world.begin();
     let mut events = 0;
     while world.phase != Phase::Over {
-        let due = world.schedule.advance().expect("something is always due");
+        let due = world.schedule.go_on().expect("something is always due");
         events += 1;
         world.handle_event(due);
         let now = world.schedule.now();
@@ -295,17 +295,17 @@ impl World {
         let mut random = Random::new(seed);
         let settings = Settings::draw(&mut random);
         let network = Network::new(settings.network.clone(), random.fork(), settings.nodes(), settings.clients);
-        let is_unanimous = settings.initial_members > 1 && random.chance(250);
+        let is_unanimous = settings.founders > 1 && random.chance(250);
         let bootstrap = if is_unanimous { Bootstrap::Unanimous } else { Bootstrap::Marker };
         let mut nodes: Vec<Node> =
-            (0..settings.nodes()).map(|index| Node::new(index, settings.initial_members, &mut random)).collect();
+            (0..settings.nodes()).map(|index| Node::new(index, settings.founders, &mut random)).collect();
         // With a unanimous bootstrap, the nodes start under repair.
         nodes.iter_mut().for_each(|node| node.damage.lost |= is_unanimous);
         let origin = std::time::Instant::now();
         let clients = (0..settings.clients)
             .map(|number| {
                 let users = settings.access.then_some(settings.clients);
-                Client::new(number, settings.initial_members, settings.keys, users, random.fork(), origin)
+                Client::new(number, settings.founders, settings.keys, users, random.fork(), origin)
             })
             .collect();
         let watchers = (0..settings.watchers).map(|_| Watcher::new(&settings, &mut random)).collect();

@@ -523,6 +523,10 @@ pub struct Responder {
 /// Tells whether a client still waits for a reply.
 pub struct Interest(Arc<Replies>);
 
+// Released versions have these traits, which the locks of parking_lot would remove.
+impl std::panic::RefUnwindSafe for Interest {}
+impl std::panic::UnwindSafe for Interest {}
+
 impl Interest {
     /// Returns whether the client can still receive the reply.
     #[must_use]

@@ -53,6 +53,10 @@ pub struct MemoryHub {
     state: Arc<Mutex<State>>,
 }
 
+// Released versions have these traits, which the locks of parking_lot would remove.
+impl std::panic::RefUnwindSafe for MemoryHub {}
+impl std::panic::UnwindSafe for MemoryHub {}
+
 struct State {
     handlers: BTreeMap<NodeId, InboundHandler>,
     links: BTreeMap<(NodeId, NodeId), Link>,
@@ -205,6 +209,10 @@ pub struct MemoryTransport {
     id: NodeId,
     hub: MemoryHub,
 }
+
+// Released versions have these traits, which the locks of parking_lot would remove.
+impl std::panic::RefUnwindSafe for MemoryTransport {}
+impl std::panic::UnwindSafe for MemoryTransport {}
 
 impl PeerTransport for MemoryTransport {
     fn send(&self, to: NodeId, message: Message) -> Result<(), SendError> {

@@ -83,6 +83,10 @@ pub struct Credentials {
     accepts_expired: bool,
 }
 
+// Released versions have these traits, which the locks of parking_lot would remove.
+impl std::panic::RefUnwindSafe for Credentials {}
+impl std::panic::UnwindSafe for Credentials {}
+
 /// The part of [`Credentials`] that a renewal replaces.
 #[derive(Debug)]
 pub(crate) struct Material {

@@ -72,7 +72,7 @@ impl World {
     /// Copies the marker of a new node to the wiped disk of an initial member. That is safe only if
     /// the other nodes have seen its earlier directory, so otherwise nothing is copied.
     pub(crate) fn reinstall(&mut self, node: usize) {
-        let (id, initial_members) = (self.nodes[node].id, self.settings.initial_members);
+        let (id, founders) = (self.nodes[node].id, self.settings.founders);
         let mut others = self.nodes.iter().filter(|other| other.id != id && other.presence != Presence::Removed);
         let knows = |incarnations: &Incarnations| incarnations.knows(id);
         let is_known = others.all(|other| {
@@ -80,7 +80,7 @@ impl World {
         });
         let state = &mut self.nodes[node];
         let is_safe = is_known || self.bootstrap == Bootstrap::Unanimous;
-        if initial_members == 1 || node >= initial_members || state.configured_to_join || !is_safe {
+        if founders == 1 || node >= founders || state.configured_to_join || !is_safe {
             return;
         }
         let data = &state.disks.data;

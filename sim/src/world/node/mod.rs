@@ -266,9 +266,9 @@ pub(crate) fn index_of(id: NodeId) -> usize {
 }
 
 impl Node {
-    pub(crate) fn new(index: usize, initial_members: usize, random: &mut Random) -> Node {
+    pub(crate) fn new(index: usize, founders: usize, random: &mut Random) -> Node {
         let (log, data) = (SimDisk::new(random.next()), SimDisk::new(random.next()));
-        if index < initial_members {
+        if index < founders {
             let provisioned =
                 data.create(FIRST_START).and_then(|file| file.sync()).and_then(|()| data.sync_directory());
             provisioned.expect("a new disk works");
@@ -276,11 +276,11 @@ impl Node {
         Node {
             id: NodeId(index as u64 + 1),
             disks: Disks { log, data, engine: SimEngine::new(), has_log_directory: false, has_state: false },
-            presence: if index < initial_members { Presence::Active } else { Presence::Spare },
+            presence: if index < founders { Presence::Active } else { Presence::Spare },
             configured_to_join: false,
             format_max: STATE_FORMAT,
             // An empty directory without the marker of a new node counts as lost.
-            damage: Damage { lost: index >= initial_members, ..Damage::default() },
+            damage: Damage { lost: index >= founders, ..Damage::default() },
             generation: 0,
             incarnations: BTreeMap::new(),
             process: None,

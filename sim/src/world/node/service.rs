@@ -210,10 +210,7 @@ impl World {
             let is_served = !service_host.reads.is_empty();
             let (applied, before) = (service_host.state.published().applied.index, self.nodes[node].applied_ever);
             assert!(
-                !is_served
-                    || applied >= before
-                    || !self.settings.checks_read_age()
-                    || self.nodes[node].damage.reinstalled,
+                !is_served || applied >= before || !self.settings.ages_hold() || self.nodes[node].damage.reinstalled,
                 "node {}: a stale read goes back to entry {applied}, after the node had applied {before}",
                 node + 1
             );
