@@ -11,7 +11,7 @@ SHELL := /bin/bash
 # outside the checkout, which scripts rely on. CARGO_TARGET_DIR overrides both directories.
 RELEASE_TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),$(HOME)/.cache/raftkv/target))
 export CARGO_TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
-RELEASE_TARGETS := build build-compare test-conformance test-kubernetes test-robustness test-upgrade test-long sim model bench \
+RELEASE_TARGETS := build build-compare build-kubernetes-load test-conformance test-kubernetes test-robustness test-upgrade test-long sim model bench \
 	instructions record-instructions deb tarball test-deploy
 $(RELEASE_TARGETS): export CARGO_TARGET_DIR := $(RELEASE_TARGET_DIR)
 
@@ -146,6 +146,10 @@ record-instructions: setup ## Accept the current instruction counts
 
 build-compare: build ## Build the program that compares raftkv with etcd (docs/benchmarks.md)
 	cargo build --locked --release --workspace --bin compare
+
+build-kubernetes-load: ## Build the load generator for the Kubernetes scenarios of that program (needs Go)
+	@scripts/setup go
+	go build -C benches/kubernetes -o $(CARGO_TARGET_DIR)/release/kubernetes-load .
 
 bench: setup build-compare ## Run the benchmarks, and compare raftkv's own protocol with HTTP
 	cargo bench --locked --workspace --bench '*'

@@ -70,6 +70,12 @@ pub(crate) struct Arguments {
     /// Duration of the `soak` scenario, in seconds
     #[arg(long, default_value_t = 3600, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub(crate) soak_seconds: u64,
+    /// Duration of the updates and of the gets in the Kubernetes scenarios, in seconds
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    pub(crate) kubernetes_seconds: u64,
+    /// Duration of the renewals in the `kubernetes-leases` scenario, in seconds
+    #[arg(long, default_value_t = 1800, value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    pub(crate) lease_seconds: u64,
     /// Also plot the ratios to etcd in this SVG file
     #[arg(long, value_name = "FILE", conflicts_with_all = ["memory", "only"])]
     pub(crate) svg: Option<PathBuf>,

@@ -117,6 +117,10 @@ impl Members for Etcd {
         EtcdConnection::open(self.client_ports[node], self.tls.as_ref()).await
     }
 
+    fn etcd_endpoints(&self) -> (&[u16], Option<TlsFiles>) {
+        (&self.client_ports, self.tls.clone())
+    }
+
     fn processes(&mut self) -> &mut [Supervised] {
         &mut self.processes
     }

@@ -16,6 +16,7 @@ mod cpu;
 mod etcd;
 mod generator;
 mod growth;
+mod kubernetes;
 mod machine;
 mod measurement;
 mod memory;

@@ -129,6 +129,10 @@ impl Members for Raftkv {
         EtcdConnection::open(self.client_ports[node], Some(&self.tls_files())).await
     }
 
+    fn etcd_endpoints(&self) -> (&[u16], Option<TlsFiles>) {
+        (&self.client_ports, Some(self.tls_files()))
+    }
+
     fn processes(&mut self) -> &mut [Supervised] {
         &mut self.processes
     }

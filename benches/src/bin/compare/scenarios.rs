@@ -1,7 +1,7 @@
 //! Scenarios that run on both stores in addition to the closed loop: range reads, leader failover
 //! and restart.
 
-use crate::etcd::EtcdConnection;
+use crate::etcd::{EtcdConnection, TlsFiles};
 use crate::memory::{in_parallel, status_kib};
 use crate::statistics::median;
 use crate::supervised::Supervised;
@@ -40,6 +40,12 @@ pub(crate) enum Scenario {
     Large,
     /// The longest wait of a put, with raftkv at half its peak rate
     Soak,
+    /// Kubernetes: updates of 20,000 objects, with watchers and compaction
+    KubernetesUpdates,
+    /// Kubernetes: creating, listing and getting 100,000 objects
+    KubernetesReads,
+    /// Kubernetes: 100,000 Lease objects that are renewed every 10 s, and a million other objects
+    KubernetesLeases,
 }
 
 /// Access to the individual nodes of a store that serves etcd's API.
@@ -49,6 +55,8 @@ pub(crate) trait Members {
     async fn open(&self, node: usize) -> anyhow::Result<EtcdConnection>;
 
     fn processes(&mut self) -> &mut [Supervised];
+    /// Returns the client ports of all nodes, and a client's files if the nodes use TLS.
+    fn etcd_endpoints(&self) -> (&[u16], Option<TlsFiles>);
 
     async fn follower(&self) -> anyhow::Result<usize> {
         Ok(usize::from(self.leader().await? == 0))

@@ -3,6 +3,7 @@
 
 use crate::arguments::Arguments;
 use crate::etcd::{Etcd, EtcdSettings};
+use crate::kubernetes::Traffic;
 use crate::raftkv::Raftkv;
 use crate::scenarios::{ATTEMPT, Members, Scenario, TIMEOUT, failover, range, restart};
 use crate::scorecard::Goal::{AtLeast, AtMost};
@@ -79,6 +80,9 @@ impl Stage<'_> {
                     ..Score::new("puts/s of 1 MiB", AtLeast(0.3), ours, disk / 3.0)
                 }]
             }
+            Scenario::KubernetesUpdates => self.kubernetes(Traffic::Updates).await?,
+            Scenario::KubernetesReads => self.kubernetes(Traffic::Reads).await?,
+            Scenario::KubernetesLeases => self.kubernetes(Traffic::Leases).await?,
             Scenario::Soak => {
                 let [ours, disk] = self.raftkv(3, async |it| soak(it, self.folder, arguments).await).await?;
                 let name = format!("longest wait in {} s at half of peak, ms", arguments.soak_seconds);
@@ -86,6 +90,12 @@ impl Stage<'_> {
                 vec![score(&name, ours), score("the disk's longest fdatasync meanwhile, ms", disk)]
             }
         })
+    }
+
+    async fn kubernetes(&self, traffic: Traffic) -> anyhow::Result<Vec<Score>> {
+        let theirs = self.etcd(async |it| traffic.run(it, self.arguments).await).await?;
+        let ours = self.raftkv(3, async |it| traffic.run(it, self.arguments).await).await?;
+        Ok(traffic.scores(&ours, &theirs))
     }
 
     async fn etcd<T>(&self, work: impl AsyncFnOnce(&mut Etcd) -> anyhow::Result<T>) -> anyhow::Result<T> {
