@@ -2,20 +2,25 @@
 //!
 //! ```text
 //!  apply thread ─notify─▶ thread "watches" ──events──▶ table ◀──step── a watcher's task ──▶ stream
-//!                              │                                            │
-//!                        changes, values                              older changes
-//!                              ▼                                            ▼
-//!                            state                                        state
+//!       │                      ▲                                            │
+//!       └── changes, values ───┘                                      older changes
+//!                                                                           ▼
+//!                                                                         state
 //! ```
 //!
 //! The table of watchers and their filters are in [`replica::watch`].
 //!
 //! This module shares the table of watchers between threads, and gathers events for the table.
 //!
-//! After applying entries, the apply thread only sends a notification, and only if there are
-//! watchers. The notification channel has a capacity of one. The gathering thread reads all changes
+//! The state machine queues the changes that it applies, with their values
+//! (`storage/src/state/read/handover.rs`). The apply thread then sends a notification, if there are
+//! watchers. The notification channel has a capacity of one. The gathering thread takes all changes
 //! since its last pass, so it gathers a burst of writes together. The lock on the table is held
 //! only for short lookups, and never while reading from disk, encoding or sending.
+//!
+//! If the gathering thread falls behind, the apply thread waits for it. A saturated node therefore
+//! delivers events before it accepts more writes. Gathering never waits for a client, so a client
+//! that does not read cannot slow down writes.
 //!
 //! Without watchers there are no notifications, and the table falls behind until the next watcher
 //! brings it up to date. That watcher increments the count of watchers *before* it reads the newest
@@ -31,7 +36,8 @@ use replica::watch::{Gathered, Step, WatchFilter, WatchTable, WatcherId, watch_e
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering, fence};
-use storage::state::{ChangePosition, Interest, PartBounds, ReadError};
+use std::time::Duration;
+use storage::state::{Interest, PartBounds, ReadError};
 use tokio::sync::{Notify, Semaphore};
 use transport::EncodedWatchEvent;
 
@@ -41,6 +47,8 @@ const RING_BYTES_MAX: usize = 16 << 20;
 const EVENT_OVERHEAD_BYTES: usize = 160;
 /// The limits on how much is gathered in one step.
 const PART: PartBounds = PartBounds { bytes: 1 << 20, revision_bytes: RING_BYTES_MAX };
+/// How long the apply thread waits for the gathering thread after one run of entries.
+const GATHERING_WAIT_MAX: Duration = Duration::from_millis(50);
 /// The maximum number of watchers that read from disk concurrently.
 const DISK_READERS_MAX: usize = 4;
 
@@ -138,7 +146,7 @@ impl WatchHub {
             let (first, last) = revisions.into_inner();
             let mut interest = |key: &[u8], is_delete: bool| -> Interest { self.lock().table.interest(key, is_delete) };
             // A watcher that keeps up gets its events even if they were compacted a moment later.
-            match reader.recent_changes(ChangePosition::start_of(first), last, PART, &mut interest) {
+            match reader.gather_changes(first, last, PART, &mut interest) {
                 // The revision is too large for the ring buffer, so watchers read it from disk in
                 // parts.
                 Ok(part) if part.is_within_revision() => self.update(|table, wake| table.skip(first, wake)),
@@ -257,18 +265,20 @@ impl WatchNotifier {
         (WatchNotifier { hub, sender }, receiver)
     }
 
-    /// Signals that entries were applied and published. Never waits.
+    /// Signals that entries were applied and published. Waits briefly if gathering is far behind.
     pub(crate) fn notify(&self) {
         fence(Ordering::SeqCst);
-        if self.hub.watchers.load(Ordering::Relaxed) > 0 {
-            // If the channel is full, the thread has not received the last notification yet, and
-            // will see this change too. If it is disconnected, the node is stopping.
-            let _ = self.sender.try_send(());
+        if self.hub.watchers.load(Ordering::Relaxed) == 0 {
+            return;
+        }
+        // If the channel is full, the thread has not received the last notification yet, and will
+        // see this change too. If it is disconnected, the node is stopping.
+        if self.sender.try_send(()).is_err() && self.hub.shared.reader().is_gathering_behind() {
+            // The channel has capacity again when the thread has caught up.
+            let _ = self.sender.send_timeout((), GATHERING_WAIT_MAX);
         }
     }
-}
 
-impl WatchNotifier {
     /// Wakes all watchers after users or roles have changed, so that they check their permissions
     /// again.
     pub(crate) fn access_changed(&self) {

@@ -316,6 +316,7 @@ impl<E: Engine> StateMachine<E> {
         let ((entries, attestation), outcomes_before) = (Audit::begin_run(reader, entries)?, outcomes.len());
         let decoded = DecodedRun::decode(entries, *format_max)?;
         let mut run = Run::start(reader.engine(), *progress, *cluster_meta, in_memory, *bounds, &decoded)?;
+        *run.recorded() = reader.handover().begin_run();
         run.apply(&decoded, |position, results| outcomes.push(Applied { index: position.index, results }))?;
         audit.extend(progress, &entries[..outcomes.len() - outcomes_before], attestation, run.batch());
         // Publish before the write: a reader that sees the written rows must be checked against the
@@ -323,6 +324,9 @@ impl<E: Engine> StateMachine<E> {
         reader.publish_access(run.access());
         *cluster_meta = run.cluster_meta();
         reader.counts().publish(run.take_key_events());
+        if let Some(recorded) = run.recorded().take() {
+            reader.handover().push(recorded);
+        }
         *rewritten_bytes += run.rewritten_bytes() as u64;
         work.join(run.work());
         // Publish before the write: once the compaction is durable, dead rows may be dropped, and

@@ -182,6 +182,26 @@ proptest! {
         apply(&mut machine, &batches);
         check(&machine.reader(), &Model::of(&batches), &queries);
     }
+
+    #[test]
+    fn gathered_changes_match_the_model((batches, queries) in cases()) {
+        let mut machine = open(MemoryEngine::new());
+        let (reader, query) = (machine.reader(), &queries[0]);
+        let (mut next, mut found) = (2, Vec::new());
+        // The first changes come from the tables, and later ones from memory, in several runs.
+        for entries in entries(&batches).chunks(2) {
+            entries.chunks(1).for_each(|entry| machine.apply(entry, &mut Vec::new()).unwrap());
+            while next <= reader.revision() {
+                let mut interest = |key: &[u8], is_delete: bool| query.interest(key, is_delete);
+                let bounds = PartBounds { revision_bytes: usize::MAX, ..query.bounds };
+                let part = reader.gather_changes(next, reader.revision(), bounds, &mut interest).unwrap();
+                next = part.next.revision;
+                found.extend(part.changes);
+            }
+        }
+        let model = Model::of(&batches);
+        prop_assert_eq!(found, model.between(1, model.revision, query));
+    }
 }
 
 proptest! {

@@ -341,7 +341,7 @@ impl World {
         let (first, last) = revisions.into_inner();
         let mut interest = |key: &[u8], is_delete: bool| watches.table.interest(key, is_delete);
         let bounds = PartBounds { bytes: part_bytes, revision_bytes: ring_bytes };
-        let part = match reader.recent_changes(ChangePosition::start_of(first), last, bounds, &mut interest) {
+        let part = match reader.gather_changes(first, last, bounds, &mut interest) {
             Ok(part) if part.is_within_revision() => Part::TooLarge(first),
             Ok(part) => {
                 let through = part.through();

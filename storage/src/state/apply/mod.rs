@@ -53,6 +53,7 @@ pub(super) use decoded::DecodedRun;
 use super::engine::{Batch, Engine, EngineError, Table};
 use super::error::{CorruptRow, StateError};
 use super::outcome::CommandOutcome;
+use super::read::handover::RecordedRun;
 use super::tables::access::Access;
 use super::tables::counts::KeyEvent;
 use super::tables::lease::Leases;
@@ -255,6 +256,11 @@ impl<'a, E: Engine> Run<'a, E> {
     /// The batch, to which the caller can add rows that are derived from the applied entries.
     pub(crate) fn batch(&mut self) -> &mut E::Batch<'a> {
         &mut self.writer.batch
+    }
+
+    /// The recording of the run's changes. Set it before entries are applied to record them.
+    pub(crate) fn recorded(&mut self) -> &mut Option<RecordedRun> {
+        &mut self.writer.recorded
     }
 
     /// The keys that the run has created and deleted.

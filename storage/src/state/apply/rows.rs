@@ -22,8 +22,10 @@ use super::super::engine::{Batch, Engine, EngineError, Table};
 use super::super::error::StateError;
 use super::change::Change;
 use super::overlay::{Slot, SlotValue};
+use crate::state::read::changes;
+use crate::state::read::handover::RecordedRun;
 use crate::state::tables::counts::KeyEvent;
-use crate::state::tables::layout::{self, ChangeKind};
+use crate::state::tables::layout::{self, ChangeKind, KeyValue, RECORD_HEADER_BYTES};
 use crate::state::tables::meta;
 use bytes::Bytes;
 use raft::LogPosition;
@@ -42,6 +44,8 @@ pub(super) struct Writer<'a, E: Engine> {
     /// Bytes of all rows of `history` in this run.
     superseded_bytes: u64,
     pub(super) key_events: Vec<KeyEvent>,
+    /// The changes of the run, if watches want them and they are not too large.
+    pub(super) recorded: Option<RecordedRun>,
     hasher: Xxh3,
     record: Vec<u8>,
     change: Vec<u8>,
@@ -59,6 +63,7 @@ impl<'a, E: Engine> Writer<'a, E> {
             history_bytes_max,
             superseded_bytes: 0,
             key_events: Vec::new(),
+            recorded: None,
             hasher: Xxh3::new(),
             record: Vec::new(),
             change: Vec::new(),
@@ -130,7 +135,22 @@ impl<'a, E: Engine> Writer<'a, E> {
                 self.event(ChangeKind::Delete, key, revision, number);
             }
         }
+        self.recorded = self.recorded.take().and_then(|recorded| recorded.with(self.for_watches(change, revision)));
         Ok(())
+    }
+
+    /// Returns the change that was just written, as a watch reports it. The values are copied,
+    /// because a shared value would keep a much larger allocation alive.
+    fn for_watches(&self, change: &Change<'_>, revision: u64) -> changes::Change {
+        let new = if change.new.is_some() { &self.record[RECORD_HEADER_BYTES..] } else { &[] };
+        let old = self.history.last().filter(|_| change.old.is_some());
+        let old = old.map_or(&[][..], |(_, record)| &record[RECORD_HEADER_BYTES..]);
+        let mut copied = Bytes::from([&change.key[..], new, old].concat());
+        let key = copied.split_to(change.key.len());
+        let mut pair = |slot: &Slot<'_>, bytes| KeyValue::new(key.clone(), slot.header, copied.split_to(bytes));
+        let value = change.new.as_ref().map(|slot| pair(slot, new.len()));
+        let previous = change.old.as_ref().map(|slot| pair(slot, old.len()));
+        changes::Change { revision, key, value, previous }
     }
 
     /// Moves the old value of a key to history.

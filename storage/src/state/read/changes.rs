@@ -16,7 +16,6 @@
 //! values that the changed keys had before that revision may be gone, and are left out.
 
 use super::reader::{StateReader, progress};
-use super::walk;
 use crate::state::engine::{Cursor, Engine, Snapshot, Table};
 use crate::state::error::{CorruptRow, ReadError};
 use crate::state::tables::layout::{self, ChangeKind, KeyValue, LayoutError};
@@ -211,7 +210,7 @@ impl<E: Engine> StateReader<E> {
         let mut cursor = snapshot.cursor(Table::Changes, &lower, Some(&upper));
         cursor.seek_first();
         let mut part = Changes { changes: Vec::new(), next: ChangePosition::start_of(last + 1) };
-        let (mut visited, mut bytes) = (0, 0);
+        let (mut visited, mut bytes, mut values) = (0, 0, Values { snapshot, history: None, row_key: Vec::new() });
         // The current revision, and how much of it the part has.
         let (mut current, mut current_bytes, mut current_changes) = (from.revision, 0, 0);
         while let Some((row, value)) = cursor.item() {
@@ -237,7 +236,7 @@ impl<E: Engine> StateReader<E> {
             let (kind, key) = layout::split_change(value).map_err(corrupt)?;
             let wanted = interest(key, kind == ChangeKind::Delete);
             if wanted != Interest::Nothing {
-                let change = self.change(floor, snapshot, revision, kind, key, wanted == Interest::WithPrevious)?;
+                let change = self.change(floor, &mut values, revision, kind, key, wanted == Interest::WithPrevious)?;
                 bytes += change.bytes();
                 current_bytes += change.bytes();
                 current_changes += 1;
@@ -253,7 +252,7 @@ impl<E: Engine> StateReader<E> {
     fn change<S: Snapshot>(
         &self,
         floor: Floor,
-        snapshot: &S,
+        values: &mut Values<'_, S>,
         revision: u64,
         kind: ChangeKind,
         key: &[u8],
@@ -262,15 +261,12 @@ impl<E: Engine> StateReader<E> {
         let key = Bytes::copy_from_slice(key);
         let missing = || CorruptRow::new(Table::Current, &key, LayoutError::Missing);
         let value = match kind {
-            ChangeKind::Put => {
-                let written = value_at(snapshot, &key, revision)?.filter(|kv| kv.mod_revision == revision);
-                Some(written.ok_or_else(missing)?)
-            }
+            ChangeKind::Put => Some(values.written_at(&key, revision)?.ok_or_else(missing)?),
             ChangeKind::Delete => None,
         };
         let is_new = value.as_ref().is_some_and(|kv| kv.version == 1);
         let previous = if with_previous && !is_new {
-            let held = value_at(snapshot, &key, revision - 1)?;
+            let held = values.superseded_from(&key, revision)?.filter(|kv| kv.mod_revision < revision);
             // Checked after the look-up: a value that is missing then has been compacted.
             if revision <= self.floor(floor) { None } else { Some(held.ok_or_else(missing)?) }
         } else {
@@ -280,19 +276,40 @@ impl<E: Engine> StateReader<E> {
     }
 }
 
-/// Reads a key's value at a revision from one snapshot.
-fn value_at<S: Snapshot>(snapshot: &S, key: &Bytes, revision: u64) -> Result<Option<KeyValue>, ReadError> {
-    let pair = |table, record: &Bytes| {
-        KeyValue::from_record(key.clone(), record).map_err(|cause| CorruptRow::new(table, key, cause))
-    };
-    if let Some(record) = snapshot.load(Table::Current, key)? {
-        let kv = pair(Table::Current, &record)?;
-        if kv.mod_revision <= revision {
-            return Ok(Some(kv));
+/// Looks up the values of changes in one snapshot.
+struct Values<'s, S: Snapshot + 's> {
+    snapshot: &'s S,
+    /// All look-ups share one cursor, because creating a cursor costs more than moving it.
+    history: Option<S::Cursor<'s>>,
+    row_key: Vec<u8>,
+}
+
+impl<S: Snapshot> Values<'_, S> {
+    /// Returns the value that a revision wrote to a key.
+    fn written_at(&mut self, key: &Bytes, revision: u64) -> Result<Option<KeyValue>, ReadError> {
+        let is_wanted = |kv: &KeyValue| kv.mod_revision == revision;
+        let current = self.snapshot.load(Table::Current, key)?.map(|record| pair(Table::Current, key, &record));
+        match current.transpose()?.filter(is_wanted) {
+            Some(kv) => Ok(Some(kv)),
+            None => Ok(self.superseded_from(key, revision + 1)?.filter(is_wanted)),
         }
     }
-    let superseded = walk::superseded_value(snapshot, key, revision, None)?;
-    Ok(superseded.map(|record| pair(Table::History, &record)).transpose()?)
+
+    /// Returns the key's first value that was superseded at `revision` or later.
+    fn superseded_from(&mut self, key: &Bytes, revision: u64) -> Result<Option<KeyValue>, ReadError> {
+        self.row_key.clear();
+        layout::history_key(key, revision, &mut self.row_key);
+        let cursor = self.history.get_or_insert_with(|| self.snapshot.cursor(Table::History, &[], None));
+        cursor.seek(&self.row_key);
+        cursor.check()?;
+        let escaped = &self.row_key[..self.row_key.len() - size_of::<u64>()];
+        let record = cursor.item().filter(|(row, _)| row.starts_with(escaped));
+        Ok(record.map(|(_, record)| pair(Table::History, key, &Bytes::copy_from_slice(record))).transpose()?)
+    }
+}
+
+fn pair(table: Table, key: &Bytes, record: &Bytes) -> Result<KeyValue, CorruptRow> {
+    KeyValue::from_record(key.clone(), record).map_err(|cause| CorruptRow::new(table, key, cause))
 }
 
 #[cfg(test)]

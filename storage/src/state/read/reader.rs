@@ -16,6 +16,7 @@
 //! the old state, whose files stay until its last reader is dropped.
 
 use super::budget::ReadBudget;
+use super::handover::Handover;
 use super::pin::Pins;
 use super::scan::{Scan, ScanOptions};
 use super::walk;
@@ -60,6 +61,7 @@ struct Shared<E> {
     /// Revisions that are still being read, even if they are compacted.
     pins: Pins,
     counts: KeyCounts,
+    handover: Handover,
     /// The cluster's time in milliseconds since 1970.
     time_ms: AtomicU64,
     /// Whether access control is on.
@@ -91,7 +93,17 @@ impl<E: Engine> StateReader<E> {
         let counts = KeyCounts::new(revision);
         let (revision, pins) = (AtomicU64::new(revision), Pins::default());
         StateReader {
-            shared: Arc::new(Shared { engine, revision, compacted, pins, counts, time_ms, is_guarded, access }),
+            shared: Arc::new(Shared {
+                engine,
+                revision,
+                compacted,
+                pins,
+                counts,
+                handover: Handover::default(),
+                time_ms,
+                is_guarded,
+                access,
+            }),
             budget: None,
         }
     }
@@ -101,6 +113,10 @@ impl<E: Engine> StateReader<E> {
     #[must_use]
     pub fn with_budget(self, budget: ReadBudget) -> StateReader<E> {
         StateReader { budget: Some(budget), ..self }
+    }
+
+    pub(crate) fn handover(&self) -> &Handover {
+        &self.shared.handover
     }
 
     pub(crate) fn budget(&self) -> Option<&ReadBudget> {
