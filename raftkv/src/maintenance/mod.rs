@@ -72,6 +72,11 @@ impl Maintenance {
                 audit: recovered.audit.clone(),
                 service: service.clone(),
                 peers: peers.clone(),
+                state: host.shared.clone(),
+                applied: host.applied.clone(),
+                inbox: host.inbox.clone(),
+                reporter: host.reporter.clone(),
+                failures: host.failures.clone(),
             }),
             checker: Arc::new(Checker {
                 comparisons: Comparisons::default(),

@@ -46,7 +46,7 @@ async fn interval(auditor: &Auditor) -> Option<Duration> {
     if !auditor.peers.leads() {
         return None;
     }
-    settings(auditor.host()).await.ok()??.interval_ms.map(Duration::from_millis)
+    settings(auditor).await.ok()??.interval_ms.map(Duration::from_millis)
 }
 
 /// Pauses briefly, and then waits until this node is the leader and auditing is on. A membership
@@ -90,10 +90,10 @@ async fn make_checkpoints(auditor: &Auditor) {
 
 /// Collects signatures for a new checkpoint if the tree has grown.
 pub(super) async fn checkpoint(auditor: &Auditor) -> anyhow::Result<()> {
-    if read_log(auditor.host(), |log| Ok(log.has_news())).await.map_err(refused)? {
+    if read_log(auditor, |log| Ok(log.has_news())).await.map_err(refused)? {
         propose(auditor, AuditRecord::Seal).await.map_err(refused)?;
     }
-    let unsigned = read_log(auditor.host(), |log| {
+    let unsigned = read_log(auditor, |log| {
         let size = log.sealed();
         (size > log.signed()).then(|| Ok((size, log.root(size)?, log.key_set_at(size)?))).transpose()
     });
@@ -128,11 +128,11 @@ async fn commit_keys(auditor: &Arc<Auditor>) {
     let (mut asked, mut changes) = (None::<Instant>, auditor.audit.changes.subscribe());
     loop {
         wait_for_next_round(auditor, &mut changes).await;
-        let Ok(Some(known)) = settings(auditor.host()).await else { continue };
+        let Ok(Some(known)) = settings(auditor).await else { continue };
         // A member under repair may have lost its key with its log.
         let may_need_key = |member: &Member| member.under_repair || known.key_of(NodeId(member.id)).is_none();
         let is_due = asked.is_none_or(|asked| asked.elapsed() >= KEYS_INTERVAL);
-        if !is_due && !auditor.host().members.view().members.values().any(may_need_key) {
+        if !is_due && !auditor.peers.members.view().members.values().any(may_need_key) {
             continue;
         }
         asked = Some(Instant::now());
@@ -156,7 +156,7 @@ pub(super) async fn public_keys(auditor: &Arc<Auditor>) -> Vec<(Member, anyhow::
         ensure!(key.len() == PUBLIC_KEY_BYTES, "its response is not a public key");
         Ok(MemberKey { node, key })
     };
-    let members: Vec<Member> = auditor.host().members.view().members.values().cloned().collect();
+    let members: Vec<Member> = auditor.peers.members.view().members.values().cloned().collect();
     let nodes: Vec<u64> = members.iter().map(|member| member.id).collect();
     members.into_iter().zip(join_all(nodes.into_iter().map(key_of)).await).collect()
 }
@@ -165,7 +165,7 @@ async fn endorse_key_sets(auditor: &Auditor) {
     let mut changes = auditor.audit.changes.subscribe();
     loop {
         wait_for_next_round(auditor, &mut changes).await;
-        let unendorsed = read_log(auditor.host(), |log| {
+        let unendorsed = read_log(auditor, |log| {
             let mut numbers = Vec::new();
             for number in log.key_sets().saturating_sub(ENDORSED_SETS_MAX).max(1)..log.key_sets() {
                 numbers.extend(log.endorsement(number)?.is_none().then_some(number));
@@ -181,10 +181,10 @@ async fn endorse_key_sets(auditor: &Auditor) {
 }
 
 async fn endorse_key_set(auditor: &Auditor, number: u64) -> anyhow::Result<()> {
-    let sets = read_log(auditor.host(), move |log| Ok((log.key_set(number - 1)?, log.key_set(number)?)));
+    let sets = read_log(auditor, move |log| Ok((log.key_set(number - 1)?, log.key_set(number)?)));
     let ((before, next), request) = (sets.await.map_err(refused)?, sign_request(auditor, number));
-    let settings = settings(auditor.host()).await.map_err(refused)?.context("auditing is off")?;
-    let view = auditor.host().members.view();
+    let settings = settings(auditor).await.map_err(refused)?.context("auditing is off")?;
+    let view = auditor.peers.members.view();
     let can_sign = |voter: &&MemberKey| {
         view.members.contains_key(&NodeId(voter.node)) && settings.key_of(NodeId(voter.node)) == Some(&voter.key)
     };
@@ -208,7 +208,7 @@ async fn endorse_key_set(auditor: &Auditor, number: u64) -> anyhow::Result<()> {
 }
 
 fn sign_request(auditor: &Auditor, number: u64) -> wire::SignRequest {
-    wire::SignRequest { number, index: auditor.host().shared.published().applied.index.0 }
+    wire::SignRequest { number, index: auditor.state.published().applied.index.0 }
 }
 
 /// Sends a request to a member. If the member is this node, `own` produces the reply.
@@ -218,10 +218,10 @@ async fn ask<Reply: Message + Default>(
     kind: Kind,
     own: impl Future<Output = Result<Reply, Refused>>,
 ) -> anyhow::Result<Reply> {
-    if node == auditor.host().members.own().0 {
+    if node == auditor.peers.members.own().0 {
         return own.await.map_err(refused);
     }
-    let member = auditor.host().members.view().members.get(&NodeId(node)).cloned().context("it is not a member")?;
+    let member = auditor.peers.members.view().members.get(&NodeId(node)).cloned().context("it is not a member")?;
     let request = request::Kind::Audit(wire::AuditRequest { kind: Some(kind) });
     timeout(WAIT_TIMEOUT, auditor.peers.ask(&member, request)).await.map_err(|_| anyhow!("it does not respond"))?
 }

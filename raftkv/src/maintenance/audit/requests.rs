@@ -6,7 +6,7 @@
 
 use super::Auditor;
 use super::leader::{checkpoint, public_keys};
-use super::{WAIT_TIMEOUT, change_settings, propose, read, read_log, settings, wait_until_applied};
+use super::{WAIT_TIMEOUT, change_settings, propose, read, read_log, refuse_read, settings, wait_until_applied};
 use crate::maintenance::access::check_root;
 use crate::node::blocking::blocking;
 use crate::service::readable;
@@ -54,8 +54,8 @@ pub(in crate::maintenance) async fn answer(
 }
 
 async fn key_sets(auditor: &Auditor, first: u64) -> Result<wire::KeySets, Refused> {
-    let (cluster, on) = (auditor.audit.cluster.clone(), settings(auditor.host()).await?.is_some());
-    read(auditor.host(), move |reader| {
+    let (cluster, on) = (auditor.audit.cluster.clone(), settings(auditor).await?.is_some());
+    read(auditor, move |reader| {
         let mut reply = wire::KeySets { cluster, on, total: 0, sets: Vec::new() };
         let Some(log) = reader.audit_log()? else { return Ok(reply) };
         reply.total = log.key_sets();
@@ -74,13 +74,13 @@ async fn report(auditor: &Auditor, query: wire::AuditQuery) -> Result<wire::Audi
     let (votes_version, votes) = auditor.audit.votes.unless_known(query.votes_version);
     let mut report = wire::AuditReport {
         cluster: auditor.audit.cluster.clone(),
-        on: settings(auditor.host()).await?.is_some(),
+        on: settings(auditor).await?.is_some(),
         current: matches!(caught_up, Ok(Ok(()))),
         votes: votes.iter().map(SignedVote::encode).collect(),
         votes_version,
         ..wire::AuditReport::default()
     };
-    read(auditor.host(), move |reader| {
+    read(auditor, move |reader| {
         if let Some(log) = reader.audit_log()? {
             report.checkpoint = log.checkpoint()?.as_ref().map(Checkpoint::to_string);
             report.elections = log.elections_after(query.term)?.iter().map(|it| it.encode_to_vec().into()).collect();
@@ -101,7 +101,7 @@ fn unsealed(size: u64) -> Refused {
 }
 
 async fn consistency_proof(auditor: &Auditor, wire::TreeSizes { old, new }: wire::TreeSizes) -> Result<Bytes, Refused> {
-    let proof = read_log(auditor.host(), move |log| {
+    let proof = read_log(auditor, move |log| {
         (is_sealed(old, new) && is_sealed(new, log.sealed())).then(|| log.consistency_proof(old, new)).transpose()
     });
     Ok(proof.await?.ok_or_else(|| unsealed(old))?.into_flattened().into())
@@ -115,11 +115,11 @@ async fn receipt(auditor: &Auditor, client: &Identity, request: wire::Attest) ->
     auditor.audit.checkpoint_requested.notify_one();
     let signed = async {
         loop {
-            let (applied, pending) = (auditor.host().shared.published().applied.index, pending.clone());
-            if let Some(receipt) = read_log(auditor.host(), move |log| log.receipt(&pending)).await? {
+            let (applied, pending) = (auditor.state.published().applied.index, pending.clone());
+            if let Some(receipt) = read_log(auditor, move |log| log.receipt(&pending)).await? {
                 return Ok(receipt.to_string().into());
             }
-            auditor.host().applied.reached(applied.next()).await;
+            auditor.applied.reached(applied.next()).await;
             // Under load, most entries are not checkpoints, so do not check after every entry.
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -134,34 +134,34 @@ async fn attest(
     client: &Identity,
     request: wire::Attest,
 ) -> Result<Option<PendingReceipt>, Refused> {
-    let (wire::Attest { key, revision }, host, service) = (request, auditor.host(), &auditor.service);
+    let (wire::Attest { key, revision }, service) = (request, &auditor.service);
     service.limits().check_key(&key, false).and_then(|()| check_asked(revision))?;
     let _attest_permit = auditor.audit.attesting.acquire().await;
     readable(service, ReadLevel::Linearizable, None).await?;
     // The revision is chosen before the permission check, so that data written after a revocation
     // is never revealed.
-    let revision = revision.unwrap_or_else(|| host.shared.reader().revision());
+    let revision = revision.unwrap_or_else(|| auditor.state.reader().revision());
     let asked = key.clone();
-    let found = read(host, move |reader| Ok(reader.get_for_attestation(&asked, revision))).await?;
+    let found = read(auditor, move |reader| Ok(reader.get_for_attestation(&asked, revision))).await?;
     let requester = match &client.subject {
         Subject::Client(user) => Requester::User(user),
         Subject::Node(_) => auditor.peers.member(client).map(|_| Requester::Node)?,
     };
     let may_read = |access: &Access, user: &str| access.may_use(user, Right::Read, &key);
-    service.permissions(requester).check(&host.shared.reader(), may_read)?;
-    if settings(host).await?.is_none() {
+    service.permissions(requester).check(&auditor.state.reader(), may_read)?;
+    if settings(auditor).await?.is_none() {
         return Err(error(ErrorCode::Invalid, "auditing is off; enable it with `raftkv-cli audit enable`"));
     }
-    let found = found.map_err(|cause| replica::service::read_failed(&**host, cause))?;
+    let found = found.map_err(|cause| refuse_read(auditor, cause))?;
     let Some(written) = found.map(|pair| pair.mod_revision) else { return Ok(None) };
-    if host.reporter.ask_driver().await.is_some_and(|status| status.is_full) {
+    if auditor.reporter.ask_driver().await.is_some_and(|status| status.is_full) {
         return Err(error(ErrorCode::NoSpace, "the store is full, and a receipt needs additional space"));
     }
     let index = propose(auditor, AuditRecord::Attest { key: &key, revision }).await?;
     let is_asked_for = |pending: &PendingReceipt| {
         Attestation::in_leaf(&pending.leaf).is_some_and(|it| it.key == key && it.revision == written)
     };
-    let pending = read_log(host, move |log| log.attestation(index)).await?.filter(is_asked_for);
+    let pending = read_log(auditor, move |log| log.attestation(index)).await?.filter(is_asked_for);
     pending.map(Some).ok_or_else(|| error(ErrorCode::Unavailable, "the leader or the key changed during the request"))
 }
 
@@ -172,7 +172,7 @@ async fn set_auditing(auditor: &Arc<Auditor>, client: &Identity, interval_ms: Op
         let message = format!("the checkpoint interval must be from {INTERVAL_MIN:?} to {INTERVAL_MAX:?}");
         return Err(error(ErrorCode::Invalid, message));
     }
-    if settings(auditor.host()).await?.and_then(|settings| settings.interval_ms) == interval_ms {
+    if settings(auditor).await?.and_then(|settings| settings.interval_ms) == interval_ms {
         return Ok(());
     }
     let mut keys = Vec::new();
@@ -212,24 +212,24 @@ fn own_key(auditor: &Auditor) -> Result<&SigningKey, Refused> {
 /// Signs the root that this node has computed itself. The applied entries are durable in this
 /// node's log.
 pub(super) async fn cosign(auditor: &Auditor, request: wire::SignRequest) -> Result<Cosignature, Refused> {
-    wait_until_applied(auditor.host(), LogIndex(request.index)).await?;
+    wait_until_applied(auditor, LogIndex(request.index)).await?;
     let size = request.number;
-    let root = read_log(auditor.host(), move |log| is_sealed(size, log.sealed()).then(|| log.root(size)).transpose());
+    let root = read_log(auditor, move |log| is_sealed(size, log.sealed()).then(|| log.root(size)).transpose());
     let root = root.await?.ok_or_else(|| unsealed(size))?;
     // A timestamp asserts that this is the largest tree, so an older tree is signed without a
     // timestamp.
     let is_largest = auditor.audit.signed_max.fetch_max(size, Ordering::Relaxed) <= size;
     let signer =
-        Signer { node: auditor.host().members.own().0, time: is_largest.then(|| unix_seconds(SystemTime::now())) };
+        Signer { node: auditor.peers.members.own().0, time: is_largest.then(|| unix_seconds(SystemTime::now())) };
     let checkpoint = Checkpoint { cluster: auditor.audit.cluster.clone(), size, root, signatures: Vec::new() };
     Ok(checkpoint.cosign(signer, own_key(auditor)?))
 }
 
 /// Signs the statement that, in this node's own state, a key set succeeds the previous key set.
 pub(super) async fn endorse(auditor: &Auditor, request: wire::SignRequest) -> Result<Bytes, Refused> {
-    wait_until_applied(auditor.host(), LogIndex(request.index)).await?;
+    wait_until_applied(auditor, LogIndex(request.index)).await?;
     let number = request.number;
-    let sets = read_log(auditor.host(), move |log| {
+    let sets = read_log(auditor, move |log| {
         (1..log.key_sets()).contains(&number).then(|| Ok((log.key_set(number - 1)?, log.key_set(number)?))).transpose()
     });
     let (before, next) = sets.await?.ok_or_else(|| error(ErrorCode::Unavailable, "this node has no such key set"))?;
