@@ -67,13 +67,15 @@ impl Metrics {
     pub(crate) fn new(clock: Clock, first_timestamp: u64) -> Metrics {
         let mut registry = Registry::with_prefix(PREFIX);
         let mut seconds = |name, help| registered(&mut registry, name, help, Histogram::of_durations());
-        let commit_seconds = seconds("commit_seconds", "On the leader: from proposing an entry to its commit");
-        let log_write_seconds = seconds("log_write_seconds", "Writing to the log, with the fdatasync");
-        let apply_seconds = seconds("apply_seconds", "Applying committed entries to the state");
-        let reclaim_seconds = seconds("reclaim_seconds", "Steps that free the space of compacted data");
+        let commit_seconds =
+            seconds("commit_seconds", "Time from proposing an entry until it is committed, measured on the leader");
+        let log_write_seconds = seconds("log_write_seconds", "Duration of each write to the log, including fdatasync");
+        let apply_seconds = seconds("apply_seconds", "Time to apply a batch of committed entries to the state");
+        let reclaim_seconds =
+            seconds("reclaim_seconds", "Duration of each step that frees the disk space of compacted revisions");
         let mut entries = |name, help| registered(&mut registry, name, help, Histogram::of_counts());
-        let log_write_entries = entries("log_write_entries", "Entries in one write to the log");
-        let apply_entries = entries("apply_entries", "Entries applied together");
+        let log_write_entries = entries("log_write_entries", "Number of entries in each write to the log");
+        let apply_entries = entries("apply_entries", "Number of entries in each applied batch");
         let mut counter = |name, help| registered(&mut registry, name, help, Counter::default());
         Metrics {
             commit_seconds,
@@ -85,16 +87,19 @@ impl Metrics {
             reclaim_seconds,
             rocksdb_stalled_seconds: counter(
                 "rocksdb_stalled_seconds",
-                "Seconds in which RocksDB slowed writes down or stopped them",
+                "Time during which RocksDB slowed down or stopped writes",
             ),
-            leader_changes: counter("leader_changes", "Leaders that this node has followed since its start"),
-            snapshots_sent: counter("snapshots_sent", "Snapshots that other nodes have begun to fetch"),
+            leader_changes: counter("leader_changes", "Number of leader changes that this node has seen"),
+            snapshots_sent: counter("snapshots_sent", "Number of snapshots that other nodes have started to fetch"),
             snapshot_sent_bytes: counter(
                 "snapshot_sent_bytes",
-                "Size of the snapshots that others have begun to fetch",
+                "Total size of the snapshots that other nodes have started to fetch",
             ),
-            snapshots_received: counter("snapshots_received", "Snapshots that this node has fetched"),
-            snapshot_received_bytes: counter("snapshot_received_bytes", "Bytes received for snapshots"),
+            snapshots_received: counter("snapshots_received", "Number of snapshots that this node has fetched"),
+            snapshot_received_bytes: counter(
+                "snapshot_received_bytes",
+                "Number of snapshot bytes that this node has received",
+            ),
             round_trips: RoundTrips::new(clock, first_timestamp),
             state_hashes: StateHashes::default(),
             registry,
@@ -103,7 +108,7 @@ impl Metrics {
 
     /// Appends all recorded metrics to `out`, in the OpenMetrics text format.
     pub(crate) fn encode(&self, out: &mut String) {
-        encode_registry(out, &self.registry).expect("a string takes everything");
+        encode_registry(out, &self.registry).expect("writing to a string cannot fail");
     }
 }
 

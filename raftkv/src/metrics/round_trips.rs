@@ -51,7 +51,7 @@ impl RoundTrips {
     }
 
     fn measured(&self, peer: NodeId, time: Duration) {
-        let nanos = u64::try_from(time.as_nanos()).expect("it is at most a minute");
+        let nanos = u64::try_from(time.as_nanos()).expect("a round-trip time is at most AGE_MAX");
         if let Some(known) = self.peers.read().get(&peer) {
             let before = known.load(Ordering::Relaxed);
             // If two responses arrive at the same time, one measurement may be lost.

@@ -43,10 +43,18 @@ impl RequestTimes {
     }
 
     pub(crate) fn register(&self, registry: &mut Registry) {
-        registry.register("write_seconds", "Answering a write, the majority's disks included", self.writes.clone());
-        registry.register("read_seconds", "Answering a get or a transaction that only reads", self.reads.clone());
-        registry.register("writes_in_progress", "Writes without an answer", self.writes_in_progress.clone());
-        registry.register("request_errors", "Reads and writes that were answered with an error", self.errors.clone());
+        registry.register(
+            "write_seconds",
+            "Latency of writes, including the time for a majority to store them on disk",
+            self.writes.clone(),
+        );
+        registry.register("read_seconds", "Latency of gets and read-only transactions", self.reads.clone());
+        registry.register(
+            "writes_in_progress",
+            "Number of writes waiting for a response",
+            self.writes_in_progress.clone(),
+        );
+        registry.register("request_errors", "Number of reads and writes that returned an error", self.errors.clone());
     }
 
     /// Counts an error that a client gets.

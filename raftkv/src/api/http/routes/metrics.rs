@@ -51,34 +51,47 @@ pub(crate) async fn metrics_page(host: &Arc<ServerHost>, diagnostics: &Diagnosti
     scrape.of_state(&status, &disk);
     scrape.of_rocksdb(&disk.rocks);
     if let Some(dropped) = disk.process.dropped_datagrams {
-        scrape.counter("dropped_datagrams", "Datagrams dropped because a UDP buffer was full", dropped);
+        scrape.counter("dropped_datagrams", "Number of datagrams dropped because a UDP buffer was full", dropped);
     }
     scrape.counter(
         "dropped_log_lines",
-        "Log lines that standard error did not take",
+        "Number of log lines dropped because standard error was blocked or could not be written",
         crate::log_output::dropped_lines(),
     );
-    scrape.gauge("uptime_seconds", "Time since the start of the node", status.uptime_ms / 1000);
+    scrape.gauge("uptime_seconds", "Time since the node started", status.uptime_ms / 1000);
     let expiry = host.certificates.status().certificates.into_iter().map(|it| (it.name, it.expires as f64));
-    scrape.gauges("certificate_expiry_timestamp_seconds", "When a certificate expires", "certificate", expiry);
+    scrape.gauges(
+        "certificate_expiry_timestamp_seconds",
+        "Expiry time of each certificate, as a Unix timestamp",
+        "certificate",
+        expiry,
+    );
     let about = [("version", status.version), ("cluster", status.cluster), ("node", status.name)];
-    scrape.0.register("node", "This node", Info::new(about.to_vec()));
+    scrape.0.register(
+        "node",
+        "Version of raftkv, name of the cluster and name of this node",
+        Info::new(about.to_vec()),
+    );
 
     let mut text = String::new();
     diagnostics.metrics.encode(&mut text);
     for registry in [&scrape.0, &of_process(&disk.process)] {
-        encode_registry(&mut text, registry).expect("a string takes everything");
+        encode_registry(&mut text, registry).expect("writing to a string cannot fail");
     }
-    encode_eof(&mut text).expect("a string takes everything");
+    encode_eof(&mut text).expect("writing to a string cannot fail");
     Some(([(header::CONTENT_TYPE, OPEN_METRICS)], text))
 }
 
 /// Returns the process metrics, under Prometheus's standard names.
 fn of_process(process: &ProcessFacts) -> Registry {
     let mut scrape = Scrape(Registry::with_prefix("process"));
-    scrape.0.register("cpu_seconds", "CPU time of the process", ConstCounter::new(process.cpu_time.as_secs_f64()));
-    scrape.some_gauge("open_fds", "Open file descriptors of the process", process.open_files);
-    scrape.some_gauge("resident_memory_bytes", "Memory of the process", process.resident_bytes);
+    scrape.0.register(
+        "cpu_seconds",
+        "CPU time that the process has used",
+        ConstCounter::new(process.cpu_time.as_secs_f64()),
+    );
+    scrape.some_gauge("open_fds", "Number of open file descriptors", process.open_files);
+    scrape.some_gauge("resident_memory_bytes", "Resident memory of the process", process.resident_bytes);
     scrape.0
 }
 
@@ -142,36 +155,53 @@ impl Scrape {
     }
 
     fn of_raft(&mut self, driver: &DriverStatus) {
-        self.gauge("is_leader", "1 if this node leads", (driver.role == Role::Leader).into());
-        self.gauge("has_leader", "1 if this node knows a leader", driver.leader.is_some().into());
-        self.gauge("term", "The term", driver.term.0);
-        self.gauge("log_last_index", "The last entry of the log", driver.log_last.0);
-        self.gauge("commit_index", "The last committed entry", driver.commit.0);
-        self.gauge("applied_index", "The last applied entry", driver.applied.0);
+        self.gauge("is_leader", "1 if this node is the leader", (driver.role == Role::Leader).into());
+        self.gauge("has_leader", "1 if this node knows which node is the leader", driver.leader.is_some().into());
+        self.gauge("term", "Current Raft term", driver.term.0);
+        self.gauge("log_last_index", "Index of the last entry in the log", driver.log_last.0);
+        self.gauge("commit_index", "Index of the last entry that is known to be committed", driver.commit.0);
+        self.gauge("applied_index", "Index of the last entry applied to the state", driver.applied.0);
         self.gauge("log_bytes", "Size of the log on disk", driver.log_bytes);
-        self.gauge("voters", "Members that vote", driver.membership.voters().len() as u64);
-        self.gauge("under_repair", "1 while the others repair this node", driver.repair.is_some().into());
-        self.counter("dropped_messages", "Outdated or invalid messages from other nodes", driver.dropped_messages);
+        self.gauge("voters", "Number of voting members", driver.membership.voters().len() as u64);
+        self.gauge("under_repair", "1 while the other members are repairing this node", driver.repair.is_some().into());
+        self.counter(
+            "dropped_messages",
+            "Number of messages from other nodes that were dropped as outdated or invalid",
+            driver.dropped_messages,
+        );
     }
 
     /// Only a leader has peers.
     fn of_peers(&mut self, driver: &DriverStatus, metrics: &Metrics) {
         let peers = || driver.peers.iter().map(|peer| (peer.id.to_string(), peer));
         let lag = peers().map(|(id, peer)| (id, driver.log_last.0.saturating_sub(peer.matched.0) as f64));
-        self.gauges("peer_lag_entries", "Entries that a peer has not acknowledged", "peer", lag);
+        self.gauges("peer_lag_entries", "Number of entries that a peer has not acknowledged", "peer", lag);
         let silence = peers().map(|(id, peer)| (id, peer.silent_for.as_secs_f64()));
-        self.gauges("peer_silence_seconds", "Time since a peer's last answer", "peer", silence);
+        self.gauges("peer_silence_seconds", "Time since the last response from a peer", "peer", silence);
         let trips = peers().filter_map(|(id, peer)| Some((id, metrics.round_trips.of(peer.id)?.as_secs_f64())));
-        self.gauges("peer_round_trip_seconds", "Time from a message to a peer until its answer", "peer", trips);
+        self.gauges("peer_round_trip_seconds", "Smoothed round-trip time to a peer", "peer", trips);
         let differs = peers().filter_map(|(id, peer)| Some((id, metrics.state_hashes.differs(peer.id)?.into())));
-        self.gauges("peer_state_differs", "1 if a peer has another state after the same entries", "peer", differs);
+        self.gauges(
+            "peer_state_differs",
+            "1 if a peer's state differs from the leader's after applying the same entries",
+            "peer",
+            differs,
+        );
     }
 
     fn of_links(&mut self, links: &PeerCounts) {
-        self.counter("peer_messages_sent", "Messages to other nodes", links.sent);
-        self.counter("peer_messages_received", "Messages from other nodes", links.received);
-        self.counter("peer_messages_refused", "Messages to other nodes that found the queue full", links.refused_full);
-        self.counter("peer_messages_lost", "Messages to other nodes that were lost with their connection", links.lost);
+        self.counter("peer_messages_sent", "Number of messages sent to other nodes", links.sent);
+        self.counter("peer_messages_received", "Number of messages received from other nodes", links.received);
+        self.counter(
+            "peer_messages_refused",
+            "Number of messages not sent to other nodes because the send queue was full",
+            links.refused_full,
+        );
+        self.counter(
+            "peer_messages_lost",
+            "Number of messages to other nodes that were lost because the connection broke",
+            links.lost,
+        );
     }
 
     fn of_requests(&mut self, host: &ServerHost, driver: &DriverStatus, metrics: &Metrics) {
@@ -183,38 +213,46 @@ impl Scrape {
             ("reads", host.reads.len() as f64),
         ];
         let queues = queues.into_iter().map(|(name, length)| (name.to_owned(), length));
-        self.gauges("queue_length", "What waits for the node's threads", "queue", queues);
-        self.gauge("watchers", "Watches that this node serves", host.watches.watchers() as u64);
-        self.gauge("watch_backlog_revisions", "How far the slowest watch is behind", host.watches.backlog());
+        self.gauges("queue_length", "Number of items waiting in each internal queue", "queue", queues);
+        self.gauge("watchers", "Number of watches that this node serves", host.watches.watchers() as u64);
+        self.gauge(
+            "watch_backlog_revisions",
+            "Number of revisions by which the slowest watch is behind",
+            host.watches.backlog(),
+        );
     }
 
     fn of_state(&mut self, status: &NodeStatus, disk: &FromDisk) {
-        self.gauge("revision", "The newest revision of the state", status.revision);
-        self.gauge("compacted_revision", "The oldest revision that can be read", status.compacted);
+        self.gauge("revision", "Latest revision of the state", status.revision);
+        self.gauge("compacted_revision", "Oldest revision that can be read", status.compacted);
         self.gauge(
             "state_bytes",
-            "Size of the state, on disk and in memory that waits for the disk",
+            "Size of the state, including data in memory that has not been flushed to disk",
             status.state_bytes,
         );
-        self.gauge("quota_bytes", "Quota for the size of the state; 0 for none", status.quota_bytes.unwrap_or(0));
+        self.gauge(
+            "quota_bytes",
+            "Quota for the size of the state, or 0 if there is no quota",
+            status.quota_bytes.unwrap_or(0),
+        );
         self.gauge("full", "1 if the state has reached its quota", status.full.into());
         self.gauge("disk_free_bytes", "Free space on the data directory's file system", status.disk_free_bytes);
-        self.some_gauge("leases", "Leases, at most 100,000", disk.leases);
-        self.some_gauge("sessions", "Sessions of clients, at most 100,000", disk.sessions);
+        self.some_gauge("leases", "Number of leases, capped at 100,000", disk.leases);
+        self.some_gauge("sessions", "Number of client sessions, capped at 100,000", disk.sessions);
     }
 
     fn of_rocksdb(&mut self, rocks: &RocksStatistics) {
         self.gauge(
             "rocksdb_pending_compaction_bytes",
-            "Data that RocksDB has to merge",
+            "Size of the data waiting for RocksDB compaction",
             rocks.compaction_pending_bytes,
         );
         self.gauge(
             "rocksdb_level0_files",
-            "Files that wait to be merged; at 24 writes slow down",
+            "Number of level-0 files waiting for RocksDB compaction; writes slow down at 24 files",
             rocks.level0_files_max,
         );
-        self.gauge("rocksdb_write_stopped", "1 while RocksDB takes no writes", rocks.write_stopped.into());
-        self.counter("background_errors", "Failed flushes and merges", rocks.background_errors);
+        self.gauge("rocksdb_write_stopped", "1 while RocksDB does not accept writes", rocks.write_stopped.into());
+        self.counter("background_errors", "Number of failed RocksDB flushes and compactions", rocks.background_errors);
     }
 }
