@@ -7,6 +7,10 @@
 //! There is no open loop (a fixed arrival rate), which would show the queueing delay at a given
 //! load. In a closed loop, throughput determines the mean latency: clients = throughput × mean
 //! latency.
+//!
+//! `raftkv-cli bench` has its own loop, because it counts latencies by completion time, stops at a
+//! permanent error and can be interrupted. This loop counts latencies by start time, checks the
+//! values that it reads, and also drives etcd.
 
 use crate::cpu::CpuClock;
 use crate::measurement::{Measurement, Tally, Window};
@@ -19,14 +23,14 @@ use tokio::task::JoinSet;
 
 /// How long a client pauses after a failure.
 const FAILURE_PAUSE: Duration = Duration::from_millis(10);
-/// How long to wait for the last responses after the window.
+/// How long to wait for the last responses after the measurement window ends.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of clients that write all keys before the measurement.
 const PRELOAD_CLIENTS: usize = 64;
 /// The timeout for writing all keys.
 const PRELOAD_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The settings of one cell.
+/// The settings of one cell of the results table.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Plan {
     pub(crate) operation: Operation,
@@ -35,7 +39,7 @@ pub(crate) struct Plan {
     pub(crate) measured: Duration,
 }
 
-/// Measures one cell over open connections.
+/// Measures one cell, using connections that are already open.
 pub(crate) async fn run<T: Target>(
     connections: &[T],
     workload: &Arc<Workload>,
@@ -44,7 +48,7 @@ pub(crate) async fn run<T: Target>(
 ) -> anyhow::Result<Measurement> {
     assert!(
         !connections.is_empty() && plan.clients > 0,
-        "{} clients on {} connections",
+        "at least one client and one connection are required, but there are {} clients and {} connections",
         plan.clients,
         connections.len()
     );
@@ -60,10 +64,14 @@ pub(crate) async fn run<T: Target>(
     tokio::time::sleep_until(window.until.into()).await;
     let cpu = CpuClock::read(store_processes)?.since(before);
     let tally = tokio::time::timeout(DRAIN_TIMEOUT, collect(&mut clients)).await.with_context(|| {
-        format!("{} s after the end some of {} clients still wait for an answer", DRAIN_TIMEOUT.as_secs(), plan.clients)
+        format!(
+            "{} s after the measurement ended, some of the {} clients are still waiting for a response",
+            DRAIN_TIMEOUT.as_secs(),
+            plan.clients
+        )
     })??;
     if tally.completed() == 0 {
-        let cause = tally.first_failure().unwrap_or("every operation took longer than that");
+        let cause = tally.first_failure().unwrap_or("no operation completed during the measurement");
         bail!("no {} succeeded in {} s: {cause}", plan.operation, plan.measured.as_secs());
     }
     Ok(Measurement { tally, measured: plan.measured, cpu })
@@ -72,7 +80,7 @@ pub(crate) async fn run<T: Target>(
 async fn collect(clients: &mut JoinSet<Tally>) -> anyhow::Result<Tally> {
     let mut all = Tally::new();
     while let Some(tally) = clients.join_next().await {
-        all.merge(tally.context("a client ended in a panic")?);
+        all.merge(tally.context("a client panicked")?);
     }
     Ok(all)
 }
@@ -107,7 +115,7 @@ async fn run_client<T: Target>(
     }
 }
 
-/// Writes every key once, so that each get finds a value and each put overwrites one.
+/// Writes every key once, so that each get finds a value and each put overwrites a value.
 pub(crate) async fn preload<T: Target>(connection: &T, workload: &Arc<Workload>) -> anyhow::Result<()> {
     let mut clients = JoinSet::new();
     for client in 0..PRELOAD_CLIENTS {
@@ -122,7 +130,7 @@ pub(crate) async fn preload<T: Target>(connection: &T, workload: &Arc<Workload>)
     }
     let written = async {
         while let Some(outcome) = clients.join_next().await {
-            outcome.context("a client ended in a panic")?.context("cannot write the first values")?;
+            outcome.context("a client panicked")?.context("cannot preload the keys")?;
         }
         anyhow::Ok(())
     };
@@ -140,7 +148,7 @@ mod tests {
     use std::sync::Mutex;
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    /// A map in memory. It can be told to fail one operation in ten.
+    /// An in-memory store that can be configured to fail every tenth operation.
     #[derive(Clone, Default)]
     struct MapTarget {
         map: Arc<Mutex<BTreeMap<Bytes, Bytes>>>,
@@ -203,7 +211,7 @@ mod tests {
     async fn a_store_that_lost_everything_fails_the_cell() {
         let workload = Arc::new(Workload::new(500, 16));
         let Err(error) = run(&[MapTarget::default()], &workload, plan(Operation::Get), &[]).await else {
-            panic!("gets of keys that do not exist were counted");
+            panic!("gets of missing keys were counted as successful");
         };
         assert!(error.to_string().contains("not found"), "{error}");
     }

@@ -1,6 +1,7 @@
 //! Medians, and the ratio between two stores.
 
-/// Returns the middle value, or the mean of the two in the middle. `None` if there are no values.
+/// Returns the middle value, or the mean of the two middle values. Returns `None` if there are no
+/// values.
 pub(crate) fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {
     let mut values: Vec<f64> = values.into_iter().collect();
     values.sort_by(f64::total_cmp);
@@ -21,8 +22,8 @@ pub(crate) struct Ratio {
 }
 
 impl Ratio {
-    /// Compares the two runs of each round. They follow each other closely, so their ratio hardly
-    /// depends on changes of the machine's speed. `None` without a complete round.
+    /// Compares the two runs of each round. The runs are consecutive, so changes in the machine's
+    /// speed have little effect on their ratio. Returns `None` if no round is complete.
     pub(crate) fn pair_by_pair(ours: &[f64], theirs: &[f64]) -> Option<Ratio> {
         let ratios: Vec<f64> = ours.iter().zip(theirs).map(|(ours, theirs)| ours / theirs).collect();
         Some(Ratio {
@@ -47,7 +48,7 @@ mod tests {
 
     #[test]
     fn drift_of_the_machine_falls_out_of_the_ratio() {
-        // The machine became ten times slower after the first round.
+        // The machine was ten times slower during the second round.
         let ratio = Ratio::pair_by_pair(&[3000.0, 300.0, 4000.0], &[1000.0, 100.0, 1000.0]);
         assert_eq!(ratio, Some(Ratio { median: 3.0, lowest: 3.0, highest: 4.0 }));
         assert_eq!(Ratio::pair_by_pair(&[1.0], &[]), None);

@@ -1,12 +1,12 @@
-//! Child processes that end with this process.
+//! Child processes that exit when this process exits.
 //!
 //! A store's node is started through this same binary, as `compare --supervised PARENT PROGRAM …`.
-//! That process asks the kernel to kill it when its parent ends (`PR_SET_PDEATHSIG`, which survives
-//! `exec`). It checks that the parent is still there, and then executes the program. No node
-//! therefore keeps running, even if `compare` is killed with SIGKILL. In all other cases, the node
-//! is stopped when its [`Supervised`] is dropped.
+//! That process asks the kernel to kill it when its parent exits (`PR_SET_PDEATHSIG`, which survives
+//! `exec`). It checks that the parent is still running, and then executes the program. As a result,
+//! no node outlives `compare`, even if `compare` is killed with SIGKILL. Normally, a node is stopped
+//! when its [`Supervised`] is dropped.
 //!
-//! The kernel sends the signal when the *thread* that spawned the child ends. So all children are
+//! The kernel sends the signal when the *thread* that spawned the child exits, so all children are
 //! spawned on the main thread.
 
 use anyhow::{Context, bail};
@@ -22,21 +22,21 @@ use std::time::{Duration, Instant};
 pub(crate) const FLAG: &str = "--supervised";
 /// How long a node may take to stop after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
-/// The interval between checks whether a child has stopped.
+/// The interval between checks of whether a child has stopped.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Replaces this process by a program. `arguments` are the parent's process id, the program, and
-/// its arguments. Returns only if that fails.
+/// Replaces this process with a program. `arguments` are the parent's process ID, the program, and
+/// its arguments. Returns only if the program cannot be executed.
 pub(crate) fn become_program(mut arguments: impl Iterator<Item = OsString>) -> anyhow::Error {
     let parent = arguments.next().and_then(|text| text.to_str()?.parse().ok()).and_then(Pid::from_raw);
     let (Some(parent), Some(program)) = (parent, arguments.next()) else {
-        return anyhow::anyhow!("{FLAG} is for this program's own use: PARENT PROGRAM [ARGUMENT…]");
+        return anyhow::anyhow!("{FLAG} is for internal use only; expected arguments: PARENT PROGRAM [ARGUMENT…]");
     };
     if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
-        return anyhow::Error::new(error).context("cannot ask the kernel to end this process with its parent");
+        return anyhow::Error::new(error).context("cannot ask the kernel to kill this process when its parent exits");
     }
     if getppid() != Some(parent) {
-        return anyhow::anyhow!("process {parent} has ended already");
+        return anyhow::anyhow!("the parent process {parent} has already exited");
     }
     let error = Command::new(&program).args(arguments).exec();
     anyhow::Error::new(error).context(format!("cannot run {}", Path::new(&program).display()))
@@ -59,8 +59,9 @@ impl Supervised {
         log: PathBuf,
     ) -> anyhow::Result<Supervised> {
         let output = fs::File::create(&log).with_context(|| format!("cannot create {}", log.display()))?;
-        let errors = output.try_clone().with_context(|| format!("cannot share {}", log.display()))?;
-        let own_binary = std::env::current_exe().context("cannot find this binary")?;
+        let errors =
+            output.try_clone().with_context(|| format!("cannot duplicate the file descriptor of {}", log.display()))?;
+        let own_binary = std::env::current_exe().context("cannot find the path of this executable")?;
         let mut command = Command::new(own_binary);
         let child = command
             .arg(FLAG)
@@ -70,16 +71,16 @@ impl Supervised {
             .stdin(Stdio::null())
             .stdout(output)
             .stderr(errors)
-            // Ctrl-C in a terminal reaches only this program, which then stops its nodes in order.
+            // Ctrl-C in a terminal reaches only this program, which then shuts its nodes down gracefully.
             .process_group(0)
             .spawn()
             .with_context(|| format!("cannot start {name}"))?;
         Ok(Supervised { name: name.to_owned(), log, command, child })
     }
 
-    /// `kill -9`.
+    /// Kills the process with SIGKILL, and waits for it to exit.
     pub(crate) fn kill(&mut self) {
-        // This fails only if the process has ended.
+        // This fails only if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -94,22 +95,24 @@ impl Supervised {
         self.child.id()
     }
 
-    /// Fails if the process has ended, and quotes its log.
+    /// Returns an error with the last lines of the log if the process has exited.
     pub(crate) fn check_running(&mut self) -> anyhow::Result<()> {
-        if let Some(status) = self.child.try_wait().with_context(|| format!("cannot look after {}", self.name))? {
-            bail!("{} has ended by itself ({status}); the end of its log:\n{}", self.name, self.log_tail());
+        if let Some(status) =
+            self.child.try_wait().with_context(|| format!("cannot check whether {} is running", self.name))?
+        {
+            bail!("{} exited unexpectedly ({status}); the last lines of its log:\n{}", self.name, self.log_tail());
         }
         Ok(())
     }
 
-    /// Returns the end of the log, indented.
+    /// Returns the last lines of the log, indented.
     pub(crate) fn log_tail(&self) -> String {
         raftkv::launch::log_tail(&self.log)
     }
 
     fn terminate(&mut self) {
         if matches!(self.child.try_wait(), Ok(None)) {
-            // This fails if the process has ended meanwhile, and then there is nothing to stop.
+            // This fails if the process has just exited, in which case there is nothing to stop.
             let _ = kill_process(Pid::from_child(&self.child), Signal::TERM);
         }
     }
@@ -122,7 +125,7 @@ impl Drop for Supervised {
 }
 
 /// Asks all processes to stop, and waits for them. A process that takes longer than
-/// [`STOP_TIMEOUT`] is killed, and that is an error.
+/// [`STOP_TIMEOUT`] is killed, and an error is returned.
 pub(crate) async fn stop_all(mut processes: Vec<Supervised>) -> anyhow::Result<()> {
     for process in &mut processes {
         process.terminate();
@@ -132,7 +135,7 @@ pub(crate) async fn stop_all(mut processes: Vec<Supervised>) -> anyhow::Result<(
         while process.child.try_wait().with_context(|| format!("cannot wait for {}", process.name))?.is_none() {
             if Instant::now() > deadline {
                 bail!(
-                    "{} did not stop within {} s and was killed; the end of its log:\n{}",
+                    "{} did not stop within {} s and was killed; the last lines of its log:\n{}",
                     process.name,
                     STOP_TIMEOUT.as_secs(),
                     process.log_tail()
