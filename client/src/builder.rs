@@ -210,7 +210,7 @@ mod tests {
         for bad in
             ["", "n1", ":7420", "n1:", "n1:0", "n1:65536", "n1:http", "::1:7420", "https://n1:7420", "[]:1", "a b:1"]
         {
-            assert!(check_endpoint(bad).is_err(), "{bad:?} was taken for an endpoint");
+            assert!(check_endpoint(bad).is_err(), "{bad:?} was accepted as an endpoint");
         }
     }
 

@@ -335,7 +335,7 @@ impl Client {
         let (address, done) = self.run(purpose, &Work::Call(request), deadline).await?;
         match done {
             Done::Call(response) => Ok((address, response)),
-            Done::Scan(_) | Done::Watch(_) => unreachable!("a call brings a response"),
+            Done::Scan(_) | Done::Watch(_) => unreachable!("a call returns a response, not a stream"),
         }
     }
 

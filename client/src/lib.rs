@@ -14,7 +14,7 @@
 //! })?;
 //! let client = Client::builder().endpoints(["10.0.0.1:7420"]).credentials(credentials).build()?;
 //! let put = client.put(("color", "green")).await?;
-//! let found = client.get("color").await?.kv.expect("it was just written");
+//! let found = client.get("color").await?.kv.expect("the key was just written");
 //! assert_eq!((found.value.as_ref(), found.mod_revision), (b"green".as_slice(), put.revision));
 //! # Ok(())
 //! # }

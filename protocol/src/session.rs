@@ -117,7 +117,7 @@ impl Sessions {
     /// If `window` is zero.
     #[must_use]
     pub fn new(window: usize) -> Sessions {
-        assert!(window > 0, "a window of zero lets nothing through");
+        assert!(window > 0, "the window must allow at least one write");
         Sessions { window, open: None, without_until: None }
     }
 
@@ -140,7 +140,7 @@ impl Sessions {
     /// # Panics
     /// If the session ID is zero, which means no session.
     pub fn opened(&mut self, id: u64, ttl: Duration, now: Instant) {
-        assert!(id > 0, "a session has a number above zero");
+        assert!(id > 0, "a session ID must not be zero");
         self.without_until = None;
         let ttl = (!ttl.is_zero()).then_some(ttl);
         self.open = Some(Open { id, ttl, used: now, oldest: 1, taken: VecDeque::new() });
@@ -164,9 +164,13 @@ impl Sessions {
     /// Unless the standing is [`Standing::Ready`].
     pub fn take(&mut self, now: Instant) -> Number {
         let window = self.window;
-        let open = self.open.as_mut().expect("a number is taken only while a session is open");
+        let open = self.open.as_mut().expect("a sequence number is taken only while a session is open");
         open.used = now;
-        assert!(open.taken.len() < window, "{} numbers are taken, and there is room for {window}", open.taken.len());
+        assert!(
+            open.taken.len() < window,
+            "the window of {window} is full: {} sequence numbers are in use",
+            open.taken.len()
+        );
         let sequence = open.oldest + open.taken.len() as u64;
         open.taken.push_back(true);
         Number { session: open.id, sequence }
@@ -187,7 +191,7 @@ impl Sessions {
         let Some(open) = self.open.as_mut().filter(|open| open.id == number.session) else { return 0 };
         let offset = number.sequence.checked_sub(open.oldest).and_then(|offset| usize::try_from(offset).ok());
         let taken = offset.and_then(|offset| open.taken.get_mut(offset)).filter(|taken| **taken);
-        *taken.unwrap_or_else(|| panic!("number {} was given back before", number.sequence)) = false;
+        *taken.unwrap_or_else(|| panic!("sequence number {} was already released", number.sequence)) = false;
         let before = open.taken.len();
         while open.taken.front() == Some(&false) {
             open.taken.pop_front();
@@ -255,7 +259,7 @@ mod tests {
         assert_eq!(sessions.release(numbers[1]), 0);
         assert_eq!(sessions.release(numbers[2]), 0);
         assert_eq!(wire_fields(&sessions, numbers[3]).2, 1);
-        assert_eq!(sessions.release(numbers[0]), 3, "all three at once");
+        assert_eq!(sessions.release(numbers[0]), 3, "releasing the oldest sequence number frees all three slots");
         assert_eq!(wire_fields(&sessions, numbers[3]).2, 4);
     }
 
@@ -266,7 +270,7 @@ mod tests {
         let (first, second) = (take(&mut sessions), take(&mut sessions));
         assert_eq!(sessions.standing(now), Standing::Full);
         let _ = sessions.release(second);
-        assert_eq!(sessions.standing(now), Standing::Full, "the first still keeps both answers");
+        assert_eq!(sessions.standing(now), Standing::Full, "both responses are kept until the first write completes");
         let _ = sessions.release(first);
         assert_eq!(sessions.standing(now), Standing::Ready);
     }
@@ -283,7 +287,7 @@ mod tests {
         assert_eq!(sessions.call(old), None);
         assert_eq!(sessions.release(old), 0);
         sessions.forget(5);
-        assert_eq!(wire_fields(&sessions, new), (6, 1, 1), "a late word about the old one does not end the new one");
+        assert_eq!(wire_fields(&sessions, new), (6, 1, 1), "forgetting the old session does not close the new session");
     }
 
     #[test]
@@ -307,16 +311,20 @@ mod tests {
         let later = now + TTL / 2;
         assert_eq!(sessions.standing(later), Standing::Ready);
         let _ = sessions.take(later);
-        assert_eq!(sessions.standing(later + TTL / 2), Standing::Ready, "a write uses it");
+        assert_eq!(sessions.standing(later + TTL / 2), Standing::Ready, "a write keeps the session alive");
         assert_eq!(sessions.standing(later + TTL), Standing::ToOpen);
         sessions.refused(OpenRefusal::Other, later + TTL);
-        assert_eq!(sessions.standing(later + TTL), Standing::Without, "it is not asked for again at once");
+        assert_eq!(sessions.standing(later + TTL), Standing::Without, "a session is not requested again immediately");
         sessions.opened(6, Duration::ZERO, now);
-        assert_eq!(sessions.standing(now + TTL * 1000), Standing::Ready, "nothing is known of how long it lives");
+        assert_eq!(
+            sessions.standing(now + TTL * 1000),
+            Standing::Ready,
+            "a session with an unknown time to live never becomes stale"
+        );
     }
 
     #[test]
-    #[should_panic(expected = "given back before")]
+    #[should_panic(expected = "was already released")]
     fn a_number_is_given_back_once() {
         let mut sessions = open(8);
         let number = take(&mut sessions);

@@ -465,7 +465,11 @@ mod tests {
         let alone = of_lease_loss(&LeaseLoss::NotKeptAlive { ttl, cause: "unreachable".into() });
         assert_eq!((alone.code.number(), alone.endpoint.as_deref()), (5, Some("n1:1")));
         let stopped = of_lease_loss(&LeaseLoss::StoodStill { ttl, standstill: Duration::from_millis(12_345) });
-        assert_eq!((stopped.code.number(), stopped.endpoint), (5, None), "the cluster has nothing to do with it");
+        assert_eq!(
+            (stopped.code.number(), stopped.endpoint),
+            (5, None),
+            "a local pause is not attributed to an endpoint"
+        );
         assert!(stopped.cause.contains("was paused for 12 s"), "{}", stopped.cause);
     }
 

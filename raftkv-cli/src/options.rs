@@ -62,7 +62,7 @@ impl KeysArguments {
             (Some(key), _, _) => Ok(Range::key(bytes(key))),
             (None, Some(prefix), _) => Ok(Range::prefix(bytes(prefix))),
             (None, None, Some(ends)) => range(ends),
-            (None, None, None) => unreachable!("clap wants exactly one of key, prefix and range"),
+            (None, None, None) => unreachable!("clap requires exactly one of key, prefix and range"),
         }
     }
 }
@@ -70,7 +70,7 @@ impl KeysArguments {
 /// Returns the range for `--range FROM TO`. An empty range is rejected, because it is a mistake
 /// that would look like "no keys found".
 fn range(ends: &[OsString]) -> Result<Range, Failure> {
-    let [from, to] = ends else { unreachable!("clap takes two values for a range, not {}", ends.len()) };
+    let [from, to] = ends else { unreachable!("clap requires two values for a range, not {}", ends.len()) };
     let range = Range::between(bytes_of(from.clone()), bytes_of(to.clone()));
     if !range.is_empty() {
         return Ok(range);
@@ -157,7 +157,7 @@ mod tests {
         assert_eq!(level("stale=1500ms"), Ok(Level::Stale { age_max: Some(Duration::from_millis(1500)) }));
         assert_eq!(level("lease"), Ok(Level::Lease));
         for bad in ["", "lease=1s", "stale=", "stale=5", "linearizable=1s"] {
-            assert!(level(bad).is_err(), "{bad:?} was taken for a level");
+            assert!(level(bad).is_err(), "{bad:?} was accepted as a level");
         }
     }
 
@@ -207,7 +207,7 @@ mod tests {
         }
         assert_eq!(ttl("500ms"), Err("the shortest time to live is 1s".to_owned()));
         assert_eq!(ttl("60"), Ok(Duration::from_secs(60)));
-        assert_eq!(ttl("soon"), duration("soon"), "what is wrong with a duration is told as of any other");
+        assert_eq!(ttl("soon"), duration("soon"), "an invalid TTL gives the same error as any invalid duration");
     }
 
     #[test]

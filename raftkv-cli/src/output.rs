@@ -218,7 +218,7 @@ mod tests {
     #[test]
     fn a_large_binary_value_is_a_page_on_a_terminal() {
         let mut out = Vec::new();
-        write_value(&mut out, &[0; 8 << 20], Reader::Terminal).expect("a vector takes everything");
+        write_value(&mut out, &[0; 8 << 20], Reader::Terminal).expect("writing to a vector cannot fail");
         assert!(out.len() <= ESCAPED_MAX + "…\n".len(), "{} bytes", out.len());
     }
 
@@ -235,7 +235,7 @@ mod tests {
         let mut rows = table(&["KEY", "VALUE"]);
         rows.add_row(["a", ""]).add_row(["longer", "x"]);
         let mut out = Vec::new();
-        write_table(&mut out, &rows).expect("a vector takes everything");
+        write_table(&mut out, &rows).expect("writing to a vector cannot fail");
         let text = String::from_utf8_lossy(&out).into_owned();
         assert!(text.lines().all(|line| line == line.trim_end()), "{text:?}");
         assert_eq!(text.lines().count(), 3);

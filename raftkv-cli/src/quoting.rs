@@ -55,7 +55,7 @@ mod tests {
         let _children = crate::process::supervise::CHILDREN.blocking_lock();
         for bytes in [&b"a\x1b[2J"[..], b"it's\n\xff7\\", "a\u{9b}b 'c'".as_bytes(), b"\xfe\t'"] {
             let script = format!("printf %s {}", of(bytes));
-            let printed = std::process::Command::new("bash").args(["-c", &script]).output().expect("there is a bash");
+            let printed = std::process::Command::new("bash").args(["-c", &script]).output().expect("bash is installed");
             assert_eq!(printed.stdout, bytes, "{script}");
         }
     }

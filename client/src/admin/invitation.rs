@@ -71,7 +71,7 @@ impl Invitation {
         };
         let (id, token, row) = TokenRow::create(name.to_owned(), ttl);
         let row = InvitationRow { token: row, cluster: cluster.clone(), user, member, used_by: None };
-        let json = serde_json::to_vec(&row).expect("strings and numbers are always JSON");
+        let json = serde_json::to_vec(&row).expect("strings and numbers always serialize to JSON");
         client.put(Put::new(key_of(&id), json).ttl(ttl).if_absent()).await?;
         Ok(Invitation {
             token,
@@ -133,7 +133,7 @@ impl Invitation {
             // An error from a member of the right cluster is the most useful, and a missing
             // response is the least useful.
             let error = member_error.or_else(|| errors.into_iter().max_by_key(Error::is_permission));
-            let error = error.expect("an invitation has an endpoint");
+            let error = error.expect("an invitation has at least one endpoint");
             if deadline.is_over() || error.is_permission() {
                 return Err(error);
             }

@@ -55,7 +55,7 @@ impl Download {
                 }
             }
             if deadline.is_over() || !errors.iter().any(is_transient) {
-                return Err(errors.into_iter().min_by_key(is_transient).expect("a client has an endpoint"));
+                return Err(errors.into_iter().min_by_key(is_transient).expect("a client has at least one endpoint"));
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }

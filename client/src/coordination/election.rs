@@ -120,7 +120,7 @@ impl Client {
     /// live; [`ElectionError::Request`] when a retry would not help.
     pub async fn campaign(&self, election: Election, value: impl Into<Bytes>) -> Result<Leadership, ElectionError> {
         let won = self.campaign_unless(election, value, std::future::pending::<()>()).await?;
-        Ok(won.expect("what never returns does not give up"))
+        Ok(won.expect("a future that never completes cannot cancel the campaign"))
     }
 
     /// Campaigns until `given_up` completes. In that case, withdraws the candidacy and returns
@@ -228,7 +228,7 @@ impl Observer {
                         return Ok(elected);
                     }
                     backoff = Backoff::default();
-                    match self.watch.as_mut().expect("whoever looks watches").next().await {
+                    match self.watch.as_mut().expect("reading the leader starts the watch").next().await {
                         Ok(_) => continue,
                         Err(error) => {
                             self.watch = None;

@@ -109,7 +109,7 @@ impl Client {
     /// [`LockError::Request`] when a retry would not help.
     pub async fn lock(&self, lock: Lock) -> Result<LockGuard, LockError> {
         let taken = self.lock_unless(lock, std::future::pending::<()>()).await?;
-        Ok(taken.expect("what never returns does not give up"))
+        Ok(taken.expect("a future that never completes cannot cancel the lock request"))
     }
 
     /// Acquires a lock, unless `given_up` completes first. In that case, leaves the queue and
@@ -162,7 +162,7 @@ impl Client {
         }
         let request = (&lock.name, &lock.value_or_description(), lock.ttl);
         let entry = queue::enter(self, request, std::future::pending::<()>()).await?;
-        let entry = entry.expect("what never returns does not give up");
+        let entry = entry.expect("a future that never completes cannot cancel the lock request");
         match entry.ahead().await {
             Ok(Predecessor::Nobody) => Ok(Some(LockGuard { entry })),
             Ok(Predecessor::EntryGone) => Err(LockError::Lost(entry.loss_reason().await)),
@@ -195,7 +195,7 @@ impl LockGuard {
     /// let held = Compare::create_revision(guard.key().clone()).equals(guard.token());
     /// let fenced = Transaction::new().when(held).then(Operation::put(("state", "done")));
     /// let outcome = client.transaction(fenced).await?;
-    /// assert!(outcome.succeeded, "the lock was lost before");
+    /// assert!(outcome.succeeded, "the lock was lost before the write");
     /// # Ok(())
     /// # }
     /// ```

@@ -92,7 +92,7 @@ impl WatchTask {
             },
             Err(error) => watch_failure(error, Failure::Lost),
         };
-        let address = self.open.take().expect("it was read from").address;
+        let address = self.open.take().expect("the stream that was just read is open").address;
         let error = match judge(Purpose::Read, &address, failure) {
             Verdict::Fail(error) => return Err(End::Failed(error)),
             Verdict::Retry { error, .. } => error,

@@ -72,7 +72,7 @@ impl Clock {
 }
 
 fn since_boot() -> Duration {
-    Duration::try_from(clock_gettime(SYSTEM_CLOCK)).expect("a machine has been up for some time")
+    Duration::try_from(clock_gettime(SYSTEM_CLOCK)).expect("the time since boot is not negative")
 }
 
 #[cfg(test)]
@@ -92,7 +92,7 @@ mod tests {
             async move { clock.sleep_until(hour).await }
         });
         tokio::time::sleep(POLL_INTERVAL * 2).await;
-        assert!(!sleeper.is_finished(), "its moment has not come");
+        assert!(!sleeper.is_finished(), "the sleep ended before its deadline");
         elapsed_secs.store(3600, Ordering::SeqCst);
         tokio::time::timeout(Duration::from_secs(20), sleeper).await.unwrap().unwrap();
     }

@@ -37,7 +37,7 @@ impl Directory {
     /// # Panics
     /// If there is no endpoint, which the builder rules out.
     pub fn new(configured: Vec<Address>) -> Directory {
-        let preferred = configured.first().expect("the builder refuses to build without endpoints").clone();
+        let preferred = configured.first().expect("the builder requires at least one endpoint").clone();
         Directory { configured, learned: Vec::new(), leader: None, preferred, suspects: Vec::new() }
     }
 
@@ -171,7 +171,7 @@ mod tests {
 
     fn order(directory: &Directory, purpose: Purpose, now: Instant) -> Vec<String> {
         let candidates = directory.candidates(purpose, now);
-        assert_eq!(candidates[0], directory.first(purpose, now), "the first of the candidates is where to go first");
+        assert_eq!(candidates[0], directory.first(purpose, now), "the first candidate is tried first");
         candidates.iter().map(|address| address.to_string()).collect()
     }
 

@@ -38,7 +38,7 @@ struct Slot {
 
 impl Endpoint {
     pub(crate) fn new(address: Address, connections: usize) -> Endpoint {
-        assert!(connections > 0, "the builder refuses to build without connections");
+        assert!(connections > 0, "the builder requires at least one connection");
         let slots = (0..connections).map(|_| Slot::default()).collect();
         Endpoint { address, slots, turn: AtomicUsize::new(0) }
     }

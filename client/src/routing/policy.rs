@@ -360,7 +360,7 @@ mod tests {
         for failure in doubtful {
             let shown = format!("{failure:?}");
             let verdict = judge(Purpose::Write, "n1:1", failure);
-            assert!(matches!(verdict, Verdict::Fail(Error::OutcomeUnknown { .. })), "{shown} came to {verdict:?}");
+            assert!(matches!(verdict, Verdict::Fail(Error::OutcomeUnknown { .. })), "{shown} resulted in {verdict:?}");
         }
     }
 
@@ -375,11 +375,11 @@ mod tests {
         ] {
             let shown = format!("{failure:?}");
             let verdict = judge(Purpose::RepeatableWrite, "n1:1", failure);
-            let Verdict::Retry { error, .. } = verdict else { panic!("{shown} came to {verdict:?}") };
-            assert!(!error.is_certainly_not_applied(), "{shown} came to {error:?}");
+            let Verdict::Retry { error, .. } = verdict else { panic!("{shown} resulted in {verdict:?}") };
+            assert!(!error.is_certainly_not_applied(), "{shown} resulted in {error:?}");
         }
         let verdict = judge(Purpose::RepeatableWrite, "n1:1", answered(ErrorCode::Unavailable));
-        let Verdict::Retry { error, .. } = verdict else { panic!("a refusal came to {verdict:?}") };
+        let Verdict::Retry { error, .. } = verdict else { panic!("a refusal resulted in {verdict:?}") };
         assert!(error.is_certainly_not_applied());
     }
 
@@ -392,7 +392,7 @@ mod tests {
 
     #[test]
     fn the_oldest_readable_revision_reaches_the_caller() {
-        let Failure::Node(error) = answered(ErrorCode::Compacted) else { panic!("a node's answer is one") };
+        let Failure::Node(error) = answered(ErrorCode::Compacted) else { panic!("expected an error from a node") };
         let verdict = judge(Purpose::Read, "n1:1", Failure::Node(wire::Error { compacted: Some(30), ..error }));
         let Verdict::Fail(Error::CompactedRevision { compacted, .. }) = verdict else { panic!("{verdict:?}") };
         assert_eq!(compacted, Some(30));
@@ -410,7 +410,7 @@ mod tests {
         for failure in harmless {
             let shown = format!("{failure:?}");
             let verdict = judge(Purpose::Write, "n1:1", failure);
-            assert!(is_retry(&verdict), "{shown} came to {verdict:?}");
+            assert!(is_retry(&verdict), "{shown} resulted in {verdict:?}");
         }
     }
 
@@ -428,7 +428,7 @@ mod tests {
             ] {
                 let shown = format!("{failure:?}");
                 let verdict = judge(purpose, "n1:1", failure);
-                assert!(is_retry(&verdict), "{shown} came to {verdict:?}");
+                assert!(is_retry(&verdict), "{shown} resulted in {verdict:?}");
             }
         }
     }
@@ -452,7 +452,7 @@ mod tests {
                 ErrorCode::KeyUnknown,
             ] {
                 let verdict = judge(purpose, "n1:1", answered(code));
-                assert!(matches!(verdict, Verdict::Fail(_)), "{code:?} came to {verdict:?}");
+                assert!(matches!(verdict, Verdict::Fail(_)), "{code:?} resulted in {verdict:?}");
             }
         }
         // A read is retried instead, because another node may have capacity.
@@ -488,7 +488,7 @@ mod tests {
         for purpose in [Purpose::Write, Purpose::RepeatableWrite, Purpose::Read] {
             let failure = Failure::LeaderElsewhere { leader: "n2:1".into(), after: Duration::from_millis(160) };
             let Verdict::Retry { leader, error, weight } = judge(purpose, "n1:1", failure) else {
-                panic!("nothing was sent, so any request may go on")
+                panic!("nothing was sent, so any request may be retried")
             };
             assert_eq!((leader.as_deref(), weight), (Some("n2:1"), Weight::Silence));
             assert!(error.is_certainly_not_applied(), "{error:?}");
@@ -509,7 +509,7 @@ mod tests {
             verdict,
             Verdict::Fail(Error::TooLarge { endpoint: "n1:1".into(), part: Part::Request, bytes: None, limit: 7 })
         );
-        let Failure::Node(error) = answered(ErrorCode::TooLarge) else { panic!("a node's answer is one") };
+        let Failure::Node(error) = answered(ErrorCode::TooLarge) else { panic!("expected an error from a node") };
         let cause = error.message.clone();
         let too_much = Failure::Node(wire::Error { keys_limit: Some(3), ..error.clone() });
         let expected =

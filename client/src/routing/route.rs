@@ -308,9 +308,9 @@ mod tests {
         let overloaded =
             Verdict::Retry { leader: None, error: unavailable("b:1", "overloaded"), weight: Weight::Reason };
         walk.failed("b:1", overloaded).unwrap();
-        assert!(!walk.route.waits_for_leader(), "the node is to be spared");
+        assert!(!walk.route.waits_for_leader(), "an overloaded node must not get additional requests");
         walk.route.end_round(0.5).unwrap();
-        assert!(walk.route.waits_for_leader(), "each round is judged for itself");
+        assert!(walk.route.waits_for_leader(), "an overload does not affect the next round");
         assert!(!Route::new(Purpose::StaleRead).waits_for_leader(), "the caller chose the nodes");
     }
 
@@ -379,7 +379,7 @@ mod tests {
             walk.next();
             let error = walk.failed("b:1", Verdict::Fail(refusal)).unwrap_err();
             assert!(matches!(error, Error::OutcomeUnknown { .. }), "{error:?}");
-            assert_eq!(error.endpoint(), "a:1", "the doubt is about the node that may have done it");
+            assert_eq!(error.endpoint(), "a:1", "the error names the node that may have applied the write");
         }
     }
 
@@ -399,7 +399,11 @@ mod tests {
 
         let mut walk = Walk::new(Purpose::RepeatableWrite, &["b:1"]);
         walk.next();
-        assert_eq!(walk.failed("b:1", Verdict::Fail(no_space())), Err(no_space()), "without a doubt it is over");
+        assert_eq!(
+            walk.failed("b:1", Verdict::Fail(no_space())),
+            Err(no_space()),
+            "the error is final if no earlier attempt has an unknown outcome"
+        );
     }
 
     #[test]
@@ -436,7 +440,7 @@ mod tests {
         walk.failed("a:1", removed("a:1")).unwrap();
         assert_eq!(walk.next().as_deref(), Some("b:1"));
         walk.failed("b:1", silence("b:1")).unwrap();
-        walk.route.end_round(0.5).expect("the other one may come back");
+        walk.route.end_round(0.5).expect("the unresponsive node may come back");
         assert_eq!(walk.next().as_deref(), Some("a:1"));
         walk.failed("a:1", removed("a:1")).unwrap();
         walk.next();
@@ -446,7 +450,7 @@ mod tests {
         let mut walk = Walk::new(Purpose::Read, &["a:1"]);
         walk.next();
         walk.failed("a:1", removed("a:1")).unwrap();
-        walk.route.end_round(0.5).expect("it may hear of other nodes");
+        walk.route.end_round(0.5).expect("the client may learn of other nodes");
     }
 
     #[test]

@@ -74,7 +74,7 @@ impl SharedSession {
             return None;
         }
         let number = state.sessions.take(self.clock.now());
-        let call = state.sessions.call(number).expect("the number is of the session that is open");
+        let call = state.sessions.call(number).expect("the sequence number belongs to the open session");
         Some((Ticket { shared: self.clone(), number, free_slots: free_slots.clone() }, call))
     }
 
@@ -228,7 +228,7 @@ fn not_sent(error: Error) -> Error {
 
 /// Adds the session and number to a request.
 fn in_session(mut request: Request, call: wire::SessionCall) -> Request {
-    let session = request.session_mut().expect("only writes that a session can number are sent in one");
+    let session = request.session_mut().expect("only writes with a session field are sent in a session");
     *session = Some(call);
     request
 }

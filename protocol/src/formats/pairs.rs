@@ -90,7 +90,7 @@ pub fn write_event(out: &mut dyn Write, event: &WatchEvent) -> io::Result<()> {
 /// Returns a watch event as JSON, without a trailing newline.
 #[must_use]
 pub fn event_json(event: &WatchEvent) -> String {
-    serde_json::to_string(&written_event(event)).expect("strings and numbers are always JSON")
+    serde_json::to_string(&written_event(event)).expect("strings and numbers always serialize to JSON")
 }
 
 fn written_event(event: &WatchEvent) -> WrittenEvent<'_> {
@@ -116,7 +116,7 @@ pub fn write_line(out: &mut dyn Write, kv: &KeyValue, parts: Parts) -> io::Resul
 /// Returns a key-value pair as JSON, for use in a larger object.
 #[must_use]
 pub fn pair_json(kv: &KeyValue, parts: Parts) -> serde_json::Value {
-    serde_json::to_value(written(kv, parts)).expect("strings and numbers are always JSON")
+    serde_json::to_value(written(kv, parts)).expect("strings and numbers always serialize to JSON")
 }
 
 /// A key as JSON fields: `key`, or `key_base64`.
@@ -124,7 +124,7 @@ pub fn pair_json(kv: &KeyValue, parts: Parts) -> serde_json::Value {
 pub fn key_field(key: &[u8]) -> (&'static str, String) {
     match text_or_base64(key) {
         (Some(text), _) => ("key", text.to_owned()),
-        (None, encoded) => ("key_base64", encoded.expect("what is no text is base64")),
+        (None, encoded) => ("key_base64", encoded.expect("bytes that are not text are encoded as base64")),
     }
 }
 
@@ -133,7 +133,7 @@ pub fn key_field(key: &[u8]) -> (&'static str, String) {
 pub fn value_field(value: &[u8]) -> (&'static str, String) {
     match text_or_base64(value) {
         (Some(text), _) => ("value", text.to_owned()),
-        (None, encoded) => ("value_base64", encoded.expect("what is no text is base64")),
+        (None, encoded) => ("value_base64", encoded.expect("bytes that are not text are encoded as base64")),
     }
 }
 

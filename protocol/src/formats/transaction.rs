@@ -569,7 +569,7 @@ mod tests {
             let problem = parse_transaction(input).unwrap_err();
             assert_eq!(problem.line, line, "{input}: {problem}");
             assert!(problem.message.contains(wanted), "{input}: {problem}");
-            assert!(!problem.message.contains("at line"), "the place is told twice: {problem}");
+            assert!(!problem.message.contains("at line"), "the position is reported twice: {problem}");
         }
     }
 

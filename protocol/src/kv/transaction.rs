@@ -446,7 +446,7 @@ mod tests {
         let transaction = Transaction::new().then(Operation::range(inner)).level(Level::Lease).into_wire();
         assert_eq!(transaction.level, i32::from(wire::ReadLevel::Lease));
         let Some(wire::operation::Kind::Range(scan)) = &transaction.transaction.unwrap().success[0].kind else {
-            panic!("a range became something else")
+            panic!("expected a range operation")
         };
         assert_eq!(scan.level, 0);
     }

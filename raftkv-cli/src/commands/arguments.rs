@@ -294,9 +294,13 @@ mod tests {
 
     #[test]
     fn a_negative_number_is_a_value_and_other_dashes_go_after_two_dashes() {
-        let Command::Put(put) = parse(&["put", "balance", "-5"]).unwrap().command else { panic!("not put") };
+        let Command::Put(put) = parse(&["put", "balance", "-5"]).unwrap().command else {
+            panic!("expected a put command")
+        };
         assert_eq!(put.value.unwrap(), "-5");
-        let Command::Put(put) = parse(&["put", "k", "--prev", "--", "--v"]).unwrap().command else { panic!("not put") };
+        let Command::Put(put) = parse(&["put", "k", "--prev", "--", "--v"]).unwrap().command else {
+            panic!("expected a put command")
+        };
         assert_eq!((put.value.unwrap().to_str(), put.prev), (Some("--v"), true));
     }
 }

@@ -238,7 +238,7 @@ mod tests {
             key: Some(PathBuf::new()),
             ..Globals::of(&[""])
         };
-        assert_eq!(check_given(&empty()), Ok(()), "the environment gave all of it");
+        assert_eq!(check_given(&empty()), Ok(()), "all of the empty values came from the environment");
         assert_eq!(fill_in(empty(), &contexts()).unwrap().context.as_deref(), Some("prod"));
         let none = GivenFlags::default();
         for (flag, given) in [

@@ -291,7 +291,8 @@ impl CopyIn {
         write: impl Future<Output = Result<(), Error>> + Send + 'static,
     ) -> Result<(), Failure> {
         while !self.writes.can_start(&key, bytes) {
-            let outcome = self.writes.next().await.expect("without writes in progress there is room");
+            let outcome =
+                self.writes.next().await.expect("a write has to wait only while other writes are in progress");
             self.record_write(outcome)?;
         }
         self.writes.start(key.clone(), bytes, async { write.await.map_err(|error| (key, error)) });

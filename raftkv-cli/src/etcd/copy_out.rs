@@ -97,7 +97,8 @@ impl CopyOut {
     async fn put(&mut self, put: PutRequest) -> Result<(), Failure> {
         let (key, bytes) = (put.key.clone(), put.key.len() + put.value.len());
         while !self.writes.can_start(&key, bytes) {
-            let outcome = self.writes.next().await.expect("without writes in progress there is room");
+            let outcome =
+                self.writes.next().await.expect("a write has to wait only while other writes are in progress");
             self.record_write(outcome)?;
         }
         let etcd = self.etcd.clone();

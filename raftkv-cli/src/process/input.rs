@@ -147,7 +147,11 @@ mod tests {
     #[test]
     fn a_file_is_taken_from_its_beginning_only() {
         let mut file = tempfile::tempfile().unwrap();
-        assert_eq!(check(&file, STDIN_ARGUMENT), Ok(()), "an empty file is one that somebody has named");
+        assert_eq!(
+            check(&file, STDIN_ARGUMENT),
+            Ok(()),
+            "an empty file is accepted, because it was redirected explicitly"
+        );
         file.write_all(b"a 1\nb\nc 3\n").unwrap();
         file.rewind().unwrap();
         assert_eq!(check(&file, STDIN_ARGUMENT), Ok(()));
@@ -156,7 +160,7 @@ mod tests {
         assert_eq!(failure.code, Code::Usage);
         assert!(failure.cause.contains("already read 4 bytes"), "{failure}");
         assert_eq!(failure.next.as_deref(), Some("put KEY VALUE; or put KEY -, to use the rest of standard input"));
-        assert_eq!(file.stream_position().unwrap(), 4, "nothing is taken from it");
+        assert_eq!(file.stream_position().unwrap(), 4, "the check does not read from the file");
     }
 
     #[test]

@@ -123,7 +123,7 @@ mod tests {
     #[tokio::test]
     async fn a_signal_between_two_waits_is_not_missed_and_is_of_its_command() {
         let soon = Duration::from_millis(1);
-        assert!(tokio::time::timeout(soon, interrupted()).await.is_err(), "nothing has come yet");
+        assert!(tokio::time::timeout(soon, interrupted()).await.is_err(), "no signal has arrived yet");
         kill_process(getpid(), Signal::INT).unwrap();
         let deadline = Duration::from_secs(20);
         tokio::time::timeout(deadline, signals().unwrap().wait_for(|count| *count == 1)).await.unwrap().unwrap();
@@ -132,6 +132,9 @@ mod tests {
         let _next = ShellCommand::begin();
         assert!(!is_interrupted());
         assert!(!is_handled());
-        assert!(tokio::time::timeout(soon, interrupted()).await.is_err(), "that was the last command's");
+        assert!(
+            tokio::time::timeout(soon, interrupted()).await.is_err(),
+            "the signal was meant for the previous command"
+        );
     }
 }

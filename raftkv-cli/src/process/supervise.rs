@@ -69,7 +69,7 @@ async fn run_with_clock<L>(
     lost: impl Future<Output = L>,
     grace: Duration,
 ) -> Result<Ended<L>, Failure> {
-    let (program, arguments) = command.split_first().expect("clap gives a command at least one word");
+    let (program, arguments) = command.split_first().expect("clap requires a command of at least one word");
     let failed = |cause: &io::Error| Failure::io(&program.to_string_lossy(), cause);
     let signal_failure = |cause| Failure::other(format!("cannot install signal handlers: {cause}"));
     let grace = grace.min(GRACE_MAX);
@@ -347,8 +347,8 @@ mod tests {
             "gone"
         };
         assert_eq!(run(&shell(&script), &[], lost, DEADLINE).await.unwrap(), Ended::Lost("gone"));
-        assert!(goodbye.exists(), "the command had no chance to say goodbye");
-        assert!(began.elapsed() < DEADLINE, "it was waited for the whole grace");
+        assert!(goodbye.exists(), "the command was killed before it could shut down gracefully");
+        assert!(began.elapsed() < DEADLINE, "the supervisor waited for the whole grace period");
     }
 
     /// Returns whether the process whose ID a shell wrote to `file` is running.

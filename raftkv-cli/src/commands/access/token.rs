@@ -77,7 +77,7 @@ pub(crate) async fn run(command: TokenCommand, globals: &Globals) -> Result<(), 
 
 async fn create(client: &Client, name: String, ttl: Duration, globals: &Globals) -> Result<(), Failure> {
     let (id, token, row) = TokenRow::create(name, ttl);
-    let json = serde_json::to_vec(&row).expect("strings and numbers are always JSON");
+    let json = serde_json::to_vec(&row).expect("strings and numbers always serialize to JSON");
     let written = client.put(Put::new(key_of(&id), json).ttl(ttl).if_absent()).await;
     connect::close_session(client, globals).await;
     written?;

@@ -174,7 +174,7 @@ async fn copy(download: &mut Download, out: &mut impl Write, path: &Path) -> Res
 fn progress_bar(header: &Header) -> ProgressBar {
     let style = ProgressStyle::with_template("{wide_bar} {bytes} of {total_bytes} ({bytes_per_sec}, {eta} left)");
     ProgressBar::new(header.file_bytes())
-        .with_style(style.expect("it is well-formed"))
+        .with_style(style.expect("the template is well-formed"))
         .with_finish(ProgressFinish::AndClear)
 }
 

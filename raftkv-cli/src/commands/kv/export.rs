@@ -124,7 +124,8 @@ fn progress() -> ProgressBar {
     if !io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }
-    let style = ProgressStyle::with_template("{spinner} {human_pos} pairs ({rate})").expect("it is well-formed");
+    let style =
+        ProgressStyle::with_template("{spinner} {human_pos} pairs ({rate})").expect("the template is well-formed");
     let rate = |state: &ProgressState, out: &mut dyn fmt::Write| {
         // If drawing fails, the export continues without its progress bar.
         let _drawn = write!(out, "{:.0}/s", state.per_sec());

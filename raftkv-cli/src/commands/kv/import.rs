@@ -249,7 +249,7 @@ impl Import {
         let Pair { key, value, ttl, had_lease: _ } = pair;
         let bytes = key.len() + value.len();
         while self.failed.is_none() && !self.puts.can_start(&key, bytes) {
-            let completed = self.puts.next().await.expect("without puts under way there is room");
+            let completed = self.puts.next().await.expect("a put has to wait only while other puts are in progress");
             self.take(completed);
         }
         if self.failed.is_some() {

@@ -433,7 +433,10 @@ mod tests {
         }
         let text =
             String::from_utf8(printed_in(Some(80), Format::Table, Parts::KeyAndValue, &[(b"k", &long)])).unwrap();
-        assert!(text.contains(&format!("{}…", "x".repeat(50))), "a short key leaves the room to the value: {text}");
+        assert!(
+            text.contains(&format!("{}…", "x".repeat(50))),
+            "a short key leaves more columns for the value: {text}"
+        );
     }
 
     /// Parses the arguments that follow `scan` on a command line.

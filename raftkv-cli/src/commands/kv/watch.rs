@@ -227,7 +227,7 @@ async fn execute(command: &OsStr, event: &WatchEvent, left: usize) -> Result<(),
         })
     };
     let mut child = shell.spawn().map_err(|cause| failed(format!("cannot be run: {cause}")))?;
-    let mut input = child.stdin.take().expect("it was asked for");
+    let mut input = child.stdin.take().expect("the child's standard input is a pipe");
     let feed = async move {
         // The command may ignore its input, so a failed write is not an error.
         let _read = input.write_all(value.unwrap_or_default()).await;
@@ -293,8 +293,8 @@ mod tests {
 
     #[test]
     fn what_was_there_before_is_the_last_column() {
-        let WatchEvent::Put { kv, .. } = put("a", b"old") else { panic!("a put is one") };
-        let WatchEvent::Put { kv: new, .. } = put("a", b"new") else { panic!("a put is one") };
+        let WatchEvent::Put { kv, .. } = put("a", b"old") else { panic!("expected a put event") };
+        let WatchEvent::Put { kv: new, .. } = put("a", b"new") else { panic!("expected a put event") };
         let event = WatchEvent::Put { kv: new, previous: Some(kv) };
         assert_eq!(printed(Format::Plain, &event), b"put\ta\tnew\told\n");
         let line: serde_json::Value = serde_json::from_slice(&printed(Format::Json, &event)).unwrap();

@@ -58,7 +58,7 @@ pub(super) fn pairs(text: &str) -> Result<Vec<(u64, Pair)>, Problem> {
             };
             return Err(Problem::new(number, format!("`{}` is not KEY=VALUE", excerpt(line.trim()))).with_next(next));
         };
-        let start = rest.find('=').expect("the line has a sign after its name") + 1;
+        let start = rest.find('=').expect("the line has an equals sign after the name") + 1;
         let (value, length) = value(&rest[start..]).map_err(|error| error.problem(number, name))?;
         pairs.push((number, Pair::new(name.to_owned(), value).map_err(|problem| Problem::new(number, problem))?));
         number += rest[..start + length].matches('\n').count() as u64;

@@ -203,14 +203,14 @@ fn read_all(input: impl Read) -> Result<String, Problem> {
         let cause = format!("a file of this format is limited to {WHOLE_FILE_BYTES_MAX} bytes");
         return Err(Problem::new(1, cause).with_next("use NDJSON or CSV, which have no size limit, or split the file"));
     }
-    Ok(String::from_utf8(text).expect("it was decoded"))
+    Ok(String::from_utf8(text).expect("the decoder produces valid UTF-8"))
 }
 
 /// Converts bytes from [`Text`] to a string. If a size limit has truncated the last character, that
 /// character is omitted.
 fn utf8(text: &[u8]) -> &str {
     let valid = std::str::from_utf8(text).map_or_else(|error| error.valid_up_to(), str::len);
-    std::str::from_utf8(&text[..valid]).expect("this part is valid")
+    std::str::from_utf8(&text[..valid]).expect("the bytes before the first error are valid UTF-8")
 }
 
 /// Returns a short, printable excerpt for an error message.

@@ -62,7 +62,7 @@ impl<R: Read> Text<R> {
         self.text.clear();
         self.consumed = 0;
         let capacity = self.decoder.max_utf8_buffer_length_without_replacement(self.raw.len());
-        self.text.reserve(capacity.expect("a buffer is no larger than memory"));
+        self.text.reserve(capacity.expect("the size of a decoded chunk fits in a usize"));
         let (result, read) = self.decoder.decode_to_string_without_replacement(&self.raw, &mut self.text, self.is_eof);
         self.raw.drain(..read);
         if let DecoderResult::Malformed(_, _) = result {
@@ -172,7 +172,11 @@ mod tests {
         assert_eq!((problem.line, problem.cause.as_str()), (2, "the byte after `color,gr` is not valid UTF-8"));
         assert!(problem.next.unwrap().contains("--encoding windows-1252"));
         assert_eq!(decoded(latin, Some("cp1252")).unwrap(), "a,1\ncolor,gr\u{fc}n\n");
-        assert_eq!(decoded(marked_utf8().as_bytes(), Some("cp1252")).unwrap(), GREEN, "the file itself knows better");
+        assert_eq!(
+            decoded(marked_utf8().as_bytes(), Some("cp1252")).unwrap(),
+            GREEN,
+            "a byte order mark overrides the given encoding"
+        );
     }
 
     fn marked_utf8() -> String {

@@ -32,7 +32,7 @@ use client::{Compare, Delete, Operation, Put, Range, Scan, SortBy, Transaction};
 /// Parses a transaction.
 pub(super) fn parse(input: &str) -> Result<Transaction, Problem> {
     let mut tokens = tokens(input)?;
-    let current = tokens.next().expect("the last token is the end");
+    let current = tokens.next().expect("there is always an end token");
     let mut parser = Parser { rest: &mut tokens, current, parts: 0 };
     let transaction = parser.transaction(1)?;
     match parser.peek() {

@@ -117,7 +117,7 @@ impl<'a> Auditor<'a> {
             answer.map_or_else(|error| errors.push(error), |report| reports.push(report));
         }
         if reports.is_empty() {
-            return Err(errors.pop().expect("a client has an endpoint").into());
+            return Err(errors.pop().expect("a client has at least one endpoint").into());
         }
         reports.sort_by(|a, b| a.address.cmp(&b.address));
         let silent = errors

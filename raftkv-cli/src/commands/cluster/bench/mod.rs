@@ -306,7 +306,7 @@ impl Recorder {
         let mut all = histogram();
         for part in &self.histograms {
             let part = part.lock();
-            all.add(&*part).expect("both have the same bounds");
+            all.add(&*part).expect("all histograms have the same bounds");
         }
         Report {
             operation,

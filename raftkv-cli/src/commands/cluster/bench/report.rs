@@ -12,8 +12,8 @@ const LATENCY_MAX: Duration = Duration::from_secs(120);
 
 /// Returns an empty histogram of nanoseconds, with a precision of three digits.
 pub(super) fn histogram() -> Histogram<u64> {
-    let longest = u64::try_from(LATENCY_MAX.as_nanos()).expect("two minutes fit");
-    Histogram::new_with_bounds(1_000, longest, 3).expect("the bounds are in order")
+    let longest = u64::try_from(LATENCY_MAX.as_nanos()).expect("LATENCY_MAX in nanoseconds fits in a u64");
+    Histogram::new_with_bounds(1_000, longest, 3).expect("the histogram's bounds are valid")
 }
 
 /// The result of one kind of operation.

@@ -149,7 +149,8 @@ impl Renewed {
 
     fn write(&self) -> Result<(), Failure> {
         write(&self.path, &self.pem)?;
-        let validity = Certificate::first(&self.pem).expect("it was just issued").validity();
+        let validity =
+            Certificate::first(&self.pem).expect("a certificate that was just issued can be parsed").validity();
         let [from, until] = [validity.from, validity.until].map(|time| date(unix_seconds(time)));
         print_stderr(&format!("{} is valid from {from} until {until}", self.path.display()));
         Ok(())

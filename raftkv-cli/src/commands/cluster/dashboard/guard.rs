@@ -54,7 +54,7 @@ impl Guard {
     /// set of cookies for all ports of a host.
     pub(super) fn cookie(&self) -> HeaderValue {
         let cookie = format!("{}={}; Path=/; HttpOnly; SameSite=Strict", self.cookie_name(), self.secret);
-        HeaderValue::try_from(cookie).expect("digits and letters may stand in a header")
+        HeaderValue::try_from(cookie).expect("the cookie contains only characters that are valid in a header")
     }
 
     fn cookie_name(&self) -> String {

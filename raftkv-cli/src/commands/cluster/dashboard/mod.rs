@@ -124,7 +124,7 @@ fn open_browser(address: &str) -> Option<NamedTempFile> {
 async fn accept(listener: TcpListener, proxy: Arc<Proxy>) -> Result<(), Failure> {
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
-        let slot = slots.clone().acquire_owned().await.expect("it is never closed");
+        let slot = slots.clone().acquire_owned().await.expect("the semaphore is never closed");
         match listener.accept().await {
             Ok((stream, _)) => {
                 let proxy = proxy.clone();

@@ -241,7 +241,7 @@ fn uri_on_node(api: &Authority, uri: Uri) -> Uri {
     let mut parts = uri.into_parts();
     (parts.scheme, parts.authority) = (Some(Scheme::HTTPS), Some(api.clone()));
     parts.path_and_query.get_or_insert(PathAndQuery::from_static("/"));
-    Uri::from_parts(parts).expect("it has all its parts")
+    Uri::from_parts(parts).expect("the URI has a scheme, an authority and a path")
 }
 
 fn authority_of(api: &str) -> Result<Authority, Failure> {

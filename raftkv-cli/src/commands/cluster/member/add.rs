@@ -75,7 +75,7 @@ pub(crate) async fn run(arguments: AddArguments, globals: &Globals) -> Result<()
         let member = InvitedMember { addresses, promote: !arguments.learner, id: None };
         return print_join_command(&client, &arguments.name, member, arguments.ttl, globals).await;
     }
-    let (client_address, peer_address) = addresses.expect("clap wants them without --token");
+    let (client_address, peer_address) = addresses.expect("clap requires both addresses unless --token is given");
     let new = NewMember { name: arguments.name.clone(), peer_address, client_address };
     let Some(ca_dir) = arguments.ca_dir.as_ref().filter(|_| !arguments.dry_run) else {
         return add(&client, new, true, globals).await.map(|_| ());

@@ -210,7 +210,7 @@ fn object(line: &MemberStatus) -> serde_json::Value {
             "uptime_ms": u64::try_from(status.uptime.as_millis()).unwrap_or(u64::MAX),
         });
         let (Some(all), serde_json::Value::Object(more)) = (object.as_object_mut(), more) else {
-            unreachable!("both are objects")
+            unreachable!("both JSON values are objects")
         };
         all.extend(more);
     }
@@ -358,7 +358,11 @@ mod tests {
         assert_eq!(object(&repaired(2))["role"], "follower");
         let mut learner = line(3, up(2, Some(1)));
         learner.member.as_mut().unwrap().under_repair = true;
-        assert_eq!(row(&learner, human_bytes)[3], "under-repair", "by the membership, until it has its vote back");
+        assert_eq!(
+            row(&learner, human_bytes)[3],
+            "under-repair",
+            "the membership marks the node as under repair until it may vote again"
+        );
     }
 
     fn rendered(lines: &[MemberStatus], width: Option<usize>) -> String {

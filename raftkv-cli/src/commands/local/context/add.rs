@@ -110,7 +110,7 @@ fn settings(arguments: &AddArguments, globals: &Globals) -> Result<(Globals, Vec
 }
 
 fn absolute(path: Option<&Path>) -> Result<PathBuf, Failure> {
-    let path = path.expect("a client was made with it");
+    let path = path.expect("the path is set, because a client was created with it");
     let absolute = std::path::absolute(path).map_err(|cause| Failure::io(&path.display().to_string(), &cause))?;
     if absolute.to_str().is_none() {
         let shown = quoted(absolute.as_os_str());

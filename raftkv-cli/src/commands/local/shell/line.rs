@@ -255,8 +255,8 @@ mod tests {
     use crate::failure::Code;
 
     fn put(text: &str) -> (String, String) {
-        let Line::Command(arguments) = read(text).unwrap() else { panic!("{text:?} is no command") };
-        let Command::Put(put) = arguments.command else { panic!("{text:?} is no put") };
+        let Line::Command(arguments) = read(text).unwrap() else { panic!("{text:?} is not a command") };
+        let Command::Put(put) = arguments.command else { panic!("{text:?} is not a put") };
         (put.key.into_string().unwrap(), put.value.unwrap().into_string().unwrap())
     }
 
@@ -326,9 +326,9 @@ mod tests {
         }
         assert!(matches!(read(" exit ").unwrap(), Line::Exit));
         assert!(matches!(read("quit").unwrap(), Line::Exit));
-        let Line::Help(all) = read("help").unwrap() else { panic!("no help") };
+        let Line::Help(all) = read("help").unwrap() else { panic!("expected the help text") };
         assert!(all.to_string().contains("Exit codes"));
-        let Line::Help(one) = read("help put").unwrap() else { panic!("no help") };
+        let Line::Help(one) = read("help put").unwrap() else { panic!("expected the help text") };
         assert!(one.to_string().contains("--if-absent"));
     }
 
@@ -374,8 +374,8 @@ mod tests {
     }
 
     fn typed(text: &str) -> Option<String> {
-        let Line::Command(arguments) = read(text).unwrap() else { panic!("{text:?} is no command") };
-        let Command::Txn(txn) = arguments.command else { panic!("{text:?} is no transaction") };
+        let Line::Command(arguments) = read(text).unwrap() else { panic!("{text:?} is not a command") };
+        let Command::Txn(txn) = arguments.command else { panic!("{text:?} is not a transaction") };
         txn.typed.map(|typed| String::from_utf8(typed.to_vec()).unwrap())
     }
 

@@ -238,7 +238,7 @@ fn show_pasted(prompt: &str, text: &str) {
 }
 
 fn set_mode(editor: &mut Editor<ShellHelper, FileHistory>, mode: InputMode) {
-    editor.helper_mut().expect("an editor of the shell has an assistant").mode = mode;
+    editor.helper_mut().expect("the shell's editor always has a helper").mode = mode;
 }
 
 fn editor(helper: ShellHelper) -> rustyline::Result<Editor<ShellHelper, FileHistory>> {
