@@ -66,7 +66,7 @@ impl Etcd {
     }
 
     /// Connects to the etcd API of a raftkv node.
-    pub async fn at_door(cluster: &Cluster, node: &TestNode) -> Etcd {
+    pub async fn connect_to_raftkv(cluster: &Cluster, node: &TestNode) -> Etcd {
         let channel = https::grpc(cluster, node, true).await;
         let endpoint = format!("https://{}", node.config.node.listen_api.unwrap());
         Etcd { _process: None, channel, endpoint, refusal: Mutex::default() }

@@ -79,14 +79,14 @@ async fn raftkv_answers_as_etcd_does() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd: make test-all"]
-async fn the_door_for_etcds_clients_answers_as_etcd_does() {
-    compare(Way::Door, from_environment("ETCD_SEED", 3), from_environment("ETCD_OPERATIONS", 4_000)).await;
+async fn the_etcd_api_answers_as_etcd_does() {
+    compare(Way::EtcdApi, from_environment("ETCD_SEED", 3), from_environment("ETCD_OPERATIONS", 4_000)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes: make test-long"]
 async fn raftkv_answers_as_etcd_does_a_hundred_thousand_times() {
-    for way in [Way::Own, Way::Door] {
+    for way in [Way::Own, Way::EtcdApi] {
         compare(way, from_environment("ETCD_SEED", 2), from_environment("ETCD_OPERATIONS", 100_000)).await;
     }
 }
@@ -97,20 +97,20 @@ enum Way {
     /// The native protocol.
     Own,
     /// The etcd API.
-    Door,
+    EtcdApi,
 }
 
 /// A connection to raftkv through one of its APIs.
 enum Ours {
     Own(Raftkv),
-    Door(Etcd),
+    EtcdApi(Etcd),
 }
 
 impl Ours {
     async fn connect(way: Way, cluster: &mut Cluster) -> Ours {
-        if way == Way::Door {
+        if way == Way::EtcdApi {
             let follower = (cluster.agreed_leader().await + 1) % cluster.nodes.len();
-            return Ours::Door(Etcd::at_door(cluster, &cluster.nodes[follower]).await);
+            return Ours::EtcdApi(Etcd::connect_to_raftkv(cluster, &cluster.nodes[follower]).await);
         }
         Ours::Own(Raftkv::connect(cluster.nodes[0].client_address(), &cluster.credentials()).await)
     }
@@ -118,14 +118,14 @@ impl Ours {
     async fn run(&self, operation: &Operation, newest: u64) -> Answer {
         match self {
             Ours::Own(raftkv) => raftkv.run(operation, newest).await,
-            Ours::Door(door) => door.run(operation, newest).await,
+            Ours::EtcdApi(api) => api.run(operation, newest).await,
         }
     }
 
     async fn open(&self, watch: &Watch) -> Coming {
         match self {
             Ours::Own(raftkv) => raftkv.open(watch).await,
-            Ours::Door(door) => door.open(watch).await,
+            Ours::EtcdApi(api) => api.open(watch).await,
         }
     }
 }
@@ -250,8 +250,8 @@ impl Both {
             theirs == ours || two_errors,
             "operation {number} of seed {seed} at revision {newest}:\n{operation:#?}\netcd:   {theirs:#?}\nraftkv: {ours:#?}"
         );
-        if let (Answer::Error(_), false, Ours::Door(door)) = (&theirs, two_errors, &self.raftkv) {
-            let refusals = [&self.etcd, door].map(|store| store.refusal.lock().unwrap().take());
+        if let (Answer::Error(_), false, Ours::EtcdApi(api)) = (&theirs, two_errors, &self.raftkv) {
+            let refusals = [&self.etcd, api].map(|store| store.refusal.lock().unwrap().take());
             assert_eq!(refusals[0], refusals[1], "operation {number} of seed {seed}, {operation:#?}");
         }
         self.learn(operation, &theirs);

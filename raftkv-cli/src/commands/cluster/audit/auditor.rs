@@ -130,7 +130,7 @@ impl<'a> Auditor<'a> {
         if !is_current(&reports) {
             warnings.insert("no node has a leader, so there may be newer checkpoints".to_owned());
         }
-        warnings.difference(&self.warnings).for_each(|remark| print_stderr(&format!("warning: {remark}")));
+        warnings.difference(&self.warnings).for_each(|warning| print_stderr(&format!("warning: {warning}")));
         self.warnings = warnings;
         Ok(reports)
     }

@@ -38,7 +38,7 @@ pub(super) fn warnings(lines: &[MemberStatus]) -> Vec<String> {
         // Membership cannot be changed without a quorum, and `health` reports what to do in that
         // case.
         let name = line.member.as_ref().map(|member| &member.name).filter(|_| accepts_writes);
-        let remark = match (&line.status, name) {
+        let warning = match (&line.status, name) {
             (Err(error), Some(name)) if !error.is_permission() => format!(
                 "{error} (endpoint {})\n  try: start the node and check its log; if it is permanently lost: raftkv-cli member replace {name} NEW-NAME",
                 error.endpoint()
@@ -77,7 +77,7 @@ pub(super) fn warnings(lines: &[MemberStatus]) -> Vec<String> {
             }
             (Ok(_), Some(_)) => return None,
         };
-        Some(format!("{}: {remark}", title(line)))
+        Some(format!("{}: {warning}", title(line)))
     };
     lines
         .iter()

@@ -81,7 +81,7 @@ fn show(output: &mut Output, lines: &[MemberStatus], expiry: &Expiry, globals: &
         tolerance(lines).iter().chain(&expiry.summary()).for_each(|summary| print_stderr(summary));
     }
     if format != Format::Json {
-        warnings(lines).iter().chain(&expiry.warnings(lines)).for_each(|remark| print_stderr(remark));
+        warnings(lines).iter().chain(&expiry.warnings(lines)).for_each(|warning| print_stderr(warning));
     }
     Ok(())
 }
@@ -275,8 +275,8 @@ mod tests {
         let status =
             |role: &str, full| Status { role: role.into(), quota_bytes: Some(1024), full, ..up(2, Some(1)).unwrap() };
         assert_eq!(quota_warning(&[line(1, Ok(status("leader", false))), line(2, Ok(status("follower", true)))]), None);
-        let remark = quota_warning(&[line(1, Ok(status("leader", true)))]).unwrap();
-        assert!(remark.contains("2.0 KiB of 1.0 KiB") && remark.ends_with("raftkv-cli compact 5"), "{remark}");
+        let warning = quota_warning(&[line(1, Ok(status("leader", true)))]).unwrap();
+        assert!(warning.contains("2.0 KiB of 1.0 KiB") && warning.ends_with("raftkv-cli compact 5"), "{warning}");
     }
 
     #[test]
@@ -284,8 +284,8 @@ mod tests {
         let status = |background_errors| Ok(Status { background_errors, ..up(2, Some(1)).unwrap() });
         assert_eq!(background_errors(&line(2, status(0))), None);
         assert_eq!(background_errors(&line(2, down())), None);
-        let remark = background_errors(&line(2, status(3))).unwrap();
-        assert!(remark.starts_with("node 2 n2: ") && remark.contains("3 times"), "{remark}");
+        let warning = background_errors(&line(2, status(3))).unwrap();
+        assert!(warning.starts_with("node 2 n2: ") && warning.contains("3 times"), "{warning}");
         assert_eq!(object(&line(2, status(3)))["background_errors"], 3);
     }
 
