@@ -104,9 +104,8 @@ mod tests {
     #[test]
     fn the_leaf_of_an_entry_keeps_its_bytes() {
         let leaf = LeafWriter::new(b"secret").entry(7, 2, EntryKind::Command, b"abc");
-        let shown: Vec<String> = leaf.iter().map(|byte| format!("{byte:02x}")).collect();
         let salt = "e69df0654f500298659757541956ea60d008806c67b200aef465abe62a878421";
         let hash = "6437b3ac38465133ffb63b75273a8db548c558465d79db03fd359c6cd5bd9d85";
-        assert_eq!(shown.concat(), format!("{salt}{:016x}{:016x}01{hash}", 7, 2));
+        assert_eq!(hex::encode(leaf), format!("{salt}{:016x}{:016x}01{hash}", 7, 2));
     }
 }

@@ -4,11 +4,12 @@
 //! controlling terminal of the program, so that Ctrl-C sends a signal, as it does for a person.
 
 use crate::common::DEADLINE;
+use parking_lot::{Condvar, Mutex};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Write};
 use std::process::{Child, Command, ExitStatus};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Ctrl-C.
@@ -56,11 +57,7 @@ impl Terminal {
             // When the program closes its side of the pseudoterminal, reading fails. That is the
             // normal end.
             while let Ok(read @ 1..) = reader.read(&mut bytes) {
-                shown
-                    .0
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .push_str(&String::from_utf8_lossy(&bytes[..read]));
+                shown.0.lock().push_str(&String::from_utf8_lossy(&bytes[..read]));
                 shown.1.notify_all();
             }
         });
@@ -89,13 +86,13 @@ impl Terminal {
     #[track_caller]
     pub(crate) fn shows(&mut self, text: &str) {
         let is_shown = self.is_shown(text, DEADLINE);
-        let screen = self.screen.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let screen = self.screen.0.lock();
         assert!(is_shown, "{text:?} is not shown; there is\n{}", &screen[self.seen..]);
     }
 
     fn is_shown(&mut self, text: &str, timeout: Duration) -> bool {
         let deadline = Instant::now() + timeout;
-        let mut shown = self.screen.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shown = self.screen.0.lock();
         loop {
             if let Some(position) = shown[self.seen..].find(text) {
                 self.seen += position + text.len();
@@ -105,7 +102,7 @@ impl Terminal {
             if timeout.is_zero() {
                 return false;
             }
-            shown = self.screen.1.wait_timeout(shown, timeout).unwrap_or_else(PoisonError::into_inner).0;
+            self.screen.1.wait_for(&mut shown, timeout);
         }
     }
 
