@@ -197,6 +197,7 @@ fn path_from(variable: impl Fn(&str) -> Option<OsString>) -> Result<PathBuf, Fai
 /// Returns the known key that is most similar to the unknown key in a parser's error message, if
 /// the difference is small enough to be a typo.
 fn suggestion(message: &str) -> Option<&str> {
+    // The TOML parser has no error kind for an unknown key: serde reports it only as text.
     let mut quoted = message.strip_prefix("unknown field")?.split('`').skip(1).step_by(2);
     nearest(quoted.next()?, quoted)
 }

@@ -157,6 +157,7 @@ impl Etcd {
         } else if is_refused {
             (Code::Permission, "--etcd-user with a user who may read these keys (and write them, for an export)")
         } else if message.contains("authentication failed") {
+            // etcd reports a wrong password with the generic code `InvalidArgument`, so only the text identifies it.
             (Code::Permission, "--etcd-user NAME:PASSWORD")
         } else {
             (Code::Other, "check etcd's log, then retry")

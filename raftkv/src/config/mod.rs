@@ -583,6 +583,7 @@ fn within(key: &'static str, value: u64, least: u64, most: u64) -> Result<(), (&
 /// key looks like a typo.
 fn suggestion(message: &str) -> Option<String> {
     let mut quoted = message.split('`').skip(1).step_by(2);
+    // The TOML parser has no error kind for an unknown key: serde reports it only as text.
     if !message.starts_with("unknown field") {
         return None;
     }
