@@ -1,15 +1,22 @@
 //! The log's interface to files. The simulator implements this interface with a disk that can lose
 //! unflushed data, fail a flush, or be full. The log's tests use that disk too.
 
-use rustix::fs::{fdatasync, fsync};
+use parking_lot::Mutex;
+use rustix::fs::{Advice, fadvise, fdatasync, fsync};
 use rustix::io::{pread, pwritev};
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice, Read};
+use std::num::NonZeroU64;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The maximum number of slices in one system call (`IOV_MAX` on Linux).
 const SLICES_MAX: usize = 1024;
+/// Flushed data is removed from the page cache in pieces of this size.
+const RELEASED_BYTES: u64 = 2 << 20;
+/// This much of the data that was written last stays in the page cache.
+const KEPT_BYTES: u64 = 64 << 10;
 
 /// A directory of files. Names are plain file names.
 pub trait Disk: Send + Sync {
@@ -148,13 +155,13 @@ impl Disk for RealDisk {
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let file = OpenOptions::new().read(true).write(!self.read_only).open(self.path(name))?;
-        Ok(Arc::new(RealFile { file }))
+        Ok(Arc::new(RealFile::new(file)))
     }
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         self.check_writable()?;
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(self.path(name))?;
-        Ok(Arc::new(RealFile { file }))
+        Ok(Arc::new(RealFile::new(file)))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -185,6 +192,33 @@ impl Disk for RealDisk {
 
 struct RealFile {
     file: File,
+    /// The part of the file that was written in sequence and may still be in the page cache.
+    cached: Mutex<Range<u64>>,
+}
+
+impl RealFile {
+    fn new(file: File) -> RealFile {
+        RealFile { file, cached: Mutex::default() }
+    }
+
+    fn note_written(&self, written: Range<u64>) {
+        let mut cached = self.cached.lock();
+        let start = if (cached.start..=cached.end).contains(&written.start) { cached.start } else { written.start };
+        *cached = start..written.end;
+    }
+
+    /// Removes flushed data from the page cache. The log is rarely read, because recent entries are
+    /// in memory anyway, and its pages would displace those of the state. The last block stays,
+    /// because the next write continues in it.
+    fn release_pages(&self) {
+        let mut cached = self.cached.lock();
+        let end = cached.end.saturating_sub(KEPT_BYTES) / RELEASED_BYTES * RELEASED_BYTES;
+        if let Some(length) = end.checked_sub(cached.start).and_then(NonZeroU64::new) {
+            // This is only advice, so a failure changes nothing.
+            let _ = fadvise(&self.file, cached.start, Some(length), Advice::DontNeed);
+            cached.start = end;
+        }
+    }
 }
 
 impl DiskFile for RealFile {
@@ -206,6 +240,7 @@ impl DiskFile for RealFile {
     }
 
     fn write_at(&self, mut slices: &mut [IoSlice<'_>], mut offset: u64) -> io::Result<()> {
+        self.note_written(offset..offset + slices.iter().map(|slice| slice.len() as u64).sum::<u64>());
         IoSlice::advance_slices(&mut slices, 0);
         while !slices.is_empty() {
             let count = slices.len().min(SLICES_MAX);
@@ -223,6 +258,8 @@ impl DiskFile for RealFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        Ok(fdatasync(&self.file)?)
+        fdatasync(&self.file)?;
+        self.release_pages();
+        Ok(())
     }
 }
