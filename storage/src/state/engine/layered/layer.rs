@@ -53,7 +53,7 @@ pub(super) struct Rows {
     newest_bytes: usize,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct Index<Map> {
     newest: Map,
     /// For each row in the index, the previous row of the same key.
@@ -179,6 +179,16 @@ impl Layer {
 }
 
 impl Rows {
+    /// Returns a layer with only the tables whose keys are read one at a time. Those are all that a
+    /// flushed layer is used for, and the others take most of the memory when keys are overwritten.
+    pub(super) fn to_cache(&self) -> Layer {
+        let mut cache = Rows { hashed: self.hashed.clone(), hasher: self.hasher.clone(), ..Rows::default() };
+        for table in Table::ALL.into_iter().filter(|table| is_hashed(*table)) {
+            cache.tables[table as usize].clone_from(&self.tables[table as usize]);
+        }
+        Layer { rows: RwLock::new(cache), ..Layer::default() }
+    }
+
     /// The newest row of each key, in key order.
     pub(super) fn sorted(&self, table: Table) -> Vec<&Row> {
         let rows = &self.tables[table as usize];

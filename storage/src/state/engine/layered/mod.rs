@@ -2,9 +2,9 @@
 //! (`docs/decisions/0016-write-path.md`).
 //!
 //! Writes go to the *active* layer. A full layer is *frozen*, and flushed to the base in key order,
-//! without the rows that were overwritten meanwhile. The flushed layer then stays in memory as a
-//! cache until the next layer is frozen. Reads look in the active layer, the frozen layer, and the
-//! base.
+//! without the rows that were overwritten meanwhile. Its rows of `current` and `meta` then stay in
+//! memory as a cache until the next layer is frozen. Reads look in the active layer, the frozen
+//! layer, and the base.
 //!
 //! A flush writes `changes` and `history` first. Then it writes `current` and `meta` in one batch,
 //! which includes the position of the last applied log entry. A crash between these two steps
@@ -193,7 +193,12 @@ impl<B: Base> Layered<B> {
         };
         done.map_err(|error| self.failure.get_or_init(|| error).clone())?;
         *step = next;
-        self.layers.write().is_flushing = next.is_some();
+        if next.is_none() {
+            // The old layer is freed below, outside the lock, unless a snapshot still uses it.
+            let cache = Arc::new(rows.to_cache());
+            let mut layers = self.layers.write();
+            (layers.frozen, layers.is_flushing) = (cache, false);
+        }
         Ok(())
     }
 }

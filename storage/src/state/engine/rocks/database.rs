@@ -49,6 +49,12 @@ const SYNC_BYTES: u64 = 1 << 20;
 /// RocksDB compaction, which writes faster than the disk, leaves most of the write-back for the
 /// end. RocksDB's C interface has no setter for this option.
 const SYNC_STRICTLY: &str = "strict_bytes_per_sync=true";
+/// Removes the blocks of a file from the cache when a RocksDB compaction has replaced the file.
+/// Otherwise they would fill the whole cache, however small the data is. The value is the effort for
+/// finding these blocks, and RocksDB's documentation suggests about 300.
+const UNCACHE_DELETED_FILES: &str = "uncache_aggressiveness=300";
+/// Zstandard's fastest regular level. Rows that are updated often are compressed again and again.
+const ZSTD_LEVEL: i32 = 1;
 /// A file of `current` or `meta` is marked for RocksDB compaction, regardless of its size, if a
 /// window of this many adjacent rows includes this many tombstones. Range reads have to skip all
 /// tombstones, and short-lived keys under one prefix, such as locks, leave many of them.
@@ -333,13 +339,16 @@ fn table_options(table: Table, options: &RocksOptions, cache: &Cache) -> Options
     blocks.set_block_size(BLOCK_BYTES);
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
-    let mut family = Options::default();
+    let mut family =
+        Options::default().get_options_from_string(UNCACHE_DELETED_FILES).expect("RocksDB knows the option");
     if table == Table::Current {
         // Only `current` is read by single keys. In the other tables reads seek, and a filter on
         // whole keys does not help.
         blocks.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
         blocks.set_optimize_filters_for_memory(true);
         family.set_bottommost_compression_type(DBCompressionType::Zstd);
+        // The other arguments are RocksDB's defaults.
+        family.set_bottommost_compression_options(-14, ZSTD_LEVEL, 0, 0, true);
     }
     if matches!(table, Table::Meta | Table::Current) {
         let [window, deletes] = DELETES_WINDOW;
