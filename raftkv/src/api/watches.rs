@@ -1,9 +1,10 @@
 //! The task that serves one watch. It takes events from the watch table, or reads older events from
 //! disk, and sends them.
 //!
-//! The task holds at most one batch of events while it waits for its client, so a client that does
-//! not read blocks only its own task. When the client reads again, the task finds the later events
-//! in the watch table's ring buffer or on disk.
+//! While the task waits for its client, it holds one batch of events, or one larger part if it has
+//! one of the few slots for catching up. So a client that does not read blocks only its own task.
+//! When the client reads again, the task finds the later events in the watch table's ring buffer or
+//! on disk.
 
 use crate::clock::Freshness;
 use crate::node::watches::{Progress, Watching};
@@ -13,21 +14,29 @@ use replica::driver::WriteRefusal;
 use replica::requests::{ReadLevel, Refused, error, removed};
 use replica::service::{Service, read_failed};
 use replica::watch::{Step, WatchFilter, first_revision, watch_event, watch_filter};
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 use storage::command::KeyRange;
-use storage::state::{ChangePosition, Changes, PartBounds, ReadError, Right};
+use storage::state::{Change, ChangePosition, Changes, PartBounds, ReadError, Right};
 use tokio::time::Instant;
 use transport::EncodedWatchEvent;
 use transport::proto::client as wire;
 
 /// A batch ends, between two revisions, once it has this many bytes.
 const BATCH_BYTES: usize = 32 << 10;
+/// A watch that has just sent this many events in a row pauses for [`BURST_PAUSE`]. Each response
+/// has a fixed cost in the node and in the client, so a busy watch is cheaper with larger responses.
+const BURST_EVENTS_MIN: usize = 4;
+const BURST_PAUSE: Duration = Duration::from_millis(4);
 /// The amount read from disk at a time: a batch, or a part of a larger revision.
 const PART: PartBounds = PartBounds { bytes: BATCH_BYTES, revision_bytes: 1 << 20 };
+/// The amount read at a time by the few watches that have a slot for catching up. Each read waits
+/// for a thread twice, and on a busy node small parts would be slower than the writes.
+const LARGE_PART: PartBounds = PartBounds { bytes: 2 << 20, ..PART };
 /// A node reports progress only if its state is no older than this, or than the requested interval.
 const PROGRESS_AGE_MAX: Duration = Duration::from_secs(1);
 
@@ -179,6 +188,7 @@ impl Watch {
             Step::Batch { events, through } => {
                 if !events.is_empty() {
                     let reply = sender.reply(through, events.iter().map(|event| &event.payload));
+                    sender.burst_events += events.len();
                     // The events may be evicted from the ring during the wait, so do not hold them.
                     drop(events);
                     sender.send(reply).await?;
@@ -189,7 +199,12 @@ impl Watch {
             Step::Wait { through } if sender.is_progress_due() => {
                 sender.send_progress(through, &self.host.freshness).await?;
             }
+            Step::Wait { .. } if sender.burst_events >= BURST_EVENTS_MIN => {
+                sender.burst_events = 0;
+                tokio::time::sleep(BURST_PAUSE).await;
+            }
             Step::Wait { .. } => {
+                sender.burst_events = 0;
                 tokio::select! {
                     () = watching.woken() => {}
                     () = sender.sink.closed() => return Err(End::Closed),
@@ -213,13 +228,23 @@ impl Watch {
         let (mut from, last) = (ChangePosition::start_of(*revisions.start()), *revisions.end());
         // A revision that was sent in parts needs a final reply, even if no matching event is left.
         let mut has_parts = false;
+        // The slot is held until the client has accepted the part, which bounds the memory.
+        let slot = self.host.watches.catch_up_slots.try_acquire();
+        let bounds = if slot.is_ok() { LARGE_PART } else { PART };
         loop {
-            let part = self.read(from, last).await?;
+            let part = self.read(from, last, bounds).await?;
             self.permit().map_err(End::Refused)?;
             let (through, is_within_revision) = (part.through(), part.is_within_revision());
             from = part.next;
-            let events: Vec<EncodedWatchEvent> =
-                part.changes.into_iter().map(watch_event).map(EncodedWatchEvent::new).collect();
+            let mut changes = VecDeque::from(part.changes);
+            let mut events = take_batch(&mut changes);
+            // A part within a revision is a single batch.
+            while let Some(next) = changes.front().map(|change| change.revision) {
+                let reply = sender.reply(next - 1, events.iter());
+                drop(events);
+                sender.send(reply).await?;
+                events = take_batch(&mut changes);
+            }
             if is_within_revision {
                 let reply = sender.part(through, events.iter());
                 drop(events);
@@ -238,14 +263,14 @@ impl Watch {
     }
 
     /// Reads changes from disk, on a blocking thread and within the limit on such reads.
-    async fn read(&self, from: ChangePosition, last: u64) -> Result<Changes, End> {
+    async fn read(&self, from: ChangePosition, last: u64, bounds: PartBounds) -> Result<Changes, End> {
         let turn = self.host.watches.disk.clone().acquire_owned().await.expect("the semaphore is never closed");
         let (reader, filter) = (self.host.shared.reader(), self.filter.clone());
         let reading = tokio::task::spawn_blocking(move || {
             let _turn = turn;
             // The watcher kept up, or was allowed to start here. A compaction alone does not end
             // the watch; only missing data does.
-            reader.recent_changes(from, last, PART, &mut |key, is_delete| filter.interest(key, is_delete))
+            reader.recent_changes(from, last, bounds, &mut |key, is_delete| filter.interest(key, is_delete))
         });
         match reading.await {
             Ok(read) => read.map_err(End::Failed),
@@ -255,6 +280,16 @@ impl Watch {
             }
         }
     }
+}
+
+/// Removes and encodes whole revisions until they have [`BATCH_BYTES`].
+fn take_batch(changes: &mut VecDeque<Change>) -> Vec<EncodedWatchEvent> {
+    let (mut events, mut bytes, mut revision) = (Vec::new(), 0, 0);
+    while let Some(change) = changes.pop_front_if(|change| bytes < BATCH_BYTES || change.revision == revision) {
+        (bytes, revision) = (bytes + change.bytes(), change.revision);
+        events.push(EncodedWatchEvent::new(watch_event(change)));
+    }
+    events
 }
 
 async fn until(moment: Option<Instant>) {
@@ -270,13 +305,16 @@ struct Sender<'a, S> {
     with_previous: bool,
     interval: Option<Duration>,
     next_progress: Option<Instant>,
+    /// The number of events that were sent since the watch last had to wait for an event.
+    burst_events: usize,
 }
 
 impl<'a, S: WatchSink> Sender<'a, S> {
     /// Tells the client after which revision the watch begins.
     async fn begin(watch: &Watch, sink: &'a mut S, revision: u64) -> Result<Sender<'a, S>, End> {
         let with_previous = watch.filter.previous;
-        let mut sender = Sender { sink, with_previous, interval: watch.progress_interval, next_progress: None };
+        let mut sender =
+            Sender { sink, with_previous, interval: watch.progress_interval, next_progress: None, burst_events: 0 };
         sender.send(sender.reply(revision, std::iter::empty())).await?;
         Ok(sender)
     }

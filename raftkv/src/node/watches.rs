@@ -51,6 +51,8 @@ const PART: PartBounds = PartBounds { bytes: 1 << 20, revision_bytes: RING_BYTES
 const GATHERING_WAIT_MAX: Duration = Duration::from_millis(50);
 /// The maximum number of watchers that read from disk concurrently.
 const DISK_READERS_MAX: usize = 4;
+/// The maximum number of watchers that read large parts from disk. Other watchers read small parts.
+const CATCH_UP_SLOTS: usize = 8;
 
 /// The table of watchers, shared between the gathering thread and the watchers' tasks.
 pub(crate) struct WatchHub {
@@ -60,6 +62,8 @@ pub(crate) struct WatchHub {
     watchers: AtomicUsize,
     /// Limits the watchers that read from disk.
     pub(crate) disk: Arc<Semaphore>,
+    /// Limits the watchers that hold a large part of the changes on disk in memory.
+    pub(crate) catch_up_slots: Semaphore,
 }
 
 struct Inner {
@@ -85,6 +89,7 @@ impl WatchHub {
             inner: Mutex::new(Inner { table, tasks: HashMap::new() }),
             watchers: AtomicUsize::new(0),
             disk: Arc::new(Semaphore::new(DISK_READERS_MAX)),
+            catch_up_slots: Semaphore::new(CATCH_UP_SLOTS),
         }
     }
 

@@ -15,7 +15,6 @@
 
 mod joining;
 
-use joining::joined;
 use super::errors::{permission_denied, status_of, stopped, too_many_requests};
 use super::kv::key_value;
 use super::kv::ranges::range_of;
@@ -29,6 +28,7 @@ use etcd_api::etcdserverpb::watch_server::Watch;
 use etcd_api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use etcd_api::mvccpb::{Event, event::EventType};
 use futures_util::stream::{BoxStream, StreamExt};
+use joining::joined;
 use prost::Message;
 use replica::watch::StreamProgress;
 use std::collections::BTreeMap;
