@@ -12,6 +12,8 @@ mod client;
 pub mod fuzzing;
 mod peer;
 mod quic;
+#[doc(hidden)]
+pub mod wakeups;
 
 pub use client::admin::{AdminError, AdminReply};
 pub use client::connection::{CALLS_MAX, ClientConnection, REPLY_BYTES_MAX, ScanError, ScanStream};

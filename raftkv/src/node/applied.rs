@@ -33,9 +33,14 @@ impl AppliedEntries {
         AppliedEntries { shared, inner: Mutex::default(), count: AtomicUsize::new(0) }
     }
 
+    /// Whether the entry at `index` has been applied.
+    pub(crate) fn has_reached(&self, index: LogIndex) -> bool {
+        self.last() >= index
+    }
+
     /// Waits until the entry at `index` has been applied.
     pub(crate) async fn reached(&self, index: LogIndex) {
-        if self.last() >= index {
+        if self.has_reached(index) {
             return;
         }
         let (sender, reached) = oneshot::channel();

@@ -154,8 +154,6 @@ fn driver_config(config: &Config, first_timestamp: u64) -> DriverConfig {
 
 fn serve_reads(jobs: &Receiver<Vec<ReadWaiter>>) {
     for job in jobs {
-        for waiter in job {
-            waiter(Ok(()));
-        }
+        transport::wakeups::batched(|| job.into_iter().for_each(|waiter| waiter(Ok(()))));
     }
 }

@@ -42,6 +42,13 @@ impl EtcdApi {
     /// Waits until this node has applied a write, and returns the response header.
     pub(super) async fn applied(&self, header: Option<wire::Header>) -> Result<ResponseHeader, Status> {
         let wire::Header { revision, index } = header.unwrap_or_default();
+        if !self.host().applied.has_reached(LogIndex(index)) {
+            Box::pin(self.wait_until_applied(LogIndex(index))).await?;
+        }
+        Ok(self.header(revision))
+    }
+
+    async fn wait_until_applied(&self, index: LogIndex) -> Result<(), Status> {
         let host = self.host();
         // A removed member receives no more entries, but the write is still committed.
         let removed = async {
@@ -52,12 +59,12 @@ impl EtcdApi {
         };
         tokio::select! {
             biased;
-            reached = timeout(CALL_TIMEOUT, host.applied.reached(LogIndex(index))) => reached.map_err(|_| timed_out())?,
+            reached = timeout(CALL_TIMEOUT, host.applied.reached(index)) => reached.map_err(|_| timed_out())?,
             () = removed => {}
             // This member was too far behind to find its removal in its own log.
             () = host.removal.rejected_by_peer() => {}
         }
-        Ok(self.header(revision))
+        Ok(())
     }
 }
 

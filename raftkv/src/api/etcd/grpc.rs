@@ -23,7 +23,7 @@ use axum::response::Response;
 use bytes::{Buf, Bytes, BytesMut};
 use etcd_api::etcdserverpb::auth_server::{self, AuthServer};
 use etcd_api::etcdserverpb::cluster_server::{self, ClusterServer};
-use etcd_api::etcdserverpb::kv_server::{self, Kv, KvServer};
+use etcd_api::etcdserverpb::kv_server::{self, KvServer};
 use etcd_api::etcdserverpb::lease_server::{self, LeaseServer};
 use etcd_api::etcdserverpb::maintenance_server::{self, MaintenanceServer};
 use etcd_api::etcdserverpb::watch_server::{self, WatchServer};
@@ -99,6 +99,11 @@ impl CallLimits {
     /// budget is exhausted.
     pub(super) fn hold(&self, answer: Bytes) -> Option<Bytes> {
         if answer.len() <= SMALL_BYTES_MAX { Some(answer) } else { self.answers.hold(answer) }
+    }
+
+    /// Like [`hold`](CallLimits::hold) for one of many parts of a response, however small it is.
+    pub(super) fn hold_part(&self, part: Bytes) -> Option<Bytes> {
+        self.answers.hold(part)
     }
 
     /// Reads the only message of a request, with its prefix.
@@ -198,7 +203,7 @@ impl EtcdApi {
         if has_request_stream(uri.path()) {
             return Ok(hold_slot(
                 slot,
-                self.dispatch(service, method, Request::from_parts(head, body), STREAMED_BYTES_MAX).await?,
+                Box::pin(self.dispatch(service, method, Request::from_parts(head, body), STREAMED_BYTES_MAX)).await?,
             ));
         }
         // These two membership requests contain a list, which takes more memory once it is decoded.
@@ -219,16 +224,15 @@ impl EtcdApi {
                     RangeAnswer::Parts(parts) => hold_slot(slot, respond(parts)),
                 });
             }
-            (kv_server::SERVICE_NAME, "Put") => {
-                encode(self.put(tonic::Request::new(decode(message)?)).await?.get_ref())?
-            }
+            (kv_server::SERVICE_NAME, "Put") => encode(&self.put_key(decode(message)?).await?)?,
             (kv_server::SERVICE_NAME, "Txn") => {
                 self.check_transaction_parts(transport::count_transaction_parts(&message[PREFIX_BYTES..]))?;
-                encode(self.txn(tonic::Request::new(decode(message)?)).await?.get_ref())?
+                encode(&self.transact(decode(message)?).await?)?
             }
             _ => {
                 let answer =
-                    self.dispatch(service, method, Request::from_parts(head, message.into()), bytes_max).await?;
+                    Box::pin(self.dispatch(service, method, Request::from_parts(head, message.into()), bytes_max))
+                        .await?;
                 if matches!(method, "RangeStream" | "Observe") {
                     return Ok(hold_slot(slot, answer));
                 }

@@ -132,6 +132,7 @@ impl HttpApi {
         Ok(ApiClient { name: self.identify(connection, head).await?, is_plaintext: connection.client.is_plaintext })
     }
 
+    /// The futures of the rarer cases are boxed, because their size would add to every request.
     async fn identify(&self, connection: &Connection, head: &Parts) -> Result<Option<Arc<str>>, Refusal> {
         let (client, path) = (&connection.client, head.uri.path());
         if !is_same_origin(head, client.is_plaintext) {
@@ -145,7 +146,7 @@ impl HttpApi {
         // As in etcd, a login takes precedence over a certificate.
         let login = login_token(path, &head.headers);
         if let Some(token) = login
-            && let Some(user) = self.check_login(connection, token).await.map_err(Refusal::Etcd)?
+            && let Some(user) = Box::pin(self.check_login(connection, token)).await.map_err(Refusal::Etcd)?
         {
             return Ok(Some(user.into()));
         }
@@ -155,7 +156,7 @@ impl HttpApi {
         if login.is_some() || !head.headers.contains_key(header::AUTHORIZATION) {
             if client.is_plaintext && self.caller.is_guarded() {
                 // Another member may have just disabled access control.
-                self.caller.catch_up().await;
+                Box::pin(self.caller.catch_up()).await;
             }
             let is_guarded = self.caller.is_guarded();
             if client.is_plaintext && (!is_guarded || AUTH_STATUS_PATHS.contains(&path)) {
@@ -165,7 +166,7 @@ impl HttpApi {
                 return Err(Refusal::Etcd(user_empty()));
             }
         }
-        Ok(Some(self.check_token(&head.headers, path).await.map_err(Refusal::Problem)?.into()))
+        Ok(Some(Box::pin(self.check_token(&head.headers, path)).await.map_err(Refusal::Problem)?.into()))
     }
 
     /// Returns the user of a login token. Returns `None` while access control is disabled, because

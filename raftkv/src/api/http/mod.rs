@@ -127,7 +127,9 @@ impl HttpApi {
             Box::pin(async move {
                 match api.admit(&connection, &head).await {
                     Ok(client) => api.for_etcd.serve(client, Request::from_parts(head, body)).await,
-                    Err(Refusal::Etcd(why)) => api.for_etcd.refuse(why, Request::from_parts(head, body)).await,
+                    Err(Refusal::Etcd(why)) => {
+                        Box::pin(api.for_etcd.refuse(why, Request::from_parts(head, body))).await
+                    }
                     Err(refusal @ Refusal::Problem(_)) => refusal.answer(&head),
                 }
             })

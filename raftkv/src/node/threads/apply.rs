@@ -10,7 +10,7 @@ use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
 use crate::node::watches::WatchNotifier;
 use flume::Receiver;
-use raft::{LogIndex, LogPosition};
+use raft::{Entry, LogIndex, LogPosition};
 use replica::apply_worker::ApplyWorker;
 use replica::driver::{ApplyJob, Input, StateFacts};
 use replica::failure::FatalError;
@@ -19,7 +19,9 @@ use replica::peers::PeersNote;
 use replica::shared_state::Published;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use storage::state::StateMachine;
 use storage::wal::{LogError, LogReader};
+use transport::wakeups;
 
 /// How often RocksDB is asked for its flushed position.
 const FLUSHED_INTERVAL: Duration = Duration::from_millis(250);
@@ -102,7 +104,9 @@ impl ApplyThread {
         let format = machine.format();
         let mut access = machine.access().revision();
         let (watches, applied, metrics) = (&self.watches, &self.applied, &self.metrics);
-        let index = self.worker.apply(machine, job, |machine, _| {
+        let publish = |machine: &StateMachine, _: &[Entry]| {
+            // A job may have several runs, and the responses to the previous run are ready.
+            wakeups::flush();
             shared.publish(machine);
             metrics.state_hashes.remember(Published::of(machine));
             watches.notify();
@@ -111,7 +115,8 @@ impl ApplyThread {
                 access = machine.access().revision();
                 watches.access_changed();
             }
-        })?;
+        };
+        let index = wakeups::batched(|| self.worker.apply(machine, job, publish))?;
         if flushed.1.is_none_or(|asked| asked.elapsed() >= FLUSHED_INTERVAL) {
             *flushed = (self.state.machine().flushed().map_err(FatalError::State)?.index, Some(Instant::now()));
         }

@@ -57,7 +57,7 @@ impl DriverThread {
         let guards = (self.failures.panic_guard("driver"), AbandonOnDrop(inbox.clone()), self.in_use.clone());
         self.runtime.spawn(async move {
             let _guards = guards;
-            drive(driver, &inbox, clock).await;
+            transport::wakeups::deferrable(drive(driver, &inbox, clock)).await;
         });
     }
 

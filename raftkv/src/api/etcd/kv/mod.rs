@@ -33,10 +33,7 @@ impl Kv for EtcdApi {
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        let put = put(request.into_inner())?;
-        let reply = reply!(self.call(transport::Request::Put(put)).await, Put)?;
-        let header = Some(self.applied(reply.header).await?);
-        Ok(Response::new(PutResponse { header, prev_kv: reply.previous.map(key_value) }))
+        self.put_key(request.into_inner()).await.map(Response::new)
     }
 
     async fn delete_range(
@@ -63,6 +60,15 @@ impl Kv for EtcdApi {
         let compact = wire::CompactRequest { revision };
         let reply = reply!(self.call(transport::Request::Compact(compact)).await, Compact)?;
         Ok(Response::new(CompactionResponse { header: Some(self.applied(reply.header).await?) }))
+    }
+}
+
+impl EtcdApi {
+    pub(super) async fn put_key(&self, request: PutRequest) -> Result<PutResponse, Status> {
+        let put = put(request)?;
+        let reply = reply!(self.call(transport::Request::Put(put)).await, Put)?;
+        let header = Some(self.applied(reply.header).await?);
+        Ok(PutResponse { header, prev_kv: reply.previous.map(key_value) })
     }
 }
 

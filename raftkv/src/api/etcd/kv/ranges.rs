@@ -1,9 +1,10 @@
 //! `Range` and `RangeStream`.
 //!
 //! A range is read in pieces, but the response to `Range` is a single message that starts with its
-//! length. A small response is collected in memory. A large response is read twice at the same
-//! revision: once to compute its length, and again while it is sent to the client. Protocol Buffers
-//! parses concatenated messages as one message, so each piece is encoded separately.
+//! length. A small response is collected in memory, and so is a larger list of keys without values.
+//! Any other response is read twice at the same revision: once to compute its length, and again
+//! while it is sent to the client. Protocol Buffers parses concatenated messages as one message, so
+//! each piece is encoded separately.
 
 use super::key_value;
 use crate::api::etcd::call::reply;
@@ -24,6 +25,10 @@ use transport::proto::client as wire;
 /// The largest response that is collected in memory, unless it is a single key-value pair.
 const GATHERED_BYTES_MAX: usize = 4 << 20;
 
+/// The largest response without values that is kept in memory. Reading it again would be slow for
+/// its size, because the values are stored with the keys.
+const KEPT_KEYS_BYTES_MAX: usize = 64 << 20;
+
 /// The encoded response to `Range`.
 pub(crate) enum RangeAnswer {
     Whole(Bytes),
@@ -37,6 +42,8 @@ struct Measured {
     /// The encoded length, including all key-value pairs.
     length: usize,
     is_whole: bool,
+    /// The encoded key-value pairs of a large response, if they need not be read again.
+    kept: Option<Vec<Bytes>>,
 }
 
 impl EtcdApi {
@@ -44,12 +51,15 @@ impl EtcdApi {
     pub(crate) async fn encode_range(&self, request: RangeRequest) -> Result<RangeAnswer, Status> {
         let scan = scan(request)?;
         loop {
-            let Measured { mut answer, length, is_whole } = self.measure(&scan).await?;
+            let Measured { mut answer, length, is_whole, kept } = self.measure(&scan).await?;
             if is_whole && let Some(whole) = self.limits.hold(start_message(length, &answer)?) {
                 return Ok(RangeAnswer::Whole(whole));
             }
             answer.kvs = Vec::new();
             let start = start_message(length, &answer)?;
+            if let Some(kept) = kept {
+                return Ok(RangeAnswer::Parts(iter([start].into_iter().chain(kept).map(Ok)).boxed()));
+            }
             let revision = scan.revision.or(answer.header.map(|header| header.revision.unsigned_abs()));
             let level = wire::ReadLevel::Stale.into();
             match self.pieces(wire::ScanRequest { revision, level, count_total: false, ..scan.clone() }).await {
@@ -116,7 +126,7 @@ impl EtcdApi {
         }
         let header = Some(self.header(reply.header.unwrap_or_default().revision));
         let answer = RangeResponse { header, count: signed(kvs.len() as u64), kvs, more: false };
-        Ok(Measured { length: answer.encoded_len(), answer, is_whole: true })
+        Ok(Measured { length: answer.encoded_len(), answer, is_whole: true, kept: None })
     }
 
     async fn measure_scan(&self, scan: &wire::ScanRequest) -> Result<Measured, Status> {
@@ -124,6 +134,7 @@ impl EtcdApi {
         let known = scan.revision.and_then(|revision| self.page_counts.take(revision, &range));
         let mut pieces = self.pieces(wire::ScanRequest { count_total: known.is_none(), ..scan.clone() }).await?;
         let (mut kvs, mut length, mut is_whole, mut last_key) = (Vec::new(), 0, true, Bytes::new());
+        let mut kept = scan.keys_only.then(Vec::new);
         loop {
             let mut piece = pieces.try_next().await?.ok_or_else(stopped)?;
             piece.total = piece.total.or(known);
@@ -145,10 +156,16 @@ impl EtcdApi {
             kvs.append(&mut part.kvs);
             is_whole &= length <= GATHERED_BYTES_MAX || kvs.len() == 1;
             if !is_whole {
-                kvs.clear();
+                let kvs = std::mem::take(&mut kvs);
+                kept = kept.filter(|_| length <= KEPT_KEYS_BYTES_MAX).and_then(|mut kept| {
+                    let encoded = RangeResponse { kvs, ..RangeResponse::default() }.encode_to_vec();
+                    kept.push(self.limits.hold_part(encoded.into())?);
+                    Some(kept)
+                });
             }
             if is_last {
-                return Ok(Measured { answer: RangeResponse { kvs, ..part }, length, is_whole });
+                let kept = kept.filter(|_| !is_whole);
+                return Ok(Measured { answer: RangeResponse { kvs, ..part }, length, is_whole, kept });
             }
         }
     }

@@ -3,6 +3,7 @@
 use super::coalescing::Coalescing;
 use super::read_ahead::{Budget, ReadAhead};
 use super::slow_readers::UnreadResponses;
+use super::streams::Streams;
 use crate::api::etcd::has_request_stream;
 use crate::api::http::access::Connection;
 use crate::api::http::limits::{
@@ -15,7 +16,7 @@ use axum::response::Response;
 use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use rustix::net::sockopt;
@@ -30,6 +31,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 use tokio_io_timeout::TimeoutStream;
 use tokio_rustls::TlsAcceptor;
+use transport::wakeups::deferrable;
 use transport::{ClusterId, https_client};
 
 /// The pause after a failed `accept`. The usual cause is that no file descriptor is free.
@@ -137,7 +139,7 @@ async fn accept(listener: TcpListener, shared: Shared, mut stopped: oneshot::Rec
                 );
             }
             Ok((stream, _)) => {
-                connections.spawn(serve(stream, shared.clone(), budget.clone(), ending.watcher()));
+                connections.spawn(deferrable(serve(stream, shared.clone(), budget.clone(), ending.watcher())));
             }
             Err(error) => {
                 tracing::warn!(%error, "the HTTPS port cannot accept a connection");
@@ -237,10 +239,13 @@ async fn serve(stream: TcpStream, shared: Shared, budget: Budget, watcher: Watch
             Ok::<_, Infallible>(answer.await.map(count))
         }
     });
-    let connection = http(is_http2, limits.header).serve_connection(TokioIo::new(stream), service).into_owned();
+    let (streams, running_streams) = Streams::new();
+    let connection =
+        http(is_http2, limits.header, streams).serve_connection(TokioIo::new(stream), service).into_owned();
     tokio::select! {
         biased;
         never = reading_ahead => match never {},
+        never = running_streams => match never {},
         ended = watcher.watch(connection) => {
             if let Err(error) = ended {
                 tracing::debug!(error, "a connection to the HTTPS port ended with an error");
@@ -254,8 +259,8 @@ async fn serve(stream: TcpStream, shared: Shared, budget: Budget, watcher: Watch
 
 /// Configures hyper for a known HTTP version. If hyper detected the version from the first bytes,
 /// it would wait for them without a timeout.
-fn http(is_http2: bool, header_timeout: Duration) -> Builder<TokioExecutor> {
-    let mut builder = Builder::new(TokioExecutor::new());
+fn http(is_http2: bool, header_timeout: Duration, streams: Streams) -> Builder<Streams> {
+    let mut builder = Builder::new(streams);
     builder.http1().timer(TokioTimer::new()).header_read_timeout(header_timeout).max_buf_size(HEADER_BYTES_MAX);
     let header_bytes_max = u32::try_from(HEADER_BYTES_MAX).expect("it is far below 4 GiB");
     builder

@@ -4,4 +4,5 @@ pub(crate) mod coalescing;
 pub(crate) mod listener;
 pub(crate) mod read_ahead;
 pub(crate) mod slow_readers;
+mod streams;
 pub(crate) mod unread;
