@@ -30,12 +30,12 @@ use rocksdb::checkpoint::Checkpoint;
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use rocksdb::{
     BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB,
-    DBCompressionType, DBRawIterator, FlushOptions, IngestExternalFileOptions, LiveFile, Options, ReadOptions,
-    ReadTier, SstFileWriter, WriteBatch, WriteOptions,
+    DBCompressionType, DBPinnableSlice, DBRawIterator, FlushOptions, IngestExternalFileOptions, LiveFile, Options,
+    ReadOptions, ReadTier, SstFileWriter, WriteBatch, WriteOptions,
 };
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 /// The numbers of level-0 files at which RocksDB starts to compact them, slows writers down, and
 /// stops them.
@@ -53,6 +53,12 @@ const SYNC_STRICTLY: &str = "strict_bytes_per_sync=true";
 /// Otherwise they would fill the whole cache, however small the data is. The value is the effort for
 /// finding these blocks, and RocksDB's documentation suggests about 300.
 const UNCACHE_DELETED_FILES: &str = "uncache_aggressiveness=300";
+/// `load_many` reads rows that are about to be overwritten. If they have this size, their blocks
+/// contain few other rows, and caching those blocks would take much memory for few hits.
+const LARGE_ROW_BYTES: usize = BLOCK_BYTES / 8;
+/// After a call has found large rows, this many calls bypass the cache. The remaining calls still
+/// bring index and filter blocks into the cache.
+const UNCACHED_LOADS: u32 = 15;
 /// Zstandard's fastest regular level. Rows that are updated often are compressed again and again.
 const ZSTD_LEVEL: i32 = 1;
 /// A file of `current` or `meta` is marked for RocksDB compaction, regardless of its size, if a
@@ -82,6 +88,9 @@ pub(in crate::state) struct Database {
     retirement: Retirement,
     read: ReadOptions,
     read_durable: ReadOptions,
+    read_uncached: ReadOptions,
+    /// How many more calls of `load_many` add no blocks to the cache.
+    uncached_loads: AtomicU32,
     write: WriteOptions,
     /// The revision up to which rows may be dropped.
     horizon: Horizon,
@@ -291,10 +300,22 @@ impl Database {
         }
         let mut read_durable = ReadOptions::default();
         read_durable.set_read_tier(ReadTier::Persisted);
+        let mut read_uncached = ReadOptions::default();
+        read_uncached.fill_cache(false);
         let mut write = WriteOptions::default();
         write.disable_wal(true);
         let retirement = Retirement { directory, retired: AtomicBool::new(false) };
-        Ok(Database { db, retirement, read: ReadOptions::default(), read_durable, write, horizon, throttle })
+        Ok(Database {
+            db,
+            retirement,
+            read: ReadOptions::default(),
+            read_durable,
+            read_uncached,
+            uncached_loads: AtomicU32::new(0),
+            write,
+            horizon,
+            throttle,
+        })
     }
 
     fn family(&self, table: Table) -> &ColumnFamily {
@@ -424,9 +445,15 @@ impl Engine for Database {
     }
 
     fn load_many(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, EngineError> {
-        let keys = keys.iter().copied();
-        let values = self.db.batched_multi_get_cf_opt(self.family(table), keys, true, &self.read);
-        let copy = |value: Result<Option<rocksdb::DBPinnableSlice<'_>>, rocksdb::Error>| match value {
+        let is_uncached =
+            self.uncached_loads.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok();
+        let options = if is_uncached { &self.read_uncached } else { &self.read };
+        let values = self.db.batched_multi_get_cf_opt(self.family(table), keys.iter().copied(), true, options);
+        let is_large = |value: &DBPinnableSlice<'_>| value.len() >= LARGE_ROW_BYTES;
+        if !is_uncached && values.iter().flatten().flatten().filter(|value| is_large(value)).count() > keys.len() / 2 {
+            self.uncached_loads.store(UNCACHED_LOADS, Ordering::Relaxed);
+        }
+        let copy = |value: Result<Option<DBPinnableSlice<'_>>, rocksdb::Error>| match value {
             Ok(value) => Ok(value.map(|value| Bytes::copy_from_slice(&value))),
             Err(source) => Err(self.error("read keys", source)),
         };
