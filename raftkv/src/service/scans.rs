@@ -1,13 +1,14 @@
 //! Streams a range to a client.
 //!
-//! The next piece is read while the client receives the current piece. A scan therefore needs about
-//! 1 MiB of memory, however large the range and however slow the client. Between pieces, a scan
+//! The next pieces are read while the client receives the current pieces. A scan needs less than
+//! 2 MiB of memory, however large the range and however slow the client. Between reads, a scan
 //! holds no thread and no RocksDB snapshot. A scan that is not in key order holds all its key-value
 //! pairs, up to 64 MiB. For these reasons the number of scans is limited, with a lower limit for
 //! scans that are not in key order. A scan is also canceled if its client reads nothing for a long
 //! time.
 
 use crate::service::{ServerHost, readable};
+use prost::Message;
 use replica::access::{Permissions, Requester};
 use replica::requests::{QueryError, ReadLevel, ScanReplies, check_asked, error, is_sorted};
 use replica::service::{Service, read_failed};
@@ -51,8 +52,11 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum number of concurrent scans that hold all their key-value pairs in memory.
 const SORTED_MAX: usize = 8;
 
-/// A scan with its next piece, if there is one.
-type Read = Result<Option<(ScanReplies, wire::ScanReply)>, QueryError>;
+/// Pieces are read together until they have this size, because each read waits for a thread twice.
+const READ_BYTES: usize = 256 << 10;
+
+/// A scan with its next pieces, if there are any.
+type Read = Result<Option<(ScanReplies, Vec<wire::ScanReply>)>, QueryError>;
 
 /// Starts a scan in its own task.
 pub(crate) fn run_scan(
@@ -114,27 +118,35 @@ async fn send_pieces(
                 }
             }
         };
-        let piece = match read_next {
-            Ok(Ok(Some((scan, piece)))) => {
+        let pieces = match read_next {
+            Ok(Ok(Some((scan, pieces)))) => {
                 reading = read(|| Ok(scan));
-                piece
+                pieces
             }
             Ok(Ok(None)) => return,
             Ok(Err(QueryError::Read(cause))) => return sink.refuse(*read_failed(&*host, cause)).await,
             Ok(Err(QueryError::Refused(refused))) => return sink.refuse(*refused).await,
             Err(error) => return tracing::error!(%error, "a scan failed"),
         };
-        if let Err(closed) = sink.send(piece).await {
-            return tracing::debug!(%closed, "a scan was cancelled");
+        for piece in pieces {
+            if let Err(closed) = sink.send(piece).await {
+                return tracing::debug!(%closed, "a scan was cancelled");
+            }
         }
     }
 }
 
-/// Reads the next piece of a scan.
+/// Reads the next pieces of a scan.
 fn read(scan: impl FnOnce() -> Result<ScanReplies, QueryError> + Send + 'static) -> JoinHandle<Read> {
     tokio::task::spawn_blocking(|| {
         let mut scan = scan()?;
-        let piece = scan.next().transpose()?;
-        Ok(piece.map(|piece| (scan, piece)))
+        let (mut pieces, mut bytes) = (Vec::new(), 0);
+        while bytes < READ_BYTES
+            && let Some(piece) = scan.next().transpose()?
+        {
+            bytes += piece.encoded_len();
+            pieces.push(piece);
+        }
+        Ok((!pieces.is_empty()).then_some((scan, pieces)))
     })
 }

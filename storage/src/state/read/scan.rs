@@ -28,6 +28,8 @@ use std::ops::ControlFlow;
 
 /// The maximum number of key-value pairs in a part.
 const PART_PAIRS_MAX: usize = 512;
+/// The same for a scan without values, whose pairs are small. Each part has to seek in every file.
+const PART_KEYS_MAX: usize = 4096;
 /// A part ends once it has this many bytes, so it can exceed them by one pair.
 const PART_BYTES: usize = 1 << 20;
 /// The maximum number of key-value pairs read for a part. Pairs that the filter leaves out do not
@@ -102,7 +104,11 @@ impl<E: Engine> Scan<E> {
     fn read_part(&mut self) -> Result<(), ReadError> {
         let Scan { pin, left, part, complete, limited, in_bulk } = self;
         let limit = left.limit.unwrap_or(u64::MAX);
-        let pairs_max = usize::try_from(limit).unwrap_or(usize::MAX).min(PART_PAIRS_MAX);
+        let pairs_max = usize::try_from(limit).unwrap_or(usize::MAX).min(if left.keys_only {
+            PART_KEYS_MAX
+        } else {
+            PART_PAIRS_MAX
+        });
         let (keys_only, filter) = (left.keys_only, left.filter);
         let (mut bytes, mut visited) = (0, 0);
         // The first key that belongs to the next part.
