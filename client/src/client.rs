@@ -348,6 +348,14 @@ impl Client {
         &self.shared.credentials
     }
 
+    /// Returns the round-trip time to the nearest node that is connected.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn round_trip_time(&self) -> Option<Duration> {
+        let endpoints = self.shared.endpoints.read();
+        endpoints.values().filter_map(|endpoint| Some(endpoint.open().ok()?.connection.round_trip_time())).min()
+    }
+
     pub(crate) fn last_found(&self) -> &LastFound {
         &self.shared.last_found
     }

@@ -6,8 +6,13 @@ use crate::connection::session::Settings;
 use crate::failure::{Code, Failure};
 use client::{BuildError, Builder, Client, CredentialPaths, Credentials};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 const SETUP_HINT: &str = "raftkv-cli context add NAME --from DIR, or . DIR/env, where DIR is the directory that `raftkv demo` or `raftkv init` wrote";
+/// From this round-trip time on, a command does not wait until its session is closed.
+const DISTANT_ROUND_TRIP: Duration = Duration::from_millis(50);
+/// Enough time to send a request.
+const SENDING_TIME: Duration = Duration::from_millis(5);
 
 /// Returns a client with one connection to each node.
 pub(crate) fn client(globals: &Globals) -> Result<Client, Failure> {
@@ -26,7 +31,13 @@ pub(crate) fn client_with_connections(globals: &Globals, connections: usize) -> 
 /// Closes the client's session, unless a shell still uses it. The cluster then discards the
 /// responses that it kept for retries.
 pub(crate) async fn close_session(client: &Client, globals: &Globals) {
-    if globals.session.is_none() {
+    if globals.session.is_some() {
+        return;
+    }
+    if client.round_trip_time().is_some_and(|time| time >= DISTANT_ROUND_TRIP) {
+        // The response says nothing that matters. If the request is lost, the session expires.
+        let _ = tokio::time::timeout(SENDING_TIME, client.close_session()).await;
+    } else {
         client.close_session().await;
     }
 }

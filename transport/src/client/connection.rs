@@ -432,6 +432,11 @@ impl ClientConnection {
         self.remote
     }
 
+    /// Returns the estimated round-trip time to the node.
+    pub fn round_trip_time(&self) -> Duration {
+        self.inner.connection.rtt()
+    }
+
     /// Returns whether the connection has ended.
     #[must_use]
     pub fn is_closed(&self) -> bool {
