@@ -283,6 +283,7 @@ mod tests {
     use axum::extract::State;
     use axum::routing::get;
     use hyper::client::conn::http2;
+    use hyper_util::rt::TokioExecutor;
     use rustls::pki_types::ServerName;
     use std::fs;
     use std::future::pending;
