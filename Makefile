@@ -149,7 +149,7 @@ build-compare: build ## Build the program that compares raftkv with etcd (docs/b
 
 build-kubernetes-load: ## Build the load generator for the Kubernetes scenarios of that program (needs Go)
 	@scripts/setup go
-	go build -C benches/kubernetes -o $(CARGO_TARGET_DIR)/release/kubernetes-load .
+	go build -C benches/kubernetes -buildvcs=false -o $(CARGO_TARGET_DIR)/release/kubernetes-load .
 
 bench: setup build-compare ## Run the benchmarks, and compare raftkv's own protocol with HTTP
 	cargo bench --locked --workspace --bench '*'

@@ -2,6 +2,7 @@
 //! run of each store.
 
 use crate::cargo::build_beside;
+use std::path::Path;
 use std::process::{Command, Output};
 
 fn compare() -> Command {
@@ -91,4 +92,34 @@ fn a_short_run_of_etcd_gives_a_table_and_leaves_nothing_behind() {
         assert!(cell["operations"].as_u64().unwrap() > 0 && cell["failures"] == 0, "{cell}");
     }
     assert_eq!(std::fs::read_dir(&data).unwrap().count(), 0, "the data directories are still there");
+}
+
+#[test]
+#[ignore = "needs etcd, go: make test-all"]
+fn both_stores_serve_the_traffic_of_kubernetes_and_a_distant_client() {
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("kubernetes");
+    let run = |program: &str, arguments: &[&str]| {
+        let output = Command::new(program).args(arguments).current_dir(&source).output().unwrap();
+        assert!(output.status.success() && output.stdout.is_empty(), "{program} {arguments:?}: {output:?}");
+    };
+    let load = Path::new(env!("CARGO_BIN_EXE_compare")).with_file_name("kubernetes-load");
+    run("gofmt", &["-l", "."]);
+    run("go", &["vet", "."]);
+    run("go", &["build", "-buildvcs=false", "-o", load.to_str().unwrap(), "."]);
+    for program in ["raftkv", "raftkv-cli"] {
+        build_beside(env!("CARGO_BIN_EXE_compare"), program).unwrap();
+    }
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let output = compare()
+        .args(["--rounds", "1", "--scenarios-only", "--scenarios", "kubernetes-updates,distance"])
+        .args(["--kubernetes-seconds", "2", "--dir"])
+        .arg(folder.path())
+        .output()
+        .unwrap();
+    // The load generator fails if a watch misses an event or its previous value.
+    assert!(output.status.success(), "{}", stderr(&output));
+    let table = String::from_utf8(output.stdout).unwrap();
+    for row in ["| Kubernetes updates/s |", "| CPU per update", "| p99 watch lag", "| one put from the CLI"] {
+        assert!(table.contains(row), "no {row} in\n{table}");
+    }
 }

@@ -13,6 +13,7 @@
 
 mod arguments;
 mod cpu;
+mod distance;
 mod etcd;
 mod generator;
 mod growth;

@@ -40,6 +40,9 @@ pub(crate) enum Scenario {
     Large,
     /// The longest wait of a put, with raftkv at half its peak rate
     Soak,
+    /// One put by raftkv-cli and by etcdctl at a round-trip time of 150 ms; each must be in the
+    /// directory of its server
+    Distance,
     /// Kubernetes: updates of 20,000 objects, with watchers and compaction
     KubernetesUpdates,
     /// Kubernetes: creating, listing and getting 100,000 objects

@@ -2,6 +2,7 @@
 //! its baseline.
 
 use crate::arguments::Arguments;
+use crate::distance::{self, Protocol};
 use crate::etcd::{Etcd, EtcdSettings};
 use crate::kubernetes::Traffic;
 use crate::raftkv::Raftkv;
@@ -15,6 +16,7 @@ use crate::{Programs, growth};
 use anyhow::Context;
 use std::path::Path;
 use std::sync::Arc;
+use tokio::process::Command;
 
 const BOTH: &str = "this scenario needs both stores; omit --only";
 
@@ -80,6 +82,7 @@ impl Stage<'_> {
                     ..Score::new("puts/s of 1 MiB", AtLeast(0.3), ours, disk / 3.0)
                 }]
             }
+            Scenario::Distance => vec![self.distance().await?],
             Scenario::KubernetesUpdates => self.kubernetes(Traffic::Updates).await?,
             Scenario::KubernetesReads => self.kubernetes(Traffic::Reads).await?,
             Scenario::KubernetesLeases => self.kubernetes(Traffic::Leases).await?,
@@ -90,6 +93,25 @@ impl Stage<'_> {
                 vec![score(&name, ours), score("the disk's longest fdatasync meanwhile, ms", disk)]
             }
         })
+    }
+
+    async fn distance(&self) -> anyhow::Result<Score> {
+        let etcdctl = self.programs.etcd.as_ref().context(BOTH)?.with_file_name("etcdctl");
+        let cli = self.programs.raftkv.as_ref().context(BOTH)?.with_file_name("raftkv-cli");
+        let theirs = async |it: &mut Etcd| {
+            distance::put(Protocol::Tcp, it.etcd_endpoints().0[it.leader().await?], || Command::new(&etcdctl)).await
+        };
+        let ours = async |it: &mut Raftkv| {
+            let tls = it.tls_files();
+            let client = || {
+                let mut command = Command::new(&cli);
+                command.arg("--ca").arg(&tls.authority).arg("--cert").arg(&tls.certificate).arg("--key").arg(&tls.key);
+                command
+            };
+            distance::put(Protocol::Udp, it.etcd_endpoints().0[it.leader().await?], client).await
+        };
+        let (theirs, ours) = (self.etcd(theirs).await?, self.raftkv(3, ours).await?);
+        Ok(Score::new("one put from the CLI at 150 ms round trip, ms", AtMost(1.3), ours, theirs))
     }
 
     async fn kubernetes(&self, traffic: Traffic) -> anyhow::Result<Vec<Score>> {
