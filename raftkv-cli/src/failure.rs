@@ -359,7 +359,7 @@ impl From<AccessError> for Failure {
 /// Returns the suggested next step after an I/O error on a local file or a standard stream.
 fn next_step_for(kind: io::ErrorKind) -> &'static str {
     if kind == io::ErrorKind::NotFound {
-        "the path does not exist; check the path"
+        "check the path"
     } else if kind == io::ErrorKind::PermissionDenied {
         "check its owner and mode, and those of the directories above it"
     } else if kind == io::ErrorKind::IsADirectory {
