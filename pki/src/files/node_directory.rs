@@ -1,8 +1,8 @@
 //! The directory that a new node starts from. It contains the configuration that the cluster
 //! provides, and a certificate that is issued locally with the cluster's CA.
 //!
-//! The files are written into `UNFINISHED.tmp` and then moved into place, so a crash leaves nothing
-//! that looks complete. Nothing is overwritten.
+//! The files are written into `UNFINISHED.tmp` and then moved into place, so a crash cannot leave a
+//! partly written directory that looks complete. Nothing is overwritten.
 
 use crate::files::authority_directory::{AuthorityDirectory, unusable};
 use crate::{Holder, LEAF_VALIDITY, NewDirectory};

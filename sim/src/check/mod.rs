@@ -2,8 +2,9 @@
 //!
 //! - `safety`: the five properties of the Raft paper, checked after every step of every node's Raft
 //!   driver.
-//! - `reference`: the log and the state, as defined by the first node that applies an entry. All
-//!   other nodes must apply the same entry and have the same state hash.
+//! - `reference`: the expected log and state. The first node that applies an entry at an index
+//!   defines the expected entry. All other nodes must apply the same entry at that index and have
+//!   the same state hash.
 //! - `model`: a second, simple implementation of the commands. It shares no code with the state
 //!   machine.
 //! - `watch`: each watch reply is compared with the model's changes.

@@ -20,8 +20,8 @@
 //! Caveat: this code does not touch the log. A crash between a switch and the reset of the log
 //! leaves a state that is ahead of the log, or a log that conflicts with the state. The code that
 //! opens the log and the state must compare their positions. The store also does not notice if the
-//! whole directory is missing. It then creates an empty state, whose position is before the start
-//! of the log.
+//! whole directory is missing. In that case, the store creates an empty state, whose applied index
+//! is lower than the first index in the log.
 
 use super::durable::{read_sealed, seal, sync_directory, sync_tree, write_durably};
 use super::engine::EngineError;

@@ -1,10 +1,10 @@
 //! A node's certificates and keys on disk.
 //!
 //! A change is first written to a journal in the data directory, and then to the configured files.
-//! The node uses the journal's copy of a certificate and its key as long as each of the two
-//! configured files has its contents from either before or after the change. This rule handles a
-//! crash between the writes of the two files, as well as files that the node is not allowed to
-//! write. Files that were replaced externally take precedence over the journal.
+//! The node uses the journal's copy of a certificate and its key as long as the certificate file
+//! and the key file each hold either their old or their new contents. This rule handles a crash
+//! between the writes of the two files, as well as files that the node is not allowed to write.
+//! Files that were replaced externally take precedence over the journal.
 
 use crate::config::Config;
 use pki::atomic_file::replace;
