@@ -266,3 +266,17 @@ fn no_value_is_looked_up_for_an_unwanted_change() {
     assert_eq!(asked, [("a".into(), false), ("b".into(), false), ("a".into(), false)]);
     assert_eq!(part.changes.iter().map(|change| change.key.as_ref()).collect::<Vec<_>>(), [b"b"]);
 }
+
+/// Watches keep the key of an event for longer than its values, and count only what they keep.
+#[test]
+fn a_gathered_key_keeps_no_value_in_memory() {
+    let mut machine = open(MemoryEngine::new());
+    let all = entries(&[vec![put(b"key", b"old")], vec![put(b"key", b"new")]]);
+    for (entry, revision) in all.chunks(1).zip(2..) {
+        machine.apply(entry, &mut Vec::new()).unwrap();
+        let part = machine.reader().gather_changes(revision, revision, LARGE, &mut |_, _| Interest::WithPrevious);
+        let [change] = &part.unwrap().changes[..] else { panic!("revision {revision} has one change") };
+        assert!(change.previous.iter().all(|previous| previous.value.is_unique()));
+        assert_eq!(change.previous.is_some(), revision == 3);
+    }
+}

@@ -139,17 +139,16 @@ impl<'a, E: Engine> Writer<'a, E> {
         Ok(())
     }
 
-    /// Returns the change that was just written, as a watch reports it. The values are copied,
-    /// because a shared value would keep a much larger allocation alive.
+    /// Returns the change that was just written, as a watch reports it. The key and the values
+    /// are copied separately, so that keeping one of them keeps no larger allocation alive.
     fn for_watches(&self, change: &Change<'_>, revision: u64) -> changes::Change {
         let new = if change.new.is_some() { &self.record[RECORD_HEADER_BYTES..] } else { &[] };
         let old = self.history.last().filter(|_| change.old.is_some());
         let old = old.map_or(&[][..], |(_, record)| &record[RECORD_HEADER_BYTES..]);
-        let mut copied = Bytes::from([&change.key[..], new, old].concat());
-        let key = copied.split_to(change.key.len());
-        let mut pair = |slot: &Slot<'_>, bytes| KeyValue::new(key.clone(), slot.header, copied.split_to(bytes));
-        let value = change.new.as_ref().map(|slot| pair(slot, new.len()));
-        let previous = change.old.as_ref().map(|slot| pair(slot, old.len()));
+        let key = Bytes::copy_from_slice(&change.key);
+        let pair = |slot: &Slot<'_>, value| KeyValue::new(key.clone(), slot.header, Bytes::copy_from_slice(value));
+        let value = change.new.as_ref().map(|slot| pair(slot, new));
+        let previous = change.old.as_ref().map(|slot| pair(slot, old));
         changes::Change { revision, key, value, previous }
     }
 
