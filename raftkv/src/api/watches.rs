@@ -18,11 +18,12 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use storage::command::KeyRange;
 use storage::state::{Change, ChangePosition, Changes, PartBounds, ReadError, Right};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use transport::EncodedWatchEvent;
 use transport::proto::client as wire;
 
@@ -37,6 +38,8 @@ const PART: PartBounds = PartBounds { bytes: BATCH_BYTES, revision_bytes: 1 << 2
 /// The amount read at a time by the few watches that have a slot for catching up. Each read waits
 /// for a thread twice, and on a busy node small parts would be slower than the writes.
 const LARGE_PART: PartBounds = PartBounds { bytes: 2 << 20, ..PART };
+/// A client that takes longer to read a large part gives up its slot, and the rest is read again.
+const LARGE_PART_TIME_MAX: Duration = Duration::from_secs(1);
 /// A node reports progress only if its state is no older than this, or than the requested interval.
 const PROGRESS_AGE_MAX: Duration = Duration::from_secs(1);
 
@@ -228,7 +231,7 @@ impl Watch {
         let (mut from, last) = (ChangePosition::start_of(*revisions.start()), *revisions.end());
         // A revision that was sent in parts needs a final reply, even if no matching event is left.
         let mut has_parts = false;
-        // The slot is held until the client has accepted the part, which bounds the memory.
+        // The slot is held as long as the part is in memory.
         let slot = self.host.watches.catch_up_slots.try_acquire();
         let bounds = if slot.is_ok() { LARGE_PART } else { PART };
         loop {
@@ -238,11 +241,18 @@ impl Watch {
             from = part.next;
             let mut changes = VecDeque::from(part.changes);
             let mut events = take_batch(&mut changes);
+            let deadline = Instant::now() + LARGE_PART_TIME_MAX;
             // A part within a revision is a single batch.
             while let Some(next) = changes.front().map(|change| change.revision) {
                 let reply = sender.reply(next - 1, events.iter());
                 drop(events);
-                sender.send(reply).await?;
+                let mut sending = pin!(sender.send(reply));
+                let Ok(sent) = timeout_at(deadline, &mut sending).await else {
+                    drop((changes, slot));
+                    watching.have_read(next - 1);
+                    return sending.await;
+                };
+                sent?;
                 events = take_batch(&mut changes);
             }
             if is_within_revision {

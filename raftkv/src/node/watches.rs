@@ -18,9 +18,8 @@
 //! since its last pass, so it gathers a burst of writes together. The lock on the table is held
 //! only for short lookups, and never while reading from disk, encoding or sending.
 //!
-//! If the gathering thread falls behind, the apply thread waits for it. A saturated node therefore
-//! delivers events before it accepts more writes. Gathering never waits for a client, so a client
-//! that does not read cannot slow down writes.
+//! If the gathering thread falls behind, the apply thread waits briefly, so that a saturated node
+//! delivers events before it accepts more writes. Gathering never waits for a client.
 //!
 //! Without watchers there are no notifications, and the table falls behind until the next watcher
 //! brings it up to date. That watcher increments the count of watchers *before* it reads the newest
@@ -33,10 +32,11 @@ use parking_lot::{Mutex, MutexGuard};
 use replica::failure::FatalError;
 use replica::shared_state::SharedState;
 use replica::watch::{Gathered, Step, WatchFilter, WatchTable, WatcherId, watch_event};
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering, fence};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use storage::state::{Interest, PartBounds, ReadError};
 use tokio::sync::{Notify, Semaphore};
 use transport::EncodedWatchEvent;
@@ -49,6 +49,9 @@ const EVENT_OVERHEAD_BYTES: usize = 160;
 const PART: PartBounds = PartBounds { bytes: 1 << 20, revision_bytes: RING_BYTES_MAX };
 /// How long the apply thread waits for the gathering thread after one run of entries.
 const GATHERING_WAIT_MAX: Duration = Duration::from_millis(50);
+/// The minimum interval between two such waits. Gathering takes longer with every watcher, even with
+/// one that does not read, so unlimited waiting would let clients slow down all writes.
+const GATHERING_WAIT_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of watchers that read from disk concurrently.
 const DISK_READERS_MAX: usize = 4;
 /// The maximum number of watchers that read large parts from disk. Other watchers read small parts.
@@ -260,6 +263,8 @@ impl Drop for Watching {
 pub(crate) struct WatchNotifier {
     hub: Arc<WatchHub>,
     sender: Sender<()>,
+    /// When the apply thread last waited for the gathering thread.
+    waited_at: Cell<Option<Instant>>,
 }
 
 impl WatchNotifier {
@@ -267,7 +272,7 @@ impl WatchNotifier {
     /// is dropped.
     pub(crate) fn new(hub: Arc<WatchHub>) -> (WatchNotifier, Receiver<()>) {
         let (sender, receiver) = flume::bounded(1);
-        (WatchNotifier { hub, sender }, receiver)
+        (WatchNotifier { hub, sender, waited_at: Cell::new(None) }, receiver)
     }
 
     /// Signals that entries were applied and published. Waits briefly if gathering is far behind.
@@ -278,7 +283,11 @@ impl WatchNotifier {
         }
         // If the channel is full, the thread has not received the last notification yet, and will
         // see this change too. If it is disconnected, the node is stopping.
-        if self.sender.try_send(()).is_err() && self.hub.shared.reader().is_gathering_behind() {
+        if self.sender.try_send(()).is_err()
+            && self.hub.shared.reader().is_gathering_behind()
+            && self.waited_at.get().is_none_or(|at| at.elapsed() >= GATHERING_WAIT_INTERVAL)
+        {
+            self.waited_at.set(Some(Instant::now()));
             // The channel has capacity again when the thread has caught up.
             let _ = self.sender.send_timeout((), GATHERING_WAIT_MAX);
         }

@@ -117,3 +117,27 @@ async fn progress_names_no_revision_of_the_future() {
         assert!(response.created || response.watch_id == 1, "{response:?}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_pauses_while_it_catches_up_gets_every_event_once() {
+    const WRITES: i64 = 600;
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client();
+    for number in 0..WRITES {
+        client.put((format!("old/{}", number % 7), vec![b'v'; 10_000])).await.unwrap();
+    }
+    let mut watches = Watches::open(grpc(&cluster, &cluster.nodes[0], true).await).await;
+    let create = WatchCreateRequest { start_revision: 2, prev_kv: true, ..of_prefix("old") };
+    watches.ask(RequestUnion::CreateRequest(create)).await;
+    assert!(watches.next().await.created);
+    // The events exceed all buffers, and this pause makes the node drop what it has read ahead.
+    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    let mut next = 2;
+    while next < 2 + WRITES {
+        for event in watches.next().await.events {
+            assert_eq!(event.kv.unwrap().mod_revision, next);
+            assert_eq!(event.prev_kv.map(|previous| previous.mod_revision), Some(next - 7).filter(|it| *it >= 2));
+            next += 1;
+        }
+    }
+}
