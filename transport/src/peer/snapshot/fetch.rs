@@ -76,7 +76,7 @@ pub enum FetchError {
         reason: String,
     },
     /// The snapshot is too old.
-    #[error("node {peer} offers a snapshot up to {offered}, but {wanted} is needed")]
+    #[error("node {peer} offers a snapshot that ends at log index {offered}, but index {wanted} is needed")]
     TooOld {
         /// The other node.
         peer: NodeId,

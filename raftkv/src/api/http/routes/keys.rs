@@ -155,7 +155,7 @@ fn condition(headers: &HeaderMap) -> Result<Option<Condition>, Problem> {
             revision.map(|revision| Some(Condition::Revision(revision))).ok_or_else(|| Problem::invalid(detail))
         }
         (None, Some(_)) => {
-            Err(Problem::invalid("a write supports only If-None-Match: *, which requires that the key does not exist"))
+            Err(Problem::invalid("on a write, If-None-Match must be `*`, which means that the key must not exist"))
         }
         (Some(_), Some(_)) => Err(Problem::invalid("If-Match and If-None-Match contradict each other")),
     }
