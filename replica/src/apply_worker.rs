@@ -41,16 +41,33 @@ impl ApplyWorker {
         &mut self,
         machine: &mut StateMachine<E>,
         job: ApplyJob,
+        publish: impl FnMut(&StateMachine<E>, &[Entry]),
+    ) -> Result<LogIndex, FatalError> {
+        self.apply_and_then(machine, job, publish, || {})
+    }
+
+    /// Like [`apply`](ApplyWorker::apply), and calls `answered` after the waiters of each batch.
+    ///
+    /// # Errors
+    /// Like [`apply`](ApplyWorker::apply).
+    #[doc(hidden)]
+    pub fn apply_and_then<E: Engine>(
+        &mut self,
+        machine: &mut StateMachine<E>,
+        job: ApplyJob,
         mut publish: impl FnMut(&StateMachine<E>, &[Entry]),
+        answered: fn(),
     ) -> Result<LogIndex, FatalError> {
         let mut waiters: VecDeque<EntryWaiters> = job.waiters.into();
         let index = match job.entries {
-            ApplyEntries::Cached(entries) => self.apply_entries(machine, &entries, &mut waiters, &mut publish)?,
+            ApplyEntries::Cached(entries) => {
+                self.apply_entries(machine, &entries, &mut waiters, &mut publish, answered)?
+            }
             ApplyEntries::OnDisk(LogRange { mut first, last }) => {
                 while first <= last {
                     let range = LogRange { first, last };
                     let entries = self.log.entries(range, READ_BYTES_MAX).map_err(FatalError::Log)?;
-                    first = self.apply_entries(machine, &entries, &mut waiters, &mut publish)?.next();
+                    first = self.apply_entries(machine, &entries, &mut waiters, &mut publish, answered)?.next();
                 }
                 last
             }
@@ -65,6 +82,7 @@ impl ApplyWorker {
         entries: &[Entry],
         waiters: &mut VecDeque<EntryWaiters>,
         publish: &mut impl FnMut(&StateMachine<E>, &[Entry]),
+        answered: fn(),
     ) -> Result<LogIndex, FatalError> {
         let last = entries
             .last()
@@ -83,6 +101,7 @@ impl ApplyWorker {
                     answer(waiting, entry, applied, machine.revision());
                 }
             }
+            answered();
         }
         Ok(last.index)
     }

@@ -5,7 +5,9 @@
 //! its own, and go back to sleep. Within [`batched`], the wake-ups of [`deferrable`] tasks are
 //! collected instead, so each of these tasks finds the whole batch when it runs.
 //!
-//! Code within a batch must not wait for a deferrable task, because that task may not be awake.
+//! Code within a batch must not wait for a deferrable task, because that task may not be awake. Most
+//! channels hand out their waker only once, so a deferred wake-up can also delay the messages of
+//! other threads on that channel. A batch must therefore be short, or call [`flush`] regularly.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -60,7 +62,11 @@ struct Deferrable(Waker);
 impl Wake for Deferrable {
     fn wake(self: Arc<Self>) {
         if IS_IN_BATCH.get() {
-            DEFERRED.with_borrow_mut(|deferred| deferred.push(self));
+            DEFERRED.with_borrow_mut(|deferred| {
+                if deferred.last().is_none_or(|last| !Arc::ptr_eq(last, &self)) {
+                    deferred.push(self);
+                }
+            });
         } else {
             self.0.wake_by_ref();
         }

@@ -23,12 +23,16 @@ use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
 use storage::wal::LogStore;
 use tokio::sync::watch;
 use transport::PeerLinks;
+use transport::wakeups;
 
 /// Several threads serve reads, because a read may wait for the disk.
 const READ_THREADS: usize = 3;
+/// If reads are slow, their responses are sent after this time, and not with the rest of their job.
+const RESPONSE_DELAY_MAX: Duration = Duration::from_micros(500);
 
 /// The running threads of a node, except for the driver's thread and the read threads.
 pub(super) struct Threads {
@@ -154,6 +158,15 @@ fn driver_config(config: &Config, first_timestamp: u64) -> DriverConfig {
 
 fn serve_reads(jobs: &Receiver<Vec<ReadWaiter>>) {
     for job in jobs {
-        transport::wakeups::batched(|| job.into_iter().for_each(|waiter| waiter(Ok(()))));
+        wakeups::batched(|| {
+            let mut flushed_at = Instant::now();
+            for waiter in job {
+                waiter(Ok(()));
+                if flushed_at.elapsed() >= RESPONSE_DELAY_MAX {
+                    wakeups::flush();
+                    flushed_at = Instant::now();
+                }
+            }
+        });
     }
 }

@@ -105,8 +105,6 @@ impl ApplyThread {
         let mut access = machine.access().revision();
         let (watches, applied, metrics) = (&self.watches, &self.applied, &self.metrics);
         let publish = |machine: &StateMachine, _: &[Entry]| {
-            // A job may have several runs, and the responses to the previous run are ready.
-            wakeups::flush();
             shared.publish(machine);
             metrics.state_hashes.remember(Published::of(machine));
             watches.notify();
@@ -116,7 +114,7 @@ impl ApplyThread {
                 watches.access_changed();
             }
         };
-        let index = wakeups::batched(|| self.worker.apply(machine, job, publish))?;
+        let index = wakeups::batched(|| self.worker.apply_and_then(machine, job, publish, wakeups::flush))?;
         if flushed.1.is_none_or(|asked| asked.elapsed() >= FLUSHED_INTERVAL) {
             *flushed = (self.state.machine().flushed().map_err(FatalError::State)?.index, Some(Instant::now()));
         }
