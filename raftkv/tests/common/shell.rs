@@ -5,13 +5,14 @@ use crate::common::{Cluster, RAFTKV, TestNode, eventually, stderr};
 use raftkv::ports::free_runs_of_three;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 
 /// The faults that strace injects. Each fault is tried at every system call of its kind.
 const FAULTS: [(&str, &str); 3] =
     [("fsync", "signal=KILL"), ("/^rename", "signal=KILL"), ("/^(write|copy_file_range)$", "error=ENOSPC")];
 /// strace cannot tell a file from the eventfd that wakes tokio, and a fault there may hang the run.
 const DEADLINE: &str = "timeout -s KILL 60";
+const SCRIPT_DEADLINE: &str = "5m";
 /// The number of concurrent runs. They spend most of their time waiting.
 const RUNS_AT_ONCE: usize = 6;
 
@@ -21,9 +22,21 @@ impl Cluster {
     }
 
     pub(crate) fn command(&self, script: &str) -> Command {
+        self.with_settings(Command::new("/bin/bash"), script)
+    }
+
+    /// Runs a script to its end, or kills it and its children at the deadline. A script that starts
+    /// a node by mistake would otherwise never end.
+    fn run_script(&self, script: &str) -> Output {
+        let mut timeout = Command::new("/usr/bin/timeout");
+        timeout.args(["--verbose", "--signal=KILL", SCRIPT_DEADLINE, "/bin/bash"]);
+        self.with_settings(timeout, script).output().unwrap()
+    }
+
+    /// `bash` must be named by an absolute path. With a relative name and a changed `PATH`, Rust
+    /// would fork this large process.
+    fn with_settings(&self, mut bash: Command, script: &str) -> Command {
         let path = format!("{}:{}", Path::new(RAFTKV).parent().unwrap().display(), std::env::var("PATH").unwrap());
-        // With a relative name and a changed PATH, Rust would fork this large process.
-        let mut bash = Command::new("/bin/bash");
         bash.args(["-euo", "pipefail", "-c", script]).current_dir(self.folder.path()).stdin(Stdio::null());
         bash.envs(self.cli_at(&self.endpoints()).get_envs().filter_map(|(name, value)| Some((name, value?))));
         bash.env("PATH", path).env("RAFTKV_CONTEXTS", self.path("home/contexts.toml"));
@@ -34,7 +47,7 @@ impl Cluster {
     /// Returns the standard output of a script that succeeds.
     #[track_caller]
     pub(crate) fn sh(&self, script: &str) -> String {
-        let output = self.command(script).output().unwrap();
+        let output = self.run_script(script);
         assert!(output.status.success(), "{script}: {}\n{}\n{}", output.status, stderr(&output), self.logs());
         String::from_utf8_lossy(&output.stdout).trim_end().to_owned()
     }
@@ -42,13 +55,13 @@ impl Cluster {
     /// Checks a script's exit code, and that its standard error contains this text.
     #[track_caller]
     pub(crate) fn says(&self, script: &str, code: i32, words: &str) {
-        let output = self.command(script).output().unwrap();
+        let output = self.run_script(script);
         let said = stderr(&output);
         assert!(output.status.code() == Some(code) && said.contains(words), "{script}: {}\n{said}", output.status);
     }
 
     pub(crate) async fn until(&self, script: &str) {
-        eventually(script, async || self.command(script).output().unwrap().status.success().then_some(())).await;
+        eventually(script, async || self.run_script(script).status.success().then_some(())).await;
     }
 
     /// Starts one command. Its output goes to the file `log`.

@@ -34,8 +34,11 @@ fn end_at(cluster: &Cluster, file: &str, until: SystemTime) {
 }
 
 /// Returns the prefix that runs a command with a shifted clock.
+///
+/// The library is preloaded directly, and the dynamic linker expands `$LIB`. The `faketime` wrapper
+/// fails if an earlier process with the same process ID has left its semaphore in `/dev/shm`.
 fn at(offset: &str) -> String {
-    format!("env LD_PRELOAD=$(faketime now printenv LD_PRELOAD) FAKETIME={offset} DONT_FAKE_MONOTONIC=1")
+    format!("env 'LD_PRELOAD=/usr/$LIB/faketime/libfaketime.so.1' FAKETIME={offset} DONT_FAKE_MONOTONIC=1")
 }
 
 fn https(node: &TestNode) -> String {
