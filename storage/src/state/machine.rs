@@ -332,7 +332,7 @@ impl<E: Engine> StateMachine<E> {
         // Publish before the write: once the compaction is durable, dead rows may be dropped, and
         // no reader may mistake a dropped row for a missing key.
         reader.publish_compacted(cluster_meta.compacted);
-        Ok(run.finish()?)
+        Ok(run.finish(reader.key_index())?)
     }
 
     fn assert_entries_follow(&self, entries: &[Entry]) {

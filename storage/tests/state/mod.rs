@@ -8,6 +8,7 @@ mod compaction;
 mod crash;
 mod directory;
 mod format;
+mod key_lists;
 mod layers;
 mod leases;
 mod membership;

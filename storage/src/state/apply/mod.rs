@@ -54,6 +54,7 @@ use super::engine::{Batch, Engine, EngineError, Table};
 use super::error::{CorruptRow, StateError};
 use super::outcome::CommandOutcome;
 use super::read::handover::RecordedRun;
+use super::read::key_index::KeyIndex;
 use super::tables::access::Access;
 use super::tables::counts::KeyEvent;
 use super::tables::lease::Leases;
@@ -301,12 +302,15 @@ impl<'a, E: Engine> Run<'a, E> {
 
     /// Writes everything in one batch with the new progress. Returns the progress, and the
     /// membership if it has changed.
-    pub(crate) fn finish(self) -> Result<(Progress, Option<Membership>), EngineError> {
-        let Run { progress, membership, leases, sessions, mut writer, .. } = self;
+    pub(crate) fn finish(self, key_index: &KeyIndex) -> Result<(Progress, Option<Membership>), EngineError> {
+        let Run { progress, membership, leases, sessions, overlay, mut writer, .. } = self;
         leases.write(&mut writer.batch);
         sessions.write(&mut writer.batch);
         writer.batch.put(Table::Meta, meta::PROGRESS, &progress.encode());
         writer.finish()?;
+        key_index.record(progress.revision, |range| {
+            overlay.range(range).map(|(key, slot)| (&**key, slot.map(|slot| slot.header)))
+        });
         Ok((progress, membership))
     }
 

@@ -198,7 +198,10 @@ impl<'a> Overlay<'a> {
     }
 
     /// Returns the loaded keys of a range, in key order.
-    pub(super) fn range(&self, range: KeyRange<'_>) -> impl Iterator<Item = (&Cow<'a, [u8]>, Option<&Slot<'a>>)> {
+    pub(super) fn range<'s>(
+        &'s self,
+        range: KeyRange<'_>,
+    ) -> impl Iterator<Item = (&'s Cow<'a, [u8]>, Option<&'s Slot<'a>>)> + use<'s, 'a> {
         self.slots.range::<[u8], _>(bounds(range)).map(|(key, slot)| (key, slot.as_ref()))
     }
 }

@@ -4,6 +4,7 @@ pub(crate) mod budget;
 pub(crate) mod changes;
 pub(crate) mod evaluate;
 pub(crate) mod handover;
+pub(crate) mod key_index;
 pub(crate) mod pin;
 pub(crate) mod reader;
 pub(crate) mod scan;

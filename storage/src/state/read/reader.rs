@@ -17,6 +17,7 @@
 
 use super::budget::ReadBudget;
 use super::handover::Handover;
+use super::key_index::KeyIndex;
 use super::pin::Pins;
 use super::scan::{Scan, ScanOptions};
 use super::walk;
@@ -61,6 +62,7 @@ struct Shared<E> {
     /// Revisions that are still being read, even if they are compacted.
     pins: Pins,
     counts: KeyCounts,
+    key_index: Arc<KeyIndex>,
     handover: Handover,
     /// The cluster's time in milliseconds since 1970.
     time_ms: AtomicU64,
@@ -90,7 +92,7 @@ impl<E: Engine> StateReader<E> {
     pub(crate) fn new(engine: E, revision: u64, cluster_meta: ClusterMeta, access: Arc<Access>) -> StateReader<E> {
         let (is_guarded, access) = (AtomicBool::new(access.is_on()), RwLock::new(access));
         let (compacted, time_ms) = (AtomicU64::new(cluster_meta.compacted), AtomicU64::new(cluster_meta.time_ms));
-        let counts = KeyCounts::new(revision);
+        let (counts, key_index) = (KeyCounts::new(revision), Arc::new(KeyIndex::new(revision)));
         let (revision, pins) = (AtomicU64::new(revision), Pins::default());
         StateReader {
             shared: Arc::new(Shared {
@@ -99,6 +101,7 @@ impl<E: Engine> StateReader<E> {
                 compacted,
                 pins,
                 counts,
+                key_index,
                 handover: Handover::default(),
                 time_ms,
                 is_guarded,
@@ -165,6 +168,10 @@ impl<E: Engine> StateReader<E> {
 
     pub(crate) fn counts(&self) -> &KeyCounts {
         &self.shared.counts
+    }
+
+    pub(crate) fn key_index(&self) -> &Arc<KeyIndex> {
+        &self.shared.key_index
     }
 
     pub(crate) fn pins(&self) -> &Pins {
