@@ -11,28 +11,21 @@ use crate::node::peers::linked_members::LinkedMembers;
 use crate::node::peers::snapshots::SnapshotFetcher;
 use crate::node::threads::apply::{ApplyThread, StateJob, run_loader};
 use crate::node::threads::log::{self, LogJob};
-use crate::node::threads::space;
+use crate::node::threads::{reads, space};
 use crate::node::watches::{WatchNotifier, run_gatherer};
 use flume::{Receiver, Sender, unbounded};
 use parking_lot::Mutex;
 use raft::{Changed, Load, Node};
 use replica::apply_worker::ApplyWorker;
 use replica::directory::MemberDirectory;
-use replica::driver::{Driver, DriverConfig, ReadWaiter, RestoredDisk};
+use replica::driver::{Driver, DriverConfig, RestoredDisk};
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
 use storage::wal::LogStore;
 use tokio::sync::watch;
 use transport::PeerLinks;
-use transport::wakeups;
-
-/// Several threads serve reads, because a read may wait for the disk.
-const READ_THREADS: usize = 3;
-/// If reads are slow, their responses are sent after this time, and not with the rest of their job.
-const RESPONSE_DELAY_MAX: Duration = Duration::from_micros(500);
 
 /// The running threads of a node, except for the driver's thread and the read threads.
 pub(super) struct Threads {
@@ -137,11 +130,7 @@ pub(super) fn start(
     threads.push(failures.spawn("reclaim", move || space::reclaim(&shared, turn, &stop, &reporter, &metrics))?);
     let (inbox, reporter, _) = reporting();
     threads.push(failures.spawn("loader", move || run_loader(&reader, &jobs.loads, &inbox, &reporter))?);
-    for _ in 0..READ_THREADS {
-        let jobs = handles.read_jobs.clone();
-        // These threads are not joined. They end when the last client connection has closed.
-        failures.spawn("reads", move || serve_reads(&jobs))?;
-    }
+    reads::start(&handles.read_jobs, failures)?;
     Ok((driver, Threads { handles: threads, space }))
 }
 
@@ -153,20 +142,5 @@ fn driver_config(config: &Config, first_timestamp: u64) -> DriverConfig {
         founding: MemberDirectory::founding(config),
         space: config.cluster.space_limits(),
         first_timestamp,
-    }
-}
-
-fn serve_reads(jobs: &Receiver<Vec<ReadWaiter>>) {
-    for job in jobs {
-        wakeups::batched(|| {
-            let mut flushed_at = Instant::now();
-            for waiter in job {
-                waiter(Ok(()));
-                if flushed_at.elapsed() >= RESPONSE_DELAY_MAX {
-                    wakeups::flush();
-                    flushed_at = Instant::now();
-                }
-            }
-        });
     }
 }

@@ -60,6 +60,8 @@ pub use crate::format::{
 pub use apply::RunBounds;
 pub use audit::{AuditLog, AuditRecord, AuditSettings, PendingReceipt};
 pub(crate) use durable::{read_sealed, seal, sync_directory, write_durably};
+#[doc(hidden)]
+pub use engine::disk_reads::DiskReads;
 pub use engine::layered::{Base, Layered, LayeredBatch, LayeredCursor, LayeredSnapshot, Row};
 pub use engine::memory::{MemoryBatch, MemoryCursor, MemoryEngine, MemorySnapshot};
 pub use engine::rocks::{RocksBatch, RocksCursor, RocksEngine, RocksOptions, RocksSnapshot, RocksStatistics};

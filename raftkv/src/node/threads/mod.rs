@@ -3,4 +3,5 @@
 pub(crate) mod apply;
 pub(crate) mod driver;
 pub(crate) mod log;
+pub(crate) mod reads;
 pub(crate) mod space;

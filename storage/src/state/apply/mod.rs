@@ -173,7 +173,9 @@ impl<'a, E: Engine> Run<'a, E> {
             user: None,
             writer: Writer::new(engine, bytes_hint, bounds.history_bytes_max),
         };
-        started.load(&run.keys(), |overlay, key, record| overlay.load(Cow::Borrowed(key), record))?;
+        let keys = run.keys();
+        engine.prefetch(&keys);
+        started.load(&keys, |overlay, key, record| overlay.load(Cow::Borrowed(key), record))?;
         Ok(started)
     }
 

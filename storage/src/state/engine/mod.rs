@@ -9,6 +9,7 @@
 //! There are two engines: [`RocksEngine`](super::RocksEngine) for the disk, and
 //! [`MemoryEngine`](super::MemoryEngine) for the simulator.
 
+pub(crate) mod disk_reads;
 pub(crate) mod layered;
 pub(crate) mod memory;
 pub(crate) mod rocks;
@@ -63,6 +64,10 @@ pub trait Engine: Send + Sync + 'static {
     fn load_many(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, EngineError> {
         keys.iter().map(|key| self.load(table, key)).collect()
     }
+
+    /// Announces that the caller is about to load these keys of `current`, in this order. An engine
+    /// may begin to read them in the background.
+    fn prefetch(&self, _keys: &[&[u8]]) {}
 
     /// Reads one value as it would be after a crash at this moment.
     fn load_durable(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError>;

@@ -2,6 +2,7 @@
 //! these layers.
 
 mod database;
+mod prefetch;
 
 pub(in crate::state) use database::{Database, KeySpan};
 
@@ -9,6 +10,7 @@ use super::layered::{Layered, LayeredBatch, LayeredCursor, LayeredSnapshot};
 use super::{Engine, EngineError, Table};
 use bytes::Bytes;
 use database::{Access, DatabaseCursor, DatabaseSnapshot};
+use prefetch::Prefetcher;
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
@@ -95,6 +97,7 @@ pub struct RocksEngine {
     /// The flush thread and the channel that wakes it. Without this thread, writers do the
     /// flushing.
     flusher: Option<(SyncSender<()>, JoinHandle<()>)>,
+    prefetcher: Prefetcher,
     is_read_only: bool,
 }
 
@@ -178,7 +181,9 @@ impl RocksEngine {
                 thread::Builder::new().name("raftkv-flush".into()).spawn(move || drop(shared.flush_when(&woken)));
             Some((wake, thread.inspect_err(|error| tracing::warn!(%error, "cannot start the flush thread")).ok()?))
         });
-        Ok(RocksEngine { shared, flusher: flusher.flatten(), is_read_only })
+        let for_prefetching = shared.clone();
+        let prefetcher = Prefetcher::new(move |key| drop(for_prefetching.layered.load(Table::Current, key)));
+        Ok(RocksEngine { shared, flusher: flusher.flatten(), prefetcher, is_read_only })
     }
 
     fn flush_soon(&self) -> Result<(), EngineError> {
@@ -239,6 +244,10 @@ impl Engine for RocksEngine {
 
     fn load_many(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, EngineError> {
         self.shared.layered.load_many(table, keys)
+    }
+
+    fn prefetch(&self, keys: &[&[u8]]) {
+        self.prefetcher.prefetch(keys);
     }
 
     fn load_durable(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError> {

@@ -1,0 +1,78 @@
+//! The threads that serve reads.
+//!
+//! A few threads are fastest while the data is cached. Once many reads wait for the disk, these
+//! threads pass their reads on to a larger group, so that the disk has enough concurrent requests.
+
+use crate::node::failure::FailureReporter;
+use flume::{Receiver, Sender, bounded};
+use replica::driver::ReadWaiter;
+use std::io;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+use storage::state::DiskReads;
+use transport::wakeups;
+
+const THREADS: usize = 3;
+/// Disks in a cloud need about this many concurrent reads to reach their rate.
+const DISK_THREADS: usize = 16;
+/// If reads are slow, their responses are sent after this time, and not with the rest of their job.
+const RESPONSE_DELAY_MAX: Duration = Duration::from_micros(500);
+
+struct ReadThreads {
+    disk_reads: Arc<DiskReads>,
+    /// The queue of the larger group, which starts when it is first needed.
+    disk_queue: OnceLock<Sender<ReadWaiter>>,
+    failures: FailureReporter,
+}
+
+/// Starts the threads. They are not joined, and end when the last client connection has closed.
+pub(crate) fn start(jobs: &Receiver<Vec<ReadWaiter>>, failures: &FailureReporter) -> io::Result<()> {
+    let threads =
+        Arc::new(ReadThreads { disk_reads: Arc::default(), disk_queue: OnceLock::new(), failures: failures.clone() });
+    for _ in 0..THREADS {
+        let (threads, jobs) = (threads.clone(), jobs.clone());
+        failures.spawn("reads", move || jobs.iter().for_each(|job| threads.run(job)))?;
+    }
+    Ok(())
+}
+
+impl ReadThreads {
+    fn run(&self, job: Vec<ReadWaiter>) {
+        if !self.disk_reads.are_frequent() {
+            return serve(job, &self.disk_reads);
+        }
+        let queue = self.disk_queue.get_or_init(|| self.start_disk_threads());
+        // Sending fails only if no thread could be started.
+        let unsent = job.into_iter().filter_map(|waiter| queue.send(waiter).err());
+        unsent.for_each(|unsent| serve([unsent.into_inner()], &self.disk_reads));
+    }
+
+    fn start_disk_threads(&self) -> Sender<ReadWaiter> {
+        let (queue, waiters) = bounded(DISK_THREADS);
+        let started = (0..DISK_THREADS).try_for_each(|_| {
+            let (waiters, disk_reads) = (waiters.clone(), self.disk_reads.clone());
+            let run = move || waiters.iter().for_each(|waiter| serve([waiter], &disk_reads));
+            self.failures.spawn("cold-reads", run).map(drop)
+        });
+        if let Err(error) = started {
+            tracing::warn!(%error, "cannot start all threads for reads from the disk");
+        }
+        queue
+    }
+}
+
+fn serve(job: impl IntoIterator<Item = ReadWaiter>, disk_reads: &DiskReads) {
+    let mut reads = 0;
+    wakeups::batched(|| {
+        let mut flushed_at = Instant::now();
+        for waiter in job {
+            waiter(Ok(()));
+            reads += 1;
+            if flushed_at.elapsed() >= RESPONSE_DELAY_MAX {
+                wakeups::flush();
+                flushed_at = Instant::now();
+            }
+        }
+    });
+    disk_reads.record(reads);
+}
