@@ -424,7 +424,7 @@ impl Client {
             // future.
             let connected = match endpoint.open() {
                 Ok(connected) => connected,
-                Err(turn) => Box::pin(self.connect(endpoint, turn, purpose, round, deadline)).await?,
+                Err(turn) => Box::pin(self.connect(endpoint, turn, purpose, work, round, deadline)).await?,
             };
             self.start_learning();
             let timeout = policy::attempt_timeout(purpose, deadline.remaining());
@@ -467,14 +467,18 @@ impl Client {
         endpoint: &Endpoint,
         turn: usize,
         purpose: Purpose,
+        work: &Work,
         round: u32,
         deadline: Deadline,
     ) -> Result<Arc<Connected>, Failure> {
         let began = Instant::now();
         let dial_timeout = policy::dial_timeout(round, deadline.remaining());
+        // If connecting fails after the request was sent, the unused session expires.
+        let early =
+            if let (Work::Call(request), Purpose::OpenSession) = (work, purpose) { Some(request) } else { None };
         tokio::select! {
             biased;
-            dialled = endpoint.dial(turn, &self.shared.credentials, dial_timeout) => dialled.map_err(Failure::Connect),
+            dialled = endpoint.dial(turn, &self.shared.credentials, dial_timeout, early) => dialled.map_err(Failure::Connect),
             leader = self.find_leader(Some(endpoint.address())), if purpose != Purpose::StaleRead => {
                 Err(Failure::LeaderElsewhere { leader: leader.to_string(), after: began.elapsed() })
             }

@@ -60,6 +60,22 @@ fn error_of(response: Response) -> wire::Error {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_that_goes_with_the_hello_is_sent_once_and_answers_the_first_equal_call() {
+    let authority = crate::common::authority("main");
+    let (_listener, address, service) = listener(&node(&authority, 1), ClientLimits::default());
+    let (credentials, early) = (client(&authority, "admin"), get("keep"));
+    let (connection, _) =
+        ClientConnection::connect_and_send(&address, &credentials, DEADLINE, Some(&early)).await.unwrap();
+    until("the request has arrived", || service.kept.lock().unwrap().len() == 1).await;
+    assert!(matches!(connection.call_within(get("other"), DEADLINE).await, Ok(Response::Get(_))));
+
+    let reply = Response::Get(wire::GetReply::default());
+    service.kept.lock().unwrap().remove(0).answer(reply.clone());
+    assert_eq!(connection.call_within(early, DEADLINE).await.unwrap(), reply);
+    assert!(service.kept.lock().unwrap().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_member_passes_on_requests_of_users() {
     let authority = crate::common::authority("main");
     let (_listener, address, _) = listener(&node(&authority, 1), ClientLimits::default());

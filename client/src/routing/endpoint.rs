@@ -55,7 +55,7 @@ impl Endpoint {
     ) -> Result<Arc<Connected>, ConnectError> {
         match self.open() {
             Ok(connected) => Ok(connected),
-            Err(turn) => self.dial(turn, credentials, timeout).await,
+            Err(turn) => self.dial(turn, credentials, timeout, None).await,
         }
     }
 
@@ -65,11 +65,13 @@ impl Endpoint {
         self.slots[turn].current.lock().clone().ok_or(turn)
     }
 
+    /// Connects a slot. A new connection may send the request `early` before it is established.
     pub(crate) async fn dial(
         &self,
         turn: usize,
         credentials: &Credentials,
         timeout: Duration,
+        early: Option<&transport::Request>,
     ) -> Result<Arc<Connected>, ConnectError> {
         let slot = &self.slots[turn];
         let failures_before = slot.failures.load(Ordering::Acquire);
@@ -83,7 +85,7 @@ impl Endpoint {
         {
             return Err(failure);
         }
-        match ClientConnection::connect(&self.address, credentials, timeout).await {
+        match ClientConnection::connect_and_send(&self.address, credentials, timeout, early).await {
             Ok((connection, hello)) => {
                 tracing::debug!(
                     endpoint = %self.address, node = hello.node, name = hello.name, version = hello.version, "connected"

@@ -55,6 +55,9 @@ const WRITE_BYTES: usize = 256 << 10;
 /// keep its replies below this; the check guards against a faulty node.
 pub const REPLY_BYTES_MAX: usize = 128 << 20;
 
+/// The number of a request that is sent together with the Hello.
+const EARLY_REQUEST: u64 = 1;
+
 /// How often [`ClientConnection::unresponsive`] checks the traffic.
 const TRAFFIC_INTERVAL: Duration = Duration::from_millis(100);
 /// Round trips that an acknowledgement may take.
@@ -79,6 +82,7 @@ pub enum ScanError {
 }
 
 type ResponseSender = oneshot::Sender<Result<Response, CallError>>;
+type ResponseReceiver = oneshot::Receiver<Result<Response, CallError>>;
 
 /// A connection that has completed its Hello. Dropping it closes it.
 pub struct ClientConnection {
@@ -112,6 +116,8 @@ struct State {
     is_drained: bool,
     /// The reason why the connection ended. It is set only once.
     ended: Option<String>,
+    /// The request that was sent with the Hello, until a call waits for its reply.
+    early: Option<(Request, ResponseReceiver)>,
 }
 
 /// A request whose frame is in `out`.
@@ -125,6 +131,18 @@ struct Unwritten {
 }
 
 impl State {
+    /// Returns the state after `request` was sent together with the Hello.
+    fn after_early(request: &Request) -> State {
+        let (sender, receiver) = oneshot::channel();
+        State {
+            newest: EARLY_REQUEST,
+            sent_through: EARLY_REQUEST,
+            waiting: HashMap::from([(EARLY_REQUEST, sender)]),
+            early: Some((request.clone(), receiver)),
+            ..State::default()
+        }
+    }
+
     /// Takes the next piece for QUIC, and returns it with its permits. The piece is empty if no
     /// request is waiting.
     fn take_piece(&mut self) -> (BytesMut, usize) {
@@ -164,7 +182,24 @@ impl ClientConnection {
         credentials: &Credentials,
         timeout: Duration,
     ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
-        ClientConnection::connect_to_port(Protocol::Client, address, credentials, timeout).await
+        ClientConnection::connect_to_port(Protocol::Client, address, credentials, timeout, None).await
+    }
+
+    /// Like [`connect`](ClientConnection::connect), but may send `early` together with the Hello,
+    /// which saves a round trip. The first call with an equal request gets its reply.
+    ///
+    /// The node may execute the request even if connecting fails, so it must be harmless.
+    ///
+    /// # Errors
+    /// The same as for `connect`.
+    #[doc(hidden)]
+    pub async fn connect_and_send(
+        address: &str,
+        credentials: &Credentials,
+        timeout: Duration,
+        early: Option<&Request>,
+    ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
+        ClientConnection::connect_to_port(Protocol::Client, address, credentials, timeout, early).await
     }
 
     /// Like [`connect`](ClientConnection::connect), for a member that dials the peer address of
@@ -177,7 +212,7 @@ impl ClientConnection {
         credentials: &Credentials,
         timeout: Duration,
     ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
-        ClientConnection::connect_to_port(Protocol::Peer, address, credentials, timeout).await
+        ClientConnection::connect_to_port(Protocol::Peer, address, credentials, timeout, None).await
     }
 
     async fn connect_to_port(
@@ -185,10 +220,13 @@ impl ClientConnection {
         address: &str,
         credentials: &Credentials,
         timeout: Duration,
+        early: Option<&Request>,
     ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
         let limit = TimeLimit::new(timeout);
         let remotes = limit.run(address, dial::resolve(address)).await?;
-        let attempt = |remote| ClientConnection::connect_one(port, address, remote, credentials);
+        // With several addresses, every connection that loses the race would send the request too.
+        let early = early.filter(|_| remotes.len() == 1);
+        let attempt = |remote| ClientConnection::connect_one(port, address, remote, credentials, early);
         let used = credentials.current();
         match dial::race_addresses(address, &remotes, limit, attempt).await {
             Err(ConnectError::Tls { .. }) if credentials.reload(&used) => {
@@ -203,6 +241,7 @@ impl ClientConnection {
         address: &str,
         remote: SocketAddr,
         credentials: &Credentials,
+        early: Option<&Request>,
     ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
         let endpoint = quic::dialler(remote).map_err(|cause| ConnectError::socket(address, &cause))?;
         let config = quic::dial_config(port, credentials);
@@ -214,6 +253,9 @@ impl ClientConnection {
         let agent = concat!("raftkv ", env!("CARGO_PKG_VERSION")).to_owned();
         let hello = if port == Protocol::Peer { CLIENT_HELLO } else { kind::HELLO };
         put_frame(&mut out, hello, 0, &wire::Hello { agent });
+        if let Some(request) = early {
+            request.encode(&mut out, EARLY_REQUEST);
+        }
         send.write_chunk(out.freeze()).await.map_err(|cause| hello_write_error(address, &cause))?;
         let mut reader = FrameReader::new(receive);
         let frame = hello_reply(address, &mut reader, kind::HELLO_REPLY).await?;
@@ -221,7 +263,7 @@ impl ClientConnection {
             .map_err(|cause| ConnectError::Protocol { address: address.to_owned(), reason: cause.to_string() })?;
         let inner = Arc::new(Inner {
             connection: connection.clone(),
-            state: Mutex::default(),
+            state: Mutex::new(early.map_or_else(State::default, State::after_early)),
             wake: Notify::new(),
             calls: Semaphore::new(CALLS_MAX),
             unwritten_bytes: Semaphore::new(UNWRITTEN_BYTES_MAX),
@@ -344,6 +386,9 @@ impl ClientConnection {
         call: &mut Call<'_>,
     ) -> Result<Response, CallError> {
         let inner = &self.inner;
+        if let Some(receiver) = inner.take_early(request) {
+            return call.wait(EARLY_REQUEST, receiver).await;
+        }
         let bytes = encoded_len(request);
         if bytes > REQUEST_BYTES_MAX {
             return Err(CallError::TooLarge { bytes, limit: REQUEST_BYTES_MAX });
@@ -353,31 +398,8 @@ impl ClientConnection {
         let _slot = inner.calls.acquire().await.map_err(|_| inner.not_sent())?;
         // The permits are released by the writer, or when the request is withdrawn.
         inner.unwritten_bytes.acquire_many(permits).await.map_err(|_| inner.not_sent())?.forget();
-        let (sender, receiver) = oneshot::channel();
-        {
-            let mut state = inner.lock();
-            if state.ended.is_some() {
-                drop(state);
-                return Err(inner.not_sent());
-            }
-            state.newest += 1;
-            let number = state.newest;
-            let before = state.out.len();
-            match user {
-                Some(user) => encode_of_user(request, user, &mut state.out, number),
-                None => request.encode(&mut state.out, number),
-            }
-            let bytes = state.out.len() - before;
-            state.unwritten.push_back(Unwritten { number, bytes, charged });
-            state.waiting.insert(number, sender);
-            call.number = Some(number);
-        }
-        inner.wake.notify_one();
-        let outcome = receiver.await;
-        call.number = None;
-        outcome.unwrap_or_else(|_| {
-            Err(CallError::OutcomeUnknown { cause: "the connection was closed by this client".to_owned() })
-        })
+        let (number, receiver) = inner.enqueue(request, user, charged)?;
+        call.wait(number, receiver).await
     }
 
     /// Sends a maintenance request, and returns its encoded reply. Waits as long as the connection
@@ -486,6 +508,15 @@ struct Call<'a> {
 }
 
 impl Call<'_> {
+    async fn wait(&mut self, number: u64, receiver: ResponseReceiver) -> Result<Response, CallError> {
+        self.number = Some(number);
+        let outcome = receiver.await;
+        self.number = None;
+        outcome.unwrap_or_else(|_| {
+            Err(CallError::OutcomeUnknown { cause: "the connection was closed by this client".to_owned() })
+        })
+    }
+
     /// Withdraws the request. Returns whether it is certain that the request will never be sent.
     fn is_withdrawn(&mut self) -> bool {
         let Some(number) = self.number.take() else { return true };
@@ -507,6 +538,38 @@ impl Drop for Call<'_> {
 }
 
 impl Inner {
+    /// Returns the receiver of the reply if this request was sent together with the Hello.
+    fn take_early(&self, request: &Request) -> Option<ResponseReceiver> {
+        self.lock().early.take_if(|(early, _)| early == request).map(|(_, receiver)| receiver)
+    }
+
+    /// Queues a request that holds `charged` permits.
+    fn enqueue(
+        &self,
+        request: &Request,
+        user: Option<&str>,
+        charged: usize,
+    ) -> Result<(u64, ResponseReceiver), CallError> {
+        let (sender, receiver) = oneshot::channel();
+        let mut state = self.lock();
+        if state.ended.is_some() {
+            drop(state);
+            return Err(self.not_sent());
+        }
+        state.newest += 1;
+        let (number, before) = (state.newest, state.out.len());
+        match user {
+            Some(user) => encode_of_user(request, user, &mut state.out, number),
+            None => request.encode(&mut state.out, number),
+        }
+        let bytes = state.out.len() - before;
+        state.unwritten.push_back(Unwritten { number, bytes, charged });
+        state.waiting.insert(number, sender);
+        drop(state);
+        self.wake.notify_one();
+        Ok((number, receiver))
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock()
     }
