@@ -69,7 +69,7 @@ func run() error {
 	flag.DurationVar(&l.compactionInterval, "compaction", 15*time.Second, "the interval between compactions")
 	flag.Parse()
 	if *endpoints == "" || flag.NArg() == 0 || *objects < 1 || *leases < 1 {
-		return errors.New("usage: -endpoints LIST [OPTION...] create|update|get|list|keys|leases...")
+		return errors.New("usage: -endpoints LIST [OPTION...] create|update|get|list|first-keys|keys|leases...")
 	}
 	l.objects = newResource("pods", *objects, objectBytes)
 	l.leases = newResource("leases", *leases, leaseBytes)
@@ -87,12 +87,12 @@ func run() error {
 
 	phases := map[string]func(context.Context) (result, error){
 		"create": l.create, "update": l.update, "get": l.get,
-		"list": l.list, "keys": l.listKeys, "leases": l.renewLeases,
+		"list": l.list, "first-keys": l.listKeysOnce, "keys": l.listKeys, "leases": l.renewLeases,
 	}
 	for _, name := range flag.Args() {
 		phase, ok := phases[name]
 		if !ok {
-			return fmt.Errorf("there is no phase %q; use create, update, get, list, keys or leases", name)
+			return fmt.Errorf("there is no phase %q; use create, update, get, list, first-keys, keys or leases", name)
 		}
 		measured, err := phase(context.Background())
 		if err != nil {

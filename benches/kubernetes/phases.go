@@ -17,6 +17,8 @@ const (
 	pageObjects = 500
 	// A list is repeated, and the median time is reported.
 	lists = 5
+	// Enough lists of keys that most of them are not the first one on their member.
+	keyLists = 15
 	// A kubelet renews its Lease object at this interval.
 	renewalInterval = 10 * time.Second
 	// Enough workers to keep the schedule of renewals while requests take 100 ms.
@@ -161,7 +163,7 @@ func (l *load) get(ctx context.Context) (result, error) {
 // list reads all objects in pages, at the revision of the first page.
 func (l *load) list(ctx context.Context) (result, error) {
 	end := clientv3.WithRange(clientv3.GetPrefixRangeEnd(l.objects.prefix))
-	return l.timeLists(func(client *clientv3.Client) (listed int, err error) {
+	return l.timeLists(lists, func(client *clientv3.Client) (listed int, err error) {
 		key, revision := l.objects.prefix, int64(0)
 		for {
 			page, err := client.Get(ctx, key, end, clientv3.WithLimit(pageObjects), clientv3.WithRev(revision))
@@ -178,9 +180,19 @@ func (l *load) list(ctx context.Context) (result, error) {
 	})
 }
 
-// listKeys reads the keys of all objects with one request, as an API server does for its statistics.
+// listKeysOnce measures the first list of keys, which finds nothing in a cache.
+func (l *load) listKeysOnce(ctx context.Context) (result, error) {
+	return l.timeKeyLists(ctx, 1)
+}
+
+// listKeys measures lists of keys that are repeated, as those of an API server are every minute.
 func (l *load) listKeys(ctx context.Context) (result, error) {
-	return l.timeLists(func(client *clientv3.Client) (int, error) {
+	return l.timeKeyLists(ctx, keyLists)
+}
+
+// timeKeyLists reads the keys of all objects with one request, as an API server does for its statistics.
+func (l *load) timeKeyLists(ctx context.Context, rounds int) (result, error) {
+	return l.timeLists(rounds, func(client *clientv3.Client) (int, error) {
 		response, err := client.Get(ctx, l.objects.prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
 		if err != nil {
 			return 0, err
@@ -190,10 +202,10 @@ func (l *load) listKeys(ctx context.Context) (result, error) {
 }
 
 // timeLists reports the median time of several lists as the time of one operation.
-func (l *load) timeLists(list func(*clientv3.Client) (int, error)) (result, error) {
+func (l *load) timeLists(rounds int, list func(*clientv3.Client) (int, error)) (result, error) {
 	var times []time.Duration
 	start()
-	for round := range lists {
+	for round := range rounds {
 		began := time.Now()
 		listed, err := list(l.clients[round%len(l.clients)])
 		if err != nil {
@@ -205,5 +217,5 @@ func (l *load) timeLists(list func(*clientv3.Client) (int, error)) (result, erro
 		times = append(times, time.Since(began))
 	}
 	slices.Sort(times)
-	return result{Operations: 1, Seconds: times[lists/2].Seconds()}, nil
+	return result{Operations: 1, Seconds: times[rounds/2].Seconds()}, nil
 }

@@ -2,8 +2,8 @@
 
 use crate::arguments::Arguments;
 use crate::generator::{self, Plan};
-use crate::raftkv::Raftkv;
-use crate::scenarios::{SETTLING, fill};
+use crate::memory::status_kib;
+use crate::scenarios::{Members, SETTLING, fill};
 use crate::target::Cluster;
 use crate::workload::{Operation, Workload};
 use anyhow::ensure;
@@ -17,7 +17,7 @@ pub(crate) const CLIENTS: usize = 1000;
 
 /// Returns the throughput of a closed loop, in operations per second.
 pub(crate) async fn rate(
-    nodes: &Raftkv,
+    nodes: &impl Cluster,
     workload: &Arc<Workload>,
     operation: Operation,
     clients: usize,
@@ -31,13 +31,25 @@ pub(crate) async fn rate(
     Ok(tally.completed() as f64 / measured.as_secs_f64())
 }
 
-/// Returns the puts and the gets per second with the given number of keys.
-pub(crate) async fn rates(nodes: &Raftkv, keys: u64, arguments: &Arguments) -> anyhow::Result<[f64; 2]> {
+/// What a store achieves with a certain number of keys.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Rates {
+    pub(crate) puts: f64,
+    pub(crate) gets: f64,
+    /// The sum of the nodes' peak resident memory.
+    pub(crate) memory_mib: f64,
+}
+
+/// Writes the given number of keys, and then measures the puts and the gets per second.
+pub(crate) async fn rates(nodes: &(impl Cluster + Members), keys: u64, arguments: &Arguments) -> anyhow::Result<Rates> {
     let workload = Arc::new(Workload::new(keys, arguments.value_bytes));
     fill(nodes, &workload).await?;
     sleep(SETTLING).await;
     let puts = rate(nodes, &workload, Operation::Put, CLIENTS, arguments).await?;
-    Ok([puts, rate(nodes, &workload, Operation::Get, CLIENTS, arguments).await?])
+    let gets = rate(nodes, &workload, Operation::Get, CLIENTS, arguments).await?;
+    let peak_kib =
+        nodes.process_ids().into_iter().map(|node| status_kib(node, "VmHWM:")).sum::<anyhow::Result<u64>>()?;
+    Ok(Rates { puts, gets, memory_mib: peak_kib as f64 / 1024.0 })
 }
 
 /// Returns the write throughput of one file in MiB per second, with a sync after every 4 MiB.

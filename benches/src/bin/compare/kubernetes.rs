@@ -55,7 +55,7 @@ impl Traffic {
     pub(crate) async fn run(self, members: &mut impl Members, arguments: &Arguments) -> anyhow::Result<Vec<Phase>> {
         let (objects, seconds, phases): (u32, u64, &[&str]) = match self {
             Traffic::Updates => (20_000, arguments.kubernetes_seconds, &["create", "update"]),
-            Traffic::Reads => (100_000, arguments.kubernetes_seconds, &["create", "keys", "list", "get"]),
+            Traffic::Reads => (100_000, arguments.kubernetes_seconds, &["create", "first-keys", "keys", "list", "get"]),
             Traffic::Leases => (1_000_000, arguments.lease_seconds, &["create", "leases"]),
         };
         let (ports, tls) = members.etcd_endpoints();
@@ -109,10 +109,11 @@ impl Traffic {
             Traffic::Reads => vec![
                 score(0, "Kubernetes creates/s", AtLeast(2.0), rate),
                 score(0, "CPU per create, µs", AtMost(0.35), cpu_us),
-                score(1, "list of 100,000 keys without values, ms", AtMost(1.0), time_ms),
-                score(2, "list of 100,000 objects in pages, ms", AtMost(1.0), time_ms),
-                score(3, "Kubernetes gets/s", AtLeast(1.0), rate),
-                score(3, "CPU per get of an object, µs", AtMost(1.0), cpu_us),
+                score(1, "first list of 100,000 keys without values, ms", AtMost(1.0), time_ms),
+                score(2, "repeated list of 100,000 keys without values, ms", AtMost(1.0), time_ms),
+                score(3, "list of 100,000 objects in pages, ms", AtMost(1.0), time_ms),
+                score(4, "Kubernetes gets/s", AtLeast(1.0), rate),
+                score(4, "CPU per get of an object, µs", AtMost(1.0), cpu_us),
             ],
         }
     }

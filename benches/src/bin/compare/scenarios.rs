@@ -32,7 +32,8 @@ pub(crate) enum Scenario {
     Failover,
     /// Memory with a million keys, and the time to serve again after kill -9
     Restart,
-    /// raftkv with ten million keys, compared with 100,000; needs 15 GB of disk
+    /// raftkv with ten million keys, compared with 100,000 and with etcd; needs 15 GB of disk, and
+    /// etcd needs 16 GiB of memory
     Keys,
     /// Five nodes of raftkv, compared with three
     Nodes,

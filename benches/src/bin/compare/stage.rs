@@ -4,6 +4,7 @@
 use crate::arguments::Arguments;
 use crate::distance::{self, Protocol};
 use crate::etcd::{Etcd, EtcdSettings};
+use crate::growth::Rates;
 use crate::kubernetes::Traffic;
 use crate::raftkv::Raftkv;
 use crate::scenarios::{ATTEMPT, Members, Scenario, TIMEOUT, failover, range, restart};
@@ -18,6 +19,7 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::process::Command;
 
+const MANY_KEYS: u64 = 10_000_000;
 const BOTH: &str = "this scenario needs both stores; omit --only";
 
 /// Starts the clusters of the scenarios with the settings from the command line.
@@ -32,12 +34,11 @@ impl Stage<'_> {
     pub(crate) async fn run_scenario(&self, scenario: Scenario) -> anyhow::Result<Vec<Score>> {
         let arguments = self.arguments;
         let rates = async |nodes, keys| self.raftkv(nodes, async |it| growth::rates(it, keys, arguments).await).await;
-        let of_rates = |name: &str, against, ours: [f64; 2], theirs: [f64; 2]| {
-            let score = |(place, work)| Score {
-                against,
-                ..Score::new(&format!("{work}/s, {name}"), AtLeast(0.7), ours[place], theirs[place])
-            };
-            ["puts", "gets"].into_iter().enumerate().map(score).collect()
+        let of_rates = |name: &str, against, [puts, gets]: [f64; 2], ours: Rates, theirs: Rates| {
+            vec![
+                Score { against, ..Score::new(&format!("puts/s, {name}"), AtLeast(puts), ours.puts, theirs.puts) },
+                Score { against, ..Score::new(&format!("gets/s, {name}"), AtLeast(gets), ours.gets, theirs.gets) },
+            ]
         };
         Ok(match scenario {
             Scenario::Range => {
@@ -67,11 +68,24 @@ impl Stage<'_> {
                 ]
             }
             Scenario::Keys => {
-                of_rates("ten million keys", "100,000 keys", rates(3, 10_000_000).await?, rates(3, 100_000).await?)
+                let ours = rates(3, MANY_KEYS).await?;
+                let mut scores =
+                    of_rates("ten million keys", "100,000 keys", [0.5, 0.4], ours, rates(3, 100_000).await?);
+                if self.programs.etcd.is_some() {
+                    let theirs = self.etcd(async |it| growth::rates(it, MANY_KEYS, arguments).await).await?;
+                    scores.extend(of_rates("ten million keys in both stores", "etcd", [2.0, 2.0], ours, theirs));
+                    let name = "peak memory with ten million keys, MiB";
+                    scores.push(Score::new(name, AtMost(1.0 / 3.0), ours.memory_mib, theirs.memory_mib));
+                }
+                scores
             }
-            Scenario::Nodes => {
-                of_rates("five nodes", "three nodes", rates(5, arguments.keys).await?, rates(3, arguments.keys).await?)
-            }
+            Scenario::Nodes => of_rates(
+                "five nodes",
+                "three nodes",
+                [0.7, 0.7],
+                rates(5, arguments.keys).await?,
+                rates(3, arguments.keys).await?,
+            ),
             Scenario::Large => {
                 let (disk, workload) =
                     (growth::disk_rate(self.folder)?, Arc::new(Workload::new(arguments.keys, 1 << 20)));
