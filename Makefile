@@ -11,7 +11,7 @@ SHELL := /bin/bash
 # outside the checkout, which scripts rely on. CARGO_TARGET_DIR overrides both directories.
 RELEASE_TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),$(HOME)/.cache/raftkv/target))
 export CARGO_TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
-RELEASE_TARGETS := build build-compare build-kubernetes-load test-conformance test-kubernetes test-robustness test-upgrade test-long sim model bench \
+RELEASE_TARGETS := build build-optimized build-compare build-kubernetes-load test-conformance test-kubernetes test-robustness test-upgrade test-long sim model bench \
 	instructions record-instructions deb tarball test-deploy
 $(RELEASE_TARGETS): export CARGO_TARGET_DIR := $(RELEASE_TARGET_DIR)
 
@@ -42,6 +42,9 @@ toolchain:
 
 build: toolchain ## Build raftkv and raftkv-cli with the release profile
 	cargo build --release $(PROGRAMS)
+
+build-optimized: build build-compare build-kubernetes-load ## Build the server again, with link-time and profile-guided optimization (needs Go; takes half an hour)
+	@scripts/optimize
 
 build-dev: toolchain ## Build raftkv and raftkv-cli with the development profile
 	cargo build $(PROGRAMS)
@@ -129,7 +132,7 @@ lint: toolchain ## Check formatting, lints, API documentation, dependencies, scr
 	@scripts/setup lints page
 	npm --prefix raftkv/tests/page run check --silent
 	cargo fmt --all --check
-	shellcheck .ci/run scripts/demo-tour scripts/fuzz scripts/setup scripts/test scripts/test-robustness raftkv/tests/power_loss/init
+	shellcheck .ci/run scripts/demo-tour scripts/fuzz scripts/optimize scripts/setup scripts/test scripts/test-robustness raftkv/tests/power_loss/init
 	$(TOOLS)/python-lints/bin/ruff check --quiet --no-cache docs/examples
 	$(TOOLS)/python-lints/bin/mypy --strict --cache-dir /dev/null docs/examples
 	$(TOOLS)/actionlint/bin/actionlint .github/workflows/*.yml
@@ -158,7 +161,7 @@ bench: setup build-compare ## Run the benchmarks, and compare raftkv's own proto
 packaging:
 	@scripts/setup packaging
 
-deb: build packaging ## Build the Debian package in dist/
+deb: $(if $(OPTIMIZED),build-optimized,build) packaging ## Build the Debian package in dist/; with OPTIMIZED=1, from `make build-optimized`
 	@scripts/package deb
 
 tarball: deb ## Build a tarball with the same files for other systems in dist/

@@ -13,7 +13,7 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 60
+    timeout-minutes: 120
     # Programs that are built on the oldest supported Debian also run on newer systems.
     container: rust:1.95-bookworm
     steps:
@@ -29,7 +29,12 @@ jobs:
             echo "The tag is $GITHUB_REF_NAME, but Cargo.toml has version $version." >&2
             exit 1
           fi
-      - run: make tarball
+      - name: Install Go, for the load that the optimized server is trained on
+        uses: actions/setup-go@v5
+        with:
+          go-version: stable
+          cache: false
+      - run: make tarball OPTIMIZED=1
       - uses: actions/upload-artifact@v4
         with:
           name: packages-${{ matrix.runner }}

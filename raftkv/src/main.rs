@@ -69,6 +69,10 @@ fn main() {
     };
     let code = outcome.map_or_else(|error| commands::report(&error), |()| 0);
     let _closed = (std::io::stdout().flush(), raftkv::log_output::LogOutput.flush());
+    // An instrumented build writes its profile only during a normal exit (`scripts/optimize`).
+    if std::env::var_os("LLVM_PROFILE_FILE").is_some() {
+        std::process::exit(code.into());
+    }
     // A normal exit destroys RocksDB's static objects, which aborts any thread that still uses
     // them.
     signal_hook::low_level::exit(code.into());
