@@ -43,7 +43,7 @@ toolchain:
 build: toolchain ## Build raftkv and raftkv-cli with the release profile
 	cargo build --release $(PROGRAMS)
 
-build-optimized: build build-compare build-kubernetes-load ## Build the server again, with link-time and profile-guided optimization (needs Go; takes half an hour)
+build-optimized: build build-compare build-kubernetes-load ## Build the server again, with link-time and profile-guided optimization (needs Go; compiles twice more)
 	@scripts/optimize
 
 build-dev: toolchain ## Build raftkv and raftkv-cli with the development profile
