@@ -15,6 +15,7 @@
 //! returned with gaps. The changes *of* the oldest readable revision are complete. However, the
 //! values that the changed keys had before that revision may be gone, and are left out.
 
+use super::change_values::{Values, Written};
 use super::reader::{StateReader, progress};
 use crate::state::engine::{Cursor, Engine, Snapshot, Table};
 use crate::state::error::{CorruptRow, ReadError};
@@ -210,7 +211,7 @@ impl<E: Engine> StateReader<E> {
         let mut cursor = snapshot.cursor(Table::Changes, &lower, Some(&upper));
         cursor.seek_first();
         let mut part = Changes { changes: Vec::new(), next: ChangePosition::start_of(last + 1) };
-        let (mut visited, mut bytes, mut values) = (0, 0, Values { snapshot, history: None, row_key: Vec::new() });
+        let (mut visited, mut bytes, mut values) = (0, 0, Values::new(snapshot));
         // The current revision, and how much of it the part has.
         let (mut current, mut current_bytes, mut current_changes) = (from.revision, 0, 0);
         while let Some((row, value)) = cursor.item() {
@@ -260,13 +261,16 @@ impl<E: Engine> StateReader<E> {
     ) -> Result<Change, ReadError> {
         let key = Bytes::copy_from_slice(key);
         let missing = || CorruptRow::new(Table::Current, &key, LayoutError::Missing);
-        let value = match kind {
-            ChangeKind::Put => Some(values.written_at(&key, revision)?.ok_or_else(missing)?),
-            ChangeKind::Delete => None,
+        let (value, replaced) = match kind {
+            ChangeKind::Put => {
+                let Written { value, replaced } = values.written_at(&key, revision)?.ok_or_else(missing)?;
+                (Some(value), replaced)
+            }
+            ChangeKind::Delete => (None, None),
         };
         let is_new = value.as_ref().is_some_and(|kv| kv.version == 1);
         let previous = if with_previous && !is_new {
-            let held = values.superseded_from(&key, revision)?.filter(|kv| kv.mod_revision < revision);
+            let held = if replaced.is_some() { replaced } else { values.superseded_at(&key, revision)? };
             // Checked after the look-up: a value that is missing then has been compacted.
             if revision <= self.floor(floor) { None } else { Some(held.ok_or_else(missing)?) }
         } else {
@@ -276,48 +280,12 @@ impl<E: Engine> StateReader<E> {
     }
 }
 
-/// Looks up the values of changes in one snapshot.
-struct Values<'s, S: Snapshot + 's> {
-    snapshot: &'s S,
-    /// All look-ups share one cursor, because creating a cursor costs more than moving it.
-    history: Option<S::Cursor<'s>>,
-    row_key: Vec<u8>,
-}
-
-impl<S: Snapshot> Values<'_, S> {
-    /// Returns the value that a revision wrote to a key.
-    fn written_at(&mut self, key: &Bytes, revision: u64) -> Result<Option<KeyValue>, ReadError> {
-        let is_wanted = |kv: &KeyValue| kv.mod_revision == revision;
-        let current = self.snapshot.load(Table::Current, key)?.map(|record| pair(Table::Current, key, &record));
-        match current.transpose()?.filter(is_wanted) {
-            Some(kv) => Ok(Some(kv)),
-            None => Ok(self.superseded_from(key, revision + 1)?.filter(is_wanted)),
-        }
-    }
-
-    /// Returns the key's first value that was superseded at `revision` or later.
-    fn superseded_from(&mut self, key: &Bytes, revision: u64) -> Result<Option<KeyValue>, ReadError> {
-        self.row_key.clear();
-        layout::history_key(key, revision, &mut self.row_key);
-        let cursor = self.history.get_or_insert_with(|| self.snapshot.cursor(Table::History, &[], None));
-        cursor.seek(&self.row_key);
-        cursor.check()?;
-        let escaped = &self.row_key[..self.row_key.len() - size_of::<u64>()];
-        let record = cursor.item().filter(|(row, _)| row.starts_with(escaped));
-        Ok(record.map(|(_, record)| pair(Table::History, key, &Bytes::copy_from_slice(record))).transpose()?)
-    }
-}
-
-fn pair(table: Table, key: &Bytes, record: &Bytes) -> Result<KeyValue, CorruptRow> {
-    KeyValue::from_record(key.clone(), record).map_err(|cause| CorruptRow::new(table, key, cause))
-}
-
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
     use super::*;
-    use crate::command::{BatchEncoder, Command, Put};
+    use crate::command::{BatchEncoder, Command, KeyRange, Put, RangeLimits};
     use crate::state::tables::meta::ClusterMeta;
     use crate::state::{Bootstrap, MemoryEngine, STATE_FORMAT, StateMachine};
     use raft::{Entry, EntryKind, LogIndex, Membership, Term};
@@ -371,6 +339,34 @@ mod tests {
         assert_eq!(read().unwrap().changes[0].previous, None, "older values may be gone");
         reader.engine().discard(4);
         assert_eq!(read(), Err(ReadError::Compacted { requested: 3, compacted: 4 }));
+    }
+
+    /// The values are found by following versions, or by seeking if there are many or the key was deleted.
+    #[test]
+    fn each_change_has_its_own_values_however_often_the_key_changed_afterwards() {
+        let bootstrap = Bootstrap { cluster: "test".to_owned(), membership: Membership::default() };
+        let mut machine = StateMachine::open(MemoryEngine::new(), &bootstrap).unwrap();
+        let (range, limits) = (KeyRange { start: b"k", end: None }, RangeLimits { keys_max: 100, bytes_max: 100 });
+        let deletions = [5, 9, 40];
+        let value_at = |revision: u64| (revision > 1 && !deletions.contains(&revision)).then(|| revision.to_be_bytes());
+        for revision in 2..=42 {
+            let (mut encoder, value) = (BatchEncoder::new(), value_at(revision));
+            encoder.append(&match &value {
+                Some(value) => Command::Put(Put::new(b"k", value)),
+                None => Command::DeleteRange { range, limits, previous: false },
+            });
+            let (index, payload) = (LogIndex(revision - 1), encoder.take());
+            machine
+                .apply(&[Entry { term: Term(1), index, kind: EntryKind::Command, payload }], &mut Vec::new())
+                .unwrap();
+
+            let part = machine.reader().changes(from(2), revision, BOUNDS, &mut |_, _| Interest::WithPrevious).unwrap();
+            let bytes = |kv: Option<KeyValue>| kv.map(|kv| <[u8; 8]>::try_from(&kv.value[..]).unwrap());
+            let found: Vec<_> = part.changes.into_iter().map(|it| (bytes(it.previous), bytes(it.value))).collect();
+            let expected: Vec<_> =
+                (2..=revision).map(|revision| (value_at(revision - 1), value_at(revision))).collect();
+            assert_eq!(found, expected);
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Reads of the state at any revision, which run while entries are being applied.
 
 pub(crate) mod budget;
+mod change_values;
 pub(crate) mod changes;
 pub(crate) mod evaluate;
 pub(crate) mod handover;

@@ -121,6 +121,7 @@ impl Layer {
     pub(super) fn load(&self, table: Table, key: &[u8], visible: u32) -> Option<Option<Bytes>> {
         if !is_hashed(table) {
             let mut found = VecDeque::new();
+            let visible = visible.min(self.lengths()[table as usize]);
             self.range(table, visible, (Bound::Included(key), Bound::Included(key)), false, 1, &mut found);
             return found.front().map(Row::shared_value);
         }

@@ -354,19 +354,28 @@ fn database_options(options: &RocksOptions) -> Options {
     database
 }
 
-fn table_options(table: Table, options: &RocksOptions, cache: &Cache) -> Options {
+/// The layout of a table's files, whether RocksDB writes them or they are ingested.
+fn block_options(table: Table) -> BlockBasedOptions {
     let mut blocks = BlockBasedOptions::default();
-    blocks.set_block_cache(cache);
     blocks.set_block_size(BLOCK_BYTES);
+    // In the other tables reads seek, and a filter on whole keys does not help.
+    if matches!(table, Table::Current | Table::History) {
+        blocks.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
+        blocks.set_optimize_filters_for_memory(true);
+    }
+    blocks
+}
+
+fn table_options(table: Table, options: &RocksOptions, cache: &Cache) -> Options {
+    let mut blocks = block_options(table);
+    blocks.set_block_cache(cache);
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
     let mut family =
         Options::default().get_options_from_string(UNCACHE_DELETED_FILES).expect("RocksDB knows the option");
+    // Watches look up only rows of `history` that exist, so its largest level needs no filters.
+    family.set_optimize_filters_for_hits(table == Table::History);
     if table == Table::Current {
-        // Only `current` is read by single keys. In the other tables reads seek, and a filter on
-        // whole keys does not help.
-        blocks.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
-        blocks.set_optimize_filters_for_memory(true);
         family.set_bottommost_compression_type(DBCompressionType::Zstd);
         // The other arguments are RocksDB's defaults.
         family.set_bottommost_compression_options(-14, ZSTD_LEVEL, 0, 0, true);
@@ -397,9 +406,8 @@ impl Base for Database {
         if rows.iter().try_fold(INGESTED_BYTES_MIN, |left, row| left.checked_sub(row.bytes())).is_some() {
             return write_rows(self, &[(table, rows)]);
         }
-        let (mut options, mut blocks) = (Options::default(), BlockBasedOptions::default());
-        blocks.set_block_size(BLOCK_BYTES);
-        options.set_block_based_table_factory(&blocks);
+        let mut options = Options::default();
+        options.set_block_based_table_factory(&block_options(table));
         options.set_compression_type(DBCompressionType::Lz4);
         let path = self.directory().join(INGESTED);
         // After a crash the name may be a second link to a file in use, so it is never overwritten.
