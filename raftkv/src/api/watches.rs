@@ -6,9 +6,12 @@
 //! When the client reads again, the task finds the later events in the watch table's ring buffer or
 //! on disk.
 
+mod catching_up;
+
 use crate::clock::Freshness;
 use crate::node::watches::{Progress, Watching};
 use crate::service::{ServerHost, readable};
+use catching_up::CatchingUp;
 use replica::access::{Permissions, Requester};
 use replica::driver::WriteRefusal;
 use replica::requests::{ReadLevel, Refused, error, removed};
@@ -35,9 +38,6 @@ const BURST_EVENTS_MIN: usize = 4;
 const BURST_PAUSE: Duration = Duration::from_millis(4);
 /// The amount read from disk at a time: a batch, or a part of a larger revision.
 const PART: PartBounds = PartBounds { bytes: BATCH_BYTES, revision_bytes: 1 << 20 };
-/// The amount read at a time by the few watches that have a slot for catching up. Each read waits
-/// for a thread twice, and on a busy node small parts would be slower than the writes.
-const LARGE_PART: PartBounds = PartBounds { bytes: 2 << 20, ..PART };
 /// A client that takes longer to read a large part gives up its slot, and the rest is read again.
 const LARGE_PART_TIME_MAX: Duration = Duration::from_secs(1);
 /// A node reports progress only if its state is no older than this, or than the requested interval.
@@ -233,9 +233,12 @@ impl Watch {
         let mut has_parts = false;
         // The slot is held as long as the part is in memory.
         let slot = self.host.watches.catch_up_slots.try_acquire();
-        let bounds = if slot.is_ok() { LARGE_PART } else { PART };
         loop {
-            let part = self.read(from, last, bounds).await?;
+            let read = |from, last, bounds| self.read(from, last, bounds);
+            let part = match slot {
+                Ok(_) => sender.catching_up.read(from, last, PART, read).await?,
+                Err(_) => read(from, last, PART).await?,
+            };
             self.permit().map_err(End::Refused)?;
             let (through, is_within_revision) = (part.through(), part.is_within_revision());
             from = part.next;
@@ -317,14 +320,21 @@ struct Sender<'a, S> {
     next_progress: Option<Instant>,
     /// The number of events that were sent since the watch last had to wait for an event.
     burst_events: usize,
+    catching_up: CatchingUp,
 }
 
 impl<'a, S: WatchSink> Sender<'a, S> {
     /// Tells the client after which revision the watch begins.
     async fn begin(watch: &Watch, sink: &'a mut S, revision: u64) -> Result<Sender<'a, S>, End> {
         let with_previous = watch.filter.previous;
-        let mut sender =
-            Sender { sink, with_previous, interval: watch.progress_interval, next_progress: None, burst_events: 0 };
+        let mut sender = Sender {
+            sink,
+            with_previous,
+            interval: watch.progress_interval,
+            next_progress: None,
+            burst_events: 0,
+            catching_up: CatchingUp::default(),
+        };
         sender.send(sender.reply(revision, std::iter::empty())).await?;
         Ok(sender)
     }

@@ -52,8 +52,8 @@ const GATHERING_WAIT_MAX: Duration = Duration::from_millis(50);
 /// The minimum interval between two such waits. Gathering takes longer with every watcher, even with
 /// one that does not read, so unlimited waiting would let clients slow down all writes.
 const GATHERING_WAIT_INTERVAL: Duration = Duration::from_secs(1);
-/// The maximum number of watchers that read from disk concurrently.
-const DISK_READERS_MAX: usize = 4;
+/// The maximum number of concurrent reads from disk, for all watchers together.
+const DISK_READERS_MAX: usize = 8;
 /// The maximum number of watchers that read large parts from disk. Other watchers read small parts.
 const CATCH_UP_SLOTS: usize = 8;
 
@@ -63,7 +63,7 @@ pub(crate) struct WatchHub {
     inner: Mutex<Inner>,
     /// The number of watchers, readable without the lock.
     watchers: AtomicUsize,
-    /// Limits the watchers that read from disk.
+    /// Limits the concurrent reads from disk.
     pub(crate) disk: Arc<Semaphore>,
     /// Limits the watchers that hold a large part of the changes on disk in memory.
     pub(crate) catch_up_slots: Semaphore,
