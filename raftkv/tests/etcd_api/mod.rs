@@ -7,6 +7,7 @@ mod elections;
 mod forwarding;
 mod limits;
 mod mixed_locks;
+mod slow_watches;
 mod watch_order;
 
 use crate::common::https::{grpc, request, request_as_nobody};

@@ -30,6 +30,9 @@ pub(super) use reply;
 impl EtcdApi {
     /// Executes a request. The response either matches the kind of the request or is an error.
     pub(super) async fn call(&self, request: Request) -> Response {
+        // Requests for leases are not paused, because a lease could expire in the meantime.
+        let changes_keys = matches!(request, Request::Put(_) | Request::Delete(_) | Request::Transaction(_));
+        let _write = if changes_keys && request.is_write() { Some(self.priority.begin_write().await) } else { None };
         self.caller.call(self.client.requester(), request).await
     }
 

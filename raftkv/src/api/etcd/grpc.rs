@@ -13,7 +13,7 @@
 use super::errors::{request_too_large, timed_out, too_many_requests};
 use super::kv::ranges::RangeAnswer;
 use super::watch::NotAdmitted;
-use super::{EtcdApi, LOGIN_PATHS};
+use super::{EtcdApi, LOGIN_PATHS, WatchPriority};
 use crate::api::memory_budget::{MemoryBudget, with_permit};
 use crate::service::caller::ApiClient;
 use axum::body::Body;
@@ -175,8 +175,14 @@ pub(super) fn start_message(length: usize, fields: &impl Message) -> Result<Byte
 
 impl EtcdApi {
     /// Handles a call from this client.
-    pub(in crate::api) async fn serve(&self, client: ApiClient, request: Request) -> Response {
-        EtcdApi { shared: self.shared.clone(), client }.answer_call(request).await.unwrap_or_else(Status::into_http)
+    pub(in crate::api) async fn serve(
+        &self,
+        client: ApiClient,
+        priority: Arc<WatchPriority>,
+        request: Request,
+    ) -> Response {
+        let api = EtcdApi { shared: self.shared.clone(), client, priority };
+        api.answer_call(request).await.unwrap_or_else(Status::into_http)
     }
 
     /// Handles a call from a client that must log in first. As in etcd, a watch stream still opens
@@ -187,7 +193,7 @@ impl EtcdApi {
             return why.into_http();
         }
         request.extensions_mut().insert(NotAdmitted(why));
-        Box::pin(self.serve(ApiClient::default(), request)).await
+        Box::pin(self.serve(ApiClient::default(), Arc::default(), request)).await
     }
 
     async fn answer_call(&self, request: Request) -> Result<Response, Status> {

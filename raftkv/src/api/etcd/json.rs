@@ -23,6 +23,7 @@ use serde_json::{Deserializer, json};
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::future::ready;
+use std::sync::Arc;
 use tonic::client::Grpc;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder, Streaming};
 use tonic::{Code, Request, Status};
@@ -127,7 +128,7 @@ impl JsonCalls {
         let (request, api) = (Request::new(iter(messages)), self.api.clone());
         let services = tower::service_fn(move |call: axum::http::Request<tonic::body::Body>| {
             let (api, client) = (api.clone(), client.clone());
-            async move { Ok::<_, Infallible>(api.serve(client, call.map(Body::new)).await) }
+            async move { Ok::<_, Infallible>(api.serve(client, Arc::default(), call.map(Body::new)).await) }
         });
         let mut services = Grpc::new(services).max_decoding_message_size(usize::MAX);
         services.ready().await.unwrap_or_else(|never| match never {});

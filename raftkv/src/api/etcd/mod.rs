@@ -37,6 +37,7 @@ mod watch;
 pub(super) use errors::{invalid_auth_token, user_empty};
 pub(super) use grpc::{SMALL_BYTES_MAX, has_request_stream, is_call, is_grpc, unknown_service};
 pub(super) use json::{JSON_PREFIX, JsonAnswer, JsonCalls, refused, with_current_prefix};
+pub(super) use watch::priority::WatchPriority;
 
 use crate::config::Config;
 use crate::service::ServerHost;
@@ -91,6 +92,8 @@ pub(crate) struct Shared {
 pub(crate) struct EtcdApi {
     shared: Arc<Shared>,
     client: ApiClient,
+    /// Shared by all calls on the client's connection.
+    priority: Arc<WatchPriority>,
 }
 
 impl Deref for EtcdApi {
@@ -118,7 +121,7 @@ impl EtcdApi {
             progress_interval_ms: node.etcd_progress_interval_ms.unwrap_or(PROGRESS_INTERVAL_MS),
             page_counts: PageCounts::default(),
         };
-        EtcdApi { shared: Arc::new(shared), client: ApiClient::default() }
+        EtcdApi { shared: Arc::new(shared), client: ApiClient::default(), priority: Arc::default() }
     }
 
     /// The routes that need no certificate.

@@ -5,7 +5,8 @@
 use super::HttpApi;
 use super::problem::Problem;
 use crate::api::etcd::{
-    AUTH_STATUS_PATHS, JSON_PREFIX, LOGIN_PATHS, invalid_auth_token, is_grpc, login_token, refused, user_empty,
+    AUTH_STATUS_PATHS, JSON_PREFIX, LOGIN_PATHS, WatchPriority, invalid_auth_token, is_grpc, login_token, refused,
+    user_empty,
 };
 use crate::clock::wall_clock_ms;
 use crate::node::blocking::blocking;
@@ -32,6 +33,7 @@ const MONITORING_PATHS: [&str; 4] = ["/metrics", "/raft/events", "/raft/members"
 pub(crate) struct Connection {
     client: ApiClient,
     login: Mutex<Option<Login>>,
+    pub(super) priority: Arc<WatchPriority>,
 }
 
 /// The login token that was last accepted on a connection.
@@ -43,7 +45,7 @@ struct Login {
 
 impl Connection {
     pub(super) fn new(client: ApiClient) -> Connection {
-        Connection { client, login: Mutex::default() }
+        Connection { client, login: Mutex::default(), priority: Arc::default() }
     }
 
     /// Returns the user of a token. `user_at` returns that user if the token is valid at a given

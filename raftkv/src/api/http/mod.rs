@@ -126,7 +126,9 @@ impl HttpApi {
             let (api, (head, body)) = (api.clone(), request.into_parts());
             Box::pin(async move {
                 match api.admit(&connection, &head).await {
-                    Ok(client) => api.for_etcd.serve(client, Request::from_parts(head, body)).await,
+                    Ok(client) => {
+                        api.for_etcd.serve(client, connection.priority.clone(), Request::from_parts(head, body)).await
+                    }
                     Err(Refusal::Etcd(why)) => {
                         Box::pin(api.for_etcd.refuse(why, Request::from_parts(head, body))).await
                     }

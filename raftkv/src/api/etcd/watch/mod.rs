@@ -14,6 +14,7 @@
 //! - Progress notifications follow the rules of [`StreamProgress`].
 
 mod joining;
+pub(super) mod priority;
 
 use super::errors::{permission_denied, status_of, stopped, too_many_requests};
 use super::kv::key_value;
@@ -29,6 +30,7 @@ use etcd_api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use etcd_api::mvccpb::{Event, event::EventType};
 use futures_util::stream::{BoxStream, StreamExt};
 use joining::joined;
+use priority::Behind;
 use prost::Message;
 use replica::watch::StreamProgress;
 use std::collections::BTreeMap;
@@ -37,7 +39,7 @@ use std::time::Duration;
 use storage::command::KeyRange;
 use storage::state::Right;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch as channel};
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 use tonic::{Request, Response, Status, Streaming};
 use transport::EncodedWatchEvent;
 use transport::proto::client as wire;
@@ -47,7 +49,8 @@ use wire::ErrorCode;
 const REPLIES_MAX: usize = 16;
 /// Queued responses are joined up to this size. gRPC libraries accept 4 MiB by default.
 const JOINED_BYTES_MAX: usize = 1 << 20;
-/// How often the task checks whether all watches have reached the revision of a progress request.
+/// How often the task checks whether the client has caught up, and whether all watches have reached
+/// the revision of a progress request.
 const PROGRESS_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// The watch ID of a response that does not belong to a single watch.
 const NO_WATCH: i64 = -1;
@@ -76,6 +79,7 @@ impl Watch for EtcdApi {
             next_id: 0,
             started: 0,
             progress: StreamProgress::default(),
+            behind: None,
         };
         self.host().runtime.spawn(async move {
             let answers = stream.answers.clone();
@@ -105,6 +109,8 @@ struct WatchStream {
     next_id: i64,
     started: u64,
     progress: StreamProgress,
+    /// Set from the moment that the queue to the client is full until both queues are empty.
+    behind: Option<Behind>,
 }
 
 /// Identifies a watch on its stream. The client may reuse an ID, so each watch also gets a sequence
@@ -180,7 +186,8 @@ impl WatchStream {
                         Ok(())
                     }
                 },
-                _ = ticks.tick(), if self.progress.is_requested() && !self.watches.is_empty() => {
+                _ = ticks.tick(), if self.behind.as_ref().is_some_and(Behind::is_pausing) || self.has_progress_request() => {
+                    self.check_caught_up();
                     self.respond_to_progress_request(&mut replies).await
                 },
             };
@@ -192,7 +199,24 @@ impl WatchStream {
         }
     }
 
-    async fn answer(&self, revision: u64, response: WatchResponse) -> Result<(), End> {
+    fn has_progress_request(&self) -> bool {
+        self.progress.is_requested() && !self.watches.is_empty()
+    }
+
+    fn check_caught_up(&mut self) {
+        self.behind.take_if(|_| self.replies.capacity() == REPLIES_MAX && self.answers.capacity() == REPLIES_MAX);
+    }
+
+    async fn answer(&mut self, revision: u64, response: WatchResponse) -> Result<(), End> {
+        // The timer checks this only while writes wait.
+        if self.behind.as_ref().is_some_and(|behind| !behind.is_pausing()) {
+            self.check_caught_up();
+        }
+        match &mut self.behind {
+            Some(behind) => behind.renew(Instant::now()),
+            None if self.answers.capacity() == 0 => self.behind = Some(self.api.priority.fall_behind()),
+            None => {}
+        }
         let response = WatchResponse { header: Some(self.api.header(revision)), ..response };
         self.answers.send(Ok(response)).await.map_err(|_| End::ClientDisconnected)
     }
@@ -363,6 +387,9 @@ impl WatchStream {
 
     /// Sends the progress of all watches, if they have reached the requested revision.
     async fn respond_to_progress_request(&mut self, replies: &mut mpsc::Receiver<(Origin, Reply)>) -> Result<(), End> {
+        if !self.has_progress_request() {
+            return Ok(());
+        }
         let newest = self.newest();
         let watches = self.watches.values().map(|watch| match &watch.progress {
             None => (watch.from, Some(newest)),
