@@ -40,6 +40,11 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 /// The numbers of level-0 files at which RocksDB starts to compact them, slows writers down, and
 /// stops them.
 const LEVEL0_FILES: [i32; 3] = [8, 24, 48];
+/// Additional threads for throttled RocksDB compactions, which mostly sleep. A compaction of
+/// `history` can occupy its thread for a minute. If there were no other thread, the level-0 files of
+/// the other tables would accumulate meanwhile, until flushes had to wait. RocksDB runs a second
+/// automatic compaction only under pressure, for example when a table has 12 files at level 0.
+const THROTTLED_JOBS: u32 = 1;
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 const BLOCK_BYTES: usize = 8 << 10;
 /// Files are written back to disk in pieces of this size, so that no large write-back delays the
@@ -345,7 +350,7 @@ fn database_options(options: &RocksOptions) -> Options {
     // need no search.
     database.set_allow_concurrent_memtable_write(false);
     database.set_paranoid_checks(true);
-    database.set_max_background_jobs(clamp_i32(options.background_jobs.clamp(2, 64)));
+    database.set_max_background_jobs(clamp_i32(options.background_jobs.clamp(2, 64) + THROTTLED_JOBS));
     database.set_max_open_files(clamp_i32(options.open_files_max.max(64)));
     database.set_bytes_per_sync(SYNC_BYTES);
     database.set_max_log_file_size(INFO_LOG_BYTES_MAX);
@@ -637,6 +642,36 @@ mod tests {
         let mut batch = engine.batch(64);
         batch.put(Table::Current, key.as_bytes(), b"value");
         engine.write(batch).unwrap();
+    }
+
+    fn level0_files(engine: &Database, table: Table) -> i32 {
+        let files = engine.db.property_value_cf(engine.family(table), "rocksdb.num-files-at-level0");
+        files.unwrap().unwrap().parse().unwrap()
+    }
+
+    #[test]
+    fn flushes_do_not_wait_for_a_throttled_compaction() {
+        let parent = tempfile::tempdir().unwrap();
+        let engine =
+            Database::open_as(&parent.path().join("state"), &RocksOptions::default(), &Access::Create).unwrap();
+        let [compact, slow_down, _] = LEVEL0_FILES;
+        // At this speed, the compaction of `history` would take about a minute.
+        engine.throttle_merges(1000);
+        for file in 0..compact {
+            let mut batch = engine.batch(0);
+            for row in 0..100_000 {
+                batch.put(Table::History, format!("{row:06}/{file}").as_bytes(), b"value");
+            }
+            engine.write(batch).unwrap();
+            engine.flush(true).unwrap();
+        }
+        for _ in 0..2 * slow_down {
+            put(&engine, "key");
+            engine.flush(true).unwrap();
+        }
+        let left = level0_files(&engine, Table::History);
+        engine.throttle_merges(0);
+        assert_eq!(left, compact, "a flush waited for the compaction of `history`");
     }
 
     #[test]

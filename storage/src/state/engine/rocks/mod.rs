@@ -28,7 +28,8 @@ pub struct RocksOptions {
     pub write_buffer_bytes: usize,
     /// The maximum number of open files. At least 64. Default 1,024.
     pub open_files_max: u32,
-    /// Threads for flushes and compactions. 2 to 64. Default 2.
+    /// Threads for flushes and compactions, not counting one for throttled compactions. 2 to 64.
+    /// Default 2.
     pub background_jobs: u32,
 }
 
