@@ -38,9 +38,11 @@ pub(crate) fn start(jobs: &Receiver<Vec<ReadWaiter>>, failures: &FailureReporter
 
 impl ReadThreads {
     fn run(&self, job: Vec<ReadWaiter>) {
-        if !self.disk_reads.are_frequent() {
-            return serve(job, &self.disk_reads);
-        }
+        if self.disk_reads.are_frequent() { self.pass_on(job) } else { serve(job, &self.disk_reads) }
+    }
+
+    /// Passes the reads of a job to the larger group, one by one.
+    fn pass_on(&self, job: Vec<ReadWaiter>) {
         let queue = self.disk_queue.get_or_init(|| self.start_disk_threads());
         // Sending fails only if no thread could be started.
         let unsent = job.into_iter().filter_map(|waiter| queue.send(waiter).err());
@@ -75,4 +77,40 @@ fn serve(job: impl IntoIterator<Item = ReadWaiter>, disk_reads: &DiskReads) {
         }
     });
     disk_reads.record(reads);
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+    use super::*;
+    use std::convert::Infallible;
+
+    const DEADLINE: Duration = Duration::from_secs(60);
+
+    #[test]
+    fn reads_of_one_job_wait_for_the_disk_at_the_same_time() {
+        let (failures, _failed) = FailureReporter::new();
+        let threads = ReadThreads { disk_reads: Arc::default(), disk_queue: OnceLock::new(), failures };
+        let (begin, begun) = flume::unbounded();
+        // Every read blocks until this channel is closed.
+        let (disk, responses) = bounded::<Infallible>(0);
+        let read = |number: usize| -> ReadWaiter {
+            let (begin, responses) = (begin.clone(), responses.clone());
+            Box::new(move |allowed| {
+                begin.send((number, allowed.is_ok())).unwrap();
+                responses.recv().unwrap_err();
+            })
+        };
+        // The job is larger than the threads and their queue together.
+        let reads = 3 * DISK_THREADS;
+        let job = (0..reads).map(read).collect();
+        std::thread::spawn(move || threads.pass_on(job));
+
+        let next = |_| begun.recv_timeout(DEADLINE).unwrap();
+        let mut served: Vec<_> = (0..DISK_THREADS).map(next).collect();
+        drop(disk);
+        served.extend((DISK_THREADS..reads).map(next));
+        served.sort_unstable();
+        assert_eq!(served, (0..reads).map(|number| (number, true)).collect::<Vec<_>>());
+    }
 }
