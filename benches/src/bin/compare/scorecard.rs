@@ -75,22 +75,28 @@ pub(crate) struct Scorecard(Vec<(Comparison, Ratio)>);
 impl Scorecard {
     pub(crate) fn of(results: &Results) -> Scorecard {
         let mut scores = Vec::new();
-        let mut add = |name: String, row, better: Better, figure: fn(&Cell) -> f64| {
-            let [ours, theirs] = [Store::Raftkv, Store::Etcd].map(|store| results.over_rounds(store, row, figure));
+        let mut add = |name: String, store: Store, row, better: Better, figure: fn(&Cell) -> f64| {
+            let [ours, theirs] = [store, Store::Etcd].map(|store| results.over_rounds(store, row, figure));
             for (ours, theirs) in ours.into_iter().zip(theirs) {
                 scores.push(Comparison { name: name.clone(), against: ETCD, better, ours, theirs });
             }
         };
         let who = |clients| if clients == 1 { "1 client".to_owned() } else { grouped(clients as f64) + " clients" };
-        for (operation, clients) in [(Put, 1), (Put, 64), (Put, 1000), (Get, 64), (Get, 1000)] {
-            add(format!("{operation}s/s, {}", who(clients)), (operation, clients), Better::Higher, |cell| {
-                cell.operations_per_second
-            });
+        let rate = |cell: &Cell| cell.operations_per_second;
+        for row @ (operation, clients) in [(Put, 1), (Put, 64), (Put, 1000), (Get, 64), (Get, 1000)] {
+            add(format!("{operation}s/s, {}", who(clients)), Store::Raftkv, row, Better::Higher, rate);
         }
         for clients in [64, 1000] {
-            add(format!("p99 of puts, {}, ms", who(clients)), (Put, clients), Better::Lower, |cell| {
-                cell.p99_us as f64 / 1e3
-            });
+            let name = format!("p99 of puts, {}, ms", who(clients));
+            add(name, Store::Raftkv, (Put, clients), Better::Lower, |cell| cell.p99_us as f64 / 1e3);
+        }
+        for operation in [Put, Get] {
+            for clients in [1, 1000] {
+                let name = format!("gRPC {operation}s/s, {}", who(clients));
+                add(name, Store::RaftkvEtcd, (operation, clients), Better::Higher, rate);
+            }
+            let name = format!("CPU per gRPC {operation}, {}, µs", who(1000));
+            add(name, Store::RaftkvEtcd, (operation, 1000), Better::Lower, |cell| cell.store_cpu_us_per_operation);
         }
         scores.extend(results.scores.iter().map(Comparison::of));
         Scorecard::over_rounds(scores)
@@ -133,6 +139,8 @@ impl Scorecard {
     pub(crate) fn svg(&self) -> String {
         const ROW: usize = 26;
         const TOP: usize = 44;
+        /// A ratio has no unit, so the labels omit these.
+        const UNITS: [&str; 3] = [", ms", ", µs", ", MiB"];
         let x = |lead: f64| (440.0 + 70.0 * lead.log2().clamp(-2.0, 4.0)).round();
         let (even, bottom) = (x(1.0), TOP + ROW * self.against_etcd().count());
         let mut svg = format!(
@@ -149,8 +157,8 @@ impl Scorecard {
             );
         }
         for ((score, ratio), y) in self.against_etcd().zip((TOP + ROW / 2..).step_by(ROW)) {
-            let (name, lead) =
-                (score.name.trim_end_matches(", ms").trim_end_matches(", MiB"), score.lead(ratio.median));
+            let name = UNITS.iter().find_map(|unit| score.name.strip_suffix(unit)).unwrap_or(&score.name);
+            let lead = score.lead(ratio.median);
             let [end, from, to] = [lead, score.lead(ratio.lowest), score.lead(ratio.highest)].map(x);
             let color = if lead < 1.0 { "#e69f00" } else { "#56b4e9" };
             let _ = writeln!(
