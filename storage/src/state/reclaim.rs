@@ -90,8 +90,10 @@ const SLEEP_FACTOR: u32 = 7;
 /// The maximum length of a sleep, however long the preceding work took.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
 /// RocksDB compactions are fully throttled up to this many files at level 0. RocksDB starts to
-/// compact level 0 at 8 files, and files that arrive during a compaction wait for it to finish.
-const LEVEL0_FILES_THROTTLED_MAX: u64 = 10;
+/// compact level 0 at 8 files, and that compaction must reach full speed before 8 more files have
+/// arrived. Otherwise the next one starts at once, and the reclaimer and the compactions of lower
+/// levels never get their turn.
+const LEVEL0_FILES_THROTTLED_MAX: u64 = 7;
 /// RocksDB compactions are throttled up to this many bytes of pending compaction. RocksDB slows
 /// writers down at 64 GiB.
 const PENDING_BYTES_THROTTLED_MAX: u64 = 4 << 30;
@@ -537,7 +539,8 @@ mod tests {
     fn merges_are_throttled_unless_they_fall_behind() {
         let calm = RocksStatistics { level0_files_max: LEVEL0_FILES_THROTTLED_MAX, ..RocksStatistics::default() };
         let with_files = |level0_files_max| sleep_factor(&RocksStatistics { level0_files_max, ..calm });
-        assert_eq!([0, 10, 11, 16, LEVEL0_FILES_BUSY].map(with_files), [7, 7, 6, 1, 0]);
+        assert_eq!([0, 7, 8, 13, LEVEL0_FILES_BUSY].map(with_files), [7, 7, 6, 1, 0]);
+        assert_eq!(with_files(14), 0, "a compaction of 8 files must be able to finish before 8 more arrive");
         assert_eq!(
             sleep_factor(&RocksStatistics { compaction_pending_bytes: PENDING_BYTES_THROTTLED_MAX + 1, ..calm }),
             0
