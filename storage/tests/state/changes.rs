@@ -267,6 +267,27 @@ fn no_value_is_looked_up_for_an_unwanted_change() {
     assert_eq!(part.changes.iter().map(|change| change.key.as_ref()).collect::<Vec<_>>(), [b"b"]);
 }
 
+#[test]
+fn gathered_changes_include_the_revisions_that_were_not_recorded() {
+    let mut machine = open(MemoryEngine::new());
+    let reader = machine.reader();
+    let gather = |first, last| reader.gather_changes(first, last, LARGE, &mut |_, _| Interest::Change).unwrap();
+    // Revision 5 is too large for the queue between the state machine and the watches.
+    let all = entries(&[1, 1, 1, 9 << 20, 1].map(|bytes| vec![put(b"key", &vec![7; bytes])]));
+    let (before, after) = all.split_at(2);
+    machine.apply(before, &mut Vec::new()).unwrap();
+    // The first call starts the recording, which has therefore missed revision 3.
+    let mut next = gather(2, 2).next.revision;
+    after.chunks(1).for_each(|entry| machine.apply(entry, &mut Vec::new()).unwrap());
+    let mut revisions = Vec::new();
+    while next <= reader.revision() {
+        let part = gather(next, reader.revision());
+        next = part.next.revision;
+        revisions.extend(part.changes.iter().map(|change| change.revision));
+    }
+    assert_eq!(revisions, [3, 4, 5, 6]);
+}
+
 /// Watches keep the key of an event for longer than its values, and count only what they keep.
 #[test]
 fn a_gathered_key_keeps_no_value_in_memory() {
