@@ -90,7 +90,8 @@ mod tests {
         let (id, token, row) = TokenRow::create("ci".into(), Duration::ZERO);
         let (found, secret) = parse(&token).unwrap();
         assert_eq!(found, id);
-        assert!(row.is_of(secret) && !row.is_of(&secret.replace('0', "1")) && !row.sha256.contains(secret));
+        let altered = format!("{}{}", if secret.starts_with('0') { '1' } else { '0' }, &secret[1..]);
+        assert!(row.is_of(secret) && !row.is_of(&altered) && !row.sha256.contains(secret));
         for wrong in ["", "raftkv_1_2", &token[1..], &token[..token.len() - 1], &token.replace('_', "/")] {
             assert_eq!(parse(wrong), None, "{wrong}");
         }
