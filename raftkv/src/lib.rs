@@ -44,7 +44,7 @@ pub mod amnesia {
 }
 
 pub use client;
-pub use config::{Config, ConfigError};
+pub use config::{Config, ConfigError, Settings};
 #[doc(inline)]
 pub use launch::ports;
 pub use node::certificates::node_credentials;

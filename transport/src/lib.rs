@@ -45,7 +45,11 @@ pub use pki::{
 pub use protocol::{CallError, InboundPermit, PeerSet, Request, Response, Verdict, proto};
 pub use quic::error::{ConnectError, RefusalCode, StartError};
 pub use quic::frame::{ENVELOPE_BYTES, FRAME_VERSION};
-pub use quic::https::{https_client, https_config, https_config_from_pem};
+pub use quic::https::{
+    HttpsOptions, https_client, https_config, https_config_from_pem, https_config_with, is_unnamed_https_client,
+};
+#[doc(hidden)]
+pub use quic::log_limit::LogLimit;
 pub use quic::tls::{CredentialPaths, Credentials, Negotiated, Protocol};
 pub use quic::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, IDLE_TIMEOUT};
 pub use raft::NodeId;

@@ -39,8 +39,22 @@ impl Client {
     /// Fails if the node does not respond within the client's timeout.
     #[doc(hidden)]
     pub async fn certificates_at(&self, address: &str) -> Result<messages::CertificateStatus, Error> {
-        let asked = tokio::time::timeout(self.timeout(), self.admin(address, Kind::Certificates(messages::Empty {})));
-        asked.await.unwrap_or_else(|_| Err(error_of(address, Failure::Silent(self.timeout()))))
+        self.security_at(address).await.map(|(certificates, _)| certificates)
+    }
+
+    /// Like [`certificates_at`](Client::certificates_at), and also returns a warning for each
+    /// insecure setting of the node.
+    ///
+    /// # Errors
+    /// Fails if the node does not respond within the client's timeout.
+    #[doc(hidden)]
+    pub async fn security_at(&self, address: &str) -> Result<(messages::CertificateStatus, Vec<String>), Error> {
+        let asked =
+            tokio::time::timeout(self.timeout(), self.admin_bytes(address, Kind::Certificates(messages::Empty {})));
+        let reply = asked.await.unwrap_or_else(|_| Err(error_of(address, Failure::Silent(self.timeout()))))?;
+        let invalid = |_| error_of(address, Failure::Nonsense);
+        let security = messages::SecurityWarnings::decode(&reply[..]).map_err(invalid)?;
+        Ok((messages::CertificateStatus::decode(reply).map_err(invalid)?, security.warnings))
     }
 
     pub(crate) async fn admin_bytes(&self, address: &str, kind: Kind) -> Result<Bytes, Error> {

@@ -5,7 +5,7 @@ use anyhow::{Context, anyhow};
 use client::Client;
 use raft::NodeId;
 use raftkv::StartError;
-use raftkv::config::{Config, FILE_NAME};
+use raftkv::config::{Config, FILE_NAME, Settings};
 use raftkv::exit::USAGE;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
@@ -35,11 +35,15 @@ impl NodeArguments {
     }
 
     pub(super) fn load(&self) -> Result<Config, Failure> {
-        let mut config = Config::load(&self.path()).map_err(|error| Failure::new(USAGE, error))?;
+        self.load_settings().map(|settings| settings.config)
+    }
+
+    pub(super) fn load_settings(&self) -> Result<Settings, Failure> {
+        let mut settings = Settings::load(&self.path()).map_err(|error| Failure::new(USAGE, error))?;
         if let Some(data_dir) = &self.data_dir {
-            config.node.data_dir.clone_from(data_dir);
+            settings.config.node.data_dir.clone_from(data_dir);
         }
-        Ok(config)
+        Ok(settings)
     }
 }
 

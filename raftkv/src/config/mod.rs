@@ -6,11 +6,15 @@
 //! the node. Relative paths are relative to the file. An unknown key is an error that suggests a
 //! similar known key.
 
+mod api;
 mod limits;
+mod settings;
 
+pub use api::ApiConfig;
 pub use limits::LimitsConfig;
 pub use replica::address::{check_address, check_new_address, is_new_node_name, is_node_name};
 pub use replica::error::ConfigError;
+pub use settings::Settings;
 
 use raft::{Membership, NodeId};
 use replica::directory::{DirectoryMember, MemberDirectory};
@@ -31,7 +35,7 @@ const COMPACT_AGE_MAX: Duration = Duration::from_secs(3660 * 24 * 3600);
 /// The name of the file inside a node's directory.
 pub const FILE_NAME: &str = "raftkv.toml";
 
-/// The configuration of one node.
+/// The configuration of one node, without the section `[api]`. [`Settings`] has all sections.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
@@ -327,25 +331,12 @@ impl Config {
     /// Reads and validates the file at `path`, and resolves its relative paths against the file's
     /// directory.
     pub fn load(path: &Path) -> Result<Config, ConfigError> {
-        let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read { path: path.into(), source })?;
-        let mut config = Config::parse(&text, path)?;
-        let folder = path.parent().unwrap_or(Path::new(""));
-        let TlsConfig { ca, cert, key, api_cert, api_key, api_client_ca } = &mut config.tls;
-        for relative in [&mut config.node.data_dir, ca, cert, key, api_cert, api_key].into_iter().chain(api_client_ca) {
-            *relative = folder.join(&*relative);
-        }
-        Ok(config)
+        Settings::load(path).map(|settings| settings.config)
     }
 
     /// Parses and validates `text`. `path` is used only in error messages.
     pub fn parse(text: &str, path: &Path) -> Result<Config, ConfigError> {
-        let config: Config = toml::from_str(text).map_err(|error| ConfigError::Parse {
-            path: path.into(),
-            suggestion: suggestion(error.message()),
-            message: error.to_string(),
-        })?;
-        config.check().map_err(|(key, problem)| ConfigError::Value { path: path.into(), key, problem })?;
-        Ok(config)
+        Settings::parse(text, path).map(|settings| settings.config)
     }
 
     /// The membership for a new state: the initial members, or no members if the node joins a
@@ -483,8 +474,8 @@ impl Config {
     fn check_api(&self) -> Result<(), (&'static str, String)> {
         let node = &self.node;
         if node.api_plaintext && !node.listen_api.is_some_and(|api| api.ip().is_loopback()) {
-            let problem = "clients without TLS are allowed only on loopback; set node.listen_api to a loopback address \
-                           such as 127.0.0.1:2379, or remove this key";
+            let problem = "this key allows clients without TLS only on loopback; set node.listen_api to a loopback \
+                           address such as 127.0.0.1:2379, or replace this key with api.insecure_allow_plaintext";
             return Err(("node.api_plaintext", problem.to_owned()));
         }
         if let Some(bytes) = node.etcd_request_bytes_max {
@@ -577,22 +568,6 @@ fn within(key: &'static str, value: u64, least: u64, most: u64) -> Result<(), (&
     } else {
         Err((key, format!("{value} is out of bounds; the allowed range is {least} to {most}")))
     }
-}
-
-/// Returns the known key that most resembles the unknown key in a parser's message, if the unknown
-/// key looks like a typo.
-fn suggestion(message: &str) -> Option<String> {
-    let mut quoted = message.split('`').skip(1).step_by(2);
-    // The TOML parser has no error kind for an unknown key: serde reports it only as text.
-    if !message.starts_with("unknown field") {
-        return None;
-    }
-    let unknown = quoted.next()?;
-    quoted
-        .map(|known| (strsim::damerau_levenshtein(unknown, known), known))
-        .filter(|(distance, known)| *distance <= known.len() / 3 + 1)
-        .min()
-        .map(|(_, known)| known.to_owned())
 }
 
 #[cfg(test)]

@@ -55,10 +55,16 @@ pub(crate) struct Maintenance {
     log: LogReader,
     /// The data directory, for marker files.
     disk: Arc<dyn Disk>,
+    security: wire::SecurityWarnings,
 }
 
 impl Maintenance {
-    pub(crate) fn new(caller: Caller, recovered: &Recovered, metrics: Arc<Metrics>) -> Maintenance {
+    pub(crate) fn new(
+        caller: Caller,
+        recovered: &Recovered,
+        metrics: Arc<Metrics>,
+        warnings: Vec<String>,
+    ) -> Maintenance {
         let caller = Arc::new(caller);
         let (service, host) = (caller.service(), caller.service().host());
         let (peers, own) = (Peers::new(host.members.clone(), caller.clone()), host.reporter.own());
@@ -103,6 +109,7 @@ impl Maintenance {
             }),
             log: recovered.log.reader(),
             disk: recovered.disk.clone(),
+            security: wire::SecurityWarnings { warnings },
             peers,
             caller,
         }
@@ -133,7 +140,9 @@ impl Maintenance {
             )
         };
         let reply = match request.kind.ok_or_else(unknown)? {
-            Kind::Certificates(_) => self.renewer.certificates.status().encode_to_vec(),
+            Kind::Certificates(_) => {
+                [self.renewer.certificates.status().encode_to_vec(), self.security.encode_to_vec()].concat()
+            }
             Kind::Order(order) => self.renewer.execute(order).await?.encode_to_vec(),
             Kind::Renew(keys) => self.renewer.sign_for(NodeId(self.peers.member(&client)?.id), keys)?.encode_to_vec(),
             Kind::Issuer(_) => self.renewer.issuer_for(&self.peers.member(&client)?)?.encode_to_vec(),

@@ -27,7 +27,7 @@ mod network;
 mod stopping;
 mod threads;
 
-use crate::config::Config;
+use crate::config::{Config, Settings};
 use crate::maintenance::Maintenance;
 use crate::node::certificates::Certificates;
 use crate::node::disk::data_directory::{Recovered, open_data_directory};
@@ -97,7 +97,25 @@ impl Server {
         observer: Box<dyn Observer>,
         bootstrap: Bootstrap,
     ) -> Result<Server, StartError> {
-        let certificates = Arc::new(Certificates::load(&config)?);
+        Server::start_with_settings(config.into(), observer, bootstrap).await
+    }
+
+    /// Like [`start_with`](Server::start_with), and also applies the section `[api]` of the
+    /// configuration file.
+    ///
+    /// # Errors
+    /// Fails for the same reasons as `start`.
+    pub async fn start_with_settings(
+        settings: Settings,
+        observer: Box<dyn Observer>,
+        bootstrap: Bootstrap,
+    ) -> Result<Server, StartError> {
+        let Settings { config, api } = settings;
+        let warnings = api.warnings();
+        for warning in &warnings {
+            tracing::warn!("{warning}");
+        }
+        let certificates = Arc::new(Certificates::load(&config, api.https())?);
         network::check_ports(&config)?;
         let (config, recovered) = recover(config, bootstrap).await?;
         let (directory, disk) = (recovered.directory.clone(), recovered.disk.clone());
@@ -109,8 +127,9 @@ impl Server {
 
         let links = network::connect_to_peers(&config, &recovered, &handles, &driver_thread)?;
         let caller = Caller::new(handles.service.clone(), credentials.clone(), role.clone());
-        let maintenance = Arc::new(Maintenance::new(caller, &recovered, handles.metrics.clone()));
-        let listeners = network::listen(&config, recovered.log.reader(), &handles, &links, maintenance.clone()).await?;
+        let maintenance = Arc::new(Maintenance::new(caller, &recovered, handles.metrics.clone(), warnings));
+        let listeners =
+            network::listen(&config, api, recovered.log.reader(), &handles, &links, maintenance.clone()).await?;
 
         let (driver_host, jobs) = threads::driver_host(&config, &recovered, &handles, &links, observer, role_sender);
         let (driver, threads) =

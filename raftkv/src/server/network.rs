@@ -4,7 +4,7 @@ use super::handles::Handles;
 use crate::api::http::{ApiListener, Diagnostics, HttpApi};
 use crate::api::quic::QuicApi;
 use crate::api::status_page::{self, StatusPage};
-use crate::config::{Config, check_new_address};
+use crate::config::{ApiConfig, Config, check_new_address};
 use crate::maintenance::Maintenance;
 use crate::node::disk::data_directory::Recovered;
 use crate::node::disk::descriptors::Descriptors;
@@ -63,6 +63,7 @@ pub(super) fn connect_to_peers(
 /// Opens the client port, the status page and the HTTPS port.
 pub(super) async fn listen(
     config: &Config,
+    api: ApiConfig,
     log: LogReader,
     handles: &Handles,
     links: &Arc<PeerLinks>,
@@ -79,7 +80,7 @@ pub(super) async fn listen(
     });
     let status_page =
         start_http(config, StatusPage { host: handles.host().clone(), diagnostics: diagnostics.clone() }).await?;
-    let https = start_api(config, handles, diagnostics).await?;
+    let https = start_api(config, api, handles, diagnostics).await?;
     Ok(Listeners { quic, status_page, https })
 }
 
@@ -227,6 +228,7 @@ async fn start_http(config: &Config, page: StatusPage) -> Result<Option<oneshot:
 /// Binds the port of the HTTPS API, if there is one.
 async fn start_api(
     config: &Config,
+    api: ApiConfig,
     handles: &Handles,
     diagnostics: Arc<Diagnostics>,
 ) -> Result<Option<ApiListener>, StartError> {
@@ -247,11 +249,12 @@ async fn start_api(
         cause: error.to_string(),
     })?;
     let handler =
-        HttpApi::new(config, handles.service.clone(), credentials.clone(), handles.role.clone(), diagnostics).handler();
+        HttpApi::new(config, api, handles.service.clone(), credentials.clone(), handles.role.clone(), diagnostics)
+            .handler();
     Ok(Some(ApiListener::start(
         listener,
         tls,
-        config.node.api_plaintext,
+        config.node.api_plaintext || api.insecure_allow_plaintext,
         credentials.identity().cluster.clone(),
         handler,
         Descriptors::of_process(&config.storage).api_connections,

@@ -19,7 +19,7 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Request};
 
 const DENIED: &str = "etcdserver: permission denied";
-const NO_USER: &str = "etcdserver: user name is empty";
+pub(super) const NO_USER: &str = "etcdserver: user name is empty";
 const WRONG_PASSWORD: &str = "etcdserver: authentication failed, invalid user ID or password";
 
 fn bytes(text: &str) -> String {
@@ -35,7 +35,7 @@ async fn call(cluster: &Cluster, path: &str, body: Value) -> Value {
 
 /// Adds users for the keys that begin with `a/`, whose passwords are their names, and enables
 /// access control. The admin gets the role `root`.
-async fn guard(cluster: &Cluster) {
+pub(super) async fn guard(cluster: &Cluster) {
     for (name, kind) in [("reader", "READ"), ("writer", "WRITE"), ("both", "READWRITE")] {
         let perm = json!({"permType": kind, "key": bytes("a/"), "range_end": bytes("a0")});
         call(cluster, "auth/role/add", json!({"name": name})).await;

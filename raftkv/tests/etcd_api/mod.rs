@@ -7,6 +7,7 @@ mod elections;
 mod forwarding;
 mod limits;
 mod mixed_locks;
+mod settings;
 mod slow_watches;
 mod watch_order;
 

@@ -82,7 +82,7 @@ struct Entry<'a> {
 
 fn key(line: &str) -> Option<&str> {
     let (key, _) = line.split_once(" = ")?;
-    key.chars().all(|c| c.is_ascii_lowercase() || c == '_').then_some(key)
+    key.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_').then_some(key)
 }
 
 fn entries(sample: &str) -> Vec<Entry<'_>> {

@@ -11,11 +11,13 @@
 //! server decides what such clients may do.
 
 use crate::quic::tls::{CredentialPaths, certificates, certified_key, read, root_store};
+use crate::quic::x509_v1::VersionOneVerifier;
 use pki::{ClusterId, Identity, IdentityError, Subject};
 use pki::{CredentialsError, provider};
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use rustls::server::WebPkiClientVerifier;
+use rustls::version::{TLS12, TLS13};
 use std::path::Path;
 use std::sync::Arc;
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -24,6 +26,28 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
 /// A common name has at most 64 characters (RFC 5280, `ub-common-name`).
 const COMMON_NAME_BYTES_MAX: usize = 256;
+
+/// The older kinds of clients that the HTTPS port accepts. By default it accepts none of them.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct HttpsOptions {
+    tls12: bool,
+    x509_v1: bool,
+}
+
+impl HttpsOptions {
+    /// Sets whether clients may use TLS 1.2.
+    #[must_use]
+    pub fn tls12(self, tls12: bool) -> HttpsOptions {
+        HttpsOptions { tls12, ..self }
+    }
+
+    /// Sets whether clients may present an X.509 version 1 certificate. One of the additional CAs
+    /// must have signed that certificate directly.
+    #[must_use]
+    pub fn x509_v1(self, x509_v1: bool) -> HttpsOptions {
+        HttpsOptions { x509_v1, ..self }
+    }
+}
 
 /// Reads the files and returns the configuration for listening: `authority` signs the clients'
 /// certificates, `certificate` and `key` are the server's own.
@@ -41,11 +65,25 @@ pub fn https_config(paths: &CredentialPaths) -> Result<Arc<ServerConfig>, Creden
 /// When a file cannot be used. Each error names the file and the next step.
 pub fn https_config_from_pem(
     paths: &CredentialPaths,
-    [authority, certificate, key]: [&[u8]; 3],
+    contents: [&[u8]; 3],
     others: Option<(&Path, &[u8])>,
 ) -> Result<Arc<ServerConfig>, CredentialsError> {
-    let mut roots = root_store(&paths.authority, authority)?;
+    https_config_with(paths, contents, others, HttpsOptions::default())
+}
+
+/// Like [`https_config_from_pem`], with options for older clients.
+///
+/// # Errors
+/// When a file cannot be used. Each error names the file and the next step.
+pub fn https_config_with(
+    paths: &CredentialPaths,
+    [authority, certificate, key]: [&[u8]; 3],
+    others: Option<(&Path, &[u8])>,
+    options: HttpsOptions,
+) -> Result<Arc<ServerConfig>, CredentialsError> {
+    let (mut roots, mut v1_authorities) = (root_store(&paths.authority, authority)?, None);
     if let Some((path, others)) = others {
+        v1_authorities = options.x509_v1.then(|| certificates(path, others)).transpose()?;
         Arc::make_mut(&mut roots).roots.extend_from_slice(&root_store(path, others)?.roots);
     }
     let chain = certificates(&paths.certificate, certificate)?;
@@ -54,9 +92,11 @@ pub fn https_config_from_pem(
         .allow_unauthenticated()
         .build()
         .expect("the store holds at least one authority");
+    let verifier = Arc::new(VersionOneVerifier::new(verifier, v1_authorities));
+    let versions: &[_] = if options.tls12 { &[&TLS13, &TLS12] } else { &[&TLS13] };
     let mut config = ServerConfig::builder_with_provider(provider().into())
-        .with_protocol_versions(&[&rustls::version::TLS13])
-        .expect("the provider has TLS 1.3")
+        .with_protocol_versions(versions)
+        .expect("the provider has both versions")
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(certified)));
     config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).into();
@@ -77,6 +117,16 @@ pub fn https_client(certificates: Option<&[CertificateDer<'_>]>, cluster: &Clust
         Err(IdentityError::Missing) => common_name(certificate),
         Ok(_) | Err(_) => None,
     }
+}
+
+/// Whether the client presented a certificate that has neither an identity nor a usable common
+/// name. etcd admits such a client, but does not treat it as a user.
+#[must_use]
+pub fn is_unnamed_https_client(certificates: Option<&[CertificateDer<'_>]>) -> bool {
+    certificates.and_then(<[_]>::first).is_some_and(|certificate| {
+        matches!(Identity::from_certificate(certificate), Err(IdentityError::Missing))
+            && common_name(certificate).is_none()
+    })
 }
 
 /// Returns the certificate's common name. If there are several, returns the last one, as etcd does.

@@ -10,7 +10,7 @@ const WINDOW: Duration = Duration::from_secs(1);
 
 /// Decides which lines are written, and counts the suppressed lines.
 #[derive(Debug)]
-pub(crate) struct LogLimit {
+pub struct LogLimit {
     state: Mutex<State>,
 }
 
@@ -21,6 +21,12 @@ struct State {
     suppressed: u64,
 }
 
+impl Default for LogLimit {
+    fn default() -> LogLimit {
+        LogLimit::new()
+    }
+}
+
 impl LogLimit {
     pub(crate) fn new() -> LogLimit {
         LogLimit { state: Mutex::new(State { window_start: Instant::now(), written: 0, suppressed: 0 }) }
@@ -28,7 +34,7 @@ impl LogLimit {
 
     /// Returns `None` if the line must not be written, and otherwise the number of lines suppressed
     /// before it.
-    pub(crate) fn admit(&self) -> Option<u64> {
+    pub fn admit(&self) -> Option<u64> {
         self.admit_at(Instant::now())
     }
 

@@ -30,6 +30,7 @@ pub(crate) mod log_limit;
 pub(crate) mod socket;
 pub(crate) mod tls;
 pub(crate) mod verifier;
+mod x509_v1;
 
 use crate::quic::error::{Refusal, RefusalCode};
 use crate::quic::log_limit::LogLimit;

@@ -29,14 +29,17 @@ use etcd_api::etcdserverpb::maintenance_server::{self, MaintenanceServer};
 use etcd_api::etcdserverpb::watch_server::{self, WatchServer};
 use etcd_api::v3electionpb::election_server::{self, ElectionServer};
 use etcd_api::v3lockpb::lock_server::{self, LockServer};
+use flate2::read::MultiGzDecoder;
 use futures_util::stream::{Stream, StreamExt, iter};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use prost::Message;
 use std::convert::Infallible;
+use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tonic::codec::CompressionEncoding;
 use tonic::{Code, Status};
 use tower::Service;
 
@@ -116,18 +119,13 @@ impl CallLimits {
         let (mut total, mut memory) = (None, None);
         while let Some(part) = parts.next().await {
             message.extend_from_slice(&part.map_err(|error| Status::cancelled(error.to_string()))?);
-            if let (None, Some(&[is_compressed, a, b, c, d])) = (total, message.first_chunk()) {
-                if is_compressed != 0 {
-                    return Err(Status::unimplemented("grpc: compressed requests are not supported"));
-                }
+            if let (None, Some(&[_, a, b, c, d])) = (total, message.first_chunk()) {
                 let length = u32::from_be_bytes([a, b, c, d]) as usize;
                 if length > bytes_max {
                     let text = format!("grpc: received message larger than max ({length} vs. {bytes_max})");
                     return Err(Status::resource_exhausted(text));
                 }
-                if length > SMALL_BYTES_MAX {
-                    memory = Some(self.requests.try_take(length).ok_or_else(too_many_requests)?);
-                }
+                memory = self.take_for_request(length)?;
                 total = Some(PREFIX_BYTES + length);
                 message.reserve((PREFIX_BYTES + length).saturating_sub(message.len()));
             }
@@ -136,6 +134,45 @@ impl CallLimits {
             }
         }
         if total == Some(message.len()) { Ok((message.freeze(), memory)) } else { Err(malformed()) }
+    }
+
+    /// Converts a compressed message from [`read`](CallLimits::read) to an uncompressed one.
+    ///
+    /// The memory is counted only afterwards, when its size is known. Until then, each thread holds
+    /// at most one such message.
+    fn decompress(
+        &self,
+        message: &[u8],
+        headers: &HeaderMap,
+        bytes_max: usize,
+    ) -> Result<(Bytes, Option<OwnedSemaphorePermit>), Status> {
+        match (message[0], headers.get("grpc-encoding").map(HeaderValue::as_bytes)) {
+            (1, Some(b"gzip")) => {}
+            (1, None | Some(b"identity")) => {
+                return Err(Status::internal("grpc: compressed flag set with identity or empty encoding"));
+            }
+            (1, Some(other)) => {
+                let text = format!("grpc: the encoding \"{}\" is not supported; use gzip", other.escape_ascii());
+                return Err(Status::unimplemented(text));
+            }
+            (flag, _) => return Err(Status::internal(format!("grpc: received unexpected payload format {flag}"))),
+        }
+        let mut plain = vec![0; PREFIX_BYTES];
+        let length =
+            MultiGzDecoder::new(&message[PREFIX_BYTES..]).take(bytes_max as u64 + 1).read_to_end(&mut plain).map_err(
+                |error| Status::internal(format!("grpc: failed to decompress the received message: {error}")),
+            )?;
+        let Some(prefix) = u32::try_from(length).ok().filter(|_| length <= bytes_max) else {
+            let text = format!("grpc: received message after decompression larger than max {bytes_max}");
+            return Err(Status::resource_exhausted(text));
+        };
+        plain[1..PREFIX_BYTES].copy_from_slice(&prefix.to_be_bytes());
+        plain.shrink_to_fit();
+        Ok((plain.into(), self.take_for_request(length)?))
+    }
+
+    fn take_for_request(&self, bytes: usize) -> Result<Option<OwnedSemaphorePermit>, Status> {
+        (bytes > SMALL_BYTES_MAX).then(|| self.requests.try_take(bytes).ok_or_else(too_many_requests)).transpose()
     }
 }
 
@@ -150,6 +187,13 @@ pub(crate) fn has_request_stream(path: &str) -> bool {
         service_and_method(path),
         (watch_server::SERVICE_NAME, "Watch") | (lease_server::SERVICE_NAME, "LeaseKeepAlive")
     )
+}
+
+/// Whether a client may stop reading the responses of the method at this path for any time, as it
+/// may in etcd. These streams have no end, so programs read them at their own pace. Unlike other
+/// responses, they do not use the memory budget that all clients share.
+pub(crate) fn may_stay_unread(path: &str) -> bool {
+    has_request_stream(path) || service_and_method(path) == (election_server::SERVICE_NAME, "Observe")
 }
 
 /// Whether a request is a gRPC call.
@@ -216,7 +260,10 @@ impl EtcdApi {
         let is_small = is_login || matches!(method, "MemberAdd" | "MemberUpdate");
         let bytes_max = if is_small { SMALL_BYTES_MAX } else { limits.request_bytes_max + EXCESS_BYTES_MAX };
         let read = tokio::time::timeout(REQUEST_TIMEOUT, limits.read(body, bytes_max));
-        let (message, _memory) = read.await.map_err(|_| timed_out())??;
+        let (message, _memory) = match read.await.map_err(|_| timed_out())?? {
+            (message, memory) if message[0] == 0 => (message, memory),
+            (compressed, _memory) => limits.decompress(&compressed, &head.headers, bytes_max)?,
+        };
         if message.len() - PREFIX_BYTES > limits.request_bytes_max {
             return Err(request_too_large());
         }
@@ -262,7 +309,10 @@ impl EtcdApi {
         // A macro, because each service has a type of its own.
         macro_rules! call {
             ($server:ident) => {
-                $server::new(self.clone()).max_decoding_message_size(bytes_max).call(request)
+                $server::new(self.clone())
+                    .accept_compressed(CompressionEncoding::Gzip)
+                    .max_decoding_message_size(bytes_max)
+                    .call(request)
             };
         }
         let answer = match service {
@@ -334,6 +384,8 @@ fn hold_slot(slot: OwnedSemaphorePermit, answer: Response) -> Response {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
+    use flate2::Compression;
+    use flate2::read::GzEncoder;
 
     fn message(length: u32) -> Vec<u8> {
         [&[0][..], &length.to_be_bytes(), &vec![7; length as usize]].concat()
@@ -349,6 +401,25 @@ mod tests {
         }
         let refused = limits.read(message(10)[..PREFIX_BYTES].to_vec().into(), 9).await.unwrap_err();
         assert_eq!(refused.message(), "grpc: received message larger than max (10 vs. 9)");
+    }
+
+    #[test]
+    fn a_compressed_request_is_limited_by_its_uncompressed_size() {
+        let limits = CallLimits { requests: MemoryBudget::new(30_000), ..CallLimits::new(1 << 20) };
+        let mut compressed = vec![1, 0, 0, 0, 0];
+        GzEncoder::new(&[7; 20_000][..], Compression::fast()).read_to_end(&mut compressed).unwrap();
+        let decompress = |message: &[u8], encoding: &str, bytes_max| {
+            let headers = HeaderMap::from_iter([("grpc-encoding".parse().unwrap(), encoding.parse().unwrap())]);
+            limits.decompress(message, &headers, bytes_max).map_err(|status| status.code())
+        };
+        let first = decompress(&compressed, "gzip", 20_000).unwrap();
+        assert_eq!(first.0, message(20_000));
+        assert!(decompress(&compressed, "gzip", 20_000).is_err(), "the first request still has the memory");
+        drop(first);
+        assert_eq!(decompress(&compressed, "gzip", 19_999).unwrap_err(), Code::ResourceExhausted);
+        assert_eq!(decompress(&compressed[..30], "gzip", 20_000).unwrap_err(), Code::Internal);
+        assert_eq!(decompress(&compressed, "identity", 20_000).unwrap_err(), Code::Internal);
+        assert_eq!(decompress(&compressed, "snappy", 20_000).unwrap_err(), Code::Unimplemented);
     }
 
     #[tokio::test]

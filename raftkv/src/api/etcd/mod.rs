@@ -35,11 +35,11 @@ mod maintenance;
 mod watch;
 
 pub(super) use errors::{invalid_auth_token, user_empty};
-pub(super) use grpc::{SMALL_BYTES_MAX, has_request_stream, is_call, is_grpc, unknown_service};
+pub(super) use grpc::{SMALL_BYTES_MAX, has_request_stream, is_call, is_grpc, may_stay_unread, unknown_service};
 pub(super) use json::{JSON_PREFIX, JsonAnswer, JsonCalls, refused, with_current_prefix};
 pub(super) use watch::priority::WatchPriority;
 
-use crate::config::Config;
+use crate::config::{ApiConfig, Config};
 use crate::service::ServerHost;
 use crate::service::caller::{ApiClient, Caller};
 use axum::Router;
@@ -80,6 +80,9 @@ pub(crate) struct Shared {
     /// The port of this API, if it differs from the port for native clients.
     api_port: Option<u16>,
     limits: CallLimits,
+    /// The maximum number of comparisons in a transaction, and of operations in each branch. A
+    /// nested transaction shares this limit with the transactions that enclose it.
+    operations_max: usize,
     watch_slots: Arc<Semaphore>,
     keep_alive_bytes: Arc<Semaphore>,
     login_slots: Arc<Semaphore>,
@@ -105,7 +108,12 @@ impl Deref for EtcdApi {
 }
 
 impl EtcdApi {
-    pub(crate) fn new(config: &Config, caller: Arc<Caller>, role: channel::Receiver<Option<Changed>>) -> EtcdApi {
+    pub(crate) fn new(
+        config: &Config,
+        api: ApiConfig,
+        caller: Arc<Caller>,
+        role: channel::Receiver<Option<Changed>>,
+    ) -> EtcdApi {
         let node = &config.node;
         let shared = Shared {
             caller,
@@ -115,6 +123,7 @@ impl EtcdApi {
             member_id: node.id,
             api_port: node.listen_api.map(|api| api.port()).filter(|port| *port != config.listen_client().port()),
             limits: CallLimits::new(node.etcd_request_bytes_max.unwrap_or(REQUEST_BYTES_MAX)),
+            operations_max: api.etcd_operations_max(),
             watch_slots: Arc::new(Semaphore::new(WATCHES_MAX)),
             keep_alive_bytes: Arc::new(Semaphore::new(lease::BATCH_BYTES_MAX)),
             login_slots: Arc::new(Semaphore::new(LOGINS_MAX)),

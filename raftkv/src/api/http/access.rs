@@ -1,6 +1,7 @@
 //! Authenticates clients by a certificate, a bearer token or a login token. Each credential carries
 //! a name, which is the user name while access control is enabled. While access control is
-//! disabled, local programs that connect without TLS need no name.
+//! disabled, a client needs no name if it has a certificate without one, or if the settings allow it
+//! to connect without a certificate.
 
 use super::HttpApi;
 use super::problem::Problem;
@@ -32,6 +33,8 @@ const MONITORING_PATHS: [&str; 4] = ["/metrics", "/raft/events", "/raft/members"
 /// The client of a connection, and its login.
 pub(crate) struct Connection {
     client: ApiClient,
+    /// Whether the client has a trusted certificate that does not name it.
+    has_unnamed_certificate: bool,
     login: Mutex<Option<Login>>,
     pub(super) priority: Arc<WatchPriority>,
 }
@@ -44,8 +47,8 @@ struct Login {
 }
 
 impl Connection {
-    pub(super) fn new(client: ApiClient) -> Connection {
-        Connection { client, login: Mutex::default(), priority: Arc::default() }
+    pub(super) fn new(client: ApiClient, has_unnamed_certificate: bool) -> Connection {
+        Connection { client, has_unnamed_certificate, login: Mutex::default(), priority: Arc::default() }
     }
 
     /// Returns the user of a token. `user_at` returns that user if the token is valid at a given
@@ -109,17 +112,21 @@ fn is_for_etcd(head: &Parts) -> bool {
 /// Rejects cross-origin requests. A browser presents its certificate and connects to loopback on
 /// behalf of any page, but only pages served from this port may use the API.
 fn is_same_origin(head: &Parts, is_plaintext: bool) -> bool {
+    let Some(origin) = head.headers.get(header::ORIGIN) else { return true };
+    let (scheme, host) = (if is_plaintext { "http://" } else { "https://" }, host_of(head));
+    host.is_some() && origin.to_str().ok().and_then(|origin| origin.strip_prefix(scheme)) == host
+}
+
+/// Whether a request without TLS may come from a site that has pointed its own name at this machine
+/// (DNS rebinding). Browsers do not use HTTP/2 without TLS.
+fn may_be_rebound(head: &Parts) -> bool {
+    head.version != Version::HTTP_2 && !host_of(head).is_none_or(is_loopback)
+}
+
+fn host_of(head: &Parts) -> Option<&str> {
     // HTTP/2 carries the host in the URI.
     let host = head.headers.get(header::HOST).and_then(|host| host.to_str().ok());
-    let host = host.or_else(|| head.uri.authority().map(Authority::as_str));
-    // Without TLS, another site can point its own name at this machine (DNS rebinding). Browsers do
-    // not use HTTP/2 without TLS.
-    if is_plaintext && head.version != Version::HTTP_2 && !host.is_none_or(is_loopback) {
-        return false;
-    }
-    let Some(origin) = head.headers.get(header::ORIGIN) else { return true };
-    let scheme = if is_plaintext { "http://" } else { "https://" };
-    host.is_some() && origin.to_str().ok().and_then(|origin| origin.strip_prefix(scheme)) == host
+    host.or_else(|| head.uri.authority().map(Authority::as_str))
 }
 
 fn is_loopback(authority: &str) -> bool {
@@ -137,7 +144,8 @@ impl HttpApi {
     /// The futures of the rarer cases are boxed, because their size would add to every request.
     async fn identify(&self, connection: &Connection, head: &Parts) -> Result<Option<Arc<str>>, Refusal> {
         let (client, path) = (&connection.client, head.uri.path());
-        if !is_same_origin(head, client.is_plaintext) {
+        let is_host_refused = client.is_plaintext && !self.settings.insecure_allow_plaintext && may_be_rebound(head);
+        if is_host_refused || !is_same_origin(head, client.is_plaintext) {
             let detail = "cross-origin requests are not allowed; without TLS, the host must be localhost or 127.0.0.1";
             return Err(Refusal::Problem(Problem::new(StatusCode::FORBIDDEN, "permission", detail)));
         }
@@ -156,16 +164,21 @@ impl HttpApi {
             return Ok(client.name.clone());
         }
         if login.is_some() || !head.headers.contains_key(header::AUTHORIZATION) {
-            if client.is_plaintext && self.caller.is_guarded() {
+            let may_be_unnamed =
+                client.is_plaintext || connection.has_unnamed_certificate || self.settings.insecure_allow_anonymous;
+            if may_be_unnamed && self.caller.is_guarded() {
                 // Another member may have just disabled access control.
                 Box::pin(self.caller.catch_up()).await;
             }
             let is_guarded = self.caller.is_guarded();
-            if client.is_plaintext && (!is_guarded || AUTH_STATUS_PATHS.contains(&path)) {
+            if may_be_unnamed && (!is_guarded || AUTH_STATUS_PATHS.contains(&path)) {
                 return Ok(None);
             }
             if is_guarded && is_for_etcd(head) {
                 return Err(Refusal::Etcd(user_empty()));
+            }
+            if is_for_etcd(head) {
+                self.refusals.log_missing_certificate();
             }
         }
         Ok(Some(Box::pin(self.check_token(&head.headers, path)).await.map_err(Refusal::Problem)?.into()))
@@ -253,7 +266,10 @@ mod tests {
 
     #[test]
     fn without_tls_the_host_is_this_machine() {
-        let passes = |headers: &[(&str, &str)]| is_same_origin(&head("/v3/kv/put", headers), true);
+        let passes = |headers: &[(&str, &str)]| {
+            let head = head("/v3/kv/put", headers);
+            is_same_origin(&head, true) && !may_be_rebound(&head)
+        };
         for host in ["localhost", "LOCALHOST:2379", "127.0.0.1:2379", "[::1]:2379"] {
             assert!(passes(&[("host", host)]) && passes(&[("host", host), ("origin", &format!("http://{host}"))]));
             assert!(!passes(&[("host", host), ("origin", "http://evil.example")]), "{host}");
@@ -265,7 +281,7 @@ mod tests {
 
     #[test]
     fn a_login_lasts_while_it_is_in_use() {
-        let connection = Connection::new(ApiClient::default());
+        let connection = Connection::new(ApiClient::default(), false);
         let expiring = |at_ms| (at_ms < 300_000).then(|| "ann".to_owned());
         for now_ms in [0, 200_000, 400_000, 600_000] {
             assert_eq!(connection.user_of("token", now_ms, expiring).as_deref(), Some("ann"));

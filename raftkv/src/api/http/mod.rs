@@ -26,7 +26,7 @@ mod stream;
 
 use crate::api::etcd::{EtcdApi, JsonCalls, is_call, unknown_service, with_current_prefix};
 use crate::api::memory_budget::MemoryBudget;
-use crate::config::Config;
+use crate::config::{ApiConfig, Config};
 use crate::metrics::Metrics;
 use crate::service::ServerHost;
 use crate::service::caller::Caller;
@@ -38,6 +38,7 @@ use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use connection::listener::Handler;
+use connection::refusals::RefusalLog;
 use connection::unread;
 use futures_util::future::{BoxFuture, FutureExt};
 use limits::{ANSWER_BYTES_MAX, EVENT_STREAMS_MAX, LOGIN_BYTES_MAX, REQUEST_BYTES_MAX, WATCHES_MAX};
@@ -65,6 +66,8 @@ pub(crate) use routes::metrics::{MetricsPage, metrics_page};
 /// State that the routes share.
 pub(crate) struct HttpApi {
     caller: Arc<Caller>,
+    settings: ApiConfig,
+    refusals: RefusalLog,
     /// Role, term and leader of this node.
     role: watch::Receiver<Option<Changed>>,
     /// The memory budget for request bodies.
@@ -92,16 +95,19 @@ pub(crate) struct Diagnostics {
 impl HttpApi {
     pub(crate) fn new(
         config: &Config,
+        settings: ApiConfig,
         service: Arc<Service<ServerHost>>,
         credentials: Credentials,
         role: watch::Receiver<Option<Changed>>,
         diagnostics: Arc<Diagnostics>,
     ) -> HttpApi {
         let caller = Arc::new(Caller::new(service, credentials, role.clone()));
-        let for_etcd = EtcdApi::new(config, caller.clone(), role.clone());
+        let for_etcd = EtcdApi::new(config, settings, caller.clone(), role.clone());
         HttpApi {
             diagnostics,
             caller,
+            settings,
+            refusals: RefusalLog::default(),
             etcd_json: JsonCalls::new(for_etcd.clone()),
             for_etcd,
             role,

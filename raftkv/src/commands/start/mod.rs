@@ -9,7 +9,7 @@ use super::{Failure, runtime};
 use anyhow::{Context, anyhow, bail};
 use client::hang_up::HangUps;
 use raftkv::amnesia::FIRST_START;
-use raftkv::config::{Config, LogFormat};
+use raftkv::config::{Config, LogFormat, Settings};
 use raftkv::exit::{OTHER, USAGE};
 use raftkv::log_output::{self, LogOutput};
 use raftkv::{Bootstrap, FatalError, NoObserver, Server, StartError};
@@ -68,23 +68,24 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 
 /// Runs a node until it is stopped.
 pub(super) fn run_node(node: &NodeArguments, bootstrap: Bootstrap) -> Result<(), Failure> {
-    let config = node.load()?;
+    let settings = node.load_settings()?;
+    let config = &settings.config;
     if config.node.data_dir.join(FIRST_START).exists() {
         config.check_new(&node.path()).map_err(|error| Failure::new(USAGE, error))?;
     }
-    start_logging(&config)?;
+    start_logging(config)?;
     abort_on_panic();
     raise_open_files_limit();
-    runtime()?.block_on(serve(config, bootstrap))
+    runtime()?.block_on(serve(settings, bootstrap))
 }
 
-async fn serve(config: Config, bootstrap: Bootstrap) -> Result<(), Failure> {
+async fn serve(settings: Settings, bootstrap: Bootstrap) -> Result<(), Failure> {
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;
     let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
     let mut hang_ups = HangUps::listen().context("cannot listen for SIGHUP")?;
     let mut has_warned = false;
     let mut server = loop {
-        let cause = match Server::start_with(config.clone(), Box::new(NoObserver), bootstrap).await {
+        let cause = match Server::start_with_settings(settings.clone(), Box::new(NoObserver), bootstrap).await {
             Err(StartError::Credentials(cause @ CredentialsError::NotYetValid { .. })) => cause,
             started => break started?,
         };

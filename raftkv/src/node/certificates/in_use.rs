@@ -8,7 +8,7 @@ use rustls::ServerConfig;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use transport::proto::admin as wire;
-use transport::{Authority, Certificate, Credentials, Holder, LEAF_VALIDITY, https_config_from_pem};
+use transport::{Authority, Certificate, Credentials, Holder, HttpsOptions, LEAF_VALIDITY, https_config_with};
 
 /// The validated certificates and keys that a node uses, and the TLS configuration built from them.
 pub(crate) struct InUse {
@@ -26,7 +26,12 @@ pub(crate) struct InUse {
 
 impl InUse {
     /// Validates the certificates and keys for the node with this identity.
-    pub(super) fn check(texts: Texts, files: &CertificateFiles, identity: &str) -> Result<InUse, StartError> {
+    pub(super) fn check(
+        texts: Texts,
+        files: &CertificateFiles,
+        identity: &str,
+        https_options: HttpsOptions,
+    ) -> Result<InUse, StartError> {
         let (trusted, node) = (texts[&Part::Authorities][0].as_bytes(), &texts[&Part::Node]);
         let credentials =
             Credentials::check(&files.paths(Part::Node), trusted, node[0].as_bytes(), node[1].as_bytes())?;
@@ -42,7 +47,12 @@ impl InUse {
         let others = others.map(|others| (files.path(Part::ApiClientAuthorities), others[0].as_bytes()));
         let api = texts.get(&Part::Api);
         let https = api.map(|api| {
-            https_config_from_pem(&files.paths(Part::Api), [trusted, api[0].as_bytes(), api[1].as_bytes()], others)
+            https_config_with(
+                &files.paths(Part::Api),
+                [trusted, api[0].as_bytes(), api[1].as_bytes()],
+                others,
+                https_options,
+            )
         });
         let above = |it: &Certificate| credentials.authorities().into_iter().find(|trusted| it.is_signed_by(trusted));
         let issuer = texts.get(&Part::Issuer).and_then(|issuer| Authority::load(&issuer[0], &issuer[1]).ok());

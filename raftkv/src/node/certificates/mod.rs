@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 use tokio::sync::watch;
 use transport::proto::admin as wire;
-use transport::{Algorithm, Credentials, PkiError, PrivateKey};
+use transport::{Algorithm, Credentials, HttpsOptions, PkiError, PrivateKey};
 
 /// The response to health checks once a certificate has expired.
 pub(crate) const EXPIRED: &str = "a certificate of this node has expired; renew it: raftkv-cli cert renew --ca DIR\n";
@@ -33,7 +33,7 @@ pub(crate) const EXPIRED: &str = "a certificate of this node has expired; renew 
 /// # Errors
 /// Fails if a certificate or key cannot be used.
 pub fn node_credentials(config: &Config) -> Result<Credentials, StartError> {
-    Certificates::load(config).map(|certificates| certificates.credentials)
+    Certificates::load(config, HttpsOptions::default()).map(|certificates| certificates.credentials)
 }
 
 /// The certificates that a node uses, and the files in which they are stored.
@@ -42,6 +42,7 @@ pub(crate) struct Certificates {
     /// The credentials that all ports and connections share.
     credentials: Credentials,
     https: Option<watch::Sender<Arc<ServerConfig>>>,
+    https_options: HttpsOptions,
     in_use: Mutex<Arc<InUse>>,
     /// Whether the last attempt to reach a member with an issuer has failed.
     lacks_signer: AtomicBool,
@@ -67,14 +68,15 @@ pub(crate) struct NodeProfile {
 }
 
 impl Certificates {
-    pub(crate) fn load(config: &Config) -> Result<Certificates, StartError> {
+    pub(crate) fn load(config: &Config, https_options: HttpsOptions) -> Result<Certificates, StartError> {
         let files = CertificateFiles::of(config);
         let identity = format!("raftkv://{}/node/{}", config.cluster.id, config.node.id);
-        let in_use = InUse::check(files.read()?, &files, &identity)?;
+        let in_use = InUse::check(files.read()?, &files, &identity, https_options)?;
         Ok(Certificates {
             files,
             credentials: in_use.credentials.clone(),
             https: in_use.https.clone().map(watch::Sender::new),
+            https_options,
             in_use: Mutex::new(Arc::new(in_use)),
             lacks_signer: AtomicBool::new(false),
             unusable: Mutex::default(),
@@ -183,7 +185,7 @@ impl Certificates {
     }
 
     fn check(&self, texts: Texts) -> Result<InUse, StartError> {
-        InUse::check(texts, &self.files, &self.credentials.identity().to_string())
+        InUse::check(texts, &self.files, &self.credentials.identity().to_string(), self.https_options)
     }
 
     fn switch_to(&self, checked: InUse) {

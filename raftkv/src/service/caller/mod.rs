@@ -39,7 +39,7 @@ const ADDRESSES_MAX: usize = 32;
 pub(crate) struct ApiClient {
     /// The name from the client's certificate or token.
     pub(crate) name: Option<Arc<str>>,
-    /// Whether the client connected from this machine without TLS.
+    /// Whether the client connected without TLS.
     pub(crate) is_plaintext: bool,
 }
 

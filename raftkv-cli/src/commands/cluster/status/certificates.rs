@@ -1,4 +1,5 @@
-//! Reports when the certificates of the nodes and of this client expire.
+//! Reports when the certificates of the nodes and of this client expire, and which nodes admit
+//! clients without a certificate.
 
 use super::title;
 use crate::connection::connect;
@@ -17,15 +18,20 @@ use std::time::SystemTime;
 pub(super) struct Expiry {
     by_node: BTreeMap<String, CertificateStatus>,
     own: Option<u64>,
+    /// Warnings about insecure settings. They do not fail a health check, because an operator has
+    /// chosen these settings.
+    pub(super) insecure: Vec<String>,
 }
 
 impl Expiry {
     pub(super) async fn ask(client: &Client, lines: &[MemberStatus], globals: &Globals) -> Expiry {
-        let mut by_node = BTreeMap::new();
-        for MemberStatus { address, .. } in lines.iter().filter(|line| line.status.is_ok()) {
-            by_node.extend(client.certificates_at(address).await.map(|it| (address.clone(), it)));
+        let (mut by_node, mut insecure) = (BTreeMap::new(), Vec::new());
+        for line in lines.iter().filter(|line| line.status.is_ok()) {
+            let Ok((certificates, warnings)) = client.security_at(&line.address).await else { continue };
+            by_node.insert(line.address.clone(), certificates);
+            insecure.extend(warnings.iter().map(|warning| format!("{}: {warning}", title(line))));
         }
-        Expiry { by_node, own: connect::credentials(globals).ok().map(|own| own.expires_unix_seconds()) }
+        Expiry { by_node, insecure, own: connect::credentials(globals).ok().map(|own| own.expires_unix_seconds()) }
     }
 
     /// Returns the earliest expiry among a node's certificates.

@@ -81,7 +81,11 @@ fn show(output: &mut Output, lines: &[MemberStatus], expiry: &Expiry, globals: &
         tolerance(lines).iter().chain(&expiry.summary()).for_each(|summary| print_stderr(summary));
     }
     if format != Format::Json {
-        warnings(lines).iter().chain(&expiry.warnings(lines)).for_each(|warning| print_stderr(warning));
+        warnings(lines)
+            .iter()
+            .chain(&expiry.warnings(lines))
+            .chain(&expiry.insecure)
+            .for_each(|warning| print_stderr(warning));
     }
     Ok(())
 }

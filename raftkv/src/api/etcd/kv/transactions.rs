@@ -17,10 +17,6 @@ use transport::Response;
 use transport::proto::client as wire;
 use wire::ErrorCode;
 
-/// The maximum number of comparisons, and of operations in each branch. A nested transaction shares
-/// this limit with the transactions that enclose it.
-const OPERATIONS_MAX: usize = 128;
-
 impl EtcdApi {
     /// Checks the number of compares and operations before they are decoded.
     pub(crate) fn check_transaction_parts(&self, parts: usize) -> Result<(), Status> {
@@ -29,7 +25,7 @@ impl EtcdApi {
 
     pub(crate) async fn transact(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
         let level = if is_serializable(&request) { wire::ReadLevel::Stale } else { wire::ReadLevel::Linearizable };
-        let transaction = transaction(request, OPERATIONS_MAX)?;
+        let transaction = transaction(request, self.operations_max)?;
         let request = wire::TransactionRequest {
             transaction: Some(transaction),
             level: level.into(),

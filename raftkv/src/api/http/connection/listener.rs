@@ -1,10 +1,12 @@
 //! Accepts connections to the HTTPS port, and serves them.
 
+use super::authority::AuthorityFilter;
 use super::coalescing::Coalescing;
 use super::read_ahead::{Budget, ReadAhead};
+use super::refusals::RefusalLog;
 use super::slow_readers::UnreadResponses;
 use super::streams::Streams;
-use crate::api::etcd::has_request_stream;
+use crate::api::etcd::{has_request_stream, may_stay_unread};
 use crate::api::http::access::Connection;
 use crate::api::http::limits::{
     CONNECTIONS_MAX, GRACE, HANDSHAKE_TIMEOUT, HEADER_BYTES_MAX, HEADER_TIMEOUT, STREAMS_MAX, WRITE_TIMEOUT,
@@ -22,6 +24,7 @@ use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use rustix::net::sockopt;
 use std::convert::Infallible;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -32,7 +35,7 @@ use tokio::time::timeout;
 use tokio_io_timeout::TimeoutStream;
 use tokio_rustls::TlsAcceptor;
 use transport::wakeups::deferrable;
-use transport::{ClusterId, https_client};
+use transport::{ClusterId, https_client, is_unnamed_https_client};
 
 /// The pause after a failed `accept`. The usual cause is that no file descriptor is free.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -61,6 +64,7 @@ struct Shared {
     cluster: Arc<ClusterId>,
     handler: Handler,
     limits: ConnectionLimits,
+    refusals: Arc<RefusalLog>,
 }
 
 /// The connection limits. They are fields so that tests can lower them.
@@ -102,7 +106,7 @@ impl ApiListener {
             );
         }
         let limits = ConnectionLimits { connections: descriptors.min(CONNECTIONS_MAX), ..ConnectionLimits::default() };
-        let shared = Shared { tls, plaintext, cluster: Arc::new(cluster), handler, limits };
+        let shared = Shared { tls, plaintext, cluster: Arc::new(cluster), handler, limits, refusals: Arc::default() };
         ApiListener::start_with(listener, shared)
     }
 
@@ -138,8 +142,8 @@ async fn accept(listener: TcpListener, shared: Shared, mut stopped: oneshot::Rec
                     "the HTTPS port has reached its limit of {most} connections and rejects new connections"
                 );
             }
-            Ok((stream, _)) => {
-                connections.spawn(deferrable(serve(stream, shared.clone(), budget.clone(), ending.watcher())));
+            Ok((stream, address)) => {
+                connections.spawn(deferrable(serve(stream, address, shared.clone(), budget.clone(), ending.watcher())));
             }
             Err(error) => {
                 tracing::warn!(%error, "the HTTPS port cannot accept a connection");
@@ -171,7 +175,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
 struct Established {
     stream: Box<dyn Socket>,
     is_http2: bool,
-    client: ApiClient,
+    client: Connection,
 }
 
 /// Lets the kernel close the connection of a client whose machine has disappeared. An HTTP/1.1
@@ -201,39 +205,51 @@ async fn establish(stream: TcpStream, shared: &Shared) -> io::Result<Established
         let is_http2 = session.alpn_protocol() == Some(b"h2");
         socket.as_mut().set_read_timeout_pinned(read_timeout(is_http2));
         let name = https_client(session.peer_certificates(), &shared.cluster).map(Arc::from);
-        Ok(Established { stream: Box::new(stream), is_http2, client: ApiClient { name, is_plaintext: false } })
+        let client = Connection::new(
+            ApiClient { name, is_plaintext: false },
+            is_unnamed_https_client(session.peer_certificates()),
+        );
+        Ok(Established { stream: Box::new(stream), is_http2, client })
     } else if shared.plaintext {
         let is_http2 = first == HTTP2_PREFACE;
         stream.as_mut().set_read_timeout_pinned(read_timeout(is_http2));
-        Ok(Established { stream: Box::new(stream), is_http2, client: ApiClient { name: None, is_plaintext: true } })
+        let client = Connection::new(ApiClient { name: None, is_plaintext: true }, false);
+        Ok(Established { stream: Box::new(stream), is_http2, client })
     } else {
-        stream.write_all(NEEDS_TLS).await?;
-        stream.shutdown().await?;
-        // Closing with unread bytes would reset the connection, and the client might lose the
-        // response.
-        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await?;
-        Err(io::Error::other("the client does not use TLS"))
+        // The missing TLS is the reason to log, even if the client has already disconnected.
+        let _ = ask_for_tls(stream).await;
+        Err(io::Error::other(
+            "the client does not use TLS; give it an https:// address, or set api.insecure_allow_plaintext",
+        ))
     }
 }
 
-async fn serve(stream: TcpStream, shared: Shared, budget: Budget, watcher: Watcher) {
+async fn ask_for_tls(mut stream: impl Socket) -> io::Result<u64> {
+    stream.write_all(NEEDS_TLS).await?;
+    stream.shutdown().await?;
+    // Closing with unread bytes would reset the connection, and the client might lose the response.
+    tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+}
+
+async fn serve(stream: TcpStream, address: SocketAddr, shared: Shared, budget: Budget, watcher: Watcher) {
     let Established { stream, is_http2, client } =
         match timeout(shared.limits.handshake, establish(stream, &shared)).await {
             Ok(Ok(established)) => established,
-            Ok(Err(error)) => return tracing::debug!(%error, "a TLS handshake on the HTTPS port failed"),
-            Err(_) => return tracing::debug!("a TLS handshake on the HTTPS port timed out"),
+            Ok(Err(error)) => return shared.refusals.log_handshake(address, &error),
+            Err(_) => return shared.refusals.log_handshake(address, &io::ErrorKind::TimedOut.into()),
         };
     let Shared { handler, limits, .. } = shared;
-    let client = Arc::new(Connection::new(client));
+    let client = Arc::new(client);
     let unread = UnreadResponses::default();
     let counted = is_http2.then(|| unread.clone());
     let (read_ahead, reading_ahead) = ReadAhead::new(budget);
     let stream: Box<dyn Socket> =
-        if is_http2 { Box::new(read_ahead.throttle(Coalescing::new(stream))) } else { stream };
+        if is_http2 { Box::new(read_ahead.throttle(Coalescing::new(AuthorityFilter::new(stream)))) } else { stream };
     let service = service_fn(move |request: Request<Incoming>| {
         let is_stream = is_http2 && has_request_stream(request.uri().path());
+        let counted = counted.clone().filter(|_| !may_stay_unread(request.uri().path()));
         let request = request.map(Body::new).map(|body| if is_stream { read_ahead.of(body) } else { body });
-        let (answer, counted) = (handler(client.clone(), request), counted.clone());
+        let answer = handler(client.clone(), request);
         async move {
             let count = |body: Body| if let Some(counted) = counted { counted.count(body) } else { body };
             Ok::<_, Infallible>(answer.await.map(count))
@@ -287,7 +303,6 @@ mod tests {
     use rustls::pki_types::ServerName;
     use std::fs;
     use std::future::pending;
-    use std::net::SocketAddr;
     use tokio::io::AsyncReadExt;
     use tokio::sync::Notify;
     use tokio::time::Instant;
@@ -327,7 +342,8 @@ mod tests {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap();
             let handler = Arc::new(move |connection, request| crate::api::http::route(&router, connection, request));
-            let shared = Shared { tls, plaintext: false, cluster: Arc::new(cluster), handler, limits };
+            let shared =
+                Shared { tls, plaintext: false, cluster: Arc::new(cluster), handler, limits, refusals: Arc::default() };
             let client =
                 Credentials::from_pem(authority.certificate_pem(), &client.certificate_pem, &client.key_pem).unwrap();
             Port { listener: ApiListener::start_with(listener, shared), address, client }
@@ -538,6 +554,43 @@ mod tests {
         timeout(DEADLINE, others).await.expect("the connection ends");
         assert!(begun.elapsed() >= SHORT);
         timeout(DEADLINE, ended.notified()).await.expect("the answer is given up");
+    }
+
+    #[tokio::test]
+    async fn a_watch_stream_that_is_not_read_keeps_its_connection() {
+        const BYTES: usize = 200_000;
+        let router = Router::new().route("/small", get("hello")).fallback(async || vec![0; BYTES]);
+        let port = Port::open(router, ConnectionLimits { write: SHORT, ..ConnectionLimits::default() }).await;
+        let io = TokioIo::new(port.dial("h2").await);
+        let mut client = http2::Builder::new(TokioExecutor::new());
+        let (mut sender, connection) = client.initial_stream_window_size(65_535).handshake(io).await.unwrap();
+        tokio::spawn(connection);
+        let unread = sender.send_request(request("/etcdserverpb.Watch/Watch")).await.unwrap();
+        let begun = Instant::now();
+        while begun.elapsed() < 3 * SHORT {
+            let answer = sender.send_request(request("/small")).await.unwrap();
+            assert_eq!(axum::body::to_bytes(Body::new(answer.into_body()), 5).await.unwrap(), "hello");
+        }
+        assert_eq!(axum::body::to_bytes(Body::new(unread.into_body()), BYTES).await.unwrap().len(), BYTES);
+    }
+
+    #[tokio::test]
+    async fn a_list_of_addresses_is_accepted_as_the_authority() {
+        let port = Port::open(Router::new().fallback(async || "hello"), ConnectionLimits::default()).await;
+        let mut stream = port.dial("h2").await;
+        // The first request adds the authority to HPACK's dynamic table, and the second refers to it.
+        let first = b"\0\0\x0c\x01\x05\0\0\0\x01\x82\x84\x87\x41\x07a:1,b:2";
+        let second = b"\0\0\x04\x01\x05\0\0\0\x03\x82\x84\x87\xbe";
+        stream.write_all(&[PREFACE, first, second].concat()).await.unwrap();
+        let mut answers = 0;
+        while answers < 2 {
+            let mut head = [0; 9];
+            timeout(DEADLINE, stream.read_exact(&mut head)).await.unwrap().unwrap();
+            let mut content = vec![0; usize::from(head[2])];
+            stream.read_exact(&mut content).await.unwrap();
+            assert_ne!(head[3], 3, "the stream was reset");
+            answers += usize::from(content == b"hello");
+        }
     }
 
     #[tokio::test]

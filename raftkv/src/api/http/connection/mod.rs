@@ -1,8 +1,10 @@
 //! The connections of the HTTPS port: accepting them, and bounding the memory and time they use.
 
+mod authority;
 pub(crate) mod coalescing;
 pub(crate) mod listener;
 pub(crate) mod read_ahead;
+pub(crate) mod refusals;
 pub(crate) mod slow_readers;
 mod streams;
 pub(crate) mod unread;

@@ -1,0 +1,74 @@
+//! `[api]`: settings that let the HTTPS port accept what an etcd server accepts.
+
+use super::{Config, within};
+use serde::Deserialize;
+use transport::HttpsOptions;
+
+/// The default of etcd's `--max-txn-ops`.
+const ETCD_OPERATIONS_MAX: u32 = 128;
+
+/// The section `[api]`. It applies only to the port `node.listen_api`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct ApiConfig {
+    /// The maximum number of comparisons in a transaction of an etcd client, and of operations in
+    /// each of its branches. 1 to `cluster.limits.transaction_operations_max`. `None` means 128, as
+    /// in etcd.
+    pub etcd_transaction_operations_max: Option<u32>,
+    /// Whether clients may use TLS 1.2. Default false.
+    pub allow_tls12: bool,
+    /// Whether clients may present an X.509 version 1 certificate that a CA in `tls.api_client_ca`
+    /// has signed. Default false.
+    pub allow_x509_v1: bool,
+    /// Whether clients that use TLS without any credentials have full access while access control
+    /// is disabled. Default false.
+    pub insecure_allow_anonymous: bool,
+    /// Whether clients may connect without TLS, from any address and under any host name. They have
+    /// full access while access control is disabled. Default false.
+    pub insecure_allow_plaintext: bool,
+}
+
+impl ApiConfig {
+    pub(crate) fn etcd_operations_max(&self) -> usize {
+        self.etcd_transaction_operations_max.unwrap_or(ETCD_OPERATIONS_MAX) as usize
+    }
+
+    pub(crate) fn https(&self) -> HttpsOptions {
+        HttpsOptions::default().tls12(self.allow_tls12).x509_v1(self.allow_x509_v1)
+    }
+
+    /// Returns a warning for each insecure setting that is enabled.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let warnings = [
+            (
+                self.insecure_allow_anonymous,
+                "api.insecure_allow_anonymous is set, so anybody who can reach the API port has full access while \
+                 access control is disabled",
+            ),
+            (
+                self.insecure_allow_plaintext,
+                "api.insecure_allow_plaintext is set, so keys and passwords may cross the network unencrypted, and \
+                 anybody who can reach the API port has full access while access control is disabled",
+            ),
+        ];
+        warnings.into_iter().filter(|(is_set, _)| *is_set).map(|(_, warning)| warning.to_owned()).collect()
+    }
+
+    pub(super) fn check(&self, config: &Config) -> Result<(), (&'static str, String)> {
+        if *self != ApiConfig::default() && config.node.listen_api.is_none() {
+            let problem = "these settings apply to the HTTPS port, which is disabled; set node.listen_api";
+            return Err(("api", problem.to_owned()));
+        }
+        if self.allow_x509_v1 && config.tls.api_client_ca.is_none() {
+            let problem = "such certificates are accepted only from an additional CA; set tls.api_client_ca to the \
+                           certificate of the CA that has signed them";
+            return Err(("api.allow_x509_v1", problem.to_owned()));
+        }
+        let Some(operations) = self.etcd_transaction_operations_max else { return Ok(()) };
+        let most = config.cluster.limits.transaction_operations_max;
+        within("api.etcd_transaction_operations_max", operations.into(), 1, most.into()).map_err(|(key, problem)| {
+            (key, format!("{problem}; to allow more, raise cluster.limits.transaction_operations_max"))
+        })
+    }
+}
