@@ -8,12 +8,15 @@
 
 mod encryption;
 mod error;
+mod etcd_trailer;
 mod format;
 mod reader;
 mod source;
 
 pub use encryption::{Encrypted, Recipients};
 pub use error::ReadError;
+#[doc(hidden)]
+pub use etcd_trailer::EtcdTrailer;
 pub use format::{Contents, Header, StateFile};
 pub use reader::Reader;
 pub use source::Source;

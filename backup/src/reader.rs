@@ -2,6 +2,7 @@
 
 use crate::encryption;
 use crate::error::ReadError;
+use crate::etcd_trailer::EtcdTrailer;
 use crate::format::{BLOCK_BYTES, CHECKSUM_BYTES, Header, StateFile};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -89,8 +90,10 @@ impl Reader {
         Ok(())
     }
 
-    fn finish(mut self) -> Result<(), ReadError> {
-        if self.input.fill_buf()?.is_empty() {
+    fn finish(self) -> Result<(), ReadError> {
+        let mut rest = Vec::new();
+        self.input.take(BLOCK_BYTES).read_to_end(&mut rest)?;
+        if rest.is_empty() || EtcdTrailer::is_trailer(self.offset, &rest) {
             Ok(())
         } else {
             Err(ReadError::damaged("unexpected bytes follow its end"))
@@ -154,6 +157,19 @@ mod tests {
         let (mut swapped, block) = (whole.clone(), 20 + CHECKSUM_BYTES);
         swapped[whole.len() - 2 * block..].rotate_left(block);
         assert!(verify(&swapped).unwrap_err().is_damage());
+    }
+
+    #[test]
+    fn a_file_from_etcdctl_is_read_at_every_length() {
+        for bytes in 0..520 {
+            let (file, mut trailer) = (snapshot_of(&[("a", vec![1; bytes])]), EtcdTrailer::default());
+            trailer.update(&file);
+            let (padding, checksum) = trailer.finish();
+            let whole = [&file[..], &padding, &checksum].concat();
+            assert_eq!(whole.len() % 512, 32);
+            verify(&whole).unwrap();
+            assert!(verify(&[&whole[..], &[0]].concat()).unwrap_err().is_damage());
+        }
     }
 
     #[test]

@@ -17,3 +17,11 @@ pub mod admin {
     #![allow(missing_docs, reason = "generated: the .proto file documents what a field means")]
     include!(concat!(env!("OUT_DIR"), "/raftkv.admin.v1.rs"));
 }
+
+/// Alarms and the migration from etcd: `proto/control.proto`. These types are not part of the public
+/// API, and may get new fields.
+#[doc(hidden)]
+pub mod control {
+    #![allow(missing_docs, reason = "generated: the .proto file documents what a field means")]
+    include!(concat!(env!("OUT_DIR"), "/raftkv.control.v1.rs"));
+}

@@ -182,6 +182,7 @@ impl<F: Forwarder> Call<'_, F> {
             ErrorCode::NotLeader
                 | ErrorCode::Unavailable
                 | ErrorCode::NoSpace
+                | ErrorCode::Corrupt
                 | ErrorCode::Permission
                 | ErrorCode::SessionUnknown
                 | ErrorCode::AnswerForgotten

@@ -100,13 +100,21 @@ pub trait ServiceHost: Send + Sync + 'static {
 /// Validates client requests, and passes them to the driver or serves them from the state.
 pub struct Service<H> {
     limits: RequestLimits,
+    delete_keys_max: u32,
     host: Arc<H>,
 }
 
 impl<H: ServiceHost> Service<H> {
     /// Creates a service that enforces `limits` on all requests.
     pub fn new(limits: RequestLimits, host: Arc<H>) -> Service<H> {
-        Service { limits, host }
+        Service { limits, delete_keys_max: requests::KEYS_MAX, host }
+    }
+
+    /// Returns a service for the same node, in which one request may delete this many keys.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_delete_keys_max(&self, delete_keys_max: u32) -> Service<H> {
+        Service { limits: self.limits, delete_keys_max, host: self.host.clone() }
     }
 
     /// Returns the node that hosts the service.
@@ -131,8 +139,8 @@ impl<H: ServiceHost> Service<H> {
         let (limits, sender) = (&self.limits, self.permissions(requester));
         match request {
             Request::Put(request) => self.write(sender, limits.put(&request), answer),
-            Request::Delete(request) => self.write(sender, limits.delete(&request), answer),
-            Request::Transaction(request) => match limits.transaction_write(&request) {
+            Request::Delete(request) => self.write(sender, limits.delete_up_to(self.delete_keys_max, &request), answer),
+            Request::Transaction(request) => match limits.transaction_deleting_up_to(self.delete_keys_max, &request) {
                 Ok(None) => self.run_query(sender, Query::Transaction(request), answer),
                 Ok(Some(write)) => self.write(sender, Ok(write), answer),
                 Err(error) => self.write(sender, Err(error), answer),
@@ -210,6 +218,11 @@ impl<H: ServiceHost> Service<H> {
         let (call, host) = (command.session(), self.host.clone());
         let waiter = Box::new(move |result: Result<WriteOutcome, WriteRefusal>| {
             let refusal = match result {
+                Ok(WriteOutcome { outcome: CommandOutcome::AccessOutdated { .. }, .. })
+                    if let Some(refused) = requests::restriction(&host.state().reader().restrictions()) =>
+                {
+                    return answer.send(Response::Error(*refused));
+                }
                 Ok(outcome) => return answer.send(write_reply(outcome, asked)),
                 Err(refusal) => refusal,
             };
@@ -280,6 +293,7 @@ impl<H: ServiceHost> Service<H> {
                 let reply = allowed
                     .map_err(|refusal| read_refused(&*host, refusal))
                     .and_then(|()| check_state(level, request.revision_min, reader.revision()))
+                    .and_then(|()| requests::check_complete(&reader))
                     .and_then(|()| {
                         let may = |access: &Access, user: &str| access.may_use(user, Right::Read, &request.key);
                         let read = || get_reply(&reader, &request).map_err(|cause| read_failed(&*host, cause));

@@ -17,6 +17,7 @@
 //! | 3 | the leader's clock in batches; the cluster's time, which is the greatest one applied |
 //! | 4 | transactions, leases, sessions, compaction; time by the leader's monotonic clock |
 //! | 5 | users and roles; auditing |
+//! | 6 | alarms; migration from etcd |
 //!
 //! [`Command::RaiseFormat`]: crate::command::Command::RaiseFormat
 
@@ -24,7 +25,7 @@
 pub const STATE_FORMAT_OLDEST: u32 = 2;
 
 /// The newest format that this program knows.
-pub const STATE_FORMAT: u32 = 5;
+pub const STATE_FORMAT: u32 = 6;
 
 /// The first format in which batches carry a time.
 pub const FORMAT_WITH_TIME: u32 = 3;
@@ -37,3 +38,6 @@ pub const FORMAT_WITH_ACCESS: u32 = 5;
 
 /// The first format in which auditing can be on.
 pub const FORMAT_WITH_AUDIT: u32 = 5;
+
+/// The first format with alarms and the migration from etcd.
+pub(crate) const FORMAT_WITH_CONTROL: u32 = 6;

@@ -113,7 +113,10 @@ impl Client {
     }
 
     /// Sends a request to the current leader, with retries. The request must be idempotent.
-    async fn at_leader<T, F: Future<Output = Result<T, Error>>>(&self, ask: impl Fn(String) -> F) -> Result<T, Error> {
+    pub(super) async fn at_leader<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        ask: impl Fn(String) -> F,
+    ) -> Result<T, Error> {
         let deadline = Deadline::after(self.timeout());
         loop {
             let (address, response) = self.call(Purpose::Read, Request::Status(wire::StatusRequest::default())).await?;

@@ -3,6 +3,8 @@
 
 pub(crate) mod access;
 pub mod audit;
+#[doc(hidden)]
+pub mod control;
 pub mod invitation;
 pub(crate) mod member;
 pub mod renewal;
@@ -43,7 +45,7 @@ impl Client {
     }
 
     /// Like [`certificates_at`](Client::certificates_at), and also returns a warning for each
-    /// insecure setting of the node.
+    /// insecure setting of the node, each alarm, and an unfinished migration.
     ///
     /// # Errors
     /// Fails if the node does not respond within the client's timeout.
@@ -58,6 +60,10 @@ impl Client {
     }
 
     pub(crate) async fn admin_bytes(&self, address: &str, kind: Kind) -> Result<Bytes, Error> {
+        self.maintain(address, &messages::Request { kind: Some(kind) }).await
+    }
+
+    async fn maintain(&self, address: &str, request: &impl Message) -> Result<Bytes, Error> {
         let endpoint = self.endpoint(&address.into());
         let connect = async || {
             let connected = endpoint.connection(self.credentials(), DIAL_TIMEOUT.min(self.timeout())).await;
@@ -68,7 +74,7 @@ impl Client {
             endpoint.discard(&connected);
             connected = connect().await?;
         }
-        connected.connection.admin(&messages::Request { kind: Some(kind) }).await.map_err(|error| match error {
+        connected.connection.maintain(request).await.map_err(|error| match error {
             AdminError::Node(error) => error_of(address, Failure::Node(*error)),
             AdminError::Broken(cause) => error_of(address, Failure::Lost(cause)),
         })

@@ -96,7 +96,9 @@ impl Route {
         let (leader, error, weight) = match verdict {
             // Once the earlier attempt is applied, its response is found even if the store is full.
             // Space may also become available again.
-            Verdict::Fail(error @ Error::NoSpace { .. }) if self.unknown_outcome.is_some() => {
+            Verdict::Fail(error @ (Error::NoSpace { .. } | Error::Corrupt { .. }))
+                if self.unknown_outcome.is_some() =>
+            {
                 (None, error, Weight::Reason)
             }
             Verdict::Fail(error) => return Err(self.conclude(error)),

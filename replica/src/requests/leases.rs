@@ -74,7 +74,7 @@ impl RequestLimits {
     }
 }
 
-fn checked_id(id: u64) -> Result<u64, Refused> {
+pub(super) fn checked_id(id: u64) -> Result<u64, Refused> {
     if id == 0 { Err(error(ErrorCode::Invalid, "lease IDs start at 1")) } else { Ok(id) }
 }
 

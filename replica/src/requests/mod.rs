@@ -11,9 +11,11 @@
 //! | `ranges` | scans |
 //! | `leases`, `sessions` | limits, and queries about leases |
 //! | `access` | users and roles |
+//! | `control` | alarms, and the migration from etcd |
 //! | `members` | membership changes and leadership transfers |
 
 mod access;
+mod control;
 mod leases;
 mod members;
 mod ranges;
@@ -22,6 +24,8 @@ mod transactions;
 mod writes;
 
 pub(crate) use access::{Unchanged, unchanged_reply};
+#[doc(hidden)]
+pub use control::{check_complete, control_reply, restriction};
 pub use leases::{LEASE_TTL_MS_MAX, LEASE_TTL_MS_MIN};
 pub use members::change_refused;
 pub(crate) use members::{change_input, transfer_input};
@@ -69,7 +73,7 @@ pub struct RequestLimits {
 }
 
 /// The most keys that one command may read or delete: all other commands wait meanwhile.
-const KEYS_MAX: u32 = 100_000;
+pub(crate) const KEYS_MAX: u32 = 100_000;
 /// The most bytes that one command may return, unless a single key-value pair may be larger.
 const RETURNED_BYTES_MAX: u64 = 8 << 20;
 
@@ -111,9 +115,9 @@ impl RequestLimits {
     /// Limits for deletes and for transactions that can write. In a session, every node stores what
     /// they return, so they may return as much as one put may write. This also bounds how long
     /// others wait.
-    fn write_limits(&self) -> RangeLimits {
+    fn write_limits(&self, keys_max: u32) -> RangeLimits {
         let longest_pair = self.key_bytes_max + self.value_bytes_max;
-        RangeLimits { keys_max: KEYS_MAX, bytes_max: longest_pair.max(RETURNED_BYTES_MAX) }
+        RangeLimits { keys_max, bytes_max: longest_pair.max(RETURNED_BYTES_MAX) }
     }
 
     /// Checks a key, or the end of a range. An end may be one byte longer: a key and a zero byte.

@@ -97,6 +97,7 @@ impl<E: Engine> ScanReplies<E> {
     ) -> Result<ScanReplies<E>, QueryError> {
         let bounds = KeyRange { start: &range.start, end: range.end.as_deref() };
         let may = |access: &Access, user: &str| access.may(user, Right::Read, bounds);
+        super::check_complete(reader)?;
         sender.read(reader, may, || Ok(ScanReplies::new(reader, range, request)?))
     }
 

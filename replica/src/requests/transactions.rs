@@ -7,7 +7,8 @@
 
 use super::writes::{Asked, Write, session_call};
 use super::{
-    Excess, QueryError, ReadLevel, Refused, RequestLimits, check_asked, check_revision_min, error, key_value, range_of,
+    Excess, KEYS_MAX, QueryError, ReadLevel, Refused, RequestLimits, check_asked, check_revision_min, error, key_value,
+    range_of,
 };
 use crate::access::Permissions;
 use protocol::Response;
@@ -30,6 +31,16 @@ impl RequestLimits {
     /// # Errors
     /// When it is invalid or over a limit.
     pub fn transaction_write(&self, request: &wire::TransactionRequest) -> Result<Option<Write>, Refused> {
+        self.transaction_deleting_up_to(KEYS_MAX, request)
+    }
+
+    /// Like [`transaction_write`](RequestLimits::transaction_write), with this limit on keys if the
+    /// transaction may delete keys.
+    pub(crate) fn transaction_deleting_up_to(
+        &self,
+        keys_max: u32,
+        request: &wire::TransactionRequest,
+    ) -> Result<Option<Write>, Refused> {
         let transaction = self.transaction(request)?;
         if !transaction.is_write() {
             return Ok(None);
@@ -40,7 +51,14 @@ impl RequestLimits {
             return Err(error(ErrorCode::Invalid, message));
         }
         let session = session_call(request.session.as_ref())?;
-        let command = Command::Transaction { transaction, limits: self.write_limits() };
+        let keys_max = match (transaction.deletes(), transaction.reads()) {
+            (true, false) => keys_max,
+            // The lower limit also bounds the size of a response with key-value pairs.
+            (true, true) => keys_max.min(KEYS_MAX),
+            (false, _) => KEYS_MAX,
+        };
+        let limits = self.write_limits(keys_max);
+        let command = Command::Transaction { transaction, limits };
         Ok(Some(Write { command: EncodedCommand::new(&command, session), asked: Asked::Transaction }))
     }
 
@@ -212,6 +230,7 @@ pub(super) fn answer<E: Engine>(
 ) -> Result<Response, QueryError> {
     let transaction = limits.transaction(request)?;
     check_revision_min(reader.revision(), request.revision_min)?;
+    super::check_complete(reader)?;
     let evaluate = || {
         reader.evaluate(&transaction, QUERY_LIMITS).map_err(|error| match error {
             EvaluationError::Read(cause) => QueryError::Read(cause),

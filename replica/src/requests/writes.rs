@@ -7,7 +7,7 @@
 //! number. The kind of reply therefore depends on the result, not on the request.
 
 use super::transactions::transaction_outcome;
-use super::{Excess, Refused, RequestLimits, error, key_value, key_value_or_name, range_of};
+use super::{Excess, KEYS_MAX, Refused, RequestLimits, error, key_value, key_value_or_name, range_of};
 use crate::access::{Permissions, refused, unnamed};
 use crate::driver::WriteOutcome;
 use protocol::Response;
@@ -82,9 +82,15 @@ impl RequestLimits {
     /// # Errors
     /// When it is invalid or over a limit.
     pub fn delete(&self, request: &wire::DeleteRequest) -> Result<Write, Refused> {
+        self.delete_up_to(KEYS_MAX, request)
+    }
+
+    pub(crate) fn delete_up_to(&self, keys_max: u32, request: &wire::DeleteRequest) -> Result<Write, Refused> {
         let range = range_of(request.range.as_ref(), "a delete")?;
         self.check_range(&range)?;
-        let command = Command::DeleteRange { range, limits: self.write_limits(), previous: request.previous };
+        // The lower limit also bounds the size of a response with previous values.
+        let keys_max = if request.previous { keys_max.min(KEYS_MAX) } else { keys_max };
+        let command = Command::DeleteRange { range, limits: self.write_limits(keys_max), previous: request.previous };
         let session = session_call(request.session.as_ref())?;
         Ok(Write { command: EncodedCommand::new(&command, session), asked: Asked::Delete })
     }
@@ -299,6 +305,9 @@ fn outcome_refused(outcome: &CommandOutcome, asked: Asked) -> Refused {
                 "the session no longer stores responses before sequence number {oldest}; write {sequence} has already received a response and was not applied again"
             ),
         ),
+        CommandOutcome::AccessOutdated { .. } if asked != Asked::Access => {
+            error(ErrorCode::Unavailable, format!("an alarm or a migration did not permit the {what}; try again"))
+        }
         // The service computes the change again.
         CommandOutcome::AccessOutdated { .. } => {
             error(ErrorCode::Unavailable, "another request is changing users and roles; try again")

@@ -5,6 +5,7 @@ use super::table::WatchFilter;
 use crate::requests::{Refused, error, key_value};
 use protocol::proto::client as wire;
 use std::time::Duration;
+use storage::command::KeyRange;
 use storage::state::{Change, Engine, ReadError, StateReader};
 use wire::ErrorCode;
 
@@ -52,6 +53,27 @@ pub fn watch_event(change: Change) -> wire::WatchEvent {
 /// [`ReadError::Compacted`] when that revision's changes are gone.
 pub fn first_revision<E: Engine>(from: Option<u64>, reader: &StateReader<E>) -> Result<u64, ReadError> {
     let requested = from.unwrap_or_else(|| reader.revision() + 1);
+    reader.check_not_copied(requested)?;
     let compacted = reader.compacted_revision();
     if requested < compacted { Err(ReadError::Compacted { requested, compacted }) } else { Ok(requested) }
+}
+
+/// Moves the start of a watch past the history that a migration has not copied, if the watch
+/// certainly has no event there. That is the case for a single key that was last written before
+/// `from`. Without this, all clients that wait for a lock or in an election would fail.
+///
+/// # Errors
+/// When the key cannot be read.
+pub fn skip_copied_history<E: Engine>(
+    filter: &WatchFilter,
+    from: u64,
+    reader: &StateReader<E>,
+) -> Result<u64, ReadError> {
+    let range = KeyRange { start: &filter.range.start, end: filter.range.end.as_deref() };
+    let copied = reader.restrictions().migration.as_ref().map_or(0, |migration| migration.copied_revision);
+    let Some(key) = range.single_key().filter(|_| from <= copied && reader.compacted_revision() == copied) else {
+        return Ok(from);
+    };
+    let is_unchanged = reader.get(key, Some(copied))?.is_some_and(|pair| pair.mod_revision < from);
+    Ok(if is_unchanged { copied + 1 } else { from })
 }

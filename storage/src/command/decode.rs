@@ -1,6 +1,7 @@
 //! Decodes commands without copying their keys and values.
 
 use super::access::decode_access_change;
+use super::control::{ControlCommand, KIND_CONTROL, decode_control};
 use super::encode::{
     COMPARE_CREATE_REVISION, COMPARE_LEASE, COMPARE_MOD_REVISION, COMPARE_VALUE, COMPARE_VERSION,
     OPERATION_DELETE_RANGE, OPERATION_PUT, OPERATION_RANGE, OPERATION_TRANSACTION, READ_COUNT_ONLY, READ_DESCENDING,
@@ -20,9 +21,20 @@ use super::{
 /// plausible.
 const PART_BYTES_MIN: usize = 6;
 
+/// A command of any kind.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum AnyItem<'a> {
+    /// A command of a client or of the leader.
+    Command(BatchItem<'a>),
+    /// An alarm, or a step of a migration.
+    Control(ControlCommand<'a>),
+}
+
 /// Decodes the commands of a batch in order, without copying.
 ///
-/// The iteration ends after an error that makes it impossible to find the next command.
+/// The iteration ends after an error that makes it impossible to find the next command. It reports
+/// an alarm or a step of a migration as an unknown kind, because [`Command`] cannot represent them.
 #[derive(Debug, Clone)]
 pub struct BatchDecoder<'a> {
     reader: Reader<'a>,
@@ -52,7 +64,7 @@ impl<'a> BatchDecoder<'a> {
         self.time_ms
     }
 
-    fn next_item(&mut self) -> Result<BatchItem<'a>, DecodeError> {
+    fn next_item(&mut self) -> Result<AnyItem<'a>, DecodeError> {
         let length = self.reader.length()?;
         let bytes = match self.reader.take(length) {
             Ok(bytes) => bytes,
@@ -65,12 +77,10 @@ impl<'a> BatchDecoder<'a> {
         self.remaining -= 1;
         decode_item(bytes)
     }
-}
 
-impl<'a> Iterator for BatchDecoder<'a> {
-    type Item = Result<BatchItem<'a>, DecodeError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
+    /// Like [`next`](Iterator::next), for commands of every kind.
+    #[doc(hidden)]
+    pub fn next_any(&mut self) -> Option<Result<AnyItem<'a>, DecodeError>> {
         if let Some(error) = self.failed.take() {
             return Some(Err(error));
         }
@@ -90,6 +100,17 @@ impl<'a> Iterator for BatchDecoder<'a> {
     }
 }
 
+impl<'a> Iterator for BatchDecoder<'a> {
+    type Item = Result<BatchItem<'a>, DecodeError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        Some(self.next_any()?.and_then(|item| match item {
+            AnyItem::Command(item) => Ok(item),
+            AnyItem::Control(_) => Err(UnknownFeature::Kind { found: KIND_CONTROL }.into()),
+        }))
+    }
+}
+
 fn batch_header(reader: &mut Reader<'_>) -> Result<(u32, Option<u64>), DecodeError> {
     let time_ms = match reader.u8()? {
         VERSION_WITHOUT_TIME => None,
@@ -102,7 +123,7 @@ fn batch_header(reader: &mut Reader<'_>) -> Result<(u32, Option<u64>), DecodeErr
     }
 }
 
-fn decode_item(bytes: &[u8]) -> Result<BatchItem<'_>, DecodeError> {
+fn decode_item(bytes: &[u8]) -> Result<AnyItem<'_>, DecodeError> {
     let mut reader = Reader { bytes };
     let kind = reader.u8()?;
     let (session, sequence) = (reader.u64()?, reader.u64()?);
@@ -112,6 +133,11 @@ fn decode_item(bytes: &[u8]) -> Result<BatchItem<'_>, DecodeError> {
         _ => Some(SessionCall { session, sequence, oldest: reader.u64()? }),
     };
     let (kind, user) = match kind {
+        KIND_CONTROL if session.is_none() => {
+            let command = decode_control(&mut reader)?;
+            reader.finish()?;
+            return Ok(AnyItem::Control(command));
+        }
         KIND_AS_USER => {
             let user = std::str::from_utf8(reader.prefixed()?).map_err(|_| InvalidCommand::Name)?;
             (reader.u8()?, Some(user))
@@ -120,7 +146,7 @@ fn decode_item(bytes: &[u8]) -> Result<BatchItem<'_>, DecodeError> {
     };
     let command = decode_command(kind, &mut reader)?;
     reader.finish()?;
-    Ok(BatchItem { session, user, command })
+    Ok(AnyItem::Command(BatchItem { session, user, command }))
 }
 
 fn decode_command<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, DecodeError> {
@@ -329,7 +355,7 @@ impl<'a> Reader<'a> {
         Ok(u64::from_be_bytes(self.array()?))
     }
 
-    fn positive(&mut self, what: &'static str) -> Result<u64, InvalidCommand> {
+    pub(super) fn positive(&mut self, what: &'static str) -> Result<u64, InvalidCommand> {
         match self.u64()? {
             0 => Err(InvalidCommand::Zero { what }),
             number => Ok(number),

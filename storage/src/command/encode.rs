@@ -1,6 +1,7 @@
 //! Encodes commands.
 
 use super::access::put_access_change;
+use super::control::{ControlCommand, KIND_CONTROL};
 use super::{
     BATCH_HEADER_BYTES, BATCH_VERSION, CONDITION_ABSENT, CONDITION_MOD_REVISION, CONDITION_NONE, CONDITION_VALUE,
     Command, Compare, CompareTarget, Condition, FLAG_END, FLAG_KEEP_LEASE, FLAG_KEEP_VALUE, FLAG_PREVIOUS,
@@ -64,6 +65,31 @@ impl EncodedCommand {
             work_kind: command.work_kind(),
             is_growth: is_growth(command, session.is_some()),
             is_repeatable: session.is_some() || is_repeatable(command),
+        }
+    }
+
+    /// Encodes an alarm or a step of a migration.
+    ///
+    /// # Panics
+    /// If a part is longer than 4 GiB.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_control(command: &ControlCommand<'_>) -> EncodedCommand {
+        let mut out = BytesMut::zeroed(4);
+        out.put_u8(KIND_CONTROL);
+        out.put_bytes(0, 16);
+        command.encode(&mut out);
+        let length = length_u32(out.len() - 4);
+        out[..4].copy_from_slice(&length.to_be_bytes());
+        EncodedCommand {
+            bytes: out.freeze(),
+            session: None,
+            format: crate::format::FORMAT_WITH_CONTROL,
+            // This keeps two such commands out of the same entry.
+            values_in_memory: super::VALUES_IN_MEMORY_MAX,
+            work_kind: WorkKind::KnownCost,
+            is_growth: command.is_growth(),
+            is_repeatable: true,
         }
     }
 
@@ -461,7 +487,7 @@ pub(super) fn put_bytes(out: &mut BytesMut, bytes: &[u8]) {
     out.put_slice(bytes);
 }
 
-fn length_u32(length: usize) -> u32 {
+pub(super) fn length_u32(length: usize) -> u32 {
     u32::try_from(length).expect("keys and values are limited to megabytes before they are encoded")
 }
 

@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `mod` | the commands, and decoding errors |
 //! | `access` | users and roles |
+//! | `control` | alarms, and the migration from etcd |
 //! | `transaction` | compares and operations, and the rules for a valid transaction |
 //! | `encode`, `decode` | the encoding |
 //!
@@ -28,11 +29,16 @@
 //! same on every node, regardless of the node's configuration.
 
 mod access;
+mod control;
 mod decode;
 mod encode;
 mod transaction;
 
 pub use access::{AccessChange, AccessRow, Permission, Role, User};
+#[doc(hidden)]
+pub use control::{Alarm, AlarmKind, ControlCommand, CopiedLeases, CopiedPair, MigrationStep};
+#[doc(hidden)]
+pub use decode::AnyItem;
 pub use decode::BatchDecoder;
 pub use encode::{BatchEncoder, EncodedCommand};
 pub use transaction::{

@@ -34,6 +34,7 @@ use super::tables::access::Access;
 use super::tables::layout::LayoutError;
 use super::tables::lease::Leases;
 use super::tables::meta::{self, Progress};
+use super::tables::restrictions::Restrictions;
 use super::tables::session::Sessions;
 use super::work::Work;
 use crate::format::{STATE_FORMAT, STATE_FORMAT_OLDEST};
@@ -83,8 +84,12 @@ impl<E: Engine> StateMachine<E> {
             Loaded::Nothing(engine) => {
                 set_up(&engine, bootstrap)?;
                 let cluster_meta = ClusterMeta { format: STATE_FORMAT_OLDEST, time_ms: 0, compacted: 0 };
-                let in_memory =
-                    InMemory { leases: Leases::new(), sessions: Sessions::new(), access: AccessControl::default() };
+                let in_memory = InMemory {
+                    leases: Leases::new(),
+                    sessions: Sessions::new(),
+                    access: AccessControl::default(),
+                    restrictions: Arc::default(),
+                };
                 Ok(StateMachine {
                     reader: StateReader::new(
                         engine,
@@ -161,8 +166,8 @@ impl<E: Engine> StateMachine<E> {
     /// if there are no leases and no sessions.
     #[must_use]
     pub fn next_expiry_ms(&self) -> Option<u64> {
-        let InMemory { leases, sessions, .. } = &self.in_memory;
-        leases.next_expiry_ms().into_iter().chain(sessions.next_expiry_ms()).min()
+        let InMemory { leases, sessions, restrictions, .. } = &self.in_memory;
+        leases.next_expiry_ms().filter(|_| !restrictions.is_frozen()).into_iter().chain(sessions.next_expiry_ms()).min()
     }
 
     /// Bytes of values that were rewritten since the state was opened, by puts that keep their
@@ -270,6 +275,7 @@ impl<E: Engine> StateMachine<E> {
                 }
                 self.reader.publish(progress.revision);
                 self.reader.publish_time(self.cluster_meta.time_ms);
+                self.reader.publish_restrictions(&self.in_memory.restrictions);
                 Ok(())
             }
             Err(error) => {
@@ -323,6 +329,14 @@ impl<E: Engine> StateMachine<E> {
         // permissions that apply to them.
         reader.publish_access(run.access());
         *cluster_meta = run.cluster_meta();
+        // Readers must learn of a migration before its keys are written, but may learn of its
+        // progress only afterwards.
+        if run.has_copied() {
+            reader.publish_copy(run.restrictions().copied_revision());
+        }
+        if run.restrictions().is_incomplete() {
+            reader.publish_restrictions(run.restrictions());
+        }
         reader.counts().publish(run.take_key_events());
         if let Some(recorded) = run.recorded().take() {
             reader.handover().push(recorded);
@@ -369,8 +383,11 @@ impl<E: Engine> StateMachine<E> {
         let cluster = meta::decode_cluster(&row(&engine, meta::CLUSTER)?)?;
         let access = AccessControl::new(Access::load(&engine)?);
         let current = access.current.clone();
-        let in_memory = InMemory { leases: Leases::load(&engine)?, sessions: Sessions::load(&engine)?, access };
+        let restrictions = Arc::new(Restrictions::load(&engine)?);
+        let in_memory =
+            InMemory { leases: Leases::load(&engine)?, sessions: Sessions::load(&engine)?, access, restrictions };
         let reader = StateReader::new(engine, progress.revision, cluster_meta, current);
+        reader.publish_restrictions(&in_memory.restrictions);
         // An engine does not remember which rows it has dropped. Watches rely on that limit, and
         // would mistake missing rows for revisions without changes.
         reader.release()?;

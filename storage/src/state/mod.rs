@@ -25,7 +25,8 @@
 //! - A key is in `current` if and only if it exists at the newest revision. The history rows of a
 //!   key cover ranges of revisions that do not overlap. Each row holds the key's value from that
 //!   value's mod revision up to, and not including, the revision in the row's key.
-//! - Every change, including a delete, is in `changes` exactly once, at its revision.
+//! - Every change, including a delete, is in `changes` exactly once, at its revision. The keys
+//!   that a migration copies are not changes, and their history counts as compacted.
 //! - All rows of an entry become visible, and durable, together with the entry's position. The only
 //!   exceptions are `history` and `changes`: they may have rows of future revisions.
 //! - `current` alone serves reads of the newest revision, so their cost does not depend on the
@@ -82,6 +83,8 @@ pub use store::{IncomingState, StateStore, StoreError};
 pub use tables::access::{Access, Denied, OWN_KEYS, ROOT, Right};
 pub use tables::layout::{KeyValue, LayoutError};
 pub use tables::lease::LeaseStatus;
+#[doc(hidden)]
+pub use tables::restrictions::{Migration, MigrationPhase, Restrictions};
 pub use work::{Tally, Work};
 
 #[doc(hidden)]

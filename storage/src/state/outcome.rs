@@ -168,7 +168,8 @@ pub enum CommandOutcome {
         revision: u64,
     },
     /// Users or roles have changed since the author of the change read them. Nothing was changed,
-    /// and the change has to be computed again.
+    /// and the change has to be computed again. For any other command, this outcome means that an
+    /// alarm or an unfinished migration does not permit the command. Nothing was changed then either.
     AccessOutdated {
         /// The access revision.
         revision: u64,

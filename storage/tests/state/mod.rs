@@ -12,6 +12,7 @@ mod key_lists;
 mod layers;
 mod leases;
 mod membership;
+mod migration;
 mod model;
 mod ranges;
 mod reads;

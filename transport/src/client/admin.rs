@@ -9,8 +9,10 @@ use protocol::proto::client as wire;
 use quinn::SendStream;
 use std::pin::Pin;
 
-/// The maximum size of a request. It fits a few ML-DSA certificates.
+/// The maximum size of a request of `admin.proto`. It fits a few ML-DSA certificates.
 pub(crate) const REQUEST_BYTES_MAX: usize = 128 << 10;
+/// A step of a migration may exceed the largest ordinary request by this much.
+pub(crate) const STEP_EXCESS_BYTES_MAX: usize = 1 << 20;
 /// The maximum size of a reply.
 const REPLY_BYTES_MAX: usize = 64 << 20;
 

@@ -408,6 +408,15 @@ impl ClientConnection {
     /// # Errors
     /// When the node refuses it, or the connection ends.
     pub async fn admin(&self, request: &protocol::proto::admin::Request) -> Result<Bytes, AdminError> {
+        self.maintain(request).await
+    }
+
+    /// Like [`admin`](ClientConnection::admin), for a request of `admin.proto` or `control.proto`.
+    ///
+    /// # Errors
+    /// When the node refuses it, or the connection ends.
+    #[doc(hidden)]
+    pub async fn maintain(&self, request: &impl prost::Message) -> Result<Bytes, AdminError> {
         let (send, receive) = self.inner.connection.open_bi().await.map_err(admin::broken)?;
         admin::exchange(send, FrameReader::new(receive), request).await
     }

@@ -117,6 +117,12 @@ pub trait ClientService: Send + Sync + 'static {
         admin::unsupported()
     }
 
+    /// Handles one request of `control.proto`, which is not decoded yet. By default, refuses it.
+    #[doc(hidden)]
+    fn control(&self, _client: &Identity, _request: bytes::Bytes) -> AdminReply {
+        admin::unsupported()
+    }
+
     /// Handles the request of a program that has a token and no certificate. By default, refuses
     /// it.
     fn enrol(&self, _request: protocol::proto::admin::EnrolRequest) -> AdminReply {

@@ -176,21 +176,36 @@ async fn serve_stream(shared: Arc<ConnectionShared>, connection: Connection, sen
 }
 
 async fn serve_admin(shared: Arc<ConnectionShared>, send: SendStream, mut reader: FrameReader, envelope: Envelope) {
-    if envelope.length as usize > admin::REQUEST_BYTES_MAX {
-        let text = format!("a maintenance request can have at most {} bytes", admin::REQUEST_BYTES_MAX);
+    let (listener, length) = (&shared.listener, envelope.length as usize);
+    let bytes_max = listener.limits.frame_bytes_max() + admin::STEP_EXCESS_BYTES_MAX;
+    if length > bytes_max {
+        let text = format!("a maintenance request can have at most {bytes_max} bytes");
         return refuse_stream(send, envelope.request, stream_error(ErrorCode::TooLarge, text)).await;
     }
     let slot = shared.admin.clone().acquire_owned().await.expect("the semaphore is never closed");
+    let is_large = length > admin::REQUEST_BYTES_MAX;
+    let charged = u32::try_from(if is_large { length.min(listener.limits.frame_bytes_max()) } else { 0 });
+    let charged = charged.expect("the length of a frame has 32 bits");
+    let _memory =
+        (shared.request_bytes.acquire_many(charged).await, listener.request_bytes.acquire_many(charged).await);
     let Ok(Ok(frame)) = tokio::time::timeout(BODY_TIMEOUT, reader.body(envelope)).await else { return };
-    let mut stream = ResponseStream::new(send, envelope.request, shared.listener.unread.clone(), vec![slot]);
-    let reply = match protocol::proto::admin::Request::decode(frame.body) {
-        Ok(request) => tokio::select! {
-            reply = shared.listener.service.admin(&shared.client, request) => reply,
-            () = stream.stopped() => return,
-        },
-        Err(cause) => {
-            Err(Box::new(stream_error(ErrorCode::Invalid, format!("the request cannot be decoded: {cause}"))))
+    let mut stream = ResponseStream::new(send, envelope.request, listener.unread.clone(), vec![slot]);
+    let reply = async {
+        // A large request is not decoded here, because lists take far more memory than their encoding.
+        if is_large {
+            return listener.service.control(&shared.client, frame.body).await;
         }
+        match protocol::proto::admin::Request::decode(frame.body.clone()) {
+            Ok(request) if request.kind.is_some() => listener.service.admin(&shared.client, request).await,
+            Ok(_) => listener.service.control(&shared.client, frame.body).await,
+            Err(cause) => {
+                Err(Box::new(stream_error(ErrorCode::Invalid, format!("the request cannot be decoded: {cause}"))))
+            }
+        }
+    };
+    let reply = tokio::select! {
+        reply = reply => reply,
+        () = stream.stopped() => return,
     };
     if stream.write(&mut admin::reply_frame(envelope.request, reply)).await.is_ok() {
         stream.finish();

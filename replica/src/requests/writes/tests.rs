@@ -249,7 +249,7 @@ fn assert_fits(length: usize, bytes_max: u64) {
 
 #[test]
 fn the_answer_to_the_largest_delete_fits_a_reply() {
-    let limits = LARGE_VALUES.write_limits();
+    let limits = LARGE_VALUES.write_limits(KEYS_MAX);
     let previous = most_pairs(limits);
     let outcome = CommandOutcome::Deleted { count: previous.len() as u64, revision: u64::MAX, previous };
     let Response::Delete(reply) = reply(outcome, Asked::Delete) else { panic!("a delete is answered as one") };
@@ -260,7 +260,7 @@ fn the_answer_to_the_largest_delete_fits_a_reply() {
 /// maximum amount of data.
 #[test]
 fn the_answer_to_the_largest_transaction_fits_a_reply() {
-    for limits in [LARGE_VALUES.write_limits(), QUERY_LIMITS] {
+    for limits in [LARGE_VALUES.write_limits(KEYS_MAX), QUERY_LIMITS] {
         largest_answer_fits(limits);
     }
 }
@@ -309,7 +309,7 @@ fn a_transaction_that_can_write_is_one_command() {
     let request = wire::TransactionRequest { session: Some(call()), ..request(vec![put_operation("a")]) };
     let success = vec![Operation::Put(Put::new(b"a", b"v"))];
     let transaction = Transaction { success, ..Transaction::default() };
-    let expected = Command::Transaction { transaction, limits: LIMITS.write_limits() };
+    let expected = Command::Transaction { transaction, limits: LIMITS.write_limits(KEYS_MAX) };
     let session = SessionCall { session: 7, sequence: 3, oldest: 2 };
     let write = LIMITS.transaction_write(&request).unwrap().unwrap();
     assert_eq!(write.command, EncodedCommand::new(&expected, Some(session)));
@@ -383,7 +383,7 @@ fn a_range_of_one_key_counts_as_one_value() {
     let range = Some(wire::KeyRange { start: "k".into(), end: Some("k\0".into()) });
     let write = LIMITS.delete(&wire::DeleteRequest { range, previous: true, session: None }).unwrap();
     let range = KeyRange { start: b"k", end: Some(b"k\0") };
-    let expected = Command::DeleteRange { range, limits: LIMITS.write_limits(), previous: true };
+    let expected = Command::DeleteRange { range, limits: LIMITS.write_limits(KEYS_MAX), previous: true };
     assert_eq!(write.command, EncodedCommand::new(&expected, None));
     assert_eq!(write.command.values_in_memory(), 1);
 }

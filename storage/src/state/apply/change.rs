@@ -124,7 +124,7 @@ impl<'a, E: Engine> Run<'a, E> {
         Ok(Some(held))
     }
 
-    fn stage(&mut self, change: Change<'a>) {
+    pub(super) fn stage(&mut self, change: Change<'a>) {
         if let Some(superseded) = &mut self.superseded {
             let until = (self.progress.revision + 1, change.old.clone());
             superseded.entry(change.key.clone()).or_default().push(until);
@@ -150,6 +150,22 @@ impl<'a, E: Engine> Run<'a, E> {
             None => self.writer.hash_meta_removed(key),
         });
         Ok(())
+    }
+
+    /// Commits the staged changes without a new revision and without history, for a migration's copy.
+    pub(super) fn commit_as_copy(&mut self) -> Result<(), StateError> {
+        for change in self.changes.drain(..) {
+            if let Some(superseded) = &mut self.superseded {
+                // The key's earlier states belong to compacted revisions.
+                superseded.insert(change.key.clone(), Vec::new());
+            }
+            self.writer.replace(&change)?;
+            let (old, new) = change.leases();
+            if old != new {
+                self.leases.moved(&change.key, old, new);
+            }
+        }
+        self.commit()
     }
 
     /// Undoes the staged changes.

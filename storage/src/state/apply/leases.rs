@@ -44,6 +44,7 @@ impl<E: Engine> Run<'_, E> {
         let now_ms = self.cluster_meta.time_ms;
         let (mut leases, mut deleted, mut moved) = (0, 0, 0);
         while leases < u64::from(leases_max)
+            && !self.restrictions.is_frozen()
             && let Some((id, lease)) = self.leases.first_due(now_ms)
             && (leases == 0 || deleted + moved + u64::from(lease.keys) <= u64::from(keys_max))
         {

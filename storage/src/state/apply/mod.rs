@@ -15,6 +15,7 @@
 //! | `change` | staging, committing and rolling back changes to keys |
 //! | `rows` | writing rows to the batch and to the hash |
 //! | `access` | permission checks, and changes to users and roles |
+//! | `control`, `migration` | alarms, and the steps of a migration from etcd |
 //! | `data`, `transaction`, `range`, `leases`, `sessions` | the commands |
 //!
 //! Three values are neither data nor membership: the format in effect, the cluster's time, and the
@@ -38,9 +39,11 @@
 
 mod access;
 mod change;
+mod control;
 mod data;
 mod decoded;
 mod leases;
+mod migration;
 mod overlay;
 mod range;
 mod rows;
@@ -60,9 +63,10 @@ use super::tables::counts::KeyEvent;
 use super::tables::lease::Leases;
 use super::tables::meta::ClusterMeta;
 use super::tables::meta::{self, Progress};
+use super::tables::restrictions::Restrictions;
 use super::tables::session::Sessions;
 use super::work::{self, Work, rows_of};
-use crate::command::{BatchItem, Command, InvalidCommand, WorkKind};
+use crate::command::{AnyItem, BatchItem, Command, InvalidCommand, WorkKind};
 use change::{Change, Stop};
 use decoded::DecodedEntry;
 use overlay::{CowBytes, Overlay, Superseded};
@@ -106,6 +110,7 @@ pub(crate) struct InMemory {
     pub(crate) leases: Leases,
     pub(crate) sessions: Sessions,
     pub(crate) access: AccessControl,
+    pub(crate) restrictions: Arc<Restrictions>,
 }
 
 /// A run that is being applied.
@@ -134,6 +139,9 @@ pub(crate) struct Run<'a, E: Engine> {
     leases: &'a mut Leases,
     sessions: &'a mut Sessions,
     access: &'a mut AccessControl,
+    restrictions: &'a mut Arc<Restrictions>,
+    /// Whether a migration has started or continued to copy keys in this run.
+    has_copied: bool,
     /// The user who sent the current command. `None` while access control is off.
     user: Option<&'a str>,
     writer: Writer<'a, E>,
@@ -150,7 +158,7 @@ impl<'a, E: Engine> Run<'a, E> {
         bounds: RunBounds,
         run: &DecodedRun<'a>,
     ) -> Result<Run<'a, E>, StateError> {
-        let InMemory { leases, sessions, access } = in_memory;
+        let InMemory { leases, sessions, access, restrictions } = in_memory;
         let bytes_hint = run.payload_bytes + run.commands.len() * BATCH_BYTES_PER_COMMAND;
         let mut started = Run {
             engine,
@@ -170,6 +178,8 @@ impl<'a, E: Engine> Run<'a, E> {
             leases,
             sessions,
             access,
+            restrictions,
+            has_copied: false,
             user: None,
             writer: Writer::new(engine, bytes_hint, bounds.history_bytes_max),
         };
@@ -236,7 +246,10 @@ impl<'a, E: Engine> Run<'a, E> {
             let commands = &run.commands[first..*commands_end];
             let mut results = Vec::with_capacity(commands.len());
             for item in commands {
-                let kind = item.as_ref().map_or(WorkKind::KnownCost, |item| item.command.work_kind());
+                let kind = match item {
+                    Ok(AnyItem::Command(item)) => item.command.work_kind(),
+                    Ok(AnyItem::Control(_)) | Err(_) => WorkKind::KnownCost,
+                };
                 let before = (kind != WorkKind::KnownCost).then(|| self.work_bytes());
                 let outcome = self.item(item)?;
                 let returned = outcome.returned_bytes();
@@ -274,6 +287,16 @@ impl<'a, E: Engine> Run<'a, E> {
     /// Users and roles after the run.
     pub(crate) fn access(&self) -> &Arc<Access> {
         &self.access.current
+    }
+
+    /// The alarms and the migration after the run.
+    pub(crate) fn restrictions(&self) -> &Arc<Restrictions> {
+        self.restrictions
+    }
+
+    /// Whether keys may have changed without a new revision.
+    pub(crate) fn has_copied(&self) -> bool {
+        self.has_copied
     }
 
     /// The cluster-wide values after the run.
@@ -316,9 +339,10 @@ impl<'a, E: Engine> Run<'a, E> {
         Ok((progress, membership))
     }
 
-    fn item(&mut self, item: &Result<BatchItem<'a>, InvalidCommand>) -> Result<CommandOutcome, StateError> {
+    fn item(&mut self, item: &Result<AnyItem<'a>, InvalidCommand>) -> Result<CommandOutcome, StateError> {
         let BatchItem { session, user, command } = match item {
-            Ok(item) => item,
+            Ok(AnyItem::Command(item)) => item,
+            Ok(AnyItem::Control(command)) => return self.control(command),
             Err(reason) => return Ok(CommandOutcome::Invalid { reason: *reason }),
         };
         self.user = match self.user_of(*user, command) {
@@ -349,6 +373,10 @@ impl<'a, E: Engine> Run<'a, E> {
     fn stage_command(&mut self, command: &Command<'a>) -> Result<CommandOutcome, Stop> {
         if let Some(user) = self.user {
             self.permit(user, command)?;
+        }
+        if self.restrictions.refuses(command) {
+            // A session does not store this outcome, so the client can retry the command later.
+            return Err(CommandOutcome::AccessOutdated { revision: self.access.current.revision() }.into());
         }
         match command {
             Command::Put(put) => self.put(put),

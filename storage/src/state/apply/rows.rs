@@ -139,6 +139,16 @@ impl<'a, E: Engine> Writer<'a, E> {
         Ok(())
     }
 
+    /// Writes only the row of `current` for a change.
+    pub(super) fn replace(&mut self, change: &Change<'_>) -> Result<(), StateError> {
+        let Some(new) = &change.new else {
+            hash_row(&mut self.hasher, Table::Current as u8 | REMOVED, &change.key, b"");
+            self.batch.delete(Table::Current, &change.key);
+            return Ok(());
+        };
+        self.put(&change.key, new)
+    }
+
     /// Returns the change that was just written, as a watch reports it. The key and the values
     /// are copied separately, so that keeping one of them keeps no larger allocation alive.
     fn for_watches(&self, change: &Change<'_>, revision: u64) -> changes::Change {

@@ -3,8 +3,8 @@
 //! Every response is stored, including rejections: a retry of a rejected command must not be
 //! applied just because the state has changed since. The exceptions are responses that say that the
 //! command was not attempted: the session is unknown, the response was already discarded, the
-//! session stores too many responses, or users and roles have changed since the command's author
-//! read them.
+//! session stores too many responses, users and roles have changed since the command's author read
+//! them, or an alarm or a migration does not permit the command.
 //!
 //! A session expires when the expiry command is applied, not when its time to live runs out. Until
 //! the expiry command is applied, a late command still finds the session and extends it.

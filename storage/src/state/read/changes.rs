@@ -171,6 +171,7 @@ impl<E: Engine> StateReader<E> {
     }
 
     fn check_floor(&self, floor: Floor, requested: u64) -> Result<(), ReadError> {
+        self.check_not_copied(requested)?;
         let compacted = self.floor(floor);
         if requested < compacted { Err(ReadError::Compacted { requested, compacted }) } else { Ok(()) }
     }

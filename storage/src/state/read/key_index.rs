@@ -60,6 +60,8 @@ pub(crate) struct KeyIndex {
 struct Ranges {
     /// The newest revision that the writer has recorded. The engine may be one run ahead.
     revision: u64,
+    /// No fill begins before the writer has recorded this revision.
+    fills_from: u64,
     all: Vec<IndexedRange>,
     /// The number of lists so far. It identifies fills, and serves as a clock.
     lists: u64,
@@ -104,7 +106,15 @@ pub(crate) struct IndexedPart {
 impl KeyIndex {
     /// Creates an empty index for a state that is at `revision`.
     pub(crate) fn new(revision: u64) -> KeyIndex {
-        KeyIndex { limits: LIMITS, ranges: Mutex::new(Ranges { revision, all: Vec::new(), lists: 0 }) }
+        KeyIndex { limits: LIMITS, ranges: Mutex::new(Ranges { revision, fills_from: 0, all: Vec::new(), lists: 0 }) }
+    }
+
+    /// Empties the index until a revision after `revision` is recorded, because keys are about to
+    /// change without a new revision.
+    pub(crate) fn forget_through(&self, revision: u64) {
+        let mut ranges = self.ranges.lock();
+        ranges.all.clear();
+        ranges.fills_from = revision + 1;
     }
 
     /// Records a run that has been written and has ended at `revision`. `touched` returns the new
@@ -136,7 +146,7 @@ impl KeyIndex {
     /// Returns up to `keys_max` keys from the start of the range, or `None` if the index does not
     /// cover that start at `revision`.
     pub(crate) fn read(&self, range: KeyRange<'_>, revision: u64, keys_max: usize) -> Option<IndexedPart> {
-        let Ranges { revision: newest, all, lists } = &mut *self.ranges.lock();
+        let Ranges { revision: newest, all, lists, .. } = &mut *self.ranges.lock();
         if revision > *newest || range.is_empty() {
             return None;
         }
@@ -149,9 +159,10 @@ impl KeyIndex {
     /// must choose the revision of its scan after this call.
     pub(crate) fn begin_fill(self: &Arc<Self>, range: KeyRange<'_>) -> Option<Fill> {
         self.remove_unused_ranges();
-        let Ranges { revision, all, lists } = &mut *self.ranges.lock();
+        let Ranges { revision, fills_from, all, lists } = &mut *self.ranges.lock();
         *lists += 1;
         if range.is_empty()
+            || revision < fills_from
             || all.len() >= self.limits.ranges_max
             || all.iter().any(|indexed| indexed.makes_redundant(range))
             || all.iter().filter(|indexed| overlap(indexed.tracked(), range)).count() >= OVERLAPS_MAX

@@ -34,6 +34,7 @@ use crate::state::tables::layout::{KeyValue, LayoutError, RecordHeader, is_ahead
 use crate::state::tables::lease::{self, LeaseStatus};
 use crate::state::tables::meta::ClusterMeta;
 use crate::state::tables::meta::{self, Progress};
+use crate::state::tables::restrictions::Restrictions;
 use crate::state::tables::session;
 use crate::state::tables::stored_response;
 use crate::state::work::rows_of;
@@ -69,6 +70,11 @@ struct Shared<E> {
     /// Whether access control is on.
     is_guarded: AtomicBool,
     access: RwLock<Arc<Access>>,
+    restrictions: RwLock<Arc<Restrictions>>,
+    /// Whether a migration is unfinished. Every request checks this, so it needs no lock.
+    is_migrating: AtomicBool,
+    /// The revision at which a migration has copied the keys, or zero.
+    copied_revision: AtomicU64,
 }
 
 /// The result of [`StateReader::lease_with_keys`].
@@ -106,6 +112,9 @@ impl<E: Engine> StateReader<E> {
                 time_ms,
                 is_guarded,
                 access,
+                restrictions: RwLock::default(),
+                is_migrating: AtomicBool::new(false),
+                copied_revision: AtomicU64::new(0),
             }),
             budget: None,
         }
@@ -152,6 +161,50 @@ impl<E: Engine> StateReader<E> {
             *self.shared.access.write() = access.clone();
             self.shared.is_guarded.store(access.is_on(), Ordering::Release);
         }
+    }
+
+    pub(crate) fn publish_restrictions(&self, restrictions: &Arc<Restrictions>) {
+        if !Arc::ptr_eq(&self.restrictions(), restrictions) {
+            *self.shared.restrictions.write() = restrictions.clone();
+            self.shared.is_migrating.store(restrictions.is_migrating(), Ordering::Release);
+            self.shared.copied_revision.fetch_max(restrictions.copied_revision(), Ordering::AcqRel);
+        }
+    }
+
+    /// Publishes that a migration replaces keys at `revision`. Called before the keys are written.
+    pub(crate) fn publish_copy(&self, revision: u64) {
+        self.shared.copied_revision.fetch_max(revision, Ordering::AcqRel);
+        self.counts().forget_through(revision);
+        self.key_index().forget_through(revision);
+    }
+
+    /// The alarms and the migration.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn restrictions(&self) -> Arc<Restrictions> {
+        self.shared.restrictions.read().clone()
+    }
+
+    /// Whether a migration is unfinished.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_migrating(&self) -> bool {
+        self.shared.is_migrating.load(Ordering::Acquire)
+    }
+
+    /// Checks that the changes of a revision were not lost in a migration. Unlike a compaction, a
+    /// migration also lacks the changes of the oldest readable revision.
+    ///
+    /// # Errors
+    /// [`ReadError::Compacted`] with the first revision whose changes are complete.
+    #[doc(hidden)]
+    pub fn check_not_copied(&self, requested: u64) -> Result<(), ReadError> {
+        let copied = self.shared.copied_revision.load(Ordering::Acquire);
+        // Revision 1 never has changes.
+        if requested > copied || copied <= 1 {
+            return Ok(());
+        }
+        Err(ReadError::Compacted { requested, compacted: self.compacted_revision().max(copied + 1) })
     }
 
     /// Users and roles.

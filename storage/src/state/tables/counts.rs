@@ -94,9 +94,15 @@ impl KeyCounts {
                 && let Some(oldest) = known.events.pop_front()
             {
                 known.event_bytes -= oldest.key.len() + ITEM_BYTES;
-                known.events_after = oldest.revision;
+                known.events_after = known.events_after.max(oldest.revision);
             }
         }
+    }
+
+    /// Forgets all counts, and learns no count at `revision` or before it, because keys are about to
+    /// change without a new revision.
+    pub(crate) fn forget_through(&self, revision: u64) {
+        *self.lock() = Known { events_after: revision + 1, ..Known::default() };
     }
 
     /// Counts the keys of a range at the revision at which `walk` reads.

@@ -206,6 +206,24 @@ impl Leases {
         Ok(id)
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.leases.is_empty()
+    }
+
+    /// Creates a lease that a migration has copied, or changes its time to live.
+    pub(crate) fn copy(&mut self, id: u64, ttl_ms: u64, keys_max: u32, now_ms: u64) {
+        let keys = self.leases.get(&id).map_or(0, |lease| lease.keys);
+        let ends_at_ms = now_ms.saturating_add(ttl_ms);
+        self.set(id, Some(Lease { ttl_ms, ends_at_ms, keys, keys_max, of_one_key: false }));
+    }
+
+    /// Renews every lease.
+    pub(crate) fn keep_all_alive(&mut self, now_ms: u64) {
+        for (id, lease) in self.leases.clone() {
+            self.set(id, Some(Lease { ends_at_ms: now_ms.saturating_add(lease.ttl_ms), ..lease }));
+        }
+    }
+
     /// Renews a lease, and returns its time to live.
     pub(crate) fn keep_alive(&mut self, id: u64, now_ms: u64) -> Result<u64, CommandOutcome> {
         let lease = *self.leases.get(&id).ok_or(CommandOutcome::LeaseUnknown { id })?;

@@ -5,5 +5,6 @@ pub(crate) mod counts;
 pub(crate) mod layout;
 pub(crate) mod lease;
 pub(crate) mod meta;
+pub(crate) mod restrictions;
 pub(crate) mod session;
 pub(crate) mod stored_response;

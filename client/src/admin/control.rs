@@ -1,0 +1,36 @@
+//! The requests with which `raftkv-cli` migrates from etcd (`protocol/proto/control.proto`). They are
+//! not part of the public API.
+
+use super::error_of;
+use crate::client::Client;
+use crate::error::Error;
+use crate::routing::policy::Failure;
+use prost::Message;
+pub use transport::proto::control::*;
+
+impl Client {
+    /// Sends a request to the leader. Retries are safe, because all of these requests are idempotent.
+    ///
+    /// # Errors
+    /// Fails without the role `root`, or if no leader responds within the client's timeout.
+    #[doc(hidden)]
+    pub async fn control(&self, kind: request::Kind) -> Result<Reply, Error> {
+        let request = &Request { kind: Some(kind) };
+        self.at_leader(|address| async move { self.control_at(&address, request).await }).await
+    }
+
+    /// Returns the settings of the node at this address.
+    ///
+    /// # Errors
+    /// [`Error::Unsupported`] from a node of an older version.
+    #[doc(hidden)]
+    pub async fn settings_at(&self, address: &str) -> Result<NodeSettings, Error> {
+        self.control_at(address, &Request { kind: Some(request::Kind::Settings(Empty {})) }).await
+    }
+
+    async fn control_at<T: Message + Default>(&self, address: &str, request: &Request) -> Result<T, Error> {
+        let reply = tokio::time::timeout(self.timeout(), self.maintain(address, request)).await;
+        let reply = reply.unwrap_or_else(|_| Err(error_of(address, Failure::Silent(self.timeout()))))?;
+        T::decode(reply).map_err(|_| error_of(address, Failure::Nonsense))
+    }
+}

@@ -1,0 +1,56 @@
+//! Applies the commands of an administrator, and changes alarms.
+
+use super::Run;
+use super::change::Stop;
+use crate::command::{Alarm, ControlCommand};
+use crate::state::engine::Engine;
+use crate::state::error::StateError;
+use crate::state::outcome::{CommandOutcome, TransactionOutcome};
+use crate::state::tables::restrictions::{ALARMS, ALARMS_MAX};
+use std::sync::Arc;
+
+impl<'a, E: Engine> Run<'a, E> {
+    pub(super) fn control(&mut self, command: &ControlCommand<'a>) -> Result<CommandOutcome, StateError> {
+        let staged = match command {
+            ControlCommand::RaiseAlarm(alarm) => self.set_alarm(*alarm, true),
+            ControlCommand::DisarmAlarm(alarm) => self.set_alarm(*alarm, false),
+            ControlCommand::Claim { source, owner } => self.claim_migration(*source, *owner),
+            ControlCommand::Step { owner, number, step } => self.migrate(*owner, *number, step),
+        };
+        match staged {
+            Ok(()) => self.commit().map(|()| self.control_outcome(true)),
+            Err(Stop::Refused(_)) => {
+                self.roll_back();
+                Ok(self.control_outcome(false))
+            }
+            Err(Stop::Failed(error)) => Err(error),
+        }
+    }
+
+    /// Refuses the current command unless its precondition holds.
+    pub(super) fn require(&self, holds: bool) -> Result<(), Stop> {
+        if holds { Ok(()) } else { Err(self.refusal()) }
+    }
+
+    pub(super) fn refusal(&self) -> Stop {
+        self.control_outcome(false).into()
+    }
+
+    fn control_outcome(&self, succeeded: bool) -> CommandOutcome {
+        let outcome = TransactionOutcome { succeeded, operations: Vec::new() };
+        CommandOutcome::Transaction { revision: self.progress.revision, outcome }
+    }
+
+    fn set_alarm(&mut self, alarm: Alarm, is_active: bool) -> Result<(), Stop> {
+        let alarms = &self.restrictions.alarms;
+        self.require(alarms.contains(&alarm) || (is_active && alarms.len() < ALARMS_MAX))?;
+        let alarms = &mut Arc::make_mut(self.restrictions).alarms;
+        if is_active {
+            alarms.insert(alarm);
+        } else {
+            alarms.remove(&alarm);
+        }
+        self.writer.meta(ALARMS, &self.restrictions.encode_alarms());
+        Ok(())
+    }
+}

@@ -1,0 +1,163 @@
+//! The alarms and the progress of a migration, both of which restrict what clients may write.
+//!
+//! Each is one row of `meta`, which is missing until it is first written:
+//!
+//! | key | value |
+//! |---|---|
+//! | `alarms` | for each alarm in ascending order: member ID (8), kind (1) |
+//! | `migration` | phase (1), source (8), owner (8), steps (8), copied revision (8), the next key to copy |
+
+use super::layout::LayoutError;
+use super::meta::take_u64;
+use crate::command::{Alarm, AlarmKind, Command};
+use crate::state::engine::{Engine, Table};
+use crate::state::error::{CorruptRow, StateError};
+use bytes::{BufMut, Bytes};
+use std::collections::BTreeSet;
+
+pub(crate) const ALARMS: &[u8] = b"alarms";
+pub(crate) const MIGRATION: &[u8] = b"migration";
+
+/// The maximum number of active alarms. This constant is part of format 6, because it affects
+/// outcomes.
+pub(crate) const ALARMS_MAX: usize = 256;
+
+/// The alarms and the migration of a state.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Restrictions {
+    /// The active alarms.
+    pub alarms: BTreeSet<Alarm>,
+    /// The latest migration, even if it has finished.
+    pub migration: Option<Migration>,
+}
+
+/// The progress of a migration from etcd.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Migration {
+    /// What is being done.
+    pub phase: MigrationPhase,
+    /// Identifies the etcd cluster and the prefix that is migrated.
+    pub source: u64,
+    /// The process that may send steps.
+    pub owner: u64,
+    /// The number of steps that have been applied.
+    pub steps: u64,
+    /// The revision at which the keys were copied, or zero before the first copy. The state does not
+    /// have the changes of this revision or of earlier revisions.
+    pub copied_revision: u64,
+    /// The first key that has not been copied yet.
+    pub next_key: Bytes,
+}
+
+/// The phases of a migration, in order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum MigrationPhase {
+    /// The state is reserved for the migration, and is still empty.
+    Claimed = 1,
+    /// The state has only a part of etcd's keys.
+    Copying = 2,
+    /// The state equals that of etcd at the same revision.
+    Following = 3,
+    /// Clients may write.
+    Finished = 4,
+}
+
+impl Restrictions {
+    pub(crate) fn load(engine: &impl Engine) -> Result<Restrictions, StateError> {
+        let corrupt = |key| move |cause| CorruptRow::new(Table::Meta, key, cause);
+        let alarms = decode_alarms(&engine.load(Table::Meta, ALARMS)?.unwrap_or_default()).map_err(corrupt(ALARMS))?;
+        let migration = engine.load(Table::Meta, MIGRATION)?.map(|row| Migration::decode(&row));
+        Ok(Restrictions { alarms, migration: migration.transpose().map_err(corrupt(MIGRATION))? })
+    }
+
+    /// The phase of the latest migration.
+    #[must_use]
+    pub fn phase(&self) -> Option<MigrationPhase> {
+        self.migration.as_ref().map(|migration| migration.phase)
+    }
+
+    /// Whether a migration has started and has not finished.
+    #[must_use]
+    pub fn is_migrating(&self) -> bool {
+        self.phase().is_some_and(|phase| phase != MigrationPhase::Finished)
+    }
+
+    /// Whether a migration has not copied all keys yet, so that reads would miss keys.
+    #[must_use]
+    pub fn is_incomplete(&self) -> bool {
+        matches!(self.phase(), Some(MigrationPhase::Claimed | MigrationPhase::Copying))
+    }
+
+    /// Whether an alarm of this kind is active.
+    #[must_use]
+    pub fn has_alarm(&self, kind: AlarmKind) -> bool {
+        self.alarms.iter().any(|alarm| alarm.kind == kind)
+    }
+
+    /// Whether neither clients nor the expiry of leases may create revisions.
+    pub(crate) fn is_frozen(&self) -> bool {
+        self.is_migrating() || self.has_alarm(AlarmKind::Corrupt)
+    }
+
+    /// Whether a command is refused. The alarms refuse the same requests as in etcd.
+    pub(crate) fn refuses(&self, command: &Command<'_>) -> bool {
+        match command {
+            Command::Put(_) | Command::GrantLease { .. } => self.is_migrating() || !self.alarms.is_empty(),
+            Command::Transaction { transaction, .. } => {
+                self.is_frozen() || (!self.alarms.is_empty() && transaction.puts())
+            }
+            Command::DeleteRange { .. } | Command::RevokeLease { .. } => self.is_frozen(),
+            Command::Compact { .. } => self.has_alarm(AlarmKind::Corrupt),
+            Command::RaiseFormat { .. }
+            | Command::KeepLeaseAlive { .. }
+            | Command::Expire { .. }
+            | Command::OpenSession { .. }
+            | Command::CloseSession { .. }
+            | Command::ChangeAccess(_) => false,
+        }
+    }
+
+    pub(crate) fn copied_revision(&self) -> u64 {
+        self.migration.as_ref().map_or(0, |migration| migration.copied_revision)
+    }
+
+    pub(crate) fn encode_alarms(&self) -> Vec<u8> {
+        let encode = |alarm: &Alarm| alarm.member.to_be_bytes().into_iter().chain([alarm.kind as u8]);
+        self.alarms.iter().flat_map(encode).collect()
+    }
+}
+
+fn decode_alarms(row: &[u8]) -> Result<BTreeSet<Alarm>, LayoutError> {
+    let (alarms, []) = row.as_chunks::<9>() else { return Err(LayoutError::Short { bytes: row.len() }) };
+    let decode = |&[member @ .., found]: &[u8; 9]| {
+        let kind = AlarmKind::from_number(found.into()).ok_or(LayoutError::Format { found })?;
+        Ok(Alarm { member: u64::from_be_bytes(member), kind })
+    };
+    alarms.iter().map(decode).collect()
+}
+
+impl Migration {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut row = vec![self.phase as u8];
+        [self.source, self.owner, self.steps, self.copied_revision].into_iter().for_each(|number| row.put_u64(number));
+        row.put_slice(&self.next_key);
+        row
+    }
+
+    fn decode(row: &[u8]) -> Result<Migration, LayoutError> {
+        use MigrationPhase::{Claimed, Copying, Finished, Following};
+        let (&found, mut rest) = row.split_first().ok_or(LayoutError::Short { bytes: 0 })?;
+        let phase = [Claimed, Copying, Following, Finished].into_iter().find(|phase| *phase as u8 == found);
+        Ok(Migration {
+            phase: phase.ok_or(LayoutError::Format { found })?,
+            source: take_u64(&mut rest)?,
+            owner: take_u64(&mut rest)?,
+            steps: take_u64(&mut rest)?,
+            copied_revision: take_u64(&mut rest)?,
+            next_key: Bytes::copy_from_slice(rest),
+        })
+    }
+}
