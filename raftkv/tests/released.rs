@@ -115,6 +115,19 @@ async fn data_of_format_5_opens_whole() {
     opens_whole("format-5", 5).await;
 }
 
+/// This state was migrated from etcd at revision 23, and has an alarm.
+#[tokio::test(flavor = "multi_thread")]
+async fn data_of_format_6_opens_whole() {
+    let mut cluster = provision("format-6");
+    cluster.start_all().await;
+    assert!(
+        cluster.sh("raftkv-cli export").trim()
+            == fs::read_to_string(released("format-6.ndjson".to_owned())).unwrap().trim()
+    );
+    cluster.says("raftkv-cli put k v", 5, "the alarm NOSPACE was raised");
+    cluster.says("raftkv-cli watch --prefix k/ --from-rev 23", 1, "compacted");
+}
+
 /// This directory also has the cluster's keys, and a receipt that was issued when it was written.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_audited_log_of_format_5_goes_on() {

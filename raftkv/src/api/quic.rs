@@ -18,6 +18,8 @@ use transport::{
 /// Passes the requests of the native protocol to the service or to the maintenance tasks.
 pub(crate) struct QuicApi {
     pub(crate) service: Arc<Service<ServerHost>>,
+    /// The service for requests that other members forward from their HTTPS ports.
+    pub(crate) api_service: Arc<Service<ServerHost>>,
     pub(crate) maintenance: Arc<Maintenance>,
 }
 
@@ -44,10 +46,12 @@ impl ClientService for QuicApi {
     }
 
     fn call(&self, client: &Identity, request: Request, responder: Responder) {
-        if client.node_id().is_some() {
+        let is_forwarded = client.node_id().is_some();
+        if is_forwarded {
             self.service.host().commit_notifications.suspend_coalescing();
         }
-        request_times::call(&self.service, requester(client), request, QuicAnswer(responder));
+        let service = if is_forwarded { &self.api_service } else { &self.service };
+        request_times::call(service, requester(client), request, QuicAnswer(responder));
     }
 
     fn gets(&self, client: &Identity, gets: Vec<(wire::GetRequest, Responder)>) {
@@ -57,11 +61,15 @@ impl ClientService for QuicApi {
 
     fn call_of_user(&self, user: &str, request: Request, responder: Responder) {
         self.service.host().commit_notifications.suspend_coalescing();
-        request_times::call(&self.service, Requester::User(user), request, QuicAnswer(responder));
+        request_times::call(&self.api_service, Requester::User(user), request, QuicAnswer(responder));
     }
 
     fn admin(&self, client: &Identity, request: admin::Request) -> AdminReply {
         Box::pin(self.maintenance.clone().answer(client.clone(), request))
+    }
+
+    fn control(&self, client: &Identity, request: bytes::Bytes) -> AdminReply {
+        Box::pin(self.maintenance.clone().control(client.clone(), request))
     }
 
     fn enrol(&self, request: admin::EnrolRequest) -> AdminReply {

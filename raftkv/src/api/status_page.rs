@@ -13,7 +13,7 @@ use crate::node::status::NodeStatus;
 use crate::service::ServerHost;
 use axum::body::{Body, to_bytes};
 use axum::extract::State;
-use axum::http::{Request, StatusCode, header};
+use axum::http::{HeaderMap, Request, StatusCode, header};
 use axum::routing::get;
 use axum::{Json, Router};
 use hyper::client::conn::http1;
@@ -105,8 +105,8 @@ async fn health(State(page): State<StatusPage>) -> Result<&'static str, Refusal>
     }
 }
 
-async fn metrics(State(page): State<StatusPage>) -> Result<MetricsPage, Refusal> {
-    metrics_page(&page.host, &page.diagnostics).await.ok_or(STOPPING)
+async fn metrics(State(page): State<StatusPage>, headers: HeaderMap) -> Result<MetricsPage, Refusal> {
+    metrics_page(&page.host, &page.diagnostics, &headers).await.ok_or(STOPPING)
 }
 
 /// Fetches the status from the status page at `address`. Returns `None` if the node does not

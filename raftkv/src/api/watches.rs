@@ -9,14 +9,15 @@
 mod catching_up;
 
 use crate::clock::Freshness;
+use crate::node::blocking::blocking;
 use crate::node::watches::{Progress, Watching};
 use crate::service::{ServerHost, readable};
 use catching_up::CatchingUp;
 use replica::access::{Permissions, Requester};
 use replica::driver::WriteRefusal;
-use replica::requests::{ReadLevel, Refused, error, removed};
+use replica::requests::{ReadLevel, Refused, check_complete, error, removed};
 use replica::service::{Service, read_failed};
-use replica::watch::{Step, WatchFilter, first_revision, watch_event, watch_filter};
+use replica::watch::{Step, WatchFilter, first_revision, skip_copied_history, watch_event, watch_filter};
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::fmt::Display;
@@ -157,7 +158,7 @@ impl Watch {
         if self.host.removal.is_known() {
             return Err(End::Removed);
         }
-        let from = first_revision(self.from, &self.host.shared.reader()).map_err(End::Failed)?;
+        let from = self.first_revision().await?;
         self.permit().map_err(End::Refused)?;
         let watching = self.host.watches.add(self.filter.clone(), from);
         sink.begun(watching.progress());
@@ -165,6 +166,19 @@ impl Watch {
         loop {
             self.advance(&watching, &mut sender).await?;
         }
+    }
+
+    async fn first_revision(&self) -> Result<u64, End> {
+        let reader = self.host.shared.reader();
+        check_complete(&reader).map_err(End::Refused)?;
+        let Some(from) = self.from.filter(|from| reader.check_not_copied(*from).is_err()) else {
+            return first_revision(self.from, &reader).map_err(End::Failed);
+        };
+        // The outcome depends on the key, so only a client that may read the key may learn it.
+        self.permit().map_err(End::Refused)?;
+        let filter = self.filter.clone();
+        let first = blocking(move || first_revision(Some(skip_copied_history(&filter, from, &reader)?), &reader));
+        first.await.map_err(End::Failed)
     }
 
     /// Checks that the client may read the keys. This is called after events are fetched and before

@@ -2,10 +2,15 @@
 
 use super::{Config, within};
 use serde::Deserialize;
+use std::net::SocketAddr;
 use transport::HttpsOptions;
 
 /// The default of etcd's `--max-txn-ops`.
 const ETCD_OPERATIONS_MAX: u32 = 128;
+/// The default of etcd's `--max-request-bytes`.
+const ETCD_REQUEST_BYTES_MAX: u64 = 3 << 19;
+/// The default of `api.delete_keys_max`.
+const DELETE_KEYS_MAX: u32 = 2_500_000;
 
 /// The section `[api]`. It applies only to the port `node.listen_api`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
@@ -16,6 +21,14 @@ pub struct ApiConfig {
     /// each of its branches. 1 to `cluster.limits.transaction_operations_max`. `None` means 128, as
     /// in etcd.
     pub etcd_transaction_operations_max: Option<u32>,
+    /// The maximum number of keys that one request may delete. 1,000 to 100,000,000. `None` means
+    /// 2,500,000.
+    pub delete_keys_max: Option<u32>,
+    /// Whether `/metrics` also has the metrics of etcd. Default false.
+    pub etcd_metrics: bool,
+    /// A second address for the HTTPS port, which the node binds as soon as a migration from etcd has
+    /// finished and the address is free.
+    pub listen_after_migration: Option<SocketAddr>,
     /// Whether clients may use TLS 1.2. Default false.
     pub allow_tls12: bool,
     /// Whether clients may present an X.509 version 1 certificate that a CA in `tls.api_client_ca`
@@ -29,9 +42,19 @@ pub struct ApiConfig {
     pub insecure_allow_plaintext: bool,
 }
 
+impl Config {
+    pub(crate) fn etcd_request_bytes_max(&self) -> u64 {
+        self.node.etcd_request_bytes_max.unwrap_or(ETCD_REQUEST_BYTES_MAX)
+    }
+}
+
 impl ApiConfig {
-    pub(crate) fn etcd_operations_max(&self) -> usize {
-        self.etcd_transaction_operations_max.unwrap_or(ETCD_OPERATIONS_MAX) as usize
+    pub(crate) fn etcd_operations_max(&self) -> u32 {
+        self.etcd_transaction_operations_max.unwrap_or(ETCD_OPERATIONS_MAX)
+    }
+
+    pub(crate) fn delete_keys_max(&self) -> u32 {
+        self.delete_keys_max.unwrap_or(DELETE_KEYS_MAX)
     }
 
     pub(crate) fn https(&self) -> HttpsOptions {
@@ -65,6 +88,18 @@ impl ApiConfig {
                            certificate of the CA that has signed them";
             return Err(("api.allow_x509_v1", problem.to_owned()));
         }
+        if let Some(address) = self.listen_after_migration {
+            let key = "api.listen_after_migration";
+            if config.node.listen_api.is_some_and(|api| api.port() == address.port()) {
+                return Err((key, "the port must differ from that of node.listen_api; use etcd's port".to_owned()));
+            }
+            if config.node.api_plaintext && !self.insecure_allow_plaintext && !address.ip().is_loopback() {
+                let problem = "node.api_plaintext allows clients without TLS only on loopback; use a loopback \
+                               address, or set api.insecure_allow_plaintext";
+                return Err((key, problem.to_owned()));
+            }
+        }
+        within("api.delete_keys_max", self.delete_keys_max().into(), 1_000, 100_000_000)?;
         let Some(operations) = self.etcd_transaction_operations_max else { return Ok(()) };
         let most = config.cluster.limits.transaction_operations_max;
         within("api.etcd_transaction_operations_max", operations.into(), 1, most.into()).map_err(|(key, problem)| {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use protocol::formats::{date, unix_seconds};
 use replica::failure::FatalError;
-use replica::requests::{Refused, error};
+use replica::requests::{Refused, check_complete, error};
 use replica::shared_state::SharedState;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -31,7 +31,7 @@ const IDLE_MAX: Duration = Duration::from_secs(600);
 const IDLE_MAX_WHEN_FULL: Duration = Duration::from_secs(3);
 
 /// The checkpoints that are being downloaded.
-pub(super) struct Downloads {
+pub(crate) struct Downloads {
     /// The directory for the checkpoints. It is emptied whenever the node starts.
     folder: PathBuf,
     slots: Arc<Semaphore>,
@@ -90,7 +90,7 @@ impl Downloads {
         }
     }
 
-    pub(super) fn read(&self, block: wire::SnapshotBlock) -> Result<Vec<u8>, Refused> {
+    pub(crate) fn read(&self, block: wire::SnapshotBlock) -> Result<Vec<u8>, Refused> {
         let source = self.lock().get_mut(&block.id).map(|download| {
             download.last_read = Instant::now();
             download.source.clone()
@@ -101,11 +101,12 @@ impl Downloads {
             .map_err(|cause| error(ErrorCode::Internal, format!("cannot read the snapshot: {cause}")))
     }
 
-    pub(super) fn close(&self, id: u64) {
+    pub(crate) fn close(&self, id: u64) {
         self.lock().remove(&id);
     }
 
-    pub(super) fn open(&self, check: bool) -> Result<wire::Snapshot, Refused> {
+    pub(crate) fn open(&self, check: bool) -> Result<wire::Snapshot, Refused> {
+        check_complete(&self.state.reader())?;
         if self.slots.available_permits() == 0 {
             self.remove_idle(IDLE_MAX_WHEN_FULL);
         }

@@ -202,9 +202,16 @@ async fn own_hashes(checker: &Checker, revision: u64) -> Option<(Hashes, Duratio
     let chained = remembered.map(|state| (state.applied.index.0, state.state_hash.to_vec().into())).collect();
     let (reader, began, waiting) = (shared.reader(), Instant::now(), Arc::new(()));
     let is_wanted = Arc::downgrade(&waiting);
-    let content = blocking(move || hash_content(&reader, revision, &is_wanted)).await;
+    // While a migration copies keys, members hold different keys at the same revision.
+    if reader.restrictions().is_incomplete() {
+        return None;
+    }
+    let hashed = reader.clone();
+    let content = blocking(move || hash_content(&hashed, revision, &is_wanted)).await;
     let content = content.map_err(|cause| report_damage(cause, &checker.failures)).ok()?;
-    Some((Hashes { content, chained }, began.elapsed()))
+    // A copy may have started meanwhile, at this revision or at a later one.
+    let is_valid = !reader.restrictions().is_incomplete() && reader.check_not_copied(revision + 1).is_ok();
+    is_valid.then(|| (Hashes { content, chained }, began.elapsed()))
 }
 
 /// Hashes all keys and values at `revision`. The hash is part of the protocol, so all versions must

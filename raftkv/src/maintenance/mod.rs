@@ -11,9 +11,13 @@ mod audit;
 mod backups;
 mod certificates;
 mod consistency;
+mod control;
 mod invitations;
 mod peers;
 
+pub(crate) use backups::Downloads;
+
+use crate::config::Settings;
 use crate::metrics::Metrics;
 use crate::node::blocking::blocking;
 use crate::node::disk::data_directory::Recovered;
@@ -22,7 +26,6 @@ use crate::service::caller::Caller;
 use crate::service::{ServerHost, readable};
 use access::check_root;
 use audit::Auditor;
-use backups::Downloads;
 use bytes::Bytes;
 use certificates::Renewer;
 use consistency::{Checker, Comparisons};
@@ -32,7 +35,7 @@ use prost::Message;
 use raft::{LogRange, NodeId};
 use replica::marker::Marker;
 use replica::moves::MovesNote;
-use replica::requests::{ReadLevel, Refused, error};
+use replica::requests::{ReadLevel, Refused, error, restriction};
 use replica::service::Service;
 use std::sync::Arc;
 use storage::wal::LogReader;
@@ -41,6 +44,7 @@ use storage::wal::disk::Disk;
 use tokio::task::JoinSet;
 use transport::proto::admin::{self as wire, request::Kind};
 use transport::proto::client::ErrorCode;
+use transport::proto::control::NodeSettings;
 use transport::{Identity, PeerLinks};
 
 /// Owns the maintenance tasks of a node, and routes maintenance requests to them.
@@ -55,7 +59,9 @@ pub(crate) struct Maintenance {
     log: LogReader,
     /// The data directory, for marker files.
     disk: Arc<dyn Disk>,
-    security: wire::SecurityWarnings,
+    /// A warning for each insecure setting.
+    warnings: Vec<String>,
+    settings: NodeSettings,
 }
 
 impl Maintenance {
@@ -63,7 +69,7 @@ impl Maintenance {
         caller: Caller,
         recovered: &Recovered,
         metrics: Arc<Metrics>,
-        warnings: Vec<String>,
+        settings: &Settings,
     ) -> Maintenance {
         let caller = Arc::new(caller);
         let (service, host) = (caller.service(), caller.service().host());
@@ -109,7 +115,8 @@ impl Maintenance {
             }),
             log: recovered.log.reader(),
             disk: recovered.disk.clone(),
-            security: wire::SecurityWarnings { warnings },
+            warnings: settings.api.warnings(),
+            settings: control::node_settings(settings),
             peers,
             caller,
         }
@@ -133,15 +140,15 @@ impl Maintenance {
     }
 
     pub(crate) async fn answer(self: Arc<Self>, client: Identity, request: wire::Request) -> Result<Bytes, Refused> {
-        let unknown = || {
-            error(
-                ErrorCode::Unsupported,
-                "this node does not support the request, because the client is newer than the node",
-            )
-        };
-        let reply = match request.kind.ok_or_else(unknown)? {
+        let reply = match request.kind.ok_or_else(unsupported)? {
             Kind::Certificates(_) => {
-                [self.renewer.certificates.status().encode_to_vec(), self.security.encode_to_vec()].concat()
+                let restriction = restriction(&self.service().host().shared.reader().restrictions());
+                let warnings = self.warnings.iter().cloned().chain(restriction.map(|it| it.message)).collect();
+                [
+                    self.renewer.certificates.status().encode_to_vec(),
+                    wire::SecurityWarnings { warnings }.encode_to_vec(),
+                ]
+                .concat()
             }
             Kind::Order(order) => self.renewer.execute(order).await?.encode_to_vec(),
             Kind::Renew(keys) => self.renewer.sign_for(NodeId(self.peers.member(&client)?.id), keys)?.encode_to_vec(),
@@ -162,10 +169,19 @@ impl Maintenance {
             }
             Kind::LogEnd(_) => self.log_end().await?.encode_to_vec(),
             Kind::Audit(request) => {
-                audit::answer(self.auditor.clone(), &client, request.kind.ok_or_else(unknown)?).await?
+                audit::answer(self.auditor.clone(), &client, request.kind.ok_or_else(unsupported)?).await?
             }
         };
         Ok(reply.into())
+    }
+
+    /// Handles a request about alarms or the migration from etcd.
+    pub(crate) async fn control(self: Arc<Self>, client: Identity, request: Bytes) -> Result<Bytes, Refused> {
+        control::answer(self.service(), self.settings, &client, request).await.map(Bytes::from)
+    }
+
+    pub(crate) fn downloads(&self) -> Arc<Downloads> {
+        self.downloads.clone()
     }
 
     /// Issues certificates in exchange for a token.
@@ -203,4 +219,8 @@ impl Maintenance {
         };
         Ok(wire::LogEnd { term: term.0, index: last.0 })
     }
+}
+
+fn unsupported() -> Refused {
+    error(ErrorCode::Unsupported, "this node does not support the request, because the client is newer than the node")
 }

@@ -14,8 +14,8 @@ pub(crate) use histogram::Histogram;
 pub(crate) use proposals::Proposals;
 
 use crate::clock::Clock;
-use prometheus_client::encoding::text::encode_registry;
 use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Metric, Registry};
 use round_trips::RoundTrips;
@@ -58,6 +58,8 @@ pub(crate) struct Metrics {
     pub(crate) snapshot_received_bytes: Counter,
     /// The round-trip times to the other nodes.
     pub(crate) round_trips: RoundTrips,
+    /// The messages that could not be sent to each peer.
+    pub(crate) send_failures: Family<PeerLabel, Counter>,
     /// Whether the other nodes have the same state.
     pub(crate) state_hashes: StateHashes,
 }
@@ -101,15 +103,23 @@ impl Metrics {
                 "Number of snapshot bytes that this node has received",
             ),
             round_trips: RoundTrips::new(clock, first_timestamp),
+            send_failures: Family::default(),
             state_hashes: StateHashes::default(),
             registry,
         }
     }
 
-    /// Appends all recorded metrics to `out`, in the OpenMetrics text format.
-    pub(crate) fn encode(&self, out: &mut String) {
-        encode_registry(out, &self.registry).expect("writing to a string cannot fail");
+    /// The recorded metrics.
+    pub(crate) fn registry(&self) -> &Registry {
+        &self.registry
     }
+}
+
+/// The label with which etcd's metrics name a peer. The ID is decimal.
+pub(crate) type PeerLabel = [(&'static str, u64); 1];
+
+pub(crate) fn peer_label(peer: raft::NodeId) -> PeerLabel {
+    [("To", peer.0)]
 }
 
 fn registered<M: Metric + Clone>(registry: &mut Registry, name: &str, help: &str, metric: M) -> M {

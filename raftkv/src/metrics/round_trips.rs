@@ -5,8 +5,10 @@
 //! immediately, or as soon as the entries in the message are on disk. The age of the timestamp in a
 //! response is therefore the round-trip time, which under load includes the follower's fdatasync.
 
+use super::{Histogram, PeerLabel, peer_label};
 use crate::clock::Clock;
 use parking_lot::RwLock;
+use prometheus_client::metrics::family::Family;
 use raft::{Body, Instant, Message, NodeId};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,12 +26,25 @@ pub(crate) struct RoundTrips {
     first_timestamp: u64,
     /// The smoothed times, in nanoseconds. The write lock is taken only to add a peer.
     peers: RwLock<BTreeMap<NodeId, AtomicU64>>,
+    histograms: Histograms,
 }
+
+type Histograms = Family<PeerLabel, Histogram, fn() -> Histogram>;
 
 impl RoundTrips {
     /// Creates an empty set of measurements for a driver with this clock and this first timestamp.
     pub(crate) fn new(clock: Clock, first_timestamp: u64) -> RoundTrips {
-        RoundTrips { clock, first_timestamp, peers: RwLock::default() }
+        RoundTrips {
+            clock,
+            first_timestamp,
+            peers: RwLock::default(),
+            histograms: Family::new_with_constructor(Histogram::of_durations),
+        }
+    }
+
+    /// All measurements for each peer.
+    pub(crate) fn histograms(&self) -> Histograms {
+        self.histograms.clone()
     }
 
     /// Takes a measurement from a received message, if it is a response to an append.
@@ -51,6 +66,7 @@ impl RoundTrips {
     }
 
     fn measured(&self, peer: NodeId, time: Duration) {
+        self.histograms.get_or_create(&peer_label(peer)).observe(time);
         let nanos = u64::try_from(time.as_nanos()).expect("a round-trip time is at most AGE_MAX");
         if let Some(known) = self.peers.read().get(&peer) {
             let before = known.load(Ordering::Relaxed);

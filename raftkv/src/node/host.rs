@@ -99,6 +99,7 @@ impl Host for ThreadHost {
         let Some(message) = self.commit_notifications.pass(to, message, &self.links) else { return };
         if let Err(error) = self.links.send_signed(to, message, signed_vote) {
             tracing::trace!(%error, "a message was not sent");
+            self.metrics.send_failures.get_or_create(&crate::metrics::peer_label(to)).inc();
             self.inbox.push(Input::Unreachable { peer: to });
         }
     }

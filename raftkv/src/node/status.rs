@@ -238,6 +238,11 @@ impl StatusReporter {
 }
 
 impl NodeStatus {
+    /// The size that the state can reach before it fills the quota or the disk.
+    pub(crate) fn capacity_bytes(&self) -> u64 {
+        self.quota_bytes.unwrap_or(u64::MAX).min(self.state_bytes + self.disk_free_bytes)
+    }
+
     /// Whether the node was removed from the cluster.
     pub(crate) fn is_removed(&self) -> bool {
         self.standing == Standing::Removed.name()

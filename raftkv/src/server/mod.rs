@@ -25,6 +25,7 @@
 mod handles;
 mod network;
 mod stopping;
+mod take_over;
 mod threads;
 
 use crate::config::{Config, Settings};
@@ -110,9 +111,8 @@ impl Server {
         observer: Box<dyn Observer>,
         bootstrap: Bootstrap,
     ) -> Result<Server, StartError> {
-        let Settings { config, api } = settings;
-        let warnings = api.warnings();
-        for warning in &warnings {
+        let Settings { config, api } = settings.clone();
+        for warning in api.warnings() {
             tracing::warn!("{warning}");
         }
         let certificates = Arc::new(Certificates::load(&config, api.https())?);
@@ -127,7 +127,7 @@ impl Server {
 
         let links = network::connect_to_peers(&config, &recovered, &handles, &driver_thread)?;
         let caller = Caller::new(handles.service.clone(), credentials.clone(), role.clone());
-        let maintenance = Arc::new(Maintenance::new(caller, &recovered, handles.metrics.clone(), warnings));
+        let maintenance = Arc::new(Maintenance::new(caller, &recovered, handles.metrics.clone(), &settings));
         let listeners =
             network::listen(&config, api, recovered.log.reader(), &handles, &links, maintenance.clone()).await?;
 

@@ -1,25 +1,27 @@
 //! Binds the ports of a node, and connects it to the other members.
 
 use super::handles::Handles;
+use super::take_over::{bind, bind_after_migration};
 use crate::api::http::{ApiListener, Diagnostics, HttpApi};
 use crate::api::quic::QuicApi;
 use crate::api::status_page::{self, StatusPage};
 use crate::config::{ApiConfig, Config, check_new_address};
-use crate::maintenance::Maintenance;
+use crate::maintenance::{Downloads, Maintenance};
 use crate::node::disk::data_directory::Recovered;
 use crate::node::disk::descriptors::Descriptors;
 use crate::node::peers::introductions::IncarnationChecker;
 use crate::node::peers::removal::recall_refusal;
 use crate::node::peers::snapshots::LocalSnapshots;
 use crate::node::threads::driver::DriverThread;
+use crate::service::ServerHost;
+use futures_util::future::{FutureExt, pending};
 use proof::SignedVote;
 use replica::driver::Input;
 use replica::error::StartError;
 use replica::marker::Marker;
 use replica::members::MemberView;
-use rustix::io::Errno;
+use replica::service::Service;
 use std::io;
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 use storage::identity::DataDirectory;
@@ -69,18 +71,22 @@ pub(super) async fn listen(
     links: &Arc<PeerLinks>,
     maintenance: Arc<Maintenance>,
 ) -> Result<Listeners, StartError> {
-    let quic =
-        start_listener(config, handles.credentials(), QuicApi { service: handles.service.clone(), maintenance })?;
+    // Native clients keep the lower limit, because they split a large delete into steps.
+    let api_service = Arc::new(handles.service.with_delete_keys_max(api.delete_keys_max()));
+    let downloads = maintenance.downloads();
+    let quic = QuicApi { service: handles.service.clone(), api_service: api_service.clone(), maintenance };
+    let quic = start_listener(config, handles.credentials(), quic)?;
     links.serve_members(&quic);
     let diagnostics = Arc::new(Diagnostics {
         log,
         metrics: handles.metrics.clone(),
         links: links.clone(),
         udp_ports: [config.listen_client().port(), config.listen_peer().port()],
+        grpc: api.etcd_metrics.then(Arc::default),
     });
     let status_page =
         start_http(config, StatusPage { host: handles.host().clone(), diagnostics: diagnostics.clone() }).await?;
-    let https = start_api(config, api, handles, diagnostics).await?;
+    let https = start_api(config, api, handles, api_service, downloads, diagnostics).await?;
     Ok(Listeners { quic, status_page, https })
 }
 
@@ -230,29 +236,28 @@ async fn start_api(
     config: &Config,
     api: ApiConfig,
     handles: &Handles,
+    service: Arc<Service<ServerHost>>,
+    downloads: Arc<Downloads>,
     diagnostics: Arc<Diagnostics>,
 ) -> Result<Option<ApiListener>, StartError> {
     let credentials = handles.credentials();
     let Some((address, tls)) = config.node.listen_api.zip(handles.host().certificates.https()) else {
         return Ok(None);
     };
-    let listener = match tokio::net::TcpListener::bind(address).await {
-        // As on the other ports, `[::]` falls back to IPv4 on a machine without IPv6.
-        Err(error) if address.ip().is_unspecified() && Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) => {
-            tokio::net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, address.port())).await
-        }
-        bound => bound,
-    };
-    let listener = listener.map_err(|error| StartError::Listen {
+    let listener = bind(address).await.map_err(|error| StartError::Listen {
         address,
         what: "node.listen_api, TCP",
         cause: error.to_string(),
     })?;
     let handler =
-        HttpApi::new(config, api, handles.service.clone(), credentials.clone(), handles.role.clone(), diagnostics)
-            .handler();
+        HttpApi::new(config, api, service, credentials.clone(), handles.role.clone(), downloads, diagnostics).handler();
+    let second = match api.listen_after_migration {
+        Some(address) => bind_after_migration(handles.host().clone(), address).boxed(),
+        None => pending().boxed(),
+    };
     Ok(Some(ApiListener::start(
         listener,
+        second,
         tls,
         config.node.api_plaintext || api.insecure_allow_plaintext,
         credentials.identity().cluster.clone(),

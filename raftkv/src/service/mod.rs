@@ -2,6 +2,7 @@
 //! only the process knows.
 
 pub(crate) mod caller;
+pub(crate) mod control;
 pub(crate) mod draining;
 pub(crate) mod leader_wait;
 pub(crate) mod long_reads;

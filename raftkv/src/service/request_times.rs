@@ -57,6 +57,16 @@ impl RequestTimes {
         registry.register("request_errors", "Number of reads and writes that returned an error", self.errors.clone());
     }
 
+    pub(crate) fn writes_in_progress(&self) -> u64 {
+        self.writes_in_progress.get().max(0).unsigned_abs()
+    }
+
+    /// The number of requests that failed because the cluster did not complete them in time.
+    pub(crate) fn uncommitted(&self) -> u64 {
+        let codes = [ErrorCode::OutcomeUnknown, ErrorCode::Timeout, ErrorCode::Unavailable];
+        codes.into_iter().map(|code| self.by_code[code as usize].get()).sum()
+    }
+
     /// Counts an error that a client gets.
     pub(crate) fn count(&self, error: &wire::Error) {
         self.by_code[error.code() as usize].inc();

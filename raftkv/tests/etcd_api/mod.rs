@@ -6,6 +6,7 @@ mod bursts;
 mod elections;
 mod forwarding;
 mod limits;
+mod maintenance;
 mod mixed_locks;
 mod settings;
 mod slow_watches;
@@ -221,7 +222,7 @@ async fn calls_can_be_made_in_json() {
         ("/v3beta/kv/put", "{}", 400, "etcdserver: key is not provided"),
         ("/v3/lease/revoke", r#"{"ID": 5}"#, 404, "etcdserver: requested lease not found"),
         ("/v3/kv/nothing", "{}", 404, "Not Found"),
-        ("/v3/maintenance/snapshot", "", 501, "raftkv-cli snapshot save"),
+        ("/v3/cluster/member/add", "", 501, "raftkv-cli member add"),
     ] {
         let (answered, error) = json(&cluster, path, body).await;
         assert!(error["message"].as_str().unwrap().contains(message), "{path}: {error}");

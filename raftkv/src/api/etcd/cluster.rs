@@ -10,7 +10,7 @@ use etcd_api::etcdserverpb::{
     MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
 };
 use replica::requests::ReadLevel;
-use storage::state::Access;
+use storage::state::{Access, MigrationPhase};
 use tonic::{Request, Response, Status};
 use transport::proto::client as wire;
 use wire::ErrorCode;
@@ -78,7 +78,9 @@ impl EtcdApi {
     /// TCP. If this node uses a different port, the other members are assumed to use that port too.
     fn member(&self, member: &wire::Member) -> Member {
         let scheme = if self.client.is_plaintext { "http" } else { "https" };
-        let client_url = match self.api_port.zip(member.client_address.rsplit_once(':')) {
+        let is_migrated = self.host().shared.reader().restrictions().phase() == Some(MigrationPhase::Finished);
+        let port = self.port_after_migration.filter(|_| is_migrated).or(self.api_port);
+        let client_url = match port.zip(member.client_address.rsplit_once(':')) {
             Some((port, (host, _))) => format!("{scheme}://{host}:{port}"),
             None => format!("{scheme}://{}", member.client_address),
         };

@@ -10,7 +10,7 @@
 //!
 //! The limits on connections are those of the HTTPS port.
 
-use super::errors::{request_too_large, timed_out, too_many_requests};
+use super::errors::{request_too_large, timed_out, too_many_requests, try_another_member};
 use super::kv::ranges::RangeAnswer;
 use super::watch::NotAdmitted;
 use super::{EtcdApi, LOGIN_PATHS, WatchPriority};
@@ -226,7 +226,12 @@ impl EtcdApi {
         request: Request,
     ) -> Response {
         let api = EtcdApi { shared: self.shared.clone(), client, priority };
-        api.answer_call(request).await.unwrap_or_else(Status::into_http)
+        let (request, call) = match &self.metrics {
+            Some(metrics) => metrics.start(request),
+            None => (request, None),
+        };
+        let answer = api.answer_call(request).await.unwrap_or_else(Status::into_http);
+        if let Some(call) = call { call.respond(answer) } else { answer }
     }
 
     /// Handles a call from a client that must log in first. As in etcd, a watch stream still opens
@@ -250,6 +255,7 @@ impl EtcdApi {
         self.check_leader(&head.headers).await?;
         let uri = head.uri.clone();
         let (service, method) = service_and_method(uri.path());
+        self.check_open(service).await?;
         if has_request_stream(uri.path()) {
             return Ok(hold_slot(
                 slot,
@@ -286,7 +292,7 @@ impl EtcdApi {
                 let answer =
                     Box::pin(self.dispatch(service, method, Request::from_parts(head, message.into()), bytes_max))
                         .await?;
-                if matches!(method, "RangeStream" | "Observe") {
+                if matches!(method, "RangeStream" | "Observe" | "Snapshot") {
                     return Ok(hold_slot(slot, answer));
                 }
                 answer.into_body().collect().await.map_err(|error| Status::internal(error.to_string()))?.to_bytes()
@@ -296,6 +302,22 @@ impl EtcdApi {
         // failed.
         let answer = limits.hold(answer).ok_or_else(timed_out)?;
         Ok(respond(iter([Ok(with_permit(answer, slot))])))
+    }
+
+    /// Refuses calls about keys and leases during a migration. etcd may have newer data, so even a
+    /// read could miss a write that the same client has made there.
+    async fn check_open(&self, service: &str) -> Result<(), Status> {
+        let shared = &self.host().shared;
+        let has_data = || {
+            ![cluster_server::SERVICE_NAME, maintenance_server::SERVICE_NAME, auth_server::SERVICE_NAME]
+                .contains(&service)
+        };
+        if !shared.reader().is_migrating() || !has_data() {
+            return Ok(());
+        }
+        // The migration may have just finished on the leader.
+        Box::pin(self.caller.catch_up()).await;
+        if shared.reader().is_migrating() { Err(try_another_member()) } else { Ok(()) }
     }
 
     /// Calls a service. The service is created for this client, so every method knows its caller.

@@ -11,6 +11,7 @@ use axum::{Json, Router};
 use replica::requests::ReadLevel;
 use serde::Serialize;
 use std::sync::Arc;
+use storage::command::AlarmKind;
 use tokio::time::timeout;
 use tonic::service::Routes;
 use tonic_health::server::health_reporter;
@@ -48,11 +49,18 @@ impl EtcdApi {
         if self.host().certificates.in_use().has_expired() {
             return Some(crate::node::certificates::EXPIRED.trim_end().to_owned());
         }
-        if status.full && !full {
+        let restrictions = self.host().shared.reader().restrictions();
+        if restrictions.has_alarm(AlarmKind::Corrupt) {
+            return Some("ALARM CORRUPT".to_owned());
+        }
+        if (status.full || restrictions.has_alarm(AlarmKind::NoSpace)) && !full {
             return Some("ALARM NOSPACE".to_owned());
         }
         if stale {
             return None;
+        }
+        if restrictions.is_migrating() {
+            return Some("RANGE ERROR:a migration from etcd is in progress".to_owned());
         }
         if status.leader.is_none() {
             return Some("RAFT NO LEADER".to_owned());

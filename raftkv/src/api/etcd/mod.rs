@@ -18,6 +18,7 @@
 //! | `auth` | users and roles |
 //! | `concurrency` | locks and elections, built on the other services |
 //! | `json` | the same calls as JSON |
+//! | `metrics` | the metrics of gRPC calls |
 //! | `health` | `/health` and `/version` |
 
 mod auth;
@@ -32,14 +33,17 @@ mod kv;
 mod leader;
 mod lease;
 mod maintenance;
+mod metrics;
 mod watch;
 
 pub(super) use errors::{invalid_auth_token, user_empty};
 pub(super) use grpc::{SMALL_BYTES_MAX, has_request_stream, is_call, is_grpc, may_stay_unread, unknown_service};
 pub(super) use json::{JSON_PREFIX, JsonAnswer, JsonCalls, refused, with_current_prefix};
+pub(crate) use metrics::GrpcMetrics;
 pub(super) use watch::priority::WatchPriority;
 
 use crate::config::{ApiConfig, Config};
+use crate::maintenance::Downloads;
 use crate::service::ServerHost;
 use crate::service::caller::{ApiClient, Caller};
 use axum::Router;
@@ -58,8 +62,6 @@ const API_VERSION: &str = "3.7.4";
 /// The same version in the forms that etcd reports for the cluster and for its storage.
 const CLUSTER_VERSION: &str = "3.7";
 const STORAGE_VERSION: &str = "3.7.0";
-/// The default of `node.etcd_request_bytes_max`, which is etcd's.
-const REQUEST_BYTES_MAX: u64 = 3 << 19;
 /// The default of `node.etcd_progress_interval_ms`. etcd's is ten minutes, which is too long for
 /// the lists of Kubernetes.
 const PROGRESS_INTERVAL_MS: u64 = 5_000;
@@ -79,6 +81,10 @@ pub(crate) struct Shared {
     member_id: u64,
     /// The port of this API, if it differs from the port for native clients.
     api_port: Option<u16>,
+    /// The port that this node takes over from etcd.
+    port_after_migration: Option<u16>,
+    downloads: Arc<Downloads>,
+    metrics: Option<Arc<GrpcMetrics>>,
     limits: CallLimits,
     /// The maximum number of comparisons in a transaction, and of operations in each branch. A
     /// nested transaction shares this limit with the transactions that enclose it.
@@ -113,6 +119,8 @@ impl EtcdApi {
         api: ApiConfig,
         caller: Arc<Caller>,
         role: channel::Receiver<Option<Changed>>,
+        downloads: Arc<Downloads>,
+        metrics: Option<Arc<GrpcMetrics>>,
     ) -> EtcdApi {
         let node = &config.node;
         let shared = Shared {
@@ -122,8 +130,11 @@ impl EtcdApi {
             cluster_id: xxh3_64(config.cluster.id.as_bytes()).max(1),
             member_id: node.id,
             api_port: node.listen_api.map(|api| api.port()).filter(|port| *port != config.listen_client().port()),
-            limits: CallLimits::new(node.etcd_request_bytes_max.unwrap_or(REQUEST_BYTES_MAX)),
-            operations_max: api.etcd_operations_max(),
+            port_after_migration: api.listen_after_migration.map(|address| address.port()),
+            downloads,
+            metrics,
+            limits: CallLimits::new(config.etcd_request_bytes_max()),
+            operations_max: api.etcd_operations_max() as usize,
             watch_slots: Arc::new(Semaphore::new(WATCHES_MAX)),
             keep_alive_bytes: Arc::new(Semaphore::new(lease::BATCH_BYTES_MAX)),
             login_slots: Arc::new(Semaphore::new(LOGINS_MAX)),

@@ -24,9 +24,10 @@ mod problem;
 pub(crate) mod routes;
 mod stream;
 
-use crate::api::etcd::{EtcdApi, JsonCalls, is_call, unknown_service, with_current_prefix};
+use crate::api::etcd::{EtcdApi, GrpcMetrics, JsonCalls, is_call, unknown_service, with_current_prefix};
 use crate::api::memory_budget::MemoryBudget;
 use crate::config::{ApiConfig, Config};
+use crate::maintenance::Downloads;
 use crate::metrics::Metrics;
 use crate::service::ServerHost;
 use crate::service::caller::Caller;
@@ -90,6 +91,8 @@ pub(crate) struct Diagnostics {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) links: Arc<PeerLinks>,
     pub(crate) udp_ports: [u16; 2],
+    /// Present if the node exports etcd's metrics.
+    pub(crate) grpc: Option<Arc<GrpcMetrics>>,
 }
 
 impl HttpApi {
@@ -99,10 +102,12 @@ impl HttpApi {
         service: Arc<Service<ServerHost>>,
         credentials: Credentials,
         role: watch::Receiver<Option<Changed>>,
+        downloads: Arc<Downloads>,
         diagnostics: Arc<Diagnostics>,
     ) -> HttpApi {
         let caller = Arc::new(Caller::new(service, credentials, role.clone()));
-        let for_etcd = EtcdApi::new(config, settings, caller.clone(), role.clone());
+        let for_etcd =
+            EtcdApi::new(config, settings, caller.clone(), role.clone(), downloads, diagnostics.grpc.clone());
         HttpApi {
             diagnostics,
             caller,

@@ -15,7 +15,7 @@ use crate::service::caller::ApiClient;
 use axum::body::Body;
 use axum::http::Request;
 use axum::response::Response;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, OptionFuture};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -90,10 +90,11 @@ impl Default for ConnectionLimits {
 }
 
 impl ApiListener {
-    /// Serves a port that is already bound. Its connections may use up to `descriptors` file
-    /// descriptors.
+    /// Serves a port that is already bound, and a second port as soon as that is bound. Their
+    /// connections may use up to `descriptors` file descriptors.
     pub(crate) fn start(
         listener: TcpListener,
+        second: BoxFuture<'static, TcpListener>,
         tls: watch::Receiver<Arc<rustls::ServerConfig>>,
         plaintext: bool,
         cluster: ClusterId,
@@ -107,12 +108,12 @@ impl ApiListener {
         }
         let limits = ConnectionLimits { connections: descriptors.min(CONNECTIONS_MAX), ..ConnectionLimits::default() };
         let shared = Shared { tls, plaintext, cluster: Arc::new(cluster), handler, limits, refusals: Arc::default() };
-        ApiListener::start_with(listener, shared)
+        ApiListener::start_with(listener, second, shared)
     }
 
-    fn start_with(listener: TcpListener, shared: Shared) -> ApiListener {
+    fn start_with(listener: TcpListener, second: BoxFuture<'static, TcpListener>, shared: Shared) -> ApiListener {
         let (stop, stopped) = oneshot::channel();
-        ApiListener { stop, task: tokio::spawn(accept(listener, shared, stopped)) }
+        ApiListener { stop, task: tokio::spawn(accept(listener, second, shared, stopped)) }
     }
 
     /// Closes the port at once, and sends GOAWAY. The future waits for the open requests.
@@ -125,7 +126,13 @@ impl ApiListener {
     }
 }
 
-async fn accept(listener: TcpListener, shared: Shared, mut stopped: oneshot::Receiver<()>) {
+async fn accept(
+    listener: TcpListener,
+    mut binding: BoxFuture<'static, TcpListener>,
+    shared: Shared,
+    mut stopped: oneshot::Receiver<()>,
+) {
+    let mut second: Option<TcpListener> = None;
     let (most, budget) = (shared.limits.connections, Budget::default());
     let (mut connections, ending) = (JoinSet::new(), GracefulShutdown::new());
     loop {
@@ -134,7 +141,12 @@ async fn accept(listener: TcpListener, shared: Shared, mut stopped: oneshot::Rec
             _ = &mut stopped => break,
             // A connection has ended, which frees its slot.
             Some(_) = connections.join_next() => continue,
+            bound = &mut binding, if second.is_none() => {
+                second = Some(bound);
+                continue;
+            }
             accepted = listener.accept() => accepted,
+            Some(accepted) = OptionFuture::from(second.as_ref().map(TcpListener::accept)) => accepted,
         };
         match accepted {
             Ok(_) if connections.len() >= most => {
@@ -151,7 +163,7 @@ async fn accept(listener: TcpListener, shared: Shared, mut stopped: oneshot::Rec
             }
         }
     }
-    drop(listener);
+    drop((listener, second));
     // Connections that take longer are closed when `connections` is dropped.
     let _ = timeout(shared.limits.grace, ending.shutdown()).await;
 }
@@ -346,7 +358,7 @@ mod tests {
                 Shared { tls, plaintext: false, cluster: Arc::new(cluster), handler, limits, refusals: Arc::default() };
             let client =
                 Credentials::from_pem(authority.certificate_pem(), &client.certificate_pem, &client.key_pem).unwrap();
-            Port { listener: ApiListener::start_with(listener, shared), address, client }
+            Port { listener: ApiListener::start_with(listener, Box::pin(pending()), shared), address, client }
         }
 
         /// Opens a connection that negotiates this protocol.

@@ -13,7 +13,7 @@ use replica::access::Requester;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use storage::command::{BatchDecoder, Command};
+use storage::command::{AnyItem, BatchDecoder, Command, ControlCommand};
 use storage::state::AuditRecord;
 use storage::wal::{LogError, LogReader};
 use transport::proto::client as wire;
@@ -162,8 +162,15 @@ fn row(entry: &Entry) -> EntryRow {
     if matches!(AuditRecord::of(entry), Ok(Some(_))) {
         commands.insert("audit", 1);
     } else if entry.kind == EntryKind::Command {
-        for item in BatchDecoder::new(&entry.payload) {
-            *commands.entry(item.map_or("unknown", |item| name(&item.command))).or_default() += 1;
+        let mut batch = BatchDecoder::new(&entry.payload);
+        while let Some(item) = batch.next_any() {
+            let name = match item {
+                Ok(AnyItem::Command(item)) => name(&item.command),
+                Ok(AnyItem::Control(ControlCommand::RaiseAlarm(_) | ControlCommand::DisarmAlarm(_))) => "alarm",
+                Ok(AnyItem::Control(_)) => "migrate",
+                Ok(_) | Err(_) => "unknown",
+            };
+            *commands.entry(name).or_default() += 1;
         }
     }
     EntryRow { index: entry.index.0, term: entry.term.0, kind, bytes: entry.payload.len(), commands }

@@ -1,5 +1,6 @@
 //! `/metrics`: the node's metrics for Prometheus. `docs/metrics.md` lists them.
 
+use super::etcd_metrics;
 use crate::api::http::problem::Problem;
 use crate::api::http::{Diagnostics, HttpApi};
 use crate::metrics::process::ProcessFacts;
@@ -7,12 +8,12 @@ use crate::metrics::{Labels, Metrics, PREFIX};
 use crate::node::status::NodeStatus;
 use crate::service::ServerHost;
 use axum::extract::State;
-use axum::http::{HeaderName, header};
+use axum::http::{HeaderMap, HeaderName, header};
+use prometheus_client::encoding::prometheus_text;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
-use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 use raft::Role;
 use replica::driver::DriverStatus;
@@ -32,12 +33,16 @@ const COUNTED_MAX: u64 = 100_000;
 /// A response with all metrics.
 pub(crate) type MetricsPage = ([(HeaderName, &'static str); 1], String);
 
-pub(crate) async fn metrics(State(api): State<Arc<HttpApi>>) -> Result<MetricsPage, Problem> {
-    metrics_page(api.caller.service().host(), &api.diagnostics).await.ok_or_else(Problem::stopping)
+pub(crate) async fn metrics(State(api): State<Arc<HttpApi>>, headers: HeaderMap) -> Result<MetricsPage, Problem> {
+    metrics_page(api.caller.service().host(), &api.diagnostics, &headers).await.ok_or_else(Problem::stopping)
 }
 
 /// Collects the current metrics. Returns `None` while the node is stopping.
-pub(crate) async fn metrics_page(host: &Arc<ServerHost>, diagnostics: &Diagnostics) -> Option<MetricsPage> {
+pub(crate) async fn metrics_page(
+    host: &Arc<ServerHost>,
+    diagnostics: &Diagnostics,
+    headers: &HeaderMap,
+) -> Option<MetricsPage> {
     let status = host.reporter.ask().await?;
     let driver = host.reporter.ask_driver().await?;
     let (shared, ports) = (host.shared.clone(), diagnostics.udp_ports);
@@ -66,20 +71,55 @@ pub(crate) async fn metrics_page(host: &Arc<ServerHost>, diagnostics: &Diagnosti
         "certificate",
         expiry,
     );
-    let about = [("version", status.version), ("cluster", status.cluster), ("node", status.name)];
-    scrape.0.register(
-        "node",
-        "Version of raftkv, name of the cluster and name of this node",
-        Info::new(about.to_vec()),
-    );
+    let for_etcd =
+        diagnostics.grpc.as_ref().map(|grpc| etcd_metrics::collect(host, diagnostics, grpc, &status, &driver));
+    // This is a gauge, because parsers of Prometheus's text format reject the type `info`.
+    let about = Family::<Labels, Gauge>::default();
+    about.get_or_create(&vec![("version", status.version), ("cluster", status.cluster), ("node", status.name)]).set(1);
+    scrape.0.register("node_info", "Version of raftkv, name of the cluster and name of this node", about);
 
+    let process = of_process(&disk.process);
+    let registries = [diagnostics.metrics.registry(), &scrape.0, &process].into_iter().chain(&for_etcd);
+    // Collectors for etcd expect its format by default.
+    Some(encode(registries, prefers_open_metrics(headers).unwrap_or(for_etcd.is_none())))
+}
+
+fn encode<'a>(mut registries: impl Iterator<Item = &'a Registry>, is_open_metrics: bool) -> MetricsPage {
     let mut text = String::new();
-    diagnostics.metrics.encode(&mut text);
-    for registry in [&scrape.0, &of_process(&disk.process)] {
-        encode_registry(&mut text, registry).expect("writing to a string cannot fail");
+    let (content_type, written) = if is_open_metrics {
+        let written = registries.try_for_each(|registry| encode_registry(&mut text, registry));
+        (OPEN_METRICS, written.and_then(|()| encode_eof(&mut text)))
+    } else {
+        (
+            prometheus_text::CONTENT_TYPE,
+            registries.try_for_each(|registry| prometheus_text::encode(&mut text, registry)),
+        )
+    };
+    written.expect("writing to a string cannot fail");
+    ([(header::CONTENT_TYPE, content_type)], text)
+}
+
+/// Whether the `Accept` header prefers OpenMetrics to Prometheus's text format. Returns `None` if it
+/// names neither.
+fn prefers_open_metrics(headers: &HeaderMap) -> Option<bool> {
+    let ranges =
+        headers.get_all(header::ACCEPT).into_iter().flat_map(|value| value.to_str().unwrap_or_default().split(','));
+    let mut weights = [None::<f32>; 2];
+    for range in ranges {
+        let mut parts = range.split(';').map(str::trim);
+        let name = parts.next().unwrap_or_default();
+        let weight = parts.find_map(|part| part.strip_prefix("q=")?.parse().ok()).unwrap_or(1.0_f32);
+        for (known, best) in ["application/openmetrics-text", "text/plain"].into_iter().zip(&mut weights) {
+            if name.eq_ignore_ascii_case(known) {
+                *best = Some(weight.max(best.unwrap_or(0.0)));
+            }
+        }
     }
-    encode_eof(&mut text).expect("writing to a string cannot fail");
-    Some(([(header::CONTENT_TYPE, OPEN_METRICS)], text))
+    match weights {
+        [None, None] => None,
+        [Some(open_metrics), text] => Some(open_metrics > 0.0 && open_metrics >= text.unwrap_or(0.0)),
+        [None, Some(text)] => Some(text <= 0.0),
+    }
 }
 
 /// Returns the process metrics, under Prometheus's standard names.
@@ -128,10 +168,10 @@ fn count(reader: &StateReader, [first, end]: [&[u8]; 2]) -> Option<u64> {
 }
 
 /// A registry of the values that are sampled for one scrape.
-struct Scrape(Registry);
+pub(super) struct Scrape(pub(super) Registry);
 
 impl Scrape {
-    fn gauge(&mut self, name: &str, help: &str, value: u64) {
+    pub(super) fn gauge(&mut self, name: &str, help: &str, value: u64) {
         self.0.register(name, help, ConstGauge::new(value));
     }
 
@@ -150,7 +190,7 @@ impl Scrape {
         self.0.register(name, help, family);
     }
 
-    fn counter(&mut self, name: &str, help: &str, value: u64) {
+    pub(super) fn counter(&mut self, name: &str, help: &str, value: u64) {
         self.0.register(name, help, ConstCounter::new(value));
     }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod cluster;
 pub(crate) mod etcd_json;
+mod etcd_metrics;
 pub(crate) mod keys;
 pub(crate) mod metrics;
 pub(crate) mod node;

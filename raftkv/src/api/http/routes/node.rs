@@ -53,6 +53,7 @@ pub(crate) async fn is_ready(State(api): State<Arc<HttpApi>>) -> (StatusCode, &'
         Some(status) if status.under_repair => "this node has lost data, and the other nodes are repairing it\n",
         Some(status) if status.leader.is_none() => "no leader is known\n",
         Some(_) if age.is_none_or(|age| age > AGE_MAX) => "this node has not caught up with the leader yet\n",
+        Some(_) if host.shared.reader().is_migrating() => "a migration from etcd is in progress\n",
         Some(_) => return (StatusCode::OK, "ok\n"),
     };
     (StatusCode::SERVICE_UNAVAILABLE, reason)

@@ -1,17 +1,19 @@
 //! The `Maintenance` service.
 
+mod alarms;
+mod snapshot;
+
 use super::call::reply;
 use super::errors::{bad_leader_transferee, invalid_downgrade_target, not_leader, stopped};
 use super::kv::ranges::pairs;
 use super::{API_VERSION, CLUSTER_VERSION, EtcdApi, STORAGE_VERSION, signed};
 use crate::node::status::NodeStatus;
-use etcd_api::etcdserverpb::alarm_request::AlarmAction;
 use etcd_api::etcdserverpb::downgrade_request::DowngradeAction;
 use etcd_api::etcdserverpb::maintenance_server::Maintenance;
 use etcd_api::etcdserverpb::{
-    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, DowngradeInfo,
-    DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest,
-    MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
+    AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse, DowngradeInfo, DowngradeRequest,
+    DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse,
+    SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
 use futures_util::stream::{BoxStream, TryStreamExt};
 use prost::Message;
@@ -22,22 +24,9 @@ use xxhash_rust::xxh3::Xxh3;
 
 #[tonic::async_trait]
 impl Maintenance for EtcdApi {
-    /// Alarms are read-only, because a node detects by itself when it runs out of space and when
-    /// space is available again.
     async fn alarm(&self, request: Request<AlarmRequest>) -> Result<Response<AlarmResponse>, Status> {
-        let asked = request.into_inner();
-        if asked.action() != AlarmAction::Get {
-            self.permit(Access::may_govern)?;
-        }
-        if asked.action() == AlarmAction::Activate {
-            return Err(Status::unimplemented("a node raises and clears its alarms automatically"));
-        }
-        let status = self.status_now().await?;
-        let is_selected = [0, self.member_id].contains(&asked.member_id)
-            && [AlarmType::None, AlarmType::Nospace].contains(&asked.alarm());
-        let alarm = AlarmMember { member_id: self.member_id, alarm: AlarmType::Nospace.into() };
-        let alarms = if status.full && is_selected { vec![alarm] } else { Vec::new() };
-        Ok(Response::new(AlarmResponse { header: Some(self.header(status.revision)), alarms }))
+        let alarms = self.answer_alarm(request.into_inner()).await?;
+        Ok(Response::new(AlarmResponse { header: Some(self.newest_header()), alarms }))
     }
 
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
@@ -46,8 +35,8 @@ impl Maintenance for EtcdApi {
         if status.leader.is_none() {
             errors.push("etcdserver: no leader".to_owned());
         }
-        if status.full {
-            errors.push(format!("memberID:{} alarm:NOSPACE ", self.member_id));
+        for alarm in self.active_alarms(status.full) {
+            errors.push(format!("memberID:{} alarm:{} ", alarm.member_id, alarm.alarm().as_str_name()));
         }
         Ok(Response::new(StatusResponse {
             header: Some(self.header(status.revision)),
@@ -108,9 +97,7 @@ impl Maintenance for EtcdApi {
 
     async fn snapshot(&self, _: Request<SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
         self.permit(Access::may_govern)?;
-        Err(Status::unimplemented(
-            "snapshots in etcd's database format are not supported; use `raftkv-cli snapshot save`",
-        ))
+        self.stream_snapshot().await.map(Response::new)
     }
 
     async fn move_leader(&self, request: Request<MoveLeaderRequest>) -> Result<Response<MoveLeaderResponse>, Status> {

@@ -1,0 +1,57 @@
+//! Lists, raises and disarms alarms.
+//!
+//! An alarm that a client raises is replicated, and stays active until a client disarms it. In
+//! addition, a node reports `NOSPACE` for itself for as long as its state exceeds the quota.
+
+use crate::api::etcd::EtcdApi;
+use crate::api::etcd::errors::{status_of, too_many_requests};
+use crate::service::control::execute_on_leader;
+use etcd_api::etcdserverpb::alarm_request::AlarmAction;
+use etcd_api::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
+use storage::state::Access;
+use tonic::Status;
+use transport::proto::client::Header;
+use transport::proto::control::{self, request::Kind};
+
+impl EtcdApi {
+    /// Returns the alarms that were asked for, or the alarm that was raised or disarmed.
+    pub(super) async fn answer_alarm(&self, request: AlarmRequest) -> Result<Vec<AlarmMember>, Status> {
+        let AlarmRequest { member_id, alarm, .. } = request;
+        let changed = control::Alarm { member: member_id, kind: alarm };
+        let change = match request.action() {
+            AlarmAction::Get => return self.list_alarms(request.alarm()).await,
+            AlarmAction::Activate => Kind::RaiseAlarm(changed),
+            AlarmAction::Deactivate => Kind::DisarmAlarm(changed),
+        };
+        self.permit(Access::may_govern)?;
+        if request.alarm() == AlarmType::None {
+            return Ok(Vec::new());
+        }
+        let reply = execute_on_leader(&self.caller, change).await.map_err(|refused| status_of(&refused))?;
+        self.applied(Some(Header { revision: reply.revision, index: reply.index })).await?;
+        match (reply.succeeded, request.action()) {
+            (true, _) => Ok(vec![AlarmMember { member_id, alarm }]),
+            (false, AlarmAction::Activate) => Err(too_many_requests()),
+            (false, AlarmAction::Get | AlarmAction::Deactivate) => Ok(Vec::new()),
+        }
+    }
+
+    /// As in etcd, the member in the request does not matter.
+    async fn list_alarms(&self, kind: AlarmType) -> Result<Vec<AlarmMember>, Status> {
+        self.caller.catch_up().await;
+        let mut alarms = self.active_alarms(self.status_now().await?.full);
+        alarms.retain(|alarm| kind == AlarmType::None || alarm.alarm() == kind);
+        Ok(alarms)
+    }
+
+    pub(super) fn active_alarms(&self, is_full: bool) -> Vec<AlarmMember> {
+        let restrictions = self.host().shared.reader().restrictions();
+        let raised = restrictions.alarms.iter().map(|it| AlarmMember { member_id: it.member, alarm: it.kind as i32 });
+        let mut alarms: Vec<AlarmMember> = raised.collect();
+        let own = AlarmMember { member_id: self.member_id, alarm: AlarmType::Nospace.into() };
+        if is_full && !alarms.contains(&own) {
+            alarms.push(own);
+        }
+        alarms
+    }
+}

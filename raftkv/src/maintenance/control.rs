@@ -1,0 +1,53 @@
+//! Handles the requests of `protocol/proto/control.proto` that arrive on the client port.
+
+use super::access::check_root;
+use crate::config::Settings;
+use crate::service::{ServerHost, control, readable};
+use bytes::Bytes;
+use prost::Message;
+use replica::requests::{ReadLevel, Refused, error};
+use replica::service::Service;
+use transport::Identity;
+use transport::proto::client::ErrorCode;
+use transport::proto::control::{self as wire, request::Kind};
+
+pub(super) async fn answer(
+    service: &Service<ServerHost>,
+    settings: wire::NodeSettings,
+    client: &Identity,
+    request: Bytes,
+) -> Result<Vec<u8>, Refused> {
+    readable(service, ReadLevel::Linearizable, None).await?;
+    check_root(service, client)?;
+    let invalid = |cause| error(ErrorCode::Invalid, format!("the request cannot be decoded: {cause}"));
+    let request = wire::Request::decode(request).map_err(invalid)?.kind.ok_or_else(super::unsupported)?;
+    if !matches!(request, Kind::Settings(_)) {
+        return Ok(control::execute(service, &request).await?.encode_to_vec());
+    }
+    let status = service.host().reporter.ask().await;
+    let status = status.ok_or_else(|| error(ErrorCode::Unavailable, "the node is stopping"))?;
+    Ok(wire::NodeSettings { capacity_bytes: status.capacity_bytes(), ..settings }.encode_to_vec())
+}
+
+/// Returns the settings that a migration compares with etcd, except for the node's capacity.
+pub(super) fn node_settings(Settings { config, api }: &Settings) -> wire::NodeSettings {
+    let limits = config.requests();
+    wire::NodeSettings {
+        key_bytes_max: limits.key_bytes_max,
+        value_bytes_max: limits.value_bytes_max,
+        leases_max: limits.leases_max,
+        lease_keys_max: limits.lease_keys_max,
+        step_bytes_max: limits.step_bytes_max(),
+        capacity_bytes: 0,
+        format_max: config.node.format_max,
+        api_port: config.node.listen_api.map(|address| address.port().into()),
+        port_after_migration: api.listen_after_migration.map(|address| address.port().into()),
+        etcd_request_bytes_max: config.etcd_request_bytes_max(),
+        etcd_operations_max: api.etcd_operations_max(),
+        allows_tls12: api.allow_tls12,
+        allows_plaintext: api.insecure_allow_plaintext,
+        allows_anonymous: api.insecure_allow_anonymous,
+        has_etcd_metrics: api.etcd_metrics,
+        compacts: config.cluster.compact_revisions.is_some() || config.cluster.compact_age.is_some(),
+    }
+}
