@@ -107,6 +107,7 @@ async fn run(command: Command, globals: Globals) -> Result<(), Failure> {
         Command::Compact(arguments) => kv::compact::run(arguments, globals).await,
         Command::Import(arguments) => kv::import::run(arguments, globals).await,
         Command::Export(arguments) => kv::export::run(arguments, globals).await,
+        Command::Migrate(arguments) => kv::migrate::run(arguments, globals).await,
         Command::Bench(command) => cluster::bench::run(command, globals).await,
         Command::Context { command } => local::context::run(command.unwrap_or(ContextCommand::List), globals),
         Command::Shell(arguments) => local::shell::run(arguments, globals).await,

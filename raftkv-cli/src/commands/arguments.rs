@@ -3,7 +3,7 @@
 use crate::commands::access::{auth, login, role, token, user};
 use crate::commands::cluster::{audit, bench, cert, dashboard, leader, member, receipt, snapshot, status};
 use crate::commands::coordination::{elect, lease, lock};
-use crate::commands::kv::{compact, del, export, get, import, put, scan, txn, watch};
+use crate::commands::kv::{compact, del, export, get, import, migrate, put, scan, txn, watch};
 use crate::commands::local::{completions, context, man, shell};
 use crate::commands::tips;
 use crate::connection::globals::Globals;
@@ -174,6 +174,7 @@ pub(crate) enum Command {
     Audit(audit::AuditArguments),
     Import(import::ImportArguments),
     Export(export::ExportArguments),
+    Migrate(migrate::MigrateArguments),
     /// Measure throughput and latency
     #[command(subcommand)]
     Bench(bench::BenchCommand),

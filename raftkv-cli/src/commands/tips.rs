@@ -20,7 +20,6 @@ const COMMANDS: &[(&[&str], &str)] = &[
     (&["kv"], "get KEY"),
     (&["backup", "save"], "snapshot save FILE"),
     (&["dump"], "export FILE"),
-    (&["restore"], "import FILE"),
     (&["endpoint", "ping", "info", "operator"], "status"),
     (&["members", "cluster"], "member list"),
     (&["move-leader"], "leader transfer MEMBER"),
@@ -28,6 +27,10 @@ const COMMANDS: &[(&[&str], &str)] = &[
     (&["expire"], "put KEY VALUE --ttl 60s"),
     (&["help"], "--help"),
 ];
+
+/// The tip for `restore` and `snapshot restore`, whose right command depends on the file.
+const RESTORE: &str = "`raftkv restore FILE` creates a cluster from a raftkv snapshot, `raftkv-cli import FILE` reads an \
+                       export, and `raftkv-cli migrate --from-etcd ENDPOINT` copies a running etcd";
 
 /// Subcommands of `kv` in Consul.
 const KV_COMMANDS: &[(&str, &str)] = &[
@@ -101,6 +104,9 @@ fn tip(error: &clap::Error, line: &[OsString]) -> Option<String> {
     if let Some(typed) = given(ContextKind::InvalidSubcommand) {
         let lower = typed.to_lowercase();
         let after = words.iter().skip_while(|word| **word != typed).nth(1);
+        if lower == "restore" {
+            return Some(RESTORE.to_owned());
+        }
         if lower == "kv"
             && let Some((_, command)) = KV_COMMANDS.iter().find(|(name, _)| Some(name) == after)
         {

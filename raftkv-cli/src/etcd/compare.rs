@@ -119,7 +119,7 @@ impl Report {
             print_stderr(&format!("{} deleted from this cluster (not present in etcd)", format_count(pruned, "key")));
         }
         if only_in_etcd + only_here + different == 0 {
-            print_stderr("etcd and this cluster hold the same data");
+            print_stderr("etcd and this cluster hold the same data, apart from revisions and versions");
             return Ok(());
         }
         let missing = if is_in_etcd { only_here } else { only_in_etcd };

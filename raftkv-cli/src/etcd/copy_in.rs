@@ -5,26 +5,26 @@
 //! has reported a change. Only the names of these changed keys are kept in memory, not their
 //! values.
 
+use super::changes::Changes;
 use super::compare::{Report, compare};
+use super::connection::is_transient;
 use super::leases::{Leases, local_lease_id};
-use super::pairs::{Pairs, bounds};
-use super::{Etcd, format_count, is_transient, progress};
+use super::pairs::Pairs;
+use super::{Etcd, format_count, progress};
 use crate::failure::{Code, Failure};
 use crate::output::{print_stderr, printable};
 use crate::pending_writes::Writes;
 use crate::process::interrupt;
 use bytes::Bytes;
 use client::{Client, Delete, Error, Put, Range};
-use etcd_api::etcdserverpb::watch_request::RequestUnion;
-use etcd_api::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
+use etcd_api::etcdserverpb::{RangeRequest, RangeResponse, WatchResponse};
 use etcd_api::mvccpb::KeyValue;
 use etcd_api::mvccpb::event::EventType;
 use std::collections::HashSet;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep};
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming};
+use tonic::Status;
 
 /// How often the leases are synchronized. No etcd lease has a time to live below two seconds.
 const LEASES_INTERVAL: Duration = Duration::from_millis(500);
@@ -32,6 +32,9 @@ const LEASES_INTERVAL: Duration = Duration::from_millis(500);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// The delay before reconnecting after a broken connection.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const REVISIONS_WARNING: &str = "warning: the keys have new revisions, and users and roles were not copied. Restart every \
+    program that has used etcd, or it may miss changes; queues of locks and elections may have a new order. \
+    `raftkv-cli migrate` keeps all of these.";
 /// The number of key-value pairs that are read ahead.
 const PAIRS_AHEAD: usize = 1024;
 
@@ -99,10 +102,14 @@ impl CopyIn {
             let cause = format!("{}; {} copied", failure.cause, format_count(self.keys, "key"));
             return Err(Failure { cause, ..failure });
         }
+        print_stderr("comparing both sides");
+        let differences = tokio::select! {
+            compared = compare(&self.client, &self.etcd, &self.range, Some(self.received_revision), prune) => compared?,
+            failure = self.leases.keep_alive_forever() => return Err(failure),
+        };
         // Gives the clients a full time to live to switch over to this cluster.
         self.leases.keep_all_alive().await?;
-        print_stderr("comparing both sides");
-        let differences = compare(&self.client, &self.etcd, &self.range, Some(self.received_revision), prune).await?;
+        print_stderr(REVISIONS_WARNING);
         let revision = self.received_revision.unsigned_abs();
         Ok(Report { keys: self.keys, leases: self.leases.copied, revision, differences })
     }
@@ -166,15 +173,14 @@ impl CopyIn {
                 change = next_of(&mut changes) => self.apply_change(change, &mut changes).await?,
             }
         }
-        let newest = RangeRequest { key: Bytes::from_static(&[0]), count_only: true, ..RangeRequest::default() };
-        let newest = self.etcd.response(self.etcd.keys().range(newest)).await;
-        let newest = newest.map_err(|status| self.etcd.failure(&status))?.header.map_or(0, |header| header.revision);
+        let newest = self.etcd.revision(&self.range).await.map_err(|status| self.etcd.failure(&status))?.cast_signed();
         let mut progress_ticks = interval(PROGRESS_INTERVAL);
         while self.received_revision < newest {
             tokio::select! {
                 _ = progress_ticks.tick() => {
+                    self.leases.send_due_keep_alives().await?;
                     if let Some(changes) = &changes {
-                        changes.request_progress().await;
+                        changes.request_progress();
                     }
                 }
                 change = next_of(&mut changes) => self.apply_change(change, &mut changes).await?,
@@ -187,13 +193,15 @@ impl CopyIn {
         let keys = match self.leases.synchronize().await {
             Ok(keys) => keys,
             // If the outage lasts, the copy or the watch detects it too.
-            Err(failure) if failure.endpoint.as_ref() == Some(&self.etcd.endpoints) => return Ok(()),
+            Err(failure) if failure.endpoint.as_deref() == Some(self.etcd.endpoints()) => {
+                return self.leases.send_due_keep_alives().await;
+            }
             Err(failure) => return Err(failure),
         };
         let Range { start, end } = self.range.clone();
         for key in keys.into_iter().filter(|key| start <= *key && end.as_ref().is_none_or(|end| key < end)) {
             let request = RangeRequest { key, ..RangeRequest::default() };
-            let found = self.etcd.response(self.etcd.keys().range(request)).await;
+            let found: Result<RangeResponse, Status> = self.etcd.call("KV/Range", request).await;
             for pair in found.map_err(|status| self.etcd.failure(&status))?.kvs {
                 self.put(pair).await?;
             }
@@ -213,9 +221,7 @@ impl CopyIn {
                     0 => format!("etcd has canceled the watch: {}", response.cancel_reason),
                     revision => format!("etcd has compacted revision {revision} before its changes were copied"),
                 };
-                return Err(Failure::other(cause)
-                    .at(self.etcd.endpoints.as_str())
-                    .with_next("run the same command again"));
+                return Err(Failure::other(cause).at(self.etcd.endpoints()).with_next("run the same command again"));
             }
             Ok(response) => response,
             Err(status) => {
@@ -248,16 +254,8 @@ impl CopyIn {
             if interrupt::is_interrupted() {
                 return Err(Failure::new(Code::Interrupted, "interrupted while etcd was not responding"));
             }
-            let opened = match self.etcd.log_in().await {
-                Ok(()) => Changes::open(&self.etcd, &self.range, self.received_revision + 1).await,
-                Err(failure) if failure.code == Code::Unavailable => continue,
-                Err(failure) => return Err(failure),
-            };
-            match opened {
-                Ok(changes) => {
-                    self.leases.reconnected(&self.etcd);
-                    return Ok(changes);
-                }
+            match Changes::open(&self.etcd, &self.range, self.received_revision + 1).await {
+                Ok(changes) => return Ok(changes),
                 Err(status) if is_transient(&status) => {}
                 Err(status) => return Err(self.etcd.failure(&status)),
             }
@@ -338,36 +336,8 @@ fn read_ahead(mut pairs: Pairs, is_following: bool) -> mpsc::Receiver<Result<Key
     receiver
 }
 
-/// A watch on a range in etcd.
-struct Changes {
-    /// The request stream, which stays open until the watch ends.
-    requests: mpsc::Sender<WatchRequest>,
-    responses: Streaming<WatchResponse>,
-}
-
-impl Changes {
-    async fn open(etcd: &Etcd, range: &Range, start_revision: i64) -> Result<Changes, Status> {
-        let (requests, outgoing) = mpsc::channel(1);
-        let (key, range_end) = bounds(range);
-        let create = WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() };
-        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        // The channel has capacity for one request.
-        requests.try_send(request).map_err(|_| Status::internal("the watch has ended"))?;
-        let mut watches = etcd.watches();
-        let responses = etcd.response(watches.watch(ReceiverStream::new(outgoing))).await?;
-        Ok(Changes { requests, responses })
-    }
-
-    async fn request_progress(&self) {
-        let request = RequestUnion::ProgressRequest(WatchProgressRequest {});
-        // If the watch has ended, its last response says so.
-        let _sent = self.requests.send(WatchRequest { request_union: Some(request) }).await;
-    }
-}
-
 /// Returns the next watch response. Never completes if there is no watch.
 async fn next_of(changes: &mut Option<Changes>) -> Result<WatchResponse, Status> {
     let Some(changes) = changes else { return std::future::pending().await };
-    let response = changes.responses.message().await?;
-    response.ok_or_else(|| Status::unavailable("etcd has closed the watch"))
+    changes.next().await
 }

@@ -1,16 +1,26 @@
 //! Copies the keys and leases of this cluster to a running etcd.
+//!
+//! Locks and elections serve their candidates in the order in which the keys were created. The keys
+//! with a lease are therefore written last and in that order, one at a time within each directory.
 
 use super::compare::{Report, compare};
 use super::{Etcd, format_count, is_token, progress};
 use crate::failure::{Code, Failure};
+use crate::output::print_stderr;
 use crate::pending_writes::Writes;
 use crate::process::interrupt;
 use bytes::Bytes;
-use client::{Client, Error, Range, Scan};
-use etcd_api::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest};
+use client::{Client, Error, Get, KeyValue, Range, Scan};
+use etcd_api::etcdserverpb::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, PutResponse,
+};
+use futures_util::stream::{StreamExt, iter};
 use std::collections::HashSet;
 use std::time::Duration;
-use tonic::{Request, Status};
+use tonic::{Status, Streaming};
+
+/// The maximum number of keys with a lease that are read ahead.
+const GETS_MAX: usize = 16;
 
 /// Copies a range at one revision, then compares both sides.
 pub(crate) async fn copy_out(client: Client, etcd: Etcd, range: Range) -> Result<Report, Failure> {
@@ -19,30 +29,42 @@ pub(crate) async fn copy_out(client: Client, etcd: Etcd, range: Range) -> Result
     let mut pairs = client.scan(Scan::new(range.clone())).await?;
     let mut copy = CopyOut { client, etcd, writes: Writes::new(), leases: HashSet::new(), keys: 0 };
     interrupt::listen()?;
+    let mut leased = Vec::new();
     while let Some(pair) = pairs.next().await.map_err(|error| Failure::of_aborted_scan(&error))? {
-        if interrupt::is_interrupted() {
-            let cause = format!("interrupted; {} copied", format_count(copy.keys, "key"));
-            return Err(Failure::new(Code::Interrupted, cause));
-        }
         if is_token(&pair.key) {
             continue;
         }
-        let lease = match pair.lease {
-            Some(lease) => match copy.lease(lease).await? {
-                Some(lease) => lease,
-                // The lease no longer exists, so the key was deleted too.
-                None => continue,
-            },
-            None => 0,
-        };
-        copy.put(PutRequest { key: pair.key, value: pair.value, lease, ..PutRequest::default() }).await?;
+        if pair.lease.is_some() {
+            leased.push((pair.create_revision, Bytes::copy_from_slice(&pair.key)));
+        } else {
+            copy.put(pair).await?;
+            bar.inc(1);
+        }
+    }
+    leased.sort_unstable();
+    let client = copy.client.clone();
+    let gets = iter(leased).map(|(_, key)| client.get(Get::new(key).at_revision(pairs.revision())));
+    let mut found = gets.buffered(GETS_MAX);
+    while let Some(get) = found.next().await {
+        if let Some(pair) = get?.kv {
+            copy.put(pair).await?;
+        }
         bar.inc(1);
     }
+    drop(found);
     while let Some(outcome) = copy.writes.next().await {
         copy.record_write(outcome)?;
     }
     bar.finish_and_clear();
     let differences = compare(&copy.client, &copy.etcd, &range, None, false).await?;
+    let revision = copy.etcd.revision(&range).await.map_err(|status| copy.etcd.failure(&status))?;
+    if revision < pairs.revision() {
+        print_stderr(&format!(
+            "warning: etcd is at revision {revision}, which is before this cluster's revision {}. Restart every \
+             program that has used this cluster, or it may miss changes.",
+            pairs.revision()
+        ));
+    }
     let leases = u64::try_from(copy.leases.len()).unwrap_or(u64::MAX);
     Ok(Report { keys: copy.keys, leases, revision: pairs.revision(), differences })
 }
@@ -77,7 +99,7 @@ impl CopyOut {
         // Rounds up to whole seconds.
         let ttl = ttl + Duration::from_millis(999);
         let grant = LeaseGrantRequest { id: etcd_id, ttl: i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX) };
-        match self.etcd.response(self.etcd.leases().lease_grant(grant)).await {
+        match self.etcd.call::<_, LeaseGrantResponse>("Lease/LeaseGrant", grant).await {
             Ok(_) => {}
             // An earlier run has already copied the lease.
             Err(status) if status.code() == tonic::Code::FailedPrecondition => self.keep_alive(etcd_id).await?,
@@ -88,22 +110,34 @@ impl CopyOut {
     }
 
     async fn keep_alive(&self, id: i64) -> Result<(), Failure> {
-        let request = Request::new(tokio_stream::once(LeaseKeepAliveRequest { id }));
-        let kept = self.etcd.response(self.etcd.leases().lease_keep_alive(request)).await;
-        let mut responses = kept.map_err(|status| self.etcd.failure(&status))?;
+        let kept =
+            self.etcd.open_stream("Lease/LeaseKeepAlive", tokio_stream::once(LeaseKeepAliveRequest { id })).await;
+        let mut responses: Streaming<LeaseKeepAliveResponse> = kept.map_err(|status| self.etcd.failure(&status))?;
         responses.message().await.map(|_| ()).map_err(|status| self.etcd.failure(&status))
     }
 
-    async fn put(&mut self, put: PutRequest) -> Result<(), Failure> {
-        let (key, bytes) = (put.key.clone(), put.key.len() + put.value.len());
-        while !self.writes.can_start(&key, bytes) {
+    async fn put(&mut self, KeyValue { key, value, lease, .. }: KeyValue) -> Result<(), Failure> {
+        if interrupt::is_interrupted() {
+            let cause = format!("interrupted; {} copied", format_count(self.keys, "key"));
+            return Err(Failure::new(Code::Interrupted, cause));
+        }
+        let (queue, lease) = match lease {
+            None => (key.clone(), 0),
+            Some(lease) => {
+                // If the lease no longer exists, the key was deleted too.
+                let Some(lease) = self.lease(lease).await? else { return Ok(()) };
+                (key.slice(..key.iter().rposition(|byte| *byte == b'/').unwrap_or(0)), lease)
+            }
+        };
+        let bytes = key.len() + value.len();
+        while !self.writes.can_start(&queue, bytes) {
             let outcome =
                 self.writes.next().await.expect("a write has to wait only while other writes are in progress");
             self.record_write(outcome)?;
         }
-        let etcd = self.etcd.clone();
-        self.writes.start(key.clone(), bytes, async move {
-            etcd.response(etcd.keys().put(put)).await.map(|_| ()).map_err(|status| (key, status))
+        let (etcd, put) = (self.etcd.clone(), PutRequest { key: key.clone(), value, lease, ..PutRequest::default() });
+        self.writes.start(queue, bytes, async move {
+            etcd.call::<_, PutResponse>("KV/Put", put).await.map(drop).map_err(|status| (key, status))
         });
         Ok(())
     }

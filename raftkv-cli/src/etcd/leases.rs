@@ -4,10 +4,13 @@
 //! clients keep the original alive, and this program keeps the copy alive.
 
 use super::Etcd;
+use super::connection::is_denied;
 use crate::failure::Failure;
 use bytes::Bytes;
 use client::{Client, Error, LEASE_TTL_MAX, LEASE_TTL_MIN, NewLease};
-use etcd_api::etcdserverpb::{LeaseLeasesRequest, LeaseTimeToLiveRequest};
+use etcd_api::etcdserverpb::{
+    LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -52,11 +55,6 @@ impl Leases {
         Leases { etcd, client, all, copies: BTreeMap::new(), lost: BTreeSet::new(), copied: 0 }
     }
 
-    /// Switches to a new connection to etcd.
-    pub(super) fn reconnected(&mut self, etcd: &Etcd) {
-        self.etcd = etcd.clone();
-    }
-
     /// Copies each of the given leases that still exists and has not been copied yet.
     pub(super) async fn copy(&mut self, ids: impl IntoIterator<Item = i64>) -> Result<(), Failure> {
         let ids = ids.into_iter().filter_map(local_lease_id).filter(|id| !self.copies.contains_key(id));
@@ -80,9 +78,10 @@ impl Leases {
     /// Copies new leases, revokes the copies of leases that no longer exist in etcd, and keeps the
     /// other copies alive. Returns the keys that have to be copied again.
     pub(super) async fn synchronize(&mut self) -> Result<Vec<Bytes>, Failure> {
-        let listed = self.etcd.response(self.etcd.leases().lease_leases(LeaseLeasesRequest {})).await;
-        let listed = listed.map_err(|status| self.etcd.failure(&status))?;
-        let in_etcd: BTreeSet<i64> = listed.leases.iter().map(|lease| lease.id).collect();
+        let in_etcd = match list(&self.etcd).await? {
+            Some(listed) => listed,
+            None => self.not_known_to_have_ended().await?,
+        };
         if self.all {
             self.copy(in_etcd.iter().copied()).await?;
         }
@@ -98,11 +97,34 @@ impl Leases {
         let mut keys = Vec::new();
         for id in lost {
             let request = LeaseTimeToLiveRequest { id: id.cast_signed(), keys: true };
-            let lease = self.etcd.response(self.etcd.leases().lease_time_to_live(request)).await;
+            let lease: Result<LeaseTimeToLiveResponse, _> = self.etcd.call("Lease/LeaseTimeToLive", request).await;
             keys.extend(lease.map_err(|status| self.etcd.failure(&status))?.keys);
         }
         self.lost.clear();
         Ok(keys)
+    }
+
+    /// Returns the copied leases, without those that are due for a keep-alive and have ended in etcd.
+    async fn not_known_to_have_ended(&self) -> Result<BTreeSet<i64>, Failure> {
+        let (now, etcd) = (Instant::now(), self.etcd.clone());
+        let due = self.copies.iter().filter(|(_, copy)| copy.due <= now).map(|(id, _)| *id).collect();
+        let mut ids: BTreeSet<i64> = self.copies.keys().map(|id| id.cast_signed()).collect();
+        for (id, ttl) in for_each_lease(due, move |id| granted_ttl(etcd.clone(), id)).await? {
+            if ttl.is_none() {
+                ids.remove(&id.cast_signed());
+            }
+        }
+        Ok(ids)
+    }
+
+    /// Keeps the copies alive until the future is dropped, or until this cluster fails.
+    pub(super) async fn keep_alive_forever(&mut self) -> Failure {
+        loop {
+            if let Err(failure) = self.send_due_keep_alives().await {
+                return failure;
+            }
+            tokio::time::sleep(LEASE_TTL_MIN / KEEP_ALIVES).await;
+        }
     }
 
     /// Sends the keep-alives that are due.
@@ -138,7 +160,10 @@ pub(super) fn local_lease_id(id: i64) -> Option<u64> {
 }
 
 /// Makes one call per lease, and runs the calls concurrently.
-async fn for_each_lease<C>(ids: BTreeSet<u64>, call: impl Fn(u64) -> C) -> Result<Vec<(u64, Option<Duration>)>, Failure>
+pub(super) async fn for_each_lease<C>(
+    ids: BTreeSet<u64>,
+    call: impl Fn(u64) -> C,
+) -> Result<Vec<(u64, Option<Duration>)>, Failure>
 where
     C: Future<Output = Outcome> + Send + 'static,
 {
@@ -155,13 +180,26 @@ where
     outcomes.map(|(id, outcome)| outcome.map(|ttl| (id, ttl))).collect()
 }
 
-async fn create(etcd: Etcd, client: Client, id: u64) -> Outcome {
+/// Returns the IDs of all leases in etcd, or `None` if the user may not list them.
+pub(super) async fn list(etcd: &Etcd) -> Result<Option<BTreeSet<i64>>, Failure> {
+    match etcd.call::<_, LeaseLeasesResponse>("Lease/LeaseLeases", LeaseLeasesRequest {}).await {
+        Ok(listed) => Ok(Some(listed.leases.iter().map(|lease| lease.id).collect())),
+        Err(status) if is_denied(&status) => Ok(None),
+        Err(status) => Err(etcd.failure(&status)),
+    }
+}
+
+/// Returns the time to live with which a lease was granted in etcd. A lease that has run out still
+/// exists until etcd has deleted its keys.
+pub(super) async fn granted_ttl(etcd: Etcd, id: u64) -> Outcome {
     let request = LeaseTimeToLiveRequest { id: id.cast_signed(), keys: false };
-    let lease = etcd.response(etcd.leases().lease_time_to_live(request)).await;
-    let lease = lease.map_err(|status| etcd.failure(&status))?;
-    // A negative time to live means that the lease has expired or was revoked in the meantime.
-    let Ok(seconds) = u64::try_from(lease.ttl).map(|_| lease.granted_ttl.unsigned_abs()) else { return Ok(None) };
-    let ttl = Duration::from_secs(seconds).clamp(LEASE_TTL_MIN, LEASE_TTL_MAX);
+    let lease: Result<LeaseTimeToLiveResponse, _> = etcd.call("Lease/LeaseTimeToLive", request).await;
+    let seconds = lease.map_err(|status| etcd.failure(&status))?.granted_ttl;
+    Ok((seconds > 0).then(|| Duration::from_secs(seconds.unsigned_abs()).clamp(LEASE_TTL_MIN, LEASE_TTL_MAX)))
+}
+
+async fn create(etcd: Etcd, client: Client, id: u64) -> Outcome {
+    let Some(ttl) = granted_ttl(etcd, id).await? else { return Ok(None) };
     match client.create_lease(NewLease::new(ttl).with_id(id)).await {
         Ok(_) => Ok(Some(ttl)),
         // An earlier run has already copied the lease.

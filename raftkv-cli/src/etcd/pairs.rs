@@ -1,4 +1,9 @@
 //! Reads the key-value pairs of an etcd cluster at a single revision.
+//!
+//! For every page, etcd visits all keys of the requested range in order to count them. Requesting the
+//! whole remaining range each time would therefore take quadratic time. Each page is instead limited
+//! to the keys that share a prefix with its first key, and the length of that prefix follows the
+//! counts that etcd reports.
 
 use super::Etcd;
 use bytes::Bytes;
@@ -14,6 +19,8 @@ const PAGE_BYTES: usize = 4 << 20;
 const FIRST_PAGE: i64 = 100;
 /// The maximum number of keys in one response. Large values may follow many small values.
 const PAGE_PAIRS_MAX: i64 = 1_000;
+/// The prefix grows if etcd had to count more keys than this for one page.
+const COUNTED_KEYS_MAX: i64 = 16 * PAGE_PAIRS_MAX;
 
 /// Returns the bounds of a range in etcd's encoding, where an end of one zero byte means that there
 /// is no upper bound.
@@ -29,6 +36,8 @@ pub(crate) struct Pairs {
     next: Bytes,
     end: Bytes,
     limit: i64,
+    /// The length of the prefix that limits the next page.
+    prefix_bytes: usize,
     page: VecDeque<KeyValue>,
     is_last: bool,
     /// The revision at which the keys are read.
@@ -46,6 +55,7 @@ impl Pairs {
             next,
             end,
             limit: FIRST_PAGE,
+            prefix_bytes: 0,
             page: VecDeque::new(),
             is_last: false,
             revision: revision.unwrap_or(0),
@@ -58,20 +68,30 @@ impl Pairs {
     }
 
     async fn load(&mut self) -> Result<RangeResponse, Status> {
+        let prefix = self.next.slice(..self.prefix_bytes.min(self.next.len()));
+        let early_end = Range::prefix(prefix).end.filter(|end| self.end == [0][..] || *end < self.end);
         let request = RangeRequest {
             key: self.next.clone(),
-            range_end: self.end.clone(),
+            range_end: early_end.clone().unwrap_or_else(|| self.end.clone()),
             limit: self.limit,
             revision: self.revision,
             ..RangeRequest::default()
         };
-        let mut response = self.etcd.response(self.etcd.keys().range(request)).await?;
-        self.is_last = !response.more;
+        let mut response: RangeResponse = self.etcd.call("KV/Range", request).await?;
+        self.is_last = !response.more && early_end.is_none();
+        if response.count > COUNTED_KEYS_MAX {
+            self.prefix_bytes += 1;
+        } else if response.count < self.limit / 4 + 1 {
+            self.prefix_bytes = self.prefix_bytes.min(self.next.len()).saturating_sub(1);
+        }
         if let Some(last) = response.kvs.last() {
             self.next = [&last.key[..], &[0]].concat().into();
             let bytes: usize = response.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
             let fitting = response.kvs.len() * PAGE_BYTES / bytes.max(1);
             self.limit = i64::try_from(fitting).unwrap_or(i64::MAX).clamp(1, PAGE_PAIRS_MAX);
+        }
+        if let Some(end) = early_end.filter(|_| !response.more) {
+            self.next = end;
         }
         self.page.extend(response.kvs.drain(..));
         Ok(response)

@@ -66,3 +66,23 @@ async fn members_are_replaced_and_move() {
     }
     transcript.check("member-replace");
 }
+
+/// A second cluster plays the role of etcd.
+#[tokio::test(flavor = "multi_thread")]
+async fn migration() {
+    let (mut etcd, cluster) = (Cluster::provision(1), Cluster::start(1).await);
+    etcd.nodes[0].set("node", "api_plaintext", true);
+    let endpoint = etcd.nodes[0].client_address().to_owned();
+    etcd.nodes[0].set("node", "listen_api", &endpoint);
+    etcd.start_all().await;
+    etcd.client().put(("color", "green")).await.expect("the put succeeds");
+    let mut transcript = Transcript::of(&cluster);
+    transcript.replace(&endpoint, "ETCD");
+    for line in [format!("migrate --from-etcd {endpoint}"), "get color -o json".to_owned()] {
+        let mut output = run(&cluster, &line);
+        // The preflight report has sizes and the errors of libraries.
+        output.stderr.clear();
+        transcript.write(&format!("raftkv-cli {line}"), "", &output);
+    }
+    transcript.check("migrate");
+}

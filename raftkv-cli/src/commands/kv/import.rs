@@ -53,7 +53,8 @@ const STDIN_ARGUMENT: StdinArgument =
 /// nothing is imported if such a file contains an error.
 ///
 /// --from-etcd copies the keys and leases of a running etcd, and then compares both sides. With
-/// --follow it also copies later changes, until Ctrl-C.
+/// --follow it also copies later changes, until Ctrl-C. The keys get new revisions; `migrate` keeps
+/// the revisions of etcd.
 #[derive(Debug, Args)]
 #[command(after_help = r#"Formats:
   NDJSON   {"key": "color", "value": "green"}

@@ -5,6 +5,7 @@ pub(crate) mod del;
 pub(crate) mod export;
 pub(crate) mod get;
 pub(crate) mod import;
+pub(crate) mod migrate;
 pub(crate) mod put;
 pub(crate) mod range_deletion;
 pub(crate) mod scan;

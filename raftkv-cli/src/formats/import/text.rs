@@ -17,13 +17,18 @@ const SIGNATURE_BYTES: usize = 6;
 
 /// The magic bytes of unsupported file types, each with the name of the type and a hint on how to
 /// convert it to text.
-const UNSUPPORTED_FILE_TYPES: [(&[u8], &str, &str); 5] = [
+const UNSUPPORTED_FILE_TYPES: [(&[u8], &str, &str); 6] = [
+    (b"raftkv snapshot 1\n", "a raftkv snapshot", "raftkv restore FILE, which creates a new cluster from it"),
     (b"\x1f\x8b", "a gzip file", "gzip -dc FILE | raftkv-cli import"),
     (b"\x28\xb5\x2f\xfd", "a zstd file", "zstd -dc FILE | raftkv-cli import"),
     (b"\xfd7zXZ\0", "an xz file", "xz -dc FILE | raftkv-cli import"),
     (b"PK\x03\x04", "a workbook or a ZIP archive", "save the sheet as CSV, or unpack the archive"),
     (b"\xff\xfe\0\0", "UTF-32", "save it as UTF-8"),
 ];
+
+/// The magic number of etcd's database, which follows the header of its first page.
+const BBOLT_MAGIC: &[u8] = b"\xed\xda\x0c\xed";
+const BBOLT_MAGIC_OFFSET: usize = 16;
 
 /// Reads a file in any encoding as UTF-8, without the byte order mark.
 pub(super) struct Text<R> {
@@ -49,6 +54,11 @@ impl<R: Read> Text<R> {
         }
         if let Some((_, what, next)) = UNSUPPORTED_FILE_TYPES.iter().find(|(mark, _, _)| raw.starts_with(mark)) {
             return Err(Problem::new(1, format!("this is {what}")).with_next(*next));
+        }
+        if raw.get(BBOLT_MAGIC_OFFSET..).is_some_and(|rest| rest.starts_with(BBOLT_MAGIC)) {
+            return Err(Problem::new(1, "this is an etcd snapshot or database").with_next(
+                "restore it with `etcdutl snapshot restore`, start that etcd, and run `raftkv-cli migrate --from-etcd ENDPOINT`",
+            ));
         }
         let (encoding, mark_bytes) = encoding_of(&raw, named).unwrap_or((UTF_8, 0));
         raw.drain(..mark_bytes);

@@ -1,0 +1,140 @@
+//! `migrate`: moves a running etcd into this cluster, with its revisions.
+
+use crate::connection::connect;
+use crate::connection::globals::Globals;
+use crate::etcd::migrate::{Goal, Migrated, Plan, Preflight, finish, migrate};
+use crate::etcd::{Etcd, EtcdOptions, format_count};
+use crate::failure::{Code, Failure};
+use crate::options::bytes_of;
+use crate::output::{print_result, print_stderr};
+use clap::Args;
+use client::{Client, Range};
+use serde_json::json;
+use std::ffi::OsString;
+
+/// Move a running etcd into this cluster, with its revisions
+///
+/// Copies keys, leases, users and roles into an empty cluster. Each key keeps its revisions, its
+/// version and its lease, so programs can continue without a restart. Older revisions count as
+/// compacted. The cluster refuses writes until the migration has finished.
+///
+/// The command starts with a preflight report, and exits with code 8 if the report has an error. It
+/// then copies the keys, and compares both sides. It can be interrupted at any time, and continues
+/// when it is run again.
+///
+/// Without --follow or --cut-over, nobody may write to etcd meanwhile. Otherwise the cluster stays
+/// closed, and the command exits with code 4.
+///
+/// --cut-over fences etcd with its alarm CORRUPT, copies the last changes, and opens this cluster.
+/// If that fails, the fence is lifted. docs/migration.md describes the whole procedure.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  raftkv-cli migrate --from-etcd 10.0.0.1:2379 --dry-run
+  raftkv-cli migrate --from-etcd https://10.0.0.1:2379 --etcd-ca ca.crt --follow
+  raftkv-cli migrate --from-etcd 10.0.0.1:2379 --cut-over --stop-etcd ./stop.sh")]
+pub(crate) struct MigrateArguments {
+    /// The members of etcd. HOST:PORT is unencrypted unless --etcd-ca or --etcd-cert is given; an
+    /// https endpoint always uses TLS
+    #[arg(long, value_name = "ENDPOINT,…", required_unless_present = "finish")]
+    from_etcd: Option<String>,
+    /// Print the preflight report, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Apply each later revision of etcd as the same revision, until Ctrl-C. The cluster stays closed
+    #[arg(long)]
+    follow: bool,
+    /// Follow until this cluster has caught up, then fence etcd and open this cluster
+    #[arg(long)]
+    cut_over: bool,
+    /// A shell command that stops all members of etcd. It runs just before this cluster opens, so that
+    /// no program can read outdated data from etcd
+    #[arg(long, value_name = "COMMAND", requires = "cut_over")]
+    stop_etcd: Option<String>,
+    /// Migrate only the keys with this prefix
+    #[arg(long, value_name = "PREFIX")]
+    prefix: Option<OsString>,
+    /// Migrate even if this cluster would admit clients that etcd refuses
+    #[arg(long)]
+    allow_open: bool,
+    /// Cut over even if some users have no password here, for example because they use certificates
+    #[arg(long)]
+    allow_missing_passwords: bool,
+    /// Open this cluster with what has been copied, without contacting etcd. Later writes to etcd are
+    /// not copied
+    #[arg(long, conflicts_with_all = ["from_etcd", "dry_run", "follow", "cut_over", "prefix"])]
+    finish: bool,
+    #[command(flatten)]
+    etcd: EtcdOptions,
+}
+
+pub(crate) async fn run(arguments: MigrateArguments, globals: &Globals) -> Result<(), Failure> {
+    let client = connect::client(globals)?;
+    let outcome = match arguments.from_etcd.clone() {
+        Some(endpoints) => run_from(&endpoints, client.clone(), arguments, globals).await,
+        None => finish(client.clone()).await.and_then(|revision| {
+            print_result(
+                globals,
+                format!("this cluster is open at revision {revision}"),
+                &json!({ "revision": revision }),
+            )
+        }),
+    };
+    connect::close_session(&client, globals).await;
+    outcome
+}
+
+async fn run_from(
+    endpoints: &str,
+    client: Client,
+    arguments: MigrateArguments,
+    globals: &Globals,
+) -> Result<(), Failure> {
+    let etcd =
+        Etcd::connect(endpoints, &arguments.etcd, globals.timeout, "raftkv-cli migrate --from-etcd ENDPOINT").await?;
+    let plan = Plan {
+        range: arguments.prefix.map_or_else(Range::all, |prefix| Range::prefix(bytes_of(prefix))),
+        goal: match (arguments.cut_over, arguments.follow) {
+            (true, _) => Goal::CutOver { stop_command: arguments.stop_etcd },
+            (false, true) => Goal::Follow,
+            (false, false) => Goal::Copy,
+        },
+        allow_open: arguments.allow_open,
+        allow_missing_passwords: arguments.allow_missing_passwords,
+        options: arguments.etcd,
+    };
+    let preflight = Preflight::run(&client, &etcd, &plan, arguments.dry_run).await?;
+    for finding in &preflight.findings {
+        let line = format!("{:<8} {}", finding.level, finding.text);
+        if arguments.dry_run { print_result(globals, line, &json!(finding))? } else { print_stderr(&line) }
+    }
+    if preflight.errors() > 0 {
+        let cause = format!(
+            "the preflight check has found {}, and nothing was changed",
+            format_count(preflight.errors(), "error")
+        );
+        return Err(Failure::new(Code::Unsafe, cause).with_next("fix each error above, and run the command again"));
+    }
+    if arguments.dry_run {
+        return Ok(());
+    }
+    print_migrated(&migrate(client, &etcd, &plan, &preflight).await?, globals)
+}
+
+fn print_migrated(migrated: &Migrated, globals: &Globals) -> Result<(), Failure> {
+    let Migrated { revision, compared_revision, keys, leases, pause } = *migrated;
+    let pause_ms = pause.map(|pause| pause.as_millis());
+    let mut line = format!("migrated revision {revision} with {}\n", format_count(leases, "lease"));
+    line += &format!(
+        "{} at revision {compared_revision}: same values, revisions, versions and leases",
+        format_count(keys, "key")
+    );
+    if compared_revision < revision {
+        line += "\nthe metadata of each later change was checked when it was applied";
+    }
+    line.extend(pause_ms.map(|pause_ms| format!("\nthis cluster opened {pause_ms} ms after etcd was fenced")));
+    let object = json!({
+        "revision": revision, "leases": leases, "compared_revision": compared_revision, "compared_keys": keys,
+        "pause_ms": pause_ms,
+    });
+    print_result(globals, line, &object)
+}
