@@ -11,7 +11,7 @@ SHELL := /bin/bash
 # outside the checkout, which scripts rely on. CARGO_TARGET_DIR overrides both directories.
 RELEASE_TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),$(HOME)/.cache/raftkv/target))
 export CARGO_TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
-RELEASE_TARGETS := build build-optimized build-compare build-kubernetes-load test-conformance test-kubernetes test-robustness test-upgrade test-long sim model bench \
+RELEASE_TARGETS := build build-optimized build-compare build-kubernetes-load test-conformance test-ecosystem test-kubernetes test-robustness test-upgrade test-long sim model bench \
 	instructions record-instructions deb tarball test-deploy
 $(RELEASE_TARGETS): export CARGO_TARGET_DIR := $(RELEASE_TARGET_DIR)
 
@@ -97,6 +97,10 @@ test-kubernetes: build ## Run a real Kubernetes API server on a cluster whose le
 	@scripts/setup kube-apiserver
 	$(RELEASE_TESTS) --ignored --nocapture kubernetes::
 
+test-ecosystem: build ## Migrate Kubernetes, Patroni, Traefik and an election from etcd under load, or only those in ONLY (needs root)
+	@scripts/setup network etcd ecosystem
+	unshare --net python3 -B raftkv/tests/ecosystem/run.py "$(CARGO_TARGET_DIR)/release" $(ONLY)
+
 MINUTES ?= 10
 test-robustness: build ## Check the guarantees with etcd's Go client while nodes fail, for MINUTES minutes (needs Go and root)
 	@scripts/setup go network
@@ -133,7 +137,7 @@ lint: toolchain ## Check formatting, lints, API documentation, dependencies, scr
 	npm --prefix raftkv/tests/page run check --silent
 	cargo fmt --all --check
 	shellcheck .ci/run scripts/demo-tour scripts/fuzz scripts/optimize scripts/setup scripts/test scripts/test-robustness raftkv/tests/power_loss/init
-	$(TOOLS)/python-lints/bin/ruff check --quiet --no-cache docs/examples
+	$(TOOLS)/python-lints/bin/ruff check --quiet --no-cache docs/examples raftkv/tests/ecosystem
 	$(TOOLS)/python-lints/bin/mypy --strict --cache-dir /dev/null docs/examples
 	$(TOOLS)/actionlint/bin/actionlint .github/workflows/*.yml
 	$(TOOLS)/cargo-deny/bin/cargo-deny --locked check licenses bans sources
