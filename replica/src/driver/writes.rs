@@ -77,6 +77,9 @@ impl<H: Host> Driver<H> {
             self.batch_repeatable.push(self.batch_waiters.len());
         }
         self.batch_waiters.push(waiter);
+        if command.ends_entry() {
+            self.propose_batch(now);
+        }
     }
 
     /// Whether a write may enter the log, apart from load.

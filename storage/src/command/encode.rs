@@ -45,6 +45,7 @@ pub struct EncodedCommand {
     work_kind: WorkKind,
     is_growth: bool,
     is_repeatable: bool,
+    ends_entry: bool,
 }
 
 impl EncodedCommand {
@@ -65,6 +66,8 @@ impl EncodedCommand {
             work_kind: command.work_kind(),
             is_growth: is_growth(command, session.is_some()),
             is_repeatable: session.is_some() || is_repeatable(command),
+            ends_entry: matches!(command, Command::DeleteRange { range, limits, .. }
+                if limits.keys_max > super::ORDINARY_KEYS_MAX && range.single_key().is_none()),
         }
     }
 
@@ -90,6 +93,7 @@ impl EncodedCommand {
             work_kind: WorkKind::KnownCost,
             is_growth: command.is_growth(),
             is_repeatable: true,
+            ends_entry: false,
         }
     }
 
@@ -147,6 +151,13 @@ impl EncodedCommand {
     #[must_use]
     pub fn is_repeatable(&self) -> bool {
         self.is_repeatable
+    }
+
+    /// Whether no other command should follow in the same entry, because this one may be very large.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn ends_entry(&self) -> bool {
+        self.ends_entry
     }
 
     /// Its size in a batch, in bytes.

@@ -399,6 +399,10 @@ impl WorkKind {
     }
 }
 
+/// A delete with a higher limit on keys than this ends its entry, so that it can be applied with less
+/// memory.
+pub(crate) const ORDINARY_KEYS_MAX: u32 = 100_000;
+
 /// The maximum number of values that the commands of one entry may have in memory together: see
 /// [`Command::values_in_memory`]. A single command may have more; its own limits bound it.
 pub const VALUES_IN_MEMORY_MAX: u32 = 32;

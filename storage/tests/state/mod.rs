@@ -9,6 +9,7 @@ mod crash;
 mod directory;
 mod format;
 mod key_lists;
+mod large_deletes;
 mod layers;
 mod leases;
 mod membership;

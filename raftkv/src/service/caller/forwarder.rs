@@ -8,10 +8,14 @@ use replica::forwarding::{Forwarder, outcome_unknown};
 use replica::requests::{Refused, error, removed};
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::time::Duration;
+use storage::command::KeyRange;
 use tokio::time::{Instant, sleep, timeout_at};
 use transport::proto::client as wire;
 use transport::{CallError, ClientConnection, Request, Response};
 use wire::ErrorCode;
+
+const RANGE_DELETE_TIME: Duration = Duration::from_secs(53);
 
 /// A connection to the member that was the leader when it was dialled.
 #[derive(Clone)]
@@ -38,6 +42,7 @@ impl Forwarder for OneCall<'_> {
         if is_write && Instant::now() >= self.deadline {
             return Response::error(ErrorCode::Unavailable, "no leader has accepted the write in time");
         }
+        let deadline = self.deadline + time_to_apply(&request);
         let response = self.caller.call_here(self.requester, request);
         // Expensive reads have their own time limit.
         if !is_write {
@@ -45,7 +50,7 @@ impl Forwarder for OneCall<'_> {
         }
         let late =
             |_| outcome_unknown(&format!("the write was not committed within {} s", super::CALL_TIMEOUT.as_secs()));
-        timeout_at(self.deadline, response).await.unwrap_or_else(late)
+        timeout_at(deadline, response).await.unwrap_or_else(late)
     }
 
     fn may_forward(&self) -> bool {
@@ -78,7 +83,7 @@ impl Forwarder for OneCall<'_> {
     }
 
     async fn send(&self, leader: &LeaderLink, request: &Request, is_repeatable: bool) -> Result<Response, CallError> {
-        let remaining = self.deadline.saturating_duration_since(Instant::now());
+        let remaining = self.deadline.saturating_duration_since(Instant::now()) + time_to_apply(request);
         // Members that run an older version do not support users, but access control is then
         // disabled.
         let is_guarded = self.caller.is_guarded() || matches!(request, Request::AccessChange(_));
@@ -122,4 +127,12 @@ impl Forwarder for OneCall<'_> {
         }
         has_time
     }
+}
+
+/// Returns the additional time for a request that has been accepted. A delete of millions of keys takes
+/// longer than other requests may.
+fn time_to_apply(request: &Request) -> Duration {
+    let Request::Delete(wire::DeleteRequest { range: Some(range), .. }) = request else { return Duration::ZERO };
+    let is_single = KeyRange { start: &range.start, end: range.end.as_deref() }.single_key().is_some();
+    if is_single { Duration::ZERO } else { RANGE_DELETE_TIME }
 }

@@ -12,9 +12,10 @@ use super::super::error::StateError;
 use super::super::outcome::CommandOutcome;
 use super::Run;
 use super::change::Stop;
+use super::large_delete::OVERLAY_KEYS_MAX;
 use super::overlay::{self, RangeSize, Slot};
 use super::range::exceeded;
-use crate::command::{Condition, KeyRange, Put, RangeLimits};
+use crate::command::{Condition, KeyRange, ORDINARY_KEYS_MAX, Put, RangeLimits};
 use crate::state::tables::layout::KeyValue;
 use crate::state::tables::meta;
 use bytes::Bytes;
@@ -50,8 +51,14 @@ impl<'a, E: Engine> Run<'a, E> {
             (0, Vec::new())
         } else {
             let mut size = RangeSize::default();
-            let load = overlay::load_range(self.engine, &mut self.overlay, range, previous, limits, &mut size)?;
+            let may_be_large = self.is_last_of_entry && !previous && limits.keys_max > ORDINARY_KEYS_MAX;
+            let loaded = if may_be_large { RangeLimits { keys_max: OVERLAY_KEYS_MAX, ..limits } } else { limits };
+            let load = overlay::load_range(self.engine, &mut self.overlay, range, previous, loaded, &mut size)?;
             self.add_rows_read(load.rows_read);
+            if !load.fits && may_be_large {
+                let count = self.delete_large(range, limits)?;
+                return Ok(CommandOutcome::Deleted { count, revision: self.progress.revision, previous: Vec::new() });
+            }
             if !load.fits {
                 return Err(exceeded(limits));
             }

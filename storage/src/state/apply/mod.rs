@@ -16,6 +16,7 @@
 //! | `rows` | writing rows to the batch and to the hash |
 //! | `access` | permission checks, and changes to users and roles |
 //! | `control`, `migration` | alarms, and the steps of a migration from etcd |
+//! | `large_delete` | deleting a range that is too large for the overlay |
 //! | `data`, `transaction`, `range`, `leases`, `sessions` | the commands |
 //!
 //! Three values are neither data nor membership: the format in effect, the cluster's time, and the
@@ -42,6 +43,7 @@ mod change;
 mod control;
 mod data;
 mod decoded;
+mod large_delete;
 mod leases;
 mod migration;
 mod overlay;
@@ -142,6 +144,9 @@ pub(crate) struct Run<'a, E: Engine> {
     restrictions: &'a mut Arc<Restrictions>,
     /// Whether a migration has started or continued to copy keys in this run.
     has_copied: bool,
+    /// Whether a large delete has changed keys that the overlay lacks, so that the run must end.
+    has_bypassed_overlay: bool,
+    is_last_of_entry: bool,
     /// The user who sent the current command. `None` while access control is off.
     user: Option<&'a str>,
     writer: Writer<'a, E>,
@@ -180,6 +185,8 @@ impl<'a, E: Engine> Run<'a, E> {
             access,
             restrictions,
             has_copied: false,
+            has_bypassed_overlay: false,
+            is_last_of_entry: false,
             user: None,
             writer: Writer::new(engine, bytes_hint, bounds.history_bytes_max),
         };
@@ -246,6 +253,7 @@ impl<'a, E: Engine> Run<'a, E> {
             let commands = &run.commands[first..*commands_end];
             let mut results = Vec::with_capacity(commands.len());
             for item in commands {
+                self.is_last_of_entry = results.len() + 1 == commands.len();
                 let kind = match item {
                     Ok(AnyItem::Command(item)) => item.command.work_kind(),
                     Ok(AnyItem::Control(_)) | Err(_) => WorkKind::KnownCost,
@@ -263,7 +271,8 @@ impl<'a, E: Engine> Run<'a, E> {
             first = *commands_end;
             self.progress.applied = *position;
             self.progress.state_hash = self.writer.hash();
-            is_full = self.kept_bytes + self.overlay.learned_bytes() >= self.kept_bytes_max;
+            is_full =
+                self.has_bypassed_overlay || self.kept_bytes + self.overlay.learned_bytes() >= self.kept_bytes_max;
             outcome(*position, results);
         }
         Ok(())
@@ -292,6 +301,11 @@ impl<'a, E: Engine> Run<'a, E> {
     /// The alarms and the migration after the run.
     pub(crate) fn restrictions(&self) -> &Arc<Restrictions> {
         self.restrictions
+    }
+
+    /// The revision of a large delete, whose keys the caches of readers do not learn.
+    pub(crate) fn large_delete_revision(&self) -> Option<u64> {
+        self.has_bypassed_overlay.then_some(self.progress.revision)
     }
 
     /// Whether keys may have changed without a new revision.

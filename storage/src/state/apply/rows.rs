@@ -22,6 +22,7 @@ use super::super::engine::{Batch, Engine, EngineError, Table};
 use super::super::error::StateError;
 use super::change::Change;
 use super::overlay::{Slot, SlotValue};
+use crate::state::range::Pair;
 use crate::state::read::changes;
 use crate::state::read::handover::RecordedRun;
 use crate::state::tables::counts::KeyEvent;
@@ -137,6 +138,34 @@ impl<'a, E: Engine> Writer<'a, E> {
         }
         self.recorded = self.recorded.take().and_then(|recorded| recorded.with(self.for_watches(change, revision)));
         Ok(())
+    }
+
+    /// Returns a batch for [`delete_ahead`](Writer::delete_ahead), after writing the earlier history.
+    pub(super) fn begin_ahead(&mut self) -> Result<E::Batch<'a>, EngineError> {
+        self.write_ahead()?;
+        // Watches read this run from the tables.
+        self.recorded = None;
+        Ok(self.engine.batch(0))
+    }
+
+    /// Like [`change`](Writer::change) for a deletion, but puts the rows of `history` and `changes`
+    /// into a batch that is written ahead.
+    pub(super) fn delete_ahead(&mut self, ahead: &mut E::Batch<'a>, old: Pair<'_>, revision: u64, number: u32) {
+        let mut put = |table: Table, key: &[u8], value: &[u8]| {
+            hash_row(&mut self.hasher, table as u8, key, value);
+            ahead.put(table, key, value);
+        };
+        self.change.clear();
+        layout::history_key(old.key, revision, &mut self.change);
+        self.record.clear();
+        old.header.encode(old.value, &mut self.record);
+        put(Table::History, &self.change, &self.record);
+        self.superseded_bytes += (self.change.len() + self.record.len()) as u64;
+        self.change.clear();
+        self.change.push(ChangeKind::Delete as u8);
+        self.change.extend_from_slice(old.key);
+        put(Table::Changes, &layout::change_key(revision, number), &self.change);
+        self.batch.delete(Table::Current, old.key);
     }
 
     /// Writes only the row of `current` for a change.

@@ -99,8 +99,7 @@ impl KeyCounts {
         }
     }
 
-    /// Forgets all counts, and learns no count at `revision` or before it, because keys are about to
-    /// change without a new revision.
+    /// Forgets all counts, and learns no count at `revision` or before it.
     pub(crate) fn forget_through(&self, revision: u64) {
         *self.lock() = Known { events_after: revision + 1, ..Known::default() };
     }

@@ -22,6 +22,8 @@ const ROW_BYTES: usize = 64;
 /// A flush copies rows of `current` and `meta` into a batch, and RocksDB copies them again into its
 /// memtable.
 const FLUSH_COPIES: usize = 2;
+/// For a batch with more rows, the hash index grows once in advance instead of many times.
+const LARGE_BATCH_ROWS: usize = 100_000;
 /// A row number that stands for no row.
 const NO_ROW: u32 = u32::MAX;
 
@@ -102,6 +104,9 @@ impl Layer {
     /// Appends rows, and returns the bytes of memory that the layer and its flush need.
     pub(super) fn append(&self, new: Vec<(Table, Row)>) -> usize {
         let mut rows = self.rows.write();
+        if new.len() > LARGE_BATCH_ROWS {
+            rows.reserve_keys(new.iter().filter(|(table, _)| *table == Table::Current).count());
+        }
         new.into_iter().for_each(|(table, row)| rows.push(table, row));
         rows.bytes + FLUSH_COPIES * rows.newest_bytes
     }
@@ -199,6 +204,12 @@ impl Rows {
             row::sort(rows, 0..number(rows.len()), true)
         };
         numbers.into_iter().map(|number| &rows[number as usize]).collect()
+    }
+
+    fn reserve_keys(&mut self, count: usize) {
+        let (rows, index) = (&mut self.tables[Table::Current as usize], &mut self.hashed[Table::Current as usize]);
+        rows.reserve(count);
+        index.newest.reserve(count, |it| hash(&self.hasher, rows[*it as usize].key()));
     }
 
     fn push(&mut self, table: Table, row: Row) {
