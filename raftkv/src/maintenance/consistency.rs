@@ -203,7 +203,7 @@ async fn own_hashes(checker: &Checker, revision: u64) -> Option<(Hashes, Duratio
     let (reader, began, waiting) = (shared.reader(), Instant::now(), Arc::new(()));
     let is_wanted = Arc::downgrade(&waiting);
     // While a migration copies keys, members hold different keys at the same revision.
-    if reader.restrictions().is_incomplete() {
+    if reader.revision() < revision || reader.restrictions().is_incomplete() {
         return None;
     }
     let hashed = reader.clone();

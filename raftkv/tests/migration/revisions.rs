@@ -7,13 +7,21 @@ use client::{Client, Delete, Error, NewLease, Put, Range, Watch};
 use etcd_api::etcdserverpb::kv_client::KvClient;
 use etcd_api::etcdserverpb::{AlarmRequest, AlarmType, maintenance_client::MaintenanceClient};
 use etcd_api::etcdserverpb::{RangeRequest, alarm_request::AlarmAction};
+use hyper::body::Incoming;
+use hyper::server::conn::http2;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use raftkv::config::FILE_NAME;
+use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
 use std::net::TcpListener;
 use std::process::{Child, Output, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
+use tower::ServiceExt;
 
 fn migrate(cluster: &Cluster, options: &[&str], etcd: &Cluster) -> Output {
     with_etcd(cluster, &[&["migrate"], options, &["--from-etcd"]].concat(), etcd).output().unwrap()
@@ -136,7 +144,7 @@ async fn a_cut_over_under_load_survives_crashes_and_loses_no_acknowledged_write(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_cut_over_lifts_its_fence_and_the_port_is_taken_over_only_afterwards() {
+async fn an_interrupted_cut_over_can_be_undone_or_finished_and_only_then_is_the_port_taken_over() {
     let (etcd, mut cluster) = (Cluster::start(1).await, Cluster::provision(1));
     let address = format!("127.0.0.1:{}", raftkv::ports::free_runs_of_three(1).unwrap()[0]);
     let path = cluster.nodes[0].folder.join(FILE_NAME);
@@ -155,8 +163,13 @@ async fn a_failed_cut_over_lifts_its_fence_and_the_port_is_taken_over_only_after
 
     assert_says(&migrate(&cluster, &[], &etcd), 8, &["etcd requires a client certificate"]);
     let cut_over = |command| migrate(&cluster, &["--allow-open", "--cut-over", "--stop-etcd", command], &etcd);
-    let failed = cut_over("exit 3");
-    assert_says(&failed, 1, &["--stop-etcd has failed", "etcd accepts writes again"]);
+    assert_says(&cut_over("exit 3"), 1, &["--stop-etcd has failed", "etcd is still fenced"]);
+    let disarm = AlarmRequest {
+        action: AlarmAction::Deactivate.into(),
+        member_id: 0x7261_6674_6b76,
+        alarm: AlarmType::Corrupt.into(),
+    };
+    MaintenanceClient::new(grpc(&etcd, &etcd.nodes[0], true).await).alarm(disarm).await.unwrap();
     etcd.client().put(("k", "2")).await.unwrap();
     let of_etcd = TcpListener::bind(&address).unwrap();
 
@@ -170,6 +183,51 @@ async fn a_failed_cut_over_lifts_its_fence_and_the_port_is_taken_over_only_after
     cluster.nodes[0].logs("stop etcd if it is still running").await;
     drop(of_etcd);
     eventually("the port", async || tokio::net::TcpStream::connect(&address).await.ok()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_fence_is_lifted_if_the_last_changes_cannot_be_copied() {
+    let (etcd, cluster) = (Cluster::start(1).await, Cluster::start(1).await);
+    etcd.client().put(("k", "v")).await.unwrap();
+    // This proxy stops the new cluster just before it forwards the request that fences etcd.
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = listener.local_addr().unwrap().to_string();
+    let (channel, node) =
+        (grpc(&etcd, &etcd.nodes[0], true).await, Pid::from_child(cluster.nodes[0].child.as_ref().unwrap()));
+    let alarms = Arc::new(AtomicU32::new(0));
+    let proxy = service_fn(move |request: hyper::Request<Incoming>| {
+        // The first call lists the alarms.
+        if request.uri().path().ends_with("/Alarm") && alarms.fetch_add(1, Ordering::Relaxed) == 1 {
+            kill_process(node, Signal::STOP).unwrap();
+        }
+        channel.clone().oneshot(request.map(tonic::body::Body::new))
+    });
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(
+                http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), proxy.clone()),
+            );
+        }
+    });
+    let failed = tokio::task::block_in_place(|| cluster.cli(&["migrate", "--cut-over", "--from-etcd", &endpoint]));
+    assert_says(&failed, 5, &["fencing etcd", "etcd accepts writes again"]);
+    etcd.client().put(("k", "later")).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_plain_copy_stays_closed_while_programs_write() {
+    let (etcd, cluster) = (Cluster::start(1).await, Cluster::start(1).await);
+    let there = etcd.client();
+    let writer = write_until_refused(there.clone(), 0);
+    // These keys make the command last longer than the pause between two writes.
+    for number in 0..20 {
+        there.put((format!("large/{number}"), vec![0; 1 << 20])).await.unwrap();
+    }
+    assert_says(&migrate(&cluster, &[], &etcd), 4, &["programs have written to etcd", "--cut-over"]);
+    writer.abort();
+    writer.await.unwrap_err();
+    there.put(("last", "")).await.unwrap();
+    assert_says(&migrate(&cluster, &[], &etcd), 0, &["etcd was not fenced"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

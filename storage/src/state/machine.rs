@@ -337,6 +337,9 @@ impl<E: Engine> StateMachine<E> {
         if run.restrictions().is_incomplete() {
             reader.publish_restrictions(run.restrictions());
         }
+        if let Some(revision) = run.large_delete_revision() {
+            reader.forget_keys_through(revision - 1);
+        }
         reader.counts().publish(run.take_key_events());
         if let Some(recorded) = run.recorded().take() {
             reader.handover().push(recorded);

@@ -180,12 +180,15 @@ fn a_second_copy_replaces_everything_and_removes_many_keys_in_steps() {
     // This fills the cache of counts.
     assert_eq!(state.machine.reader().count(KeyRange::ALL, None).unwrap(), 10_503);
 
+    let mut scan = state.machine.reader().scan(ScanOptions::default()).unwrap();
+
     assert!(state.step(MigrationStep::StartCopy { revision: 20 }));
     let second = [pair("p", 3, 15, 2), leased(pair("q", 4, 16, 3)), pair("r", 5, 5, 1)];
     assert!(state.copy(None, &second));
     assert_eq!(state.machine.reader().restrictions().migration.as_ref().unwrap().next_key, "old/10000");
     assert!(state.copy(None, &second) && state.step(MigrationStep::Finish));
     state.assert_holds(&second);
+    assert!(matches!(scan.find(Result::is_err), Some(Err(ReadError::Compacted { .. }))), "an older scan must fail");
     assert_eq!(state.machine.reader().lease_with_keys(LEASE, 100).unwrap().unwrap().keys.unwrap(), ["q"]);
     let read = Operation::Range(RangeRead { revision: Some(20), ..RangeRead::all_of(KeyRange::ALL) });
     let transaction = Transaction { compares: Vec::new(), success: vec![read], failure: Vec::new() };

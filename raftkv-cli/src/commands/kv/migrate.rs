@@ -26,7 +26,7 @@ use std::ffi::OsString;
 /// closed, and the command exits with code 4.
 ///
 /// --cut-over fences etcd with its alarm CORRUPT, copies the last changes, and opens this cluster.
-/// If that fails, the fence is lifted. docs/migration.md describes the whole procedure.
+/// If the copy fails, the fence is lifted. docs/migration.md describes the whole procedure.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   raftkv-cli migrate --from-etcd 10.0.0.1:2379 --dry-run

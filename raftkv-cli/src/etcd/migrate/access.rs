@@ -4,7 +4,7 @@ use crate::etcd::Etcd;
 use crate::etcd::connection::is_denied;
 use crate::failure::{Code, Failure};
 use crate::output::printable;
-use client::{AccessChange, Client, Permission, Range};
+use client::{AccessChange, Client, Permission, Range, User};
 use etcd_api::authpb::{self, permission};
 use etcd_api::etcdserverpb::{
     AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleListRequest, AuthRoleListResponse, AuthStatusRequest,
@@ -82,8 +82,8 @@ fn permission_of(granted: authpb::Permission) -> Option<Permission> {
 }
 
 /// Enables access control if etcd has it, and gives etcd's users and roles the same rights here.
-/// Returns etcd's revision of them.
-pub(super) async fn copy(client: &Client, etcd: &Etcd) -> Result<u64, Failure> {
+/// Deletes those of the `earlier_users` that etcd no longer has. Returns etcd's revision of its users.
+pub(super) async fn copy(client: &Client, etcd: &Etcd, earlier_users: &[String]) -> Result<u64, Failure> {
     let status = status(etcd).await?;
     let Some(definitions) = definitions(etcd).await? else { return Ok(status.revision) };
     let own = client.access_status().await?;
@@ -100,6 +100,11 @@ pub(super) async fn copy(client: &Client, etcd: &Etcd) -> Result<u64, Failure> {
         [role_changes(client, &definitions).await?, user_changes(client, etcd, &definitions, &own.own_name).await?];
     for change in changes.concat() {
         client.change_access(change).await?;
+    }
+    for User { name, .. } in client.users().await? {
+        if earlier_users.contains(&name) && !definitions.users.contains_key(&name) && name != own.own_name {
+            client.change_access(AccessChange::DeleteUser(name)).await?;
+        }
     }
     Ok(status.revision)
 }

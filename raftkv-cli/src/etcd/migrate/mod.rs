@@ -89,7 +89,9 @@ pub(crate) async fn migrate(
                 cut_over::cut_over(&mut transfer, verified, stop_command.as_deref(), plan, preflight).await?;
             (verified, Some(pause))
         }
-        Goal::Copy | Goal::Follow => (finish_if_unchanged(&mut transfer).await.map(|()| verified)?, None),
+        Goal::Copy | Goal::Follow => {
+            (finish_if_unchanged(&mut transfer, preflight.revision).await.map(|()| verified)?, None)
+        }
     };
     let (revision, leases) = (transfer.destination.revision(), transfer.leases.count());
     Ok(Migrated { revision, compared_revision: verified.revision, keys: verified.keys, leases, pause })
@@ -103,7 +105,7 @@ async fn prepare(
     preflight: &Preflight,
 ) -> Result<(Transfer, Verified), Failure> {
     // Access control comes first, so that the keys are never unprotected.
-    access::copy(client, etcd).await?;
+    access::copy(client, etcd, &preflight.users).await?;
     let destination = Destination::claim(client.clone(), preflight.source, preflight.step_bytes_max).await?;
     let mut transfer = Transfer::new(etcd.clone(), plan.range.clone(), destination);
     let verified = verify::while_following(&mut transfer).await?;
@@ -119,17 +121,18 @@ async fn prepare(
     Ok((transfer, verified))
 }
 
-async fn finish_if_unchanged(transfer: &mut Transfer) -> Result<(), Failure> {
-    let copied = transfer.destination.revision();
+/// Opens the cluster, unless the keys have changed in etcd since the command started at `revision`.
+async fn finish_if_unchanged(transfer: &mut Transfer, revision: u64) -> Result<(), Failure> {
     transfer.synchronize_leases().await?;
-    let latest = transfer.latest_revision().await?;
-    if latest == copied {
-        return transfer.destination.finish().await;
+    transfer.catch_up().await?;
+    if !transfer.has_changed_since(revision) {
+        transfer.destination.finish().await?;
+        print_stderr("warning: etcd was not fenced, and writes that it accepts from now on are not copied");
+        return Ok(());
     }
-    let cause = format!(
-        "programs still write to etcd: it is at revision {latest}, and this cluster has copied revision {copied} and stays closed"
-    );
-    let next = "run the command again with --cut-over, or `raftkv-cli migrate --finish` to do without the later writes";
+    let cause = "programs have written to etcd during the migration, so this cluster stays closed";
+    let next = "stop them and run the command again, or add --cut-over; `raftkv-cli migrate --finish` opens this \
+                cluster without their later writes";
     Err(Failure::new(Code::PreconditionFailed, cause).with_next(next))
 }
 

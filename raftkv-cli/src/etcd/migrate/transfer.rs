@@ -45,6 +45,8 @@ pub(super) struct Transfer {
     changes: Option<Changes>,
     /// The number of copies since a revision was last replayed.
     copies: u32,
+    /// The highest revision of a change or a key that was sent.
+    last_change: u64,
 }
 
 /// Why a copy or a replay cannot continue.
@@ -62,7 +64,7 @@ impl From<Failure> for Stop {
 
 impl Transfer {
     pub(super) fn new(etcd: Etcd, range: Range, destination: Destination) -> Transfer {
-        Transfer { etcd, range, destination, leases: Leases::default(), changes: None, copies: 0 }
+        Transfer { etcd, range, destination, leases: Leases::default(), changes: None, copies: 0, last_change: 0 }
     }
 
     pub(super) async fn latest_revision(&self) -> Result<u64, Failure> {
@@ -71,6 +73,11 @@ impl Transfer {
 
     pub(super) async fn synchronize_leases(&mut self) -> Result<(), Failure> {
         self.leases.synchronize(&self.etcd, &mut self.destination).await
+    }
+
+    /// Whether a key that is migrated has changed after this revision.
+    pub(super) fn has_changed_since(&self, revision: u64) -> bool {
+        (if self.range == Range::all() { self.destination.revision() } else { self.last_change }) > revision
     }
 
     /// Continues until this cluster has every write that etcd has acknowledged before this call.
@@ -169,6 +176,7 @@ impl Transfer {
         let end = batch.last().map(|last| [&last.key[..], &[0]].concat().into());
         bar.inc(batch.len() as u64);
         let mut pairs = batch.into_iter().map(pair).collect::<Result<Vec<Pair>, Failure>>()?;
+        self.last_change = pairs.iter().map(|pair| pair.mod_revision).fold(self.last_change, u64::max);
         loop {
             let leases = self.leases.needed_by(&self.etcd, &pairs).await?;
             let copy = Copy { end: end.clone(), pairs: pairs.clone() };
@@ -225,6 +233,7 @@ impl Transfer {
     }
 
     async fn send_replay(&mut self, Replay { changes, through }: Replay) -> Result<(), Stop> {
+        self.last_change = changes.last().map_or(self.last_change, |last| last.mod_revision);
         let mut revisions = changes.chunk_by(|a, b| a.mod_revision == b.mod_revision).peekable();
         while self.destination.revision() < through {
             let (mut changes, mut bytes) = (Vec::new(), 0);

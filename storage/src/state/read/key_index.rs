@@ -109,8 +109,7 @@ impl KeyIndex {
         KeyIndex { limits: LIMITS, ranges: Mutex::new(Ranges { revision, fills_from: 0, all: Vec::new(), lists: 0 }) }
     }
 
-    /// Empties the index until a revision after `revision` is recorded, because keys are about to
-    /// change without a new revision.
+    /// Empties the index until a revision after `revision` is recorded.
     pub(crate) fn forget_through(&self, revision: u64) {
         let mut ranges = self.ranges.lock();
         ranges.all.clear();

@@ -249,6 +249,8 @@ impl<E: Engine> Pin<E> {
     /// Fails if rows of this revision may have been dropped, which only happens after the pin has
     /// expired.
     fn check_retained(&self) -> Result<(), ReadError> {
+        // A migration's copy replaces keys without keeping their history.
+        self.reader.check_not_copied(self.revision() + 1)?;
         let requested = self.revision();
         if requested >= self.reader.engine().discard_before() {
             return Ok(());

@@ -174,6 +174,12 @@ impl<E: Engine> StateReader<E> {
     /// Publishes that a migration replaces keys at `revision`. Called before the keys are written.
     pub(crate) fn publish_copy(&self, revision: u64) {
         self.shared.copied_revision.fetch_max(revision, Ordering::AcqRel);
+        self.forget_keys_through(revision);
+    }
+
+    /// Empties the caches of counts and keys, and keeps them from learning anything at `revision` or
+    /// before it. Called before the writer changes keys without telling those caches.
+    pub(crate) fn forget_keys_through(&self, revision: u64) {
         self.counts().forget_through(revision);
         self.key_index().forget_through(revision);
     }

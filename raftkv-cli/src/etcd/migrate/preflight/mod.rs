@@ -27,7 +27,11 @@ pub(crate) struct Preflight {
     pub(crate) findings: Vec<Finding>,
     /// Identifies the etcd cluster and the prefix.
     pub(super) source: u64,
+    pub(super) cluster_id: u64,
     pub(super) step_bytes_max: usize,
+    /// The revision and the users that etcd had at the start.
+    pub(super) revision: u64,
+    pub(super) users: Vec<String>,
     /// Whether an earlier cut-over has left etcd fenced.
     pub(super) is_fenced: bool,
 }
@@ -60,11 +64,12 @@ impl Preflight {
             .await;
         let header = first.map_err(|status| etcd.failure(&status))?.header.unwrap_or_default();
         report.source = xxh3_64_with_seed(&plan.range.start, header.cluster_id);
+        (report.cluster_id, report.revision) = (header.cluster_id, header.revision.unsigned_abs());
         let smallest = nodes.iter().map(|node| node.settings.step_bytes_max).min().unwrap_or(0);
         report.step_bytes_max = usize::try_from(smallest).unwrap_or(usize::MAX);
 
         report.check_etcd(etcd, header.revision, plan).await?;
-        let is_new = report.check_destination(client, header.revision.unsigned_abs()).await?;
+        let is_new = report.check_destination(client, report.revision).await?;
         if is_new || reads_keys {
             report.check_data(etcd, &plan.range, &nodes).await?;
         }
@@ -199,6 +204,7 @@ impl Preflight {
             }
             return Ok(own.enabled);
         };
+        self.users = definitions.users.keys().cloned().collect();
         let (users, roles) = (definitions.users.len() as u64, definitions.roles.len() as u64);
         let copied = format!("{} and {} are copied", format_count(users, "user"), format_count(roles, "role"));
         match (is_enabled, own.enabled) {
