@@ -52,6 +52,13 @@ export class Cluster {
     return execFileSync(binary("raftkv-cli"), args, { env: this.environment, encoding: "utf8" });
   }
 
+  /** Starts a client that keeps running, such as the holder of a lock. Returns a function that stops it. */
+  background(...args: string[]): () => void {
+    const child = spawn(binary("raftkv-cli"), args, { env: this.environment, stdio: "ignore" });
+    this.started.push(child);
+    return () => child.kill("SIGINT");
+  }
+
   /** The HTTPS port of a node. */
   get api(): string {
     return this.environment.RAFTKV_API ?? "";

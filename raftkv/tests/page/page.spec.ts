@@ -39,24 +39,124 @@ async function violations(page: Page): Promise<string[]> {
 
 const value = (page: Page) => page.getByRole("region", { name: "Value" });
 
-test("the cluster is drawn with its leader, members and log", async ({ page }) => {
+const title = (page: Page) => page.getByRole("heading", { level: 1 });
+
+/** Waits until the dashboard shows this level, with the headline and the problems that the node reports. */
+async function expectVerdict(page: Page, level: string) {
+  const plain = (text: string) => text.replaceAll("`", "").toLowerCase();
+  await expect(async () => {
+    const health = await page.evaluate(async () => (await fetch("/raft/health")).json());
+    expect(health.level).toBe(level);
+    const shown = plain(await page.locator(".lead").innerText());
+    expect(shown).toMatch(new RegExp(`^${level === "ok" ? "healthy" : level} since .*\\d\\d:\\d\\d:\\d\\d, for \\d+`));
+    expect(plain(await title(page).innerText())).toBe(plain(health.headline.split(": ")[0]));
+    for (const part of health.headline.split(": ")) expect(shown).toContain(plain(part));
+    await expect(page.getByRole("list", { name: "Problems" }).getByRole("listitem")).toHaveCount(
+      health.problems.length,
+      { timeout: 100 },
+    );
+    for (const { next } of health.problems) if (next) expect(shown).toContain(`next: ${plain(next)}`);
+  }).toPass({ timeout: 30_000, intervals: [250] });
+}
+
+test("the cluster is drawn with its verdict, leader, members and log", async ({ page }) => {
   const leader = await cluster.leader();
   await open(page);
-  await expect(page.getByRole("heading", { level: 1 })).toHaveText(`${leader} is the leader`);
-  await expect(page.getByText("Any one of n1, n2 and n3 can fail without stopping writes.")).toBeVisible();
+  await expectVerdict(page, "ok");
+  await expect(title(page)).toContainText("3 of 3 voters work");
+  await expect(page.locator("#backup")).toHaveText("none recorded");
   await expect(page.getByRole("img", { name: `${leader}: leader` })).toBeVisible();
   const members = page.getByRole("table", { name: "Members" }).getByRole("row");
   await expect(members).toHaveCount(4);
-  await expect(members.nth(1)).toContainText(/n1.*good.*writes continue.*\d+\.\d+\.\d+.*MiB.*days/);
+  await expect(members.nth(1)).toContainText(/n1.*good.*\d+\.\d+\.\d+.*days/);
+  // The preallocated log is much larger than the only key.
+  await expect(members.nth(1).locator('[data-label="Data"]')).toHaveText(/ (Ki)?B$|^\d\.\d MiB$/);
+  await expect(members.nth(1).locator('[data-label="Log on disk"]')).toHaveText(/ MiB$/);
   await expect(page.getByRole("table", { name: "Latest log entries" }).getByText("put").first()).toBeVisible();
 });
 
-test("throughput and latency are those of the requests", async ({ page }) => {
+test("the charts show the requests from before the dashboard was opened", async ({ page }) => {
+  test.setTimeout(60_000);
+  cluster.cli("bench", "mixed", "--seconds", "7", "--warmup", "0s", "--clients", "2");
   await open(page);
-  await expect(page.locator("#write-rate")).not.toHaveText("–");
-  cluster.cli("bench", "mixed", "--seconds", "2", "--warmup", "0s", "--clients", "8");
-  await expect(page.locator("#write-latency")).toHaveText(/^[\d.]+ ms$/);
-  await expect(page.locator("#read-latency")).toHaveText(/^[\d.]+ ms$/);
+  const chart = page.locator("#latencies .u-over");
+  // Move the pointer back in time until it is above the requests.
+  let back = 0;
+  await expect(async () => {
+    const { width = 0 } = (await chart.boundingBox()) ?? {};
+    back = (back + 10) % 200;
+    await chart.hover({ position: { x: width - 1 - back, y: 20 } });
+    expect(await page.locator("#write-latency").innerText()).toMatch(/^[\d.]+ m?s$/);
+    expect(await page.locator("#read-latency").innerText()).toMatch(/^[\d.]+ m?s$/);
+    expect(await page.locator("#write-rate").innerText()).toMatch(/[1-9]/);
+  }).toPass({ timeout: 20_000, intervals: [100] });
+});
+
+test("JSON is shown formatted, and is edited as it is stored", async ({ page }) => {
+  const stored = '{"id":9007199254740993,  "ratio":1.0}\r\n';
+  cluster.cli("put", "json", stored);
+  await open(page, "#keys?prefix=&key=json");
+  const shown = () => value(page).getByLabel("Value", { exact: true }).textContent();
+  await expect.poll(shown).toBe('{\n  "id": 9007199254740993,\n  "ratio": 1.0\n}');
+  await page.getByRole("button", { name: "Show as stored" }).click();
+  await expect.poll(shown).toBe(stored);
+  await page.getByRole("button", { name: "Show formatted" }).click();
+  await page.getByRole("button", { name: "Edit" }).click();
+  await page.getByRole("button", { name: "Save" }).click();
+  await expect(value(page).getByText("2 times")).toBeVisible();
+  expect(cluster.cli("get", "json")).toBe(stored);
+});
+
+test("keys are counted by folder", async ({ page }) => {
+  for (const key of ["a/1", "a/2", "b/1", "c"]) cluster.cli("put", `counted/${key}`, "");
+  await open(page, "#keys?prefix=counted/");
+  await expect(page.locator("#rows li")).toHaveText(["a/2 keys", "b/1 key", "c"]);
+  await expect(page.locator("#total")).toHaveText("4 keys");
+  cluster.cli("put", "counted/b/2", "");
+  await expect(page.locator("#rows li")).toHaveText(["a/2 keys", "b/2 keys", "c"], { timeout: 10_000 });
+});
+
+test("a lease is shown with its keys and its remaining time, until it is revoked", async ({ page }) => {
+  // JavaScript's numbers cannot represent this ID.
+  const id = "9223372036854775805";
+  cluster.cli("lease", "grant", "100s", "--id", id);
+  for (const key of ["a", "b", "c", "d"]) cluster.cli("put", `leased/${key}`, "", "--lease", id);
+  await open(page, "#leases");
+  const row = page.getByRole("table", { name: "Leases" }).getByRole("row", { name: id });
+  await expect(row).toContainText(/leased\/a.*and 1 more.*\d+ s of 100 s/);
+  await expect(row.locator('[data-label="Key count"]')).toHaveText("4");
+  const link = row.getByRole("link", { name: "leased/a" });
+  await link.focus();
+  await expect(row).not.toHaveText((await row.textContent()) ?? "");
+  await expect(link).toBeFocused();
+  await link.click();
+  await expect(value(page).getByText(id)).toBeVisible();
+  await expect(value(page).getByText(/^in \d+ s \(TTL 100 s\)$/)).toBeVisible();
+  await page.getByRole("link", { name: "Leases" }).click();
+  cluster.cli("lease", "revoke", id);
+  await expect(row).toBeHidden();
+});
+
+test("a lock is shown with its holder and its queue, also on a read-only dashboard", async ({ page }) => {
+  test.setTimeout(40_000);
+  await open(page, "#leases", await cluster.dashboard("--read-only"));
+  const row = page.getByRole("table", { name: "Locks and elections" }).getByRole("row", { name: "jobs/<b>" });
+  const [holder, waiting] = ["Holder", "Waiting"].map((label) => row.locator(`[data-label="${label}"]`));
+  const unlock = cluster.background("lock", "jobs/<b>");
+  await expect(holder).toHaveText(/@.*, process \d+, since/);
+  await expect(waiting).toHaveText("nobody");
+  const resign = cluster.background("elect", "jobs/<b>", "<img src=x onerror=alert(1)>");
+  await expect(waiting).toHaveText("<img src=x onerror=alert(1)>");
+  // An etcd client waits with such a key, which sorts before the others.
+  cluster.cli("lease", "grant", "60s", "--id", "26");
+  cluster.cli("put", "jobs/<b>/1a", "", "--lease", "26");
+  await expect(waiting.getByRole("listitem")).toHaveText(["<img src=x onerror=alert(1)>", "lease 26"]);
+  unlock();
+  await expect(holder).toHaveText("<img src=x onerror=alert(1)>");
+  resign();
+  await expect(holder).toHaveText("lease 26");
+  cluster.cli("lease", "revoke", "26");
+  await expect(row).toBeHidden();
 });
 
 test("keys and values are text, never markup", async ({ page }) => {
@@ -164,6 +264,7 @@ for (const [colorScheme, width] of [
   ["dark", 360],
 ] as const) {
   test(`everyone can use it: ${colorScheme}, ${width} pixels`, async ({ page }) => {
+    test.setTimeout(40_000);
     await page.emulateMedia({ colorScheme });
     await page.setViewportSize({ width, height: 800 });
     await open(page);
@@ -172,31 +273,53 @@ for (const [colorScheme, width] of [
     await page.goto(`${address.origin}/#keys?prefix=&key=color`);
     await expect(value(page).getByLabel("Value", { exact: true })).toHaveText("green");
     expect(await violations(page)).toEqual([]);
+    const unlock = cluster.background("lock", `accessible/${"long".repeat(20)}/${width}`);
+    await page.getByRole("link", { name: "Leases" }).click();
+    await expect(page.getByRole("table", { name: "Locks and elections" })).toContainText(`long/${width}`);
+    expect(await violations(page)).toEqual([]);
+    unlock();
   });
 }
 
-test("a killed leader is replaced at once, and without a majority old values are shown", async ({ page }) => {
+test("each failure changes the verdict, stays in the history, and leaves old values readable", async ({ page }) => {
+  test.setTimeout(120_000);
   // This node also serves the dashboard, so the proxy has to fail over to another node.
   const former = "n1";
   if ((await cluster.leader()) !== former) cluster.cli("leader", "transfer", former);
   await open(page);
   await expect(page.locator("#via")).toHaveText(former);
-  const title = page.getByRole("heading", { level: 1 });
-  await expect(title).toHaveText(`${former} is the leader`);
+  await expect(page.locator("#leader")).toHaveText(former);
+  await expectVerdict(page, "ok");
+  const colour = () => title(page).evaluate((element) => getComputedStyle(element).color);
+  const colours = [await colour()];
   const killed = Date.now();
   cluster.kill(former);
   let leader: string | undefined;
   await expect.poll(async () => (leader = await cluster.leader()), { intervals: [20] }).toBeDefined();
   const elected = Date.now();
-  await expect(title).toHaveText(`${leader} is the leader`, { timeout: SHOWN_WITHIN });
+  await expect(page.locator("#leader")).toHaveText(`${leader}`, { timeout: SHOWN_WITHIN });
   console.log(`elected after ${elected - killed} ms, shown after ${Date.now() - killed} ms`);
-  await expect(page.getByText(`${former} is unavailable.`)).toBeVisible();
+  await expectVerdict(page, "degraded");
+  await expect(title(page)).toContainText("2 of 3 voters work");
+  await expect(page.getByRole("list", { name: "Problems" })).toContainText(former);
+  colours.push(await colour());
   await expect(page.getByRole("table", { name: "Members" }).getByText("No response")).toBeVisible();
 
+  // Somebody who opens the dashboard only now sees what has happened.
+  await page.reload();
+  const events = page.getByRole("list", { name: "Events of the last hour" });
+  await expect(events).toContainText(`${leader} is the leader in term`, { timeout: 10_000 });
+  await expect(events).toContainText(new RegExp(`Degraded .*${former}`), { timeout: 10_000 });
+  expect(await violations(page)).toEqual([]);
+
   cluster.kill("n2");
-  await expect(title).toHaveText("Writes have stopped");
+  await expectVerdict(page, "failed");
+  colours.push(await colour());
+  expect(new Set(colours).size).toBe(3);
+  expect(await violations(page)).toEqual([]);
   await page.getByRole("link", { name: "Keys" }).click();
   await page.getByRole("link", { name: "color" }).click();
   await expect(value(page).getByLabel("Value", { exact: true })).toHaveText("green");
-  await expect(page.getByText("may be stale")).toBeVisible();
+  await expect(page.locator("#keys").getByText("may be stale")).toBeVisible();
+  await expect(page.getByRole("banner")).toContainText("Failed");
 });

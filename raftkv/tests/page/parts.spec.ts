@@ -1,50 +1,64 @@
 // Tests the dashboard's calculations without a browser.
 
 import { expect, test } from "@playwright/test";
-import { Cluster, type Member } from "../../src/api/http/dashboard/cluster.js";
+import { parse } from "../../src/api/http/dashboard/api.js";
+import { History } from "../../src/api/http/dashboard/history.js";
+import { indented } from "../../src/api/http/dashboard/json.js";
 import { after, display, escaped, unescaped } from "../../src/api/http/dashboard/keys.js";
-import { between, parse } from "../../src/api/http/dashboard/metrics.js";
+import { queueName, queueOf } from "../../src/api/http/dashboard/locks.js";
 import { merged } from "../../src/api/http/dashboard/tables.js";
+import { sentence } from "../../src/api/http/dashboard/text.js";
 
-/** Builds a cluster in which node 1 is the leader. */
-function cluster(voters: number[], outgoing: number[], down: number[]): Cluster {
-  const ids = [...new Set([...voters, ...outgoing])];
-  const members = ids.map((id): Member => {
-    const about = { id, name: `n${id}`, client_address: "", kind: "voter" };
-    if (down.includes(id)) return { ...about, problem: "no answer" };
-    return { ...about, problem: null, role: id === 1 ? "leader" : "follower", term: 1, commit: 7, log_last: 7 };
-  });
-  const cluster = new Cluster();
-  cluster.onMembers({ cluster: "c", name: "n1", voters, voters_outgoing: outgoing }, members);
-  return cluster;
-}
-
-test("it is told who can fail before writes stop", () => {
-  const needed = (cluster: Cluster) => cluster.members.filter((member) => cluster.isNeeded(member)).map(({ id }) => id);
-  expect(cluster([1, 2, 3], [], []).summary().text).toBe("Any one of n1, n2 and n3 can fail without stopping writes.");
-  expect(cluster([1, 2, 3, 4, 5], [], []).spare()).toBe(2);
-  const one = cluster([1, 2, 3], [], [3]);
-  expect([one.spare(), needed(one)]).toEqual([0, [1, 2]]);
-  expect(cluster([1, 2, 3], [], [2, 3]).summary().title).toBe("Writes have stopped");
-  // During a membership change, both the old and the new voters need a majority.
-  const changing = cluster([1, 4, 5], [1, 2, 3], [2]);
-  expect([changing.spare(), needed(changing)]).toEqual([0, [1, 3]]);
+test("the history has no duplicates, shows its gaps, and ends after an hour", () => {
+  const load = { rate: 1, p50: null, p99: null };
+  const samples = (...times: number[]) => times.map((time) => ({ time, write: load, read: load }));
+  const events = (...times: number[]) => times.map((time) => ({ time, level: "ok" as const, message: "" }));
+  const history = new History();
+  history.extend(history.after(), { samples: samples(100, 106, 112), events: events(101, 112) });
+  // The second event at 112 happened after the first response.
+  history.extend(history.after(), { samples: samples(106, 112, 200), events: events(112, 112) });
+  expect(history.events).toEqual(events(101, 112, 112));
+  expect(history.points()).toEqual([...samples(100, 106, 112), { time: 113 }, ...samples(200)]);
+  history.extend(history.after(), { samples: samples(200, 3710), events: [] });
+  expect([history.samples, history.events]).toEqual([samples(112, 200, 3710), events(112, 112)]);
 });
 
-test("latencies come from what has happened between two looks", () => {
-  const metrics = (fast: number, slow: number) =>
-    parse(`raftkv_node_info{version="0.1.0",cluster="c",node="n1"} 1
-raftkv_log_write_seconds_count 999
-raftkv_write_seconds_count ${fast + slow}
-raftkv_write_seconds_bucket{le="0.001"} ${fast}
-raftkv_write_seconds_bucket{le="0.1"} ${fast + slow}
-raftkv_write_seconds_bucket{le="+Inf"} ${fast + slow}
-`);
-  const [before, now] = [metrics(5, 500), metrics(105, 500)].map((sample) => new Map([[sample.node, sample]]));
-  expect(between(before, now, "write", 2)).toEqual({ rate: 50, p50: 0.0005, p99: 0.00099 });
-  expect(between(before, now, "read", 2)).toEqual({ rate: 0, p50: null, p99: null });
-  // A node that has restarted counts from zero.
-  expect(between(now, before, "write", 2).rate).toBe(0);
+test("formatting JSON changes only white space", () => {
+  expect(indented('{"2":9007199254740993,"1":[1.0,-1E400,{}],"1":"a, \\"{b}\\": \\u00e9\\\\"}')).toBe(`{
+  "2": 9007199254740993,
+  "1": [
+    1.0,
+    -1E400,
+    {}
+  ],
+  "1": "a, \\"{b}\\": \\u00e9\\\\"
+}`);
+  const deep = "[".repeat(1000) + "]".repeat(1000);
+  for (const text of ["", "12", "null", '"text"', "{a:1}", '{"a":1} {"a":2}', deep]) expect(indented(text)).toBeNull();
+});
+
+test("lease IDs keep all their digits, and values stay as they are", () => {
+  const value = '{"lease":1}';
+  const text = `{"value":${JSON.stringify(value)},"lease":9223372036854775807}`;
+  expect(parse(text)).toEqual({ value, lease: "9223372036854775807" });
+});
+
+test("a queue has the keys of both kinds of clients in the order of their creation, and no other keys", () => {
+  expect(queueName("a/b/7fffffffffffffff", "9223372036854775807")).toBe("a/b");
+  const keys: [string, string | null, number][] = [
+    ["job/@00000000000000ff", "255", 9],
+    ["job/1a", "26", 7],
+    ["job/1b", "26", 1],
+    ["job/1c", null, 2],
+    ["job/2/@00000000000000ff", "255", 3],
+  ];
+  const kvs = keys.map(([key, lease, create_revision]) => ({ key, lease, create_revision }));
+  expect(queueOf("job", kvs).map(({ key }) => key)).toEqual(["job/1a", "job/@00000000000000ff"]);
+});
+
+test("a message is capitalized unless it begins with a name", () => {
+  const messages = ["no leader", "n2 is the leader", "berlin is the leader", "raftkv-cli failed"];
+  expect(messages.map((message) => sentence(message, ["berlin"]))).toEqual(["No leader", ...messages.slice(1)]);
 });
 
 test("what leases write hides no other entries", () => {

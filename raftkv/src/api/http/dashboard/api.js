@@ -6,6 +6,8 @@ const TIMEOUT = 9000;
 /** The delay before a broken stream is reopened, in milliseconds. */
 const RETRY = 150;
 const RETRY_MAX = 2000;
+/** A smaller difference between clocks, in seconds, may come from the rounding of `Date` headers. */
+const SKEW_MIN = 5;
 
 /** An error from the API, the proxy or the network. */
 export class Problem extends Error {
@@ -27,6 +29,19 @@ export class Problem extends Error {
  * @param {unknown} error
  */
 export const messageOf = (error) => (error instanceof Error ? error.message : String(error));
+
+/**
+ * Whether a request for a route that always exists failed because the node is too old to have it.
+ *
+ * @param {unknown} error
+ */
+export const isUnknownRoute = (error) => error instanceof Problem && error.status === 404;
+
+/** How far the node's clock is ahead of the browser's clock, in seconds. */
+let skew = 0;
+
+/** Returns the node's time in seconds since the Unix epoch, so that ages do not depend on the browser's clock. */
+export const now = () => Date.now() / 1000 + skew;
 
 /**
  * `write` is false behind `raftkv-cli dashboard --read-only`. `mayBeStale` is true while there is
@@ -51,6 +66,8 @@ async function request(path, options = {}) {
 		throw new Problem(0, "unreachable", "the dashboard's server is unreachable");
 	}
 	access.write = response.headers.get("raftkv-access") !== "read";
+	const ahead = (Date.parse(response.headers.get("date") ?? "") - Date.now()) / 1000;
+	skew = Math.abs(ahead) >= SKEW_MIN ? ahead : 0;
 	if (response.ok) return response;
 	throw problemOf(response.status, await response.text());
 }
@@ -74,7 +91,15 @@ function problemOf(status, text) {
  * @param {string} path
  * @returns {Promise<any>}
  */
-export const get = async (path) => (await request(path)).json();
+export const get = async (path) => parse(await (await request(path)).text());
+
+/**
+ * Parses a response. The lease ID of a key becomes a string, because a number would be rounded. The
+ * pattern cannot match inside a string, where quotes are escaped.
+ *
+ * @param {string} text
+ */
+export const parse = (text) => JSON.parse(text.replace(/"lease":(\d+)/g, '"lease":"$1"'));
 
 /**
  * Reads keys. Without a leader, falls back to a stale read from a single node.
@@ -91,14 +116,6 @@ export async function getKeys(query) {
 	}
 	return get(`${path}&level=stale`);
 }
-
-/**
- * Fetches the metrics of one node. Only `raftkv-cli dashboard` can forward the request to the named
- * node; a node always returns its own metrics.
- *
- * @param {string} node
- */
-export const getMetrics = async (node) => (await request("/metrics", { headers: { "raftkv-node": node } })).text();
 
 /**
  * Executes one operation if a condition holds, and returns whether the condition held.

@@ -1,99 +1,119 @@
-// Keeps the dashboard up to date, and shows either the cluster or its keys.
+// Keeps the dashboard up to date, and shows the cluster, its keys or its leases.
 
-import { access, get, listen, messageOf, Problem } from "./api.js";
+import { access, get, isUnknownRoute, listen, messageOf, Problem } from "./api.js";
 import { Browser } from "./browser.js";
 import { Charts } from "./charts.js";
 import { Cluster } from "./cluster.js";
 import { drawDiagram, pulse } from "./diagram.js";
-import { byId, fill, h, setText } from "./dom.js";
-import { drawLog, drawMembers } from "./tables.js";
+import { byId, setText } from "./dom.js";
+import { drawHealth, getHealth } from "./health.js";
+import { History } from "./history.js";
+import { Leases } from "./leases.js";
+import { drawEvents, drawLog, drawMembers } from "./tables.js";
 import { number } from "./text.js";
 
-/** How often the members are polled, in milliseconds. */
+/** The pause between two polls, in milliseconds. */
 const INTERVAL = 1000;
+/** The pause before the leases are read again, as a multiple of the time that reading them took. */
+const LEASES_COOLDOWN = 4;
 /** The number of log entries to fetch. Many entries may be merged into one row. */
 const LOG_ENTRIES = 200;
-/** The number of election events to show. */
-const EVENTS = 3;
 
 const cluster = new Cluster();
-const charts = new Charts();
+const history = new History();
+const charts = new Charts(history);
 const browser = new Browser();
+const leases = new Leases();
 
 function draw() {
-	const { title, text } = cluster.summary();
-	setText(byId("title"), title);
-	setText(byId("summary"), text);
-	document.title = `${title} · raftkv`;
-	access.mayBeStale = cluster.spare() < 0 || cluster.leader === null;
-	document.body.classList.toggle("stopped", access.mayBeStale);
-	setText(byId("cluster-name"), cluster.status?.cluster ?? "");
+	if (!cluster.status) return;
+	const leader = cluster.respondingLeader();
+	access.mayBeStale = !leader;
+	document.body.classList.toggle("leaderless", !leader);
+	setText(byId("cluster-name"), cluster.status.cluster);
+	setText(byId("leader"), leader?.name ?? "none");
 	setText(byId("commit"), number(cluster.commit));
 	const revision = Math.max(0, ...cluster.members.map((member) => member.revision ?? 0));
 	setText(byId("revision"), number(revision));
 	browser.onRevision(revision);
 	drawDiagram(cluster);
 	drawMembers(cluster);
-	const events = cluster.events
-		.slice(0, EVENTS)
-		.map(({ at, text }) => h("li", {}, h("time", { datetime: at.toISOString() }, at.toTimeString().slice(0, 8)), text));
-	fill(byId("events"), ...events);
-	byId("quiet").hidden = events.length > 0;
 }
 
-/** @param {unknown} error */
-function showProblem(error) {
-	document.body.dataset.connection = error instanceof Problem && error.status === 401 ? "refused" : "lost";
-	setText(byId("trouble"), messageOf(error));
-}
-
-async function poll() {
+async function pollMembers() {
 	try {
 		const [status, members] = await Promise.all([get("/raft/status"), get("/raft/members")]);
 		cluster.onMembers(status, members);
 		document.body.dataset.connection = "open";
 		setText(byId("via"), status.name);
 		draw();
-		if (byId("overview").hidden) return;
-		const nodes = cluster.members.filter(({ problem }) => !problem).map(({ name }) => name);
-		const [entries] = await Promise.all([get(`/raft/log?limit=${LOG_ENTRIES}`), charts.poll(nodes)]);
-		drawLog(entries, cluster.commit);
+		if (!byId("overview").hidden) drawLog(await get(`/raft/log?limit=${LOG_ENTRIES}`), cluster.commit);
 	} catch (error) {
-		showProblem(error);
+		document.body.dataset.connection = error instanceof Problem && error.status === 401 ? "refused" : "lost";
+		setText(byId("trouble"), messageOf(error));
 	}
 }
 
-/** Polls the cluster while the dashboard is visible. */
-function startUpdates() {
-	/** Stops the polling and the event stream. @type {(() => void) | null} */
-	let stop = null;
-	const start = () => {
-		let timer = 0;
-		let isStopped = false;
-		const next = async () => {
-			await poll();
-			if (!isStopped) timer = setTimeout(next, INTERVAL);
-		};
-		const stopListening = listen("/raft/events", { state: onState, commit: onCommit });
-		void next();
-		return () => {
-			isStopped = true;
-			clearTimeout(timer);
-			stopListening();
-		};
-	};
-	const change = () => {
-		stop?.();
-		stop = document.hidden ? null : start();
-	};
-	document.addEventListener("visibilitychange", change);
-	change();
+async function pollHealth() {
+	const health = await getHealth();
+	cluster.problems = typeof health === "string" ? null : health.problems;
+	drawHealth(health, cluster.names());
+	draw();
 }
 
-/** @param {{ node: number, role: string, term: number, leader: number | null }} state */
+async function pollHistory() {
+	if (byId("overview").hidden) return;
+	let notice = "";
+	try {
+		const after = history.after();
+		history.extend(after, await get(`/raft/history?after=${after}`));
+	} catch (error) {
+		notice = isUnknownRoute(error)
+			? "This node runs an older version of raftkv, which keeps no history of requests and events."
+			: `The history cannot be read: ${messageOf(error)}`;
+	}
+	charts.draw();
+	drawEvents(history.events, notice, cluster.names());
+}
+
+async function pollLeases() {
+	if (byId("leases").hidden) return browser.refreshLease();
+	const began = performance.now();
+	await leases.refresh();
+	// Each lock needs a request, so many locks are refreshed less often.
+	await sleep(Math.min(LEASES_COOLDOWN * (performance.now() - began), 5 * INTERVAL));
+}
+
+/** @param {number} milliseconds */
+const sleep = (milliseconds) => new Promise((resolve) => setTimeout(resolve, milliseconds));
+
+/** Ends the polling and the event stream that are running. */
+let stopUpdates = () => {};
+
+/** Polls at once, and again for as long as the dashboard is visible. */
+function restartUpdates() {
+	stopUpdates();
+	if (document.hidden) return;
+	let isStopped = false;
+	const stopListening = listen("/raft/events", { state: onState, commit: onCommit });
+	stopUpdates = () => {
+		isStopped = true;
+		stopListening();
+	};
+	const repeat = async (/** @type {() => Promise<void>} */ poll) => {
+		while (!isStopped) {
+			await poll();
+			await sleep(INTERVAL);
+		}
+	};
+	// The polls are independent, so that a member that hangs does not delay the verdict.
+	for (const poll of [pollHealth, pollMembers, pollHistory, pollLeases]) void repeat(poll);
+}
+
+/** @param {{ term: number, leader: number | null }} state */
 function onState(state) {
 	cluster.onState(state);
-	if (cluster.status) draw();
+	draw();
 }
 
 /** @param {{ index: number }} commit */
@@ -104,20 +124,18 @@ function onCommit({ index }) {
 }
 
 function navigate() {
-	const isKeys = location.hash.startsWith("#keys");
-	byId("overview").hidden = isKeys;
-	byId("keys").hidden = !isKeys;
-	for (const [id, isCurrent] of /** @type {[string, boolean][]} */ ([
-		["to-overview", !isKeys],
-		["to-keys", isKeys],
-	])) {
-		if (isCurrent) byId(id).setAttribute("aria-current", "page");
-		else byId(id).removeAttribute("aria-current");
+	const current = ["keys", "leases"].find((page) => location.hash.startsWith(`#${page}`)) ?? "overview";
+	const isChanged = !byId(`to-${current}`).hasAttribute("aria-current");
+	for (const page of ["overview", "keys", "leases"]) {
+		byId(page).hidden = page !== current;
+		if (page === current) byId(`to-${page}`).setAttribute("aria-current", "page");
+		else byId(`to-${page}`).removeAttribute("aria-current");
 	}
-	if (isKeys) browser.open(location.hash);
+	if (current === "keys") browser.open(location.hash);
 	else browser.close();
+	if (isChanged) restartUpdates();
 }
 
 addEventListener("hashchange", navigate);
+document.addEventListener("visibilitychange", restartUpdates);
 navigate();
-startUpdates();

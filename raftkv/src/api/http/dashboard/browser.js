@@ -3,6 +3,7 @@
 import { access, getKeys, messageOf } from "./api.js";
 import { byId, fill, h, setText } from "./dom.js";
 import { after, display, escaped, fromField, ofText, route, unescaped } from "./keys.js";
+import { counted } from "./text.js";
 import { ValueView } from "./value.js";
 
 /** The number of rows shown before the user asks for more, and the number of keys per request. */
@@ -11,6 +12,8 @@ const ROWS = 100;
 const REQUESTS_MAX = 200;
 /** The delay before the list is refreshed, as a multiple of the duration of the last search. */
 const COOLDOWN = 4;
+/** The same for the key counts, which take longer because the node has to visit every key. */
+const COUNT_COOLDOWN = 20;
 /** The pause after a key press before keys are looked up, in milliseconds. */
 const TYPING = 150;
 
@@ -61,6 +64,12 @@ export class Browser {
 	#search = 0;
 	/** The earliest time at which the list may be refreshed, in milliseconds. */
 	#cooldownUntil = 0;
+	/** The number of keys with the prefix and in each of its folders. @type {Map<string, number>} */
+	#counts = new Map();
+	/** The elements that show these numbers. @type {Map<string, HTMLElement>} */
+	#counters = new Map();
+	/** The revision of the counts, and the earliest time at which they may be refreshed. */
+	#counted = { revision: 0, cooldownUntil: 0 };
 	#value = new ValueView(() => this.#list());
 	#field = /** @type {HTMLInputElement} */ (byId("prefix"));
 
@@ -94,7 +103,7 @@ export class Browser {
 		);
 		const prefix = unescaped(parameters.get("prefix") ?? "");
 		const key = parameters.get("key");
-		if (prefix !== this.#prefix) this.#count = ROWS;
+		if (prefix !== this.#prefix) [this.#count, this.#counts] = [ROWS, new Map()];
 		this.#prefix = prefix;
 		this.#isOpen = true;
 		if (document.activeElement !== this.#field) this.#field.value = display(prefix);
@@ -113,12 +122,19 @@ export class Browser {
 		this.#value.close();
 	}
 
+	/** Refreshes the remaining time of the key that is open. */
+	refreshLease() {
+		return this.#value.refreshLease();
+	}
+
 	/**
 	 * Refreshes the list and the value if the store's revision has changed.
 	 *
 	 * @param {number} revision
 	 */
 	onRevision(revision) {
+		const areCountsOld = revision !== this.#counted.revision && performance.now() >= this.#counted.cooldownUntil;
+		if (this.#isOpen && areCountsOld) void this.#countKeys(revision);
 		// When the read level changes, search again at once: a search that needs a leader may block.
 		const isLevelChanged = access.mayBeStale !== this.#mayBeStale;
 		const isNewer = revision !== this.#revision && performance.now() >= this.#cooldownUntil;
@@ -156,6 +172,33 @@ export class Browser {
 	}
 
 	/**
+	 * Counts the keys of the list, one folder at a time. A later call ends an earlier call.
+	 *
+	 * @param {number} revision
+	 */
+	async #countKeys(revision) {
+		const run = { revision, cooldownUntil: Number.POSITIVE_INFINITY };
+		this.#counted = run;
+		const began = performance.now();
+		for (const prefix of this.#counters.keys()) {
+			// The list is useful without counts, and shows its own errors.
+			const range = await getKeys(`prefix=${escaped(prefix)}&count_only`).catch(() => null);
+			if (run !== this.#counted || !this.#isOpen) break;
+			if (range) this.#counts.set(prefix, range.count);
+			else this.#counts.delete(prefix);
+			this.#drawCount(prefix);
+		}
+		const now = performance.now();
+		run.cooldownUntil = now + COUNT_COOLDOWN * (now - began);
+	}
+
+	/** @param {string} prefix */
+	#drawCount(prefix) {
+		const [counter, count] = [this.#counters.get(prefix), this.#counts.get(prefix)];
+		if (counter) setText(counter, count === undefined ? "" : counted(count, "key"));
+	}
+
+	/**
 	 * @param {string} prefix
 	 * @param {Row[]} rows
 	 * @param {boolean} isComplete
@@ -163,17 +206,26 @@ export class Browser {
 	#draw(prefix, rows, isComplete) {
 		const folder = prefix.slice(0, prefix.lastIndexOf("/") + 1);
 		const focused = document.activeElement?.getAttribute("href");
+		const before = this.#counters;
+		this.#counters = new Map([[prefix, byId("total")]]);
 		const items = rows.map(({ name, isFolder }) => {
 			const href = isFolder ? route(name) : route(prefix, name);
 			const label = h("bdi", {}, display(name.slice(folder.length)) || display(name));
 			const isCurrent = href === location.hash;
+			const counter = isFolder && h("small", {});
+			if (counter) this.#counters.set(name, counter);
 			return h(
 				"li",
 				{},
 				h("a", { href, class: isFolder ? "folder" : false, "aria-current": isCurrent && "true" }, label),
+				counter,
 			);
 		});
 		fill(byId("rows"), ...items);
+		const prefixes = [...this.#counters.keys()];
+		for (const name of prefixes) this.#drawCount(name);
+		const [previous] = before.keys();
+		if (previous !== prefix || prefixes.some((name) => !before.has(name))) void this.#countKeys(this.#revision);
 		if (focused) {
 			const same = [...byId("rows").querySelectorAll("a")].find((link) => link.getAttribute("href") === focused);
 			same?.focus({ preventScroll: true });

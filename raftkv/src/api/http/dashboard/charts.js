@@ -1,18 +1,15 @@
-// Charts of request rates and latencies. Nodes keep no history, so the charts start when the
-// dashboard is opened.
+// Charts of the last hour's request rates and latencies, with a mark at each event.
 
-import { getMetrics } from "./api.js";
+import { now } from "./api.js";
 import { byId, setText } from "./dom.js";
-import { between, parse } from "./metrics.js";
-import { latency, short } from "./text.js";
+import { clock, latency, short } from "./text.js";
 
 /** @import uPlotClass from "uplot" */
-/** @import { Load, Sample } from "./metrics.js" */
+/** @import { History } from "./history.js" */
 
 const uPlot = /** @type {typeof uPlotClass} */ (Reflect.get(globalThis, "uPlot"));
-/** The maximum and the initial time span of a chart, in seconds. */
-const WINDOW = 300;
-const WINDOW_MIN = 60;
+/** The minimum time span of a chart, in seconds. */
+const WINDOW_MIN = 120;
 const HEIGHT = 170;
 
 /**
@@ -27,40 +24,72 @@ function colour(name) {
 }
 
 /**
+ * Returns the indexes of the points that have no neighbour, and so are not part of a line.
+ *
+ * @param {uPlotClass} plot
+ * @param {number} series
+ */
+function isolated({ data }, series) {
+	const values = [...data[series]];
+	const isMissing = (/** @type {number} */ at) => typeof values[at] !== "number";
+	return [...values.keys()].filter((at) => !isMissing(at) && isMissing(at - 1) && isMissing(at + 1));
+}
+
+/**
+ * Draws a vertical line at each event, in the colour of its level.
+ *
+ * @param {uPlotClass} plot
+ * @param {History} history
+ */
+function markEvents(plot, { events }) {
+	const { ctx, bbox } = plot;
+	ctx.save();
+	for (const level of ["ok", "warning", "degraded", "failed"]) {
+		ctx.fillStyle = colour(level === "ok" ? "--line" : `--${level}`);
+		for (const { time } of events.filter((event) => event.level === level)) {
+			const x = Math.round(plot.valToPos(time, "x", true));
+			if (x >= bbox.left) ctx.fillRect(x, bbox.top, Math.ceil(devicePixelRatio), bbox.height);
+		}
+	}
+	ctx.restore();
+}
+
+/**
  * @param {string} id
  * @param {(value: number) => string} format
  * @param {number} least the minimum upper bound of the y axis
+ * @param {uPlotClass.Hooks.Arrays} hooks
  */
-function chart(id, format, least) {
+function chart(id, format, least, hooks) {
 	const host = byId(id);
 	/** @param {string} name @param {number} width */
-	const line = (name, width) => ({ stroke: () => colour(name), width, points: { show: false } });
+	const line = (name, width) => ({
+		stroke: () => colour(name),
+		width,
+		points: { show: false, filter: isolated, size: 4, fill: () => colour(name) },
+	});
 	const axis = {
 		stroke: () => colour("--muted"),
 		font: "12px Atkinson, sans-serif",
 		grid: { stroke: () => colour("--line"), width: 1 },
 		ticks: { show: false },
 	};
-	const time = (/** @type {uPlotClass} */ _, /** @type {number[]} */ splits) =>
-		splits.map((at) => new Date(at * 1000).toTimeString().slice(0, 8));
 	const plot = new uPlot(
 		{
 			width: host.clientWidth || 400,
 			height: HEIGHT,
 			legend: { show: false },
-			cursor: { show: false },
+			cursor: { y: false, points: { show: false }, drag: { x: false, y: false }, sync: { key: "history" } },
+			hooks,
 			padding: [8, 28, 0, 0],
 			scales: {
 				x: {
-					range: ({ data: [times] }, min) => {
-						const end = times[times.length - 1] ?? Date.now() / 1000;
-						return [Math.min(min || end, end - WINDOW_MIN), end];
-					},
+					range: ({ data: [times] }) => [Math.min(times[0] ?? now(), now() - WINDOW_MIN), now()],
 				},
 				y: { range: (_, __, max) => [0, Math.max(max || 0, least) * 1.15] },
 			},
 			axes: [
-				{ ...axis, grid: { show: false }, values: time, space: 90, size: 28 },
+				{ ...axis, grid: { show: false }, values: (_, splits) => splits.map(clock), space: 90, size: 28 },
 				{
 					...axis,
 					values: (_, splits) => splits.map((value) => format(value).replace(/\.0+(?= )/, "")),
@@ -75,7 +104,7 @@ function chart(id, format, least) {
 		host,
 	);
 	const resize = () => {
-		// The chart has no width while the keys are shown.
+		// The chart has no width while another page is shown.
 		if (host.clientWidth > 0) plot.setSize({ width: host.clientWidth, height: HEIGHT });
 	};
 	new ResizeObserver(resize).observe(host);
@@ -83,64 +112,52 @@ function chart(id, format, least) {
 }
 
 export class Charts {
-	/** @type {Map<string, Sample>} */
-	#before = new Map();
-	#polledAt = 0;
-	/** The sample times. The rates and the p99 latencies each have a write and a read series. */
-	#times = /** @type {number[]} */ ([]);
-	#rates = /** @type {(number | null)[][]} */ ([[], []]);
-	#latencies = /** @type {(number | null)[][]} */ ([[], []]);
-	#rateChart = chart("rates", short, 10);
-	#latencyChart = chart("latencies", (value) => (value === 0 ? "0" : latency(value)), 1e-3);
+	#history;
+	/** @type {ReturnType<History["points"]>} */
+	#points = [];
+	#rates;
+	#latencies;
 
-	constructor() {
-		const redraw = () => this.#draw();
-		matchMedia("(prefers-color-scheme: dark)").addEventListener("change", redraw);
-		document.fonts.ready.then(redraw);
+	/** @param {History} history */
+	constructor(history) {
+		this.#history = history;
+		/** @type {uPlotClass.Hooks.Arrays} */
+		const hooks = {
+			drawAxes: [(plot) => markEvents(plot, history)],
+			setCursor: [({ cursor }) => this.#drawLegend(cursor.idx)],
+		};
+		this.#rates = chart("rates", short, 10, hooks);
+		this.#latencies = chart("latencies", (value) => (value === 0 ? "0" : latency(value)), 1e-3, hooks);
+	}
+
+	draw() {
+		const points = this.#history.points();
+		this.#points = points;
+		const times = points.map(({ time }) => time);
+		for (const [plot, figure] of /** @type {const} */ ([
+			[this.#rates, "rate"],
+			[this.#latencies, "p99"],
+		])) {
+			const [writes, reads] = [points.map(({ write }) => write), points.map(({ read }) => read)];
+			plot.setData([times, ...[writes, reads].map((loads) => loads.map((load) => load?.[figure] ?? null))]);
+		}
+		this.#drawLegend(this.#rates.cursor.idx);
 	}
 
 	/**
-	 * Fetches the metrics of these nodes, and adds a point to each chart.
+	 * Shows the figures of the point under the pointer, or else of the newest point.
 	 *
-	 * @param {string[]} nodes
+	 * @param {number | null | undefined} index
 	 */
-	async poll(nodes) {
-		const results = await Promise.allSettled(nodes.map(getMetrics));
-		const samples = results.flatMap((result) => (result.status === "fulfilled" ? [parse(result.value)] : []));
-		const now = new Map(samples.map((sample) => [sample.node, sample]));
-		const at = performance.now() / 1000;
-		const seconds = at - this.#polledAt;
-		if (this.#before.size > 0 && now.size > 0) {
-			this.#add(between(this.#before, now, "write", seconds), between(this.#before, now, "read", seconds));
+	#drawLegend(index) {
+		const point = this.#points.at(index ?? -1);
+		const time = (/** @type {number | null | undefined} */ value) => (typeof value === "number" ? latency(value) : "–");
+		for (const kind of /** @type {const} */ (["write", "read"])) {
+			const load = point?.[kind];
+			setText(byId(`${kind}-rate`), load ? short(load.rate) : "–");
+			setText(byId(`${kind}-latency`), time(load?.p99));
+			setText(byId(`${kind}-median`), time(load?.p50));
 		}
-		[this.#before, this.#polledAt] = [now, at];
-	}
-
-	/**
-	 * @param {Load} writes
-	 * @param {Load} reads
-	 */
-	#add(writes, reads) {
-		this.#times.push(Date.now() / 1000);
-		this.#rates[0].push(writes.rate);
-		this.#rates[1].push(reads.rate);
-		this.#latencies[0].push(writes.p99);
-		this.#latencies[1].push(reads.p99);
-		while (this.#times[0] < Date.now() / 1000 - WINDOW) {
-			for (const row of [this.#times, ...this.#rates, ...this.#latencies]) row.shift();
-		}
-		const time = (/** @type {number | null} */ seconds) => (seconds === null ? "–" : latency(seconds));
-		setText(byId("write-rate"), short(writes.rate));
-		setText(byId("read-rate"), short(reads.rate));
-		setText(byId("write-latency"), time(writes.p99));
-		setText(byId("read-latency"), time(reads.p99));
-		setText(byId("write-median"), time(writes.p50));
-		setText(byId("read-median"), time(reads.p50));
-		this.#draw();
-	}
-
-	#draw() {
-		this.#rateChart.setData(/** @type {uPlotClass.AlignedData} */ ([this.#times, ...this.#rates]));
-		this.#latencyChart.setData(/** @type {uPlotClass.AlignedData} */ ([this.#times, ...this.#latencies]));
+		for (const id of ["rates-time", "latencies-time"]) setText(byId(id), point ? `at ${clock(point.time)}` : "");
 	}
 }

@@ -36,6 +36,8 @@ function position(index, count) {
  */
 function state(cluster, member) {
 	if (member.problem) return "no response";
+	const trouble = cluster.troubleOf(member);
+	if (trouble) return member.id === cluster.leader ? `leader, ${trouble.kinds[0]}` : trouble.kinds[0];
 	if (member.id === cluster.leader) return "leader";
 	if (member.under_repair) return "under repair";
 	if (member.role?.endsWith("candidate")) return "candidate";
@@ -74,6 +76,7 @@ export function drawDiagram(cluster) {
 		);
 		const kind = member.problem ? "gone" : member.id === leader ? "leader" : member.kind;
 		node.setAttribute("class", `node ${kind}`);
+		node.dataset.level = cluster.troubleOf(member)?.level ?? "ok";
 		const lag = cluster.lag(member);
 		const share =
 			member.problem || lag === null ? 0 : 1 - Math.log(Math.max(lag, LAG_MIN) / LAG_MIN) / Math.log(LAG_MAX / LAG_MIN);
@@ -86,7 +89,7 @@ export function drawDiagram(cluster) {
 	if (members.length > 0) byId("ring").setAttribute("viewBox", `0 ${top} ${2 * CENTER.x} ${bottom - top}`);
 	const isAlone = members.length === 1;
 	byId("term").setAttribute("transform", `translate(${CENTER.x} ${isAlone ? CENTER.y + 44 : CENTER.y})`);
-	fill(byId("term-label"), leader !== null ? "term" : cluster.spare() < 0 ? "no leader" : "electing");
+	fill(byId("term-label"), leader !== null ? "term" : "no leader");
 	fill(byId("term-figure"), number(cluster.term));
 	const words = members.map((member) => `${member.name}: ${state(cluster, member)}`);
 	byId("ring").setAttribute("aria-label", `Term ${cluster.term}. ${list(words)}.`);

@@ -62,6 +62,33 @@ export function fill(element, ...children) {
 }
 
 /**
+ * Like `fill`, but keeps the nodes that can stay, and with them the focus and the selected text.
+ * The children must not have listeners.
+ *
+ * @param {Element} element
+ * @param {...Child} children
+ */
+export function update(element, ...children) {
+	const wanted = h("div", {}, ...children);
+	patch(element, wanted);
+}
+
+/**
+ * @param {Node} parent
+ * @param {Node} wanted
+ */
+function patch(parent, wanted) {
+	const nodes = [...wanted.childNodes];
+	for (const [at, node] of nodes.entries()) {
+		const old = parent.childNodes[at];
+		if (!old) parent.appendChild(node);
+		else if (old.cloneNode().isEqualNode(node.cloneNode())) patch(old, node);
+		else old.replaceWith(node);
+	}
+	while (parent.childNodes.length > nodes.length) parent.lastChild?.remove();
+}
+
+/**
  * Sets an element's text only if it differs, so that screen readers do not announce it again.
  *
  * @param {Element} element

@@ -1,13 +1,13 @@
-// Draws the table of members and their health, and the table of the latest log entries.
+// Draws the members, the events and the latest log entries.
 
-import { byId, fill, h } from "./dom.js";
-import { bytes, number, span } from "./text.js";
+import { now } from "./api.js";
+import { byId, fill, h, setText, update } from "./dom.js";
+import { LEVELS, withCode } from "./health.js";
+import { bytes, clock, number, sentence, span } from "./text.js";
 
-/** @import { Cluster, Member } from "./cluster.js" */
+/** @import { Cluster } from "./cluster.js" */
+/** @import { ClusterEvent } from "./history.js" */
 
-/** A certificate that expires within this many days is highlighted. */
-const CERTIFICATE_DAYS = 30;
-const GIB = 2 ** 30;
 /** The number of rows in the log table. */
 const ROWS = 12;
 /** The commands that leases and checkpoints write every few seconds. */
@@ -26,28 +26,15 @@ const HOUSEKEEPING = ["expire", "keep lease alive", "audit"];
  * @param {string} kind
  * @param {...import("./dom.js").Child} children
  */
-const cell = (label, kind, ...children) => h("td", { role: "cell", "data-label": label, class: kind }, ...children);
-
-/**
- * Lists a member's problems, the most serious first.
- *
- * @param {Member} member
- */
-function warnings(member) {
-	const free = member.disk_free_bytes ?? 0;
-	return [
-		member.under_repair && "under repair",
-		member.full && "quota reached",
-		(member.background_errors ?? 0) > 0 && "disk errors",
-		free > 0 && free < GIB + (member.state_bytes ?? 0) && "disk almost full",
-	].filter((warning) => warning !== false);
-}
+export const cell = (label, kind, ...children) =>
+	h("td", { role: "cell", "data-label": label, class: kind }, ...children);
 
 /** @param {Cluster} cluster */
 export function drawMembers(cluster) {
-	const hasStopped = cluster.spare() < 0;
 	const rows = cluster.members.map((member) => {
 		const isLeader = member.id === cluster.leader;
+		const trouble = cluster.troubleOf(member);
+		const row = { role: "row", "data-level": trouble?.level ?? "ok" };
 		const name = h(
 			"th",
 			{ role: "rowheader", scope: "row", class: isLeader ? "leads" : false },
@@ -55,34 +42,45 @@ export function drawMembers(cluster) {
 			h("span", { class: "address" }, member.client_address),
 		);
 		if (member.problem) {
-			const problem = h("td", { role: "cell", colspan: 8, class: "problem", title: member.problem });
-			fill(problem, h("strong", {}, "No response"));
-			return h("tr", { role: "row" }, name, problem);
+			const problem = { role: "cell", colspan: 8, class: "wide", title: member.problem };
+			return h("tr", row, name, h("td", problem, h("strong", {}, "No response")));
 		}
 		const lag = cluster.lag(member);
-		const wrong = warnings(member);
-		const days = ((member.certificate_expires ?? 0) - Date.now() / 1000) / 86_400;
-		const expires = days < 0 ? "expired" : span(days * 86_400);
-		const needed = cluster.isNeeded(member);
+		const valid = (member.certificate_expires ?? 0) - now();
 		return h(
 			"tr",
-			{ role: "row" },
+			row,
 			name,
 			cell("Role", "", isLeader ? "leader" : member.kind === "learner" ? "learner" : (member.role ?? "")),
-			cell("Health", "", wrong.length > 0 ? h("strong", {}, wrong.join(", ")) : "good"),
-			cell("If it fails", "", hasStopped ? "–" : needed ? h("strong", {}, "writes stop") : "writes continue"),
+			cell("Health", "", trouble ? h("strong", {}, trouble.kinds.join(", ")) : cluster.problems ? "good" : "unknown"),
 			cell("Lag", "figure", lag === null ? "–" : number(lag)),
 			cell("Version", "figure", member.version ?? "–"),
-			cell("Data", "figure", bytes((member.state_bytes ?? 0) + (member.log_bytes ?? 0))),
+			cell("Data", "figure", bytes(member.state_bytes ?? 0)),
+			cell("Log on disk", "figure", bytes(member.log_bytes ?? 0)),
 			cell("Disk free", "figure", member.disk_free_bytes ? bytes(member.disk_free_bytes) : "–"),
-			cell(
-				"Certificate",
-				"figure",
-				!member.certificate_expires ? "–" : days < CERTIFICATE_DAYS ? h("strong", {}, expires) : expires,
-			),
+			cell("Certificate", "figure", !member.certificate_expires ? "–" : valid < 0 ? "expired" : span(valid)),
 		);
 	});
-	fill(byId("members"), ...rows);
+	update(byId("members"), ...rows);
+}
+
+/**
+ * @param {ClusterEvent[]} events ordered from oldest to newest
+ * @param {string} notice why the history is incomplete, or an empty string
+ * @param {string[]} names the names of the members
+ */
+export function drawEvents(events, notice, names) {
+	const items = events.map(({ time, level, message }) =>
+		h(
+			"li",
+			{ "data-level": level },
+			h("time", { datetime: new Date(time * 1000).toISOString() }, clock(time)),
+			h("p", {}, level !== "ok" && h("strong", {}, `${LEVELS[level]} `), ...withCode(sentence(message, names))),
+		),
+	);
+	update(byId("events"), ...items.reverse());
+	byId("events").hidden = items.length === 0;
+	setText(byId("quiet"), notice || (items.length === 0 ? "This node has recorded no elections or problems." : ""));
 }
 
 /** @param {Entry} entry */

@@ -10,6 +10,14 @@ const DAY = 24 * HOUR;
 export const number = (value) => NUMBER.format(value);
 
 /**
+ * Formats a count with its noun: `1 key`, `2 keys`.
+ *
+ * @param {number} count
+ * @param {string} noun
+ */
+export const counted = (count, noun) => `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
+
+/**
  * Formats a number with about three significant digits.
  *
  * @param {number} value
@@ -43,6 +51,35 @@ export function span(seconds) {
 }
 
 /**
+ * Formats the local time of day.
+ *
+ * @param {number} time seconds since the Unix epoch
+ */
+export const clock = (time) => new Date(time * 1000).toTimeString().slice(0, 8);
+
+/**
+ * Formats a time, with its date unless that is today.
+ *
+ * @param {number} time seconds since the Unix epoch
+ * @param {number} now
+ */
+export function moment(time, now) {
+	const day = (/** @type {number} */ at) => new Date(at * 1000).toLocaleDateString("en", { dateStyle: "medium" });
+	return day(time) === day(now) ? clock(time) : `${day(time)}, ${clock(time)}`;
+}
+
+/**
+ * Capitalizes a message, unless it begins with a name, whose case matters.
+ *
+ * @param {string} text
+ * @param {string[]} names
+ */
+export function sentence(text, names) {
+	const word = /^[a-z]+(?=[ ,:]|$)/.exec(text)?.[0];
+	return word === undefined || names.includes(word) ? text : text[0].toUpperCase() + text.slice(1);
+}
+
+/**
  * Formats a latency.
  *
  * @param {number} seconds
@@ -57,11 +94,10 @@ export function latency(seconds) {
  * Joins words into a list: `a`, `a and b`, `a, b and c`.
  *
  * @param {string[]} words
- * @param {string} [last]
  */
-export function list(words, last = "and") {
+export function list(words) {
 	if (words.length < 2) return words.join("");
-	return `${words.slice(0, -1).join(", ")} ${last} ${words.at(-1)}`;
+	return `${words.slice(0, -1).join(", ")} and ${words.at(-1)}`;
 }
 
 // Control characters, and characters that change the text direction, could make one key look like

@@ -1,14 +1,16 @@
 // Shows one key: its value, its earlier values, and the forms that change it.
 
 import { access, getKeys, messageOf, Problem, writeIf } from "./api.js";
-import { byId, fill, h } from "./dom.js";
+import { byId, fill, h, setText } from "./dom.js";
+import { indented } from "./json.js";
 import { display, escaped, field, fromField, ofText, route, toBytes, toText } from "./keys.js";
-import { bytes, number, visible } from "./text.js";
+import { getLease } from "./leases.js";
+import { bytes, number, span, visible } from "./text.js";
 
 /**
  * The value that was written at one revision.
  *
- * @typedef {{ value: string, revision: number, created: number, version: number, hasLease: boolean }} Version
+ * @typedef {{ value: string, revision: number, created: number, version: number, lease: string | null }} Version
  */
 
 /**
@@ -43,7 +45,7 @@ async function read(key, revision) {
 		revision: kv.mod_revision,
 		created: kv.create_revision,
 		version: kv.version,
-		hasLease: kv.lease !== null,
+		lease: kv.lease,
 	};
 }
 
@@ -82,6 +84,10 @@ export class ValueView {
 	/** The revision that is shown, if it is an earlier one. @type {number | null} */
 	#chosen = null;
 	#isEdited = false;
+	/** Whether JSON is shown as it is stored, instead of indented. */
+	#isRaw = false;
+	/** The remaining time of the current value's lease. */
+	#expiry = h("span");
 	/** Unsaved edits by key. @type {Map<string, Draft>} */
 	#drafts = new Map();
 	/** A new key that is not saved yet. @type {{ name: string, text: string } | null} */
@@ -126,12 +132,25 @@ export class ValueView {
 		if (kvs[0]?.mod_revision !== this.#current?.revision) await this.#load();
 	}
 
+	async refreshLease() {
+		const id = this.#current?.lease;
+		if (!id || this.#key === null) return;
+		const lease = await getLease(id);
+		if (id !== this.#current?.lease) return;
+		setText(
+			this.#expiry,
+			lease ? `in ${span(lease.remaining_ms / 1000)} (TTL ${span(lease.ttl_ms / 1000)})` : "with its lease",
+		);
+	}
+
 	async #load() {
 		const key = /** @type {string} */ (this.#key);
 		try {
 			const current = await read(key);
 			if (key !== this.#key || this.#isEdited) return;
+			if (current?.lease !== this.#current?.lease) setText(this.#expiry, "with its lease");
 			this.#current = current;
+			void this.refreshLease();
 			[this.#earlier, this.#end, this.#chosen] = [[], "", null];
 			this.#draw();
 			if (current && current.value.length < LARGE) await this.#loadEarlier();
@@ -184,12 +203,26 @@ export class ValueView {
 		const end = text === null ? null : lineEnd(text);
 		const edit = () => this.#edit({ text: text ?? "", end: end ?? "", expected: current.revision });
 		const size = bytes(version.value.length);
+		const json = text !== null && text.length <= SHOWN_MAX ? indented(text) : null;
+		const shown = text === null ? hex(version.value) : ((this.#isRaw ? null : json) ?? text.slice(0, SHOWN_MAX));
+		const toggle = () => {
+			this.#isRaw = !this.#isRaw;
+			this.#draw();
+			byId("format").focus();
+		};
 		const buttons = h(
 			"div",
 			{ class: "buttons" },
 			access.write &&
 				end !== null &&
 				h("button", { type: "button", onclick: edit }, isOld ? "Restore this value" : "Edit"),
+			json !== null &&
+				json !== text &&
+				h(
+					"button",
+					{ type: "button", id: "format", onclick: toggle },
+					this.#isRaw ? "Show formatted" : "Show as stored",
+				),
 			h("button", { type: "button", onclick: () => this.#save(version.value) }, "Download"),
 			access.write && !isOld && h("button", { type: "button", onclick: () => this.#askToDelete() }, "Delete"),
 		);
@@ -201,10 +234,11 @@ export class ValueView {
 				{ class: "facts" },
 				fact("Revision", number(version.revision)),
 				fact("Written", version.version === 1 ? "once" : `${number(version.version)} times`),
-				fact("Size", text === null ? `${size}, binary` : size),
-				version.hasLease && fact("Expires", "with its lease"),
+				fact("Size", text === null ? `${size}, binary` : json === null ? size : `${size}, JSON`),
+				version.lease !== null && fact("Lease", version.lease),
+				version.lease !== null && !isOld && fact("Expires", this.#expiry),
 			),
-			h("pre", { tabindex: 0, "aria-label": "Value" }, text === null ? hex(version.value) : text.slice(0, SHOWN_MAX)),
+			h("pre", { tabindex: 0, "aria-label": "Value" }, shown),
 			text !== null && text.length > SHOWN_MAX && h("p", { class: "hint" }, "Download the value to see the rest."),
 			buttons,
 			this.#history(version),
@@ -397,7 +431,7 @@ export class ValueView {
 
 /**
  * @param {string} name
- * @param {string} value
+ * @param {string | Node} value
  */
 function fact(name, value) {
 	return h("div", {}, h("dt", {}, name), h("dd", {}, value));

@@ -1,0 +1,86 @@
+// Shows the cluster's verdict on its own health. The nodes compute the verdict, and the dashboard
+// adds no judgement of its own, so that it always agrees with `raftkv-cli status` and the alerts.
+
+import { get, isUnknownRoute, messageOf, now } from "./api.js";
+import { byId, h, setText, update } from "./dom.js";
+import { moment, sentence, span } from "./text.js";
+
+/** @typedef {"ok" | "warning" | "degraded" | "failed"} Level */
+
+/**
+ * One problem of a member or of the whole cluster.
+ *
+ * @typedef {object} HealthProblem
+ * @property {string} kind
+ * @property {Level} level
+ * @property {number | null} node
+ * @property {string} message
+ * @property {string | null} next what the operator should do
+ * @property {number} since
+ */
+
+/**
+ * The parts of `/raft/health` that are used. Times are in seconds since the Unix epoch.
+ *
+ * @typedef {object} Health
+ * @property {Level} level
+ * @property {string} headline
+ * @property {number} since
+ * @property {number | null} last_backup
+ * @property {HealthProblem[]} problems the worst first
+ */
+
+/** The name of each level. Colour alone never tells the level. */
+export const LEVELS = { ok: "Healthy", warning: "Warning", degraded: "Degraded", failed: "Failed" };
+
+const OLDER_NODE = "this node runs an older version of raftkv, which does not report health; use `raftkv-cli status`";
+
+/**
+ * Fetches the verdict, or the reason why there is no verdict.
+ *
+ * @returns {Promise<Health | string>}
+ */
+export const getHealth = () =>
+	get("/raft/health").catch((error) => (isUnknownRoute(error) ? OLDER_NODE : messageOf(error)));
+
+/**
+ * @param {Health | string} health the verdict, or the reason why there is no verdict
+ * @param {string[]} names the names of the members
+ */
+export function drawHealth(health, names) {
+	const verdict = typeof health === "string" ? null : health;
+	const headline = verdict?.headline ?? `health is unknown: ${health}`;
+	const [fact, ...consequence] = headline.split(": ");
+	const title = sentence(fact, names);
+	const level = verdict ? LEVELS[verdict.level] : "";
+	document.body.dataset.level = verdict?.level ?? "unknown";
+	document.title = `${verdict && verdict.level !== "ok" ? `${level}: ` : ""}${title} · raftkv`;
+	setText(byId("title"), title);
+	update(byId("summary"), ...withCode(consequence.length > 0 ? `${sentence(consequence.join(": "), names)}.` : ""));
+	setText(byId("badge"), level);
+	update(byId("level"), verdict && h("strong", { class: "level" }, level), verdict && ` ${since(verdict.since)}`);
+	setText(byId("backup"), verdict ? age(verdict.last_backup) : "–");
+	const problems = verdict?.problems.map((problem) =>
+		h(
+			"li",
+			{ "data-level": problem.level },
+			h("p", { class: "message" }, ...withCode(sentence(problem.message, names))),
+			problem.next && h("p", {}, "Next: ", ...withCode(problem.next)),
+			h("p", {}, h("small", {}, `${LEVELS[problem.level]} ${since(problem.since)}`)),
+		),
+	);
+	update(byId("problems"), ...(problems ?? []));
+}
+
+/**
+ * Returns the nodes of a message, in which text between backticks is a command or a setting.
+ *
+ * @param {string} text
+ */
+export const withCode = (text) => text.split(/`([^`]+)`/).map((part, at) => (at % 2 ? h("code", {}, part) : part));
+
+/** @param {number} time */
+const since = (time) => `since ${moment(time, now())}, for ${span(now() - time)}`;
+
+/** @param {number | null} time */
+const age = (time) => (time === null ? "none recorded" : `${span(now() - time)} ago`);
