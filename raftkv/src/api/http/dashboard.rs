@@ -9,8 +9,10 @@
 
 use super::problem::Problem;
 use axum::extract::Path;
-use axum::http::{HeaderName, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use flate2::read::GzDecoder;
+use std::io::Read as _;
 use std::sync::LazyLock;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -24,10 +26,10 @@ const VERSION_MARK: &str = "VERSION";
 const INDEX: &str = include_str!("dashboard/index.html");
 
 macro_rules! files {
-    ($($name:literal),* $(,)?) => { &[$(($name, include_bytes!(concat!("dashboard/", $name)))),*] };
+    ($($name:literal),* $(,)?) => { &[$(($name, include_bytes!(concat!(env!("OUT_DIR"), "/", $name)))),*] };
 }
 
-/// The files that the dashboard loads.
+/// The files that the dashboard loads, compressed with gzip by `build.rs`.
 const FILES: &[(&str, &[u8])] = files![
     "api.js",
     "app.js",
@@ -77,7 +79,10 @@ pub(super) async fn page() -> ([(HeaderName, &'static str); 6], &'static str) {
 }
 
 /// Serves one of the dashboard's files.
-pub(super) async fn file(Path((version, name)): Path<(String, String)>) -> Result<Response, Problem> {
+pub(super) async fn file(
+    Path((version, name)): Path<(String, String)>,
+    request: HeaderMap,
+) -> Result<Response, Problem> {
     let found = FILES.iter().find(|(known, _)| version == *VERSION && name == *known);
     let (name, content) = found.ok_or_else(|| {
         let detail = "this file belongs to another version of the dashboard; reload the page";
@@ -87,8 +92,21 @@ pub(super) async fn file(Path((version, name)): Path<(String, String)>) -> Resul
         (header::CONTENT_TYPE, content_type(name)),
         (header::CACHE_CONTROL, "public, max-age=31536000, immutable"),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::VARY, "accept-encoding"),
     ];
-    Ok((headers, *content).into_response())
+    if accepts_gzip(&request) {
+        return Ok((headers, [(header::CONTENT_ENCODING, "gzip")], *content).into_response());
+    }
+    let mut plain = Vec::new();
+    let decompressed = GzDecoder::new(*content).read_to_end(&mut plain);
+    decompressed.map_err(|cause| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", cause.to_string()))?;
+    Ok((headers, plain).into_response())
+}
+
+/// Browsers list `gzip` without a weight. Every other client gets the plain file, which is always correct.
+fn accepts_gzip(request: &HeaderMap) -> bool {
+    let lists = request.get_all(header::ACCEPT_ENCODING).iter().filter_map(|list| list.to_str().ok());
+    lists.flat_map(|list| list.split(',')).any(|coding| coding.trim() == "gzip")
 }
 
 fn content_type(name: &str) -> &'static str {
@@ -103,9 +121,11 @@ fn content_type(name: &str) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
     use super::*;
 
-    /// The maximum total size of all files.
+    /// The maximum total size of the embedded files.
     const BYTES_MAX: usize = 150_000;
 
     #[test]
@@ -117,6 +137,17 @@ mod tests {
         assert!(loaded.contains(&"app.js") && !INDEX.contains("://"), "{loaded:?}");
         for name in loaded {
             assert!(FILES.iter().any(|(known, _)| *known == name), "{name} is not there");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_file_is_compressed_only_for_a_client_that_accepts_gzip() {
+        for (accepted, is_compressed) in [("deflate, gzip, br", true), ("identity", false), ("gzip;q=0", false)] {
+            let request = HeaderMap::from_iter([(header::ACCEPT_ENCODING, accepted.parse().unwrap())]);
+            let response = file(Path((VERSION.clone(), "app.js".to_owned())), request).await.unwrap();
+            assert_eq!(response.headers().contains_key(header::CONTENT_ENCODING), is_compressed);
+            let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
+            assert_eq!(body == include_str!("dashboard/app.js"), !is_compressed);
         }
     }
 }
