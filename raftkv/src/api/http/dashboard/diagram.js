@@ -37,7 +37,9 @@ function position(index, count) {
 function state(cluster, member) {
 	if (member.problem) return "no response";
 	const trouble = cluster.troubleOf(member);
-	if (trouble) return member.id === cluster.leader ? `leader, ${trouble.kinds[0]}` : trouble.kinds[0];
+	// The state of a learner, below, also has its lag.
+	if (trouble && trouble.kinds[0] !== "learner")
+		return member.id === cluster.leader ? `leader, ${trouble.kinds[0]}` : trouble.kinds[0];
 	if (member.id === cluster.leader) return "leader";
 	if (member.under_repair) return "under repair";
 	if (member.role?.endsWith("candidate")) return "candidate";

@@ -33,6 +33,9 @@ import { moment, sentence, span } from "./text.js";
 /** The name of each level. Colour alone never tells the level. */
 export const LEVELS = { ok: "Healthy", warning: "Warning", degraded: "Degraded", failed: "Failed" };
 
+/** A title with more characters is set in a smaller size. */
+const TITLE_LONG = 32;
+
 const OLDER_NODE = "this node runs an older version of raftkv, which does not report health; use `raftkv-cli status`";
 
 /**
@@ -56,6 +59,7 @@ export function drawHealth(health, names) {
 	document.body.dataset.level = verdict?.level ?? "unknown";
 	document.title = `${verdict && verdict.level !== "ok" ? `${level}: ` : ""}${title} · raftkv`;
 	setText(byId("title"), title);
+	byId("title").classList.toggle("long", title.length > TITLE_LONG);
 	update(byId("summary"), ...withCode(consequence.length > 0 ? `${sentence(consequence.join(": "), names)}.` : ""));
 	setText(byId("badge"), level);
 	update(byId("level"), verdict && h("strong", { class: "level" }, level), verdict && ` ${since(verdict.since)}`);
@@ -64,7 +68,7 @@ export function drawHealth(health, names) {
 		h(
 			"li",
 			{ "data-level": problem.level },
-			h("p", { class: "message" }, ...withCode(sentence(problem.message, names))),
+			problem.message !== headline && h("p", { class: "message" }, ...withCode(sentence(problem.message, names))),
 			problem.next && h("p", {}, "Next: ", ...withCode(problem.next)),
 			h("p", {}, h("small", {}, `${LEVELS[problem.level]} ${since(problem.since)}`)),
 		),

@@ -8,6 +8,8 @@ import { bytes, clock, number, sentence, span } from "./text.js";
 /** @import { Cluster } from "./cluster.js" */
 /** @import { ClusterEvent } from "./history.js" */
 
+/** A certificate that expires within this many seconds is highlighted. */
+const EXPIRES_SOON = 30 * 86_400;
 /** The number of rows in the log table. */
 const ROWS = 12;
 /** The commands that leases and checkpoints write every few seconds. */
@@ -47,6 +49,7 @@ export function drawMembers(cluster) {
 		}
 		const lag = cluster.lag(member);
 		const valid = (member.certificate_expires ?? 0) - now();
+		const expires = valid < 0 ? "expired" : span(valid);
 		return h(
 			"tr",
 			row,
@@ -58,7 +61,11 @@ export function drawMembers(cluster) {
 			cell("Data", "figure", bytes(member.state_bytes ?? 0)),
 			cell("Log on disk", "figure", bytes(member.log_bytes ?? 0)),
 			cell("Disk free", "figure", member.disk_free_bytes ? bytes(member.disk_free_bytes) : "–"),
-			cell("Certificate", "figure", !member.certificate_expires ? "–" : valid < 0 ? "expired" : span(valid)),
+			cell(
+				"Certificate",
+				"figure",
+				!member.certificate_expires ? "–" : valid < EXPIRES_SOON ? h("strong", {}, expires) : expires,
+			),
 		);
 	});
 	update(byId("members"), ...rows);
