@@ -63,7 +63,8 @@ impl Preflight {
         }
         let advice = match (target.has_tls(), has_certificate) {
             (true, true) => {
-                "set tls.api_cert, tls.api_key and tls.api_client_ca to etcd's files, and see the node's log"
+                "set tls.api_cert, tls.api_key and tls.api_client_ca to etcd's files, set api.allow_x509_v1 if the \
+                 client certificate is of X.509 version 1, and see the node's log"
             }
             (true, false) => "set tls.api_cert and tls.api_key to etcd's files, and set api.insecure_allow_anonymous",
             (false, _) => "set api.insecure_allow_plaintext, or node.api_plaintext for loopback",
