@@ -4,7 +4,13 @@
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(
-        ["proto/admin.proto", "proto/client.proto", "proto/control.proto", "proto/peer.proto"],
+        [
+            "proto/admin.proto",
+            "proto/client.proto",
+            "proto/control.proto",
+            "proto/operations.proto",
+            "proto/peer.proto",
+        ],
         ["proto"],
     )?;
     prost_build::Config::new().bytes(["."]).compile_fds(descriptors)?;

@@ -111,6 +111,8 @@ pub use pki::atomic_file;
 #[doc(hidden)]
 pub use pki::authority_directory;
 #[doc(hidden)]
+pub use pki::revocation;
+#[doc(hidden)]
 pub use pki::token;
 pub use pki::{CertificateAuthority, NodeConfig, NodeDirectoryError, check_absent, clean_up, describe_holder};
 /// Checks receipts, checkpoints and votes, without a cluster.
@@ -118,6 +120,8 @@ pub use proof;
 /// The released name of [`formats`].
 #[doc(hidden)]
 pub use protocol::formats as notation;
+#[doc(hidden)]
+pub use protocol::health;
 pub use protocol::kv::{
     Compare, Condition, Delete, Get, KeyValue, LEASE_TTL_MAX, LEASE_TTL_MIN, Level, NumberCompare, Operation,
     OperationOutcome, PROGRESS_INTERVAL_DEFAULT, PROGRESS_INTERVAL_MIN, Put, Range, Scan, SortBy, Transaction,
@@ -139,3 +143,5 @@ pub use routing::route;
 #[doc(hidden)]
 pub use transport::NewFolder;
 pub use transport::{CALLS_MAX, CredentialPaths, Credentials, CredentialsError};
+#[doc(hidden)]
+pub use transport::{check_link, look_up};

@@ -18,6 +18,8 @@ mod key;
 mod lifetime;
 mod process_description;
 #[doc(hidden)]
+#[doc(hidden)]
+pub mod revocation;
 pub mod token;
 
 pub use authority::{

@@ -10,6 +10,8 @@ mod call_error;
 mod error_reason;
 #[doc(hidden)]
 pub mod formats;
+#[doc(hidden)]
+pub mod health;
 pub mod kv;
 mod peer;
 pub mod proto;

@@ -25,3 +25,21 @@ pub mod control {
     #![allow(missing_docs, reason = "generated: the .proto file documents what a field means")]
     include!(concat!(env!("OUT_DIR"), "/raftkv.control.v1.rs"));
 }
+
+#[doc(hidden)]
+pub use packages::operations::v1 as operations;
+
+/// The generated code finds the messages of another package through the path of that package.
+mod packages {
+    mod client {
+        pub(super) use crate::proto::client as v1;
+    }
+
+    pub(super) mod operations {
+        /// The messages of `proto/operations.proto`.
+        pub mod v1 {
+            #![allow(missing_docs, reason = "generated: the .proto file documents what a field means")]
+            include!(concat!(env!("OUT_DIR"), "/raftkv.operations.v1.rs"));
+        }
+    }
+}

@@ -1,5 +1,7 @@
 //! Standard output, the output formats, and messages on standard error.
 
+pub(crate) use client::formats::human_bytes;
+
 use crate::connection::globals::{Format, Globals};
 use crate::failure::Failure;
 use comfy_table::Table;
@@ -184,21 +186,6 @@ pub(crate) fn warn_if_escaped(value: &[u8], exactly: &str) {
 fn is_plain_text(value: &[u8]) -> bool {
     let is_plain = |character: char| !character.is_control() || character == '\n' || character == '\t';
     std::str::from_utf8(value).is_ok_and(|text| text.chars().all(is_plain))
-}
-
-/// Formats a byte count with a human-readable unit.
-pub(crate) fn human_bytes(bytes: u64) -> String {
-    const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
-    if bytes < 1024 {
-        return format!("{bytes} B");
-    }
-    let mut scaled = bytes as f64 / 1024.0;
-    let mut unit = 0;
-    while scaled >= 1024.0 && unit + 1 < UNITS.len() {
-        scaled /= 1024.0;
-        unit += 1;
-    }
-    format!("{scaled:.1} {}", UNITS[unit])
 }
 
 #[cfg(test)]

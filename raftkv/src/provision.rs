@@ -390,7 +390,12 @@ fn local_address() -> IpAddr {
 }
 
 fn config_text(config: &Config) -> anyhow::Result<String> {
-    let body = toml::to_string(config).context("cannot write the configuration")?;
+    let mut body: toml_edit::DocumentMut =
+        toml::to_string(config).context("cannot write the configuration")?.parse()?;
+    // These sizes follow the memory of the node's machine only if the file does not set them.
+    if let Some(storage) = body["storage"].as_table_mut() {
+        storage.retain(|key, _| !matches!(key, "block_cache_mib" | "write_buffer_mib"));
+    }
     Ok(format!(
         "# The configuration of one raftkv node. Every key is explained in deploy/raftkv.toml.\n\
          # [cluster] must be the same on every node; everything else is this node's own.\n\n{body}"

@@ -49,7 +49,11 @@ pub use quic::https::{
     HttpsOptions, https_client, https_config, https_config_from_pem, https_config_with, is_unnamed_https_client,
 };
 #[doc(hidden)]
+pub use quic::link_check::check_link;
+#[doc(hidden)]
 pub use quic::log_limit::LogLimit;
+#[doc(hidden)]
+pub use quic::lookup::look_up;
 pub use quic::tls::{CredentialPaths, Credentials, Negotiated, Protocol};
 pub use quic::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, IDLE_TIMEOUT};
 pub use raft::NodeId;

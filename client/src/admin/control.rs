@@ -28,7 +28,11 @@ impl Client {
         self.control_at(address, &Request { kind: Some(request::Kind::Settings(Empty {})) }).await
     }
 
-    async fn control_at<T: Message + Default>(&self, address: &str, request: &Request) -> Result<T, Error> {
+    pub(super) async fn control_at<T: Message + Default>(
+        &self,
+        address: &str,
+        request: &impl Message,
+    ) -> Result<T, Error> {
         let reply = tokio::time::timeout(self.timeout(), self.maintain(address, request)).await;
         let reply = reply.unwrap_or_else(|_| Err(error_of(address, Failure::Silent(self.timeout()))))?;
         T::decode(reply).map_err(|_| error_of(address, Failure::Nonsense))

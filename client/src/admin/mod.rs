@@ -7,12 +7,15 @@ pub mod audit;
 pub mod control;
 pub mod invitation;
 pub(crate) mod member;
+#[doc(hidden)]
+pub mod operations;
 pub mod renewal;
 pub mod snapshot;
 pub(crate) mod status;
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::routing::endpoint::Endpoint;
 use crate::routing::policy::{Failure, Purpose, Verdict, judge};
 use bytes::Bytes;
 use prost::Message;
@@ -45,7 +48,7 @@ impl Client {
     }
 
     /// Like [`certificates_at`](Client::certificates_at), and also returns a warning for each
-    /// insecure setting of the node, each alarm, and an unfinished migration.
+    /// insecure setting of the node.
     ///
     /// # Errors
     /// Fails if the node does not respond within the client's timeout.
@@ -63,8 +66,17 @@ impl Client {
         self.maintain(address, &messages::Request { kind: Some(kind) }).await
     }
 
+    /// Lets a slow DNS lookup use the client's whole timeout, before a dial with a shorter time limit.
+    pub(crate) async fn wait_for_lookup(&self, endpoint: &Endpoint) {
+        if endpoint.open().is_err() {
+            // The dial reports a failure.
+            let _ = tokio::time::timeout(self.timeout(), transport::look_up(endpoint.address())).await;
+        }
+    }
+
     async fn maintain(&self, address: &str, request: &impl Message) -> Result<Bytes, Error> {
         let endpoint = self.endpoint(&address.into());
+        self.wait_for_lookup(&endpoint).await;
         let connect = async || {
             let connected = endpoint.connection(self.credentials(), DIAL_TIMEOUT.min(self.timeout())).await;
             connected.map_err(|cause| error_of(address, Failure::Connect(cause)))

@@ -12,7 +12,7 @@ use transport::{Request, Response};
 
 /// How long a node may take to report its status before it counts as unreachable. The client's
 /// timeout applies if it is shorter.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -151,12 +151,13 @@ impl Client {
     /// Fails if the node does not respond within two seconds, or within the client's timeout if
     /// that is shorter.
     pub async fn status_at(&self, address: &str) -> Result<Status, Error> {
-        let deadline = Deadline::after(PROBE_TIMEOUT.min(self.timeout()));
         let address: Address = address.into();
+        let endpoint = self.endpoint(&address);
+        self.wait_for_lookup(&endpoint).await;
+        let deadline = Deadline::after(PROBE_TIMEOUT.min(self.timeout()));
         let work = Work::Call(Request::Status(wire::StatusRequest::default()));
         // In a late round, the dial may use all of the remaining time.
         const LATE_ROUND: u32 = 9;
-        let endpoint = self.endpoint(&address);
         let attempt = self.attempt(&endpoint, Purpose::StaleRead, &work, LATE_ROUND, deadline).await;
         match attempt {
             Ok(Done::Call(Response::Status(reply))) => Ok(reply.into()),

@@ -7,17 +7,21 @@
 //! | `pairs` | key-value pairs and watch events as JSON |
 //! | `transaction`, `outcome` | transactions, and their results, as JSON |
 //! | `printable` | bytes as human-readable text |
+//! | `size` | sizes as human-readable text |
 //! | `time` | points in time as Unix seconds and as text |
 
 mod outcome;
 mod pairs;
 mod printable;
+mod size;
 mod time;
 mod transaction;
 
 pub use outcome::{asked_parts, branch, outcome_json};
 pub use pairs::{Parts, event_json, key_field, pair_json, value_field, write_event, write_line};
 pub use printable::{columns_of, printable};
+#[doc(hidden)]
+pub use size::human_bytes;
 pub use time::{date, expiry, unix_seconds};
 pub use transaction::{count_json_parts, parse_operation, parse_transaction};
 

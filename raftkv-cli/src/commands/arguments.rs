@@ -1,7 +1,7 @@
 //! The definition of the command line and its help text.
 
 use crate::commands::access::{auth, login, role, token, user};
-use crate::commands::cluster::{audit, bench, cert, dashboard, leader, member, receipt, snapshot, status};
+use crate::commands::cluster::{audit, bench, cert, dashboard, doctor, leader, member, receipt, snapshot, status};
 use crate::commands::coordination::{elect, lease, lock};
 use crate::commands::kv::{compact, del, export, get, import, migrate, put, scan, txn, watch};
 use crate::commands::local::{completions, context, man, shell};
@@ -91,7 +91,7 @@ pub(crate) enum Command {
     ///
     /// Queries all members, not only the given endpoints. Reports how many more failures the
     /// cluster can tolerate, any problems, and what to do next. Exits with code 0 if a leader is
-    /// known and a majority of the voters responds, and with code 5 otherwise. `-o json` prints one
+    /// known and a majority of the voters works, and with code 5 otherwise. `-o json` prints one
     /// object per line for each node.
     ///
     /// On a terminal, each node takes one line, and columns that do not fit are omitted. If the
@@ -99,8 +99,12 @@ pub(crate) enum Command {
     /// first digits of the state hash. Nodes with the same APPLIED index must have the same HASH.
     /// `-o json` prints the full hash.
     Status(status::StatusArguments),
-    /// Like status, for monitoring: also exits with code 7 if a certificate expires within 30 days
-    Health(status::StatusArguments),
+    /// Like status, for monitoring: also fails if writes are refused or a certificate expires
+    ///
+    /// Exits with code 5 if the cluster refuses writes, for example because the store is full, and
+    /// with code 7 if a certificate expires within 30 days.
+    Health(status::HealthArguments),
+    Doctor(doctor::DoctorArguments),
     Dashboard(dashboard::DashboardArguments),
     /// Manage the members of the cluster
     ///

@@ -7,27 +7,34 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// A shared limit on memory. A reservation counts against it until its permit is dropped.
 pub(super) struct MemoryBudget {
     free_kib: Arc<Semaphore>,
+    total_kib: u32,
 }
 
 impl MemoryBudget {
     pub(super) fn new(bytes: usize) -> MemoryBudget {
-        MemoryBudget { free_kib: Arc::new(Semaphore::new(bytes >> 10)) }
+        let total_kib = u32::try_from(bytes >> 10).expect("budgets are far smaller than 4 TiB");
+        MemoryBudget { free_kib: Arc::new(Semaphore::new(bytes >> 10)), total_kib }
     }
 
     /// Waits until this many bytes are available, and reserves them.
     pub(super) async fn take(&self, bytes: u64) -> OwnedSemaphorePermit {
-        self.free_kib.clone().acquire_many_owned(kib(bytes)).await.expect("it is never closed")
+        self.free_kib.clone().acquire_many_owned(self.share(bytes)).await.expect("it is never closed")
     }
 
     /// Reserves this many bytes if they are available.
     pub(super) fn try_take(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        self.free_kib.clone().try_acquire_many_owned(kib(bytes as u64)).ok()
+        self.free_kib.clone().try_acquire_many_owned(self.share(bytes as u64)).ok()
     }
 
     /// Reserves memory for `bytes` until their last clone is dropped.
     pub(super) fn hold(&self, bytes: Bytes) -> Option<Bytes> {
         let permit = self.try_take(bytes.len())?;
         Some(with_permit(bytes, permit))
+    }
+
+    /// Something that exceeds the whole budget takes all of it, because it would never fit otherwise.
+    fn share(&self, bytes: u64) -> u32 {
+        kib(bytes).min(self.total_kib.max(1))
     }
 }
 

@@ -9,6 +9,7 @@ pub(crate) mod etcd;
 pub(crate) mod http;
 mod leaderless;
 mod memory_budget;
+pub(crate) mod operations;
 pub(crate) mod quic;
 pub(crate) mod status_page;
 mod streaming;

@@ -1,10 +1,13 @@
 //! The QUIC API: raftkv's native protocol, which uses the service's own messages.
 
+use crate::api::operations::Operations;
 use crate::api::watches::{WatchSink, run_watch};
 use crate::maintenance::Maintenance;
 use crate::service::ServerHost;
+use crate::service::access_records::{Logged, PendingRecord};
 use crate::service::request_times;
 use crate::service::scans::{ScanSink, run_scan};
+use futures_util::future::BoxFuture;
 use replica::access::Requester;
 use replica::service::{Answer, Interest, Service};
 use std::sync::Arc;
@@ -21,6 +24,7 @@ pub(crate) struct QuicApi {
     /// The service for requests that other members forward from their HTTPS ports.
     pub(crate) api_service: Arc<Service<ServerHost>>,
     pub(crate) maintenance: Arc<Maintenance>,
+    pub(crate) operations: Arc<Operations>,
 }
 
 impl ClientService for QuicApi {
@@ -40,6 +44,10 @@ impl ClientService for QuicApi {
         client.node_id().is_some_and(|id| !self.service.host().members.view().peers.admits(id))
     }
 
+    fn until_revoked(&self, certificate: &[u8]) -> BoxFuture<'static, String> {
+        self.service.host().clients.until_revoked(certificate)
+    }
+
     fn check_transaction_parts(&self, parts: usize) -> Result<(), Box<wire::Error>> {
         let checked = self.service.limits().check_transaction_parts(parts);
         checked.inspect_err(|error| self.service.host().request_times.count(error))
@@ -51,17 +59,23 @@ impl ClientService for QuicApi {
             self.service.host().commit_notifications.suspend_coalescing();
         }
         let service = if is_forwarded { &self.api_service } else { &self.service };
-        request_times::call(service, requester(client), request, QuicAnswer(responder));
+        let (host, requester) = (service.host(), requester(client));
+        let record = || PendingRecord::of(&host.access_log, host.shared.is_guarded(), requester, &request);
+        let answer = Logged(QuicAnswer(responder), if is_forwarded { None } else { record() });
+        request_times::call(service, requester, request, answer);
     }
 
     fn gets(&self, client: &Identity, gets: Vec<(wire::GetRequest, Responder)>) {
-        let gets = gets.into_iter().map(|(request, responder)| (request, QuicAnswer(responder)));
+        let host = self.service.host();
+        let may_be_denied = host.shared.is_guarded() && client.node_id().is_none();
+        let record = || PendingRecord::new(&host.access_log, may_be_denied, requester(client), "get", None);
+        let gets = gets.into_iter().map(|(request, responder)| (request, Logged(QuicAnswer(responder), record())));
         request_times::gets(&self.service, requester(client), gets);
     }
 
     fn call_of_user(&self, user: &str, request: Request, responder: Responder) {
         self.service.host().commit_notifications.suspend_coalescing();
-        request_times::call(&self.api_service, Requester::User(user), request, QuicAnswer(responder));
+        request_times::call(&self.api_service, Requester::User(user), request, Logged(QuicAnswer(responder), None));
     }
 
     fn admin(&self, client: &Identity, request: admin::Request) -> AdminReply {
@@ -69,7 +83,10 @@ impl ClientService for QuicApi {
     }
 
     fn control(&self, client: &Identity, request: bytes::Bytes) -> AdminReply {
-        Box::pin(self.maintenance.clone().control(client.clone(), request))
+        match Operations::decode(&request) {
+            Some(request) => Box::pin(self.operations.clone().answer(client.clone(), request)),
+            None => Box::pin(self.maintenance.clone().control(client.clone(), request)),
+        }
     }
 
     fn enrol(&self, request: admin::EnrolRequest) -> AdminReply {

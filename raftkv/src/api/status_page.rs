@@ -1,8 +1,8 @@
 //! The status page: read-only HTTP on loopback.
 //!
-//! `GET /status` returns [`NodeStatus`] as JSON. `GET /health` returns 200 while the node is a
-//! member, knows a leader and has valid certificates, and 503 otherwise. `GET /metrics` returns the
-//! same metrics as the HTTPS port, for a collector on this machine.
+//! `GET /status` returns [`NodeStatus`] as JSON. `GET /health` returns 200 while a write
+//! through this node can succeed, and 503 with the reason otherwise. `GET /metrics` returns the same
+//! metrics as the HTTPS port, for a collector on this machine.
 //!
 //! The status page has no TLS, so it must not accept writes, return stored values, or be reachable
 //! from other machines. The configuration therefore accepts only loopback addresses for the page.
@@ -93,16 +93,21 @@ async fn status(State(page): State<StatusPage>) -> Result<Json<NodeStatus>, Refu
     page.host.reporter.ask().await.map(Json).ok_or(STOPPING)
 }
 
-async fn health(State(page): State<StatusPage>) -> Result<&'static str, Refusal> {
-    let refused = |why| Err((StatusCode::SERVICE_UNAVAILABLE, why));
-    match page.host.reporter.ask().await {
-        Some(status) if status.is_removed() => refused("this node was removed from the cluster\n"),
-        Some(_) if page.host.draining.has_begun() => Err(STOPPING),
-        Some(_) if page.host.certificates.in_use().has_expired() => refused(crate::node::certificates::EXPIRED),
-        Some(status) if status.leader.is_some() => Ok("ok\n"),
-        Some(_) => refused("no leader is known\n"),
-        None => Err(STOPPING),
-    }
+async fn health(State(page): State<StatusPage>) -> Result<&'static str, (StatusCode, String)> {
+    let host = &page.host;
+    let reason = match host.reporter.ask().await {
+        Some(status) if status.is_removed() => "this node was removed from the cluster\n".to_owned(),
+        None => STOPPING.1.to_owned(),
+        Some(_) if host.draining.has_begun() => STOPPING.1.to_owned(),
+        Some(_) if host.certificates.in_use().has_expired() => crate::node::certificates::EXPIRED.to_owned(),
+        Some(status) if status.leader.is_none() => "no leader is known\n".to_owned(),
+        Some(status) if status.full => "the store is full: writes that add data are refused\n".to_owned(),
+        Some(status) => match host.health.obstacle(status.node) {
+            Some(obstacle) => format!("{obstacle}\n"),
+            None => return Ok("ok\n"),
+        },
+    };
+    Err((StatusCode::SERVICE_UNAVAILABLE, reason))
 }
 
 async fn metrics(State(page): State<StatusPage>, headers: HeaderMap) -> Result<MetricsPage, Refusal> {

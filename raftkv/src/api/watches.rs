@@ -115,6 +115,7 @@ pub(crate) fn run_watch(
             // Dropping the sink aborts the stream.
             End::Closed => return,
         };
+        watch.host.log_if_denied(watch.sender.user(), "watch", &refused);
         Box::pin(sink.refuse(*refused)).await;
     });
 }

@@ -7,6 +7,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 use transport::{Algorithm, ClusterId};
 
+/// Without a limit, the history would eventually fill any disk.
+const HISTORY_KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
+
 #[derive(clap::Args)]
 #[command(
     after_help = "Example:\n  raftkv init --dir out --node n1=10.0.0.1:7420 --node n2=10.0.0.2:7420 --node n3=10.0.0.3:7420"
@@ -51,9 +54,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         value_bytes_max: *value_bytes_max,
         ..ClusterSettings::default()
     };
-    let founding = options.founding(settings);
+    let mut founding = options.founding(settings);
+    founding.cluster.compact_age = Some(HISTORY_KEPT_FOR);
     founding.write(&options.dir, &options.nodes).map_err(|error| Failure::new(USAGE, error))?;
     options.print_next_steps(&founding.cluster.id);
+    tell("Old revisions stay readable for one day; cluster.compact_age in each raftkv.toml sets this.");
     Ok(())
 }
 

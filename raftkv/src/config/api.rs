@@ -1,7 +1,7 @@
 //! `[api]`: settings that let the HTTPS port accept what an etcd server accepts.
 
 use super::{Config, within};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use transport::HttpsOptions;
 
@@ -13,7 +13,7 @@ const ETCD_REQUEST_BYTES_MAX: u64 = 3 << 19;
 const DELETE_KEYS_MAX: u32 = 2_500_000;
 
 /// The section `[api]`. It applies only to the port `node.listen_api`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 #[non_exhaustive]
 pub struct ApiConfig {

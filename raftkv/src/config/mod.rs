@@ -6,14 +6,19 @@
 //! the node. Relative paths are relative to the file. An unknown key is an error that suggests a
 //! similar known key.
 
+mod access_log;
 mod api;
 mod limits;
+mod resources;
 mod settings;
 
+pub use access_log::AccessLogConfig;
 pub use api::ApiConfig;
 pub use limits::LimitsConfig;
 pub use replica::address::{check_address, check_new_address, is_new_node_name, is_node_name};
 pub use replica::error::ConfigError;
+pub(crate) use resources::MemoryPlan;
+pub use resources::ResourcesConfig;
 pub use settings::Settings;
 
 use raft::{Membership, NodeId};
@@ -35,7 +40,7 @@ const COMPACT_AGE_MAX: Duration = Duration::from_secs(3660 * 24 * 3600);
 /// The name of the file inside a node's directory.
 pub const FILE_NAME: &str = "raftkv.toml";
 
-/// The configuration of one node, without the section `[api]`. [`Settings`] has all sections.
+/// The configuration of one node, without the newer sections. [`Settings`] has all sections.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {

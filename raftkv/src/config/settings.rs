@@ -1,7 +1,10 @@
 //! Reads a configuration file.
 
+use super::resources::{GivenSizes, fit_to_volumes};
+use super::{AccessLogConfig, MemoryPlan, ResourcesConfig};
 use super::{ApiConfig, ClusterConfig, Config, ConfigError, LoggingConfig, NodeConfig, StorageConfig, TlsConfig};
-use serde::Deserialize;
+use crate::metrics::process::volume;
+use serde::{Deserialize, Serialize};
 use std::path::Path;
 
 /// All sections of a node's configuration file.
@@ -15,10 +18,15 @@ pub struct Settings {
     pub config: Config,
     /// The section `[api]`.
     pub api: ApiConfig,
+    /// The section `[resources]`.
+    pub resources: ResourcesConfig,
+    /// The section `[access_log]`.
+    pub access_log: AccessLogConfig,
+    given_sizes: GivenSizes,
 }
 
 /// The layout of the file. With `#[serde(flatten)]`, errors would lose their line numbers.
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Sections {
     cluster: ClusterConfig,
@@ -30,6 +38,17 @@ struct Sections {
     storage: StorageConfig,
     #[serde(default)]
     logging: LoggingConfig,
+    #[serde(default)]
+    resources: ResourcesConfig,
+    #[serde(default)]
+    access_log: AccessLogConfig,
+}
+
+/// A second reading of the file, which tells a size that is set from a default.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct OnlySizes {
+    storage: GivenSizes,
 }
 
 impl Settings {
@@ -43,7 +62,8 @@ impl Settings {
         let mut settings = Settings::parse(&text, path)?;
         let (config, folder) = (&mut settings.config, path.parent().unwrap_or(Path::new("")));
         let TlsConfig { ca, cert, key, api_cert, api_key, api_client_ca } = &mut config.tls;
-        for relative in [&mut config.node.data_dir, ca, cert, key, api_cert, api_key].into_iter().chain(api_client_ca) {
+        let optional = api_client_ca.iter_mut().chain(&mut settings.access_log.path);
+        for relative in [&mut config.node.data_dir, ca, cert, key, api_cert, api_key].into_iter().chain(optional) {
             *relative = folder.join(&*relative);
         }
         Ok(settings)
@@ -54,23 +74,68 @@ impl Settings {
     /// # Errors
     /// Fails if the text is not TOML, or if it has an unknown key or an invalid value.
     pub fn parse(text: &str, path: &Path) -> Result<Settings, ConfigError> {
-        let Sections { cluster, node, tls, api, storage, logging } =
-            toml::from_str(text).map_err(|error| ConfigError::Parse {
+        let Sections { cluster, node, tls, api, storage, logging, resources, access_log } = toml::from_str(text)
+            .map_err(|error| ConfigError::Parse {
                 path: path.into(),
                 suggestion: suggestion(error.message()),
                 message: error.to_string(),
             })?;
         let config = Config { cluster, node, tls, storage, logging };
-        let checked = config.check().and_then(|()| api.check(&config));
+        let checked = config.check().and_then(|()| api.check(&config)).and_then(|()| resources.check());
         checked.map_err(|(key, problem)| ConfigError::Value { path: path.into(), key, problem })?;
-        Ok(Settings { config, api })
+        let given_sizes = toml::from_str::<OnlySizes>(text).unwrap_or_default().storage;
+        Ok(Settings { config, api, resources, access_log, given_sizes })
+    }
+
+    /// Fits the sizes in `[storage]` to the node's memory and volumes, and divides the memory.
+    pub(crate) fn fit_to_machine(&mut self) -> MemoryPlan {
+        let (memory_mib, Config { storage, node, .. }) = (self.resources.memory_mib(), &mut self.config);
+        // A program may have changed a size after the file was read.
+        let (defaults, given) = (StorageConfig::default(), self.given_sizes);
+        let keep = |size: u64, default: u64, given: Option<u64>| (size != default || given.is_some()).then_some(size);
+        let sizes = GivenSizes {
+            block_cache_mib: keep(storage.block_cache_mib, defaults.block_cache_mib, given.block_cache_mib),
+            write_buffer_mib: keep(storage.write_buffer_mib, defaults.write_buffer_mib, given.write_buffer_mib),
+        };
+        sizes.complete(storage, memory_mib);
+        let wanted = storage.clone();
+        let size_of = |name| node.data_dir.join(name).ancestors().find_map(volume).map(|volume| volume.total_bytes);
+        fit_to_volumes(storage, size_of("wal"), size_of("state"));
+        if *storage != wanted {
+            let StorageConfig { log_segment_mib, log_retained_mib, write_buffer_mib, .. } = *storage;
+            tracing::info!(log_segment_mib, log_retained_mib, write_buffer_mib, "sizes were reduced to fit the volume");
+        }
+        let plan = MemoryPlan::new(memory_mib, storage);
+        if plan.block_cache + 2 * plan.write_buffer > plan.total / 2 {
+            tracing::warn!(
+                memory_mib,
+                "the block cache and the write buffers take more than half of the node's memory; remove \
+                 storage.block_cache_mib and storage.write_buffer_mib from the configuration, so that they follow \
+                 the memory"
+            );
+        }
+        plan
+    }
+
+    /// Returns all settings as TOML.
+    pub(crate) fn text(&self) -> String {
+        let Settings { config, api, resources, access_log, .. } = self.clone();
+        let Config { cluster, node, tls, storage, logging } = config;
+        let sections = Sections { cluster, node, tls, api, storage, logging, resources, access_log };
+        toml::to_string(&sections).unwrap_or_else(|error| format!("# {error}\n"))
     }
 }
 
 impl From<Config> for Settings {
     /// Uses the defaults for the other sections.
     fn from(config: Config) -> Settings {
-        Settings { config, api: ApiConfig::default() }
+        Settings {
+            config,
+            api: ApiConfig::default(),
+            resources: ResourcesConfig::default(),
+            access_log: AccessLogConfig::default(),
+            given_sizes: GivenSizes::default(),
+        }
     }
 }
 

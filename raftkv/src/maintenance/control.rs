@@ -1,15 +1,15 @@
 //! Handles the requests of `protocol/proto/control.proto` that arrive on the client port.
 
-use super::access::check_root;
+use super::access::{check_root, pending_record};
 use crate::config::Settings;
 use crate::service::{ServerHost, control, readable};
 use bytes::Bytes;
 use prost::Message;
 use replica::requests::{ReadLevel, Refused, error};
 use replica::service::Service;
-use transport::Identity;
 use transport::proto::client::ErrorCode;
 use transport::proto::control::{self as wire, request::Kind};
+use transport::{Identity, Subject};
 
 pub(super) async fn answer(
     service: &Service<ServerHost>,
@@ -18,19 +18,28 @@ pub(super) async fn answer(
     request: Bytes,
 ) -> Result<Vec<u8>, Refused> {
     readable(service, ReadLevel::Linearizable, None).await?;
-    check_root(service, client)?;
+    let allowed = check_root(service, client);
+    allowed.inspect_err(|error| service.host().log_if_denied(name_of(client), "maintain", error))?;
     let invalid = |cause| error(ErrorCode::Invalid, format!("the request cannot be decoded: {cause}"));
     let request = wire::Request::decode(request).map_err(invalid)?.kind.ok_or_else(super::unsupported)?;
     if !matches!(request, Kind::Settings(_)) {
-        return Ok(control::execute(service, &request).await?.encode_to_vec());
+        let (action, details) = super::records::of_control(&request);
+        let record = pending_record(service, client, action, details);
+        let result = control::execute(service, &request).await;
+        record.iter().for_each(|record| record.finish_with(&result));
+        return Ok(result?.encode_to_vec());
     }
     let status = service.host().reporter.ask().await;
     let status = status.ok_or_else(|| error(ErrorCode::Unavailable, "the node is stopping"))?;
     Ok(wire::NodeSettings { capacity_bytes: status.capacity_bytes(), ..settings }.encode_to_vec())
 }
 
+fn name_of(client: &Identity) -> Option<&str> {
+    if let Subject::Client(name) = &client.subject { Some(name) } else { None }
+}
+
 /// Returns the settings that a migration compares with etcd, except for the node's capacity.
-pub(super) fn node_settings(Settings { config, api }: &Settings) -> wire::NodeSettings {
+pub(super) fn node_settings(Settings { config, api, .. }: &Settings) -> wire::NodeSettings {
     let limits = config.requests();
     wire::NodeSettings {
         key_bytes_max: limits.key_bytes_max,

@@ -12,9 +12,12 @@ mod backups;
 mod certificates;
 mod consistency;
 mod control;
+mod health;
 mod invitations;
 mod peers;
+mod records;
 
+pub(crate) use access::{check_root, pending_record};
 pub(crate) use backups::Downloads;
 
 use crate::config::Settings;
@@ -24,7 +27,6 @@ use crate::node::disk::data_directory::Recovered;
 use crate::node::peers::removal::record_refusals;
 use crate::service::caller::Caller;
 use crate::service::{ServerHost, readable};
-use access::check_root;
 use audit::Auditor;
 use bytes::Bytes;
 use certificates::Renewer;
@@ -32,10 +34,11 @@ use consistency::{Checker, Comparisons};
 use invitations::Invitations;
 use peers::Peers;
 use prost::Message;
+use protocol::health::Observation;
 use raft::{LogRange, NodeId};
 use replica::marker::Marker;
 use replica::moves::MovesNote;
-use replica::requests::{ReadLevel, Refused, error, restriction};
+use replica::requests::{ReadLevel, Refused, error};
 use replica::service::Service;
 use std::sync::Arc;
 use storage::wal::LogReader;
@@ -56,6 +59,7 @@ pub(crate) struct Maintenance {
     checker: Arc<Checker>,
     downloads: Arc<Downloads>,
     invitations: Arc<Invitations>,
+    monitor: Arc<health::Monitor>,
     log: LogReader,
     /// The data directory, for marker files.
     disk: Arc<dyn Disk>,
@@ -113,6 +117,7 @@ impl Maintenance {
                 state: host.shared.clone(),
                 cluster: host.cluster.id.clone(),
             }),
+            monitor: Arc::new(health::Monitor::new(caller.clone(), peers.clone())),
             log: recovered.log.reader(),
             disk: recovered.disk.clone(),
             warnings: settings.api.warnings(),
@@ -126,6 +131,8 @@ impl Maintenance {
     pub(crate) fn start_tasks(&self, links: Arc<PeerLinks>) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
         tasks.spawn(certificates::keep_renewed(self.renewer.clone()));
+        tasks.spawn(self.monitor.clone().run());
+        tasks.spawn(self.service().host().access_log.clone().keep_written());
         tasks.spawn(audit::lead(self.auditor.clone()));
         tasks.spawn(self.auditor.audit.votes.keep_saved());
         tasks.spawn(consistency::compare_states(self.checker.clone()));
@@ -140,10 +147,22 @@ impl Maintenance {
     }
 
     pub(crate) async fn answer(self: Arc<Self>, client: Identity, request: wire::Request) -> Result<Bytes, Refused> {
+        let (action, details) = records::of_admin(request.kind.as_ref());
+        let record = pending_record(self.service(), &client, action, details);
+        let result = self.route(client, request).await;
+        record.iter().for_each(|record| record.finish_with(&result));
+        result
+    }
+
+    /// Accepts the leader's observations of the members.
+    pub(crate) fn accept_observations(&self, sender: &Identity, all: &[Observation]) -> Result<(), Refused> {
+        self.monitor.accept(sender, all)
+    }
+
+    async fn route(self: Arc<Self>, client: Identity, request: wire::Request) -> Result<Bytes, Refused> {
         let reply = match request.kind.ok_or_else(unsupported)? {
             Kind::Certificates(_) => {
-                let restriction = restriction(&self.service().host().shared.reader().restrictions());
-                let warnings = self.warnings.iter().cloned().chain(restriction.map(|it| it.message)).collect();
+                let warnings = self.warnings.clone();
                 [
                     self.renewer.certificates.status().encode_to_vec(),
                     wire::SecurityWarnings { warnings }.encode_to_vec(),
@@ -186,7 +205,8 @@ impl Maintenance {
 
     /// Issues certificates in exchange for a token.
     pub(crate) async fn enrol(self: Arc<Self>, request: wire::EnrolRequest) -> Result<Bytes, Refused> {
-        invitations::enrol(&self.invitations, request).await
+        let result = invitations::enrol(&self.invitations, request).await;
+        result.inspect_err(|error| self.service().host().log_if_denied(None, "use_token", error))
     }
 
     fn service(&self) -> &Arc<Service<ServerHost>> {

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 /// The number of buckets. The last bucket counts all values that are too large for the other
 /// buckets.
 const BUCKETS: usize = 20;
+const FIRST_DURATION_NANOS: u64 = 25_000;
 
 /// A histogram in which each bucket's upper bound is twice the previous bound. Clones share their
 /// counters.
@@ -33,7 +34,7 @@ struct Inner {
 impl Histogram {
     /// Creates a histogram of durations, with buckets from 25 µs to 6.6 s.
     pub(crate) fn of_durations() -> Histogram {
-        Histogram::new(25_000, 1e9)
+        Histogram::new(FIRST_DURATION_NANOS, 1e9)
     }
 
     /// Creates a histogram of counts, with buckets from 1 to 262,144.
@@ -64,6 +65,26 @@ impl Histogram {
     /// Records a count.
     pub(crate) fn observe_count(&self, count: usize) {
         self.record(count as u64, 1);
+    }
+
+    /// Returns the number of values in each bucket.
+    pub(crate) fn buckets(&self) -> Vec<u64> {
+        self.0.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).collect()
+    }
+
+    /// Returns the duration in seconds that a share of the durations in these buckets do not exceed.
+    /// Like Prometheus, it assumes that values are distributed evenly within a bucket.
+    pub(crate) fn duration_quantile(buckets: &[u64], share: f64) -> Option<f64> {
+        let end = |bucket: usize| (FIRST_DURATION_NANOS << bucket.min(BUCKETS - 2)) as f64 / 1e9;
+        let mut rank = share * buckets.iter().sum::<u64>() as f64;
+        for (bucket, count) in buckets.iter().enumerate().filter(|(_, count)| **count > 0) {
+            let (start, count) = (bucket.checked_sub(1).map_or(0.0, end), *count as f64);
+            if rank <= count {
+                return Some(start + (end(bucket) - start) * rank / count);
+            }
+            rank -= count;
+        }
+        None
     }
 
     /// How many values were recorded.

@@ -9,6 +9,7 @@ pub(crate) mod process;
 mod proposals;
 mod round_trips;
 mod state_hashes;
+pub(crate) mod vitals;
 
 pub(crate) use histogram::Histogram;
 pub(crate) use proposals::Proposals;
@@ -62,6 +63,8 @@ pub(crate) struct Metrics {
     pub(crate) send_failures: Family<PeerLabel, Counter>,
     /// Whether the other nodes have the same state.
     pub(crate) state_hashes: StateHashes,
+    /// The condition of the disk, and of snapshot transfers.
+    pub(crate) vitals: vitals::Vitals,
 }
 
 impl Metrics {
@@ -105,6 +108,7 @@ impl Metrics {
             round_trips: RoundTrips::new(clock, first_timestamp),
             send_failures: Family::default(),
             state_hashes: StateHashes::default(),
+            vitals: vitals::Vitals::default(),
             registry,
         }
     }

@@ -35,10 +35,18 @@ impl ProcessFacts {
     }
 }
 
-/// Returns the free space that is available to this process on the file system of `directory`.
-pub(crate) fn disk_free_bytes(directory: &Path) -> Option<u64> {
-    let disk = rustix::fs::statvfs(directory).ok()?;
-    disk.f_bavail.checked_mul(disk.f_frsize)
+/// The size of a file system, and the free space that is available to this process.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Volume {
+    pub(crate) total_bytes: u64,
+    pub(crate) free_bytes: u64,
+}
+
+/// Returns the file system of `directory`, unless it does not report its size.
+pub(crate) fn volume(directory: &Path) -> Option<Volume> {
+    let disk = rustix::fs::statvfs(directory).ok().filter(|disk| disk.f_blocks > 0)?;
+    let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
+    Some(Volume { total_bytes: bytes(disk.f_blocks), free_bytes: bytes(disk.f_bavail) })
 }
 
 fn resident_bytes(status: &str) -> Option<u64> {

@@ -23,7 +23,7 @@ use replica::data_loss::RepairMarker;
 use replica::driver::{ApplyJob, Host, Input, PersistJob, ReadWaiter};
 use replica::failure::FatalError;
 use replica::marker::InstallIntent;
-use replica::members::Members;
+use replica::members::{Members, Standing};
 use replica::shared_state::SharedState;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -172,7 +172,7 @@ impl Host for ThreadHost {
         // Remove the marker on a thread that may block on the disk.
         let note: ReadWaiter = Box::new(move |_| match repair.finish() {
             Ok(()) => {
-                tracing::info!("this node is repaired: it votes and acknowledges again");
+                tracing::info!("this node is repaired: it acknowledges entries again");
                 inbox.push(Input::Repaired);
             }
             Err(source) => failures.report(FatalError::Marker { path: repair.path(), source }),
@@ -209,7 +209,11 @@ impl Host for ThreadHost {
     }
 
     fn membership(&mut self, effective: &Membership, committed: &Membership) {
+        let was_learner = self.members.view().standing == Standing::Learner;
         let view = self.members.follow(effective, committed);
+        if was_learner && view.standing == Standing::Voter {
+            tracing::info!("this node was promoted: it votes");
+        }
         self.audit.changes.send_replace(());
         let numbers = |ids: &[NodeId]| ids.iter().map(|id| id.0).collect::<Vec<_>>();
         tracing::info!(

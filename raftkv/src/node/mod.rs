@@ -3,6 +3,7 @@
 //! This layer gives the deterministic code of [`replica`] real threads, disks and sockets. It knows
 //! nothing about the APIs.
 
+pub(crate) mod access_log;
 pub(crate) mod applied;
 pub(crate) mod audit;
 pub(crate) mod blocking;

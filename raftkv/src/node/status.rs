@@ -1,7 +1,7 @@
 //! A node's status, for clients, the status page and the demo.
 
 use crate::config::{Config, MemberConfig};
-use crate::metrics::process::disk_free_bytes;
+use crate::metrics::process::volume;
 use crate::node::inbox::Inbox;
 use crate::node::peers::removal::Removal;
 use flume::Sender;
@@ -231,7 +231,7 @@ impl StatusReporter {
             under_repair: driver.repair.is_some(),
             lost_logs: driver.peers.iter().filter(|peer| peer.lost).map(|peer| peer.id.0).collect(),
             format: driver.format,
-            disk_free_bytes: disk_free_bytes(&self.data_dir).unwrap_or(0),
+            disk_free_bytes: volume(&self.data_dir).map_or(0, |volume| volume.free_bytes),
             certificate_expires: self.credentials.expires_unix_seconds(),
         }
     }

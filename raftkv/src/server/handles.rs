@@ -1,10 +1,12 @@
 //! Creates the handles that the threads and the APIs of a node share.
 
 use crate::clock::{Clock, Freshness};
-use crate::config::Config;
+use crate::config::{MemoryPlan, Settings};
 use crate::metrics::Metrics;
+use crate::node::access_log::AccessLog;
 use crate::node::applied::AppliedEntries;
 use crate::node::certificates::Certificates;
+use crate::node::certificates::clients::ClientCertificates;
 use crate::node::disk::data_directory::Recovered;
 use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
@@ -14,6 +16,7 @@ use crate::node::status::StatusReporter;
 use crate::node::watches::WatchHub;
 use crate::service::ServerHost;
 use crate::service::draining::Draining;
+use crate::service::health::Health;
 use crate::service::leader_wait::LeaderWait;
 use crate::service::long_reads::LongReads;
 use crate::service::passwords::Passwords;
@@ -43,12 +46,14 @@ pub(super) struct Handles {
 
 impl Handles {
     pub(super) fn new(
-        config: &Config,
+        settings: &Settings,
+        memory: MemoryPlan,
         recovered: &Recovered,
         certificates: Arc<Certificates>,
         failures: FailureReporter,
         role: watch::Receiver<Option<Changed>>,
     ) -> Handles {
+        let (config, access_log) = (&settings.config, Arc::new(AccessLog::new(settings)));
         let (clock, first_timestamp) = (Clock::start(), rand::random());
         let metrics = Arc::new(Metrics::new(clock, first_timestamp));
         let (inbox, leader_wait) = (Inbox::default(), LeaderWait::new(role.clone()));
@@ -94,6 +99,10 @@ impl Handles {
             request_times: RequestTimes::new(),
             cluster: config.cluster.clone(),
             certificates,
+            clients: Arc::new(ClientCertificates::new(recovered.shared.clone(), access_log.clone())),
+            access_log,
+            health: Health::new(metrics.clone(), recovered.disk.clone()),
+            memory,
             runtime,
             long_reads: Arc::new(long_reads),
         };

@@ -17,7 +17,8 @@
 //! ```
 //!
 //! The driver and the links share a thread. In addition, the space thread reports the size of the
-//! state to the driver, and the reclaim thread deletes compacted data.
+//! state to the driver, the disk thread reports the free space, and the reclaim thread deletes
+//! compacted data.
 //!
 //! Each thread owns its data, and threads communicate through channels. The driver never waits for
 //! another thread.
@@ -101,17 +102,18 @@ impl Server {
         Server::start_with_settings(config.into(), observer, bootstrap).await
     }
 
-    /// Like [`start_with`](Server::start_with), and also applies the section `[api]` of the
-    /// configuration file.
+    /// Like [`start_with`](Server::start_with), and also applies the sections of the configuration
+    /// file that [`Config`] does not have.
     ///
     /// # Errors
     /// Fails for the same reasons as `start`.
     pub async fn start_with_settings(
-        settings: Settings,
+        mut settings: Settings,
         observer: Box<dyn Observer>,
         bootstrap: Bootstrap,
     ) -> Result<Server, StartError> {
-        let Settings { config, api } = settings.clone();
+        let memory = settings.fit_to_machine();
+        let Settings { config, api, .. } = settings.clone();
         for warning in api.warnings() {
             tracing::warn!("{warning}");
         }
@@ -121,7 +123,7 @@ impl Server {
         let (directory, disk) = (recovered.directory.clone(), recovered.disk.clone());
 
         let ((reporter, failures), (role_sender, role)) = (FailureReporter::new(), watch::channel(None));
-        let handles = Handles::new(&config, &recovered, certificates, reporter.clone(), role.clone());
+        let handles = Handles::new(&settings, memory, &recovered, certificates, reporter.clone(), role.clone());
         let (host, credentials) = (handles.host().clone(), handles.credentials().clone());
         let driver_thread = DriverThread::start(host.inbox.clone(), reporter).map_err(StartError::Thread)?;
 
@@ -129,11 +131,11 @@ impl Server {
         let caller = Caller::new(handles.service.clone(), credentials.clone(), role.clone());
         let maintenance = Arc::new(Maintenance::new(caller, &recovered, handles.metrics.clone(), &settings));
         let listeners =
-            network::listen(&config, api, recovered.log.reader(), &handles, &links, maintenance.clone()).await?;
+            network::listen(&settings, recovered.log.reader(), &handles, &links, maintenance.clone()).await?;
 
         let (driver_host, jobs) = threads::driver_host(&config, &recovered, &handles, &links, observer, role_sender);
         let (driver, threads) =
-            threads::start(&config, recovered, &handles, driver_host, jobs).map_err(StartError::Thread)?;
+            threads::start(&settings, recovered, &handles, driver_host, jobs).map_err(StartError::Thread)?;
         driver_thread.run(driver, handles.clock);
         tracing::info!(
             node = config.node.id,
@@ -217,7 +219,10 @@ impl Server {
     /// Fails if a thread has failed. All acknowledged writes are on disk even in that case.
     pub async fn stop(mut self) -> Result<(), FatalError> {
         self.tasks.shutdown().await;
-        shut_down(Stopping(self)).await
+        let access_log = self.host.access_log.clone();
+        let outcome = shut_down(Stopping(self)).await;
+        access_log.flush().await;
+        outcome
     }
 }
 

@@ -2,10 +2,11 @@
 
 use super::handles::Handles;
 use super::take_over::{bind, bind_after_migration};
-use crate::api::http::{ApiListener, Diagnostics, HttpApi};
+use crate::api::http::{ApiListener, ClientRules, Diagnostics, HttpApi};
+use crate::api::operations::Operations;
 use crate::api::quic::QuicApi;
 use crate::api::status_page::{self, StatusPage};
-use crate::config::{ApiConfig, Config, check_new_address};
+use crate::config::{ApiConfig, Config, MemoryPlan, Settings, check_new_address};
 use crate::maintenance::{Downloads, Maintenance};
 use crate::node::disk::data_directory::Recovered;
 use crate::node::disk::descriptors::Descriptors;
@@ -64,19 +65,16 @@ pub(super) fn connect_to_peers(
 
 /// Opens the client port, the status page and the HTTPS port.
 pub(super) async fn listen(
-    config: &Config,
-    api: ApiConfig,
+    settings: &Settings,
     log: LogReader,
     handles: &Handles,
     links: &Arc<PeerLinks>,
     maintenance: Arc<Maintenance>,
 ) -> Result<Listeners, StartError> {
+    let (config, api) = (&settings.config, settings.api);
     // Native clients keep the lower limit, because they split a large delete into steps.
     let api_service = Arc::new(handles.service.with_delete_keys_max(api.delete_keys_max()));
     let downloads = maintenance.downloads();
-    let quic = QuicApi { service: handles.service.clone(), api_service: api_service.clone(), maintenance };
-    let quic = start_listener(config, handles.credentials(), quic)?;
-    links.serve_members(&quic);
     let diagnostics = Arc::new(Diagnostics {
         log,
         metrics: handles.metrics.clone(),
@@ -84,6 +82,15 @@ pub(super) async fn listen(
         udp_ports: [config.listen_client().port(), config.listen_peer().port()],
         grpc: api.etcd_metrics.then(Arc::default),
     });
+    let operations = Arc::new(Operations {
+        service: handles.service.clone(),
+        maintenance: maintenance.clone(),
+        diagnostics: diagnostics.clone(),
+        configuration: settings.text(),
+    });
+    let quic = QuicApi { service: handles.service.clone(), api_service: api_service.clone(), maintenance, operations };
+    let quic = start_listener(config, handles.credentials(), quic)?;
+    links.serve_members(&quic);
     let status_page =
         start_http(config, StatusPage { host: handles.host().clone(), diagnostics: diagnostics.clone() }).await?;
     let https = start_api(config, api, handles, api_service, downloads, diagnostics).await?;
@@ -111,14 +118,14 @@ fn agent() -> String {
     format!("raftkv {}", env!("CARGO_PKG_VERSION"))
 }
 
-fn peer_limits(config: &Config) -> PeerLimits {
+fn peer_limits(config: &Config, memory: &MemoryPlan) -> PeerLimits {
     let defaults = PeerLimits::default();
     // An append must fit at least one entry, and an entry must fit at least one put, which may
     // contain a value twice.
     let largest = bytes(2 * config.cluster.value_bytes_max + 4 * config.cluster.key_bytes_max) + (2 << 20);
     PeerLimits {
         frame_bytes_max: defaults.frame_bytes_max.max(largest),
-        inbound_bytes_max: defaults.inbound_bytes_max.max(2 * largest),
+        inbound_bytes_max: defaults.inbound_bytes_max.min(memory.per_protocol).max(2 * largest),
         ..defaults
     }
 }
@@ -189,7 +196,7 @@ fn start_links(
         format_max: config.node.format_max,
         agent: agent(),
         credentials: handles.credentials().clone(),
-        limits: peer_limits(config),
+        limits: peer_limits(config, &host.memory),
         snapshots: Some(Arc::new(snapshots)),
     };
     PeerLinks::start_with_introductions(peers, handler, votes, Some(Arc::new(judge))).map_err(|error| {
@@ -210,6 +217,14 @@ fn start_listener(config: &Config, credentials: &Credentials, api: QuicApi) -> R
         key_bytes_max: bytes(config.cluster.key_bytes_max),
         value_bytes_max: bytes(config.cluster.value_bytes_max),
         ..ClientLimits::default()
+    };
+    // The largest request must fit, with its overhead.
+    let budget_bytes = api.service.host().memory.per_protocol.max(limits.frame_bytes_max() + 4096);
+    let limits = ClientLimits {
+        request_bytes_total_max: budget_bytes,
+        unread_bytes_max: budget_bytes,
+        reply_bytes_max: limits.reply_bytes_max.min(budget_bytes),
+        ..limits
     };
     ClientListener::start(config.listen_client(), credentials, limits, Arc::new(api)).map_err(|error| {
         StartError::Listen { address: config.listen_client(), what: "node.listen_client, UDP", cause: cause_of(&error) }
@@ -259,10 +274,14 @@ async fn start_api(
         listener,
         second,
         tls,
-        config.node.api_plaintext || api.insecure_allow_plaintext,
-        credentials.identity().cluster.clone(),
+        ClientRules {
+            plaintext: config.node.api_plaintext || api.insecure_allow_plaintext,
+            cluster: credentials.identity().cluster.clone(),
+            certificates: Some(handles.host().clients.clone()),
+        },
         handler,
         Descriptors::of_process(&config.storage).api_connections,
+        handles.host().memory.read_ahead,
     )))
 }
 

@@ -2,7 +2,7 @@
 
 use super::handles::Handles;
 use super::network::snapshot_client;
-use crate::config::Config;
+use crate::config::{Config, Settings};
 use crate::metrics::Proposals;
 use crate::node::disk::data_directory::Recovered;
 use crate::node::host::ThreadHost;
@@ -10,6 +10,7 @@ use crate::node::observer::Observer;
 use crate::node::peers::linked_members::LinkedMembers;
 use crate::node::peers::snapshots::SnapshotFetcher;
 use crate::node::threads::apply::{ApplyThread, StateJob, run_loader};
+use crate::node::threads::disk::DiskThread;
 use crate::node::threads::log::{self, LogJob};
 use crate::node::threads::{reads, space};
 use crate::node::watches::{WatchNotifier, run_gatherer};
@@ -30,7 +31,7 @@ use transport::PeerLinks;
 /// The running threads of a node, except for the driver's thread and the read threads.
 pub(super) struct Threads {
     pub(super) handles: Vec<JoinHandle<()>>,
-    /// Dropping this sender ends the space thread and the reclaim thread.
+    /// Dropping this sender ends the space, disk and reclaim threads.
     pub(super) space: Sender<Infallible>,
 }
 
@@ -88,7 +89,7 @@ pub(super) fn driver_host(
 
 /// Creates the driver, and hands the log and the state to their threads.
 pub(super) fn start(
-    config: &Config,
+    Settings { config, resources, .. }: &Settings,
     recovered: Recovered,
     handles: &Handles,
     host: ThreadHost,
@@ -114,6 +115,7 @@ pub(super) fn start(
         failures: failures.clone(),
         watches,
         applied: server.applied.clone(),
+        clients: server.clients.clone(),
         members: server.members.clone(),
         peers,
         metrics: handles.metrics.clone(),
@@ -124,8 +126,18 @@ pub(super) fn start(
     let (space, stop) = unbounded();
     let (turn, quota_bytes) = (space::reclaim_delay(config.node.id), config.cluster.space_limits().quota_bytes);
     let ((inbox, reporter, metrics), state, stopped) = (reporting(), shared.clone(), stop.clone());
-    let sample = move || space::run(&state, quota_bytes, &stopped, &inbox, &reporter, &metrics);
+    let key_index_bytes = server.memory.key_index;
+    let sample = move || space::run(&state, quota_bytes, key_index_bytes, &stopped, &inbox, &reporter, &metrics);
     threads.push(failures.spawn("space", sample)?);
+    let disk = DiskThread {
+        data_dir: config.node.data_dir.clone(),
+        reserve_bytes: resources.disk_reserve_mib.map(|mib| mib << 20),
+        shared: shared.clone(),
+        driver: server.inbox.clone(),
+        metrics: handles.metrics.clone(),
+    };
+    let stopped = stop.clone();
+    threads.push(failures.spawn("disk", move || disk.run(&stopped))?);
     let (_, reporter, metrics) = reporting();
     threads.push(failures.spawn("reclaim", move || space::reclaim(&shared, turn, &stop, &reporter, &metrics))?);
     let (inbox, reporter, _) = reporting();

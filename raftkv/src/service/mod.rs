@@ -1,9 +1,12 @@
 //! The server's side of the [service](replica::service): channels, threads, and everything that
 //! only the process knows.
 
+pub(crate) mod access_records;
 pub(crate) mod caller;
 pub(crate) mod control;
+mod deleted_users;
 pub(crate) mod draining;
+pub(crate) mod health;
 pub(crate) mod leader_wait;
 pub(crate) mod long_reads;
 pub(crate) mod passwords;
@@ -11,9 +14,11 @@ pub(crate) mod request_times;
 pub(crate) mod scans;
 
 use crate::clock::Freshness;
-use crate::config::{ClusterConfig, MemberConfig};
+use crate::config::{ClusterConfig, MemberConfig, MemoryPlan};
+use crate::node::access_log::AccessLog;
 use crate::node::applied::AppliedEntries;
 use crate::node::certificates::Certificates;
+use crate::node::certificates::clients::ClientCertificates;
 use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
 use crate::node::peers::commit_notifications::CommitNotifications;
@@ -83,11 +88,26 @@ pub(crate) struct ServerHost {
     pub(crate) cluster: ClusterConfig,
     /// The node's certificates.
     pub(crate) certificates: Arc<Certificates>,
+    /// The certificates of clients.
+    pub(crate) clients: Arc<ClientCertificates>,
+    /// Records changes and denials.
+    pub(crate) access_log: Arc<AccessLog>,
+    /// The verdict on the cluster's health.
+    pub(crate) health: health::Health,
+    /// How the node divides its memory.
+    pub(crate) memory: MemoryPlan,
     /// The runtime on which scans and watches run.
     pub(crate) runtime: tokio::runtime::Handle,
 }
 
 impl ServerHost {
+    /// Records an error in the access log if it is a denial.
+    pub(crate) fn log_if_denied(&self, user: Option<&str>, action: &str, error: &wire::Error) {
+        if error.code() == ErrorCode::Permission {
+            self.access_log.denied(user, action, &error.message);
+        }
+    }
+
     /// Whether the state may still be older than what this node served before it crashed.
     pub(crate) fn is_replaying(&self) -> bool {
         self.has_gone_back && self.freshness.age().is_none()

@@ -57,6 +57,11 @@ impl RequestTimes {
         registry.register("request_errors", "Number of reads and writes that returned an error", self.errors.clone());
     }
 
+    /// Returns the latency buckets of the writes and of the reads.
+    pub(crate) fn buckets(&self) -> (Vec<u64>, Vec<u64>) {
+        (self.writes.buckets(), self.reads.buckets())
+    }
+
     pub(crate) fn writes_in_progress(&self) -> u64 {
         self.writes_in_progress.get().max(0).unsigned_abs()
     }
@@ -100,7 +105,11 @@ fn measure(
     if !is_write && !matches!(request, Request::Get(_) | Request::Transaction(_)) {
         return service.call(requester, request, answer);
     }
-    service.call(requester, request, measured(service, answer, is_write, is_final));
+    let answer = measured(service, answer, is_write, is_final);
+    if let Request::AccessChange(request) = request {
+        return super::deleted_users::change_access(service, requester, request, answer);
+    }
+    service.call(requester, request, answer);
 }
 
 /// Like [`call`], for each get in a batch.

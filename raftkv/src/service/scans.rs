@@ -101,8 +101,8 @@ async fn send_pieces(
         let text = format!("this node has reached its limit of {most} {which}; try again in a moment");
         return sink.refuse(*error(ErrorCode::Unavailable, text)).await;
     };
-    let shared = host.shared.clone();
-    let mut reading = read(move || ScanReplies::of_sender(&shared.reader(), &sender, &range, &request));
+    let (shared, scanning) = (host.shared.clone(), sender.clone());
+    let mut reading = read(move || ScanReplies::of_sender(&shared.reader(), &scanning, &range, &request));
     loop {
         // A count, a sort, or a filter that matches nothing may take a long time, so the client
         // gets an empty reply at regular intervals.
@@ -125,7 +125,10 @@ async fn send_pieces(
             }
             Ok(Ok(None)) => return,
             Ok(Err(QueryError::Read(cause))) => return sink.refuse(*read_failed(&*host, cause)).await,
-            Ok(Err(QueryError::Refused(refused))) => return sink.refuse(*refused).await,
+            Ok(Err(QueryError::Refused(refused))) => {
+                host.log_if_denied(sender.user(), "scan", &refused);
+                return sink.refuse(*refused).await;
+            }
             Err(error) => return tracing::error!(%error, "a scan failed"),
         };
         for piece in pieces {

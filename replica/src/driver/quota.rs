@@ -6,6 +6,9 @@
 //! how much data they replace. A put that keeps its key's value is a small command, but it rewrites
 //! the whole value. The size of that value is added when the put is applied.
 //!
+//! Free disk space limits the state in the same way. The host reports how much room this node and the
+//! other voters have, and accepted writes are subtracted until the next report.
+//!
 //! A write that the quota does not allow is rejected before it enters the log. Deletes, compaction
 //! and commands that end a lease or session are always accepted, because they free space. Writes
 //! are accepted again as soon as there is space.
@@ -13,6 +16,10 @@
 //! Caveat: a delete alone frees nothing. The deleted data stays readable until it is compacted, and
 //! takes space until RocksDB has rewritten its files.
 
+use super::{Driver, Host};
+
+/// A write is stored in the log and in the state.
+const COPIES_ON_DISK: u64 = 2;
 /// Writes are accepted again once the state is below this share of the quota, in percent.
 const RESUME_PERCENT: u64 = 95;
 
@@ -24,9 +31,12 @@ pub(super) struct Quota {
     /// The last sample, and all bytes accepted since.
     bytes: u64,
     is_full: bool,
+    /// How much may still be written to this node's disk, and to the fullest disk of another voter.
+    own_room: Option<u64>,
+    others_room: Option<u64>,
 }
 
-/// The state has reached the quota.
+/// The state has reached the quota. If it has filled a disk instead, `bytes_max` is zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Full {
     pub(super) bytes: u64,
@@ -35,7 +45,7 @@ pub(super) struct Full {
 
 impl Quota {
     pub(super) fn new(bytes_max: Option<u64>) -> Quota {
-        Quota { bytes_max, bytes: 0, is_full: false }
+        Quota { bytes_max, bytes: 0, is_full: false, own_room: None, others_room: None }
     }
 
     /// Takes a new sample of the state's size.
@@ -67,6 +77,9 @@ impl Quota {
     pub(super) fn add_usage(&mut self, bytes: u64) {
         self.bytes = self.bytes.saturating_add(bytes);
         self.is_full |= self.bytes_max.is_some_and(|bytes_max| self.bytes > bytes_max);
+        for room in [&mut self.own_room, &mut self.others_room].into_iter().flatten() {
+            *room = room.saturating_sub(bytes.saturating_mul(COPIES_ON_DISK));
+        }
     }
 
     /// The limit, if there is one.
@@ -76,7 +89,23 @@ impl Quota {
 
     /// The reason to refuse writes that add data, if there is one.
     pub(super) fn full(&self) -> Option<Full> {
-        self.bytes_max.filter(|_| self.is_full).map(|bytes_max| Full { bytes: self.bytes, bytes_max })
+        let has_no_room = self.own_room == Some(0) || self.others_room == Some(0);
+        let bytes_max = self.bytes_max.filter(|_| self.is_full).or(has_no_room.then_some(0))?;
+        Some(Full { bytes: self.bytes, bytes_max })
+    }
+}
+
+impl<H: Host> Driver<H> {
+    /// Sets how many bytes may still be written to this node's disk. `None` means no limit.
+    #[doc(hidden)]
+    pub fn set_own_disk_room(&mut self, bytes: Option<u64>) {
+        self.space.quota.own_room = bytes;
+    }
+
+    /// Sets how many bytes may still be written to the fullest disk of another voter.
+    #[doc(hidden)]
+    pub fn set_others_disk_room(&mut self, bytes: Option<u64>) {
+        self.space.quota.others_room = bytes;
     }
 }
 
@@ -120,5 +149,14 @@ mod tests {
         let mut largest = Quota::new(Some(u64::MAX));
         largest.sampled(u64::MAX);
         assert_eq!(largest.full(), None);
+    }
+
+    #[test]
+    fn accepted_writes_use_up_the_room_on_the_fullest_disk() {
+        let mut quota = Quota { own_room: Some(1000), others_room: Some(100), ..Quota::new(None) };
+        quota.add_usage(49);
+        assert_eq!(quota.full(), None);
+        quota.add_usage(1);
+        assert_eq!(quota.full(), Some(Full { bytes: 50, bytes_max: 0 }));
     }
 }

@@ -10,6 +10,9 @@ use storage::state::{Engine, Restrictions, StateReader};
 /// How much a step may contain in addition to the largest key-value pair.
 const STEP_EXCESS_BYTES_MAX: u64 = 1 << 20;
 
+/// The subject of a revocation contains at most the name of a user.
+const SUBJECT_BYTES_MAX: usize = 300;
+
 const MIGRATING: &str = "a migration from etcd is in progress, and the cluster is closed until it has finished; \
                          run `raftkv-cli migrate` again to continue it";
 
@@ -33,6 +36,12 @@ impl RequestLimits {
             Kind::DisarmAlarm(disarmed) => ControlCommand::DisarmAlarm(alarm(disarmed)?),
             Kind::Claim(claim) => ControlCommand::Claim { source: claim.source, owner: claim.owner },
             Kind::Step(step) => ControlCommand::Step { owner: step.owner, number: step.number, step: self.step(step)? },
+            Kind::Revoke(revocation) if revocation.subject.len() > SUBJECT_BYTES_MAX => {
+                return Err(too_large("subject of the revocation", revocation.subject.len(), SUBJECT_BYTES_MAX as u64));
+            }
+            Kind::Revoke(wire::Revocation { subject, time }) => {
+                ControlCommand::Revoke { subject: subject.as_bytes(), time: *time }
+            }
         });
         if command.bytes_len() as u64 > self.step_bytes_max() {
             return Err(too_large("step of the migration", command.bytes_len(), self.step_bytes_max()));

@@ -1,5 +1,5 @@
-//! The commands of format 6, with which an administrator raises alarms and migrates from etcd
-//! (`docs/decisions/0022-migration.md`).
+//! The commands of format 6, with which an administrator raises alarms, revokes certificates and
+//! migrates from etcd (`docs/decisions/0022-migration.md`).
 //!
 //! They are separate from [`Command`](super::Command), because programs may match on all variants
 //! of that type. They have no session and no user: they are idempotent, and the leader checks the
@@ -20,6 +20,7 @@ const COPY: u8 = 5;
 const REPLAY: u8 = 6;
 const UPDATE_LEASES: u8 = 7;
 const FINISH: u8 = 8;
+const REVOKE: u8 = 9;
 
 /// A command of an administrator.
 ///
@@ -47,6 +48,13 @@ pub enum ControlCommand<'a> {
         number: u64,
         /// What to do.
         step: MigrationStep<'a>,
+    },
+    /// Records a revocation of client certificates, unless there are too many revocations.
+    Revoke {
+        /// Names the certificates. The state machine does not interpret it.
+        subject: &'a [u8],
+        /// In seconds since 1970. The subject keeps its latest time.
+        time: u64,
     },
 }
 
@@ -164,6 +172,10 @@ impl ControlCommand<'_> {
                 start(step.kind(), [*owner, *number]);
                 step.encode(out);
             }
+            ControlCommand::Revoke { subject, time } => {
+                start(REVOKE, [*time, 0]);
+                put_bytes(out, subject);
+            }
         }
     }
 }
@@ -237,6 +249,7 @@ pub(super) fn decode_control<'a>(reader: &mut Reader<'a>) -> Result<ControlComma
         RAISE_ALARM => return Ok(ControlCommand::RaiseAlarm(alarm()?)),
         DISARM_ALARM => return Ok(ControlCommand::DisarmAlarm(alarm()?)),
         CLAIM => return Ok(ControlCommand::Claim { owner: first, source: second }),
+        REVOKE if second == 0 => return Ok(ControlCommand::Revoke { time: first, subject: reader.prefixed()? }),
         START_COPY => MigrationStep::StartCopy { revision: reader.u64()? },
         COPY => MigrationStep::Copy {
             end: Some(reader.prefixed()?).filter(|end| !end.is_empty()),

@@ -441,6 +441,16 @@ impl StateReader<RocksEngine> {
         self.engine().database().throttle_merges(sleep_factor(statistics));
     }
 
+    /// Returns the size of the files with the latest version of each key. Deleting all keys writes at
+    /// most about this much history.
+    ///
+    /// # Errors
+    /// Fails if RocksDB cannot list its files.
+    #[doc(hidden)]
+    pub fn current_bytes(&self) -> Result<u64, StateError> {
+        Ok(self.engine().database().files(Table::Current)?.bytes)
+    }
+
     /// Stops throttling RocksDB compactions.
     pub fn hurry_merges(&self) {
         self.engine().database().throttle_merges(0);

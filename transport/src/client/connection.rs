@@ -223,7 +223,7 @@ impl ClientConnection {
         early: Option<&Request>,
     ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
         let limit = TimeLimit::new(timeout);
-        let remotes = limit.run(address, dial::resolve(address)).await?;
+        let remotes = limit.look_up(address).await?;
         // With several addresses, every connection that loses the race would send the request too.
         let early = early.filter(|_| remotes.len() == 1);
         let attempt = |remote| ClientConnection::connect_one(port, address, remote, credentials, early);

@@ -89,7 +89,7 @@ pub async fn enrol(
 
 async fn connect(address: &str) -> Result<(Endpoint, Connection), ConnectError> {
     let limit = TimeLimit::new(quic::HANDSHAKE_TIMEOUT);
-    let remotes = limit.run(address, dial::resolve(address)).await?;
+    let remotes = limit.look_up(address).await?;
     let attempt = |remote| async move {
         let endpoint = quic::dialler(remote).map_err(|cause| ConnectError::socket(address, &cause))?;
         let connection = dial::handshake(&endpoint, quic::enrolment_config(), address, remote).await?;

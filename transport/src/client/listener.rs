@@ -81,6 +81,13 @@ pub trait ClientService: Send + Sync + 'static {
         false
     }
 
+    /// Returns a future that ends with a reason as soon as this certificate, in DER, is revoked. If it
+    /// is revoked already, the first poll returns the reason. By default, no certificate is revoked.
+    #[doc(hidden)]
+    fn until_revoked(&self, _certificate: &[u8]) -> BoxFuture<'static, String> {
+        Box::pin(std::future::pending())
+    }
+
     /// Checks the number of compares and operations in a transaction before it is decoded. By
     /// default, accepts any number.
     ///
@@ -394,9 +401,13 @@ async fn reply_to_hello(
     if *draining.borrow() {
         return Err(Refusal::new(RefusalCode::Done, SHUTTING_DOWN));
     }
+    let mut revoked = shared.service.until_revoked(tls::certificate_of(connection).as_deref().unwrap_or_default());
+    if let Some(reason) = (&mut revoked).now_or_never() {
+        return Err(Refusal::new(RefusalCode::NoIdentity, reason));
+    }
     let mut out = BytesMut::new();
     put_frame(&mut out, kind::HELLO_REPLY, 0, &shared.service.hello(&client));
     send.write_chunk(out.freeze()).await.map_err(|cause| protocol(cause.to_string()))?;
     tracing::debug!(%client, agent = hello.agent, remote = %quic::plain(connection.remote_address()), "client connected");
-    Ok(Greeted { connection: connection.clone(), client, send, reader, draining })
+    Ok(Greeted { connection: connection.clone(), client, send, reader, draining, revoked })
 }

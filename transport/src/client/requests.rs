@@ -12,6 +12,7 @@ use crate::quic::error::{Refusal, RefusalCode};
 use crate::quic::frame::{Envelope, Frame, FrameError, FrameReader, put_frame};
 use crate::wakeups::{batched, deferrable};
 use bytes::{Buf, Bytes, BytesMut};
+use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use pki::{Identity, Role};
 use prost::Message as _;
@@ -57,6 +58,8 @@ pub(crate) struct Greeted {
     pub(crate) send: SendStream,
     pub(crate) reader: FrameReader,
     pub(crate) draining: watch::Receiver<bool>,
+    /// Ends when the client's certificate is revoked.
+    pub(crate) revoked: BoxFuture<'static, String>,
 }
 
 /// The state that the streams of one connection share.
@@ -122,7 +125,7 @@ impl Replies {
 
 /// Serves one connection until it ends.
 pub(crate) async fn serve_connection(listener: Arc<ListenerShared>, greeted: Greeted) {
-    let Greeted { connection, client, send, reader, draining } = greeted;
+    let Greeted { connection, client, send, reader, draining, mut revoked } = greeted;
     let limits = listener.limits;
     let shared = Arc::new(ConnectionShared {
         listener,
@@ -135,7 +138,12 @@ pub(crate) async fn serve_connection(listener: Arc<ListenerShared>, greeted: Gre
     });
     tokio::spawn(serve_requests(shared.clone(), connection.clone(), send, reader, None, draining));
     loop {
-        match connection.accept_bi().await {
+        let accepted = tokio::select! {
+            biased;
+            reason = &mut revoked => return Refusal::new(RefusalCode::NoIdentity, reason).close(&connection),
+            accepted = connection.accept_bi() => accepted,
+        };
+        match accepted {
             Ok((send, receive)) => {
                 tokio::spawn(serve_stream(shared.clone(), connection.clone(), send, receive));
             }

@@ -260,7 +260,7 @@ async fn dial_peer(
     config: &quinn::ClientConfig,
 ) -> Result<(Connection, PeerResponse), ConnectError> {
     let address = link.address.as_str();
-    let remotes = dial::resolve(address).await?;
+    let remotes = crate::look_up(address).await?;
     let attempt = |remote| dial_address(link, shared, endpoint, config, remote);
     dial::race_addresses(address, &remotes, TimeLimit::new(DIAL_TIMEOUT), attempt).await
 }

@@ -7,6 +7,7 @@
 
 use crate::quic::error::ConnectError;
 use crate::quic::frame::{Frame, FrameError, FrameReader};
+use crate::quic::lookup::look_up;
 use crate::quic::{Endpoint, SERVER_NAME};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
@@ -18,15 +19,6 @@ use tokio::time::{Instant, timeout_at};
 
 /// The maximum size of a Hello and of its reply. Both are small.
 pub(crate) const HELLO_BYTES_MAX: usize = 4096;
-
-/// Returns every address of `host:port`. The name is resolved again for every dial, since its
-/// addresses may change.
-pub(crate) async fn resolve(address: &str) -> Result<Vec<SocketAddr>, ConnectError> {
-    let failed = |detail: String| ConnectError::Resolve { address: address.to_owned(), detail };
-    let found: Vec<SocketAddr> =
-        tokio::net::lookup_host(address).await.map_err(|cause| failed(cause.to_string()))?.collect();
-    if found.is_empty() { Err(failed("no address".to_owned())) } else { Ok(found) }
-}
 
 /// The time between the starts of two dials. RFC 8305 §5 recommends at least 100 ms.
 const NEXT_DIAL_AFTER: Duration = Duration::from_millis(100);
@@ -47,13 +39,11 @@ impl TimeLimit {
         TimeLimit { total, end: Instant::now() + total.min(TIME_LIMIT_MAX) }
     }
 
-    /// Runs `future` within the time limit.
-    pub(crate) async fn run<T>(
-        self,
-        address: &str,
-        future: impl Future<Output = Result<T, ConnectError>>,
-    ) -> Result<T, ConnectError> {
-        timeout_at(self.end, future).await.unwrap_or_else(|_| Err(self.exceeded(address)))
+    /// Looks up a name within the time limit. The lookup continues after the limit, for the next dial.
+    pub(crate) async fn look_up(self, address: &str) -> Result<Vec<SocketAddr>, ConnectError> {
+        let detail = "the lookup has not finished yet".to_owned();
+        let slow = |_| Err(ConnectError::Resolve { address: address.to_owned(), detail });
+        timeout_at(self.end, look_up(address)).await.unwrap_or_else(slow)
     }
 
     fn exceeded(self, address: &str) -> ConnectError {

@@ -10,8 +10,8 @@
 //! not. Clients without a certificate may connect, because health checks have no certificate; the
 //! server decides what such clients may do.
 
+use crate::quic::etcd_clients::EtcdClientVerifier;
 use crate::quic::tls::{CredentialPaths, certificates, certified_key, read, root_store};
-use crate::quic::x509_v1::VersionOneVerifier;
 use pki::{ClusterId, Identity, IdentityError, Subject};
 use pki::{CredentialsError, provider};
 use rustls::ServerConfig;
@@ -81,9 +81,9 @@ pub fn https_config_with(
     others: Option<(&Path, &[u8])>,
     options: HttpsOptions,
 ) -> Result<Arc<ServerConfig>, CredentialsError> {
-    let (mut roots, mut v1_authorities) = (root_store(&paths.authority, authority)?, None);
+    let (mut roots, mut other_authorities) = (root_store(&paths.authority, authority)?, Vec::new());
     if let Some((path, others)) = others {
-        v1_authorities = options.x509_v1.then(|| certificates(path, others)).transpose()?;
+        other_authorities = certificates(path, others)?;
         Arc::make_mut(&mut roots).roots.extend_from_slice(&root_store(path, others)?.roots);
     }
     let chain = certificates(&paths.certificate, certificate)?;
@@ -92,7 +92,7 @@ pub fn https_config_with(
         .allow_unauthenticated()
         .build()
         .expect("the store holds at least one authority");
-    let verifier = Arc::new(VersionOneVerifier::new(verifier, v1_authorities));
+    let verifier = Arc::new(EtcdClientVerifier::new(verifier, other_authorities, options.x509_v1));
     let versions: &[_] = if options.tls12 { &[&TLS13, &TLS12] } else { &[&TLS13] };
     let mut config = ServerConfig::builder_with_provider(provider().into())
         .with_protocol_versions(versions)

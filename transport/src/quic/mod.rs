@@ -24,13 +24,15 @@
 pub(crate) mod alert;
 pub(crate) mod dial;
 pub(crate) mod error;
+mod etcd_clients;
 pub(crate) mod frame;
 pub(crate) mod https;
+pub(crate) mod link_check;
 pub(crate) mod log_limit;
+pub(crate) mod lookup;
 pub(crate) mod socket;
 pub(crate) mod tls;
 pub(crate) mod verifier;
-mod x509_v1;
 
 use crate::quic::error::{Refusal, RefusalCode};
 use crate::quic::log_limit::LogLimit;

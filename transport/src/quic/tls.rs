@@ -392,11 +392,12 @@ fn expiry(leaf: &CertificateDer<'_>) -> Option<UnixTime> {
 
 /// Returns the identity that the other side has proved.
 pub(crate) fn identity_of(connection: &quinn::Connection) -> Result<Identity, IdentityError> {
-    let certificates = connection
-        .peer_identity()
-        .and_then(|any| any.downcast::<Vec<CertificateDer<'static>>>().ok())
-        .ok_or(IdentityError::Missing)?;
-    Identity::from_certificate(certificates.first().ok_or(IdentityError::Missing)?)
+    Identity::from_certificate(&certificate_of(connection).ok_or(IdentityError::Missing)?)
+}
+
+/// Returns the certificate that the other side has presented.
+pub(crate) fn certificate_of(connection: &quinn::Connection) -> Option<CertificateDer<'static>> {
+    connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?.into_iter().next()
 }
 
 /// Checks that the other side belongs to this cluster and has one of the roles.

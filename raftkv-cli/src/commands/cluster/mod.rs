@@ -4,6 +4,7 @@ pub(crate) mod audit;
 pub(crate) mod bench;
 pub(crate) mod cert;
 pub(crate) mod dashboard;
+pub(crate) mod doctor;
 pub(crate) mod leader;
 pub(crate) mod member;
 pub(crate) mod receipt;

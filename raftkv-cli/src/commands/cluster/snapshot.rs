@@ -119,6 +119,9 @@ async fn save(arguments: &SaveArguments, globals: &Globals) -> Result<(), Failur
         };
         let saved = unless_interrupted(saving).await;
         download.close().await;
+        if saved.is_ok() {
+            client.record_backup().await;
+        }
         match saved {
             Ok(_) if is_piped => return Ok(()),
             Ok(header) => return report(&header, &format!("{} is saved", path.display()), globals),

@@ -21,6 +21,7 @@ use etcd_api::etcdserverpb::{
     AuthUserGrantRoleResponse, AuthUserListRequest, AuthUserListResponse, AuthUserRevokeRoleRequest,
     AuthUserRevokeRoleResponse, AuthenticateRequest, AuthenticateResponse, ResponseHeader,
 };
+use protocol::formats::printable;
 use replica::access::Requester;
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
@@ -28,6 +29,9 @@ use transport::proto::client as wire;
 use wire::AccessRefusal;
 use wire::access_change_request::Change;
 use wire::access_show_request::What;
+
+/// Anybody can send a name with a login, so the access log shortens it.
+const LOGGED_NAME_MAX: usize = 128;
 
 /// The name of the role with all permissions, and of the user who has that role in etcd.
 const ROOT: &str = "root";
@@ -74,13 +78,14 @@ impl Auth for EtcdApi {
         }
         let permit = self.login_slots.clone().acquire_owned().await.expect("the semaphore is never closed");
         let (answer, logged_in) = oneshot::channel();
-        self.caller.service().log_in(name, password, wall_clock_ms(), move |token| {
+        self.caller.service().log_in(name.clone(), password, wall_clock_ms(), move |token| {
             drop(permit);
             // The client may have disconnected.
             let _ = answer.send(token);
         });
         let token = logged_in.await.map_err(|_| errors::stopped())?;
         let token = token.map_err(|refused| {
+            self.host().log_if_denied(Some(&printable(name.as_bytes(), LOGGED_NAME_MAX)), "log_in", &refused);
             let is_wrong = matches!(refused.code(), wire::ErrorCode::Permission | wire::ErrorCode::Invalid);
             if is_wrong { errors::auth_failed() } else { errors::status_of(&refused) }
         })?;

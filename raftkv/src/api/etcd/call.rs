@@ -39,7 +39,10 @@ impl EtcdApi {
     /// Checks the client's permissions for a call that this member handles locally.
     pub(super) fn permit(&self, may: impl FnOnce(&Access, &str) -> Result<(), Denied>) -> Result<(), Status> {
         let sender = self.caller.service().permissions(self.client.requester());
-        sender.check(&self.host().shared.reader(), may).map_err(|error| status_of(&error))
+        let checked = sender.check(&self.host().shared.reader(), may);
+        checked
+            .inspect_err(|error| self.host().log_if_denied(sender.user(), "call", error))
+            .map_err(|it| status_of(&it))
     }
 
     /// Waits until this node has applied a write, and returns the response header.

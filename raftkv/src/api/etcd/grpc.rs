@@ -2,11 +2,11 @@
 //!
 //! | limit | when it is exceeded |
 //! |---|---|
-//! | [`CALLS_MAX`], [`ANONYMOUS_CALLS_MAX`], [`REQUESTS_BYTES_MAX`] | `too many requests` |
+//! | [`CALLS_MAX`], [`ANONYMOUS_CALLS_MAX`], the memory budget for requests | `too many requests` |
 //! | `node.etcd_request_bytes_max` | `request is too large`; gRPC's own error if the request is far above the limit |
 //! | [`SMALL_BYTES_MAX`] for a login, `MemberAdd` or `MemberUpdate`, [`STREAMED_BYTES_MAX`] on a stream | gRPC's own error |
 //! | [`REQUEST_TIMEOUT`] | `request timed out` |
-//! | [`ANSWERS_BYTES_MAX`] | a range is streamed to the client; other calls fail with `request timed out` |
+//! | the memory budget for responses | a range is streamed to the client; other calls fail with `request timed out` |
 //!
 //! The limits on connections are those of the HTTPS port.
 
@@ -52,10 +52,6 @@ const ANONYMOUS_CALLS_MAX: usize = 2048;
 /// Requests and responses up to this size are limited only by [`CALLS_MAX`], so they still succeed
 /// while large messages use up the memory budget.
 pub(crate) const SMALL_BYTES_MAX: usize = 8 << 10;
-/// The memory budget for the larger requests of all calls.
-const REQUESTS_BYTES_MAX: usize = 256 << 20;
-/// The memory budget for the larger responses that clients have not read yet.
-const ANSWERS_BYTES_MAX: usize = 256 << 20;
 /// The maximum size of a message on a request stream. It fits two keys of the largest configurable
 /// size.
 const STREAMED_BYTES_MAX: usize = 129 << 10;
@@ -88,13 +84,13 @@ pub(super) struct CallLimits {
 }
 
 impl CallLimits {
-    pub(super) fn new(request_bytes_max: u64) -> CallLimits {
+    pub(super) fn new(request_bytes_max: u64, budget_bytes: usize) -> CallLimits {
         CallLimits {
             request_bytes_max: usize::try_from(request_bytes_max).expect("it is at most 32 MiB, checked"),
             calls: Arc::new(Semaphore::new(CALLS_MAX)),
             anonymous_calls: Arc::new(Semaphore::new(ANONYMOUS_CALLS_MAX)),
-            requests: MemoryBudget::new(REQUESTS_BYTES_MAX),
-            answers: MemoryBudget::new(ANSWERS_BYTES_MAX),
+            requests: MemoryBudget::new(budget_bytes),
+            answers: MemoryBudget::new(budget_bytes),
         }
     }
 
@@ -415,7 +411,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_request_is_one_message_however_it_is_cut() {
-        let limits = CallLimits::new(100);
+        let limits = CallLimits::new(100, 1 << 28);
         let bytes = iter(message(9)).map(|byte| Ok::<_, Infallible>(vec![byte]));
         assert_eq!(limits.read(Body::from_stream(bytes), 9).await.unwrap().0, message(9));
         for malformed in [vec![], vec![0; 4], message(9)[..13].to_vec(), message(9).repeat(2)] {
@@ -427,7 +423,7 @@ mod tests {
 
     #[test]
     fn a_compressed_request_is_limited_by_its_uncompressed_size() {
-        let limits = CallLimits { requests: MemoryBudget::new(30_000), ..CallLimits::new(1 << 20) };
+        let limits = CallLimits { requests: MemoryBudget::new(30_000), ..CallLimits::new(1 << 20, 1 << 28) };
         let mut compressed = vec![1, 0, 0, 0, 0];
         GzEncoder::new(&[7; 20_000][..], Compression::fast()).read_to_end(&mut compressed).unwrap();
         let decompress = |message: &[u8], encoding: &str, bytes_max| {
@@ -449,7 +445,7 @@ mod tests {
         let limits = CallLimits {
             requests: MemoryBudget::new(30_000),
             answers: MemoryBudget::new(0),
-            ..CallLimits::new(1 << 20)
+            ..CallLimits::new(1 << 20, 1 << 28)
         };
         let read = |length| limits.read(message(length).into(), 1 << 20);
         let first = read(20_000).await.unwrap();

@@ -65,6 +65,9 @@ impl EtcdApi {
         if status.leader.is_none() {
             return Some("RAFT NO LEADER".to_owned());
         }
+        if let Some(obstacle) = self.host().health.obstacle(status.node) {
+            return Some(format!("RANGE ERROR:{obstacle}"));
+        }
         let read = readable(self.caller.service(), ReadLevel::Linearizable, None);
         match timeout(CALL_TIMEOUT, read).await {
             Ok(Ok(())) => None,

@@ -26,9 +26,7 @@ const TTL_MAX: i64 = 9_000_000_000;
 const KEEP_ALIVES_MAX: usize = 1024;
 /// The maximum number of requests in a batch. Within a batch, each lease is renewed only once.
 const BATCH_MAX: usize = 1 << 18;
-/// The memory for the batches of all streams.
-pub(super) const BATCH_BYTES_MAX: usize = 128 << 20;
-/// A batch up to this length does not count against that budget, so every stream makes progress.
+/// A batch up to this length does not count against the budget of all streams, so every stream makes progress.
 const FREE_BATCH: usize = 16;
 /// Estimates of the memory for a renewal in progress, and for a request that waits in a batch.
 const RENEWAL_BYTES: u32 = 4096;

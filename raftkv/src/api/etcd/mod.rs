@@ -122,7 +122,7 @@ impl EtcdApi {
         downloads: Arc<Downloads>,
         metrics: Option<Arc<GrpcMetrics>>,
     ) -> EtcdApi {
-        let node = &config.node;
+        let (node, memory) = (&config.node, caller.service().host().memory);
         let shared = Shared {
             caller,
             role,
@@ -133,10 +133,10 @@ impl EtcdApi {
             port_after_migration: api.listen_after_migration.map(|address| address.port()),
             downloads,
             metrics,
-            limits: CallLimits::new(config.etcd_request_bytes_max()),
+            limits: CallLimits::new(config.etcd_request_bytes_max(), memory.per_protocol),
             operations_max: api.etcd_operations_max() as usize,
             watch_slots: Arc::new(Semaphore::new(WATCHES_MAX)),
-            keep_alive_bytes: Arc::new(Semaphore::new(lease::BATCH_BYTES_MAX)),
+            keep_alive_bytes: Arc::new(Semaphore::new(memory.keep_alives)),
             login_slots: Arc::new(Semaphore::new(LOGINS_MAX)),
             progress_interval_ms: node.etcd_progress_interval_ms.unwrap_or(PROGRESS_INTERVAL_MS),
             page_counts: PageCounts::default(),

@@ -24,15 +24,19 @@ use pki::token::{TokenRow, key_of, parse};
 use protocol::kv::{Get, Level};
 use replica::access::Requester;
 use replica::login::TOKEN_TTL;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use tonic::Status;
 
 /// Routes that describe the node and show no keys.
-const MONITORING_PATHS: [&str; 4] = ["/metrics", "/raft/events", "/raft/members", "/raft/status"];
+const MONITORING_PATHS: [&str; 6] =
+    ["/metrics", "/raft/events", "/raft/health", "/raft/history", "/raft/members", "/raft/status"];
 /// The client of a connection, and its login.
 pub(crate) struct Connection {
     client: ApiClient,
+    address: SocketAddr,
+    /// Set if the client's certificate was already revoked when it connected.
+    pub(super) revoked: Option<String>,
     /// Whether the client has a trusted certificate that does not name it.
     has_unnamed_certificate: bool,
     login: Mutex<Option<Login>>,
@@ -47,8 +51,9 @@ struct Login {
 }
 
 impl Connection {
-    pub(super) fn new(client: ApiClient, has_unnamed_certificate: bool) -> Connection {
-        Connection { client, has_unnamed_certificate, login: Mutex::default(), priority: Arc::default() }
+    pub(super) fn new(client: ApiClient, address: SocketAddr, has_unnamed_certificate: bool) -> Connection {
+        let (login, priority) = Default::default();
+        Connection { client, address, revoked: None, has_unnamed_certificate, login, priority }
     }
 
     /// Returns the user of a token. `user_at` returns that user if the token is valid at a given
@@ -138,7 +143,21 @@ fn is_loopback(authority: &str) -> bool {
 impl HttpApi {
     /// Authenticates a request, and returns its client.
     pub(super) async fn admit(&self, connection: &Connection, head: &Parts) -> Result<ApiClient, Refusal> {
-        Ok(ApiClient { name: self.identify(connection, head).await?, is_plaintext: connection.client.is_plaintext })
+        let name = self.identify(connection, head).await.inspect_err(|refusal| self.log_denial(connection, refusal))?;
+        Ok(ApiClient { name, is_plaintext: connection.client.is_plaintext })
+    }
+
+    fn log_denial(&self, connection: &Connection, refusal: &Refusal) {
+        let status = match refusal {
+            Refusal::Problem(problem) => problem.clone().into_status(),
+            Refusal::Etcd(status) => status.clone(),
+        };
+        // A token that cannot be checked without a leader is not denied.
+        if status.code() != tonic::Code::Unavailable {
+            let reason = format!("{} (from {})", status.message(), connection.address);
+            let access_log = &self.caller.service().host().access_log;
+            access_log.denied(connection.client.name.as_deref(), "authenticate", &reason);
+        }
     }
 
     /// The futures of the rarer cases are boxed, because their size would add to every request.
@@ -148,6 +167,9 @@ impl HttpApi {
         if is_host_refused || !is_same_origin(head, client.is_plaintext) {
             let detail = "cross-origin requests are not allowed; without TLS, the host must be localhost or 127.0.0.1";
             return Err(Refusal::Problem(Problem::new(StatusCode::FORBIDDEN, "permission", detail)));
+        }
+        if let Some(reason) = &connection.revoked {
+            return Err(Refusal::Problem(Problem::new(StatusCode::UNAUTHORIZED, "permission", reason)));
         }
         // A login needs no credentials, and the client's old token may have expired.
         if LOGIN_PATHS.contains(&path) {
@@ -178,7 +200,7 @@ impl HttpApi {
                 return Err(Refusal::Etcd(user_empty()));
             }
             if is_for_etcd(head) {
-                self.refusals.log_missing_certificate();
+                self.refusals.log_missing_certificate(connection.address);
             }
         }
         Ok(Some(Box::pin(self.check_token(&head.headers, path)).await.map_err(Refusal::Problem)?.into()))
@@ -281,7 +303,7 @@ mod tests {
 
     #[test]
     fn a_login_lasts_while_it_is_in_use() {
-        let connection = Connection::new(ApiClient::default(), false);
+        let connection = Connection::new(ApiClient::default(), ([127, 0, 0, 1], 1).into(), false);
         let expiring = |at_ms| (at_ms < 300_000).then(|| "ann".to_owned());
         for now_ms in [0, 200_000, 400_000, 600_000] {
             assert_eq!(connection.user_of("token", now_ms, expiring).as_deref(), Some("ann"));

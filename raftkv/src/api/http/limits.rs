@@ -8,8 +8,8 @@
 //! | [`STREAMS_MAX`] | a new request waits in the client, or is rejected |
 //! | `cluster.value_bytes_max`, [`JSON_BYTES_MAX`] | 413, before the body is read |
 //! | [`BODY_TIMEOUT`] | 408 |
-//! | [`REQUEST_BYTES_MAX`], [`LOGIN_BYTES_MAX`] | new bodies wait until memory is available |
-//! | [`ANSWER_BYTES_MAX`] | 503 |
+//! | the memory budget for requests, [`LOGIN_BYTES_MAX`] | new bodies wait until memory is available |
+//! | the memory budget for responses | 503 |
 //! | [`WRITE_TIMEOUT`] | the connection is closed |
 //! | [`CALL_TIMEOUT`](crate::service::caller::CALL_TIMEOUT) | 503; 504 if the outcome is unknown |
 //! | [`EVENT_STREAMS_MAX`], [`WATCHES_MAX`] | 503 |
@@ -39,12 +39,8 @@ pub(super) const STREAMS_MAX: u32 = 5120;
 pub(super) const JSON_BYTES_MAX: u64 = 48 << 20;
 /// The time allowed for the body of a request.
 pub(super) const BODY_TIMEOUT: Duration = Duration::from_secs(60);
-/// The memory budget for the bodies of all requests in progress.
-pub(super) const REQUEST_BYTES_MAX: usize = 256 << 20;
 /// The memory budget for the bodies of login requests from etcd clients.
 pub(super) const LOGIN_BYTES_MAX: usize = 16 << 20;
-/// The memory budget for values that clients have not read yet.
-pub(super) const ANSWER_BYTES_MAX: usize = 256 << 20;
 /// How long a client may go without reading any of a pending response.
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of open event streams.

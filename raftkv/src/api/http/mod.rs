@@ -8,8 +8,8 @@
 //! | `access` | authentication |
 //! | `parameters`, `body`, `stream` | query parameters, and request and response bodies |
 //! | `routes::keys` | `/v1/kv/KEY` |
-//! | `routes::{ranges, watches, transactions, sessions}` | the other routes under `/v1/` |
-//! | `routes::{node, cluster}` | `/raft/…`, `/livez`, `/readyz` |
+//! | `routes::{ranges, watches, transactions, sessions, leases}` | the other routes under `/v1/` |
+//! | `routes::{node, cluster, health}` | `/raft/…`, `/livez`, `/readyz` |
 //! | `routes::{metrics, etcd_json}` | `/metrics`; etcd's JSON gateway under `/v3/` |
 //! | `dashboard` | the dashboard at `/` |
 //! | `problem` | errors |
@@ -42,13 +42,15 @@ use connection::listener::Handler;
 use connection::refusals::RefusalLog;
 use connection::unread;
 use futures_util::future::{BoxFuture, FutureExt};
-use limits::{ANSWER_BYTES_MAX, EVENT_STREAMS_MAX, LOGIN_BYTES_MAX, REQUEST_BYTES_MAX, WATCHES_MAX};
+use limits::{EVENT_STREAMS_MAX, LOGIN_BYTES_MAX, WATCHES_MAX};
 use problem::Problem;
 use raft::Changed;
 use replica::service::Service;
 use routes::cluster;
 use routes::etcd_json;
+use routes::health;
 use routes::keys;
+use routes::leases;
 use routes::metrics;
 use routes::node;
 use routes::ranges;
@@ -61,7 +63,7 @@ use tokio::sync::{Semaphore, watch};
 use tower::Service as _;
 use transport::{Credentials, PeerLinks};
 
-pub(crate) use connection::listener::ApiListener;
+pub(crate) use connection::listener::{ApiListener, ClientRules};
 pub(crate) use routes::metrics::{MetricsPage, metrics_page};
 
 /// State that the routes share.
@@ -105,6 +107,7 @@ impl HttpApi {
         downloads: Arc<Downloads>,
         diagnostics: Arc<Diagnostics>,
     ) -> HttpApi {
+        let budget_bytes = service.host().memory.per_protocol;
         let caller = Arc::new(Caller::new(service, credentials, role.clone()));
         let for_etcd =
             EtcdApi::new(config, settings, caller.clone(), role.clone(), downloads, diagnostics.grpc.clone());
@@ -116,9 +119,9 @@ impl HttpApi {
             etcd_json: JsonCalls::new(for_etcd.clone()),
             for_etcd,
             role,
-            request_budget: MemoryBudget::new(REQUEST_BYTES_MAX),
+            request_budget: MemoryBudget::new(budget_bytes),
             login_budget: MemoryBudget::new(LOGIN_BYTES_MAX),
-            response_budget: MemoryBudget::new(ANSWER_BYTES_MAX),
+            response_budget: MemoryBudget::new(budget_bytes),
             event_streams: Arc::new(Semaphore::new(EVENT_STREAMS_MAX)),
             watch_slots: Arc::new(Semaphore::new(WATCHES_MAX)),
         }
@@ -154,6 +157,8 @@ impl HttpApi {
         let for_clients = Router::new()
             .route("/raft/status", get(node::status))
             .route("/raft/members", get(cluster::members))
+            .route("/raft/health", get(health::verdict))
+            .route("/raft/history", get(health::history))
             .route("/raft/log", get(cluster::log))
             .route("/raft/events", get(node::events))
             .route("/raft/propose", post(transactions::propose))
@@ -162,6 +167,8 @@ impl HttpApi {
             .route("/v1/range", get(ranges::range))
             .route("/v1/txn", post(transactions::transact))
             .route("/v1/watch", get(watches::watch))
+            .route("/v1/leases", get(leases::list))
+            .route("/v1/leases/{id}", get(leases::show))
             .route("/v1/sessions", post(sessions::open))
             .route("/v3/{*path}", post(etcd_json::call))
             .layer(from_fn_with_state(api.clone(), access::for_clients_only));

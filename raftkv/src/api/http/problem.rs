@@ -8,7 +8,7 @@ use transport::proto::client as wire;
 use wire::ErrorCode;
 
 /// The reason why a request failed.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Problem {
     status: StatusCode,
     code: String,
@@ -17,7 +17,7 @@ pub(crate) struct Problem {
 }
 
 /// The current leader.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Clone, Serialize)]
 struct Leader {
     name: String,
     client_address: String,

@@ -4,6 +4,7 @@
 //! the holder of the CA's key orders a change. The new certificates first pass the same validation
 //! as at startup. They are then stored, and only then used.
 
+pub(crate) mod clients;
 mod files;
 mod in_use;
 

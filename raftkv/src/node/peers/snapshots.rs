@@ -136,10 +136,12 @@ impl SnapshotFetcher {
             (self.client.clone(), self.store.clone(), self.inbox.clone(), self.cluster.clone());
         let (address, metrics) = (self.links.address_of(fetch.from), self.metrics.clone());
         self.runtime.spawn(async move {
+            metrics.vitals.begin_snapshot();
             let received = match address {
                 Some(address) => receive(&client, &store, cluster, fetch, &address, &metrics).await,
                 None => Err(anyhow::anyhow!("node {} is not a member and is not connected", fetch.from)),
             };
+            metrics.vitals.end_snapshot(received.as_ref().err().map(|error| format!("{error:#}")));
             match received {
                 Ok(input) => inbox.push(input),
                 Err(error) => {

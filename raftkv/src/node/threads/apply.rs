@@ -5,6 +5,7 @@
 
 use crate::metrics::Metrics;
 use crate::node::applied::AppliedEntries;
+use crate::node::certificates::clients::ClientCertificates;
 use crate::node::disk::state::NodeState;
 use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
@@ -53,6 +54,8 @@ pub(crate) struct ApplyThread {
     pub(crate) watches: WatchNotifier,
     /// Wakes requests that wait for an entry.
     pub(crate) applied: Arc<AppliedEntries>,
+    /// Ends the connections of revoked certificates.
+    pub(crate) clients: Arc<ClientCertificates>,
     /// Tells whether the applied membership removes this node.
     pub(crate) members: Arc<Members>,
     /// Records whether other members could repair this node.
@@ -94,6 +97,7 @@ impl ApplyThread {
         self.watches.notify();
         self.applied.notify();
         self.watches.access_changed();
+        self.clients.follow_state();
         done();
         Ok(())
     }
@@ -103,9 +107,10 @@ impl ApplyThread {
         let (began, before) = (Instant::now(), machine.applied().index);
         let format = machine.format();
         let mut access = machine.access().revision();
-        let (watches, applied, metrics) = (&self.watches, &self.applied, &self.metrics);
+        let (watches, applied, metrics, clients) = (&self.watches, &self.applied, &self.metrics, &self.clients);
         let publish = |machine: &StateMachine, _: &[Entry]| {
             shared.publish(machine);
+            clients.follow_state();
             metrics.state_hashes.remember(Published::of(machine));
             watches.notify();
             applied.notify();

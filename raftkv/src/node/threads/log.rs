@@ -46,7 +46,7 @@ pub(crate) fn run<L: LogStore>(
     let mut gathered = Vec::new();
     let mut next = None;
     while let Some(job) = next.take().or_else(|| jobs.recv().ok()) {
-        let done = match job {
+        let done = metrics.vitals.log.during(|| match job {
             LogJob::Persist(job) => {
                 next = gather(job, jobs, &mut gathered);
                 let entries: usize = gathered.iter().map(|job| job.entries.len()).sum();
@@ -59,7 +59,7 @@ pub(crate) fn run<L: LogStore>(
             }
             LogJob::Compact(position) => log.compact(position),
             LogJob::Install { install, finished } => log.start_after(install).inspect(|_| finished()),
-        };
+        });
         match done {
             Ok(input) => driver.push(input),
             Err(error) => {

@@ -42,6 +42,7 @@ pub(crate) fn reclaim_delay(node: u64) -> Duration {
 pub(crate) fn run(
     shared: &Arc<SharedState>,
     quota_bytes: Option<u64>,
+    key_index_bytes: usize,
     stop: &Receiver<Infallible>,
     driver: &Inbox,
     failures: &FailureReporter,
@@ -49,6 +50,8 @@ pub(crate) fn run(
 ) {
     let mut background_errors = 0;
     loop {
+        // A snapshot may have replaced the state.
+        shared.reader().limit_key_index(key_index_bytes);
         match sample(shared, quota_bytes, &mut background_errors, metrics) {
             Ok(sample) => driver.push(Input::Space(sample)),
             Err(error) => return failures.report(FatalError::State(error)),
@@ -110,7 +113,7 @@ fn log_pin_change(noted: &mut Option<u64>, reader: &StateReader) {
 }
 
 /// Waits, and returns whether the other end of `stop` was dropped.
-fn is_stopped(stop: &Receiver<Infallible>, wait: Duration) -> bool {
+pub(super) fn is_stopped(stop: &Receiver<Infallible>, wait: Duration) -> bool {
     match stop.recv_timeout(wait) {
         Ok(never) => match never {},
         Err(RecvTimeoutError::Timeout) => false,
@@ -139,7 +142,7 @@ fn sample(
     }
     *background_errors = statistics.background_errors;
     let bytes = statistics.disk_bytes + statistics.memtable_bytes;
-    if is_low_on_space(bytes, quota_bytes) {
+    if is_low_on_space(bytes, quota_bytes) || metrics.vitals.disk.lock().is_low {
         reader.hurry_merges();
         reader.end_overtaken_pins();
     } else {
@@ -194,7 +197,7 @@ mod tests {
         let (failures, mut failed) = FailureReporter::new();
         let (stop, stopped) = flume::unbounded();
         let thread = std::thread::spawn(move || {
-            run(&shared, None, &stopped, &inbox, &failures, &Metrics::new(Clock::start(), 0))
+            run(&shared, None, usize::MAX, &stopped, &inbox, &failures, &Metrics::new(Clock::start(), 0))
         });
         let failure = tokio::time::timeout(Duration::from_secs(60), failed.recv()).await;
         drop(stop);

@@ -3,6 +3,7 @@
 mod forwarder;
 mod sessions;
 
+use crate::service::access_records::PendingRecord;
 use crate::service::request_times;
 use crate::service::{ServerHost, readable};
 use forwarder::{LeaderLink, OneCall};
@@ -120,7 +121,11 @@ impl Caller {
     /// Executes a request, and counts the error if it fails.
     async fn execute(&self, requester: Requester<'_>, request: Request, may_forward: bool) -> Response {
         let call = OneCall { caller: self, requester, may_forward, deadline: Instant::now() + CALL_TIMEOUT };
+        let record = PendingRecord::of(&self.service.host().access_log, self.is_guarded(), requester, &request);
         let response = execute(&call, request).await;
+        if let Some(record) = record {
+            record.finish(&response);
+        }
         if let Response::Error(error) = &response {
             self.service.host().request_times.count(error);
         }

@@ -1,4 +1,4 @@
-//! Applies the commands of an administrator, and changes alarms.
+//! Applies the commands of an administrator, and changes alarms and revocations.
 
 use super::Run;
 use super::change::Stop;
@@ -6,7 +6,7 @@ use crate::command::{Alarm, ControlCommand};
 use crate::state::engine::Engine;
 use crate::state::error::StateError;
 use crate::state::outcome::{CommandOutcome, TransactionOutcome};
-use crate::state::tables::restrictions::{ALARMS, ALARMS_MAX};
+use crate::state::tables::restrictions::{ALARMS, ALARMS_MAX, REVOCATIONS_MAX, REVOKED};
 use std::sync::Arc;
 
 impl<'a, E: Engine> Run<'a, E> {
@@ -16,6 +16,7 @@ impl<'a, E: Engine> Run<'a, E> {
             ControlCommand::DisarmAlarm(alarm) => self.set_alarm(*alarm, false),
             ControlCommand::Claim { source, owner } => self.claim_migration(*source, *owner),
             ControlCommand::Step { owner, number, step } => self.migrate(*owner, *number, step),
+            ControlCommand::Revoke { subject, time } => self.revoke_certificates(subject, *time),
         };
         match staged {
             Ok(()) => self.commit().map(|()| self.control_outcome(true)),
@@ -39,6 +40,16 @@ impl<'a, E: Engine> Run<'a, E> {
     fn control_outcome(&self, succeeded: bool) -> CommandOutcome {
         let outcome = TransactionOutcome { succeeded, operations: Vec::new() };
         CommandOutcome::Transaction { revision: self.progress.revision, outcome }
+    }
+
+    fn revoke_certificates(&mut self, subject: &[u8], time: u64) -> Result<(), Stop> {
+        let revocations = &self.restrictions.revocations;
+        self.require(revocations.len() < REVOCATIONS_MAX || revocations.contains_key(subject))?;
+        let latest = Arc::make_mut(self.restrictions).revocations.entry(subject.to_vec()).or_default();
+        *latest = time.max(*latest);
+        let row = latest.to_be_bytes();
+        self.writer.meta(&[REVOKED, subject].concat(), &row);
+        Ok(())
     }
 
     fn set_alarm(&mut self, alarm: Alarm, is_active: bool) -> Result<(), Stop> {

@@ -52,7 +52,7 @@ const LIMITS: Limits = Limits {
 /// An in-memory index of the keys of recently listed ranges.
 #[derive(Debug)]
 pub(crate) struct KeyIndex {
-    limits: Limits,
+    limits: Mutex<Limits>,
     ranges: Mutex<Ranges>,
 }
 
@@ -106,7 +106,19 @@ pub(crate) struct IndexedPart {
 impl KeyIndex {
     /// Creates an empty index for a state that is at `revision`.
     pub(crate) fn new(revision: u64) -> KeyIndex {
-        KeyIndex { limits: LIMITS, ranges: Mutex::new(Ranges { revision, fills_from: 0, all: Vec::new(), lists: 0 }) }
+        KeyIndex {
+            limits: Mutex::new(LIMITS),
+            ranges: Mutex::new(Ranges { revision, fills_from: 0, all: Vec::new(), lists: 0 }),
+        }
+    }
+
+    /// Lowers the limit on the memory of the index.
+    pub(crate) fn limit_bytes(&self, bytes_max: usize) {
+        self.limits.lock().bytes_max = bytes_max.min(LIMITS.bytes_max);
+    }
+
+    fn limits(&self) -> Limits {
+        *self.limits.lock()
     }
 
     /// Empties the index until a revision after `revision` is recorded.
@@ -127,14 +139,14 @@ impl KeyIndex {
         if std::mem::replace(&mut ranges.revision, revision) == revision {
             return;
         }
-        let mut free_bytes = self.limits.bytes_max.saturating_sub(ranges.bytes());
+        let mut free_bytes = self.limits().bytes_max.saturating_sub(ranges.bytes());
         ranges.all.retain_mut(|range| {
             let bytes_max = range.bytes + free_bytes;
             let fits = touched(range.tracked()).all(|(key, header)| {
                 range.set(key, header.map_or(Entry::Deleted(revision), Entry::Live));
                 range.bytes <= bytes_max
             });
-            if fits && range.deleted_keys > self.limits.deleted_keys_min.max(range.keys.len() / 4) {
+            if fits && range.deleted_keys > self.limits().deleted_keys_min.max(range.keys.len() / 4) {
                 range.forget_deleted_keys(revision);
             }
             free_bytes = bytes_max - if fits { range.bytes } else { 0 };
@@ -151,7 +163,7 @@ impl KeyIndex {
         }
         let indexed = all.iter_mut().find(|indexed| indexed.covers(range.start, revision))?;
         indexed.last_used = *lists;
-        Some(indexed.read(range, revision, keys_max, self.limits.read_bytes_max))
+        Some(indexed.read(range, revision, keys_max, self.limits().read_bytes_max))
     }
 
     /// Starts to index a range that is about to be listed, unless it is indexed already. The caller
@@ -162,7 +174,7 @@ impl KeyIndex {
         *lists += 1;
         if range.is_empty()
             || revision < fills_from
-            || all.len() >= self.limits.ranges_max
+            || all.len() >= self.limits().ranges_max
             || all.iter().any(|indexed| indexed.makes_redundant(range))
             || all.iter().filter(|indexed| overlap(indexed.tracked(), range)).count() >= OVERLAPS_MAX
         {
@@ -186,7 +198,7 @@ impl KeyIndex {
 
     fn remove_unused_ranges(&self) {
         let mut ranges = self.ranges.lock();
-        let oldest_use = (ranges.lists + 1).saturating_sub(self.limits.unused_lists_max);
+        let oldest_use = (ranges.lists + 1).saturating_sub(self.limits().unused_lists_max);
         let unused: Vec<_> = ranges.all.extract_if(.., |range| range.last_used < oldest_use).collect();
         // The writer should not wait while the keys are freed.
         drop(ranges);
@@ -213,7 +225,7 @@ impl Fill {
         let bytes: usize = keys.clone().map(|(key, _)| key.len() + ENTRY_BYTES).sum();
         let mut ranges = self.index.ranges.lock();
         // Leave room for new keys, which would otherwise evict the range at once.
-        let fits = ranges.bytes() + bytes <= self.index.limits.bytes_max / 4 * 3;
+        let fits = ranges.bytes() + bytes <= self.index.limits().bytes_max / 4 * 3;
         let range = ranges.all.iter_mut().find(|range| range.id == self.id && range.oldest_revision <= revision)?;
         if !fits {
             // The range keeps the part that is complete. Without such a part, it is removed.

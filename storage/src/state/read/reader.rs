@@ -233,6 +233,12 @@ impl<E: Engine> StateReader<E> {
         &self.shared.key_index
     }
 
+    /// Limits the memory for the keys of recently listed ranges.
+    #[doc(hidden)]
+    pub fn limit_key_index(&self, bytes_max: usize) {
+        self.shared.key_index.limit_bytes(bytes_max);
+    }
+
     pub(crate) fn pins(&self) -> &Pins {
         &self.shared.pins
     }

@@ -12,7 +12,7 @@
 //! | `lease…` | leases: see `lease.rs` |
 //! | `session…` | sessions: see `session.rs` |
 //! | `access…` | users and roles: see `access.rs` |
-//! | `alarms`, `migration` | see `restrictions.rs` |
+//! | `alarms`, `migration`, `revoked/…` | see `restrictions.rs` |
 //! | `audit…` | the Merkle tree: see `state/audit/mod.rs` |
 //!
 //! `progress` is one row so that position, revision and hash cannot disagree. It is written in the

@@ -1,28 +1,34 @@
-//! The alarms and the progress of a migration, both of which restrict what clients may write.
+//! The alarms, the progress of a migration and the revoked certificates, all of which restrict what
+//! clients may do.
 //!
-//! Each is one row of `meta`, which is missing until it is first written:
+//! They are rows of `meta`, which are missing until they are first written:
 //!
 //! | key | value |
 //! |---|---|
 //! | `alarms` | for each alarm in ascending order: member ID (8), kind (1) |
 //! | `migration` | phase (1), source (8), owner (8), steps (8), copied revision (8), the next key to copy |
+//! | `revoked/SUBJECT` | the time of the revocation (8) |
 
 use super::layout::LayoutError;
 use super::meta::take_u64;
 use crate::command::{Alarm, AlarmKind, Command};
-use crate::state::engine::{Engine, Table};
+use crate::state::engine::{Cursor, Engine, Snapshot, Table};
 use crate::state::error::{CorruptRow, StateError};
 use bytes::{BufMut, Bytes};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const ALARMS: &[u8] = b"alarms";
 pub(crate) const MIGRATION: &[u8] = b"migration";
+pub(crate) const REVOKED: &[u8] = b"revoked/";
+const REVOKED_END: &[u8] = b"revoked0";
 
 /// The maximum number of active alarms. This constant is part of format 6, because it affects
 /// outcomes.
 pub(crate) const ALARMS_MAX: usize = 256;
+/// The maximum number of revocations, which is also part of format 6.
+pub(crate) const REVOCATIONS_MAX: usize = 65_536;
 
-/// The alarms and the migration of a state.
+/// The alarms, the migration and the revocations of a state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Restrictions {
@@ -30,6 +36,8 @@ pub struct Restrictions {
     pub alarms: BTreeSet<Alarm>,
     /// The latest migration, even if it has finished.
     pub migration: Option<Migration>,
+    /// The time of each revocation of client certificates, by subject.
+    pub revocations: BTreeMap<Vec<u8>, u64>,
 }
 
 /// The progress of a migration from etcd.
@@ -70,7 +78,8 @@ impl Restrictions {
         let corrupt = |key| move |cause| CorruptRow::new(Table::Meta, key, cause);
         let alarms = decode_alarms(&engine.load(Table::Meta, ALARMS)?.unwrap_or_default()).map_err(corrupt(ALARMS))?;
         let migration = engine.load(Table::Meta, MIGRATION)?.map(|row| Migration::decode(&row));
-        Ok(Restrictions { alarms, migration: migration.transpose().map_err(corrupt(MIGRATION))? })
+        let migration = migration.transpose().map_err(corrupt(MIGRATION))?;
+        Ok(Restrictions { alarms, migration, revocations: load_revocations(engine)? })
     }
 
     /// The phase of the latest migration.
@@ -128,6 +137,19 @@ impl Restrictions {
         let encode = |alarm: &Alarm| alarm.member.to_be_bytes().into_iter().chain([alarm.kind as u8]);
         self.alarms.iter().flat_map(encode).collect()
     }
+}
+
+fn load_revocations(engine: &impl Engine) -> Result<BTreeMap<Vec<u8>, u64>, StateError> {
+    let (snapshot, mut revocations) = (engine.snapshot(), BTreeMap::new());
+    let mut cursor = snapshot.cursor(Table::Meta, REVOKED, Some(REVOKED_END));
+    cursor.seek_first();
+    while let Some((key, mut row)) = cursor.item() {
+        let time = take_u64(&mut row).map_err(|cause| CorruptRow::new(Table::Meta, key, cause))?;
+        revocations.insert(key[REVOKED.len()..].to_vec(), time);
+        cursor.next();
+    }
+    cursor.check()?;
+    Ok(revocations)
 }
 
 fn decode_alarms(row: &[u8]) -> Result<BTreeSet<Alarm>, LayoutError> {

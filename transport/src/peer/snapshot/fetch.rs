@@ -185,7 +185,7 @@ impl SnapshotClient {
             address: String::new(),
             agent: self.config.agent.clone(),
         };
-        let remotes = dial::resolve(address).await?;
+        let remotes = crate::look_up(address).await?;
         let attempt = |remote| self.dial_address(peer, address, remote, &hello);
         Ok(dial::race_addresses(address, &remotes, TimeLimit::new(self.config.timeout), attempt).await?)
     }

@@ -1,5 +1,6 @@
-//! `cert`: shows and renews certificates, and replaces the CA.
+//! `cert`: shows, renews and revokes certificates, and replaces the CA.
 
+mod clients;
 mod files;
 mod nodes;
 mod rotate;
@@ -23,6 +24,12 @@ use std::time::Duration;
 pub(crate) enum CertCommand {
     /// List the certificates of every node, and when they expire
     List,
+    /// List the certificates of clients, and the revocations
+    ///
+    /// The CA keeps no record of the certificates that it issues, so this lists the certificates with
+    /// which clients have connected since each node started.
+    Clients,
+    Revoke(clients::RevokeArguments),
     Renew(RenewArguments),
     RotateCa(rotate::RotateArguments),
 }
@@ -81,6 +88,8 @@ fn ca_directory_failure(error: client::NodeDirectoryError) -> Failure {
 pub(crate) async fn run(command: CertCommand, globals: &Globals) -> Result<(), Failure> {
     match command {
         CertCommand::List => list(&settings::complete(globals.clone())?).await,
+        CertCommand::Clients => clients::list(&settings::complete(globals.clone())?).await,
+        CertCommand::Revoke(arguments) => clients::revoke(&arguments, &settings::complete(globals.clone())?).await,
         CertCommand::Renew(arguments) => renew(&arguments, globals).await,
         CertCommand::RotateCa(arguments) => rotate::run(&arguments, globals).await,
     }

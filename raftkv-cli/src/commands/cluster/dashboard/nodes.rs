@@ -207,15 +207,18 @@ impl Nodes {
         // Other requests may connect concurrently. The last connection is kept, and the others
         // close when their requests finish.
         let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the connection timed out");
-        let connection = timeout(CONNECT_TIMEOUT, self.connect(api)).await.map_err(late)??;
+        // A slow lookup must not use up the time for connecting.
+        let address = format!("{}:{}", api.host(), api.port_u16().unwrap_or(443));
+        let remotes = client::look_up(&address).await.map_err(io::Error::other)?;
+        let connection = timeout(CONNECT_TIMEOUT, self.connect(api, &remotes)).await.map_err(late)??;
         self.connections.lock().await.insert(api.clone(), connection.clone());
         Ok(connection)
     }
 
-    async fn connect(&self, api: &Authority) -> io::Result<Connection> {
+    async fn connect(&self, api: &Authority, remotes: &[std::net::SocketAddr]) -> io::Result<Connection> {
         let host = api.host().trim_start_matches('[').trim_end_matches(']');
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        let stream = TcpStream::connect((host, api.port_u16().unwrap_or(443))).await?;
+        let stream = TcpStream::connect(remotes).await?;
         stream.set_nodelay(true)?;
         let stream = self.tls.connect(name, stream).await.map_err(explain_tls_error)?;
         let mut builder = Builder::new(TokioExecutor::new());

@@ -1,7 +1,7 @@
 //! `status`: shows the state of every member, as reported by that member.
 
 mod certificates;
-mod health;
+pub(super) mod verdict;
 
 use crate::connection::connect;
 use crate::connection::globals::Format;
@@ -10,11 +10,12 @@ use crate::failure::Failure;
 use crate::output::{Output, PADDING, columns_of, human_bytes, print_stderr, printable, table, write_table};
 use certificates::Expiry;
 use clap::Args;
+use client::health::{Level, Verdict};
 use client::{MemberStatus, Status};
-use health::{health, is_under_repair, tolerance, warnings};
 use serde_json::json;
 use std::io::{self, Write};
 use std::time::Duration;
+use verdict::Requirement;
 
 // The hash is the last column, because scripts that read `-o plain` count fields.
 const HEADERS: [&str; 13] = [
@@ -44,20 +45,39 @@ pub(crate) struct StatusArguments {
     pub(crate) watch: bool,
 }
 
-/// Runs `status` or `health`. With `is_strict`, a certificate that expires soon is also a failure.
-pub(crate) async fn run(arguments: &StatusArguments, is_strict: bool, globals: &Globals) -> Result<(), Failure> {
+/// The arguments of `health`.
+#[derive(Debug, Args)]
+pub(crate) struct HealthArguments {
+    #[command(flatten)]
+    status: StatusArguments,
+    /// Also exit with code 5 if any voter does not work
+    #[arg(long)]
+    strict: bool,
+}
+
+pub(crate) async fn status(arguments: &StatusArguments, globals: &Globals) -> Result<(), Failure> {
+    run(arguments, Requirement::Majority, globals).await
+}
+
+pub(crate) async fn health(arguments: &HealthArguments, globals: &Globals) -> Result<(), Failure> {
+    run(&arguments.status, if arguments.strict { Requirement::Redundancy } else { Requirement::Writes }, globals).await
+}
+
+async fn run(arguments: &StatusArguments, required: Requirement, globals: &Globals) -> Result<(), Failure> {
     let client = connect::client(globals)?;
     let mut output = Output::standard();
     loop {
         let answer = client.cluster_status().await;
-        let expiry = Expiry::ask(&client, answer.as_deref().unwrap_or_default(), globals).await;
+        let lines = answer.as_deref().unwrap_or_default();
+        let (expiry, verdict) = tokio::join!(Expiry::ask(&client, lines, globals), verdict::ask(&client, lines));
         if arguments.watch && output.is_terminal() {
             output.write(|out| out.write_all(CLEAR))?;
         }
         let healthy = match answer {
             Ok(lines) => {
-                show(&mut output, &lines, &expiry, globals)?;
-                health(&lines).and_then(|()| if is_strict { expiry.check(&lines) } else { Ok(()) })
+                show(&mut output, &lines, &expiry, &verdict, globals)?;
+                let certificates = if required >= Requirement::Writes { expiry.check(&lines) } else { Ok(()) };
+                verdict::check(&verdict, required, &lines).and(certificates)
             }
             Err(error) => Err(error.into()),
         };
@@ -72,22 +92,31 @@ pub(crate) async fn run(arguments: &StatusArguments, is_strict: bool, globals: &
     }
 }
 
-fn show(output: &mut Output, lines: &[MemberStatus], expiry: &Expiry, globals: &Globals) -> Result<(), Failure> {
+fn show(
+    output: &mut Output,
+    lines: &[MemberStatus],
+    expiry: &Expiry,
+    verdict: &Verdict,
+    globals: &Globals,
+) -> Result<(), Failure> {
     let (width, format) = (output.width(), globals.output.unwrap_or(Format::Table));
-    output.write(|out| print(out, lines, expiry, format, width))?;
+    output.write(|out| print(out, lines, expiry, verdict, format, width))?;
     output.flush()?;
     // Summaries and warnings are not meant for scripts, so they go to standard error.
+    let mut messages = Vec::new();
     if format == Format::Table {
-        tolerance(lines).iter().chain(&expiry.summary()).for_each(|summary| print_stderr(summary));
+        messages.extend(verdict::summary(verdict, lines).into_iter().chain(expiry.summary()));
     }
     if format != Format::Json {
-        warnings(lines)
-            .iter()
-            .chain(&expiry.warnings(lines))
-            .chain(&expiry.insecure)
-            .for_each(|warning| print_stderr(warning));
+        messages.extend(verdict::warnings(verdict, format == Format::Table).chain(expiry.warnings(lines)));
     }
+    messages.iter().chain(&expiry.insecure).for_each(|message| print_stderr(message));
     Ok(())
+}
+
+fn is_under_repair(line: &MemberStatus) -> bool {
+    line.status.as_ref().is_ok_and(|status| status.under_repair)
+        || line.member.as_ref().is_some_and(|member| member.under_repair)
 }
 
 fn title(line: &MemberStatus) -> String {
@@ -101,6 +130,7 @@ fn print(
     out: &mut dyn Write,
     lines: &[MemberStatus],
     expiry: &Expiry,
+    verdict: &Verdict,
     format: Format,
     width: Option<usize>,
 ) -> io::Result<()> {
@@ -121,6 +151,11 @@ fn print(
             if let Some(expires) = expiry.of(line) {
                 object["certificate_expires"] = expires.into();
             }
+            let id = line.member.as_ref().map(|member| member.id);
+            let own = || verdict.problems.iter().filter(|problem| id.is_some() && problem.node == id);
+            object["working"] = (line.status.is_ok() && own().all(|problem| problem.level < Level::Degraded)).into();
+            object["problems"] = json!(own().collect::<Vec<_>>());
+            object["cluster_health"] = json!(verdict.level);
             writeln!(out, "{object}")
         }),
     }
@@ -181,7 +216,7 @@ fn row(line: &MemberStatus, size: impl Fn(u64) -> String) -> Vec<String> {
     row
 }
 
-fn object(line: &MemberStatus) -> serde_json::Value {
+pub(super) fn object(line: &MemberStatus) -> serde_json::Value {
     let member = line.member.as_ref();
     let mut object = json!({
         "name": member.map(|member| member.name.as_str()),
@@ -224,9 +259,7 @@ fn object(line: &MemberStatus) -> serde_json::Value {
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-    use super::health::{background_errors, quota_warning};
     use super::*;
-    use crate::failure::Code;
     use client::{Error, Member};
     use std::time::Duration;
 
@@ -275,89 +308,8 @@ mod tests {
     }
 
     #[test]
-    fn a_full_store_is_told_with_the_way_out() {
-        let status =
-            |role: &str, full| Status { role: role.into(), quota_bytes: Some(1024), full, ..up(2, Some(1)).unwrap() };
-        assert_eq!(quota_warning(&[line(1, Ok(status("leader", false))), line(2, Ok(status("follower", true)))]), None);
-        let warning = quota_warning(&[line(1, Ok(status("leader", true)))]).unwrap();
-        assert!(warning.contains("2.0 KiB of 1.0 KiB") && warning.ends_with("raftkv-cli compact 5"), "{warning}");
-    }
-
-    #[test]
-    fn a_node_whose_disk_fails_in_the_background_is_named() {
-        let status = |background_errors| Ok(Status { background_errors, ..up(2, Some(1)).unwrap() });
-        assert_eq!(background_errors(&line(2, status(0))), None);
-        assert_eq!(background_errors(&line(2, down())), None);
-        let warning = background_errors(&line(2, status(3))).unwrap();
-        assert!(warning.starts_with("node 2 n2: ") && warning.contains("3 times"), "{warning}");
-        assert_eq!(object(&line(2, status(3)))["background_errors"], 3);
-    }
-
-    #[test]
-    fn a_leader_and_a_majority_are_health() {
-        assert!(health(&[line(1, up(2, Some(1))), line(2, up(2, Some(1))), line(3, down())]).is_ok());
-        assert!(health(&[line(1, up(2, Some(1)))]).is_ok());
-    }
-
-    #[test]
-    fn the_nodes_that_may_still_fail_are_counted() {
-        let cluster = |all: u64, working: u64| {
-            let lines: Vec<_> =
-                (1..=all).map(|id| line(id, if id <= working { up(2, Some(1)) } else { down() })).collect();
-            (tolerance(&lines).unwrap_or_default(), warnings(&lines))
-        };
-        assert_eq!(cluster(5, 5), ("5 of 5 voters work: 2 more may fail before writes stop".to_owned(), vec![]));
-        assert_eq!(cluster(4, 3).0, "3 of 4 voters work: writes stop if one more fails");
-        assert!(cluster(4, 3).1[0].contains("member replace"));
-        assert!(cluster(1, 1).0.contains("member add"));
-        assert!(cluster(4, 2).0.is_empty() && !cluster(4, 2).1[0].contains("member replace"));
-    }
-
-    #[test]
-    fn less_is_unavailable_and_says_why() {
-        for (lines, wanted) in [
-            (vec![line(1, up(2, Some(1))), line(2, down()), line(3, down())], "1 of 3 voters"),
-            (vec![line(1, up(2, None)), line(2, up(2, None)), line(3, down())], "no leader"),
-            (vec![line(1, up(3, None)), line(2, up(2, Some(3))), line(3, down())], "no leader"),
-            (vec![MemberStatus { member: None, ..line(1, down()) }], "no node responds"),
-        ] {
-            let failure = health(&lines).unwrap_err();
-            assert_eq!(failure.code, Code::Unavailable);
-            assert!(failure.cause.contains(wanted), "{failure} lacks {wanted}");
-        }
-    }
-
-    #[test]
-    fn nodes_that_hold_different_states_after_the_same_entries_are_damage() {
-        let with = |id, applied, hash: u8| {
-            line(id, Ok(Status { applied, state_hash: vec![hash; 2], ..up(2, Some(1)).unwrap() }))
-        };
-        assert!(health(&[with(1, 7, 1), with(2, 8, 2), with(3, 7, 1)]).is_ok());
-        let unclear = "find out which state is correct";
-        for (lines, wanted) in [
-            (
-                vec![with(1, 8, 2), with(2, 8, 2), with(3, 8, 3)],
-                ["node 1 n1, node 2 n2 (0202); node 3 n3 (0303)", "repair the node that differs"],
-            ),
-            (vec![with(1, 7, 1), with(2, 8, 2), with(3, 8, 3)], ["up to 8", unclear]),
-            (vec![with(1, 8, 2), with(2, 8, 3)], ["node 1 n1 (0202); node 2 n2 (0303)", unclear]),
-            (vec![with(1, 8, 2), with(2, 8, 2), with(3, 8, 2), with(4, 8, 3), with(5, 8, 4)], ["up to 8", unclear]),
-        ] {
-            let failure = health(&lines).unwrap_err();
-            assert_eq!(failure.code, Code::Corruption);
-            for wanted in wanted {
-                assert!(failure.to_string().contains(wanted), "{failure} lacks {wanted}");
-            }
-        }
-    }
-
-    #[test]
-    fn voters_under_repair_do_not_count_and_are_shown_as_such() {
+    fn voters_under_repair_are_shown_as_such() {
         let repaired = |id| line(id, Ok(Status { under_repair: true, ..up(2, None).unwrap() }));
-        let failure = health(&[line(1, up(2, None)), repaired(2)]).unwrap_err();
-        assert_eq!(failure.code, Code::Unavailable);
-        assert!(failure.cause.contains("2 of 2 voters respond, but only 1 of them can vote"), "{failure}");
-        assert!(health(&[line(1, up(2, Some(1))), line(2, up(2, Some(1))), repaired(3)]).is_ok());
         assert_eq!(row(&repaired(2), human_bytes)[3], "under-repair");
         assert_eq!(object(&repaired(2))["role"], "follower");
         let mut learner = line(3, up(2, Some(1)));
@@ -371,7 +323,7 @@ mod tests {
 
     fn rendered(lines: &[MemberStatus], width: Option<usize>) -> String {
         let mut out = Vec::new();
-        print(&mut out, lines, &Expiry::default(), Format::Table, width).unwrap();
+        print(&mut out, lines, &Expiry::default(), &client::health::assess(&[], 0), Format::Table, width).unwrap();
         String::from_utf8(out).unwrap()
     }
 

@@ -5,6 +5,7 @@
 
 use crate::api::etcd::EtcdApi;
 use crate::api::etcd::errors::{status_of, too_many_requests};
+use crate::service::access_records::PendingRecord;
 use crate::service::control::execute_on_leader;
 use etcd_api::etcdserverpb::alarm_request::AlarmAction;
 use etcd_api::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
@@ -27,7 +28,12 @@ impl EtcdApi {
         if request.alarm() == AlarmType::None {
             return Ok(Vec::new());
         }
-        let reply = execute_on_leader(&self.caller, change).await.map_err(|refused| status_of(&refused))?;
+        let action = if request.action() == AlarmAction::Activate { "raise_alarm" } else { "disarm_alarm" };
+        let details = Some(serde_json::json!({ "alarm": alarm }));
+        let record = PendingRecord::new(&self.host().access_log, true, self.client.requester(), action, details);
+        let result = execute_on_leader(&self.caller, change).await;
+        record.iter().for_each(|record| record.finish_with(&result));
+        let reply = result.map_err(|refused| status_of(&refused))?;
         self.applied(Some(Header { revision: reply.revision, index: reply.index })).await?;
         match (reply.succeeded, request.action()) {
             (true, _) => Ok(vec![AlarmMember { member_id, alarm }]),

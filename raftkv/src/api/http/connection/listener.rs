@@ -11,11 +11,12 @@ use crate::api::http::access::Connection;
 use crate::api::http::limits::{
     CONNECTIONS_MAX, GRACE, HANDSHAKE_TIMEOUT, HEADER_BYTES_MAX, HEADER_TIMEOUT, STREAMS_MAX, WRITE_TIMEOUT,
 };
+use crate::node::certificates::clients::ClientCertificates;
 use crate::service::caller::ApiClient;
 use axum::body::Body;
 use axum::http::Request;
 use axum::response::Response;
-use futures_util::future::{BoxFuture, OptionFuture};
+use futures_util::future::{BoxFuture, FutureExt, OptionFuture, pending};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -55,13 +56,21 @@ pub(crate) struct ApiListener {
     task: JoinHandle<()>,
 }
 
+/// Decides which clients are served.
+pub(crate) struct ClientRules {
+    /// Whether clients without TLS are served too.
+    pub(crate) plaintext: bool,
+    pub(crate) cluster: ClusterId,
+    /// `None` if no certificate is ever revoked.
+    pub(crate) certificates: Option<Arc<ClientCertificates>>,
+}
+
 /// State that all connections share.
 #[derive(Clone)]
 struct Shared {
     tls: watch::Receiver<Arc<rustls::ServerConfig>>,
-    /// Whether clients without TLS are served too.
-    plaintext: bool,
-    cluster: Arc<ClusterId>,
+    rules: Arc<ClientRules>,
+    read_ahead: Budget,
     handler: Handler,
     limits: ConnectionLimits,
     refusals: Arc<RefusalLog>,
@@ -96,10 +105,10 @@ impl ApiListener {
         listener: TcpListener,
         second: BoxFuture<'static, TcpListener>,
         tls: watch::Receiver<Arc<rustls::ServerConfig>>,
-        plaintext: bool,
-        cluster: ClusterId,
+        rules: ClientRules,
         handler: Handler,
         descriptors: usize,
+        read_ahead_bytes: usize,
     ) -> ApiListener {
         if descriptors < CONNECTIONS_MAX {
             tracing::warn!(
@@ -107,7 +116,8 @@ impl ApiListener {
             );
         }
         let limits = ConnectionLimits { connections: descriptors.min(CONNECTIONS_MAX), ..ConnectionLimits::default() };
-        let shared = Shared { tls, plaintext, cluster: Arc::new(cluster), handler, limits, refusals: Arc::default() };
+        let read_ahead = Budget::new(read_ahead_bytes);
+        let shared = Shared { tls, rules: Arc::new(rules), read_ahead, handler, limits, refusals: Arc::default() };
         ApiListener::start_with(listener, second, shared)
     }
 
@@ -133,7 +143,7 @@ async fn accept(
     mut stopped: oneshot::Receiver<()>,
 ) {
     let mut second: Option<TcpListener> = None;
-    let (most, budget) = (shared.limits.connections, Budget::default());
+    let most = shared.limits.connections;
     let (mut connections, ending) = (JoinSet::new(), GracefulShutdown::new());
     loop {
         let accepted = tokio::select! {
@@ -155,7 +165,7 @@ async fn accept(
                 );
             }
             Ok((stream, address)) => {
-                connections.spawn(deferrable(serve(stream, address, shared.clone(), budget.clone(), ending.watcher())));
+                connections.spawn(deferrable(serve(stream, address, shared.clone(), ending.watcher())));
             }
             Err(error) => {
                 tracing::warn!(%error, "the HTTPS port cannot accept a connection");
@@ -188,6 +198,8 @@ struct Established {
     stream: Box<dyn Socket>,
     is_http2: bool,
     client: Connection,
+    /// Ends when the client's certificate is revoked.
+    revoked: BoxFuture<'static, String>,
 }
 
 /// Lets the kernel close the connection of a client whose machine has disappeared. An HTTP/1.1
@@ -200,7 +212,7 @@ fn keep_alive(stream: &TcpStream) -> io::Result<()> {
 }
 
 /// Detects the client's protocol, and performs the TLS handshake.
-async fn establish(stream: TcpStream, shared: &Shared) -> io::Result<Established> {
+async fn establish(stream: TcpStream, address: SocketAddr, shared: &Shared) -> io::Result<Established> {
     stream.set_nodelay(true)?;
     keep_alive(&stream)?;
     // If the client sends nothing, the handshake fails.
@@ -216,17 +228,20 @@ async fn establish(stream: TcpStream, shared: &Shared) -> io::Result<Established
         let (socket, session) = stream.get_mut();
         let is_http2 = session.alpn_protocol() == Some(b"h2");
         socket.as_mut().set_read_timeout_pinned(read_timeout(is_http2));
-        let name = https_client(session.peer_certificates(), &shared.cluster).map(Arc::from);
-        let client = Connection::new(
-            ApiClient { name, is_plaintext: false },
-            is_unnamed_https_client(session.peer_certificates()),
-        );
-        Ok(Established { stream: Box::new(stream), is_http2, client })
-    } else if shared.plaintext {
+        let name = https_client(session.peer_certificates(), &shared.rules.cluster).map(Arc::from);
+        let is_unnamed = is_unnamed_https_client(session.peer_certificates());
+        let mut client = Connection::new(ApiClient { name, is_plaintext: false }, address, is_unnamed);
+        let checked = shared.rules.certificates.as_ref().zip(session.peer_certificates().and_then(<[_]>::first));
+        let mut revoked = checked.map_or_else(|| pending().boxed(), |(known, own)| known.until_revoked(own));
+        // The connection stays open in this case, so that its requests can be told the reason.
+        client.revoked = (&mut revoked).now_or_never();
+        let revoked = if client.revoked.is_some() { pending().boxed() } else { revoked };
+        Ok(Established { stream: Box::new(stream), is_http2, client, revoked })
+    } else if shared.rules.plaintext {
         let is_http2 = first == HTTP2_PREFACE;
         stream.as_mut().set_read_timeout_pinned(read_timeout(is_http2));
-        let client = Connection::new(ApiClient { name: None, is_plaintext: true }, false);
-        Ok(Established { stream: Box::new(stream), is_http2, client })
+        let client = Connection::new(ApiClient { name: None, is_plaintext: true }, address, false);
+        Ok(Established { stream: Box::new(stream), is_http2, client, revoked: pending().boxed() })
     } else {
         // The missing TLS is the reason to log, even if the client has already disconnected.
         let _ = ask_for_tls(stream).await;
@@ -243,14 +258,14 @@ async fn ask_for_tls(mut stream: impl Socket) -> io::Result<u64> {
     tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
 }
 
-async fn serve(stream: TcpStream, address: SocketAddr, shared: Shared, budget: Budget, watcher: Watcher) {
-    let Established { stream, is_http2, client } =
-        match timeout(shared.limits.handshake, establish(stream, &shared)).await {
+async fn serve(stream: TcpStream, address: SocketAddr, shared: Shared, watcher: Watcher) {
+    let Established { stream, is_http2, client, revoked } =
+        match timeout(shared.limits.handshake, establish(stream, address, &shared)).await {
             Ok(Ok(established)) => established,
             Ok(Err(error)) => return shared.refusals.log_handshake(address, &error),
             Err(_) => return shared.refusals.log_handshake(address, &io::ErrorKind::TimedOut.into()),
         };
-    let Shared { handler, limits, .. } = shared;
+    let Shared { handler, limits, read_ahead: budget, .. } = shared;
     let client = Arc::new(client);
     let unread = UnreadResponses::default();
     let counted = is_http2.then(|| unread.clone());
@@ -272,6 +287,7 @@ async fn serve(stream: TcpStream, address: SocketAddr, shared: Shared, budget: B
         http(is_http2, limits.header, streams).serve_connection(TokioIo::new(stream), service).into_owned();
     tokio::select! {
         biased;
+        reason = revoked => tracing::debug!(reason, "a connection to the HTTPS port was closed"),
         never = reading_ahead => match never {},
         never = running_streams => match never {},
         ended = watcher.watch(connection) => {
@@ -354,8 +370,9 @@ mod tests {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap();
             let handler = Arc::new(move |connection, request| crate::api::http::route(&router, connection, request));
+            let rules = Arc::new(ClientRules { plaintext: false, cluster, certificates: None });
             let shared =
-                Shared { tls, plaintext: false, cluster: Arc::new(cluster), handler, limits, refusals: Arc::default() };
+                Shared { tls, rules, read_ahead: Budget::new(64 << 20), handler, limits, refusals: Arc::default() };
             let client =
                 Credentials::from_pem(authority.certificate_pem(), &client.certificate_pem, &client.key_pem).unwrap();
             Port { listener: ApiListener::start_with(listener, Box::pin(pending()), shared), address, client }

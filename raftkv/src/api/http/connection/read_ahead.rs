@@ -6,7 +6,7 @@
 //! from `h2` and joins them into larger chunks. It does so after every [`TURN_BYTES`] that it reads
 //! from the socket, because a separate task might not be scheduled in time.
 //!
-//! At most [`STREAM_BYTES_MAX`] are read ahead for one stream, and [`TOTAL_BYTES_MAX`] for all
+//! At most [`STREAM_BYTES_MAX`] are read ahead for one stream, and a [`Budget`] for all
 //! streams. Beyond these limits, a stream is read only as fast as its call consumes the requests.
 
 use axum::body::Body;
@@ -27,7 +27,6 @@ const TURN_BYTES: usize = 16 << 10;
 /// Enough for five keep-alives for each of 100,000 leases. The Go client repeats unanswered
 /// keep-alives twice a second.
 const STREAM_BYTES_MAX: u32 = 8 << 20;
-const TOTAL_BYTES_MAX: usize = 64 << 20;
 /// The memory that a chunk takes in addition to its bytes.
 const CHUNK_OVERHEAD_BYTES: usize = 128;
 
@@ -35,9 +34,9 @@ const CHUNK_OVERHEAD_BYTES: usize = 128;
 #[derive(Clone)]
 pub(crate) struct Budget(Arc<Semaphore>);
 
-impl Default for Budget {
-    fn default() -> Budget {
-        Budget(Arc::new(Semaphore::new(TOTAL_BYTES_MAX)))
+impl Budget {
+    pub(crate) fn new(bytes: usize) -> Budget {
+        Budget(Arc::new(Semaphore::new(bytes)))
     }
 }
 

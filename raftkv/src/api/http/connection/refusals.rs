@@ -22,9 +22,10 @@ impl RefusalLog {
         }
     }
 
-    pub(crate) fn log_missing_certificate(&self) {
+    pub(crate) fn log_missing_certificate(&self, client: SocketAddr) {
         if let Some(suppressed) = self.0.admit() {
             tracing::warn!(
+                %client,
                 suppressed,
                 "an etcd client was refused because it has no client certificate for this cluster; give it a \
                  certificate, or set api.insecure_allow_anonymous"

@@ -3,6 +3,7 @@
 use super::etcd_metrics;
 use crate::api::http::problem::Problem;
 use crate::api::http::{Diagnostics, HttpApi};
+use crate::config::MemoryPlan;
 use crate::metrics::process::ProcessFacts;
 use crate::metrics::{Labels, Metrics, PREFIX};
 use crate::node::status::NodeStatus;
@@ -17,6 +18,7 @@ use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 use raft::Role;
 use replica::driver::DriverStatus;
+use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use storage::state::{Cursor, Engine, RocksStatistics, Snapshot, StateReader, Table};
@@ -55,6 +57,8 @@ pub(crate) async fn metrics_page(
     scrape.of_requests(host, &driver, &diagnostics.metrics);
     scrape.of_state(&status, &disk);
     scrape.of_rocksdb(&disk.rocks);
+    scrape.of_health(host, &diagnostics.metrics);
+    scrape.of_memory(&host.memory);
     if let Some(dropped) = disk.process.dropped_datagrams {
         scrape.counter("dropped_datagrams", "Number of datagrams dropped because a UDP buffer was full", dropped);
     }
@@ -275,10 +279,43 @@ impl Scrape {
             "Quota for the size of the state, or 0 if there is no quota",
             status.quota_bytes.unwrap_or(0),
         );
-        self.gauge("full", "1 if the state has reached its quota", status.full.into());
+        self.gauge("full", "1 if writes that add data are refused because of the quota or a disk", status.full.into());
         self.gauge("disk_free_bytes", "Free space on the data directory's file system", status.disk_free_bytes);
         self.some_gauge("leases", "Number of leases, capped at 100,000", disk.leases);
         self.some_gauge("sessions", "Number of client sessions, capped at 100,000", disk.sessions);
+    }
+
+    fn of_health(&mut self, host: &ServerHost, metrics: &Metrics) {
+        let room = metrics.vitals.disk.lock().room_bytes;
+        self.some_gauge("disk_room_bytes", "Free disk space above the reserve", room);
+        self.gauge(
+            "last_backup_timestamp_seconds",
+            "Time of the latest backup as a Unix timestamp, or 0 if there is none",
+            host.health.last_backup().unwrap_or(0),
+        );
+        let dropped = host.access_log.dropped_lines();
+        self.counter("dropped_access_log_lines", "Number of lines that are missing from the access log", dropped);
+        let assessment = host.health.assessment();
+        let verdict = assessment.as_ref().map(|assessment| &assessment.verdict);
+        let level = verdict.map(|verdict| verdict.level as u64);
+        self.some_gauge("health_level", "The verdict: 0 ok, 1 warning, 2 degraded, 3 failed", level);
+        let working = verdict.map(|verdict| verdict.working as u64);
+        self.some_gauge("working_voters", "Number of voters that can acknowledge a write now", working);
+        let problems = Family::<Labels, Gauge>::default();
+        for problem in verdict.into_iter().flat_map(|verdict| &verdict.problems) {
+            let name = |name: serde_json::Value| name.as_str().unwrap_or_default().to_owned();
+            let member = problem.node.map(|id| id.to_string()).unwrap_or_default();
+            let labels =
+                vec![("kind", name(json!(problem.kind))), ("level", name(json!(problem.level))), ("member", member)];
+            problems.get_or_create(&labels).set(1);
+        }
+        self.0.register("health_problem", "1 for each problem in the verdict", problems);
+    }
+
+    fn of_memory(&mut self, memory: &MemoryPlan) {
+        self.gauge("memory_bytes", "The memory that the node plans with", memory.total as u64);
+        let parts = memory.parts().into_iter().map(|(name, bytes)| (name.to_owned(), bytes as f64));
+        self.gauges("memory_part_bytes", "The limit of each part of the node's memory", "part", parts);
     }
 
     fn of_rocksdb(&mut self, rocks: &RocksStatistics) {

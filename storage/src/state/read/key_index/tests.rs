@@ -43,7 +43,7 @@ fn contains(range: KeyRange<'_>, key: &[u8]) -> bool {
 
 impl Model {
     fn new(limits: Limits) -> Model {
-        let index = Arc::new(KeyIndex { limits, ..KeyIndex::new(0) });
+        let index = Arc::new(KeyIndex { limits: limits.into(), ..KeyIndex::new(0) });
         Model { index, states: vec![State::new()], unrecorded: Vec::new(), scans: Vec::new() }
     }
 

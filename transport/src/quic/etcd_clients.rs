@@ -1,9 +1,12 @@
-//! Verifies client certificates of X.509 version 1, which etcd accepts and `webpki` does not parse.
+//! Verifies two kinds of client certificates that etcd accepts and `webpki` refuses.
 //!
-//! Before version 3.2, `openssl x509 -req` wrote such a certificate unless it was given extensions.
-//! The certificate has no extensions, so only its issuer, its signature and its validity remain to
-//! be checked. Intermediate CAs are not followed, because that would repeat `webpki`'s path
-//! validation here. `webpki` still verifies all signatures.
+//! **X.509 version 1.** Before version 3.2, `openssl x509 -req` wrote such a certificate unless it
+//! was given extensions. The certificate has no extensions, so only its issuer, its signature and
+//! its validity remain to be checked. Intermediate CAs are not followed, because that would repeat
+//! `webpki`'s path validation here. `webpki` still verifies all signatures.
+//!
+//! **A certificate that is itself among the additional CAs**, usually a self-signed certificate from
+//! `openssl req -x509`. Its holder could issue a client certificate anyway.
 
 use pki::provider;
 use rustls::client::danger::HandshakeSignatureValid;
@@ -35,21 +38,33 @@ impl From<Refusal> for Error {
     }
 }
 
-/// Verifies certificates of version 1, and passes all others to another verifier.
+/// Verifies these two kinds of certificates, and passes all others to another verifier.
 #[derive(Debug)]
-pub(super) struct VersionOneVerifier {
+pub(super) struct EtcdClientVerifier {
     others: Arc<dyn ClientCertVerifier>,
-    /// The CAs that may sign certificates of version 1, or `None` if that version is not allowed.
-    authorities: Option<Vec<CertificateDer<'static>>>,
+    /// The additional CAs.
+    authorities: Vec<CertificateDer<'static>>,
+    allows_version_one: bool,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl VersionOneVerifier {
+impl EtcdClientVerifier {
     pub(super) fn new(
         others: Arc<dyn ClientCertVerifier>,
-        authorities: Option<Vec<CertificateDer<'static>>>,
-    ) -> VersionOneVerifier {
-        VersionOneVerifier { others, authorities, algorithms: provider().signature_verification_algorithms }
+        authorities: Vec<CertificateDer<'static>>,
+        allows_version_one: bool,
+    ) -> EtcdClientVerifier {
+        let algorithms = provider().signature_verification_algorithms;
+        EtcdClientVerifier { others, authorities, allows_version_one, algorithms }
+    }
+
+    /// Returns the certificate if it is one of the additional CAs, and may authenticate a client.
+    fn as_authority<'a>(&self, der: &'a [u8]) -> Option<X509Certificate<'a>> {
+        self.authorities.iter().find(|authority| authority.as_ref() == der)?;
+        let (_, certificate) = X509Certificate::from_der(der).ok()?;
+        let usage = certificate.extended_key_usage().ok()?;
+        let is_for_clients = usage.is_none_or(|usage| usage.value.client_auth || usage.value.any);
+        is_for_clients.then_some(certificate)
     }
 
     fn has_issued(&self, authority: &[u8], certificate: &X509Certificate<'_>) -> bool {
@@ -61,7 +76,7 @@ impl VersionOneVerifier {
     }
 }
 
-impl ClientCertVerifier for VersionOneVerifier {
+impl ClientCertVerifier for EtcdClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
         self.others.client_auth_mandatory()
     }
@@ -80,13 +95,15 @@ impl ClientCertVerifier for VersionOneVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let Some(certificate) = parse_version_one(end_entity) else {
-            return self.others.verify_client_cert(end_entity, intermediates, now);
+        let certificate = match parse_version_one(end_entity) {
+            Some(_) if !self.allows_version_one => return Err(Refusal::NotAllowed.into()),
+            Some(certificate) if self.authorities.iter().any(|ca| self.has_issued(ca, &certificate)) => certificate,
+            Some(_) => return Err(Refusal::UnknownIssuer.into()),
+            None => match self.as_authority(end_entity) {
+                Some(certificate) => certificate,
+                None => return self.others.verify_client_cert(end_entity, intermediates, now),
+            },
         };
-        let authorities = self.authorities.as_ref().ok_or(Refusal::NotAllowed)?;
-        if !authorities.iter().any(|authority| self.has_issued(authority, &certificate)) {
-            return Err(Refusal::UnknownIssuer.into());
-        }
         let (now, validity) = (i128::from(now.as_secs()), certificate.validity());
         if now < validity.not_before.timestamp().into() {
             return Err(CertificateError::NotValidYet.into());

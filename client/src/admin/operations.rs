@@ -1,0 +1,93 @@
+//! The requests of `protocol/proto/operations.proto`. They are not part of the public API.
+
+use super::status::{Member, MemberStatus, PROBE_TIMEOUT, Status};
+use crate::client::Client;
+use crate::error::Error;
+use prost::Message;
+use tokio::task::JoinSet;
+use transport::proto::client as wire;
+pub use transport::proto::operations::*;
+
+impl Client {
+    /// Sends a request to the node at this address.
+    ///
+    /// # Errors
+    /// [`Error::Unsupported`] from a node of an older version.
+    #[doc(hidden)]
+    pub async fn operate<T: Message + Default>(&self, address: &str, kind: request::Kind) -> Result<T, Error> {
+        self.control_at(address, &Request { kind: Some(kind) }).await
+    }
+
+    /// Completes the result of [`cluster_status`](Client::cluster_status) with the reports of the nodes.
+    #[doc(hidden)]
+    pub async fn observe_nodes(&self, nodes: &[MemberStatus]) -> Vec<Observation> {
+        let (mut all, mut reports) = (Vec::new(), JoinSet::new());
+        for (position, node) in nodes.iter().enumerate() {
+            all.push(observation(node));
+            if node.status.is_ok() {
+                let (client, address) = (self.clone(), node.address.clone());
+                reports.spawn(async move {
+                    let report = client.operate(&address, request::Kind::Report(Empty {}));
+                    (position, tokio::time::timeout(PROBE_TIMEOUT, report).await.ok().and_then(Result::ok))
+                });
+            }
+        }
+        for (position, report) in reports.join_all().await {
+            all[position].report = report;
+        }
+        all
+    }
+
+    /// Tells a node that a backup is safely stored. That node tells the other members.
+    #[doc(hidden)]
+    pub async fn record_backup(&self) {
+        let addresses = self.directory().configured().to_vec();
+        for address in addresses {
+            let recorded = self.operate::<Empty>(&address, request::Kind::BackupStored(Empty {}));
+            if let Ok(Ok(_)) = tokio::time::timeout(PROBE_TIMEOUT, recorded).await {
+                return;
+            }
+        }
+        // The backup is good even if the nodes are too old to record it.
+        tracing::debug!("the time of the backup was not recorded");
+    }
+}
+
+fn observation(node: &MemberStatus) -> Observation {
+    let error = node.status.as_ref().err();
+    Observation {
+        member: node.member.as_ref().map(member),
+        address: node.address.clone(),
+        status: node.status.as_ref().ok().map(status),
+        failure: error.map(ToString::to_string).unwrap_or_default(),
+        is_refused: error.is_some_and(Error::is_permission),
+        report: None,
+    }
+}
+
+fn member(member: &Member) -> wire::Member {
+    let Member { id, name, peer_address, client_address, kind, under_repair } = member.clone();
+    wire::Member { id, name, peer_address, client_address, kind, under_repair }
+}
+
+/// Converts the fields that the verdict depends on.
+fn status(status: &Status) -> wire::StatusReply {
+    wire::StatusReply {
+        node: status.node,
+        name: status.name.clone(),
+        role: status.role.clone(),
+        term: status.term,
+        leader: status.leader.unwrap_or(0),
+        commit: status.commit,
+        applied: status.applied,
+        revision: status.revision,
+        state_hash: status.state_hash.clone().into(),
+        members: status.members.iter().map(member).collect(),
+        state_bytes: status.state_bytes,
+        under_repair: status.under_repair,
+        quota_bytes: status.quota_bytes.unwrap_or(0),
+        full: status.full,
+        background_errors: status.background_errors,
+        ..wire::StatusReply::default()
+    }
+}

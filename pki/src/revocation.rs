@@ -1,0 +1,77 @@
+//! Decides whether a client certificate is revoked (`docs/decisions/0024-revocation.md`).
+//!
+//! The state stores the time of each revocation under a *subject*:
+//!
+//! | subject | revoked certificates |
+//! |---|---|
+//! | `key/ID` | all certificates for this key |
+//! | `user/NAME` | the certificates for this name that were issued until that time |
+//! | `deleted/NAME` | the same, but only the cluster's own, and only while access control is enabled |
+
+use crate::{BACKDATED_BY, Identity, Subject};
+use sha2::{Digest, Sha256};
+use x509_parser::prelude::{FromDer, X509Certificate};
+use x509_parser::time::ASN1Time;
+
+/// The prefix of the subject that revokes a key.
+pub const OF_KEY: &str = "key/";
+/// The prefix of the subject that revokes the certificates of a user.
+pub const OF_USER: &str = "user/";
+/// The prefix of the subject that records the deletion of a user.
+pub const OF_DELETED_USER: &str = "deleted/";
+/// The number of hexadecimal digits in an ID.
+pub const ID_DIGITS: usize = 16;
+
+/// The parts of a client certificate that a revocation can refer to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClientCertificate {
+    /// The beginning of the SHA-256 of the public key. A hash of the whole certificate would not do,
+    /// because anybody can turn an ECDSA signature into a second valid signature.
+    pub id: String,
+    /// The user's name, which is empty if the certificate names no user.
+    pub user: String,
+    /// When it was issued, in seconds since 1970.
+    pub issued: u64,
+    /// When it expires, in seconds since 1970.
+    pub expires: u64,
+    is_from_raftkv: bool,
+}
+
+impl ClientCertificate {
+    /// Reads a certificate in DER. Returns `None` if it is malformed or belongs to a node.
+    #[must_use]
+    pub fn parse(der: &[u8]) -> Option<ClientCertificate> {
+        let (_, certificate) = X509Certificate::from_der(der).ok()?;
+        let (user, is_from_raftkv) = match Identity::from_certificate(der).map(|it| it.subject) {
+            Ok(Subject::Node(_)) => return None,
+            Ok(Subject::Client(name)) => (name, true),
+            Err(_) => {
+                let name = certificate.subject().iter_common_name().last().and_then(|name| name.as_str().ok());
+                (name.unwrap_or_default().to_owned(), false)
+            }
+        };
+        let seconds = |time: ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0);
+        let backdated_by = if is_from_raftkv { BACKDATED_BY.as_secs() } else { 0 };
+        Some(ClientCertificate {
+            id: hex::encode(&Sha256::digest(certificate.public_key().raw)[..ID_DIGITS / 2]),
+            user,
+            issued: seconds(certificate.validity().not_before) + backdated_by,
+            expires: seconds(certificate.validity().not_after),
+            is_from_raftkv,
+        })
+    }
+
+    /// Returns the reason why the certificate is refused. `revoked_at` looks up a subject.
+    pub fn refusal(&self, revoked_at: impl Fn(&str) -> Option<u64>, is_guarded: bool) -> Option<String> {
+        let ClientCertificate { id, user, .. } = self;
+        let covers = |prefix| revoked_at(&format!("{prefix}{user}")).is_some_and(|time| self.issued <= time);
+        let cause = if revoked_at(&format!("{OF_KEY}{id}")).is_some() || covers(OF_USER) {
+            "was revoked"
+        } else if is_guarded && self.is_from_raftkv && covers(OF_DELETED_USER) {
+            "is no longer valid, because its user was deleted"
+        } else {
+            return None;
+        };
+        Some(format!("the certificate {id} of user `{user}` {cause}; ask an administrator for a new certificate"))
+    }
+}

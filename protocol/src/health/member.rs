@@ -1,0 +1,167 @@
+//! The problems of a single node.
+
+use super::{Kind, Level, Observation, Problem, leader, statuses};
+use crate::formats::human_bytes;
+use crate::proto::client::StatusReply;
+use crate::proto::operations::{Peer, Report};
+
+/// A member with more than this many committed entries to apply is lagging, not just busy.
+const LAG_MAX: u64 = 10_000;
+/// A write takes up to 2.5 s in an overloaded cluster whose disks and links work.
+const WAIT_MS_MAX: u64 = 5_000;
+/// The largest allowed delete takes about ten seconds to apply.
+const APPLY_WAIT_MS_MAX: u64 = 20_000;
+/// A second snapshot can follow from a change of the leader, but a third is a pattern.
+const SNAPSHOT_ATTEMPTS_MAX: u32 = 2;
+
+/// A kind of problem, its description, and the next step.
+type Finding = (Kind, String, Option<String>);
+
+/// Returns the problems of one node. During an outage, the advice omits membership changes, because
+/// they need a majority.
+pub(super) fn problems(one: &Observation, all: &[Observation], is_outage: bool) -> Vec<Problem> {
+    let counts = one.is_voter() || one.is_under_repair();
+    let fault = fault(one, all, is_outage).map(|it| (if counts { Level::Degraded } else { Level::Warning }, it));
+    let warnings = warnings(one, fault.is_none() && !is_outage).into_iter().map(|it| (Level::Warning, it));
+    let problem = |(level, (kind, message, next)): (Level, Finding)| Problem {
+        kind,
+        level,
+        node: one.id(),
+        message: format!("{}: {message}", one.title()),
+        next,
+    };
+    fault.into_iter().chain(warnings).map(problem).collect()
+}
+
+/// Finds the reason why a node cannot acknowledge a write now. A cause takes precedence over its
+/// symptoms.
+fn fault(one: &Observation, all: &[Observation], is_outage: bool) -> Option<Finding> {
+    if let Some(finding) = one.report.as_ref().and_then(of_disk) {
+        return Some(finding);
+    }
+    let Some(status) = &one.status else { return Some(unreachable(one, all, is_outage)) };
+    if status.role == "removed" {
+        let next = "stop it, delete its data, and remove it from your endpoints";
+        return Some(finding(Kind::NotAMember, "it was removed from the cluster", next));
+    }
+    let Some(member) = &one.member else {
+        let message = format!("{} responds, but is not a member", status.name);
+        return (status.leader == 0)
+            .then(|| finding(Kind::NotAMember, message, "check its log; if it was removed, stop it"));
+    };
+    let (no_report, no_peer) = (Report::default(), Peer::default());
+    let report = one.report.as_ref().unwrap_or(&no_report);
+    let peers = leader(all).and_then(|(leader, _)| leader.report.as_ref()).map(|report| &report.peers);
+    let peer = peers.and_then(|peers| peers.iter().find(|peer| peer.id == member.id)).unwrap_or(&no_peer);
+    if (peer.needs_snapshot || peer.behind_ms > WAIT_MS_MAX) && report.snapshot_attempts > SNAPSHOT_ATTEMPTS_MAX {
+        return Some(snapshot_loop(report));
+    }
+    if one.is_under_repair() {
+        let message = "it is receiving the data from the other nodes; no action is needed";
+        return Some((Kind::UnderRepair, message.to_owned(), None));
+    }
+    // Without a leader, the symptoms below only repeat the outage.
+    if is_outage {
+        return None;
+    }
+    let check_link = format!(
+        "check its peer port with raftkv-cli doctor; if it has moved: raftkv-cli member update {} --peer HOST:PORT",
+        member.name
+    );
+    if status.leader == 0 {
+        return Some(finding(Kind::CutOff, "it does not hear from a leader", check_link));
+    }
+    if let Some(silent_ms) = peer.silent_ms {
+        let message = format!("the leader has not heard from it for {} s", silent_ms / 1000);
+        return Some(finding(Kind::CutOff, message, check_link));
+    }
+    of_replication(status, report, peer, all).or_else(|| {
+        let message = format!("it cannot forward writes to the leader: {}", report.forwarding_error.as_ref()?);
+        Some(finding(Kind::CannotForward, message, "raftkv-cli doctor, to test its link to the leader"))
+    })
+}
+
+fn of_disk(report: &Report) -> Option<Finding> {
+    let next = "check its disk and the kernel's log; if the disk has failed, stop the node and replace the disk";
+    if report.disk_wait_ms > WAIT_MS_MAX {
+        let message = format!("a write to its disk has not finished for {} s", report.disk_wait_ms / 1000);
+        return Some(finding(Kind::DiskHangs, message, next));
+    }
+    Some(finding(Kind::DiskFails, format!("it cannot write to its disk: {}", report.disk_error.as_ref()?), next))
+}
+
+fn unreachable(one: &Observation, all: &[Observation], is_outage: bool) -> Finding {
+    let all_members_respond = all.iter().all(|other| other.member.is_none() || other.status.is_some());
+    let next = match &one.member {
+        _ if is_outage => None,
+        Some(_) if one.is_refused => Some(
+            "raftkv-cli cert renew --ca DIR; if that fails, see \"A client or a stopped node\" in docs/operations/certificates.md"
+                .to_owned(),
+        ),
+        Some(member) => Some(format!(
+            "start the node and check its log; if it is permanently lost: raftkv-cli member replace {} NEW-NAME",
+            member.name
+        )),
+        None => all_members_respond.then(|| "no member has this address; remove it from your endpoints".to_owned()),
+    };
+    (Kind::Unreachable, format!("{} (endpoint {})", one.failure, one.address), next)
+}
+
+fn snapshot_loop(report: &Report) -> Finding {
+    let message = "it fetches one snapshot after another without catching up";
+    match &report.snapshot_error {
+        Some(error) => {
+            finding(Kind::SnapshotLoop, format!("{message}: {error}"), "check its log, and run raftkv-cli doctor")
+        }
+        None => {
+            finding(Kind::SnapshotLoop, message, "raise storage.log_retained_mib on the leader, or reduce the load")
+        }
+    }
+}
+
+fn of_replication(status: &StatusReply, report: &Report, peer: &Peer, all: &[Observation]) -> Option<Finding> {
+    let commit = statuses(all).map(|status| status.commit).max().unwrap_or(0);
+    let message = if peer.has_lost_log {
+        let next = "check its disk, then restart it, which begins the repair";
+        return Some(finding(Kind::LostLog, "it has lost entries that it had acknowledged", next));
+    } else if peer.needs_snapshot {
+        return Some((Kind::Behind, "it is catching up from a snapshot".to_owned(), None));
+    } else if peer.behind_ms > WAIT_MS_MAX {
+        let (matched, seconds) = (peer.matched, peer.behind_ms / 1000);
+        format!("it is at least {seconds} s behind: it has acknowledged index {matched} of {commit}")
+    } else if report.apply_wait_ms > APPLY_WAIT_MS_MAX || commit.saturating_sub(status.applied) > LAG_MAX {
+        format!("it is {} entries behind", commit.saturating_sub(status.applied))
+    } else {
+        return None;
+    };
+    Some(finding(Kind::Behind, message, "check its disk and its network"))
+}
+
+/// Finds the problems that do not keep a node from working.
+fn warnings(one: &Observation, works: bool) -> Vec<Finding> {
+    let (mut found, Some(status)) = (Vec::new(), &one.status) else { return Vec::new() };
+    if let Some(learner) = one.member.as_ref().filter(|_| works && !one.is_voter()) {
+        found.push(finding(Kind::Learner, "it is not a voter", format!("raftkv-cli member promote {}", learner.name)));
+    }
+    if status.background_errors > 0 {
+        let failures = status.background_errors;
+        let times = if failures == 1 { "once".to_owned() } else { format!("{failures} times") };
+        let message = format!("a RocksDB flush or compaction has failed {times} since the node started");
+        found.push(finding(Kind::BackgroundErrors, message, "free space on its disk, and check its log"));
+    }
+    let Some(report) = &one.report else { return found };
+    if let Some(room) = report.disk_room_bytes.filter(|room| report.is_disk_low && *room > 0) {
+        let message = format!("its disk is filling up: writes are refused after {} more", human_bytes(room));
+        let next = format!("raftkv-cli compact {}, delete keys, or add disk space", status.revision);
+        found.push(finding(Kind::DiskLow, message, next));
+    }
+    if let Some(error) = &report.access_log_error {
+        let message = format!("it cannot write its access log: {error}");
+        found.push(finding(Kind::AccessLogFails, message, "check access_log.path in its configuration"));
+    }
+    found
+}
+
+fn finding(kind: Kind, message: impl Into<String>, next: impl Into<String>) -> Finding {
+    (kind, message.into(), Some(next.into()))
+}

@@ -1,0 +1,155 @@
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+use super::*;
+use crate::proto::client::Member;
+use crate::proto::operations::{Peer, Report};
+
+/// Returns a healthy cluster that node 1 leads.
+fn cluster(size: u64) -> Vec<Observation> {
+    let peers = |id| (2..=size).filter(move |_| id == 1).map(|id| Peer { id, matched: 8, ..Peer::default() });
+    let observe = |id| Observation {
+        member: Some(Member { id, name: format!("n{id}"), kind: "voter".into(), ..Member::default() }),
+        address: format!("n{id}:7420"),
+        status: Some(StatusReply {
+            node: id,
+            role: if id == 1 { "leader" } else { "follower" }.into(),
+            term: 2,
+            leader: 1,
+            commit: 8,
+            applied: 8,
+            revision: 5,
+            state_bytes: 2048,
+            ..StatusReply::default()
+        }),
+        report: Some(Report { peers: peers(id).collect(), ..Report::default() }),
+        ..Observation::default()
+    };
+    (1..=size).map(observe).collect()
+}
+
+fn status(all: &mut [Observation], id: usize) -> &mut StatusReply {
+    all[id - 1].status.as_mut().unwrap()
+}
+
+fn report(all: &mut [Observation], id: usize) -> &mut Report {
+    all[id - 1].report.as_mut().unwrap()
+}
+
+fn stop(all: &mut [Observation], id: usize) {
+    (all[id - 1].status, all[id - 1].report) = (None, None);
+}
+
+fn after(size: u64, change: impl FnOnce(&mut [Observation])) -> Verdict {
+    let mut all = cluster(size);
+    change(&mut all);
+    assess(&all, 1_000_000)
+}
+
+#[test]
+fn the_nodes_that_may_still_fail_are_counted() {
+    let healthy = after(5, |_| {});
+    assert_eq!(
+        (healthy.level, &*healthy.headline),
+        (Level::Ok, "5 of 5 voters work: 2 more may fail before writes stop")
+    );
+    assert_eq!(after(1, |_| {}).headline, "1 of 1 voters work: writes stop if one fails");
+    let degraded = after(4, |all| stop(all, 4));
+    assert_eq!(degraded.headline, "3 of 4 voters work: writes stop if one more fails");
+    assert!(degraded.problems[0].next.as_ref().unwrap().contains("member replace"));
+    let failed = after(4, |all| (3..=4).for_each(|id| stop(all, id)));
+    assert_eq!((failed.level, failed.spare, &failed.problems[1].next), (Level::Failed, None, &None));
+}
+
+#[test]
+fn a_voter_that_cannot_acknowledge_a_write_does_not_work() {
+    type Change = fn(&mut [Observation]);
+    let faults: [(Kind, Change); 10] = [
+        (Kind::Behind, |all| report(all, 1).peers[1].behind_ms = 6_000),
+        (Kind::Behind, |all| report(all, 1).peers[1].needs_snapshot = true),
+        (Kind::Behind, |all| report(all, 3).apply_wait_ms = 60_000),
+        (Kind::SnapshotLoop, |all| {
+            report(all, 1).peers[1].needs_snapshot = true;
+            report(all, 3).snapshot_attempts = 3;
+        }),
+        (Kind::DiskHangs, |all| report(all, 3).disk_wait_ms = 6_000),
+        (Kind::DiskFails, |all| report(all, 3).disk_error = Some("read-only file system".into())),
+        (Kind::CannotForward, |all| report(all, 3).forwarding_error = Some("no connection".into())),
+        (Kind::CutOff, |all| report(all, 1).peers[1].silent_ms = Some(4_000)),
+        (Kind::LostLog, |all| report(all, 1).peers[1].has_lost_log = true),
+        (Kind::UnderRepair, |all| status(all, 3).under_repair = true),
+    ];
+    for (kind, change) in faults {
+        let verdict = after(3, change);
+        assert_eq!((verdict.level, verdict.working), (Level::Degraded, 2), "{verdict:?}");
+        assert_eq!((verdict.problems[0].kind, verdict.problems[0].node), (kind, Some(3)));
+    }
+}
+
+#[test]
+fn a_cluster_that_cannot_commit_has_failed_and_says_why() {
+    let forget_leader = |all: &mut [Observation]| all.iter_mut().for_each(|it| it.status.as_mut().unwrap().leader = 0);
+    for (verdict, wanted) in [
+        (after(3, |all| (2..=3).for_each(|id| stop(all, id))), "1 of 3 voters respond"),
+        (after(3, forget_leader), "no leader"),
+        (after(3, |all| *status(all, 2) = StatusReply { term: 3, ..StatusReply::default() }), "no leader"),
+        (after(1, |all| stop(all, 1)), "no node responds"),
+        (after(2, |all| status(all, 2).under_repair = true), "only 1 of them can vote"),
+        (after(3, |all| (1..=2).for_each(|id| report(all, id).disk_wait_ms = 9_000)), "1 of 3 voters work"),
+    ] {
+        assert!(verdict.failure().is_some() && verdict.headline.contains(wanted), "{verdict:?}");
+    }
+}
+
+#[test]
+fn a_full_store_has_failed_and_names_the_limit() {
+    assert_eq!(after(3, |all| status(all, 2).full = true).level, Level::Ok, "only the leader refuses writes");
+    let quota =
+        after(3, |all| *status(all, 1) = StatusReply { full: true, quota_bytes: 1024, ..status(all, 1).clone() });
+    assert!(quota.headline.contains("2.0 KiB of 1.0 KiB"), "{quota:?}");
+    assert!(quota.failure().unwrap().next.as_ref().unwrap().ends_with("raftkv-cli compact 5"));
+    let disk = after(3, |all| {
+        status(all, 1).full = true;
+        report(all, 2).disk_room_bytes = Some(0);
+    });
+    assert!(disk.level == Level::Failed && disk.headline.ends_with("the disk of node 2 n2"), "{disk:?}");
+}
+
+#[test]
+fn warnings_leave_all_voters_working() {
+    let verdict = after(3, |all| {
+        status(all, 2).background_errors = 3;
+        *report(all, 3) =
+            Report { is_disk_low: true, disk_room_bytes: Some(9), last_backup: Some(7), ..Report::default() };
+    });
+    let kinds: Vec<Kind> = verdict.problems.iter().map(|problem| problem.kind).collect();
+    assert_eq!(kinds, [Kind::BackgroundErrors, Kind::DiskLow, Kind::BackupOld]);
+    assert_eq!((verdict.level, verdict.working, verdict.last_backup), (Level::Warning, 3, Some(7)));
+}
+
+#[test]
+fn nodes_with_different_states_after_the_same_entries_have_diverged() {
+    let with = |states: &[(u64, u8)]| {
+        after(states.len() as u64, |all| {
+            for (one, (applied, hash)) in all.iter_mut().zip(states) {
+                let status = one.status.as_mut().unwrap();
+                (status.applied, status.state_hash) = (*applied, vec![*hash; 2].into());
+            }
+        })
+    };
+    assert_eq!(with(&[(7, 1), (8, 2), (7, 1)]).level, Level::Ok);
+    let unclear = "find out which state is correct";
+    for (states, message, next) in [
+        (
+            &[(8, 2), (8, 2), (8, 3)][..],
+            "node 1 n1, node 2 n2 (0202); node 3 n3 (0303)",
+            "repair the node that differs",
+        ),
+        (&[(7, 1), (8, 2), (8, 3)], "up to 8", unclear),
+        (&[(8, 2), (8, 3)], "node 1 n1 (0202); node 2 n2 (0303)", unclear),
+        (&[(8, 2), (8, 2), (8, 2), (8, 3), (8, 4)], "up to 8", unclear),
+    ] {
+        let failure = with(states).failure().cloned().unwrap();
+        assert_eq!(failure.kind, Kind::Diverged);
+        assert!(failure.message.contains(message) && failure.next.as_ref().unwrap().contains(next), "{failure:?}");
+    }
+}

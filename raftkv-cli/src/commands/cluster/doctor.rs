@@ -1,0 +1,183 @@
+//! `doctor`: tests every link of a cluster, and collects the facts for a bug report.
+
+use super::status::{self, verdict};
+use crate::connection::connect;
+use crate::connection::globals::{Format, Globals};
+use crate::failure::{Code, Failure};
+use crate::output::{Output, print_stderr, printable, table, write_table};
+use clap::Args;
+use client::admin::operations::{Diagnosis, Empty, Link, request::Kind};
+use client::atomic_file::AtomicFile;
+use client::formats::{date, unix_seconds};
+use client::health::Level;
+use client::{Client, Error, MemberStatus, check_link};
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+/// A node may need this long to test its links, if DNS is slow and nothing responds.
+const TIMEOUT_MIN: Duration = Duration::from_secs(30);
+const LOOKUP_MS_MAX: u64 = 1_000;
+const CLOCK_OFFSET_MS_MAX: u64 = 2_000;
+
+/// Test the links from this machine to every node, and between all nodes
+///
+/// Names the cause for each link that fails, such as blocked UDP, a firewall on the sender, or an MTU
+/// that is too small. Also reports slow DNS lookups and clocks that differ. Exits with code 5 if it
+/// finds a fault. While access control is enabled, the tests between nodes need the role `root`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  raftkv-cli doctor
+  raftkv-cli doctor --bundle raftkv-report.json")]
+pub(crate) struct DoctorArguments {
+    /// Also write the status, metrics and configuration of all nodes to this JSON file. It contains
+    /// names and addresses, but no private keys, passwords, tokens or stored data
+    #[arg(long, value_name = "FILE")]
+    bundle: Option<PathBuf>,
+}
+
+/// A link and the machine that has tested it.
+struct Tested {
+    from: String,
+    link: Link,
+}
+
+pub(crate) async fn run(arguments: &DoctorArguments, globals: &Globals) -> Result<(), Failure> {
+    let client = connect::client(&Globals { timeout: globals.timeout.max(TIMEOUT_MIN), ..globals.clone() })?;
+    let (lines, credentials) = (client.cluster_status().await?, connect::credentials(globals)?);
+    let from_here = async |line: &MemberStatus| Tested {
+        from: "this client".to_owned(),
+        link: check_link(name_of(line), &line.address, None, &credentials).await,
+    };
+    let (mut links, diagnoses, verdict) = tokio::join!(
+        join_all(lines.iter().map(from_here)),
+        join_all(lines.iter().map(|line| diagnose(&client, line))),
+        verdict::ask(&client, &lines)
+    );
+    let mut notes = Vec::new();
+    for (line, diagnosis) in lines.iter().zip(&diagnoses) {
+        let from = name_of(line);
+        match diagnosis {
+            Ok(it) => links.extend(it.links.iter().map(|link| Tested { from: from.to_owned(), link: link.clone() })),
+            Err(error) => notes.push(format!("the links from {from} were not tested: {error}")),
+        }
+    }
+    let mut output = Output::standard();
+    let format = globals.output.unwrap_or(Format::Table);
+    output.write(|out| print(out, &links, format))?;
+    output.finish()?;
+    let faults: Vec<String> = links.iter().flat_map(Tested::describe_faults).collect();
+    let problems = verdict.problems.iter().filter(|problem| problem.level != Level::Failed).map(verdict::describe);
+    for message in faults.iter().chain(&notes).cloned().chain([verdict.headline.clone()]).chain(problems) {
+        print_stderr(&message);
+    }
+    if let Some(path) = &arguments.bundle {
+        let nodes: Vec<Value> = lines.iter().zip(&diagnoses).map(|(line, it)| node_object(line, it)).collect();
+        let bundle = json!({
+            "created": date(unix_seconds(SystemTime::now())),
+            "client_version": env!("CARGO_PKG_VERSION"),
+            "health": verdict,
+            "links": links.iter().map(Tested::object).collect::<Value>(),
+            "nodes": nodes,
+        });
+        write_bundle(path, &bundle).map_err(|cause| Failure::named_file(path, &cause))?;
+        print_stderr(&format!("{} is written", path.display()));
+    }
+    if faults.is_empty() && verdict.level < Level::Degraded {
+        return Ok(());
+    }
+    Err(Failure::new(Code::Unavailable, "the cluster has faults").with_next("fix the faults above, and run this again"))
+}
+
+async fn diagnose(client: &Client, line: &MemberStatus) -> Result<Diagnosis, Error> {
+    line.status.as_ref().map_err(Error::clone)?;
+    client.operate(&line.address, Kind::Diagnose(Empty {})).await
+}
+
+fn name_of(line: &MemberStatus) -> &str {
+    line.member.as_ref().map_or(&line.address, |member| &member.name)
+}
+
+impl Tested {
+    /// Returns each fault of the link, with its next step.
+    fn faults(&self) -> Vec<(String, String)> {
+        let (link, mut faults) = (&self.link, Vec::new());
+        if link.round_trip_us.is_none() {
+            faults.push((link.failure.clone(), link.next.clone()));
+        }
+        if link.lookup_ms > LOOKUP_MS_MAX {
+            let cause = format!("DNS is slow: the lookup took {:.1} s", link.lookup_ms as f64 / 1000.0);
+            faults.push((cause, "remove name servers that do not respond from /etc/resolv.conf".to_owned()));
+        }
+        // The offset is uncertain by half of the round trip.
+        let tolerance_ms = CLOCK_OFFSET_MS_MAX + link.round_trip_us.unwrap_or(0) / 2_000;
+        if let Some(offset_ms) = link.clock_offset_ms.filter(|offset_ms| offset_ms.unsigned_abs() > tolerance_ms) {
+            let (seconds, direction) =
+                (offset_ms.unsigned_abs() / 1000, if offset_ms > 0 { "ahead" } else { "behind" });
+            let cause = format!("the clocks differ: the clock of {} is {seconds} s {direction}", link.to);
+            faults.push((cause, "synchronize the clocks of both machines, for example with NTP".to_owned()));
+        }
+        faults
+    }
+
+    fn describe_faults(&self) -> Vec<String> {
+        let describe = |(cause, next): (String, String)| {
+            let text = format!("from {} to {} ({}): {cause}", self.from, self.link.to, self.link.address);
+            format!("{}\n  try: {next}", printable(text.as_bytes(), usize::MAX))
+        };
+        self.faults().into_iter().map(describe).collect()
+    }
+
+    fn object(&self) -> Value {
+        let faults = self.faults().into_iter().map(|(cause, next)| json!({ "cause": cause, "next": next }));
+        json!({
+            "from": self.from,
+            "to": self.link.to,
+            "address": self.link.address,
+            "lookup_ms": self.link.lookup_ms,
+            "round_trip_us": self.link.round_trip_us,
+            "clock_offset_ms": self.link.clock_offset_ms,
+            "faults": faults.collect::<Value>(),
+        })
+    }
+
+    fn row(&self) -> [String; 5] {
+        let round_trip = self.link.round_trip_us.map(|micros| format!("{:.1} ms", micros as f64 / 1000.0));
+        let result = match round_trip {
+            None => "fails",
+            Some(_) if self.faults().is_empty() => "ok",
+            Some(_) => "warning",
+        };
+        [&self.from, &self.link.to, &self.link.address, result, round_trip.as_deref().unwrap_or("-")]
+            .map(|text| printable(text.as_bytes(), usize::MAX))
+    }
+}
+
+fn print(out: &mut dyn Write, links: &[Tested], format: Format) -> io::Result<()> {
+    match format {
+        Format::Json => links.iter().try_for_each(|link| writeln!(out, "{}", link.object())),
+        Format::Plain => links.iter().try_for_each(|link| writeln!(out, "{}", link.row().join("\t"))),
+        Format::Table => write_table(
+            out,
+            table(&["FROM", "TO", "ADDRESS", "RESULT", "ROUND TRIP"]).add_rows(links.iter().map(Tested::row)),
+        ),
+    }
+}
+
+fn node_object(line: &MemberStatus, diagnosis: &Result<Diagnosis, Error>) -> Value {
+    let lines = |text: &str| text.lines().collect::<Value>();
+    json!({
+        "status": status::object(line),
+        "configuration": diagnosis.as_ref().ok().map(|it| lines(&it.configuration)),
+        "metrics": diagnosis.as_ref().ok().map(|it| lines(&it.metrics)),
+        "error": diagnosis.as_ref().err().map(ToString::to_string),
+    })
+}
+
+fn write_bundle(path: &Path, bundle: &Value) -> io::Result<()> {
+    let mut file = AtomicFile::create(path)?;
+    file.write_all(format!("{bundle:#}\n").as_bytes())?;
+    file.publish()
+}

@@ -1,0 +1,78 @@
+//! Presents the verdict on a cluster's health, which [`client::health`] computes.
+
+use crate::failure::{Code, Failure};
+use crate::output::printable;
+use client::formats::{date, unix_seconds};
+use client::health::{Kind, Level, Problem, Verdict, assess};
+use client::{Client, MemberStatus};
+use std::time::{Duration, SystemTime};
+
+/// What a command requires of a cluster. Each level includes the previous levels.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Requirement {
+    /// A majority commits, and the nodes agree.
+    Majority,
+    /// Writes that add data are accepted.
+    Writes,
+    /// All voters work.
+    Redundancy,
+}
+
+pub(crate) async fn ask(client: &Client, lines: &[MemberStatus]) -> Verdict {
+    assess(&client.observe_nodes(lines).await, unix_seconds(SystemTime::now()))
+}
+
+/// Returns the headline and the age of the latest backup.
+pub(super) fn summary(verdict: &Verdict, lines: &[MemberStatus]) -> Vec<String> {
+    let mut headline = verdict.headline.clone();
+    if verdict.spare == Some(0) && verdict.working == lines.len() {
+        headline.push_str("\n  try: raftkv-cli member add NAME --token, until there are three voters");
+    }
+    let backup = verdict.last_backup.map_or_else(
+        || "no backup is on record".to_owned(),
+        |stored| {
+            let minutes = unix_seconds(SystemTime::now()).saturating_sub(stored) / 60;
+            let age = humantime::format_duration(Duration::from_secs(minutes * 60));
+            let age = if minutes == 0 { "less than a minute".to_owned() } else { age.to_string() };
+            format!("the last backup was stored at {}, {age} ago", date(stored))
+        },
+    );
+    match verdict.failure() {
+        // The error that ends the command repeats the headline.
+        Some(failure) if !is_refusal(failure) => Vec::new(),
+        Some(failure) => vec![describe(failure), backup],
+        None => vec![headline, backup],
+    }
+}
+
+/// Returns the problems that neither the summary nor the command's error shows.
+pub(super) fn warnings(verdict: &Verdict, has_summary: bool) -> impl Iterator<Item = String> {
+    let is_shown = move |problem: &&Problem| problem.level != Level::Failed || (is_refusal(problem) && !has_summary);
+    verdict.problems.iter().filter(is_shown).map(describe)
+}
+
+/// Describes a problem with its next step. Parts of the text come from the nodes.
+pub(crate) fn describe(problem: &Problem) -> String {
+    let message = printable(problem.message.as_bytes(), usize::MAX);
+    problem.next.as_ref().map_or_else(|| message.clone(), |next| format!("{message}\n  try: {next}"))
+}
+
+pub(super) fn check(verdict: &Verdict, required: Requirement, lines: &[MemberStatus]) -> Result<(), Failure> {
+    let failure = match verdict.failure().filter(|failure| required >= Requirement::Writes || !is_refusal(failure)) {
+        Some(problem) => {
+            let code = if problem.kind == Kind::Diverged { Code::Corruption } else { Code::Unavailable };
+            Failure { next: problem.next.clone(), ..Failure::new(code, &problem.message) }
+        }
+        None if required == Requirement::Redundancy && verdict.level >= Level::Degraded => {
+            Failure::new(Code::Unavailable, format!("redundancy is lost: {}", verdict.headline))
+                .with_next("fix the problems that raftkv-cli status lists")
+        }
+        None => return Ok(()),
+    };
+    Err(failure.at(lines.iter().map(|line| line.address.as_str()).collect::<Vec<_>>().join(",")))
+}
+
+/// Whether the cluster works, but refuses some writes on purpose.
+fn is_refusal(problem: &Problem) -> bool {
+    matches!(problem.kind, Kind::Full | Kind::Restricted)
+}

@@ -1,0 +1,86 @@
+//! Handles the requests of `protocol/proto/operations.proto`.
+
+use crate::api::http::{Diagnostics, metrics_page};
+use crate::clock::wall_clock_ms;
+use crate::config::check_address;
+use crate::maintenance::{Maintenance, check_root, pending_record};
+use crate::service::ServerHost;
+use axum::http::HeaderMap;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use prost::Message;
+use replica::requests::{Refused, error};
+use replica::service::Service;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+use transport::proto::client::{ErrorCode, Member};
+use transport::proto::operations::{self as wire, request::Kind};
+use transport::{Identity, check_link};
+
+/// The metrics come from the disk in part, and the disk may be the problem.
+const METRICS_TIMEOUT: Duration = Duration::from_secs(3);
+/// The observations of a full cluster fit several times.
+const REQUEST_BYTES_MAX: usize = 128 << 10;
+
+/// Reports on the node's health, tests its links, and lists the certificates of its clients.
+pub(crate) struct Operations {
+    pub(crate) service: Arc<Service<ServerHost>>,
+    pub(crate) maintenance: Arc<Maintenance>,
+    pub(crate) diagnostics: Arc<Diagnostics>,
+    /// The settings in effect, as TOML.
+    pub(crate) configuration: String,
+}
+
+impl Operations {
+    /// Returns the request if it is one of these requests.
+    pub(crate) fn decode(request: &Bytes) -> Option<Kind> {
+        (request.len() <= REQUEST_BYTES_MAX).then(|| wire::Request::decode(request.clone()).ok()?.kind)?
+    }
+
+    pub(crate) async fn answer(self: Arc<Self>, client: Identity, request: Kind) -> Result<Bytes, Refused> {
+        let host = self.service.host();
+        if !matches!(request, Kind::Report(_) | Kind::Share(_)) {
+            let allowed = check_root(&self.service, &client);
+            pending_record(&self.service, &client, "maintain", None).iter().for_each(|it| it.finish_with(&allowed));
+            allowed?;
+        }
+        let reply = match request {
+            Kind::Report(_) => {
+                let stopping = || error(ErrorCode::Unavailable, "the node is stopping");
+                host.report().await.ok_or_else(stopping)?.encode_to_vec()
+            }
+            Kind::Share(observations) => {
+                self.maintenance.accept_observations(&client, &observations.all)?;
+                Vec::new()
+            }
+            Kind::Diagnose(_) => self.diagnose().await.encode_to_vec(),
+            Kind::BackupStored(_) => {
+                host.health.record_backup(wall_clock_ms() / 1000);
+                Vec::new()
+            }
+            Kind::ClientCertificates(_) => host.clients.list().encode_to_vec(),
+        };
+        Ok(reply.into())
+    }
+
+    async fn diagnose(&self) -> wire::Diagnosis {
+        let (host, headers) = (self.service.host(), HeaderMap::new());
+        let view = host.members.view();
+        let check = async |member: &Member| {
+            // The HTTPS port usually has the number of the client port.
+            let tcp_port = check_address(&member.client_address).ok().map(|(_, port)| port);
+            check_link(&member.name, &member.peer_address, tcp_port, host.certificates.credentials()).await
+        };
+        let mut checks = Vec::new();
+        for member in view.members.values() {
+            if member.id != host.members.own().0 {
+                checks.push(check(member));
+            }
+        }
+        let (links, metrics) =
+            tokio::join!(join_all(checks), timeout(METRICS_TIMEOUT, metrics_page(host, &self.diagnostics, &headers)));
+        let metrics = metrics.ok().flatten().map(|(_, text)| text).unwrap_or_default();
+        wire::Diagnosis { links, configuration: self.configuration.clone(), metrics }
+    }
+}

@@ -1,0 +1,180 @@
+//! `[resources]`: the node's memory and disk reserve, from which the sizes of its parts follow
+//! (`docs/operations/sizing.md`).
+
+use super::{StorageConfig, within};
+use serde::{Deserialize, Serialize};
+use std::fs;
+use std::path::Path;
+
+const MIB: u64 = 1 << 20;
+const MEMORY_MIB_MIN: u64 = 128;
+/// More memory rarely helps, so a node uses more only on request. Above this size, only the block
+/// cache grows.
+const MEMORY_MIB_DEFAULT_MAX: u64 = 4096;
+
+/// The section `[resources]`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct ResourcesConfig {
+    /// The memory that the node plans with, in MiB. 128 to 16,777,216. `None` means the limit of the
+    /// node's cgroup or half of the machine's memory, but at most 4,096.
+    pub memory_mib: Option<u64>,
+    /// The free disk space, in MiB, below which writes that add data are refused. Zero disables the
+    /// reserve. `None` derives it from the sizes of the volume and of the data.
+    pub disk_reserve_mib: Option<u64>,
+}
+
+/// The sizes in `[storage]` that follow from the node's memory unless they are set.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+pub(super) struct GivenSizes {
+    pub(super) block_cache_mib: Option<u64>,
+    pub(super) write_buffer_mib: Option<u64>,
+}
+
+/// How a node divides its memory, in bytes.
+///
+/// The parts add up to less than two thirds of the total. The rest is for the program itself, for
+/// connections, for log entries and watch events in flight, and for the allocator.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct MemoryPlan {
+    pub(crate) total: usize,
+    pub(crate) block_cache: usize,
+    /// The size of each of the two write buffers.
+    pub(crate) write_buffer: usize,
+    pub(crate) key_index: usize,
+    /// The budget of each of the three protocols for requests, and also for responses.
+    pub(crate) per_protocol: usize,
+    /// The budget for batches of lease keep-alives.
+    pub(crate) keep_alives: usize,
+    /// The budget for messages that are read ahead on gRPC streams.
+    pub(crate) read_ahead: usize,
+}
+
+impl ResourcesConfig {
+    pub(super) fn check(&self) -> Result<(), (&'static str, String)> {
+        within("resources.memory_mib", self.memory_mib.unwrap_or(MEMORY_MIB_MIN), MEMORY_MIB_MIN, 1 << 24)?;
+        within("resources.disk_reserve_mib", self.disk_reserve_mib.unwrap_or(0), 0, 1 << 24)
+    }
+
+    /// Returns the configured memory, or the default for this process.
+    pub(super) fn memory_mib(&self) -> u64 {
+        self.memory_mib.unwrap_or_else(|| {
+            let limits = [cgroup_limit(Path::new("/")), machine_bytes().map(|bytes| bytes / 2)];
+            let least = limits.into_iter().flatten().min().unwrap_or(u64::MAX);
+            (least / MIB).clamp(MEMORY_MIB_MIN, MEMORY_MIB_DEFAULT_MAX)
+        })
+    }
+}
+
+impl GivenSizes {
+    /// Fills in the sizes that are not set.
+    pub(super) fn complete(self, storage: &mut StorageConfig, memory_mib: u64) {
+        let usual = memory_mib.min(MEMORY_MIB_DEFAULT_MAX);
+        storage.block_cache_mib = self.block_cache_mib.unwrap_or((usual / 16 + (memory_mib - usual) / 2).min(1 << 20));
+        storage.write_buffer_mib = self.write_buffer_mib.unwrap_or((usual / 32).min(64));
+    }
+}
+
+impl MemoryPlan {
+    pub(super) fn new(memory_mib: u64, storage: &StorageConfig) -> MemoryPlan {
+        let bytes = |mib: u64| usize::try_from(mib * MIB).unwrap_or(usize::MAX);
+        let usual = bytes(memory_mib.min(MEMORY_MIB_DEFAULT_MAX));
+        MemoryPlan {
+            total: bytes(memory_mib),
+            block_cache: bytes(storage.block_cache_mib),
+            write_buffer: bytes(storage.write_buffer_mib),
+            key_index: usual / 64,
+            per_protocol: usual / 16,
+            keep_alives: usual / 32,
+            read_ahead: usual / 64,
+        }
+    }
+
+    /// Returns the name and the size of each part.
+    pub(crate) fn parts(&self) -> [(&'static str, usize); 11] {
+        [
+            ("block_cache", self.block_cache),
+            ("write_buffers", 2 * self.write_buffer),
+            ("key_index", self.key_index),
+            ("quic_requests", self.per_protocol),
+            ("quic_responses", self.per_protocol),
+            ("http_requests", self.per_protocol),
+            ("http_responses", self.per_protocol),
+            ("grpc_requests", self.per_protocol),
+            ("grpc_responses", self.per_protocol),
+            ("keep_alives", self.keep_alives),
+            ("read_ahead", self.read_ahead),
+        ]
+    }
+}
+
+/// Shrinks the log and the write buffers to fit volumes of these sizes. The log then takes less than
+/// a quarter of its volume, and the files that wait for a RocksDB compaction fit in the reserve.
+pub(super) fn fit_to_volumes(storage: &mut StorageConfig, log_bytes: Option<u64>, state_bytes: Option<u64>) {
+    let share = |volume: Option<u64>, divisor: u64, least: u64| (volume.unwrap_or(u64::MAX) / MIB / divisor).max(least);
+    storage.log_retained_mib = storage.log_retained_mib.min(share(log_bytes, 8, 4));
+    storage.log_segment_mib = storage.log_segment_mib.min(share(log_bytes, 64, 1));
+    storage.write_buffer_mib = storage.write_buffer_mib.min(share(state_bytes, 128, 4));
+}
+
+fn machine_bytes() -> Option<u64> {
+    let machine = rustix::system::sysinfo();
+    u64::try_from(u128::from(machine.totalram) * u128::from(machine.mem_unit)).ok()
+}
+
+/// Returns the lowest memory limit of this process's cgroup and its ancestors, in either version.
+fn cgroup_limit(root: &Path) -> Option<u64> {
+    let groups = fs::read_to_string(root.join("proc/self/cgroup")).ok()?;
+    let limits = groups.lines().filter_map(|line| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
+        let (mount, files): (&str, &[&str]) = match controllers {
+            "" => ("sys/fs/cgroup", &["memory.max", "memory.high"]),
+            _ if controllers.split(',').any(|name| name == "memory") => {
+                ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
+            }
+            _ => return None,
+        };
+        let folders = Path::new(path).ancestors().map(|group| root.join(mount).join(group));
+        let paths = folders.flat_map(|folder| files.iter().map(move |file| folder.join(file)));
+        paths.filter_map(|path| fs::read_to_string(path).ok()?.trim().parse::<u64>().ok()).min()
+    });
+    limits.min()
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+    use super::*;
+
+    #[test]
+    fn the_parts_follow_the_memory_unless_they_are_set() {
+        for memory_mib in [128, 256, 1000, 4096, 65_536] {
+            let mut storage = StorageConfig::default();
+            GivenSizes::default().complete(&mut storage, memory_mib);
+            let plan = MemoryPlan::new(memory_mib, &storage);
+            assert!(plan.parts().iter().map(|(_, bytes)| bytes).sum::<usize>() < plan.total / 3 * 2, "{plan:?}");
+            assert_eq!(storage == StorageConfig::default(), memory_mib == 4096);
+        }
+        let mut storage = StorageConfig::default();
+        GivenSizes { block_cache_mib: Some(100), write_buffer_mib: None }.complete(&mut storage, 256);
+        assert_eq!((storage.block_cache_mib, storage.write_buffer_mib), (100, 8));
+    }
+
+    #[test]
+    fn the_lowest_limit_of_the_cgroup_and_its_ancestors_counts() {
+        let root = tempfile::tempdir().unwrap();
+        let write = |path: &str, text: &str| {
+            fs::create_dir_all(root.path().join(path).parent().unwrap()).unwrap();
+            fs::write(root.path().join(path), text).unwrap();
+        };
+        write("proc/self/cgroup", "4:memory:/docker/1\n0::/system.slice/raftkv.service\n");
+        write("sys/fs/cgroup/system.slice/raftkv.service/memory.max", "max\n");
+        assert_eq!(cgroup_limit(root.path()), None);
+        write("sys/fs/cgroup/system.slice/memory.max", "900\n");
+        assert_eq!(cgroup_limit(root.path()), Some(900));
+        // A container sees its own cgroup of version 1 at the root of the mount.
+        write("sys/fs/cgroup/memory/memory.limit_in_bytes", "700\n");
+        assert_eq!(cgroup_limit(root.path()), Some(700));
+    }
+}

@@ -1,0 +1,30 @@
+//! Describes maintenance requests for the access log.
+
+use serde_json::{Value, json};
+use transport::proto::admin::{audit_request, request::Kind};
+use transport::proto::control::{request::Kind as Control, step};
+
+/// Returns the name of the action, and its details if it is logged whatever its outcome is.
+pub(super) fn of_admin(request: Option<&Kind>) -> (&'static str, Option<Value>) {
+    let audit = if let Some(Kind::Audit(audit)) = request { audit.kind.as_ref() } else { None };
+    let action = match (request, audit) {
+        (Some(Kind::Order(_)), _) => "change_node_certificates",
+        (Some(Kind::OpenSnapshot(_)), _) => "save_snapshot",
+        (_, Some(audit_request::Kind::Enable(_))) => "enable_audit",
+        (_, Some(audit_request::Kind::Disable(_))) => "disable_audit",
+        _ => return ("maintain", None),
+    };
+    (action, Some(json!({})))
+}
+
+/// Like [`of_admin`], for a request of `control.proto`.
+pub(super) fn of_control(request: &Control) -> (&'static str, Option<Value>) {
+    match request {
+        Control::RaiseAlarm(alarm) => ("raise_alarm", Some(json!({ "alarm": alarm.kind }))),
+        Control::DisarmAlarm(alarm) => ("disarm_alarm", Some(json!({ "alarm": alarm.kind }))),
+        Control::Revoke(revocation) => ("revoke_certificates", Some(json!({ "subject": revocation.subject }))),
+        Control::Claim(_) => ("start_migration", Some(json!({}))),
+        Control::Step(it) if matches!(it.kind, Some(step::Kind::Finish(_))) => ("finish_migration", Some(json!({}))),
+        Control::Step(_) | Control::Settings(_) | Control::Show(_) => ("maintain", None),
+    }
+}

@@ -1,0 +1,78 @@
+//! What the node's threads report about their own condition, for the verdict on its health.
+
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+/// Older attempts to fetch a snapshot are not counted.
+const SNAPSHOT_WINDOW: Duration = Duration::from_secs(600);
+
+/// The condition of the disk, and of snapshot transfers to this node.
+#[derive(Default)]
+pub(crate) struct Vitals {
+    pub(crate) log: DiskActivity,
+    pub(crate) probe: DiskActivity,
+    pub(crate) disk: Mutex<DiskCondition>,
+    snapshots: Mutex<Snapshots>,
+}
+
+/// The result of the latest check of the disk.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct DiskCondition {
+    /// How much may be written before only the reserve is left. `None` if there is no reserve.
+    pub(crate) room_bytes: Option<u64>,
+    pub(crate) is_low: bool,
+    pub(crate) error: Option<String>,
+}
+
+#[derive(Default)]
+struct Snapshots {
+    attempts: VecDeque<Instant>,
+    error: Option<String>,
+}
+
+/// When a thread has last started to use the disk, and whether it is still waiting.
+#[derive(Default)]
+pub(crate) struct DiskActivity(Mutex<Option<(Instant, bool)>>);
+
+impl DiskActivity {
+    pub(crate) fn during<T>(&self, work: impl FnOnce() -> T) -> T {
+        let began = Instant::now();
+        *self.0.lock() = Some((began, true));
+        let result = work();
+        *self.0.lock() = Some((began, false));
+        result
+    }
+
+    pub(crate) fn has_begun_within(&self, time: Duration) -> bool {
+        self.0.lock().is_some_and(|(began, _)| began.elapsed() < time)
+    }
+
+    fn wait(&self) -> Duration {
+        self.0.lock().filter(|(_, is_waiting)| *is_waiting).map_or(Duration::ZERO, |(began, _)| began.elapsed())
+    }
+}
+
+impl Vitals {
+    /// How long the oldest unfinished write to the disk has taken so far.
+    pub(crate) fn disk_wait(&self) -> Duration {
+        self.log.wait().max(self.probe.wait())
+    }
+
+    pub(crate) fn begin_snapshot(&self) {
+        let attempts = &mut self.snapshots.lock().attempts;
+        attempts.retain(|began| began.elapsed() < SNAPSHOT_WINDOW);
+        attempts.push_back(Instant::now());
+    }
+
+    pub(crate) fn end_snapshot(&self, error: Option<String>) {
+        self.snapshots.lock().error = error;
+    }
+
+    /// Returns the number of recent attempts to fetch a snapshot, and the error of the last attempt.
+    pub(crate) fn snapshots(&self) -> (u32, Option<String>) {
+        let snapshots = self.snapshots.lock();
+        let recent = snapshots.attempts.iter().filter(|began| began.elapsed() < SNAPSHOT_WINDOW).count();
+        (u32::try_from(recent).unwrap_or(u32::MAX), snapshots.error.clone())
+    }
+}

@@ -1,0 +1,118 @@
+//! The disk thread, which watches the free space and checks that the disk still accepts writes.
+//!
+//! A part of the free space is a *reserve*. It is needed to get out of a full disk: deleting keys
+//! copies their values to the history, RocksDB writes new files before it removes old files, and a
+//! restart flushes the replayed log. The thread tells the driver how much *room* there is above the
+//! reserve, and the driver refuses writes that add data when there is none.
+
+use super::space::is_stopped;
+use crate::metrics::Metrics;
+use crate::metrics::process::{Volume, volume};
+use crate::metrics::vitals::DiskCondition;
+use crate::node::inbox::Inbox;
+use flume::Receiver;
+use replica::shared_state::SharedState;
+use rustix::fs::{Mode, OFlags};
+use std::convert::Infallible;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Without writes to the log, a hanging disk is found by a small write at this interval.
+const PROBE_INTERVAL: Duration = Duration::from_secs(3);
+/// The part of the reserve for RocksDB's compactions and the log is a quarter of the volume, up to
+/// this size.
+const WORKING_BYTES_MAX: u64 = 1 << 30;
+/// The part of the reserve for deletes is the size of the current values, up to the size of the
+/// largest delete that one request may make by default.
+const DELETE_BYTES_MAX: u64 = 2560 << 20;
+
+/// The data that the disk thread owns.
+pub(crate) struct DiskThread {
+    pub(crate) data_dir: PathBuf,
+    /// The configured reserve, which replaces the derived reserve.
+    pub(crate) reserve_bytes: Option<u64>,
+    pub(crate) shared: Arc<SharedState>,
+    pub(crate) driver: Inbox,
+    pub(crate) metrics: Arc<Metrics>,
+}
+
+impl DiskThread {
+    /// Runs until the sender of `stop` is dropped.
+    pub(crate) fn run(self, stop: &Receiver<Infallible>) {
+        let vitals = &self.metrics.vitals;
+        loop {
+            self.check_space();
+            if is_stopped(stop, CHECK_INTERVAL) {
+                return;
+            }
+            if vitals.log.has_begun_within(PROBE_INTERVAL) {
+                vitals.disk.lock().error = None;
+            } else if !vitals.probe.has_begun_within(PROBE_INTERVAL) {
+                // A full disk is reported as such, and the log has space of its own.
+                let error = vitals.probe.during(|| self.probe()).err().filter(|it| it.kind() != ErrorKind::StorageFull);
+                vitals.disk.lock().error = error.map(|error| error.to_string());
+            }
+        }
+    }
+
+    fn check_space(&self) {
+        let before = self.metrics.vitals.disk.lock().clone();
+        let (room_bytes, is_low) = self.measure(before.room_bytes == Some(0)).unzip();
+        let now = DiskCondition { room_bytes, is_low: is_low.unwrap_or(false), error: before.error.clone() };
+        match (before.room_bytes == Some(0), room_bytes == Some(0)) {
+            (false, true) => tracing::warn!(
+                "only the reserve is left on the disk: writes that add data are refused; compact, delete keys, or \
+                 add disk space"
+            ),
+            (true, false) => tracing::info!(room_bytes, "the disk has space again: writes that add data are accepted"),
+            (false, false) if now.is_low && !before.is_low => {
+                tracing::warn!(room_bytes, "the disk is filling up; compact, delete keys, or add disk space");
+            }
+            (true, true) | (false, false) => {}
+        }
+        *self.metrics.vitals.disk.lock() = now;
+        self.driver.run(move |driver, _| driver.set_own_disk_room(room_bytes));
+    }
+
+    /// Returns the room and whether it is low, or `None` if there is no reserve.
+    fn measure(&self, was_full: bool) -> Option<(u64, bool)> {
+        if self.reserve_bytes == Some(0) {
+            return None;
+        }
+        let (of_state, of_log) = (volume(&self.data_dir.join("state"))?, volume(&self.data_dir.join("wal"))?);
+        let working = |volume: Volume| self.reserve_bytes.unwrap_or((volume.total_bytes / 4).min(WORKING_BYTES_MAX));
+        let reader = self.shared.reader();
+        // The space thread reports a database that fails.
+        let statistics = reader.statistics().unwrap_or_default();
+        let for_data = match self.reserve_bytes {
+            Some(_) => 0,
+            // Listing the files of a large state is expensive, and does not matter on a roomy disk.
+            None if of_state.free_bytes > 8 * DELETE_BYTES_MAX => DELETE_BYTES_MAX,
+            None => statistics.memtable_bytes + reader.current_bytes().unwrap_or(0).min(DELETE_BYTES_MAX),
+        };
+        let room = of_state.free_bytes.saturating_sub(working(of_state) + for_data);
+        let room = room.min(of_log.free_bytes.saturating_sub(working(of_log)));
+        let margin = working(of_state).min(working(of_log));
+        // Without this gap, the cluster would alternate between accepting and refusing writes.
+        let room = if was_full && room < margin / 4 { 0 } else { room };
+        Some((room, room < margin.max(statistics.disk_bytes / 4)))
+    }
+
+    /// Writes durably to a file without a name, next to the log if the file system allows that.
+    fn probe(&self) -> io::Result<()> {
+        let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
+        let mut file = match rustix::fs::open(self.data_dir.join("wal"), flags, Mode::WUSR) {
+            Ok(unnamed) => File::from(unnamed),
+            Err(_) => {
+                let path = self.data_dir.join("probe.tmp");
+                File::create(&path).and_then(|file| fs::remove_file(&path).map(|()| file))?
+            }
+        };
+        file.write_all(b"probe")?;
+        file.sync_data()
+    }
+}

@@ -1,0 +1,83 @@
+//! What this node knows about its own health and the cluster's (`docs/decisions/0023-health.md`).
+//!
+//! `maintenance::health` collects the observations, and [`protocol::health`] assesses them.
+
+mod history;
+mod report;
+
+pub(crate) use history::{Assessment, History};
+
+use crate::metrics::Metrics;
+use parking_lot::Mutex;
+use protocol::health::{Kind, Level};
+use replica::marker::Marker;
+use report::Commits;
+use std::sync::Arc;
+use storage::wal::disk::Disk;
+
+/// The latest verdict, its history, and the facts that this node contributes to the next verdict.
+pub(crate) struct Health {
+    pub(crate) history: Mutex<History>,
+    /// Why this node cannot send requests to the leader.
+    pub(crate) forwarding_error: Mutex<Option<String>>,
+    metrics: Arc<Metrics>,
+    commits: Mutex<Commits>,
+    /// When the latest backup was stored, in seconds since 1970.
+    last_backup: Mutex<Option<u64>>,
+    backup_marker: Marker,
+}
+
+impl Health {
+    pub(crate) fn new(metrics: Arc<Metrics>, data_dir: Arc<dyn Disk>) -> Health {
+        let backup_marker = Marker::new(data_dir, "last-backup");
+        // The other members know the time too, so an unreadable file does no harm.
+        let last_backup = backup_marker.read().ok().flatten().and_then(|text| text.trim().parse().ok());
+        Health {
+            history: Mutex::default(),
+            forwarding_error: Mutex::default(),
+            metrics,
+            commits: Mutex::default(),
+            last_backup: Mutex::new(last_backup),
+            backup_marker,
+        }
+    }
+
+    /// Returns the latest assessment, or `None` just after the start.
+    pub(crate) fn assessment(&self) -> Option<Arc<Assessment>> {
+        self.history.lock().latest()
+    }
+
+    /// Returns the reason why a write through this node would fail now, according to the verdict.
+    ///
+    /// It leaves out the problems that a node sees directly, such as a missing leader, because the
+    /// verdict learns of their end only seconds later.
+    pub(crate) fn obstacle(&self, node: u64) -> Option<String> {
+        let assessment = self.assessment()?;
+        let problem = assessment.verdict.problems.iter().find(|problem| {
+            let is_direct = matches!(problem.kind, Kind::Unreachable | Kind::UnderRepair | Kind::NotAMember);
+            let is_own = problem.node == Some(node) && problem.level == Level::Degraded && !is_direct;
+            is_own || matches!(problem.kind, Kind::NoWorkingMajority | Kind::Diverged)
+        })?;
+        Some(problem.message.clone())
+    }
+
+    pub(crate) fn last_backup(&self) -> Option<u64> {
+        *self.last_backup.lock()
+    }
+
+    /// Records that a backup was stored at this time, unless a later backup is known.
+    pub(crate) fn record_backup(&self, time: u64) {
+        let mut last_backup = self.last_backup.lock();
+        if *last_backup >= Some(time) {
+            return;
+        }
+        *last_backup = Some(time);
+        let marker = self.backup_marker.clone();
+        // Nothing waits for the write, because the disk may hang.
+        tokio::task::spawn_blocking(move || {
+            if let Err(error) = marker.write(&time.to_string()) {
+                tracing::warn!(%error, "cannot record the time of the latest backup");
+            }
+        });
+    }
+}

@@ -1,0 +1,86 @@
+//! A node's report on its own condition. It never waits for the disk.
+
+use crate::clock::wall_clock_ms;
+use crate::service::ServerHost;
+use raft::{LogIndex, PeerProgress, Replication, Term};
+use replica::driver::DriverStatus;
+use replica::requests::restriction;
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+use transport::proto::operations::{Peer, Report};
+
+/// A peer is silent after this time, or after an election timeout if that is longer.
+const SILENCE_MIN: Duration = Duration::from_secs(3);
+const RECORD_INTERVAL: Duration = Duration::from_millis(500);
+const RECORDS_MAX: usize = 256;
+
+/// When the commit index had which value, from which the lag of a node is measured in time. A lag in
+/// entries would not show a node that is stuck in a quiet cluster.
+#[derive(Default)]
+pub(super) struct Commits {
+    term: Term,
+    records: VecDeque<(Instant, LogIndex)>,
+}
+
+impl Commits {
+    fn record(&mut self, driver: &DriverStatus) {
+        // A new leader first has to find out where its peers are.
+        if std::mem::replace(&mut self.term, driver.term) != driver.term {
+            self.records.clear();
+        }
+        let is_due = |(at, commit): &(Instant, LogIndex)| *commit < driver.commit && at.elapsed() >= RECORD_INTERVAL;
+        if self.records.back().is_none_or(is_due) {
+            self.records.push_back((Instant::now(), driver.commit));
+        }
+        if self.records.len() > RECORDS_MAX {
+            self.records.pop_front();
+        }
+    }
+
+    /// Returns how long at least the entry after `index` has been committed.
+    fn lag_ms(&self, index: LogIndex) -> u64 {
+        self.records.iter().find(|(_, commit)| *commit > index).map_or(0, |(at, _)| milliseconds(at.elapsed()))
+    }
+}
+
+impl ServerHost {
+    /// Returns the report, or `None` if the node is stopping.
+    pub(crate) async fn report(&self) -> Option<Report> {
+        let driver = self.reporter.ask_driver().await?;
+        let (health, vitals) = (&self.health, &self.health.metrics.vitals);
+        let mut commits = health.commits.lock();
+        commits.record(&driver);
+        let silence_max = SILENCE_MIN.max(Duration::from_millis(self.cluster.election_timeout_ms));
+        let peer = |peer: &PeerProgress| Peer {
+            id: peer.id.0,
+            matched: peer.matched.0,
+            behind_ms: commits.lag_ms(peer.matched),
+            silent_ms: (peer.silent_for > silence_max).then(|| milliseconds(peer.silent_for)),
+            needs_snapshot: peer.replication == Replication::Snapshot,
+            has_lost_log: peer.lost,
+        };
+        let (disk, (snapshot_attempts, snapshot_error)) = (vitals.disk.lock().clone(), vitals.snapshots());
+        let (write_buckets, read_buckets) = self.request_times.buckets();
+        Some(Report {
+            now_ms: wall_clock_ms(),
+            disk_wait_ms: milliseconds(vitals.disk_wait()),
+            disk_error: disk.error,
+            disk_room_bytes: disk.room_bytes,
+            is_disk_low: disk.is_low,
+            apply_wait_ms: commits.lag_ms(driver.applied),
+            snapshot_attempts,
+            snapshot_error,
+            forwarding_error: health.forwarding_error.lock().clone(),
+            restriction: restriction(&self.shared.reader().restrictions()).map(|refused| refused.message),
+            access_log_error: self.access_log.error(),
+            last_backup: health.last_backup(),
+            peers: driver.peers.iter().map(peer).collect(),
+            write_buckets,
+            read_buckets,
+        })
+    }
+}
+
+fn milliseconds(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
