@@ -7,7 +7,6 @@ pub(crate) mod init;
 pub(crate) mod inspect;
 pub(crate) mod join;
 pub(crate) mod man;
-mod new_start;
 mod node;
 pub(crate) mod readdress;
 pub(crate) mod recover;

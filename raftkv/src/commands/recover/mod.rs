@@ -8,8 +8,8 @@
 
 mod survivors;
 
-use super::new_start::NewStartArguments;
 use super::node::{NodeArguments, StoppedNode, become_owner, require_disk_space};
+use super::restore::new_start::NewStartArguments;
 use super::{Failure, tell};
 use anyhow::{Context, anyhow};
 use protocol::formats::{date, unix_seconds};

@@ -3,11 +3,13 @@
 //! Every node receives the same state, and an empty log that starts after that state. As with
 //! `init`, no file appears in the output directory until all files are complete.
 
+pub(super) mod new_start;
+
 use super::init::BootstrapArguments;
-use super::new_start::NewStartArguments;
 use super::{Failure, progress_bar, tell};
 use anyhow::{Context, anyhow};
 use backup::{ReadError, Reader};
+use new_start::NewStartArguments;
 use raft::{HardState, LogPosition, Membership, NodeId};
 use raftkv::StartError;
 use raftkv::config::ClusterConfig;

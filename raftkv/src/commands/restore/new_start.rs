@@ -17,7 +17,7 @@ pub(crate) struct NewStartArguments {
 
 impl NewStartArguments {
     /// Returns the starting point of a Raft group whose previous log ended at `last`.
-    pub(super) fn after(&self, last: LogPosition, cluster: &str, membership: Membership) -> NewStart {
+    pub(crate) fn after(&self, last: LogPosition, cluster: &str, membership: Membership) -> NewStart {
         NewStart {
             cluster: cluster.to_owned(),
             membership,
