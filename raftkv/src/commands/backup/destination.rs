@@ -1,10 +1,9 @@
 //! Stores backups in a directory or in an S3-compatible bucket. In both cases, a file appears only
 //! when it is complete.
 
-use anyhow::{Context, bail, ensure};
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::path::Path as ObjectPath;
-use object_store::{ObjectStore, ObjectStoreExt, RetryConfig, WriteMultipart};
+use super::location::Location;
+use super::s3::{Bucket, Multipart};
+use anyhow::Context;
 use pki::atomic_file::AtomicFile;
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -14,25 +13,19 @@ use transport::NewFolder;
 
 /// The name prefix of a file that is still being written.
 const UNFINISHED: &str = ".raftkv-backup-";
-/// S3 requires parts of at least 5 MiB, and accepts at most 10,000 parts.
-const PART_BYTES_MIN: u64 = 5 << 20;
-const PARTS_MAX: u64 = 9_000;
-const PARTS_IN_FLIGHT: usize = 2;
-const RETRIES_MAX: usize = 6;
 
 /// The directory or bucket that stores backups. Its methods block, and must be called in the
 /// context of a Tokio runtime.
 pub(super) enum Destination {
     Folder { path: PathBuf, _lock: File, _new: NewFolder },
-    Bucket { store: AmazonS3, prefix: ObjectPath },
+    Bucket(Bucket),
 }
 
 impl Destination {
     pub(super) fn open(to: &str, with_role: bool) -> anyhow::Result<Destination> {
-        match to.split_once("://") {
-            Some(("s3", bucket_and_prefix)) => Destination::bucket(bucket_and_prefix, with_role),
-            Some(_) => bail!("expected a directory or s3://BUCKET/PREFIX; set the S3 server's address in AWS_ENDPOINT"),
-            None => Destination::folder(to.into()),
+        match Location::parse(to)? {
+            Location::Folder(path) => Destination::folder(path.into()),
+            Location::Bucket { name, prefix } => Bucket::open(name, prefix, with_role).map(Destination::Bucket),
         }
     }
 
@@ -49,35 +42,20 @@ impl Destination {
         Ok(folder)
     }
 
-    fn bucket(bucket_and_prefix: &str, with_role: bool) -> anyhow::Result<Destination> {
-        let (bucket, prefix) = bucket_and_prefix.split_once('/').unwrap_or((bucket_and_prefix, ""));
-        ensure!(!bucket.is_empty(), "expected s3://BUCKET/PREFIX");
-        let retry = RetryConfig { max_retries: RETRIES_MAX, ..RetryConfig::default() };
-        let builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry);
-        // Without access keys, the library would query the cloud's metadata service, and would hang
-        // on machines that have no such service.
-        ensure!(
-            with_role || builder.get_config_value(&AmazonS3ConfigKey::AccessKeyId).is_some(),
-            "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or pass --instance-role"
-        );
-        let is_plain =
-            builder.get_config_value(&AmazonS3ConfigKey::Endpoint).is_some_and(|it| it.starts_with("http://"));
-        ensure!(
-            !is_plain || std::env::var_os("AWS_ALLOW_HTTP").is_some(),
-            "the S3 endpoint does not use TLS; use https://, or set AWS_ALLOW_HTTP=true"
-        );
-        Ok(Destination::Bucket { store: builder.build()?, prefix: ObjectPath::parse(prefix)? })
+    /// Stops sending checksums to a bucket if they may have caused `error`, and returns whether it
+    /// did so.
+    pub(super) fn drop_checksums_after(&mut self, error: &anyhow::Error) -> bool {
+        match self {
+            Destination::Folder { .. } => false,
+            Destination::Bucket(bucket) => bucket.drop_checksums_after(error),
+        }
     }
 
     /// Starts writing a file whose length is approximately `bytes`.
     pub(super) fn create(&self, name: &str, bytes: u64) -> anyhow::Result<Upload> {
         Ok(match self {
             Destination::Folder { path, .. } => Upload::File(AtomicFile::with_prefix(&path.join(name), UNFINISHED)?),
-            Destination::Bucket { store, prefix } => {
-                let upload = wait(store.put_multipart(&object(prefix, name)))?;
-                let part_bytes = PART_BYTES_MIN.max(bytes / PARTS_MAX).try_into()?;
-                Upload::Object(WriteMultipart::new_with_chunk_size(upload, part_bytes))
-            }
+            Destination::Bucket(bucket) => Upload::Object(bucket.create(name, bytes)?),
         })
     }
 
@@ -90,13 +68,7 @@ impl Destination {
                 let _advised = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
                 io::copy(&mut file, out)?;
             }
-            Destination::Bucket { store, prefix } => {
-                let object = object(prefix, name);
-                let bytes = wait(store.head(&object))?.size;
-                for start in (0..bytes).step_by(PART_BYTES_MIN as usize) {
-                    out.write_all(&wait(store.get_range(&object, start..bytes.min(start + PART_BYTES_MIN)))?)?;
-                }
-            }
+            Destination::Bucket(bucket) => bucket.read(name, out)?,
         }
         Ok(())
     }
@@ -106,24 +78,17 @@ impl Destination {
             Destination::Folder { path, .. } => {
                 fs::read_dir(path)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
             }
-            Destination::Bucket { store, prefix } => {
-                let objects = wait(store.list_with_delimiter(Some(prefix)))?.objects;
-                Ok(objects.iter().filter_map(|object| object.location.filename()).map(str::to_owned).collect())
-            }
+            Destination::Bucket(bucket) => bucket.list(),
         }
     }
 
     pub(super) fn remove(&self, name: &str) -> anyhow::Result<()> {
         match self {
             Destination::Folder { path, .. } => fs::remove_file(path.join(name)).map_err(anyhow::Error::from),
-            Destination::Bucket { store, prefix } => wait(store.delete(&object(prefix, name))).map_err(Into::into),
+            Destination::Bucket(bucket) => bucket.remove(name),
         }
         .with_context(|| format!("cannot remove {name}"))
     }
-}
-
-fn object(prefix: &ObjectPath, name: &str) -> ObjectPath {
-    prefix.parts().chain([name.into()]).collect()
 }
 
 pub(super) fn wait<T>(future: impl Future<Output = T>) -> T {
@@ -133,21 +98,20 @@ pub(super) fn wait<T>(future: impl Future<Output = T>) -> T {
 /// A file that is being written.
 pub(super) enum Upload {
     File(AtomicFile),
-    Object(WriteMultipart),
+    Object(Multipart),
 }
 
 impl Upload {
     pub(super) fn publish(self) -> io::Result<()> {
         match self {
             Upload::File(file) => file.publish(),
-            Upload::Object(parts) => Ok(wait(parts.finish()).map(drop)?),
+            Upload::Object(parts) => parts.publish(),
         }
     }
 
     pub(super) fn abort(self) {
         if let Upload::Object(parts) = self {
-            // The caller already has an error to report.
-            let _aborted = wait(parts.abort());
+            parts.abort();
         }
     }
 }
@@ -156,11 +120,7 @@ impl Write for Upload {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Upload::File(file) => file.write(bytes),
-            Upload::Object(parts) => {
-                wait(parts.wait_for_capacity(PARTS_IN_FLIGHT))?;
-                parts.write(bytes);
-                Ok(bytes.len())
-            }
+            Upload::Object(parts) => parts.write(bytes),
         }
     }
 

@@ -6,12 +6,16 @@
 //! stored copy back.
 
 mod destination;
+mod environment;
+mod location;
 mod retention;
+mod s3;
 
 use super::node::{self, NodeArguments};
-use super::{Failure, progress_bar, runtime, tell};
+use super::{Failure, progress_bar, runtime, tell, with_causes};
 use anyhow::{Context, anyhow};
 use backup::{Header, Recipients};
+use clap::Args;
 use client::admin::messages::SnapshotOptions;
 use client::snapshot::{ATTEMPTS_MAX, Download};
 use client::{Client, CredentialPaths, Credentials};
@@ -29,6 +33,7 @@ use xxhash_rust::xxh3::Xxh3;
 #[command(after_help = "With --dir or --config, the command connects to that node with the node's certificate.
 Otherwise it connects to --endpoints with a client certificate.
 For S3, it reads AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT.
+An unknown variable whose name starts with RAFTKV_BACKUP is an error.
 
 Example:
   raftkv backup --dir n1 --to /mnt/backups --keep 48
@@ -66,13 +71,17 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
+    let variables = std::env::vars_os().map(|(name, _)| name.to_string_lossy().into_owned());
+    environment::refuse_unknown(&Arguments::augment_args(clap::Command::new("backup")), variables)
+        .map_err(|cause| Failure::new(USAGE, cause))?;
     let (to, runtime) = (&arguments.to, runtime()?);
     let _context = runtime.enter();
     let recipients = (!arguments.recipients.is_empty()).then(|| Recipients::parse(&arguments.recipients)).transpose();
     let recipients = recipients.map_err(|cause| Failure::new(USAGE, anyhow!("--recipient: {cause}")))?;
     let client = client(arguments)?;
     let destination = Destination::open(to, arguments.instance_role);
-    let destination = destination.map_err(|cause| Failure::new(USAGE, cause.context(format!("cannot use {to}"))))?;
+    let mut destination =
+        destination.map_err(|cause| Failure::new(USAGE, cause.context(format!("cannot use {to}"))))?;
     let check = arguments.check || arguments.keep.is_some();
 
     let mut attempt = 1;
@@ -83,6 +92,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         match stored {
             Err(error) if error.is::<client::Error>() && attempt < ATTEMPTS_MAX => {
                 tell(&format!("{error}; restarting the download"))
+            }
+            Err(error) if destination.drop_checksums_after(&error) => {
+                tell(&format!("{}; retrying without checksums, which some S3 servers reject", with_causes(&error)))
             }
             stored => break stored.with_context(|| format!("no backup was stored in {to}, and none was removed"))?,
         }
@@ -98,6 +110,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             return Err(Failure::new(CORRUPTION, anyhow!("the new backup was corrupted in {to}; check that storage")));
         }
     }
+    wait(client.record_backup());
     writeln!(io::stdout(), "{}/{name}", to.trim_end_matches('/'))?;
     let Some(keep) = arguments.keep else { return Ok(()) };
     for old in retention::backups_to_delete(&destination.list()?, &name, keep.get()) {

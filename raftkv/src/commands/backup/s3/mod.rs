@@ -1,0 +1,134 @@
+//! Stores backups in an S3-compatible bucket.
+//!
+//! The library's defaults suit a fast link to Amazon's S3. A backup runs unattended, often over a
+//! slow link to another vendor's server, so it waits longer and uses only the core of the S3 API.
+
+mod multipart;
+mod retry;
+
+pub(super) use multipart::Multipart;
+
+use super::destination::wait;
+use anyhow::{anyhow, ensure};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
+use object_store::path::Path as ObjectPath;
+use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, RetryConfig};
+use retry::retrying;
+use std::env;
+use std::io::Write;
+
+/// The limits for one attempt at a request, unless the variable is set. Two parts share the link,
+/// so ten minutes are enough at 150 kbit/s. TCP detects a dead connection much earlier. The limit
+/// for connecting includes the DNS lookup.
+const TIMEOUTS: [(&str, ClientConfigKey, &str); 2] =
+    [("AWS_TIMEOUT", ClientConfigKey::Timeout, "10m"), ("AWS_CONNECT_TIMEOUT", ClientConfigKey::ConnectTimeout, "30s")];
+/// A backup is read back in pieces of this size.
+const READ_BYTES: u64 = 5 << 20;
+
+/// A prefix in a bucket. Its methods block, and must be called in the context of a Tokio runtime.
+pub(super) struct Bucket {
+    store: AmazonS3,
+    prefix: ObjectPath,
+    /// The same settings without checksums, unless the operator has chosen whether to send them.
+    without_checksums: Option<AmazonS3>,
+}
+
+impl Bucket {
+    pub(super) fn open(name: &str, prefix: &str, with_role: bool) -> anyhow::Result<Bucket> {
+        let builder = with_settings(AmazonS3Builder::from_env().with_bucket_name(name), |name| env::var(name).ok());
+        let setting = |key| builder.get_config_value(&key);
+        // Without access keys, the library would query the cloud's metadata service, and would hang
+        // on machines that have no such service.
+        ensure!(
+            with_role || setting(AmazonS3ConfigKey::AccessKeyId).is_some(),
+            "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or pass --instance-role"
+        );
+        let endpoint = setting(AmazonS3ConfigKey::S3Endpoint).or_else(|| setting(AmazonS3ConfigKey::Endpoint));
+        ensure!(
+            !endpoint.is_some_and(|it| it.starts_with("http://")) || env::var_os("AWS_ALLOW_HTTP").is_some(),
+            "the S3 endpoint does not use TLS; use https://, or set AWS_ALLOW_HTTP=true"
+        );
+        let is_chosen = setting(AmazonS3ConfigKey::Checksum).is_some()
+            || env::var("AWS_REQUEST_CHECKSUM_CALCULATION").is_ok_and(|it| it.eq_ignore_ascii_case("when_required"));
+        let (prefix, store) = (ObjectPath::parse(prefix)?, build(builder.clone())?);
+        if is_chosen {
+            return Ok(Bucket { store, prefix, without_checksums: None });
+        }
+        let with_checksums = build(builder.with_checksum_algorithm(Checksum::SHA256))?;
+        Ok(Bucket { store: with_checksums, prefix, without_checksums: Some(store) })
+    }
+
+    /// Stops sending checksums if they may have caused `error`, and returns whether it did so.
+    /// Servers without checksums reject them at different steps and with different messages.
+    pub(super) fn drop_checksums_after(&mut self, error: &anyhow::Error) -> bool {
+        let Some(store) = self.without_checksums.take_if(|_| retry::is_not_understood(error)) else { return false };
+        self.store = store;
+        true
+    }
+
+    /// Starts writing an object whose length is approximately `bytes`.
+    pub(super) fn create(&self, name: &str, bytes: u64) -> anyhow::Result<Multipart> {
+        Multipart::begin(self.store.clone(), self.object(name), bytes)
+    }
+
+    pub(super) fn read(&self, name: &str, out: &mut impl Write) -> anyhow::Result<()> {
+        let object = self.object(name);
+        let bytes = wait(retrying(|| self.store.head(&object)))?.size;
+        for start in (0..bytes).step_by(READ_BYTES as usize) {
+            out.write_all(&wait(retrying(|| self.store.get_range(&object, start..bytes.min(start + READ_BYTES))))?)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn list(&self) -> anyhow::Result<Vec<String>> {
+        let objects = wait(retrying(|| self.store.list_with_delimiter(Some(&self.prefix))))?.objects;
+        Ok(objects.iter().filter_map(|object| object.location.filename()).map(str::to_owned).collect())
+    }
+
+    pub(super) fn remove(&self, name: &str) -> anyhow::Result<()> {
+        let object = self.object(name);
+        match wait(retrying(|| self.store.delete(&object))) {
+            // An earlier attempt, or the backup of another node, has removed the object.
+            Err(object_store::Error::NotFound { .. }) => Ok(()),
+            removed => Ok(removed?),
+        }
+    }
+
+    fn object(&self, name: &str) -> ObjectPath {
+        self.prefix.parts().chain([name.into()]).collect()
+    }
+}
+
+fn with_settings(mut builder: AmazonS3Builder, variable: impl Fn(&str) -> Option<String>) -> AmazonS3Builder {
+    for (name, key, default) in TIMEOUTS {
+        builder = builder.with_config(AmazonS3ConfigKey::Client(key), variable(name).unwrap_or_else(|| default.into()));
+    }
+    // Many servers lack the request that deletes several objects.
+    builder.with_disable_bulk_delete(true).with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
+}
+
+fn build(builder: AmazonS3Builder) -> anyhow::Result<AmazonS3> {
+    builder.build().map_err(|error| {
+        let error = anyhow::Error::from(error);
+        if format!("{error:#}").contains("No CA certificates") {
+            anyhow!("this machine has no CA certificates; install the package ca-certificates, or set SSL_CERT_FILE")
+        } else {
+            error
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_may_take_ten_minutes_unless_the_operator_sets_a_limit() {
+        let timeout = |set: Option<&str>| {
+            with_settings(AmazonS3Builder::new(), |_| set.map(str::to_owned))
+                .get_config_value(&AmazonS3ConfigKey::Client(ClientConfigKey::Timeout))
+        };
+        assert_eq!(timeout(None).as_deref(), Some("10m"));
+        assert_eq!(timeout(Some("1h")).as_deref(), Some("1h"));
+    }
+}
