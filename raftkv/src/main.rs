@@ -25,6 +25,8 @@ enum Command {
     Init(commands::init::Arguments),
     /// Run one node
     Start(commands::start::Arguments),
+    /// Check a node's configuration, certificates, ports and disk before a start or a restart
+    Check(commands::check::Arguments),
     /// Join a running cluster with a token, and run the new node
     Join(commands::join::Arguments),
     /// Store a backup in a directory or in S3, and remove old backups
@@ -56,6 +58,7 @@ fn main() {
     let outcome = match command {
         Command::Init(arguments) => commands::init::run(&arguments),
         Command::Start(arguments) => commands::start::run(&arguments),
+        Command::Check(arguments) => commands::check::run(&arguments),
         Command::Join(arguments) => commands::join::run(&arguments),
         Command::Backup(arguments) => commands::backup::run(&arguments),
         Command::Restore(arguments) => commands::restore::run(&arguments),

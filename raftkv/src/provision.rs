@@ -127,12 +127,23 @@ impl Founding {
     /// Writes everything except the contents of the data directories. The caller must finish the
     /// returned directory.
     pub fn begin(&self, out: &Path, nodes: &[NodeSpec]) -> anyhow::Result<NewDirectory> {
+        let authority = Authority::create_with(&self.cluster.id.parse()?, self.algorithm);
+        self.begin_with(out, nodes, &authority.context("cannot create the certificate authority")?, NodeId(1))
+    }
+
+    /// Like [`begin`](Founding::begin), with an existing CA, and with member IDs from `first_id`.
+    #[doc(hidden)]
+    pub fn begin_with(
+        &self,
+        out: &Path,
+        nodes: &[NodeSpec],
+        authority: &Authority,
+        first_id: NodeId,
+    ) -> anyhow::Result<NewDirectory> {
         refuse_existing(out)?;
-        let cluster = ClusterConfig { joining: false, members: members(nodes)?, ..self.cluster.clone() };
-        let authority = Authority::create_with(&cluster.id.parse()?, self.algorithm);
-        let authority = authority.context("cannot create the certificate authority")?;
+        let cluster = ClusterConfig { joining: false, members: members(nodes, first_id)?, ..self.cluster.clone() };
         let directory = NewDirectory::begin(out).with_context(|| format!("cannot create {}", out.display()))?;
-        write_all(&directory.unfinished(), &authority, &cluster, nodes, self.lifetime)?;
+        write_all(&directory.unfinished(), authority, &cluster, nodes, self.lifetime)?;
         Ok(directory)
     }
 }
@@ -180,7 +191,7 @@ fn refuse_existing(out: &Path) -> anyhow::Result<()> {
     bail!("{} exists and is not empty; choose another --dir (nothing was overwritten)", out.display())
 }
 
-fn members(nodes: &[NodeSpec]) -> anyhow::Result<Vec<MemberConfig>> {
+fn members(nodes: &[NodeSpec], first_id: NodeId) -> anyhow::Result<Vec<MemberConfig>> {
     if nodes.is_empty() || nodes.len() > 7 {
         bail!(
             "{} nodes were given, but one to seven are allowed (three or five are recommended); pass --node \
@@ -205,7 +216,7 @@ fn members(nodes: &[NodeSpec]) -> anyhow::Result<Vec<MemberConfig>> {
         }
     }
     let member = |(position, node): (usize, &NodeSpec)| MemberConfig {
-        id: position as u64 + 1,
+        id: first_id.0 + position as u64,
         name: node.name.clone(),
         client: format!("{}:{}", node.host, node.port),
         peer: format!("{}:{}", node.host, node.port + 1),

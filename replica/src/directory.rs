@@ -98,6 +98,13 @@ impl MemberDirectory {
         self.id_max / IDS_PER_EPOCH
     }
 
+    /// Returns the first ID that is assigned in `epoch`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn first_id_of_epoch(epoch: u64) -> NodeId {
+        NodeId(epoch * IDS_PER_EPOCH + 1)
+    }
+
     /// Returns the directory of the next epoch, which has one member. Every other node counts as
     /// removed, even a node that this directory does not list.
     #[must_use]

@@ -1,6 +1,7 @@
 //! The binary's commands, each in its own module, and the helpers that they share.
 
 pub(crate) mod backup;
+pub(crate) mod check;
 pub(crate) mod completions;
 pub(crate) mod demo;
 pub(crate) mod init;

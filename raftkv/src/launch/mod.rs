@@ -3,6 +3,7 @@
 //! a different way.
 
 pub mod ports;
+pub mod preflight;
 
 use crate::api::status_page::fetch_status;
 use std::ffi::OsStr;

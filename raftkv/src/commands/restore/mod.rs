@@ -4,12 +4,14 @@
 //! `init`, no file appears in the output directory until all files are complete.
 
 pub(super) mod new_start;
+mod old_ca;
 
 use super::init::BootstrapArguments;
 use super::{Failure, progress_bar, tell};
 use anyhow::{Context, anyhow};
-use backup::{ReadError, Reader};
+use backup::{Contents, ReadError, Reader};
 use new_start::NewStartArguments;
+use old_ca::OldCa;
 use raft::{HardState, LogPosition, Membership, NodeId};
 use raftkv::StartError;
 use raftkv::config::ClusterConfig;
@@ -19,7 +21,9 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 use storage::identity::{DataDirectory, Identity};
-use storage::state::{RocksEngine, RocksOptions, StateError, StateMachine, StateStore, StoreError, Summary};
+use storage::state::{
+    AuditSettings, RocksEngine, RocksOptions, StateError, StateMachine, StateStore, StoreError, Summary,
+};
 use storage::wal::{LogConfig, LogStore, LogWrite, Preparation, SegmentedLog};
 use transport::NewDirectory;
 
@@ -38,13 +42,19 @@ const RECORD: &str = "restored.txt";
 
 #[derive(clap::Args)]
 #[command(after_help = "Example:
-  raftkv restore backup.snapshot --dir out --node n1=10.0.0.1 --node n2=10.0.0.2 --node n3=10.0.0.3")]
+  raftkv restore backup.snapshot --dir out --node n1=10.0.0.1 --node n2=10.0.0.2 --node n3=10.0.0.3
+  raftkv restore backup.snapshot --ca-dir old/ca --dir out --node n1=10.0.0.1")]
 pub(crate) struct Arguments {
-    /// A file from `raftkv-cli snapshot save` or `raftkv backup`
+    /// A file from `raftkv backup`, `raftkv-cli snapshot save`, or `etcdctl snapshot save` against a
+    /// raftkv node
     file: PathBuf,
     /// For an encrypted backup: the file that contains the secret key, as written by age-keygen
     #[arg(long, value_name = "FILE")]
     identity: Option<PathBuf>,
+    /// Keep the old cluster's name and its CA, which is in this directory, so that clients need no
+    /// new files. All old members must be stopped
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["cluster", "algorithm"])]
+    ca_dir: Option<PathBuf>,
     /// Restore even if, by this machine's clock, the backup is more than a year old or is dated in
     /// the future
     #[arg(long)]
@@ -63,6 +73,7 @@ struct Prepared {
     /// The users with the role `root`. Empty unless access control is on and `admin`, the user of
     /// the new certificate, lacks that role.
     other_roots: Vec<String>,
+    was_audited: bool,
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
@@ -72,21 +83,21 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     if !arguments.trust_clock {
         check_clock(&contents.created)?;
     }
+    let old_ca = arguments.ca_dir.as_deref().map(|path| OldCa::load(path, &contents.cluster)).transpose()?;
     let mut founding = arguments.founding.founding(ClusterSettings::default());
-    let cluster = founding.cluster.id.clone();
-    if cluster == contents.cluster {
-        let cause =
-            anyhow!("the backup is from cluster {cluster}, and a restored cluster needs another name; omit --cluster");
+    let cluster = if old_ca.is_some() { contents.cluster.clone() } else { founding.cluster.id.clone() };
+    if old_ca.is_none() && cluster == contents.cluster {
+        let cause = anyhow!(
+            "the backup is from cluster {cluster}, and a restored cluster needs another name; omit --cluster, and \
+             pass --ca-dir to keep both the name and the CA"
+        );
         return Err(Failure::new(USAGE, cause));
     }
-    let settings = serde_json::from_value(contents.settings)
+    let settings: ClusterConfig = serde_json::from_value(contents.settings.clone())
         .context("the backup contains settings from a newer version of raftkv")?;
+    let old_addresses: Vec<String> = settings.members.iter().map(|member| member.client.clone()).collect();
     founding.cluster = ClusterConfig { id: cluster.clone(), ..settings };
-    let members: String = nodes.iter().map(|it| format!(" {}={}:{}", it.name, it.host, it.port)).collect();
-    let record = format!(
-        "Revision {} of cluster {}, taken {}, for{members}\n",
-        contents.revision, contents.cluster, contents.created
-    );
+    let record = record(&contents, arguments);
     if NewDirectory::clean_up(out).with_context(|| format!("cannot use {}", out.display()))?
         && fs::read_to_string(out.join(RECORD)).is_ok_and(|found| found == record)
     {
@@ -96,42 +107,66 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         ));
         return Ok(());
     }
-    let directory = founding.begin(out, nodes).map_err(|error| Failure::new(USAGE, error))?;
+    let directory = old_ca.as_ref().map_or_else(|| founding.begin(out, nodes), |ca| ca.begin(&founding, out, nodes));
+    let directory = directory.map_err(|error| Failure::new(USAGE, error))?;
 
     let unpacked = directory.unfinished().join(UNPACKED);
     fs::create_dir(&unpacked).with_context(|| format!("cannot create {}", unpacked.display()))?;
     let bar = progress_bar(reader.header().file_bytes());
     reader.unpack(&unpacked, |bytes| bar.set_position(bytes)).map_err(|cause| unreadable(file, &cause))?;
     bar.set_message("checking");
-    let prepared = prepare(&unpacked, &cluster, arguments);
-    let prepared = prepared.map_err(|source| StartError::Store(StoreError::State { path: file.clone(), source }))?;
-    for (node, id) in nodes.iter().zip(1..) {
+    let ids = (old_ca.as_ref().map_or(1, |ca| ca.first_id().0)..).map(NodeId);
+    let prepared = prepare(&unpacked, &cluster, arguments, |old| match &old_ca {
+        Some(ca) => ca.succeed(old, &old_addresses, &directory.unfinished(), nodes),
+        None => Ok(Membership::new(ids.clone().take(nodes.len()))),
+    })?;
+    for (node, id) in nodes.iter().zip(ids) {
         bar.set_message(format!("writing {}", node.name));
         let data = directory.unfinished().join(&node.name).join("data");
-        write_data(&data, &Identity { cluster: cluster.clone(), node: NodeId(id) }, &unpacked, prepared.position)
-            .context(
-                "nothing was restored; a restore needs disk space for one copy of the backup per node, plus one \
+        write_data(&data, &Identity { cluster: cluster.clone(), node: id }, &unpacked, prepared.position).context(
+            "nothing was restored; a restore needs disk space for one copy of the backup per node, plus one \
                  more copy",
-            )?;
+        )?;
     }
     fs::remove_dir_all(&unpacked)?;
     let noted = pki::atomic_file::replace(&directory.unfinished().join(RECORD), &record);
     noted.and_then(|()| directory.finish()).with_context(|| format!("cannot create {}", out.display()))?;
     drop(bar);
+    print_summary(&contents, &cluster, &prepared, arguments);
+    Ok(())
+}
 
+/// Returns the contents of the file [`RECORD`].
+fn record(Contents { revision, cluster, created, .. }: &Contents, arguments: &Arguments) -> String {
+    let nodes = arguments.founding.nodes.iter();
+    let members: String = nodes.map(|it| format!(" {}={}:{}", it.name, it.host, it.port)).collect();
+    let ca = if arguments.ca_dir.is_some() { ", with the old CA" } else { "" };
+    format!("Revision {revision} of cluster {cluster}, taken {created}, for{members}{ca}\n")
+}
+
+fn print_summary(contents: &Contents, cluster: &str, prepared: &Prepared, arguments: &Arguments) {
     tell(&format!(
         "Restored {} keys from revision {} of cluster {}, taken {}. Revisions continue from {}.",
         prepared.keys, contents.revision, contents.cluster, contents.created, prepared.revision
     ));
-    arguments.founding.print_next_steps(&cluster);
-    tell("The CA is new, so every client needs a new certificate: raftkv-cli user certificate NAME");
+    arguments.founding.print_next_steps(cluster);
+    if arguments.ca_dir.is_some() {
+        tell(
+            "The CA is the same, so clients keep their files. Access that was withdrawn after the backup is valid again.\n\
+             Delete the data of the old members: this cluster rejects them, but clients would still trust them.",
+        );
+    } else {
+        tell("The CA is new, so every client needs a new certificate: raftkv-cli user certificate NAME");
+    }
+    if prepared.was_audited {
+        tell("Auditing is disabled in the restored cluster. To enable it: raftkv-cli audit enable");
+    }
     if !prepared.other_roots.is_empty() {
         tell(&format!(
             "Access control is enabled, and the user admin does not have the role root. These users have the role root: {}",
             prepared.other_roots.join(", ")
         ));
     }
-    Ok(())
 }
 
 /// With a wrong clock, no other machine would accept the new certificates.
@@ -149,15 +184,24 @@ fn check_clock(created: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-fn prepare(unpacked: &Path, cluster: &str, arguments: &Arguments) -> Result<Prepared, StateError> {
-    let keys = Summary::of(unpacked, true)?.keys_estimate;
-    let machine = StateMachine::open_existing(RocksEngine::open(unpacked, &RocksOptions::SMALL)?)?;
+/// `members_after` returns the new membership, given the membership in the backup.
+fn prepare(
+    unpacked: &Path,
+    cluster: &str,
+    arguments: &Arguments,
+    members_after: impl FnOnce(&Membership) -> Result<Membership, Failure>,
+) -> Result<Prepared, Failure> {
+    let unusable = |source| StartError::Store(StoreError::State { path: arguments.file.clone(), source });
+    let keys = Summary::of(unpacked, true).map_err(unusable)?.keys_estimate;
+    let engine = RocksEngine::open(unpacked, &RocksOptions::SMALL).map_err(StateError::from);
+    let machine = engine.and_then(StateMachine::open_existing).map_err(unusable)?;
     let access = machine.access().clone();
     let is_other_root = |user: &&str| access.is_on() && access.is_root(user) && !access.is_root("admin");
     let other_roots = access.users().map(|(user, _)| user).filter(is_other_root).map(str::to_owned).collect();
-    let members = Membership::new((1..=arguments.founding.nodes.len() as u64).map(NodeId));
-    let start = arguments.start.after(machine.applied(), cluster, members);
-    Ok(Prepared { position: start.position, revision: machine.start_anew(&start)?, keys, other_roots })
+    let was_audited = AuditSettings::of(machine.membership()).is_some_and(|audit| audit.is_on());
+    let start = arguments.start.after(machine.applied(), cluster, members_after(machine.membership())?);
+    let revision = machine.start_anew(&start).map_err(unusable)?;
+    Ok(Prepared { position: start.position, revision, keys, other_roots, was_audited })
 }
 
 fn write_data(data: &Path, identity: &Identity, state: &Path, position: LogPosition) -> anyhow::Result<()> {

@@ -1,0 +1,84 @@
+//! Checks that the node can write to its data directory, and that the disk has space.
+
+use super::report::Section;
+use anyhow::anyhow;
+use raftkv::Config;
+use rustix::fs::{Access, access, statfs, statvfs};
+use rustix::io::Errno;
+use std::fs;
+use std::path::Path;
+
+/// The type of a file system in memory (statfs(2)).
+const TMPFS_MAGIC: u32 = 0x0102_1994;
+/// A disk with less than this share of free space is nearly full.
+const FREE_PERCENT_MIN: u64 = 10;
+
+/// Returns whether the files of the data directory are accessible.
+pub(super) fn check(config: &Config, section: &mut Section<'_>) -> bool {
+    let data = &config.node.data_dir;
+    // The node creates its data directory, but not the parents.
+    let parent = data.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let folder = if data.exists() { data } else { parent };
+    if !folder.is_dir() {
+        let advice = "create the directory, or correct node.data_dir or --data-dir";
+        section.error(anyhow!("{} is not a directory; {advice}", folder.display()));
+        return false;
+    }
+    let is_usable = require(folder, Access::READ_OK | Access::WRITE_OK | Access::EXEC_OK)
+        .and_then(|()| require(&data.join("LOCK"), Access::READ_OK | Access::WRITE_OK))
+        .and_then(|()| require_below(&data.join("wal"), Access::READ_OK | Access::WRITE_OK))
+        .and_then(|()| require_below(&data.join("state"), Access::READ_OK));
+    if let Err(error) = is_usable {
+        section.error(error);
+        return false;
+    }
+    check_space(config, folder, section);
+    if statfs(folder).is_ok_and(|disk| i128::from(disk.f_type) == i128::from(TMPFS_MAGIC)) {
+        section.warning(format!("{} is in memory (tmpfs), so a reboot loses the data; use a disk", folder.display()));
+    }
+    true
+}
+
+/// A missing file passes, because a running node removes files at any time.
+fn require(path: &Path, needed: Access) -> anyhow::Result<()> {
+    let (path, found, user) = (path.display(), access(path, needed), rustix::process::getuid().as_raw());
+    match found {
+        Ok(()) | Err(Errno::NOENT) => Ok(()),
+        Err(Errno::ROFS) => {
+            Err(anyhow!("{path} is on a read-only file system; check the disk, and mount it for writing"))
+        }
+        Err(cause) => Err(anyhow!("user {user} cannot use {path}: {cause}; correct its owner and mode")),
+    }
+}
+
+/// Requires full access to `path` and all directories below it, and `for_files` to their files.
+fn require_below(path: &Path, for_files: Access) -> anyhow::Result<()> {
+    if !path.is_dir() {
+        return require(path, for_files);
+    }
+    require(path, Access::READ_OK | Access::WRITE_OK | Access::EXEC_OK)?;
+    // A directory that is a mount point has a `lost+found`, which belongs to root.
+    let mut entries = fs::read_dir(path).into_iter().flatten().flatten().filter(|it| it.file_name() != "lost+found");
+    entries.try_for_each(|entry| require_below(&entry.path(), for_files))
+}
+
+fn check_space(config: &Config, folder: &Path, section: &mut Section<'_>) {
+    let disk = match statvfs(folder) {
+        Ok(disk) => disk,
+        Err(cause) => return section.warning(format!("cannot find the free space of {}: {cause}", folder.display())),
+    };
+    let [free_mib, size_mib] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize) >> 20);
+    // A new log begins with two segments. An existing log must be able to add a segment.
+    let segments = if config.node.data_dir.join("wal").exists() { 1 } else { 2 };
+    let needed_mib = segments * config.storage.log_segment_mib;
+    let space = format!("{} has {free_mib} of {size_mib} MiB free", folder.display());
+    if free_mib < needed_mib {
+        section.error(anyhow!("{space}, but the log needs {needed_mib} MiB; free disk space, or enlarge the disk"));
+    } else if disk.f_files > 0 && disk.f_favail == 0 {
+        section.error(anyhow!("{space}, but no free inodes; remove other files from this disk"));
+    } else if free_mib * 100 < size_mib * FREE_PERCENT_MIN {
+        section.warning(format!("{space}, so the disk is nearly full; free disk space, or enlarge the disk"));
+    } else {
+        section.ok(space);
+    }
+}

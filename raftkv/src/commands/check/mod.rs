@@ -1,0 +1,105 @@
+//! `raftkv check`: finds the problems that would keep a node from starting, without starting it.
+//!
+//! The command changes nothing, so it can run while the node does. It reports all problems at once,
+//! and exits with the code that `raftkv start` would use for the first of them.
+
+mod data;
+mod disk;
+mod ports;
+mod report;
+
+use super::Failure;
+use super::node::{NodeArguments, become_owner};
+use anyhow::anyhow;
+use protocol::formats::{date, unix_seconds};
+use raftkv::Settings;
+use raftkv::amnesia::FIRST_START;
+use raftkv::exit::{TLS, USAGE};
+use raftkv::launch::preflight;
+use report::{Report, Section};
+use std::time::SystemTime;
+use storage::identity::{DataDirectory, DirectoryError};
+use tracing_subscriber::EnvFilter;
+
+#[derive(clap::Args)]
+#[command(after_help = "The command changes nothing, and the node may be running. If root runs it, it switches to the
+owner of the data directory. It exits with code 0 if there are only warnings, and otherwise with the
+code that `raftkv start` uses for the first error.
+
+Example:
+  raftkv check --dir n1
+  raftkv check --config /etc/raftkv/raftkv.toml --data-dir /var/lib/raftkv && systemctl restart raftkv")]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    node: NodeArguments,
+}
+
+/// The process that has locked the data directory.
+#[derive(Clone, Copy)]
+struct RunningNode {
+    process: Option<u32>,
+}
+
+pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
+    let settings = arguments.node.load_settings()?;
+    let config = &settings.config;
+    if config.node.data_dir.is_dir() {
+        // Root can read files that the node cannot.
+        become_owner(config)?;
+    }
+    let running = match DataDirectory::check_unused(&config.node.data_dir) {
+        Err(DirectoryError::InUse { holder, .. }) => Some(RunningNode { process: holder }),
+        // The check of the disk reports a lock that cannot be opened.
+        Ok(()) | Err(_) => None,
+    };
+    let mut report = Report::default();
+    check_configuration(&settings, &arguments.node, &mut report.section("configuration"));
+    check_certificates(&settings, &mut report.section("certificates"));
+    ports::check(config, running, &mut report.section("ports"));
+    if disk::check(config, &mut report.section("disk")) {
+        data::check(config, running, &mut report.section("data"));
+    }
+    report.finish(&config.own_member().name, if running.is_some() { "restart" } else { "start" })
+}
+
+fn check_configuration(settings: &Settings, node: &NodeArguments, section: &mut Section<'_>) {
+    let (config, path) = (&settings.config, node.path());
+    if config.node.data_dir.join(FIRST_START).exists()
+        && let Err(error) = config.check_new(&path)
+    {
+        section.error(Failure::new(USAGE, error));
+    }
+    let level = &config.logging.level;
+    if EnvFilter::try_new(level).is_err() {
+        let cause = anyhow!("logging.level: `{level}` is not a level or filter; use error, warn, info, debug or trace");
+        section.error(Failure::new(USAGE, cause));
+    }
+    if !section.has_errors() {
+        section.ok(format!("{} describes node {} of cluster {}", path.display(), config.node.id, config.cluster.id));
+    }
+    preflight::warnings(settings).into_iter().for_each(|warning| section.warning(warning));
+}
+
+fn check_certificates(settings: &Settings, section: &mut Section<'_>) {
+    let certificates = match preflight::certificates(settings) {
+        Ok(certificates) => certificates,
+        Err(error) => return section.error(error),
+    };
+    if certificates.is_empty() {
+        section.ok("the certificates and keys are usable".to_owned());
+    }
+    let now = unix_seconds(SystemTime::now());
+    for certificate in certificates {
+        let (name, expiry) = (certificate.name, date(certificate.expires));
+        match certificate.advice {
+            Some(advice) if certificate.expires < now => {
+                section.error(Failure::new(
+                    TLS,
+                    anyhow!("the {name} certificate expired at {expiry}; next step: {advice}"),
+                ));
+            }
+            Some(advice) => section.warning(format!("the {name} certificate expires at {expiry}; next step: {advice}")),
+            None => section.ok(format!("the {name} certificate is valid until {expiry}")),
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! Checks that the node can bind its ports, or already holds them.
+
+use super::RunningNode;
+use super::report::Section;
+use anyhow::anyhow;
+use raftkv::Config;
+use rustix::io::Errno;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+/// The state of a listening socket in `/proc/net/tcp`.
+const TCP_LISTEN: &str = "0A";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Protocol {
+    Udp,
+    Tcp,
+}
+
+/// A row of the kernel's table of sockets (proc_net(5)).
+struct Socket {
+    address: SocketAddr,
+    user: u32,
+    inode: u64,
+}
+
+pub(super) fn check(config: &Config, running: Option<RunningNode>, section: &mut Section<'_>) {
+    let ports = [
+        ("node.listen_client, UDP", Protocol::Udp, Some(config.listen_client())),
+        ("node.listen_peer, UDP", Protocol::Udp, Some(config.listen_peer())),
+        ("node.listen_http, TCP", Protocol::Tcp, config.node.listen_http),
+        ("node.listen_api, TCP", Protocol::Tcp, config.node.listen_api),
+    ];
+    for (position, (key, protocol, address)) in ports.into_iter().enumerate() {
+        let Some(address) = address else { continue };
+        let mut earlier = ports[..position].iter();
+        if let Some((other, ..)) = earlier.find(|it| it.1 == protocol && it.2.is_some_and(|it| overlap(it, address))) {
+            section.error(anyhow!("{address} ({key}) is also the port of ({other}); give each its own port"));
+            continue;
+        }
+        match bind(protocol, address) {
+            Ok(()) => section.ok(format!("{address} ({key}) is free")),
+            Err(error)
+                if error.kind() != ErrorKind::AddrNotAvailable
+                    && running.is_some_and(|node| holds(node, &config.node.data_dir, protocol, address)) =>
+            {
+                section.ok(format!("{address} ({key}) is held by the running node"));
+            }
+            Err(error) => section.error(anyhow!("cannot listen on {address} ({key}): {error}; {}", advice(&error))),
+        }
+    }
+}
+
+fn advice(error: &io::Error) -> &'static str {
+    if error.kind() == ErrorKind::AddrInUse {
+        "stop the process that uses the port, which `ss -lntup` shows, or choose another port"
+    } else if error.kind() == ErrorKind::PermissionDenied {
+        "choose a port above 1023, or give the node the capability CAP_NET_BIND_SERVICE"
+    } else {
+        "use an address of this machine, which `ip address` shows"
+    }
+}
+
+/// As in the server, `[::]` falls back to IPv4 on a machine without IPv6.
+fn bind(protocol: Protocol, address: SocketAddr) -> io::Result<()> {
+    let bind = |address: SocketAddr| match protocol {
+        Protocol::Udp => UdpSocket::bind(address).map(drop),
+        Protocol::Tcp => TcpListener::bind(address).map(drop),
+    };
+    match bind(address) {
+        Err(error) if address.ip().is_unspecified() && Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) => {
+            bind((Ipv4Addr::UNSPECIFIED, address.port()).into())
+        }
+        bound => bound,
+    }
+}
+
+/// Whether two sockets of the same protocol cannot have these addresses at the same time.
+fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
+    let covers =
+        |wide: IpAddr, narrow: IpAddr| wide == narrow || wide.is_unspecified() && (wide.is_ipv6() || narrow.is_ipv4());
+    let (one_ip, other_ip) = (one.ip().to_canonical(), other.ip().to_canonical());
+    one.port() == other.port() && one.port() != 0 && (covers(one_ip, other_ip) || covers(other_ip, one_ip))
+}
+
+/// Whether all sockets that are in the way of `address` belong to the node. The configuration may
+/// have changed since the node started, so a running node is not proof enough.
+fn holds(node: RunningNode, data_dir: &Path, protocol: Protocol, address: SocketAddr) -> bool {
+    let Ok(lock) = data_dir.join("LOCK").canonicalize() else { return false };
+    let open = node.process.map(open_files).filter(|open| open.contains(&lock));
+    let is_own = |socket: &Socket| match &open {
+        Some(open) => open.contains(&PathBuf::from(format!("socket:[{}]", socket.inode))),
+        // The sandbox of the systemd unit and PID namespaces hide the node's files. The user who
+        // has opened a socket is still visible.
+        None => lock.metadata().is_ok_and(|lock| lock.uid() == socket.user),
+    };
+    let mut in_the_way = sockets(protocol);
+    in_the_way.retain(|socket| overlap(socket.address, address));
+    !in_the_way.is_empty() && in_the_way.iter().all(is_own)
+}
+
+fn open_files(process: u32) -> Vec<PathBuf> {
+    let descriptors = fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();
+    descriptors.filter_map(|descriptor| fs::read_link(descriptor.path()).ok()).collect()
+}
+
+/// Lists the bound UDP sockets or the listening TCP sockets of this network namespace.
+fn sockets(protocol: Protocol) -> Vec<Socket> {
+    let names = if protocol == Protocol::Udp { ["udp", "udp6"] } else { ["tcp", "tcp6"] };
+    let tables = names.map(|name| fs::read_to_string(format!("/proc/self/net/{name}")).unwrap_or_default());
+    tables.iter().flat_map(|table| table.lines()).filter_map(|row| parse_socket(row, protocol)).collect()
+}
+
+fn parse_socket(row: &str, protocol: Protocol) -> Option<Socket> {
+    let [_, local, _, state, _, _, _, user, _, inode, ..] = row.split_whitespace().collect::<Vec<_>>()[..] else {
+        return None;
+    };
+    let (ip, port) = local.split_once(':').filter(|_| protocol == Protocol::Udp || state == TCP_LISTEN)?;
+    // The kernel prints an address as 32-bit words in the machine's byte order.
+    let printed = hex::decode(ip).ok()?;
+    let bytes: Vec<u8> =
+        printed.as_chunks().0.iter().flat_map(|word| u32::from_be_bytes(*word).to_ne_bytes()).collect();
+    let ip = <[u8; 4]>::try_from(&bytes[..]).map(IpAddr::from);
+    let ip = ip.or_else(|_| <[u8; 16]>::try_from(&bytes[..]).map(IpAddr::from)).ok()?;
+    let address = SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?);
+    Some(Socket { address, user: user.parse().ok()?, inode: inode.parse().ok()? })
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+    use super::*;
+
+    #[test]
+    fn a_wildcard_overlaps_the_addresses_that_it_listens_on() {
+        for (one, other, expected) in [
+            ("[::]:1", "127.0.0.1:1", true),
+            ("127.0.0.1:1", "0.0.0.0:1", true),
+            ("[::ffff:127.0.0.1]:1", "127.0.0.1:1", true),
+            ("0.0.0.0:1", "[::1]:1", false),
+            ("127.0.0.1:1", "127.0.0.2:1", false),
+            ("[::]:1", "[::]:2", false),
+        ] {
+            assert_eq!(overlap(one.parse().unwrap(), other.parse().unwrap()), expected, "{one} {other}");
+        }
+    }
+
+    #[test]
+    fn a_node_whose_files_are_hidden_is_recognized_by_its_user() {
+        let (folder, socket) = (tempfile::tempdir().unwrap(), UdpSocket::bind("127.0.0.1:0").unwrap());
+        fs::write(folder.path().join("LOCK"), "").unwrap();
+        let (node, address) = (RunningNode { process: None }, socket.local_addr().unwrap());
+        assert!(holds(node, folder.path(), Protocol::Udp, address));
+        assert!(!holds(node, folder.path(), Protocol::Udp, SocketAddr::new([127, 0, 0, 2].into(), address.port())));
+    }
+}

@@ -1,0 +1,20 @@
+//! The validation that a node performs when it starts, for `raftkv check`.
+
+use crate::config::Settings;
+use crate::node::certificates::Certificates;
+use replica::error::StartError;
+use transport::proto::admin as wire;
+
+/// Loads the certificates and keys that the node would use, and describes the certificates.
+///
+/// # Errors
+/// Fails if the node could not start with these files.
+pub fn certificates(settings: &Settings) -> Result<Vec<wire::Certificate>, StartError> {
+    Ok(Certificates::load(&settings.config, settings.api.https())?.status().certificates)
+}
+
+/// Returns the warnings that the node would log about these settings.
+#[must_use]
+pub fn warnings(settings: &Settings) -> Vec<String> {
+    settings.api.warnings()
+}
