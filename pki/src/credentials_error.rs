@@ -21,8 +21,8 @@ pub enum CredentialsError {
         /// The operating system's error.
         cause: io::Error,
     },
-    /// The file is not PEM, or has the wrong kind of block.
-    #[error("{}: not PEM: expected a block \"BEGIN {expected}\"; check that the file is the right one", path.display())]
+    /// The file is not PEM, has the wrong kind of block, or holds an encrypted key.
+    #[error("{}: {}", path.display(), missing_block(path, expected))]
     NotPem {
         /// The file.
         path: PathBuf,
@@ -46,7 +46,7 @@ pub enum CredentialsError {
         certificate: PathBuf,
     },
     /// The certificate was signed by another authority.
-    #[error("{}: not issued by the authority in {}; the files belong to different clusters, or the CA was replaced; if the CA was replaced, run: raftkv-cli cert renew --ca DIR --dir {}", path.display(), authority.display(), folder_of(path).display())]
+    #[error("{}: not issued by the authority in {}; the files belong to different clusters, or the CA was replaced; if the CA was replaced, run: raftkv-cli cert renew --ca DIR --dir {}", path.display(), authority.display(), quoted(folder_of(path)))]
     OtherAuthority {
         /// The certificate's file.
         path: PathBuf,
@@ -54,7 +54,7 @@ pub enum CredentialsError {
         authority: PathBuf,
     },
     /// The certificate has expired.
-    #[error("{}: the certificate has expired, or this machine's clock is ahead; if the clock is right, renew the certificate on the machine that has the CA key: raftkv-cli cert renew --ca DIR --dir {} --trust-clock", path.display(), folder_of(path).display())]
+    #[error("{}: the certificate has expired, or this machine's clock is ahead; if the clock is right, renew the certificate on the machine that has the CA key: raftkv-cli cert renew --ca DIR --dir {} --trust-clock", path.display(), quoted(folder_of(path)))]
     Expired {
         /// The certificate's file.
         path: PathBuf,
@@ -73,6 +73,22 @@ pub enum CredentialsError {
         /// The error in its identity.
         cause: IdentityError,
     },
+}
+
+fn missing_block(path: &Path, expected: &str) -> String {
+    if expected != "PRIVATE KEY" {
+        return format!("not PEM: expected a block \"BEGIN {expected}\"; check that the file is the right one");
+    }
+    format!(
+        "contains no unencrypted private key in PEM; check that the file is the right one, and if the key is \
+         encrypted, decrypt it: openssl pkey -in {} -out NEW-FILE",
+        quoted(path)
+    )
+}
+
+/// Quotes a path for a command that the user may copy into a shell.
+fn quoted(path: &Path) -> String {
+    shell_words::quote(&path.to_string_lossy()).into_owned()
 }
 
 fn folder_of(path: &Path) -> &Path {

@@ -172,7 +172,9 @@ impl Failure {
 
     /// Creates the failure for a key that does not exist, according to the node at `endpoint`.
     pub(crate) fn key_not_found(key: &OsStr, endpoint: &str) -> Failure {
-        let next = if key.as_bytes().ends_with(b"/") {
+        let next = if let Some(prefix) = key.as_bytes().strip_suffix(b"*") {
+            format!("raftkv-cli scan --prefix {}, because * is not a wildcard", quoted(OsStr::from_bytes(prefix)))
+        } else if key.as_bytes().ends_with(b"/") {
             format!("raftkv-cli scan --prefix {}, for the keys that begin with it", quoted(key))
         } else {
             "raftkv-cli scan --keys-only, to see which keys exist".to_owned()
@@ -332,6 +334,13 @@ impl From<Error> for Failure {
 impl From<AccessError> for Failure {
     fn from(error: AccessError) -> Failure {
         let (code, endpoint, cause, next) = match error {
+            // Users and roles do not expire, so a retry cannot succeed.
+            AccessError::Request(Error::TooMany { endpoint, cause }) => (
+                Code::Usage,
+                endpoint,
+                cause,
+                "revoke or delete what is no longer needed, or grant one prefix instead of many keys; see \"Users and roles\" in docs/limits.md",
+            ),
             AccessError::Request(error) => return error.into(),
             AccessError::Unknown { endpoint, cause } => (
                 Code::NotFound,
@@ -394,6 +403,11 @@ fn code_of(error: &Error) -> Code {
 
 impl From<NodeDirectoryError> for Failure {
     fn from(error: NodeDirectoryError) -> Failure {
+        if let NodeDirectoryError::Io { operation: "issue a certificate in", source, .. } = &error {
+            return Failure::usage(source.to_string()).with_next(
+                "choose such a name for both the user and the certificate; a user with another name can log in only with a token or a password",
+            );
+        }
         let next = match &error {
             NodeDirectoryError::Exists { .. } => "--out DIR, with a new or empty directory",
             NodeDirectoryError::Authority { .. } | NodeDirectoryError::OtherCluster { .. } => {

@@ -1,5 +1,6 @@
 //! Exposes the parsers to the fuzz targets in `fuzz/`.
 
+use crate::formats::import::Options;
 use bytes::Bytes;
 use client::Transaction;
 use client::formats::Problem;
@@ -12,7 +13,7 @@ pub fn import(input: impl Read, mut take: impl FnMut(u64, Bytes, Bytes)) -> Resu
         take(line, pair.key, pair.value);
         true
     };
-    crate::formats::import::read(input, None, &mut take)
+    crate::formats::import::read(input, Options::default(), &mut take)
         .map(drop)
         .map_err(|problem| (problem.line, problem.to_string()))
 }

@@ -31,12 +31,13 @@ use commands::cluster::member::MemberCommand;
 use commands::cluster::receipt::ReceiptCommand;
 use commands::cluster::snapshot::SnapshotCommand;
 use commands::coordination::lease::LeaseCommand;
+use commands::kv::import::ImportArguments;
 use commands::local::context::ContextCommand;
 use commands::{access, cluster, coordination, kv, local};
 use connection::globals::Globals;
 use connection::settings;
 use failure::Failure;
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::process::ExitCode;
 
 /// Parses the command line, runs the command and returns the exit code.
@@ -74,6 +75,7 @@ async fn run(command: Command, globals: Globals) -> Result<(), Failure> {
             | Command::Completions(_)
             | Command::Man(_)
             | Command::Login(_)
+            | Command::Import(ImportArguments { dry_run: true, .. })
             | Command::Snapshot(SnapshotCommand::Inspect(_) | SnapshotCommand::Verify(_))
             | Command::Receipt(ReceiptCommand::Verify { .. })
             | Command::Audit(AuditArguments { command: Some(AuditCommand::Verify { .. }), .. })
@@ -85,6 +87,8 @@ async fn run(command: Command, globals: Globals) -> Result<(), Failure> {
         Command::Get(arguments) => kv::get::run(arguments, globals).await,
         Command::Del(arguments) => kv::del::run(arguments, globals).await,
         Command::Scan(arguments) => kv::scan::run(arguments, globals).await,
+        Command::History(arguments) => kv::history::run(arguments, globals).await,
+        Command::Ttl(arguments) => kv::ttl::run(arguments, globals).await,
         Command::Txn(arguments) => kv::txn::run(arguments, globals).await,
         Command::Lease { command } => coordination::lease::run(command.unwrap_or(LeaseCommand::List), globals).await,
         Command::Lock(arguments) => coordination::lock::run(arguments, globals).await,
@@ -120,8 +124,7 @@ async fn run(command: Command, globals: Globals) -> Result<(), Failure> {
 
 fn report(failure: &Failure) -> ExitCode {
     if !failure.code.is_quiet() {
-        // If standard error is closed, the exit code still reports the result.
-        let _written = writeln!(std::io::stderr(), "{failure}");
+        output::print_stderr(&failure.to_string());
     }
     ExitCode::from(failure.code.number())
 }

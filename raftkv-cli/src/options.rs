@@ -1,6 +1,7 @@
 //! Options and value parsers that several commands share.
 
 use crate::failure::{Code, Failure};
+use crate::output::print_stderr;
 use crate::quoting::quoted;
 use bytes::Bytes;
 use clap::builder::{OsStringValueParser, PossibleValue, TypedValueParser};
@@ -9,7 +10,7 @@ use client::formats::{LEASE_ID_MAX, level};
 use client::{LEASE_TTL_MAX, LEASE_TTL_MIN, Level, Range};
 use humantime::format_duration;
 use std::ffi::{OsStr, OsString};
-use std::os::unix::ffi::OsStringExt;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::time::Duration;
 
 /// Parses a duration with a unit.
@@ -56,6 +57,14 @@ pub(crate) struct KeysArguments {
 }
 
 impl KeysArguments {
+    /// Warns if the key or the prefix looks like a pattern. The command would succeed, but it would
+    /// not cover the keys that the user means.
+    pub(crate) fn warn_if_pattern(&self) {
+        if let Some(text) = self.key.as_ref().or(self.prefix.as_ref()) {
+            warn_if_pattern(text);
+        }
+    }
+
     pub(crate) fn range(&self) -> Result<Range, Failure> {
         let bytes = |argument: &OsString| bytes_of(argument.clone());
         match (&self.key, &self.prefix, self.range.as_deref()) {
@@ -64,6 +73,19 @@ impl KeysArguments {
             (None, None, Some(ends)) => range(ends),
             (None, None, None) => unreachable!("clap requires exactly one of key, prefix and range"),
         }
+    }
+}
+
+/// Warns if a key or a prefix ends with `*`, or has `*` as a part of its path.
+pub(crate) fn warn_if_pattern(text: &OsStr) {
+    let bytes = text.as_bytes();
+    if bytes.ends_with(b"*") || bytes.windows(2).any(|pair| pair == b"*/") {
+        let prefix = bytes.split(|byte| *byte == b'*').next().unwrap_or_default();
+        print_stderr(&format!(
+            "warning: the * in {} is an ordinary character, not a wildcard; for all keys with a prefix, use --prefix {}",
+            quoted(text),
+            quoted(OsStr::from_bytes(prefix))
+        ));
     }
 }
 

@@ -11,7 +11,7 @@ use std::fmt::Display;
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
 use terminal_size::Width;
 
-pub(crate) use client::formats::{columns_of, printable};
+pub(crate) use client::formats::{affects_terminal, columns_of, printable};
 
 /// The size of the output buffer.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -26,17 +26,26 @@ const ESCAPED_MAX: usize = 2000;
 pub(crate) struct Output {
     inner: BufWriter<Stdout>,
     is_terminal: bool,
+    is_escaping: bool,
     width: Option<usize>,
 }
 
 impl Output {
+    /// Returns standard output for text that other people can influence, such as keys, values and
+    /// names. A terminal gets that text through [`Escaping`], and a program gets the exact bytes.
+    pub(crate) fn escaping() -> Output {
+        let output = Output::standard();
+        Output { is_escaping: output.is_terminal, ..output }
+    }
+
+    /// Returns standard output that passes control sequences on to a terminal.
     pub(crate) fn standard() -> Output {
         let stdout = io::stdout();
         let is_terminal = stdout.is_terminal();
         let width = terminal_size::terminal_size_of(&stdout).map(|(Width(columns), _)| usize::from(columns));
         // A terminal that does not know its size reports zero.
         let width = width.filter(|columns| *columns > 0);
-        Output { inner: BufWriter::with_capacity(BUFFER_BYTES, stdout), is_terminal, width }
+        Output { inner: BufWriter::with_capacity(BUFFER_BYTES, stdout), is_terminal, is_escaping: false, width }
     }
 
     /// Returns the width of the terminal in columns. Returns `None` if the output is not a
@@ -57,7 +66,8 @@ impl Output {
 
     /// Lets `fill` write to the buffer.
     pub(crate) fn write(&mut self, fill: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> Result<(), Failure> {
-        fill(&mut self.inner).map_err(|cause| failed(&cause))
+        let written = if self.is_escaping { fill(&mut Escaping(&mut self.inner)) } else { fill(&mut self.inner) };
+        written.map_err(|cause| failed(&cause))
     }
 
     /// Flushes the buffer at the end of a command. Without this call, a failed write would go
@@ -69,6 +79,31 @@ impl Output {
     /// Flushes the buffer.
     pub(crate) fn flush(&mut self) -> Result<(), Failure> {
         self.inner.flush().map_err(|cause| failed(&cause))
+    }
+}
+
+/// Escapes everything that is not plain text. Characters are escaped as in JSON, so JSON output keeps
+/// its meaning.
+struct Escaping<W>(W);
+
+impl<W: Write> Write for Escaping<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let mut shown = String::with_capacity(bytes.len());
+        for chunk in bytes.utf8_chunks() {
+            for character in chunk.valid().chars() {
+                if is_plain(character) {
+                    shown.push(character);
+                } else {
+                    shown.push_str(&format!("\\u{:04x}", u32::from(character)));
+                }
+            }
+            shown.extend(chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}")));
+        }
+        self.0.write_all(shown.as_bytes()).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
     }
 }
 
@@ -85,7 +120,7 @@ fn failed(cause: &io::Error) -> Failure {
 /// Prints the single result of a command: `object` if JSON output was requested, and `line`
 /// otherwise.
 pub(crate) fn print_result(globals: &Globals, line: impl Display, object: &Value) -> Result<(), Failure> {
-    let mut output = Output::standard();
+    let mut output = Output::escaping();
     output.write(|out| match globals.output {
         Some(Format::Json) => writeln!(out, "{object}"),
         Some(Format::Table | Format::Plain) | None => writeln!(out, "{line}"),
@@ -99,10 +134,10 @@ pub(crate) fn print_prompt(question: &str) {
     let _written = write!(io::stderr(), "{question}");
 }
 
-/// Prints a message to standard error.
+/// Prints a message to standard error. Messages quote keys and names, so they are escaped.
 pub(crate) fn print_stderr(message: &str) {
     // A closed standard error is not a failure of the command.
-    let _written = writeln!(io::stderr(), "{message}");
+    let _written = Escaping(io::stderr()).write_all(format!("{message}\n").as_bytes());
 }
 
 /// Returns a table without border lines, which people can read and tools such as `cut` can split.
@@ -184,8 +219,11 @@ pub(crate) fn warn_if_escaped(value: &[u8], exactly: &str) {
 
 /// Returns whether a value is UTF-8 without control characters, except for newlines and tabs.
 fn is_plain_text(value: &[u8]) -> bool {
-    let is_plain = |character: char| !character.is_control() || character == '\n' || character == '\t';
     std::str::from_utf8(value).is_ok_and(|text| text.chars().all(is_plain))
+}
+
+fn is_plain(character: char) -> bool {
+    !affects_terminal(character) || character == '\n' || character == '\t'
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Quotes arguments for a shell, so that commands in messages can be copied.
 
+use client::formats::affects_terminal;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
@@ -13,7 +14,7 @@ pub(crate) fn quoted(argument: &OsStr) -> String {
     }
     let dashes = if bytes.starts_with(b"-") { "-- " } else { "" };
     match std::str::from_utf8(bytes) {
-        Ok(text) if !text.contains(char::is_control) => format!("{dashes}'{}'", text.replace('\'', r"'\''")),
+        Ok(text) if !text.contains(affects_terminal) => format!("{dashes}'{}'", text.replace('\'', r"'\''")),
         Ok(_) | Err(_) => format!("{dashes}$'{}'", escaped(bytes)),
     }
 }
@@ -26,7 +27,7 @@ fn escaped(bytes: &[u8]) -> String {
                 '\'' | '\\' => escaped.extend(['\\', character]),
                 '\n' => escaped.push_str("\\n"),
                 '\t' => escaped.push_str("\\t"),
-                _ if character.is_control() => {
+                _ if affects_terminal(character) => {
                     let mut utf8 = [0; 4];
                     // An escape has at most three octal digits, so a digit after it is not taken as
                     // part of it.
@@ -51,6 +52,7 @@ mod tests {
         assert_eq!(of("grün".as_bytes()), "'grün'");
         assert_eq!(of(b"a\x1b[2J"), "$'a\\033[2J'");
         assert_eq!(of(b"it's\n\xff7"), "$'it\\'s\\n\\3777'");
+        assert_eq!(of("\u{202e}".as_bytes()), "$'\\342\\200\\256'");
         assert_eq!(of(b"-\x01"), "-- $'-\\001'");
         let _children = crate::process::supervise::CHILDREN.blocking_lock();
         for bytes in [&b"a\x1b[2J"[..], b"it's\n\xff7\\", "a\u{9b}b 'c'".as_bytes(), b"\xfe\t'"] {

@@ -278,6 +278,13 @@ const FIRST_START_TEXT: &str =
 /// path. In other shells, the script works only when it is sourced from its own directory, and
 /// otherwise prints a hint.
 fn admin_env(endpoints: &[&str]) -> String {
+    // These characters keep their meaning inside double quotes.
+    let escaped = |text: &&str| {
+        ['\\', '"', '$', '`']
+            .iter()
+            .fold((*text).to_owned(), |text, special| text.replace(*special, &format!("\\{special}")))
+    };
+    let endpoints: Vec<String> = endpoints.iter().map(escaped).collect();
     format!(
         "# Source this file: . admin/env (in bash; in other shells, cd to its folder first: . ./env)\n\
          RAFTKV_ADMIN=\"$(cd \"$(dirname \"${{BASH_SOURCE:-./env}}\")\" && pwd)\"\n\

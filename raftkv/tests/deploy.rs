@@ -144,6 +144,25 @@ async fn a_frozen_node_sends_the_watchdog_no_word() {
     assert_eq!(next(&systemd).expect("the node goes on").trim(), "WATCHDOG=1");
 }
 
+#[tokio::test]
+async fn the_reload_of_the_unit_leaves_the_node_running() {
+    let mut cluster = Cluster::provision(1);
+    let path = cluster.folder.path().join("notify");
+    let _systemd = UnixDatagram::bind(&path).expect("a socket can be made");
+    let mut command = Command::new(RAFTKV);
+    command.env("NOTIFY_SOCKET", &path);
+    cluster.nodes[0].start_with(command);
+    cluster.agreed_leader().await;
+
+    let unit = fs::read_to_string(deploy("raftkv.service")).expect("the unit is readable");
+    let reload = unit.lines().find_map(|line| line.strip_prefix("ExecReload=")).expect("the unit has a reload");
+    let pid = cluster.nodes[0].child.as_ref().expect("the node runs").id();
+    cluster.sh(&reload.replace("${MAINPID}", &pid.to_string()));
+    cluster.nodes[0].logs("keeps running after SIGHUP").await;
+    cluster.sh("raftkv-cli put color green");
+    assert!(cluster.nodes[0].stop().success());
+}
+
 /// Reads "→ Overall exposure level for raftkv.service: 1.1 OK" as 11.
 fn exposure_tenths(words: &str) -> Option<u32> {
     let line = words.lines().find(|line| line.contains("Overall exposure level"))?;

@@ -3,6 +3,7 @@
 
 use crate::common::{Cluster, RAFTKV, stderr};
 use raftkv::ports::free_runs_of_three;
+use raftkv::provision::{ClusterSettings, NodeSpec, provision, random_cluster_id};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -220,4 +221,25 @@ async fn the_log_stays_within_its_bound_whatever_the_size_of_its_entries() {
         (status.log_bytes <= (32 + 6 * 4) << 20).then_some(())
     })
     .await;
+}
+
+#[test]
+fn a_host_name_cannot_put_a_command_into_the_env_file() {
+    let cluster = Cluster::provision(1);
+    cluster.says("raftkv init --dir new --node 'n1=$(>ran)'", 2, "a host name cannot contain '$'");
+    // A program that embeds raftkv can describe a node without the parser of the command line.
+    let host = "$(>ran)`>ran`\\\"";
+    let node = NodeSpec { name: "n1".into(), host: host.into(), port: 7420 };
+    provision(&cluster.path("new"), &random_cluster_id(), &[node], ClusterSettings::default()).unwrap();
+    assert_eq!(cluster.sh(". new/admin/env; [ ! -e ran ]; echo \"$RAFTKV_ENDPOINTS\""), format!("{host}:7420"));
+}
+
+#[tokio::test]
+async fn printed_commands_work_for_a_directory_with_a_space() {
+    let cluster = Cluster::provision(1);
+    let printed = cluster.sh("raftkv init --dir 'a b' --node n1=127.0.0.1 2>&1");
+    assert!(printed.contains(". 'a b/admin/env' && "), "{printed}");
+    let _demo = cluster.spawn("raftkv demo --nodes 1 --base-port 0 --dir \"it's here\"", "demo.log");
+    cluster.until("grep Ctrl-C demo.log").await;
+    cluster.sh("eval \"$(grep '^  [.] ' demo.log)\"; raftkv-cli put color green");
 }

@@ -78,6 +78,17 @@ fn check_name(address: &str, host: &str) -> Result<(), String> {
             "`{address}`: `*` is a wildcard, which other machines cannot connect to; write the node's own address, such as 10.0.0.1:7420"
         ));
     }
+    // Addresses appear in scripts and in commands that people copy into a shell.
+    let is_foreign = |character: &char| !character.is_alphanumeric() && !"-_.".contains(*character);
+    if !host.contains(':')
+        && !host.starts_with('[')
+        && let Some(character) = host.chars().find(is_foreign)
+    {
+        return Err(format!(
+            "`{}` is not an address, because a host name cannot contain {character:?}; write HOST:PORT, such as kv1.example.org:7420",
+            address.escape_debug()
+        ));
+    }
     // Resolvers read 10, 0x0 and 10.1 as addresses too.
     let is_number = |part: &str| {
         let hexadecimal = part.strip_prefix("0x").filter(|digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()));

@@ -5,7 +5,7 @@
 //! partly written directory that looks complete. Nothing is overwritten.
 
 use crate::files::authority_directory::{AuthorityDirectory, unusable};
-use crate::{Holder, LEAF_VALIDITY, NewDirectory};
+use crate::{Holder, Identity, LEAF_VALIDITY, NewDirectory};
 use raft::NodeId;
 use std::fs;
 use std::io::{self, Write};
@@ -107,6 +107,11 @@ impl CertificateAuthority {
     /// # Errors
     /// See [`NodeDirectoryError`].
     pub fn write_client_directory(&self, out: &Path, name: &str) -> Result<(), NodeDirectoryError> {
+        Identity::client(self.0.current().cluster().clone(), name).map_err(|cause| NodeDirectoryError::Io {
+            operation: "issue a certificate in",
+            path: out.to_owned(),
+            source: io::Error::new(io::ErrorKind::InvalidInput, cause),
+        })?;
         check_absent(out)?;
         let error = |source| NodeDirectoryError::Io { operation: "create", path: out.to_owned(), source };
         let directory = NewDirectory::begin(out).map_err(error)?;

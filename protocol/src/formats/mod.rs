@@ -19,7 +19,7 @@ mod transaction;
 
 pub use outcome::{asked_parts, branch, outcome_json};
 pub use pairs::{Parts, event_json, key_field, pair_json, value_field, write_event, write_line};
-pub use printable::{columns_of, printable};
+pub use printable::{affects_terminal, columns_of, printable};
 #[doc(hidden)]
 pub use size::human_bytes;
 pub use time::{date, expiry, unix_seconds};

@@ -9,8 +9,18 @@ pub fn columns_of(text: &str) -> usize {
     text.chars().map(|character| character.width().unwrap_or(1).max(1)).sum()
 }
 
-/// Returns bytes as text that is safe for a terminal. Control characters, and bytes that are not
-/// UTF-8, are escaped. The text is cut at `columns_max`.
+/// Returns whether a character can change how a terminal shows the text around it. These are the
+/// control characters, the line and paragraph separators, and the characters with the Unicode
+/// property `Bidi_Control`, which reorder text.
+#[doc(hidden)]
+#[must_use]
+pub fn affects_terminal(character: char) -> bool {
+    character.is_control()
+        || matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Returns bytes as text that is safe for a terminal. Control characters, bidirectional controls,
+/// and bytes that are not UTF-8 are escaped. The text is cut at `columns_max`.
 #[must_use]
 pub fn printable(bytes: &[u8], columns_max: usize) -> String {
     let mut shown = String::new();
@@ -20,7 +30,7 @@ pub fn printable(bytes: &[u8], columns_max: usize) -> String {
     for chunk in bytes.utf8_chunks() {
         let text = chunk.valid().chars().map(|character| match character {
             '\\' => "\\\\".to_owned(),
-            _ if character.is_control() => character.escape_default().to_string(),
+            _ if affects_terminal(character) => character.escape_default().to_string(),
             _ => character.to_string(),
         });
         let other = chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}"));
@@ -48,6 +58,7 @@ mod tests {
     fn nothing_that_is_shown_can_steer_a_terminal() {
         assert_eq!(printable("grün".as_bytes(), 80), "grün");
         assert_eq!(printable(b"a\x1b[31m\n\\\xff", 80), "a\\u{1b}[31m\\n\\\\\\xff");
+        assert_eq!(printable("a\u{202e}b\u{2066}".as_bytes(), 80), "a\\u{202e}b\\u{2066}");
         assert_eq!(printable(b"abcdef", 3), "ab…");
         assert_eq!(printable(b"abc", 3), "abc");
         assert_eq!(printable(b"ab\n", 3), "ab…");

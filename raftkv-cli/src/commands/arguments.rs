@@ -3,7 +3,7 @@
 use crate::commands::access::{auth, login, role, token, user};
 use crate::commands::cluster::{audit, bench, cert, dashboard, doctor, leader, member, receipt, snapshot, status};
 use crate::commands::coordination::{elect, lease, lock};
-use crate::commands::kv::{compact, del, export, get, import, migrate, put, scan, txn, watch};
+use crate::commands::kv::{compact, del, export, get, history, import, migrate, put, scan, ttl, txn, watch};
 use crate::commands::local::{completions, context, man, shell};
 use crate::commands::tips;
 use crate::connection::globals::Globals;
@@ -75,6 +75,8 @@ pub(crate) enum Command {
     Del(del::DelArguments),
     Scan(scan::ScanArguments),
     Watch(watch::WatchArguments),
+    History(history::HistoryArguments),
+    Ttl(ttl::TtlArguments),
     Txn(txn::TxnArguments),
     /// Manage leases
     ///

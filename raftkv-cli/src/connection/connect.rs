@@ -4,6 +4,7 @@
 use crate::connection::globals::Globals;
 use crate::connection::session::Settings;
 use crate::failure::{Code, Failure};
+use crate::quoting::quoted;
 use client::{BuildError, Builder, Client, CredentialPaths, Credentials};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -86,7 +87,15 @@ pub(crate) fn credentials(globals: &Globals) -> Result<Credentials, Failure> {
         key: path("the client's key", "--key", "RAFTKV_KEY", globals.key.as_deref())?,
     };
     Credentials::load(&paths).map_err(|error| {
-        use client::CredentialsError::{Expired, KeyMismatch, NotYetValid};
+        use client::CredentialsError::{Expired, KeyMismatch, NotPem, NotYetValid};
+        if matches!(&error, NotPem { path, .. } if *path == paths.key) && is_encrypted(&paths.key) {
+            let key = quoted(paths.key.as_os_str());
+            return Failure::new(
+                Code::Permission,
+                format!("{key}: the key is encrypted, and raftkv reads only unencrypted keys"),
+            )
+            .with_next(format!("openssl pkey -in {key} -out NEW-FILE, then pass --key NEW-FILE"));
+        }
         let failure = Failure::new(Code::Permission, error.to_string());
         // These errors already include a next step.
         if matches!(error, Expired { .. } | NotYetValid { .. } | KeyMismatch { .. }) {
@@ -95,6 +104,13 @@ pub(crate) fn credentials(globals: &Globals) -> Result<Credentials, Failure> {
             failure.with_next(SETUP_HINT)
         }
     })
+}
+
+/// Returns whether a PEM file holds an encrypted key, in PKCS #8 or in OpenSSL's traditional format.
+fn is_encrypted(key: &Path) -> bool {
+    let markers = ["BEGIN ENCRYPTED PRIVATE KEY", "Proc-Type: 4,ENCRYPTED"];
+    // A pipe cannot be read a second time.
+    key.is_file() && std::fs::read_to_string(key).is_ok_and(|pem| markers.iter().any(|marker| pem.contains(marker)))
 }
 
 /// Returns a required path. Without a certificate no node can be reached, so a missing path counts

@@ -74,6 +74,12 @@ impl Source {
             Source::Input => read_input(&input::explicit()?),
             Source::Implied(wanted) => {
                 let input = input::implied(wanted)?;
+                if input.is_terminal() {
+                    print_stderr(&format!(
+                        "no {} given; to pass it as an argument: {}",
+                        wanted.name, wanted.direct_example
+                    ));
+                }
                 let bytes = read_input(&input)?;
                 if bytes.is_empty() && !input::is_file(&input) {
                     return Err(input::empty_input(wanted));

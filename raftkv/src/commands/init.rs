@@ -1,6 +1,6 @@
 //! `raftkv init`: creates the files of a new cluster.
 
-use super::{Failure, tell};
+use super::{Failure, quoted, tell};
 use raftkv::exit::USAGE;
 use raftkv::provision::{ClusterSettings, Founding, NodeSpec, random_cluster_id};
 use std::path::PathBuf;
@@ -78,7 +78,8 @@ impl BootstrapArguments {
         }
         tell(&format!(
             "\nKeep {out}/ca/ca.key away from the nodes: anyone who has it can join the cluster.\n\
-             To use the cluster: . {out}/admin/env && raftkv-cli status"
+             To use the cluster: . {} && raftkv-cli status",
+            quoted(&self.dir.join("admin/env"))
         ));
         if self.algorithm == Algorithm::MlDsa65 {
             tell(

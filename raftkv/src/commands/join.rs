@@ -74,9 +74,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     if dir == Path::new(PACKAGED) {
         tell("Start it: systemctl enable --now raftkv");
     } else if arguments.no_start {
-        tell(&format!("Start it: raftkv start --dir {}", dir.display()));
+        tell(&format!("Start it: raftkv start --dir {}", super::quoted(dir)));
     } else {
-        tell(&format!("Starting the node. To start it next time, run: raftkv start --dir {}", dir.display()));
+        tell(&format!("Starting the node. To start it next time, run: raftkv start --dir {}", super::quoted(dir)));
         return start::run_node(&node, raftkv::Bootstrap::Marker);
     }
     Ok(())

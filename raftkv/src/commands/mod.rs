@@ -78,6 +78,14 @@ fn tell(text: &str) {
     let _ = LogOutput.write_all(format!("{text}\n").as_bytes());
 }
 
+/// Quotes a path for a command that the user may copy into a shell.
+fn quoted(path: &std::path::Path) -> String {
+    // With `./`, a path that begins with a dash is not taken for an option.
+    let path = path.to_string_lossy();
+    let prefix = if path.starts_with('-') { "./" } else { "" };
+    shell_words::quote(&format!("{prefix}{path}")).into_owned()
+}
+
 /// Shows a progress bar if there is a terminal. The bar is cleared when it is dropped.
 fn progress_bar(bytes: u64) -> ProgressBar {
     let style = ProgressStyle::with_template("{wide_bar} {bytes} of {total_bytes} {msg}").expect("it is well-formed");

@@ -51,7 +51,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         "Fetching the state from the other members. If the repair is interrupted, run this command again or start the node.",
     );
     let NodeStatus { name, revision, .. } = runtime.block_on(run_until_repaired(config.clone(), commit))?;
-    let data = config.node.data_dir.display();
+    let data = super::quoted(&config.node.data_dir);
     tell(&format!(
         "{name} is repaired, at revision {revision}. Start the node. The old files are kept: ls -d {data}/damaged-*"
     ));

@@ -149,6 +149,46 @@ async fn scan_export_and_import() {
     transcript.check("import");
 }
 
+#[test]
+fn a_dry_run_of_an_import_needs_no_cluster() {
+    let mut transcript = Transcript::default();
+    let cut = r#"{"header":{},"kvs":[{"key":"YQ==","value":"MQ=="}],"more":true,"count":9}"#;
+    let many: String = (1..=12).map(|number| format!("K{number}=#{number}\n")).collect();
+    for (options, input) in [
+        (&[][..], many.as_str()),
+        (&["-o", "json"], "key,value,ttl\nscreen,27\" monitor,60s\n"),
+        (&[], cut),
+        (&[], r#"[{"name":"a","text":"1"}]"#),
+        (&["--format", "json"], r#"[{"name":"a","text":"1"}]"#),
+    ] {
+        let mut cli = std::process::Command::new(crate::common::cli_binary());
+        cli.env_clear();
+        transcript.run_with_input(cli, &[&["import", "--dry-run"], options].concat(), input);
+    }
+    transcript.check("import-dry-run");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn history_and_ttl() {
+    let cluster = Cluster::start(1).await;
+    cluster.sh("raftkv-cli put color green; raftkv-cli put size 7; raftkv-cli put gone 1; raftkv-cli del color
+        raftkv-cli put color red; raftkv-cli del gone; raftkv-cli put session ann --ttl 1h");
+    let lines: &[&[&str]] = &[
+        &["history", "color"],
+        &["history", "color", "-o", "table"],
+        &["history", "gone", "-o", "json"],
+        &["history", "missing"],
+        &["compact", "5"],
+        &["history", "color"],
+        &["history", "size"],
+    ];
+    check(&cluster, Transcript::of(&cluster), "history", lines);
+    let lines: &[&[&str]] = &[&["ttl", "color"], &["ttl", "color", "-o", "json"], &["ttl", "missing"]];
+    check(&cluster, Transcript::of(&cluster), "ttl", lines);
+    let seconds: u64 = cluster.sh("raftkv-cli ttl session").parse().expect("it prints a number");
+    assert!((3000..=3600).contains(&seconds), "{seconds}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn bench() {
     let cluster = Cluster::start(1).await;

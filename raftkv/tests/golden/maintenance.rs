@@ -61,7 +61,15 @@ async fn members_are_replaced_and_move() {
 
     let mut transcript = Transcript::of(&cluster);
     transcript.replace(&moved, "NEW");
-    for line in ["member replace n3 n4", "member replace n3 n4", &format!("member update n2 --client {moved}")] {
+    for line in [
+        "member replace typo n2",
+        "member replace n3 n5 --dry-run",
+        "member replace n3 n4 --dry-run",
+        "member replace n3 n4",
+        "member replace n3 n4",
+        "member replace typo n4",
+        &format!("member update n2 --client {moved}"),
+    ] {
         record(&cluster, &mut transcript, line);
     }
     transcript.check("member-replace");

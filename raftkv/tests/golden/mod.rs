@@ -22,6 +22,7 @@
 //! has them ([`help`]).
 
 mod access;
+mod advice;
 mod audit;
 mod cluster;
 mod contexts;
@@ -34,5 +35,6 @@ mod maintenance;
 mod running;
 mod shell;
 mod terminal;
+mod terminal_safety;
 mod tokens;
 mod transcript;

@@ -4,6 +4,7 @@
 use crate::common::load::Load;
 use crate::common::shell::Background;
 use crate::common::{Cluster, eventually};
+use client::proof::SignedVote;
 
 const AUDIT: &str = "raftkv-cli audit --trust keys --checkpoint checkpoint";
 
@@ -163,6 +164,29 @@ async fn a_lost_key_is_replaced_and_a_recovery_is_not_trusted() {
         9,
         "for cluster",
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn votes_are_signed_only_while_auditing_is_enabled() {
+    let mut cluster = Cluster::audited(2).await;
+    let mut terms = Vec::new();
+    for switch in ["disable", "enable"] {
+        cluster.sh(&format!("raftkv-cli audit {switch}"));
+        cluster.settled().await;
+        let follower = 1 - cluster.agreed_leader().await;
+        cluster.sh(&format!("raftkv-cli leader transfer {}", cluster.nodes[follower].name));
+        terms.push(cluster.settled().await[follower].term);
+    }
+    // A node saves its votes in order, so an earlier vote is on disk before a later vote.
+    for node in &cluster.nodes {
+        let signed = eventually("the votes of the last election to be saved", async || {
+            let votes = std::fs::read_to_string(node.data().join("VOTES")).ok()?;
+            let signed: Vec<u64> = votes.lines().map(|line| line.parse::<SignedVote>().unwrap().vote().term).collect();
+            signed.contains(&terms[1]).then_some(signed)
+        })
+        .await;
+        assert!(!signed.contains(&terms[0]), "{signed:?} includes term {}", terms[0]);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

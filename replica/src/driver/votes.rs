@@ -74,6 +74,11 @@ impl<H: Host> Driver<H> {
 
     fn sign(&mut self, term: Term, candidate: NodeId, last: LogPosition) -> Option<SignedVote> {
         let status = self.node.status();
+        // A node without settings signs if it has a key, because it may not have received the entry
+        // that enables auditing yet.
+        if AuditSettings::of(status.membership).is_some_and(|settings| !settings.is_on()) {
+            return None;
+        }
         let raw_ids = |ids: &[NodeId]| ids.iter().map(|id| id.0).collect();
         self.host.sign_vote(Vote {
             cluster: String::new(),

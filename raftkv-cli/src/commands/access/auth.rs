@@ -72,7 +72,7 @@ pub(crate) async fn change(change: AccessChange, globals: &Globals) -> Result<u6
 
 async fn status(globals: &Globals) -> Result<(), Failure> {
     let status = connect::client(globals)?.access_status().await?;
-    let mut output = Output::standard();
+    let mut output = Output::escaping();
     let format = globals.output.unwrap_or(if output.is_terminal() { Format::Table } else { Format::Plain });
     output.write(|out| print(out, &status, format))?;
     output.finish()

@@ -5,7 +5,7 @@ use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
 use crate::failure::Failure;
 use crate::options::KeysArguments;
-use crate::output::{Output, printable, table, write_table};
+use crate::output::{Output, print_stderr, printable, table, write_table};
 use crate::quoting::quoted;
 use clap::{Args, Subcommand, ValueEnum};
 use client::formats::key_field;
@@ -42,7 +42,9 @@ pub(crate) enum RoleCommand {
     },
     /// Allow a role to read or write keys
     ///
-    /// Replaces the role's permission for the same key, prefix or range.
+    /// Replaces the role's permission for the same key, prefix or range. There are no wildcards; use
+    /// --prefix instead. A role can have at most 1,000 permissions. Beyond that limit, the command
+    /// exits with code 2.
     #[command(after_help = "Examples:
   raftkv-cli role grant web read --prefix web/
   raftkv-cli role grant web read-write web/counter
@@ -92,6 +94,12 @@ pub(crate) async fn run(command: RoleCommand, globals: &Globals) -> Result<(), F
         RoleCommand::Add { name } => AccessChange::AddRole(name),
         RoleCommand::Delete { name } => AccessChange::DeleteRole(name),
         RoleCommand::Grant(GrantArguments { name, access, keys }) => {
+            keys.warn_if_pattern();
+            if let Some(key) = keys.key.as_deref().filter(|key| key.as_bytes().ends_with(b"/")).map(quoted) {
+                print_stderr(&format!(
+                    "warning: the permission covers only the key {key}; for all keys with a prefix, use --prefix {key}"
+                ));
+            }
             let (read, write) = (access != Access::Write, access != Access::Read);
             let permission = Permission { range: keys.range()?, read, write };
             AccessChange::GrantPermission { role: name, permission }
@@ -104,7 +112,7 @@ pub(crate) async fn run(command: RoleCommand, globals: &Globals) -> Result<(), F
 }
 
 fn show(roles: Vec<Role>, globals: &Globals) -> Result<(), Failure> {
-    let mut output = Output::standard();
+    let mut output = Output::escaping();
     let format = globals.output.unwrap_or(if output.is_terminal() { Format::Table } else { Format::Plain });
     output.write(|out| print(out, &roles, format))?;
     output.finish()

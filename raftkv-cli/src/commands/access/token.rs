@@ -6,11 +6,12 @@ use crate::connection::globals::Globals;
 use crate::failure::{Code, Failure};
 use crate::options::{self};
 use crate::output::{Output, print_result, print_stderr, printable, table, write_table};
+use crate::quoting::quoted;
 use clap::Subcommand;
 use client::formats::{date, unix_seconds};
 use client::invitation::{self, Invitation, InvitationRow, InvitedMember};
 use client::token::{KEYS, TokenRow, id_of, key_of};
-use client::{Client, Delete, Error, Put, Range, Scan};
+use client::{AccessError, Client, Delete, Error, Put, Range, Scan};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use std::io::{self, Write};
@@ -41,7 +42,7 @@ pub(crate) enum TokenCommand {
         #[arg(long, value_parser = options::ttl)]
         ttl: Option<Duration>,
         /// Instead, print a single-use command with which a colleague gets a client certificate
-        /// with this name
+        /// with this name. While access control is enabled, the user must exist
         #[arg(long)]
         login: bool,
     },
@@ -64,15 +65,45 @@ pub(crate) async fn run(command: TokenCommand, globals: &Globals) -> Result<(), 
     let client = connect::client(globals)?;
     match command {
         TokenCommand::Create { name, ttl, login: false } => {
+            if client.access_status().await?.enabled && is_unknown_user(&client, &name).await {
+                print_stderr(&format!("warning: there is no user `{name}`, so the token has no permissions yet"));
+            }
             create(&client, name, ttl.unwrap_or(90 * DAY), globals).await
         }
         TokenCommand::Create { name, ttl, login: true } => {
+            check_login_user(&client, &name).await?;
             let command = |token: &Invitation| format!("raftkv-cli login {token}");
             invite(&client, &name, None, ttl.unwrap_or(DAY), command, globals).await
         }
         TokenCommand::List => list(&client, globals).await,
         TokenCommand::Revoke { token } => revoke(&client, &token, globals).await,
     }
+}
+
+/// Returns whether the cluster reports that there is no such user. After any other error, the
+/// request that creates the token reports the cause.
+async fn is_unknown_user(client: &Client, name: &str) -> bool {
+    matches!(client.user(name).await, Err(AccessError::Unknown { .. }))
+}
+
+/// Rejects a login whose certificate could not be used for anything.
+async fn check_login_user(client: &Client, name: &str) -> Result<(), Failure> {
+    let is_enabled = client.access_status().await?.enabled;
+    if !is_unknown_user(client, name).await {
+        return Ok(());
+    }
+    let add = format!("raftkv-cli user add {} --role ROLE", quoted(name.as_ref()));
+    if is_enabled {
+        return Err(Failure::new(
+            Code::NotFound,
+            format!("there is no user `{name}`, so the login would have no permissions"),
+        )
+        .with_next(format!("raftkv-cli user list, to check the name; or {add}")));
+    }
+    print_stderr(&format!(
+        "warning: there is no user `{name}`, so the certificate works only while access control is disabled; to add the user: {add}"
+    ));
+    Ok(())
 }
 
 async fn create(client: &Client, name: String, ttl: Duration, globals: &Globals) -> Result<(), Failure> {
@@ -136,7 +167,7 @@ async fn list(client: &Client, globals: &Globals) -> Result<(), Failure> {
     let unused = invitations(client).await?.into_iter().filter(|(_, row)| row.used_by.is_none());
     let invitations = unused.map(|(id, row)| (id, row.token, if row.member.is_some() { "join" } else { "login" }));
     let rows: Vec<_> = bearers.chain(invitations).collect();
-    let mut output = Output::standard();
+    let mut output = Output::escaping();
     let format = output.format(globals);
     output.write(|out| print(out, &rows, format))?;
     output.finish()

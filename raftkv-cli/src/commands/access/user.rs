@@ -48,6 +48,8 @@ pub(crate) enum UserCommand {
         name: Option<String>,
     },
     /// Grant a role to a user
+    ///
+    /// A user can have at most 64 roles.
     Grant {
         /// The name of the user
         name: String,
@@ -114,7 +116,7 @@ pub(crate) async fn run(command: UserCommand, globals: &Globals) -> Result<(), F
 
 async fn list(globals: &Globals) -> Result<(), Failure> {
     let users = connect::client(globals)?.users().await?;
-    let mut output = Output::standard();
+    let mut output = Output::escaping();
     let format = globals.output.unwrap_or(if output.is_terminal() { Format::Table } else { Format::Plain });
     output.write(|out| print(out, &users, format))?;
     output.finish()
@@ -131,7 +133,7 @@ async fn show(name: Option<String>, globals: &Globals) -> Result<(), Failure> {
     for role in &user.roles {
         roles.push(client.role(role).await?);
     }
-    let mut output = Output::standard();
+    let mut output = Output::escaping();
     let format = globals.output.unwrap_or(Format::Table);
     output.write(|out| {
         print(out, std::slice::from_ref(&user), format)?;

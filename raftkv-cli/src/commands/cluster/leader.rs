@@ -47,7 +47,7 @@ pub(crate) async fn run(command: LeaderCommand, globals: &Globals) -> Result<(),
         }
     };
     let member = member_of(&client, leader).await;
-    let mut output = Output::standard();
+    let mut output = Output::escaping();
     output.write(|out| print(out, leader, member.as_ref(), globals.output.unwrap_or(Format::Plain)))?;
     output.finish()
 }

@@ -166,7 +166,7 @@ async fn keys(earlier: Option<&Path>, globals: &Globals) -> Result<(), Failure> 
             trust
         }
     };
-    let mut output = Output::standard();
+    let mut output = Output::escaping();
     output.write(|out| match globals.output {
         Some(Format::Json) => writeln!(out, "{}", json!({ "cluster": trust.cluster(), "keys": trust.to_string() })),
         Some(Format::Table | Format::Plain) | None => write!(out, "{trust}"),
@@ -205,7 +205,7 @@ fn print(cluster: &str, attestation: &Attestation, signers: &[Signer], globals: 
         ["signers".to_owned(), nodes(&voters)],
         ["signed".to_owned(), signed.unwrap_or_else(|| "-".to_owned())],
     ];
-    let mut output = Output::standard();
+    let mut output = Output::escaping();
     let format = output.format(globals);
     output.write(|out| match format {
         Format::Json => writeln!(out, "{object}"),

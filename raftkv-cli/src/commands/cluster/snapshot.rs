@@ -197,7 +197,7 @@ fn print(header: &Header, globals: &Globals) -> Result<(), Failure> {
         value.as_str().map_or_else(|| value.to_string(), |it| printable(it.as_bytes(), DISPLAY_WIDTH_MAX))
     };
     let mut rows = fields.map(|(name, value)| [name.clone(), text(value)]);
-    let mut output = Output::standard();
+    let mut output = Output::escaping();
     let format = output.format(globals);
     output.write(|out| match format {
         Format::Json => writeln!(out, "{object}"),

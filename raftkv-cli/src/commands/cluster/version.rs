@@ -12,7 +12,7 @@ use std::io::{self, Write};
 const CLI_VERSION: &str = env!("CARGO_PKG_VERSION");
 
 pub(crate) async fn run(globals: &Globals) -> Result<(), Failure> {
-    let mut output = Output::standard();
+    let mut output = Output::escaping();
     let is_json = globals.output == Some(Format::Json);
     output.write(|out| {
         if is_json {

@@ -120,7 +120,7 @@ async fn lead(
     globals: &Globals,
 ) -> Result<(), Failure> {
     let elected = Elected { value, key: leadership.key().clone(), token: leadership.token() };
-    let mut output = Output::standard();
+    let mut output = Output::escaping();
     output.write(|out| match globals.output {
         Some(Format::Json) => print(out, Some(&elected), Format::Json),
         Some(Format::Table | Format::Plain) | None => writeln!(out, "{}", elected.token),
@@ -147,7 +147,7 @@ async fn proclaim(leadership: &Leadership, value: Option<String>) -> Result<(), 
 
 async fn observe(client: &Client, arguments: &ElectArguments, globals: &Globals) -> Result<(), Failure> {
     let mut observer = client.observe(bytes_of(arguments.name.clone()))?;
-    let mut output = Output::standard();
+    let mut output = Output::escaping();
     let format = output.format(globals);
     loop {
         let elected = tokio::select! {

@@ -120,13 +120,13 @@ async fn keep_alive(client: &Client, id: u64, globals: &Globals) -> Result<(), F
 
 async fn show(client: &Client, id: u64, globals: &Globals) -> Result<(), Failure> {
     let (lease, keys) = client.show_lease(id, true).await?;
-    let mut output = Output::standard();
+    let mut output = Output::escaping();
     output.write(|out| print_one(out, &lease, &keys, globals.output.unwrap_or(Format::Table)))?;
     output.finish()
 }
 
 async fn list(client: &Client, globals: &Globals) -> Result<(), Failure> {
-    let mut output = Output::standard();
+    let mut output = Output::escaping();
     let format = output.format(globals);
     let mut after = 0;
     let mut headed = false;

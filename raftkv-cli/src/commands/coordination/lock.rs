@@ -198,7 +198,7 @@ fn failure(error: LockError, globals: &Globals) -> Failure {
 }
 
 async fn hold(guard: &LockGuard, what: &str, globals: &Globals) -> Result<(), Failure> {
-    let mut output = Output::standard();
+    let mut output = Output::escaping();
     output.write(|out| print(out, guard.key(), guard.token(), globals.output))?;
     output.finish()?;
     print_stderr("the lock is held; press Ctrl-C to release it");

@@ -4,10 +4,10 @@ use crate::commands::kv::range_deletion;
 use crate::connection::connect;
 use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
-use crate::failure::Failure;
-use crate::options::KeysArguments;
+use crate::failure::{Code, Failure};
+use crate::options::{self, KeysArguments};
 use crate::output::Output;
-use crate::process::interrupt;
+use crate::process::{confirmation, interrupt};
 use clap::Args;
 use client::formats::{self, Parts};
 use client::{Client, Delete, DeleteOutcome, Error};
@@ -20,7 +20,8 @@ use std::io::{self, Write};
 /// `KEY<tab>VALUE` lines, or one JSON object per line.
 ///
 /// Exits with code 3 if KEY does not exist. A prefix or range without keys is not an error, and
-/// prints 0.
+/// prints 0. On a terminal, --prefix "" asks before it deletes all keys, and exits with code 8 unless
+/// the answer is yes.
 ///
 /// A range is deleted atomically, at one revision, if it is within the cluster's limit for one
 /// delete (100,000 keys, where each KiB of values counts as another key). A larger range is deleted
@@ -40,6 +41,9 @@ pub(crate) struct DelArguments {
     /// Print the deleted keys and values
     #[arg(long)]
     pub(crate) prev: bool,
+    /// Do not ask before deleting all keys
+    #[arg(long, short)]
+    pub(crate) yes: bool,
 }
 
 pub(crate) async fn run(arguments: DelArguments, globals: &Globals) -> Result<(), Failure> {
@@ -51,6 +55,12 @@ pub(crate) async fn run(arguments: DelArguments, globals: &Globals) -> Result<()
 
 async fn delete(client: &Client, arguments: DelArguments, globals: &Globals) -> Result<(), Failure> {
     let range = arguments.keys.range()?;
+    if let Some(prefix) = &arguments.keys.prefix {
+        options::warn_if_pattern(prefix);
+        if prefix.is_empty() && !arguments.yes && confirmation::can_ask() {
+            confirm_deleting_everything(globals)?;
+        }
+    }
     let mut delete = Delete::range(range.clone());
     if arguments.prev {
         delete = delete.with_previous();
@@ -72,9 +82,18 @@ async fn delete(client: &Client, arguments: DelArguments, globals: &Globals) -> 
     if let Some(key) = arguments.keys.key.filter(|_| outcome.deleted == 0) {
         return Err(Failure::key_not_found(&key, &outcome.endpoint));
     }
-    let mut output = Output::standard();
+    let mut output = Output::escaping();
     output.write(|out| print(out, &outcome, arguments.prev, globals.output))?;
     output.finish()
+}
+
+/// An empty prefix often comes from a variable that is not set.
+fn confirm_deleting_everything(globals: &Globals) -> Result<(), Failure> {
+    let endpoints = connect::endpoints_text(globals);
+    if confirmation::ask(&format!("The prefix is empty. Delete ALL keys in the cluster at {endpoints}?"))? {
+        return Ok(());
+    }
+    Err(Failure::new(Code::Unsafe, "nothing was deleted").with_next("give a prefix, or pass --yes to delete all keys"))
 }
 
 fn print(out: &mut dyn Write, outcome: &DeleteOutcome, prev: bool, format: Option<Format>) -> io::Result<()> {

@@ -94,7 +94,7 @@ pub(crate) async fn run(arguments: ExportArguments, globals: &Globals) -> Result
 }
 
 async fn to_standard_output(mut scan: ScanStream) -> Result<(), Failure> {
-    let mut output = Output::standard();
+    let mut output = Output::escaping();
     while let Some(kv) = scan.next().await.map_err(|error| Failure::of_aborted_scan(&error))? {
         output.write(|out| formats::write_line(out, &kv, Parts::KeyAndValue))?;
     }

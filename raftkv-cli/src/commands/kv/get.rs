@@ -69,7 +69,7 @@ pub(crate) async fn run(arguments: GetArguments, globals: &Globals) -> Result<()
         // If standard error is closed, nobody reads the metadata, but the value is still printed.
         let _written = write_meta(&mut io::stderr(), &kv);
     }
-    let mut output = Output::standard();
+    let mut output = Output::escaping();
     let (reader, width) = (Reader::of(&output, globals), output.width());
     output.write(|out| print(out, &kv, globals.output, reader, width))?;
     output.finish()?;

@@ -4,13 +4,14 @@
 //! in progress, so that the last value of a key wins. After the first error no more puts are sent,
 //! and the message says how many pairs were certainly imported.
 
+use super::import_preview::Preview;
 use crate::connection::connect;
 use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
 use crate::etcd::copy_in::copy_in;
 use crate::etcd::{Etcd, EtcdOptions};
 use crate::failure::{Code, Failure};
-use crate::formats::import::{self, Pair, Problem};
+use crate::formats::import::{self, FileFormat, Options, Pair, Problem, Summary};
 use crate::options::bytes_of;
 use crate::output::{Output, print_stderr};
 use crate::pending_writes::Writes;
@@ -22,8 +23,8 @@ use client::{Client, Error, Put, Range};
 use encoding_rs::Encoding;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
-use std::collections::BTreeSet;
 use std::ffi::OsString;
+use std::fs::File;
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use tokio::sync::mpsc;
@@ -39,6 +40,9 @@ const STDIN_ARGUMENT: StdinArgument =
 /// Detects the format of the file: NDJSON as `export` and `scan -o json` write it, JSON, CSV with a
 /// header, .env, and the exports of Consul and etcd. The encoding is UTF-8 or UTF-16, unless
 /// --encoding names another encoding. If a key occurs several times, the last value wins.
+///
+/// If the contents fit two formats, the file extension decides. Without an extension, such a file
+/// is rejected unless --format names its format. --dry-run shows how a file would be read.
 ///
 /// A key with a "ttl" such as "60s" expires that long after it is imported. Keys that had a lease
 /// in their old store are skipped, because they would never expire here. These are the keys of
@@ -72,6 +76,7 @@ const STDIN_ARGUMENT: StdinArgument =
 
 Examples:
   raftkv-cli export backup.ndjson && raftkv-cli import backup.ndjson
+  raftkv-cli import settings.env --dry-run
   raftkv-cli import settings.csv --encoding windows-1252
   jq -c '.[] | {key, value}' pairs.json | raftkv-cli import
   raftkv-cli import --from-etcd https://10.0.0.1:2379 --etcd-ca ca.crt --follow"#)]
@@ -86,9 +91,16 @@ pub(crate) struct ImportArguments {
     /// The encoding of the file, such as windows-1252 or shift_jis
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     pub(crate) encoding: Option<&'static Encoding>,
+    /// The format of the file [default: detected]
+    #[arg(long, value_name = "FORMAT")]
+    pub(crate) format: Option<FileFormat>,
+    /// Check the whole file, and print its format and its first key-value pairs. Does not connect
+    /// to the cluster, so the cluster's size limits are not checked
+    #[arg(long)]
+    pub(crate) dry_run: bool,
     /// Copy from a running etcd; one endpoint is enough. HOST:PORT is unencrypted unless
     /// --etcd-ca or --etcd-cert is given; an https endpoint always uses TLS
-    #[arg(long, value_name = "ENDPOINT,…", conflicts_with_all = ["file", "leased", "encoding"])]
+    #[arg(long, value_name = "ENDPOINT,…", conflicts_with_all = ["file", "leased", "encoding", "format", "dry_run"])]
     pub(crate) from_etcd: Option<String>,
     /// Keep copying changes from etcd until Ctrl-C
     #[arg(long, requires = "from_etcd")]
@@ -113,6 +125,9 @@ fn encoding(name: &str) -> Result<&'static Encoding, String> {
 type Read = Result<(u64, Pair), Problem>;
 
 pub(crate) async fn run(arguments: ImportArguments, globals: &Globals) -> Result<(), Failure> {
+    if arguments.dry_run {
+        return dry_run(&arguments, globals).await;
+    }
     let client = connect::client(globals)?;
     if let Some(endpoints) = &arguments.from_etcd {
         let etcd = Etcd::connect(endpoints, &arguments.etcd, globals.timeout, "raftkv-cli import --from-etcd ENDPOINT")
@@ -122,26 +137,19 @@ pub(crate) async fn run(arguments: ImportArguments, globals: &Globals) -> Result
         connect::close_session(&client, globals).await;
         return copied?.print(globals.output, false);
     }
-    let file = match arguments.file.as_deref() {
-        None => input::implied(STDIN_ARGUMENT)?,
-        Some(file) if file == Path::new("-") => input::explicit()?,
-        Some(file) => open(file)?,
-    };
+    let (file, options) = open_input(&arguments)?;
     let implied = arguments.file.is_none().then(|| file.try_clone().ok()).flatten();
-    if file.is_terminal() {
-        print_stderr("reading from the terminal; press Ctrl-D to end the input");
-    }
     let bytes_total = file.metadata().ok().filter(|metadata| metadata.is_file()).map(|metadata| metadata.len());
     let bar = progress(bytes_total);
     let (sender, receiver) = mpsc::channel(PAIRS_AHEAD);
     let input = bar.wrap_read(file);
     let reader = std::thread::spawn(move || {
         let mut take = |line, pair| sender.blocking_send(Ok((line, pair))).is_ok();
-        let read = import::read(input, arguments.encoding, &mut take);
+        let read = import::read(input, options, &mut take);
         read.unwrap_or_else(|problem| {
             // If the receiver is gone, the command has failed already.
             let _sent = sender.blocking_send(Err(problem));
-            BTreeSet::new()
+            Summary::default()
         })
     });
     interrupt::listen()?;
@@ -152,22 +160,53 @@ pub(crate) async fn run(arguments: ImportArguments, globals: &Globals) -> Result
     }
     connect::close_session(&client, globals).await;
     let Import { imported, skipped, .. } = outcome?;
-    if skipped > 0 {
-        print_stderr(&format!(
-            "keys skipped because they were attached to a lease: {skipped} (--leased imports them as permanent keys)"
-        ));
-    }
-    let ignored = reader.join().expect("reading a file does not panic");
-    if !ignored.is_empty() {
-        print_stderr(&format!("ignored unknown fields: {}", Vec::from_iter(ignored).join(", ")));
-    }
-    let mut output = Output::standard();
+    print_warnings(&reader.join().expect("reading a file does not panic"), skipped);
+    let mut output = Output::escaping();
     output.write(|out| match globals.output {
         Some(Format::Json) => writeln!(out, "{}", json!({ "imported": imported, "left_out": skipped })),
         Some(Format::Plain) => writeln!(out, "{imported}"),
         Some(Format::Table) | None => writeln!(out, "{imported} imported"),
     })?;
     output.finish()
+}
+
+async fn dry_run(arguments: &ImportArguments, globals: &Globals) -> Result<(), Failure> {
+    let ((file, options), leased) = (open_input(arguments)?, arguments.leased);
+    let read = tokio::task::spawn_blocking(move || Preview::read(file, options, leased));
+    let preview = read.await.expect("reading a file does not panic").map_err(|problem| {
+        let cause = problem.to_string();
+        Failure { cause, ..Failure::from(problem) }
+    })?;
+    print_warnings(&preview.summary, preview.skipped);
+    preview.print(globals)
+}
+
+fn open_input(arguments: &ImportArguments) -> Result<(File, Options), Failure> {
+    let file = match arguments.file.as_deref() {
+        None => input::implied(STDIN_ARGUMENT)?,
+        Some(file) if file == Path::new("-") => input::explicit()?,
+        Some(file) => open(file)?,
+    };
+    if file.is_terminal() {
+        print_stderr("reading from the terminal; press Ctrl-D to end the input");
+    }
+    let extension = arguments.file.as_deref().and_then(FileFormat::of_path);
+    Ok((file, Options { encoding: arguments.encoding, format: arguments.format, extension }))
+}
+
+fn print_warnings(summary: &Summary, skipped: u64) {
+    if skipped > 0 {
+        print_stderr(&format!(
+            "keys skipped because they were attached to a lease: {skipped} (--leased imports them as permanent keys)"
+        ));
+    }
+    if !summary.ignored.is_empty() {
+        let names: Vec<&str> = summary.ignored.iter().map(String::as_str).collect();
+        print_stderr(&format!("ignored unknown fields: {}", names.join(", ")));
+    }
+    for warning in &summary.warnings {
+        print_stderr(&format!("warning: {warning}"));
+    }
 }
 
 fn progress(bytes_total: Option<u64>) -> ProgressBar {
@@ -225,7 +264,7 @@ impl Import {
             };
             match read {
                 None => break,
-                Some(Ok((_, pair))) if pair.had_lease && pair.ttl.is_none() && !self.leased => self.skipped += 1,
+                Some(Ok((_, pair))) if pair.would_outlive_lease() && !self.leased => self.skipped += 1,
                 Some(Ok((line, pair))) => self.send(line, pair).await,
                 Some(Err(problem)) => self.fail(problem.line, problem.into()),
             }

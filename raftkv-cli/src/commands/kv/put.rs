@@ -24,7 +24,7 @@ use std::time::Duration;
 /// The wording of the error if no value is given.
 const STDIN_ARGUMENT: StdinArgument = StdinArgument {
     name: "value",
-    direct_example: "raftkv-cli put KEY \"$value\", with quotes",
+    direct_example: "raftkv-cli put KEY -- \"$value\", with quotes, and with -- if the value may begin with a dash",
     stdin_example: "raftkv-cli put KEY -",
 };
 
@@ -109,7 +109,7 @@ pub(crate) async fn run(arguments: PutArguments, globals: &Globals) -> Result<()
     if let Some(receipt) = receipt {
         receipt.finish_put(&client, &arguments.key, &Attestation::new(key.clone(), outcome.revision, &value)).await?;
     }
-    let mut output = Output::standard();
+    let mut output = Output::escaping();
     let reader = Reader::of(&output, globals);
     output.write(|out| print(out, &key, &outcome, arguments.prev, globals.output, reader))?;
     output.finish()?;

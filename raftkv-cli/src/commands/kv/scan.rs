@@ -120,9 +120,12 @@ pub(crate) enum Sort {
 
 pub(crate) async fn run(arguments: ScanArguments, globals: &Globals) -> Result<(), Failure> {
     let client = connect::client(globals)?;
+    if let Some(prefix) = &arguments.prefix {
+        crate::options::warn_if_pattern(prefix);
+    }
     let failed = |error| Failure::of_read(&error, "--rev");
     let mut stream = client.scan(request(&arguments)?).await.map_err(failed)?;
-    let mut output = Output::standard();
+    let mut output = Output::escaping();
     let format = output.format(globals);
     if arguments.count {
         while stream.next().await.map_err(failed)?.is_some() {}

@@ -141,7 +141,7 @@ pub(crate) async fn run(arguments: TxnArguments, globals: &Globals) -> Result<()
     let outcome = client.transaction(transaction.clone().level(arguments.level)).await;
     connect::close_session(&client, globals).await;
     let outcome = outcome.map_err(failure)?;
-    let mut output = Output::standard();
+    let mut output = Output::escaping();
     match output.format(globals) {
         Format::Json => output.write(|out| writeln!(out, "{}", outcome_json(&transaction, &outcome)))?,
         form @ (Format::Table | Format::Plain) => output.write(|out| print(out, &transaction, &outcome, form))?,

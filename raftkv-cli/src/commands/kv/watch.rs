@@ -30,8 +30,8 @@ const VARIABLE_BYTES_MAX: usize = 64 << 10;
 /// automatically, without missing or repeating a change. Without --from-rev, it starts after all
 /// writes that were acknowledged before the watch began.
 ///
-/// -o plain writes `put<tab>KEY<tab>VALUE` and `delete<tab>KEY` lines with the exact bytes. -o json
-/// writes one object per line, with `type` put or delete, and is exact for any bytes. -o table, the
+/// -o plain writes `put<tab>KEY<tab>VALUE` and `delete<tab>KEY` lines with the exact bytes, except
+/// that control characters are escaped on a terminal. -o json writes one object per line, with `type` put or delete, and is exact for any bytes. -o table, the
 /// default on a terminal, is like plain, but shows keys and values shortened and escaped.
 ///
 /// With --exec nothing is printed. Instead, a shell runs the command for each change, one after the
@@ -100,9 +100,10 @@ pub(crate) async fn run(arguments: WatchArguments, globals: &Globals) -> Result<
             "watching only the key {key}; to watch every key with this prefix: raftkv-cli watch --prefix {key}"
         ));
     }
+    arguments.keys.warn_if_pattern();
     let failed = |error| Failure::of_watch(&error);
     let mut watch = client.watch(request(&arguments)?).await.map_err(failed)?;
-    let mut output = Output::standard();
+    let mut output = Output::escaping();
     let format = output.format(globals);
     let mut left = arguments.count;
     loop {

@@ -13,27 +13,26 @@ use super::{Problem, excerpt};
 use std::collections::BTreeSet;
 
 pub(super) fn is_format_of(document: &Document<'_>) -> bool {
-    document.first_object().is_some_and(|object| {
-        let has = |wanted: &str| object.0.iter().any(|(name, _)| name.eq_ignore_ascii_case(wanted));
-        has("key") && has("flags") && has("value")
-    })
+    let names = ["key", "flags", "value"];
+    document.first_object().is_some_and(|object| names.iter().all(|name| object.has_field_in_any_case(name)))
 }
 
 pub(super) fn pairs(document: Document<'_>, ignored: &mut BTreeSet<String>) -> Result<Vec<(u64, Pair)>, Problem> {
     let mut pair = |value: &str| {
         let object: Object<'_> = serde_json::from_str(value).map_err(|cause| cause.to_string())?;
-        let (mut key, mut encoded) = (String::new(), String::new());
+        let (mut key, mut encoded) = (String::new(), None);
         for (name, value) in object.0 {
             match name.to_ascii_lowercase().as_str() {
                 "key" => key = scalar(value)?.unwrap_or_default(),
-                "value" => encoded = scalar(value)?.unwrap_or_default(),
+                "value" => encoded = Some(scalar(value)?.unwrap_or_default()),
                 "flags" if value.get() != "0" => drop(ignored.insert("flags".to_owned())),
                 _ => {}
             }
         }
+        let encoded = encoded.ok_or_else(|| format!("`{}` has no field `value`", excerpt(&key)))?;
         let value = base64(&encoded).map_err(|cause| {
             format!(
-                "the value of `{}` is not base64 (the file has a `flags` field, so it is read as a Consul export): {cause}",
+                "the value of `{}` is not base64 (the file has a `flags` field, so it is read as a Consul export; --format json reads plain text): {cause}",
                 excerpt(&key)
             )
         })?;

@@ -8,34 +8,47 @@
 //! ```
 //!
 //! Columns have the names of the NDJSON fields, in any order and letter case. Rows above the header
-//! are skipped, so the file may start with a title. The delimiter is a comma, a semicolon, a tab or
-//! a vertical bar.
+//! are skipped with a warning, so the file may start with a title. The delimiter is a comma, a
+//! semicolon, a tab or a vertical bar.
 //!
 //! Values are stored unchanged. If every delimiter in the header is followed by a space
 //! (`key, value`), whitespace around fields is removed. If the header has no such spaces, a key
 //! with leading or trailing whitespace is an error.
 
 use super::pair::{Fields, Pair};
-use super::{HEADER_LINES, LINE_BYTES_MAX, PairSink, Problem, excerpt, read_line};
-use csv::{Reader, ReaderBuilder, StringRecord};
-use std::cell::Cell;
+use super::rows::{Dialect, Row, Rows};
+use super::{HEADER_LINES, PairSink, Problem, Summary, excerpt};
 use std::collections::BTreeSet;
-use std::io::{self, BufRead, Read};
-use std::rc::Rc;
+use std::io::BufRead;
 
 const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
 
-/// Returns the delimiter of a CSV file, if one of the first rows is a header.
-pub(super) fn delimiter_of(head: &[u8]) -> Option<u8> {
-    let has_header = |delimiter: &u8| {
-        let mut rows = reader(head, *delimiter);
-        rows.records().take(HEADER_LINES).any(|row| row.is_ok_and(|row| Header::of(&row).is_some()))
-    };
-    DELIMITERS.into_iter().find(has_header)
+/// Where the header of a file is, and which delimiter it uses.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct HeaderPosition {
+    pub(super) line: u64,
+    pub(super) delimiter: u8,
 }
 
-fn reader<R: Read>(input: R, delimiter: u8) -> Reader<R> {
-    ReaderBuilder::new().delimiter(delimiter).has_headers(false).flexible(true).from_reader(input)
+/// Looks for a header in the first rows of a file.
+pub(super) fn find_header(head: &[u8]) -> Option<HeaderPosition> {
+    let with_delimiter = |delimiter: u8| {
+        let mut rows = Rows::new(head, delimiter);
+        let rows = std::iter::from_fn(|| rows.read().ok().flatten());
+        let header = rows.filter(|row| !row.is_blank()).take(HEADER_LINES).find(|row| Header::of(row).is_some())?;
+        Some(HeaderPosition { line: header.line, delimiter })
+    };
+    DELIMITERS.into_iter().filter_map(with_delimiter).min_by_key(|header| header.line)
+}
+
+/// Returns whether a trimmed line is `sep=` with a delimiter, as spreadsheets write it.
+pub(super) fn is_sep_line(line: &str) -> bool {
+    line.strip_prefix("sep=").is_some_and(|rest| rest.bytes().all(|byte| DELIMITERS.contains(&byte)))
+}
+
+pub(super) fn no_header(line: u64) -> Problem {
+    Problem::new(line, "the file has no CSV header with the columns `key` and `value`")
+        .with_next("add the line key,value at the top, or name another format with --format")
 }
 
 /// The header row.
@@ -46,14 +59,20 @@ struct Header {
 }
 
 impl Header {
-    fn of(row: &StringRecord) -> Option<Header> {
+    fn of(row: &Row) -> Option<Header> {
+        let row = &row.cells;
         let names: Vec<String> = row.iter().map(|name| name.trim().to_lowercase().replace([' ', '-'], "_")).collect();
         let has = |name: &str| names.iter().any(|known| known == name || *known == format!("{name}_base64"));
         let is_padded = row.iter().skip(1).all(|name| name.starts_with(' '));
         (has("key") && has("value")).then_some(Header { names, is_padded })
     }
 
-    fn pair(&self, row: &StringRecord, ignored: &mut BTreeSet<String>) -> Result<Pair, String> {
+    /// Returns whether a row is this header again, as in files that were concatenated.
+    fn is_repeated_by(&self, row: &[String]) -> bool {
+        self.names.iter().zip(row).all(|(name, text)| name.eq_ignore_ascii_case(text.trim()))
+    }
+
+    fn pair(&self, row: &[String], ignored: &mut BTreeSet<String>) -> Result<Pair, String> {
         let mut fields = Fields::default();
         let is_encoded = |name: &str| {
             let encoded = format!("{name}_base64");
@@ -61,11 +80,10 @@ impl Header {
             column.and_then(|column| row.get(column)).is_some_and(|text| !text.trim().is_empty())
         };
         for (name, text) in self.names.iter().zip(row) {
-            let text = if self.is_padded { text.trim() } else { text };
             // An empty `value` cell is an empty value. An empty key, time to live or lease counts
             // as missing.
             if !text.is_empty() || (name == "value" && !is_encoded(name)) {
-                fields.set(name, || Ok(Some(text.to_owned())), ignored)?;
+                fields.set(name, || Ok(Some(text.clone())), ignored)?;
             }
         }
         let pair = fields.pair()?;
@@ -86,91 +104,45 @@ pub(super) fn read(
     input: impl BufRead,
     delimiter: u8,
     take: PairSink<'_>,
-    ignored: &mut BTreeSet<String>,
+    summary: &mut Summary,
 ) -> Result<(), Problem> {
-    let line = Rc::new(Cell::new(0));
-    let mut rows = reader(WholeRows { input, row: Vec::new(), consumed: 0, next: 1, line: line.clone() }, delimiter);
-    let mut row = StringRecord::new();
-    let mut header: Option<Header> = None;
-    while rows.read_record(&mut row).map_err(|error| unreadable(line.get(), error))? {
-        let problem = |cause: String| Problem::new(line.get(), cause);
-        let Some(header) = &header else {
-            header = Header::of(&row);
-            continue;
-        };
-        let (columns, fields) = (header.names.len(), row.len());
-        if row.iter().all(|text| text.trim().is_empty()) {
+    let mut rows = Rows::new(input, delimiter);
+    let header = read_header(&mut rows, &mut summary.warnings)?;
+    rows.dialect = if header.is_padded { Dialect::Padded } else { Dialect::Exact };
+    while let Some(row) = rows.read()? {
+        if row.is_blank() {
             continue;
         }
-        if fields < columns || row.iter().skip(columns).any(|text| !text.is_empty()) {
+        let problem = |cause: String| Problem::new(row.line, cause);
+        let (columns, fields) = (header.names.len(), row.cells.len());
+        if fields < columns || row.cells.iter().skip(columns).any(|text| !text.is_empty()) {
             let delimiter = char::from(delimiter).escape_default();
             let plural = if fields == 1 { "" } else { "s" };
             return Err(problem(format!("{fields} field{plural}, but the header has {columns}"))
                 .with_next(format!("quotes around a value that contains '{delimiter}', and \"\" for an empty value")));
         }
-        if !take(line.get(), header.pair(&row, ignored).map_err(problem)?) {
+        if header.is_repeated_by(&row.cells) {
+            return Err(problem("the row repeats the header".to_owned())
+                .with_next("remove the row, or use NDJSON if it is a key-value pair"));
+        }
+        if !take(row.line, header.pair(&row.cells, &mut summary.ignored).map_err(problem)?) {
             break;
         }
     }
     Ok(())
 }
 
-fn unreadable(line: u64, error: csv::Error) -> Problem {
-    let message = error.to_string();
-    if let csv::ErrorKind::Io(cause) = error.into_kind() {
-        return Problem::of_io(line, cause);
-    }
-    Problem::new(line, format!("invalid CSV: {message}"))
-}
-
-/// Gives the CSV parser one whole row at a time. On its own, the parser would treat the rest of the
-/// file as one value after an unclosed quote.
-struct WholeRows<R> {
-    input: R,
-    row: Vec<u8>,
-    consumed: usize,
-    /// The number of the line after the row.
-    next: u64,
-    /// The number of the first line of the row.
-    line: Rc<Cell<u64>>,
-}
-
-impl<R: BufRead> WholeRows<R> {
-    fn advance(&mut self) -> io::Result<()> {
-        self.row.clear();
-        self.consumed = 0;
-        let first = self.next;
-        let mut quotes = 0;
-        loop {
-            let start = self.row.len();
-            let read = read_line(&mut self.input, &mut self.row, LINE_BYTES_MAX - start as u64)?;
-            quotes += self.row[start..].iter().filter(|byte| **byte == b'"').count();
-            let is_open = quotes % 2 == 1;
-            if is_open && (read == 0 || self.row.len() as u64 == LINE_BYTES_MAX) {
-                let problem = Problem::new(first, "a quoted field begins here and is never closed");
-                return Err(io::Error::other(
-                    problem.with_next("quote the whole value, and write each quote inside it as \"\""),
-                ));
+fn read_header(rows: &mut Rows<impl BufRead>, warnings: &mut Vec<String>) -> Result<Header, Problem> {
+    let mut skipped = 0;
+    while let Some(row) = rows.read()? {
+        if let Some(header) = Header::of(&row) {
+            if skipped > 0 {
+                let plural = if skipped == 1 { "" } else { "s" };
+                warnings.push(format!("skipped {skipped} row{plural} above the header in line {}", row.line));
             }
-            self.next += u64::from(read > 0);
-            if !is_open {
-                break;
-            }
+            return Ok(header);
         }
-        if !self.row.is_empty() {
-            self.line.set(first);
-        }
-        Ok(())
+        skipped += u64::from(!row.is_blank() && !is_sep_line(row.cells.concat().trim()));
     }
-}
-
-impl<R: BufRead> Read for WholeRows<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.consumed == self.row.len() {
-            self.advance()?;
-        }
-        let read = (&self.row[self.consumed..]).read(buffer)?;
-        self.consumed += read;
-        Ok(read)
-    }
+    Err(no_header(1))
 }

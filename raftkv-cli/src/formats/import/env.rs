@@ -10,6 +10,9 @@
 //! Double-quoted values support the escapes `\n`, `\r`, `\t`, `\"`, `\$` and `\\`. A quoted value
 //! may span several lines.
 //!
+//! As in a shell, `#` begins a comment only after whitespace, so `COLOR=#ff0000` has a value. Programs
+//! disagree about `COLOR= #ff0000` and `COLOR=# red`, so these lines are errors.
+//!
 //! Some programs expand `$NAME` and others do not. `$NAME` in a value is therefore an error, unless
 //! single quotes or a backslash mark it as literal text.
 
@@ -75,6 +78,8 @@ enum ValueError {
     TrailingText(String),
     /// The value contains text that may be a variable reference.
     Variable(String),
+    /// The value begins with a `#` that may start a comment.
+    Hash(String),
 }
 
 impl ValueError {
@@ -91,6 +96,10 @@ impl ValueError {
             ValueError::Variable(text) => (
                 format!("`{}` in the value of `{name}` may be a variable or plain text", excerpt(&text)),
                 "put single quotes around plain text, or replace the variable with its value",
+            ),
+            ValueError::Hash(text) => (
+                format!("`{}` may be the value of `{name}` or a comment", excerpt(&text)),
+                "put quotes around a value, or spaces on both sides of the # of a comment",
             ),
         };
         Problem::new(line, cause).with_next(next)
@@ -117,9 +126,13 @@ fn value(text: &str) -> Result<(String, usize), ValueError> {
 
 fn unquoted(text: &str) -> Result<(String, usize), ValueError> {
     let line = text.split('\n').next().unwrap_or_default();
-    let comment = line.char_indices().find(|(offset, character)| {
-        *character == '#' && (*offset == 0 || line[..*offset].ends_with(char::is_whitespace))
-    });
+    if let Some(after) = line.trim().strip_prefix('#').map(|after| after.trim_start_matches('#'))
+        && !after.is_empty()
+        && line.starts_with(char::is_whitespace) != after.starts_with(char::is_whitespace)
+    {
+        return Err(ValueError::Hash(line.trim().to_owned()));
+    }
+    let comment = line.match_indices('#').find(|(offset, _)| line[..*offset].ends_with(char::is_whitespace));
     let value = line[..comment.map_or(line.len(), |(offset, _)| offset)].trim();
     match value.match_indices('$').find_map(|(offset, _)| variable(&value[offset..])) {
         Some(variable) => Err(ValueError::Variable(variable)),

@@ -14,16 +14,42 @@ use serde_json::value::RawValue;
 pub(super) fn is_format_of(document: &Document<'_>) -> bool {
     document.first_object().is_some_and(|object| {
         let has = |name| object.field(name).is_some();
-        has("header") && (has("kvs") || has("count") || object.0.len() == 1)
+        has_header(&object) && (has("kvs") || has("count") || object.0.len() == 1)
     })
 }
 
-pub(super) fn pairs(document: Document<'_>) -> Result<Vec<(u64, Pair)>, Problem> {
+/// Returns whether an object looks like an item of `kvs`. The fields have the same names as in an
+/// export of raftkv, but raftkv always writes `lease`.
+pub(super) fn is_pair_of_response(object: &Object<'_>) -> bool {
+    let text = |name| scalar(object.field(name)?).ok().flatten();
+    let is_base64 = |name| text(name).is_some_and(|text| base64(&text).is_ok());
+    object.field("create_revision").is_some()
+        && object.field("lease").is_none()
+        && is_base64("key")
+        && is_base64("value")
+}
+
+fn has_header(response: &Object<'_>) -> bool {
+    response.field("header").is_some_and(|header| header.get().starts_with('{'))
+}
+
+/// Returns the number of keys in the requested range, including keys that the response omits.
+fn count_of(response: &Object<'_>) -> Option<usize> {
+    scalar(response.field("count")?).ok()??.parse().ok()
+}
+
+pub(super) fn pairs(document: Document<'_>, warnings: &mut Vec<String>) -> Result<Vec<(u64, Pair)>, Problem> {
     let mut pairs = Vec::new();
     let mut has_values = false;
+    // Only the last response counts, because the earlier responses may be the pages before it.
+    let mut keys_total = 0;
     for (line, response) in document.values {
         let failed = |cause: String| Problem::new(line, format!("not an etcd response: {cause}"));
         let response: Object<'_> = serde_json::from_str(response.get()).map_err(|cause| failed(cause.to_string()))?;
+        if !has_header(&response) {
+            return Err(failed("it has no header".to_owned()));
+        }
+        keys_total = pairs.len().saturating_add(count_of(&response).unwrap_or_default());
         let Some(kvs) = response.field("kvs") else { continue };
         let kvs: Vec<Object<'_>> = serde_json::from_str(kvs.get()).map_err(|cause| failed(cause.to_string()))?;
         for kv in kvs {
@@ -40,6 +66,12 @@ pub(super) fn pairs(document: Document<'_>) -> Result<Vec<(u64, Pair)>, Problem>
     if !has_values && let Some((line, _)) = pairs.first() {
         return Err(Problem::new(*line, "no key has a value; the file may come from etcdctl with --keys-only")
             .with_next("etcdctl get --prefix '' -w json, without --keys-only"));
+    }
+    if pairs.len() < keys_total {
+        warnings.push(format!(
+            "the export has only {} of {keys_total} keys; run etcdctl get again without --limit, --count-only or a revision filter",
+            pairs.len()
+        ));
     }
     Ok(pairs)
 }

@@ -6,8 +6,9 @@
 //! [["color", "green"], ["port", 8080]]
 //! ```
 //!
-//! An object with a field `key` or `value` is a single key-value pair. In any other object, each
-//! field is a key-value pair. Numbers, `true` and `false` are stored as they are written.
+//! An object with a field `key` or `value`, or with both fields in any letter case, is a single
+//! key-value pair. In any other object, each field is a key-value pair, unless the object looks like
+//! a record ([`reject_unknown_records`]). Numbers, `true` and `false` are stored as they are written.
 //!
 //! A nested object or array is an error because it is ambiguous: it could be stored as JSON text,
 //! or as one key per field.
@@ -49,9 +50,16 @@ impl<'a> Object<'a> {
         self.0.iter().find_map(|(known, value)| (known == name).then_some(*value))
     }
 
+    pub(super) fn has_field_in_any_case(&self, name: &str) -> bool {
+        self.0.iter().any(|(known, _)| known.eq_ignore_ascii_case(name))
+    }
+
     /// Returns whether this object is a single key-value pair rather than a collection of them.
     pub(super) fn is_pair(&self) -> bool {
+        let has = |names: [&str; 2]| names.iter().any(|name| self.has_field_in_any_case(name));
+        // `KEY` alone is a common name for a setting.
         self.0.iter().any(|(name, _)| Fields::is_key_or_value(name))
+            || (has(["key", "key_base64"]) && has(["value", "value_base64"]))
     }
 
     pub(super) fn into_pair(self, ignored: &mut BTreeSet<String>) -> Result<Pair, String> {
@@ -79,6 +87,7 @@ pub(super) fn scalar(value: &RawValue) -> Result<Option<String>, String> {
 /// The values of a file with their line numbers. The elements of a top-level array count as values.
 pub(super) struct Document<'a> {
     pub(super) values: Vec<(u64, &'a RawValue)>,
+    is_array: bool,
 }
 
 impl<'a> Document<'a> {
@@ -92,7 +101,7 @@ impl<'a> Document<'a> {
                 Err(_not_an_array) => values.push((lines.of(value), value)),
             }
         }
-        Ok(Document { values })
+        Ok(Document { values, is_array: text.trim_start().starts_with('[') })
     }
 
     /// Returns the first value if it is an object.
@@ -125,6 +134,44 @@ impl Lines<'_> {
 }
 
 const PAIRS: &str = "[{\"key\": \"color\", \"value\": \"green\"}], or {\"color\": \"green\"}";
+
+/// Rejects records whose fields are not `key` and `value`, such as `{"name": "a", "text": "1"}`.
+/// They would otherwise be imported with their field names as keys.
+///
+/// An object is a record if it shares a field name with an earlier object, if the file also has
+/// key-value pairs, or if it has several fields and is an item of an array or of a file that is
+/// named like NDJSON.
+pub(super) fn reject_unknown_records(document: &Document<'_>, is_named_ndjson: bool) -> Result<(), Problem> {
+    if let Some((line, first)) = document.values.first()
+        && let Ok([key, value]) = serde_json::from_str::<[String; 2]>(first.get())
+        && key.eq_ignore_ascii_case("key")
+        && value.eq_ignore_ascii_case("value")
+    {
+        return Err(Problem::new(*line, format!("`{}` may be a header or a key-value pair", excerpt(first.get())))
+            .with_next("remove the header, or pass --format json to import it as a key"));
+    }
+    let objects = || {
+        let values = document.values.iter();
+        values.filter_map(|(line, value)| Some((*line, serde_json::from_str::<Object<'_>>(value.get()).ok()?)))
+    };
+    let is_list = document.is_array || is_named_ndjson;
+    if !is_list && document.values.len() == 1 {
+        return Ok(());
+    }
+    let has_pairs = objects().any(|(_, object)| object.is_pair());
+    let mut seen = BTreeSet::new();
+    for (line, object) in objects().filter(|(_, object)| !object.is_pair()) {
+        let names: Vec<String> = object.0.into_iter().map(|(name, _)| name).collect();
+        let is_repeated = names.iter().any(|name| seen.contains(name));
+        if is_repeated || (has_pairs && !names.is_empty()) || (is_list && names.len() > 1) {
+            let cause = format!("a record with the fields {} has no `key` and `value`", excerpt(&names.join(", ")));
+            return Err(Problem::new(line, cause)
+                .with_next("rename the fields to key and value, or pass --format json to import each field as a key"));
+        }
+        seen.extend(names);
+    }
+    Ok(())
+}
 
 /// Returns the key-value pairs of a JSON file in one of the formats above.
 pub(super) fn pairs(document: Document<'_>, ignored: &mut BTreeSet<String>) -> Result<Vec<(u64, Pair)>, Problem> {

@@ -7,32 +7,50 @@
 
 use super::json::Object;
 use super::pair::Pair;
-use super::{LINE_BYTES_MAX, PairSink, Problem, read_line, utf8};
+use super::{PairSink, Problem, WHOLE_FILE_BYTES_MAX, etcd, utf8};
 use std::collections::BTreeSet;
 use std::io::BufRead;
 
-/// Returns whether a line is an object with a key or value field.
-pub(super) fn is_line(line: &str) -> bool {
-    serde_json::from_str::<Object<'_>>(line).is_ok_and(|object| object.is_pair())
+/// Returns whether the first line of a file is a key-value pair of this format.
+pub(super) fn is_first_line(line: &str, warnings: &mut Vec<String>) -> bool {
+    let Ok(object) = serde_json::from_str::<Object<'_>>(line) else { return false };
+    if etcd::is_pair_of_response(&object) {
+        let warning = "the keys and values look like base64 from etcd, but they are taken as plain text; to decode \
+                       them, import the unchanged output of etcdctl get -w json";
+        warnings.push(warning.to_owned());
+    }
+    // Consul's API writes `Key`, `Flags` and a `Value` in base64.
+    object.is_pair() && (object.field("key").is_some() || !object.has_field_in_any_case("flags"))
+}
+
+/// Appends line `number` to `text`, and returns its length.
+pub(super) fn read_line(input: &mut impl BufRead, text: &mut Vec<u8>, number: u64) -> Result<usize, Problem> {
+    let read =
+        super::read_line(input, text, WHOLE_FILE_BYTES_MAX + 1).map_err(|cause| Problem::of_io(number, cause))?;
+    if read as u64 > WHOLE_FILE_BYTES_MAX {
+        return Err(Problem::new(number, format!("the line is longer than {WHOLE_FILE_BYTES_MAX} bytes"))
+            .with_next("write one key-value pair on each line"));
+    }
+    Ok(read)
 }
 
 /// Passes each key-value pair to `take`, until the end of the input or the first invalid line.
-/// Skips blank lines.
-pub(super) fn read(mut input: impl BufRead, take: PairSink<'_>, ignored: &mut BTreeSet<String>) -> Result<(), Problem> {
-    let mut line = Vec::new();
-    for number in 1.. {
-        line.clear();
-        let read = read_line(&mut input, &mut line, LINE_BYTES_MAX).map_err(|cause| Problem::of_io(number, cause))?;
-        if read == 0 {
-            break;
-        }
-        if read as u64 == LINE_BYTES_MAX && !line.ends_with(b"\n") {
-            return Err(Problem::new(number, format!("longer than {LINE_BYTES_MAX} bytes")));
-        }
+/// Skips blank lines. `line` is the first line, which the caller has already read.
+pub(super) fn read(
+    mut line: Vec<u8>,
+    mut number: u64,
+    mut input: impl BufRead,
+    take: PairSink<'_>,
+    ignored: &mut BTreeSet<String>,
+) -> Result<(), Problem> {
+    while !line.is_empty() {
         let text = utf8(&line).trim();
         if !text.is_empty() && !take(number, pair(text, ignored).map_err(|problem| Problem::new(number, problem))?) {
             break;
         }
+        line.clear();
+        number += 1;
+        read_line(&mut input, &mut line, number)?;
     }
     Ok(())
 }

@@ -23,6 +23,11 @@ pub(crate) struct Pair {
 }
 
 impl Pair {
+    /// Returns whether the key expired in the source store, but would be permanent after an import.
+    pub(crate) fn would_outlive_lease(&self) -> bool {
+        self.had_lease && self.ttl.is_none()
+    }
+
     /// Creates a key-value pair without a time to live. An empty key is an error.
     pub(super) fn new(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<Pair, String> {
         let (key, value) = (key.into(), value.into());
@@ -51,14 +56,14 @@ impl Fields {
         matches!(name, "key" | "key_base64" | "value" | "value_base64")
     }
 
-    /// Sets a field. Adds the names of unknown fields to `ignored`.
+    /// Sets a field, whose name may be in any letter case. Adds the names of unknown fields to `ignored`.
     pub(super) fn set(
         &mut self,
         name: &str,
         text: impl FnOnce() -> Result<Option<String>, String>,
         ignored: &mut BTreeSet<String>,
     ) -> Result<(), String> {
-        let field = match name {
+        let field = match name.to_ascii_lowercase().as_str() {
             "key" => &mut self.key,
             "key_base64" => &mut self.key_base64,
             "value" => &mut self.value,

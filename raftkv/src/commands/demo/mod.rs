@@ -10,7 +10,7 @@ mod members;
 use self::members::{
     ExistingCluster, NodeDirectory, find_member, leads, most_recent_status, print_removed, statuses, write_env,
 };
-use super::Failure;
+use super::{Failure, quoted};
 use anyhow::{Context, anyhow, bail};
 use client::hang_up::HangUps;
 use raftkv::config::{Config, MemberConfig};
@@ -373,8 +373,8 @@ fn greeting(folder: &Path, nodes: &[NodeProcess]) -> String {
         ));
     }
     text.push_str(&format!(
-        "\nTry, in another terminal:\n\n  . {}/env\n  raftkv-cli put greeting hello\n  raftkv-cli get greeting\n  raftkv-cli status\n",
-        folder.display()
+        "\nTry, in another terminal:\n\n  . {}\n  raftkv-cli put greeting hello\n  raftkv-cli get greeting\n  raftkv-cli status\n",
+        quoted(&folder.join("env"))
     ));
     let api: Vec<String> =
         nodes.iter().filter_map(|node| node.config.node.listen_api).map(|api| format!("https://{api}")).collect();
@@ -404,7 +404,7 @@ fn report_exited(nodes: &mut [NodeProcess], members: &[MemberConfig]) -> anyhow:
             print_text(&format!(
                 "{} has exited ({status}); start it again with: raftkv start --dir {}\n",
                 node.name,
-                node.folder.display()
+                quoted(&node.folder)
             ));
         }
     }

@@ -94,7 +94,7 @@ async fn serve(settings: Settings, bootstrap: Bootstrap) -> Result<(), Failure> 
             () = tokio::time::sleep(CLOCK_INTERVAL) => {}
             _ = interrupt.recv() => return Ok(()),
             _ = terminate.recv() => return Ok(()),
-            () = hang_ups.next() => return Ok(()),
+            () = terminal_closed(&mut hang_ups) => return Ok(()),
         }
     };
     notify(&[NotifyState::Ready, NotifyState::Status("serving")]);
@@ -105,7 +105,7 @@ async fn serve(settings: Settings, bootstrap: Bootstrap) -> Result<(), Failure> 
             failure = server.failed() => break Some(failure),
             _ = interrupt.recv() => break None,
             _ = terminate.recv() => break None,
-            () = hang_ups.next() => break None,
+            () = terminal_closed(&mut hang_ups) => break None,
             () = watchdog.due() => watchdog.ping(&server),
         }
     };
@@ -129,6 +129,21 @@ async fn serve(settings: Settings, bootstrap: Bootstrap) -> Result<(), Failure> 
             tracing::info!("stopping");
             Ok(server.stop().await?)
         }
+    }
+}
+
+/// Waits for a SIGHUP that means that the node's terminal was closed. Under systemd there is no
+/// terminal, and the signal asks for a reload. A node that stopped would not be restarted, because
+/// it would exit with code 0.
+async fn terminal_closed(hang_ups: &mut HangUps) {
+    loop {
+        hang_ups.next().await;
+        if std::env::var_os("NOTIFY_SOCKET").is_none() {
+            return;
+        }
+        tracing::info!(
+            "the node keeps running after SIGHUP: certificates are reloaded automatically, and a changed configuration needs a restart"
+        );
     }
 }
 

@@ -61,6 +61,11 @@ impl<'a> Auditor<'a> {
             drop(proof_files::create(path)?);
             if path.exists() {
                 known.push((path.display().to_string(), proof_files::read(path)?));
+            } else {
+                print_stderr(&format!(
+                    "warning: {} does not exist, so the log is not checked against an earlier checkpoint; unless this is the first audit, check the path",
+                    path.display()
+                ));
             }
         }
         let receipts = arguments.receipts.iter().map(|path| Ok((path.display().to_string(), proof_files::read(path)?)));

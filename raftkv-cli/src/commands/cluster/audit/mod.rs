@@ -40,8 +40,8 @@ pub(crate) struct AuditArguments {
     /// A file from `receipt keys` [default: trust the keys that the cluster reports]
     #[arg(long, value_name = "KEYS")]
     trust: Option<PathBuf>,
-    /// The log must extend the checkpoint in this file. The file is created if necessary, and
-    /// updated after each successful check
+    /// The log must extend the checkpoint in this file. The file is updated after each successful
+    /// check. If it does not exist, it is created, with a warning
     #[arg(long, value_name = "FILE")]
     checkpoint: Option<PathBuf>,
     /// The log must still contain this receipt's entry; can be given several times

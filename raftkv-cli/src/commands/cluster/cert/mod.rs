@@ -127,7 +127,7 @@ async fn renew(arguments: &RenewArguments, globals: &Globals) -> Result<(), Fail
 }
 
 async fn list(globals: &Globals) -> Result<(), Failure> {
-    let (client, mut output) = (connect::client(globals)?, Output::standard());
+    let (client, mut output) = (connect::client(globals)?, Output::escaping());
     let (format, mut outcome) = (output.format(globals), Ok(()));
     let mut rows = table(&["NODE", "CERTIFICATE", "ALGORITHM", "EXPIRES", "RENEWS ITSELF"]);
     for member in client.member_list().await? {

@@ -73,7 +73,7 @@ pub(super) async fn apply(
 
 /// Shows the voters and the quorum before and after the change.
 pub(super) fn show(change: &MemberChange, names: &Names, globals: &Globals) -> Result<(), Failure> {
-    let mut output = Output::standard();
+    let mut output = Output::escaping();
     output.write(|out| print(out, change, names, globals.output.unwrap_or(Format::Table)))?;
     output.finish()
 }

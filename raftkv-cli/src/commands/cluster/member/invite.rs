@@ -16,13 +16,17 @@ pub(super) async fn print_join_command(
     globals: &Globals,
 ) -> Result<(), Failure> {
     // A dry run reports an unacceptable name or address here instead of on the new machine.
-    let unknown = || ("new.invalid:1".to_owned(), "new.invalid:2".to_owned());
-    let (client_address, peer_address) = member.addresses.clone().unwrap_or_else(unknown);
-    let new = NewMember { name: name.to_owned(), peer_address, client_address };
-    client.change_members(vec![MemberEdit::Add(new)], true).await?;
+    client.change_members(vec![MemberEdit::Add(new_member(name, member.addresses.clone()))], true).await?;
     if super::certificates(client).await?.is_some_and(|status| status.rotating) {
         return Err(Failure::new(Code::Unsafe, NO_JOIN_DURING_ROTATION));
     }
     let command = |token: &Invitation| format!("raftkv join --dir {name} {token}");
     invite(client, name, Some(member), ttl, command, globals).await
+}
+
+/// Describes a member for a dry run. Placeholders stand in for addresses that are not known yet.
+pub(super) fn new_member(name: &str, addresses: Option<(String, String)>) -> NewMember {
+    let unknown = || ("new.invalid:1".to_owned(), "new.invalid:2".to_owned());
+    let (client_address, peer_address) = addresses.unwrap_or_else(unknown);
+    NewMember { name: name.to_owned(), peer_address, client_address }
 }

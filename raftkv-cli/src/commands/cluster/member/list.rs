@@ -12,7 +12,7 @@ use std::io::{self, Write};
 pub(super) async fn run(globals: &Globals) -> Result<(), Failure> {
     let client = connect::client(globals)?;
     let members = client.member_list().await?;
-    let mut output = Output::standard();
+    let mut output = Output::escaping();
     output.write(|out| print(out, &members, globals.output.unwrap_or(Format::Table)))?;
     output.finish()
 }

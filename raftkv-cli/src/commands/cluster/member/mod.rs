@@ -5,6 +5,7 @@ mod change;
 mod invite;
 mod list;
 mod replace;
+mod replacement_record;
 mod update;
 
 use crate::connection::connect;

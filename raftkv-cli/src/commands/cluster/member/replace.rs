@@ -1,13 +1,13 @@
 //! `member replace`: adds a member, waits until it has caught up, and swaps it for an old member.
 //!
-//! The member list alone shows how far an earlier run of this command got. The promotion of the new
+//! The member list shows how far an earlier run of this command got. The promotion of the new
 //! member and the removal of the old member are a single membership change, so the number of voters
 //! stays constant, and the old member may be down.
 
 use super::add::add_with_directory;
 use super::change::{apply, names, show};
-use super::invite::print_join_command;
-use super::resolve_member;
+use super::invite::{new_member, print_join_command};
+use super::{replacement_record, resolve_member};
 use crate::commands::access::token::{invitations, revoke_invitation};
 use crate::connection::connect;
 use crate::connection::globals::Globals;
@@ -17,7 +17,7 @@ use crate::output::print_stderr;
 use crate::quoting::quoted;
 use clap::Args;
 use client::invitation::InvitedMember;
-use client::{Client, Member, MemberEdit, NewMember, check_absent};
+use client::{Client, Member, MemberChange, MemberEdit, NewMember, Quorum, check_absent};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -27,7 +27,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 ///
 /// Prints the command to run on the new machine, and waits. When the new node has caught up, it is
 /// promoted (unless the old member is a learner), and the old member is removed. If this command is
-/// interrupted, run it again to resume.
+/// interrupted, run it again to resume. For a day after the replacement, repeating the command
+/// succeeds without a change.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   raftkv-cli member replace n2 n4
@@ -54,6 +55,9 @@ pub(crate) struct ReplaceArguments {
     /// How long the token is valid, and how long this command waits
     #[arg(long, default_value = "1h", value_parser = options::ttl)]
     ttl: Duration,
+    /// Show the quorum before and after the replacement, without making it
+    #[arg(long)]
+    dry_run: bool,
 }
 
 pub(super) async fn run(arguments: ReplaceArguments, globals: &Globals) -> Result<(), Failure> {
@@ -62,13 +66,13 @@ pub(super) async fn run(arguments: ReplaceArguments, globals: &Globals) -> Resul
     let new = members.iter().find(|member| member.name == *name).cloned();
     let is_voter = new.as_ref().is_some_and(|new| new.kind == "voter");
     let old = match resolve_member(members, &arguments.old) {
-        Err(_) if is_voter => {
-            // An earlier attempt has finished, or the name is wrong.
+        Err(_) if new.is_some() && replacement_record::exists(&client, &arguments.old, name).await? => {
+            let role = if is_voter { "a voter" } else { "a learner" };
             print_stderr(&format!(
-                "No member was changed: {name} is already a voter, and no member is called {}.",
+                "No member was changed: {name} is {role}, and has already replaced {}.",
                 arguments.old
             ));
-            return clean_up(&client, &arguments, globals).await;
+            return if arguments.dry_run { Ok(()) } else { clean_up(&client, &arguments, globals).await };
         }
         Ok(old) if is_voter || old.name == *name => {
             return Err(Failure::usage(format!("{name} is already a member, so it cannot replace a member"))
@@ -76,7 +80,16 @@ pub(super) async fn run(arguments: ReplaceArguments, globals: &Globals) -> Resul
         }
         found => found?,
     };
+    if arguments.dry_run {
+        return dry_run(&client, &old, new.as_ref(), &arguments, globals).await;
+    }
     provision(&client, &arguments, new.is_some(), globals).await?;
+    // A full store rejects the record, but it must not prevent a replacement.
+    if let Err(error) = replacement_record::write(&client, &old, name, arguments.ttl).await {
+        print_stderr(&format!(
+            "warning: cannot record the replacement, so repeating this command after it has completed will fail: {error}"
+        ));
+    }
     let (began, mut told) = (Instant::now(), String::new());
     loop {
         let obstacle = match swap(&client, &old, name, globals).await {
@@ -100,6 +113,37 @@ pub(super) async fn run(arguments: ReplaceArguments, globals: &Globals) -> Resul
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Shows the quorum before the replacement, and after it if the new member is reachable.
+///
+/// The leader cannot plan the promotion of a member that has not caught up. It is therefore asked
+/// about a change of learners only, which checks the new name and addresses and reports the quorum.
+async fn dry_run(
+    client: &Client,
+    old: &Member,
+    new: Option<&Member>,
+    arguments: &ReplaceArguments,
+    globals: &Globals,
+) -> Result<(), Failure> {
+    let edit = match new {
+        Some(learner) => MemberEdit::Remove(learner.id),
+        None => MemberEdit::Add(new_member(&arguments.new, arguments.client.clone().zip(arguments.peer.clone()))),
+    };
+    let mut names = names(client).await;
+    let MemberChange { before, after, .. } = apply(client, vec![edit], &names, true, globals).await?;
+    let added = after.learners.into_iter().find(|id| !before.learners.contains(id));
+    let id = new.map(|new| new.id).or(added);
+    let id = id.ok_or_else(|| Failure::other("the node did not report the ID of the new member"))?;
+    names.insert(id, arguments.new.clone());
+    let swapped = |ids: &[u64], includes_new: bool| -> Vec<u64> {
+        ids.iter().copied().filter(|other| ![old.id, id].contains(other)).chain(includes_new.then_some(id)).collect()
+    };
+    let (voters, reachable) = (swapped(&before.voters, has_vote(old)), swapped(&before.reachable, has_vote(old)));
+    let learners = swapped(&before.learners, !has_vote(old));
+    let needed = u32::try_from(voters.len() / 2 + 1).expect("a cluster has few voters");
+    let after = Quorum { needed, voters, learners, reachable };
+    show(&MemberChange { before, after, index: None, added: Vec::new() }, &names, globals)
 }
 
 /// Provides the join token or the directory for the new node, unless an earlier attempt already

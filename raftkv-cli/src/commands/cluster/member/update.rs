@@ -5,6 +5,7 @@ use crate::connection::connect;
 use crate::connection::globals::Globals;
 use crate::failure::{Code, Failure};
 use crate::output::print_stderr;
+use crate::quoting::quoted;
 use clap::{ArgGroup, Args};
 use client::{Error, Member};
 
@@ -64,9 +65,11 @@ pub(super) async fn run(arguments: UpdateArguments, globals: &Globals) -> Result
         Err(error) => return Err(error.into()),
     }
     if !dry_run {
+        // The brackets of an IPv6 address are a pattern in a shell.
+        let [node, peer] = [client_address, peer_address].map(|address| quoted(format!("{name}={address}").as_ref()));
         print_stderr(&format!(
             "If {name} does not listen there yet, stop it, run this on its machine, and start it:\n  \
-             raftkv readdress --dir DIR --node {name}={client_address} --peer {name}={peer_address}"
+             raftkv readdress --dir DIR --node {node} --peer {peer}"
         ));
     }
     Ok(())

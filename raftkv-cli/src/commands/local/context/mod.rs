@@ -81,7 +81,7 @@ fn remove(name: &str) -> Result<(), Failure> {
 
 fn list(globals: &Globals) -> Result<(), Failure> {
     let contexts = Contexts::read(&Contexts::path()?)?;
-    let mut output = Output::standard();
+    let mut output = Output::escaping();
     output.write(|out| print(out, &contexts, globals.output.unwrap_or(Format::Table)))?;
     output.finish()?;
     if contexts.contexts.is_empty() {

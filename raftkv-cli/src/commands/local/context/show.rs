@@ -29,7 +29,7 @@ pub(super) fn run(arguments: &ShowArguments, globals: &Globals) -> Result<(), Fa
     let named = arguments.name.as_ref().or(globals.context.as_ref().filter(|name| !name.is_empty()));
     let name = named.or(contexts.current.as_ref()).ok_or_else(no_current_context)?;
     let context = contexts.contexts.get(name).ok_or_else(|| unknown(&contexts, name))?;
-    let mut output = Output::standard();
+    let mut output = Output::escaping();
     output.write(|out| print(out, name, context, globals.output.unwrap_or(Format::Table)))?;
     output.finish()?;
     if named.is_none() {

@@ -18,6 +18,7 @@ use crate::commands::arguments::Arguments;
 use crate::connection::connect;
 use crate::connection::contexts::Contexts;
 use crate::connection::globals::Globals;
+use crate::output::affects_terminal;
 use clap::{Arg, Command, CommandFactory};
 use client::{Client, Error, Range, Scan};
 use rustyline::completion::{Completer, FilenameCompleter, Pair};
@@ -99,7 +100,7 @@ async fn keys(client: &Client, prefix: &str) -> Result<Vec<String>, Error> {
         let mut last = client.scan(scan().reverse().limit(1)).await?;
         keys.extend(last.next().await?.map(|kv| kv.key).filter(|last| !keys.contains(last)));
     }
-    let typeable = |key: &str| !key.chars().any(char::is_control);
+    let typeable = |key: &str| !key.chars().any(affects_terminal);
     Ok(keys
         .iter()
         .filter_map(|key| std::str::from_utf8(key).ok())

@@ -1,0 +1,151 @@
+//! `history`: prints the changes of one key that have not been compacted.
+//!
+//! The first change is the key's value at the oldest readable revision. The later changes come from
+//! a watch, because reads at earlier revisions cannot find the values from before a delete.
+
+use crate::connection::connect;
+use crate::connection::globals::{Format, Globals};
+use crate::failure::{Code, Failure};
+use crate::options::{self, bytes_of};
+use crate::output::{Output, print_stderr, printable, table, write_table};
+use bytes::Bytes;
+use clap::Args;
+use client::{Client, Error, Get, KeyValue, Watch, WatchEvent, formats};
+use comfy_table::Table;
+use std::ffi::OsString;
+use std::time::Duration;
+
+/// The maximum display width of a value in the table.
+const DISPLAY_WIDTH_MAX: usize = 72;
+/// The history of a key that does not exist ends with a progress report, so this is how long the
+/// command takes for such a key.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Show the earlier values of a key
+///
+/// Prints every put and delete of the key, oldest first, as far back as the history has not been
+/// compacted. If the output is not a terminal, each line is `REVISION<tab>put<tab>VALUE` or
+/// `REVISION<tab>delete`. -o json prints the same objects as `watch`. Exits with code 3 if the key
+/// has no history.
+///
+/// The node examines the changes of all keys since the last compaction, so the command takes longer
+/// in a store with many revisions.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  raftkv-cli history color
+  raftkv-cli get color --rev 12    # the whole value at one revision")]
+pub(crate) struct HistoryArguments {
+    /// The key, which may contain any bytes
+    #[arg(value_parser = options::key())]
+    key: OsString,
+}
+
+pub(crate) async fn run(arguments: HistoryArguments, globals: &Globals) -> Result<(), Failure> {
+    let (client, key) = (connect::client(globals)?, bytes_of(arguments.key.clone()));
+    let (oldest, first) = oldest_value(&client, &key).await?;
+    let current = client.get(Get::new(key.clone())).await?;
+    let last = current.kv.map_or(current.revision, |kv| kv.mod_revision);
+    if oldest > 1 {
+        print_stderr(&format!("the history before revision {oldest} has been compacted"));
+    }
+    let mut changes = Changes::new(globals);
+    if let Some(kv) = first {
+        changes.add(&WatchEvent::Put { kv, previous: None })?;
+    }
+    if oldest < last {
+        let watch = Watch::key(key).from_revision(oldest + 1).with_progress().progress_every(PROGRESS_INTERVAL);
+        replay(&client, watch, last, &mut changes, globals).await?;
+    }
+    if changes.is_empty {
+        return Err(Failure::key_not_found(&arguments.key, &current.endpoint));
+    }
+    changes.finish()
+}
+
+/// Returns the oldest readable revision, and the key as it was at that revision.
+async fn oldest_value(client: &Client, key: &Bytes) -> Result<(u64, Option<KeyValue>), Error> {
+    let mut revision = 1;
+    loop {
+        match client.get(Get::new(key.clone()).at_revision(revision)).await {
+            Err(Error::CompactedRevision { compacted: Some(oldest), .. }) if oldest > revision => revision = oldest,
+            found => return Ok((revision, found?.kv)),
+        }
+    }
+}
+
+/// Adds the events of the watch up to revision `last`.
+async fn replay(
+    client: &Client,
+    watch: Watch,
+    last: u64,
+    changes: &mut Changes,
+    globals: &Globals,
+) -> Result<(), Failure> {
+    let failed = |error: Error| {
+        let is_overtaken = matches!(error, Error::CompactedRevision { .. });
+        let failure = Failure::from(error);
+        if is_overtaken { failure.with_next("retry; the history was compacted while it was read") } else { failure }
+    };
+    let mut stream = client.watch(watch).await.map_err(failed)?;
+    loop {
+        // A watch waits forever for a cluster that is unreachable.
+        let Ok(batch) = tokio::time::timeout(globals.timeout, stream.next()).await else {
+            return Err(Failure::new(Code::Unavailable, "no node sent the rest of the history in time")
+                .at(connect::endpoints_text(globals))
+                .with_next("raftkv-cli status, to see which nodes respond; --timeout 30s, to wait longer"));
+        };
+        let batch = batch.map_err(failed)?;
+        batch.events.iter().filter(|event| event.revision() <= last).try_for_each(|event| changes.add(event))?;
+        if batch.revision >= last {
+            return Ok(());
+        }
+    }
+}
+
+/// Prints changes as they arrive. A table is printed at the end, when its widths are known.
+struct Changes {
+    output: Output,
+    format: Format,
+    rows: Table,
+    is_empty: bool,
+}
+
+impl Changes {
+    fn new(globals: &Globals) -> Changes {
+        let output = Output::escaping();
+        let format = output.format(globals);
+        Changes { output, format, rows: table(&["REVISION", "CHANGE", "VALUE"]), is_empty: true }
+    }
+
+    fn add(&mut self, event: &WatchEvent) -> Result<(), Failure> {
+        self.is_empty = false;
+        let revision = event.revision();
+        let (change, value) = match event {
+            WatchEvent::Put { kv, .. } => ("put", Some(&kv.value[..])),
+            WatchEvent::Delete { .. } => ("delete", None),
+        };
+        match self.format {
+            Format::Json => self.output.write(|out| formats::write_event(out, event)),
+            Format::Plain => self.output.write(|out| {
+                write!(out, "{revision}\t{change}")?;
+                if let Some(value) = value {
+                    out.write_all(b"\t")?;
+                    out.write_all(value)?;
+                }
+                writeln!(out)
+            }),
+            Format::Table => {
+                let value = printable(value.unwrap_or_default(), DISPLAY_WIDTH_MAX);
+                self.rows.add_row([revision.to_string(), change.to_owned(), value]);
+                Ok(())
+            }
+        }
+    }
+
+    fn finish(mut self) -> Result<(), Failure> {
+        if self.format == Format::Table {
+            self.output.write(|out| write_table(out, &self.rows))?;
+        }
+        self.output.finish()
+    }
+}

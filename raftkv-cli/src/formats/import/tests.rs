@@ -1,0 +1,323 @@
+//! Reads whole files in every format.
+
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+use super::*;
+use bytes::Bytes;
+use client::KeyValue;
+use client::formats::{Parts, write_line};
+
+type Pairs = Vec<(u64, String, String)>;
+
+/// Returns the key-value pairs with their line numbers, and the ignored names or the error.
+fn read_bytes(bytes: &[u8]) -> (Pairs, Result<Vec<String>, Problem>) {
+    let mut pairs = Vec::new();
+    let outcome = read(bytes, Options::default(), &mut |line, pair| {
+        let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
+        pairs.push((line, text(&pair.key), text(&pair.value)));
+        true
+    });
+    (pairs, outcome.map(|summary| summary.ignored.into_iter().collect()))
+}
+
+#[track_caller]
+fn pairs_of(text: &str) -> Vec<(String, String)> {
+    let (pairs, outcome) = read_bytes(text.as_bytes());
+    assert!(outcome.is_ok(), "{text:?}: {outcome:?}");
+    pairs.into_iter().map(|(_, key, value)| (key, value)).collect()
+}
+
+#[test]
+fn what_was_exported_comes_back_byte_for_byte() {
+    let pairs: [(&[u8], &[u8]); 5] =
+        [(b"k", b""), (b"k", b"\0"), (b"\xff\xfe", b"text"), (b"\"\\", b"\r\n\t"), (b"\xc3", b"\xc3\x28")];
+    for (key, value) in pairs {
+        let (key, value) = (Bytes::from_static(key), Bytes::from_static(value));
+        let kv = KeyValue { key, value, create_revision: 1, mod_revision: 4, version: 2, lease: None };
+        let (mut line, mut found) = (Vec::new(), Vec::new());
+        write_line(&mut line, &kv, Parts::KeyAndValue).unwrap();
+        let outcome = read(&line[..], Options::default(), &mut |_, pair| {
+            found.push(pair);
+            true
+        });
+        assert!(outcome.is_ok(), "{kv:?}: {outcome:?}");
+        let [pair] = &found[..] else { panic!("{found:?}") };
+        assert_eq!((&pair.key, &pair.value, pair.had_lease), (&kv.key, &kv.value, false));
+    }
+}
+
+/// Pairs that need quotes and escapes in every format.
+fn colors() -> Vec<(String, String)> {
+    let pairs = [("color", "green"), ("text", "one, \"two\"; 'three'\nfour\tfive"), ("empty", ""), ("port", "8080")];
+    pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).to_vec()
+}
+
+const NDJSON: &str = r#"{"key":"color","value":"green","create_revision":1,"mod_revision":4,"version":2,"lease":null}
+{"key":"text","value":"one, \"two\"; 'three'\nfour\tfive"}
+{"key":"empty","value":""}
+{"key":"port","value":8080}
+"#;
+const OBJECT: &str = r#"{
+  "color": "green",
+  "text": "one, \"two\"; 'three'\nfour\tfive",
+  "empty": "",
+  "port": 8080
+}
+"#;
+const CSV: &str = "key,value\ncolor,green\ntext,\"one, \"\"two\"\"; 'three'\nfour\tfive\"\nempty,\nport,8080\n";
+const ENV: &str = "# colors\ncolor=green\nexport text=\"one, \\\"two\\\"; 'three'\nfour\\tfive\"\nempty=\n\nport = 8080  # a remark\n";
+const CONSUL: &str = r#"[
+	{
+		"key": "color",
+		"flags": 0,
+		"value": "Z3JlZW4="
+	},
+	{"key": "text", "flags": 0, "value": "b25lLCAidHdvIjsgJ3RocmVlJwpmb3VyCWZpdmU="},
+	{"key": "empty", "flags": 0, "value": ""},
+	{"key": "port", "flags": 0, "value": "ODA4MA=="}
+]
+"#;
+const ETCD: &str = r#"{"header":{"cluster_id":1,"revision":7},"kvs":[{"key":"Y29sb3I=","create_revision":2,"mod_revision":2,"version":1,"value":"Z3JlZW4="},{"key":"dGV4dA==","value":"b25lLCAidHdvIjsgJ3RocmVlJwpmb3VyCWZpdmU="},{"key":"ZW1wdHk="},{"key":"cG9ydA==","value":"ODA4MA=="}],"count":4}
+"#;
+
+#[test]
+fn every_form_says_the_same() {
+    for format in [NDJSON, OBJECT, CSV, ENV, CONSUL, ETCD] {
+        assert_eq!(pairs_of(format), colors(), "{format}");
+    }
+    let array = format!("[{}]", NDJSON.trim().replace("}\n", "},\n"));
+    let lists = r#"[["color", "green"], ["text", "one, \"two\"; 'three'\nfour\tfive"], ["empty", ""], ["port", 8080]]"#;
+    let api = CONSUL.replace("\"key\"", "\"Key\"").replace("\"flags\"", "\"LockIndex\": 0, \"Flags\"");
+    let api = api.replace("\"value\": \"\"", "\"Value\": null").replace("\"value\"", "\"Value\"");
+    let spread = NDJSON.replace("{\"key\"", "{\n  \"key\"").replace("}\n", "\n}\n");
+    for format in [&array, lists, &api, &spread] {
+        assert_eq!(pairs_of(format), colors(), "{format}");
+    }
+}
+
+#[test]
+fn files_read_the_same_however_they_were_saved() {
+    for format in [NDJSON, OBJECT, CSV, ENV, CONSUL, ETCD] {
+        let lines = format.replace('\n', "\r\n");
+        let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
+        for (how, bytes) in [
+            ("with a byte order mark", format!("\u{feff}{format}").into_bytes()),
+            ("in UTF-16", utf16(&format!("\u{feff}{format}"))),
+            ("in UTF-16 without a mark", utf16(format)),
+            ("with blank lines around it", format!("\n  \n{format}\n \n").into_bytes()),
+            ("without a last line end", format.trim_end().as_bytes().to_vec()),
+            ("with the line ends of Windows", lines.into_bytes()),
+        ] {
+            let (pairs, outcome) = read_bytes(&bytes);
+            assert_eq!(outcome, Ok(Vec::new()), "{how}: {format}");
+            let pairs: Vec<_> = pairs.into_iter().map(|(_, key, value)| (key, value.replace("\r\n", "\n"))).collect();
+            assert_eq!(pairs, colors(), "{how}: {format}");
+        }
+    }
+}
+
+#[test]
+fn a_bad_line_ends_what_is_read_line_by_line_and_a_whole_file_hands_on_nothing() {
+    for (text, before, line, wanted) in [
+        ("{\"key\":\"a\",\"value\":\"1\"}\nnonsense\n", 1, 2, "not a JSON object"),
+        ("{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"b\"}\n", 1, 2, "`b` has neither value nor value_base64"),
+        ("{\"value\":\"1\"}\n", 0, 1, "the key-value pair has neither key nor key_base64"),
+        (
+            "{\"key\":\"a\",\"key_base64\":\"YQ==\",\"value\":\"1\"}\n",
+            0,
+            1,
+            "the key-value pair has both key and key_base64",
+        ),
+        ("{\"key\":\"a\",\"value\":\"1\",\"ttl\":\"soon\"}\n", 0, 1, "`a` has an invalid ttl"),
+        ("{\"key\":\"a\",\"value\":{}}\n", 0, 1, "value is an object"),
+        ("{\"key\":\"\",\"value\":\"1\"}\n", 0, 1, "the key is empty"),
+        ("[\"a\",null,\"b\",null,null]\n", 0, 1, "`\"a\"` is not a key-value pair"),
+        ("{\n\"a\": \"1\",\n\"b\": {\"c\": 2}}\n", 0, 3, "the value of `b` is an object"),
+        ("{\"a\": \"1\", \"b\": null}", 0, 1, "the value of `b` is null"),
+        ("{\"a\": \"1\",\n}", 0, 2, "invalid JSON"),
+        ("key,value\na,1\nb,2,3\nc,4\n", 1, 3, "3 fields, but the header has 2"),
+        ("key,value\na,1\nb\n", 1, 3, "1 field, but the header has 2"),
+        ("key,value\na,1\n\n\nb ,2\n", 1, 5, "the key `b ` begins or ends with whitespace"),
+        ("key,value\na,1\nb,\"2\nc,3\nd,4\n", 1, 3, "a quoted field begins here and is never closed"),
+        ("a=1\nb='2\nc=3\n", 0, 2, "the value of `b` has no closing '"),
+        ("a=1\nb=$HOME/x\n", 0, 2, "`$HOME/x` in the value of `b`"),
+        ("a=1\n\nb=\"x ${Y}\"\n", 0, 3, "`${Y}` in the value of `b`"),
+        ("a='1'2\n", 0, 1, "`2` follows the closing quote"),
+        ("a=1\nb: 2\n", 0, 2, "`b: 2` is not KEY=VALUE"),
+        ("[database]\nhost=a\n", 0, 1, "`[database]` is not KEY=VALUE"),
+        ("\ncolor green\n", 0, 2, "`color green` is not in a format"),
+        ("color,green\nport,80\n", 0, 1, "`color,green` is not in a format"),
+        ("[{\"key\": \"a\", \"flags\": 0, \"value\": \"plain text\"}]", 0, 1, "the value of `a` is not base64"),
+        ("{\"header\":{},\"kvs\":[{\"key\":\"YQ==\"}],\"count\":1}", 0, 1, "--keys-only"),
+    ] {
+        let (pairs, outcome) = read_bytes(text.as_bytes());
+        let problem = outcome.expect_err(text);
+        assert_eq!((pairs.len(), problem.line), (before, line), "{text}: {problem}");
+        assert!(problem.cause.contains(wanted), "{text}: {problem}");
+    }
+}
+
+#[test]
+fn spreadsheets_write_headers_in_their_own_ways() {
+    let pair = vec![("a".to_owned(), "1".to_owned()), ("b".to_owned(), "2;3".to_owned())];
+    for text in [
+        "sep=,\r\nkey,value\r\na,1\r\nb,2;3\r\n",
+        "key;value\na;1\nb;\"2;3\"\n",
+        "Key\tValue\na\t1\nb\t2;3\n",
+        "Settings of May,\n,\n\"KEY\",\"VALUE\"\na,1\nb,2;3\n,\n,\n",
+        "# Exported: today\nkey , value \na,1\nb,2;3\n",
+        "key, value\na, 1\nb, 2;3\n",
+        "value,,key,\n1,,a,\n2;3,,b,\n",
+        "key,value\ra,1\rb,2;3\r",
+    ] {
+        assert_eq!(pairs_of(text), pair, "{text:?}");
+    }
+}
+
+#[test]
+fn what_means_nothing_here_is_named() {
+    for text in [
+        "{\"key\":\"a\",\"value\":\"1\",\"owner\":{\"name\":\"ann\"},\"version\":7}\n",
+        "key,value,owner,note\na,1,ann,\n",
+    ] {
+        let (pairs, outcome) = read_bytes(text.as_bytes());
+        assert_eq!((pairs.len(), outcome.unwrap()), (1, vec!["owner".to_owned()]), "{text}");
+    }
+}
+
+#[test]
+fn times_to_live_and_leases_are_told_apart() {
+    let mut read_pairs = Vec::new();
+    let text = "{\"key\":\"a\",\"value\":\"\",\"ttl\":\"60s\"}\n{\"key\":\"a\",\"value\":\"\",\"ttl\":60,\"lease\":0}\n\
+                {\"key\":\"a\",\"value\":\"\",\"lease\":7}\n";
+    read(text.as_bytes(), Options::default(), &mut |_, pair| {
+        read_pairs.push((pair.ttl.map(|ttl| ttl.as_secs()), pair.had_lease));
+        true
+    })
+    .unwrap();
+    assert_eq!(read_pairs, [(Some(60), false), (Some(60), false), (None, true)]);
+}
+
+#[test]
+fn a_line_is_handed_on_before_the_next_one_comes() {
+    let (input, mut output) = io::pipe().unwrap();
+    let (sender, receiver) = std::sync::mpsc::channel();
+    let reader = std::thread::spawn(move || read(input, Options::default(), &mut |line, _| sender.send(line).is_ok()));
+    for line in 1..=3 {
+        io::Write::write_all(&mut output, b"{\"key\":\"a\",\"value\":\"1\"}\n").unwrap();
+        assert_eq!(receiver.recv_timeout(std::time::Duration::from_secs(60)), Ok(line));
+    }
+    drop(output);
+    assert_eq!(reader.join().unwrap().unwrap().format, Some(FileFormat::Ndjson));
+}
+
+/// Reads a file with this name. Returns its key-value pairs as `KEY=VALUE`, and the summary.
+fn read_named(name: &str, format: Option<FileFormat>, input: impl Read) -> Result<(Vec<String>, Summary), Problem> {
+    let options = Options { encoding: None, format, extension: FileFormat::of_path(name.as_ref()) };
+    let mut pairs = Vec::new();
+    let summary = read(input, options, &mut |_, pair| {
+        pairs.push(format!("{}={}", utf8(&pair.key), utf8(&pair.value)));
+        true
+    })?;
+    Ok((pairs, summary))
+}
+
+#[test]
+fn ordinary_files_are_read_as_they_are_meant() {
+    let columns = "HOST=pg1\nCOLUMNS=id,key,value\n";
+    for (name, text, wanted) in [
+        ("-", "A=#ff0000\nB=#\nC= # comment\nD=#x # comment\n", &["A=#ff0000", "B=#", "C=", "D=#x"][..]),
+        ("-", r#"[{"Key":"a","Value":"1"},{"KEY":"b","VALUE":"2"}]"#, &["a=1", "b=2"]),
+        ("-", "{\"Key\":\"a\",\"Value\":\"1\"}\n{\"Key\":\"b\",\"Value\":\"2\"}\n", &["a=1", "b=2"]),
+        ("-", "{\"Key\":\"a\",\"Flags\":0,\"Value\":\"MQ==\"}\n", &["a=1"]),
+        ("-", r#"{"KEY":"secret","HOST":"pg1"}"#, &["KEY=secret", "HOST=pg1"]),
+        ("-", r#"{"header":"Welcome","count":3}"#, &["header=Welcome", "count=3"]),
+        ("-", r#"[{"a":"1"},{"b":"2"}]"#, &["a=1", "b=2"]),
+        ("-", "{\"a\":1,\"b\":2}\n{\"c\":3}\n", &["a=1", "b=2", "c=3"]),
+        ("-", columns, &["HOST=pg1", "COLUMNS=id,key,value"]),
+        ("-", "# id,key,value\nA=1\n", &["A=1"]),
+        ("a.env", columns, &["HOST=pg1", "COLUMNS=id,key,value"]),
+        ("a.env", "A='x\nkey,value\nb,2'\n", &["A=x\nkey,value\nb,2"]),
+        ("a.csv", "month=May\nkey,value\nb,2\n", &["b=2"]),
+        ("a.csv", "[draft 2] settings\nkey,value\nb,2\n", &["b=2"]),
+        ("a.csv", "{\"key\":\"a\",\"value\":\"1\"}\n", &["a=1"]),
+        ("-", "key,value\nscreen,27\" monitor\ncolor,red\n", &["screen=27\" monitor", "color=red"]),
+        ("-", "\"key\", \"value\"\na, \" x, y\" \nb, \"\"\n", &["a= x, y", "b="]),
+    ] {
+        assert_eq!(read_named(name, None, text.as_bytes()).expect(text).0, wanted, "{name}: {text}");
+    }
+}
+
+#[test]
+fn a_file_with_two_readings_is_rejected() {
+    for (name, text, line, wanted) in [
+        ("-", "A=1\nCOLOR = #ff0000\n", 2, "may be the value of `COLOR` or a comment"),
+        ("-", "A=# note\n", 1, "may be the value of `A` or a comment"),
+        ("-", "A='x\nkey,value\nb,2'\n", 2, "looks like a CSV header"),
+        ("a.csv", "a=1,2\n", 1, "no CSV header"),
+        ("a.json", "a=1\n", 1, "the file name says JSON"),
+        ("-", r#"[{"name":"a","val":"1"}]"#, 1, "a record with the fields name, val"),
+        ("-", "{\"name\":\"a\",\"val\":\"1\"}\n{\"name\":\"b\",\"val\":\"2\"}\n", 2, "a record with the fields"),
+        ("a.jsonl", "{\"name\":\"a\",\"val\":\"1\"}\n", 1, "a record with the fields"),
+        ("-", r#"[{"id":1},{"id":2}]"#, 1, "a record with the fields id"),
+        ("-", "[{\"key\":\"a\",\"value\":\"1\"},\n{\"kye\":\"b\"}]", 2, "a record with the fields kye"),
+        ("-", r#"[["key","value"],["a","1"]]"#, 1, "may be a header"),
+        ("-", r#"[{"key":"a","flags":0,"value":""},{"key":"b","val":"x"}]"#, 1, "`b` has no field `value`"),
+        ("-", "{\"header\":{}}\n{\"a\":\"1\"}\n", 2, "not an etcd response"),
+        ("-", "key,value\na,\"Big\" screen\n", 2, "text follows the closing quote"),
+        ("-", "key,value\na, \"x\"\n", 2, "whitespace precedes a quote"),
+        ("-", "key,value\ra,1\rKey,Value\r", 3, "repeats the header"),
+    ] {
+        let problem = read_named(name, None, text.as_bytes()).expect_err(text);
+        assert!(problem.line == line && problem.cause.contains(wanted), "{name}: {text}: {problem}");
+    }
+}
+
+#[test]
+fn a_named_format_decides() {
+    let (either, flags) = ("A='x\nkey,value\nb,2'\n", r#"[{"key":"a","flags":0,"value":"MQ=="}]"#);
+    for (format, text, wanted) in [
+        (FileFormat::Env, either, &["A=x\nkey,value\nb,2"][..]),
+        (FileFormat::Csv, either, &["b=2'"]),
+        (FileFormat::Json, flags, &["a=MQ=="]),
+        (FileFormat::Json, r#"[{"a":1,"b":2}]"#, &["a=1", "b=2"]),
+        (FileFormat::Consul, r#"{"key":"a","value":"MQ=="}"#, &["a=1"]),
+    ] {
+        let (pairs, summary) = read_named("a.csv", Some(format), text.as_bytes()).expect(text);
+        assert_eq!(pairs, wanted, "{text}");
+        assert_eq!(summary.format, Some(format));
+    }
+}
+
+#[test]
+fn missing_and_doubtful_data_gets_a_warning() {
+    let cut = r#"{"header":{},"kvs":[{"key":"YQ==","value":"MQ=="}],"more":true,"count":9}"#;
+    let pages = format!("{cut}{}", r#"{"header":{},"kvs":[{"key":"Yg==","value":"MQ=="}],"count":1}"#);
+    for (text, wanted) in [
+        (cut, Some("only 1 of 9 keys")),
+        (r#"{"header":{},"count":"9"}"#, Some("only 0 of 9 keys")),
+        (pages.as_str(), None),
+        ("a,1\nb,2\nkey,value\nc,3\n", Some("2 rows above the header in line 3")),
+        ("sep=;\n\nkey;value\nc;3\n", None),
+        (r#"{"key":"YQ==","create_revision":2,"version":1,"value":"MQ=="}"#, Some("base64")),
+        (r#"{"key":"YQ==","create_revision":2,"version":1,"value":"MQ==","lease":null}"#, None),
+    ] {
+        let warnings = read_named("-", None, text.as_bytes()).expect(text).1.warnings;
+        assert_eq!(warnings.len(), usize::from(wanted.is_some()), "{text}: {warnings:?}");
+        assert!(wanted.is_none_or(|wanted| warnings[0].contains(wanted)), "{text}: {warnings:?}");
+    }
+}
+
+#[test]
+fn oversized_input_is_rejected_as_soon_as_it_passes_the_limit() {
+    for (start, filler, bytes_max, wanted) in [
+        ("key,value\na,", b'x', TEXT_BYTES_MAX, "the row is longer than"),
+        ("key,value\na,", b',', 0, "more than 16384 fields"),
+        ("{\"key\":\"a\",\"value\":\"", b'x', TEXT_BYTES_MAX, "a string is longer than"),
+        ("A=", b'x', TEXT_BYTES_MAX, "the line is longer than"),
+        ("", b'x', 0, "not in a format"),
+    ] {
+        let mut input = start.as_bytes().chain(io::repeat(filler)).take(bytes_max + (1 << 20));
+        let problem = read_named("-", None, &mut input).expect_err(start);
+        assert!(problem.cause.contains(wanted) && input.limit() > 0, "{start}: {problem}");
+    }
+}
