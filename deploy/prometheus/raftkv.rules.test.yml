@@ -29,6 +29,11 @@ tests:
       - { series: 'raftkv_read_seconds_count{job="kv", instance="a"}', values: "0+1000x240" }
       - { series: 'raftkv_request_errors_total{job="kv", instance="a", code="unavailable"}', values: "0x100 0+100x5 500x134" }
       - { series: 'raftkv_request_errors_total{job="kv", instance="a", code="too_large"}', values: "0+500x240" }
+      - { series: 'raftkv_health_level{job="kv", instance="a"}', values: "0x100 3 2x2 0x136" }
+      - { series: 'raftkv_working_voters{job="kv", instance="a"}', values: "3x100 2x3 3x136" }
+      - { series: 'raftkv_health_problem{job="kv", instance="a", kind="no_leader", level="failed"}', values: "_x101 1 stale" }
+      - { series: 'raftkv_health_problem{job="kv", instance="a", kind="unreachable", level="degraded", member="2"}', values: "_x101 1x3 stale" }
+      - { series: 'raftkv_last_backup_timestamp_seconds{job="kv", instance="a"}', values: "1x240" }
     promql_expr_test:
       - { expr: 'count by (alertname) (last_over_time(ALERTS{alertstate="firing"}[1h]))', eval_time: 1h, exp_samples: [] }
 
@@ -117,3 +122,87 @@ tests:
           - { labels: '{alertname="RaftkvSlowCommits"}', value: 1 }
           - { labels: '{alertname="RaftkvSlowLogWrites"}', value: 1 }
           - { labels: '{alertname="RaftkvStatesDiffer"}', value: 1 }
+
+  - name: a node that is cut off is reported once, and its own verdict is ignored
+    interval: 15s
+    input_series:
+      - { series: 'raftkv_has_leader{job="kv"}', values: "1x40" }
+      - { series: 'raftkv_health_level{job="kv", instance="a"}', values: "2x40" }
+      - { series: 'raftkv_working_voters{job="kv", instance="a"}', values: "2x40" }
+      - { series: 'raftkv_health_problem{job="kv", instance="a", kind="unreachable", level="degraded", member="3"}', values: "1x40" }
+      - { series: 'raftkv_health_level{job="kv", instance="b"}', values: "2x40" }
+      - { series: 'raftkv_working_voters{job="kv", instance="b"}', values: "2x40" }
+      - { series: 'raftkv_health_problem{job="kv", instance="b", kind="unreachable", level="degraded", member="3"}', values: "1x40" }
+      - { series: 'raftkv_health_level{job="kv", instance="c"}', values: "3x40" }
+      - { series: 'raftkv_working_voters{job="kv", instance="c"}', values: "1x40" }
+      - { series: 'raftkv_health_problem{job="kv", instance="c", kind="no_majority", level="failed"}', values: "1x40" }
+      - { series: 'raftkv_health_problem{job="kv", instance="c", kind="unreachable", level="degraded", member="1"}', values: "1x40" }
+      - { series: 'raftkv_health_problem{job="kv", instance="c", kind="unreachable", level="degraded", member="2"}', values: "1x40" }
+    promql_expr_test:
+      - expr: 'count by (alertname, kind, member) (ALERTS{alertstate="firing"})'
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{alertname="RaftkvClusterDegraded", kind="unreachable", member="3"}', value: 1 }
+    alert_rule_test:
+      - alertname: RaftkvClusterDegraded
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: kv, kind: unreachable, member: "3", severity: warning }
+            exp_annotations:
+              summary: "Node 3 has the problem unreachable. Working voters: 2."
+              description: >-
+                The node does not count as a working voter. `raftkv-cli status` shows the cause and the next step.
+                See "Kinds of problems" in docs/operations/monitoring.md.
+
+  - name: a cluster with a leader but without a working majority has failed, and its broken voters are named
+    interval: 15s
+    input_series:
+      - { series: 'raftkv_has_leader{job="kv"}', values: "1x40" }
+      - { series: 'raftkv_health_level{job="kv", instance="a"}', values: "3x40" }
+      - { series: 'raftkv_working_voters{job="kv", instance="a"}', values: "1x40" }
+      - { series: 'raftkv_health_problem{job="kv", instance="a", kind="no_working_majority", level="failed"}', values: "1x40" }
+      - { series: 'raftkv_health_problem{job="kv", instance="a", kind="disk_hangs", level="degraded", member="2"}', values: "1x40" }
+      - { series: 'raftkv_health_problem{job="kv", instance="a", kind="snapshot_loop", level="degraded", member="3"}', values: "1x40" }
+      - { series: 'raftkv_health_level{job="kv", instance="b"}', values: "3x40" }
+      - { series: 'raftkv_working_voters{job="kv", instance="b"}', values: "1x40" }
+      - { series: 'raftkv_health_problem{job="kv", instance="b", kind="no_working_majority", level="failed"}', values: "1x40" }
+      - { series: 'raftkv_health_problem{job="kv", instance="b", kind="disk_hangs", level="degraded", member="2"}', values: "1x40" }
+      - { series: 'raftkv_health_problem{job="kv", instance="b", kind="snapshot_loop", level="degraded", member="3"}', values: "1x40" }
+    promql_expr_test:
+      - expr: 'count by (alertname, kind, member) (ALERTS{alertstate="firing"})'
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{alertname="RaftkvClusterFailed", kind="no_working_majority"}', value: 1 }
+          - { labels: '{alertname="RaftkvClusterDegraded", kind="disk_hangs", member="2"}', value: 1 }
+          - { labels: '{alertname="RaftkvClusterDegraded", kind="snapshot_loop", member="3"}', value: 1 }
+
+  - name: a disk that is filling up is reported once
+    interval: 15s
+    input_series:
+      - { series: 'raftkv_has_leader{job="kv"}', values: "1x40" }
+      - { series: 'raftkv_health_level{job="kv", instance="a"}', values: "1x40" }
+      - { series: 'raftkv_working_voters{job="kv", instance="a"}', values: "3x40" }
+      - { series: 'raftkv_health_problem{job="kv", instance="a", kind="disk_low", level="warning", member="2"}', values: "1x40" }
+      - { series: 'raftkv_health_level{job="kv", instance="b"}', values: "1x40" }
+      - { series: 'raftkv_working_voters{job="kv", instance="b"}', values: "3x40" }
+      - { series: 'raftkv_health_problem{job="kv", instance="b", kind="disk_low", level="warning", member="2"}', values: "1x40" }
+    promql_expr_test:
+      - expr: 'count by (alertname, kind, member) (ALERTS{alertstate="firing"})'
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{alertname="RaftkvDiskLow", member="2"}', value: 1 }
+
+  - name: a backup is old after two days, unless another node knows a newer backup or there has never been a backup
+    interval: 15s
+    # The clock of a test starts at 0, so the oldest backup is two days old after ten minutes.
+    input_series:
+      - { series: 'raftkv_has_leader{job="kv"}', values: "1x80" }
+      - { series: 'raftkv_last_backup_timestamp_seconds{job="kv", instance="a"}', values: "-172200x80" }
+      - { series: 'raftkv_last_backup_timestamp_seconds{job="newer", instance="b"}', values: "-172200x80" }
+      - { series: 'raftkv_last_backup_timestamp_seconds{job="newer", instance="c"}', values: "-86400x80" }
+      - { series: 'raftkv_last_backup_timestamp_seconds{job="never", instance="d"}', values: "0x80" }
+    promql_expr_test:
+      - { expr: 'count by (alertname, job) (ALERTS{alertstate="firing"})', eval_time: 9m, exp_samples: [] }
+      - expr: 'count by (alertname, job) (ALERTS{alertstate="firing"})'
+        eval_time: 16m
+        exp_samples: [{ labels: '{alertname="RaftkvBackupOld", job="kv"}', value: 1 }]

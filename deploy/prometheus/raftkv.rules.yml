@@ -72,9 +72,11 @@ groups:
         expr: max by (job) (raftkv_full) == 1
         labels: { severity: critical }
         annotations:
-          summary: The state has reached its quota, so the cluster rejects writes that add data.
+          summary: The store is full, so the cluster rejects writes that add data.
           description: >-
-            Delete unneeded keys and compact, or raise the quota.
+            The state has reached its quota, or only the reserve is left on the disk of a voter.
+            `raftkv-cli status` shows the cause. Delete unneeded keys and compact, raise the quota, or add disk
+            space.
             See "Recover from a full store" in docs/operations/storage.md.
 
       - alert: RaftkvQuotaNearlyFull
@@ -95,8 +97,9 @@ groups:
         annotations:
           summary: The disk of {{ $labels.instance }} has only {{ $value | humanize1024 }}B of free space.
           description: >-
-            A large delete or an incoming snapshot can need as much free space as the size of the state, and
-            the node exits when its disk is full. Free space outside the data directory, or enlarge the disk.
+            A large delete or an incoming snapshot can need as much free space as the size of the state. The
+            cluster rejects writes that add data when only the reserve is left on the disk of a voter. Compact,
+            free space outside the data directory, or enlarge the disk.
             See "A disk is full or failing" in docs/operations/troubleshooting.md.
 
       - alert: RaftkvCertificateExpires
@@ -150,3 +153,60 @@ groups:
             A node that differs from a majority stops and needs `raftkv repair`. If no node stops, the result
             of a read may depend on which node serves it.
             See "Nodes hold different states" in docs/operations/troubleshooting.md.
+
+      - alert: RaftkvBackupOld
+        # The timestamp is 0 until the first backup is stored.
+        expr: time() - max by (job) (raftkv_last_backup_timestamp_seconds != 0) > 2 * 86400
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The last backup was stored {{ $value | humanizeDuration }} ago.
+          description: >-
+            Check the backup job, for example with `journalctl -u raftkv-backup`.
+            See "Schedule backups" in docs/operations/backup-and-restore.md.
+
+  # These alerts report the verdict that `raftkv-cli status` and the dashboard show. The metric
+  # raftkv_health_problem has no series while the cluster is healthy. A node that is cut off considers
+  # the whole cluster failed, so the alerts use the nodes that report the lowest level.
+  - name: raftkv-verdict
+    rules:
+      - alert: RaftkvClusterFailed
+        expr: |-
+          max by (job, kind) (raftkv_health_problem{level="failed"})
+          * on (job) group_left () max by (job) (raftkv_working_voters)
+          and on (job) min by (job) (raftkv_health_level) == 3
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "The cluster has failed with the problem {{ $labels.kind }}. Working voters: {{ $value }}."
+          description: >-
+            The cluster rejects writes, or its nodes hold different data. `raftkv-cli status` shows the cause
+            and the next step.
+            See "Kinds of problems" in docs/operations/monitoring.md.
+
+      - alert: RaftkvClusterDegraded
+        # This alert also fires in a failed cluster, where it names the voters that do not work.
+        expr: |-
+          max by (job, kind, member) (
+            raftkv_health_problem{level="degraded"}
+            and on (job, instance) raftkv_health_level == on (job) group_left () min by (job) (raftkv_health_level)
+          )
+          * on (job) group_left () max by (job) (raftkv_working_voters)
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.member }} has the problem {{ $labels.kind }}. Working voters: {{ $value }}."
+          description: >-
+            The node does not count as a working voter. `raftkv-cli status` shows the cause and the next step.
+            See "Kinds of problems" in docs/operations/monitoring.md.
+
+      - alert: RaftkvDiskLow
+        expr: max by (job, member) (raftkv_health_problem{kind="disk_low"})
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: The disk of node {{ $labels.member }} is filling up.
+          description: >-
+            The cluster rejects writes that add data when raftkv_disk_room_bytes reaches 0 on a voter. Compact,
+            delete unneeded keys, or add disk space.
+            See "Disk reserve" in docs/operations/storage.md.
