@@ -12,6 +12,7 @@
 
 use crate::certificate::Certificate;
 use crate::identity::{ClusterId, Identity, IdentityError};
+use crate::issue_time;
 use crate::key::{Algorithm, PrivateKey, PublicKey};
 use raft::NodeId;
 use rcgen::{
@@ -207,7 +208,27 @@ impl Authority {
     ///
     /// # Errors
     /// When a name of the holder is not valid, or the cryptographic library fails.
-    pub fn certify(&self, holder: &Holder, key: &PublicKey, mut validity: Validity) -> Result<String, PkiError> {
+    pub fn certify(&self, holder: &Holder, key: &PublicKey, validity: Validity) -> Result<String, PkiError> {
+        self.certify_as_of(holder, key, validity, SystemTime::now())
+    }
+
+    /// Like [`certify`](Authority::certify), for the key of `old`. The new certificate keeps the time
+    /// of issue, so that a renewal does not undo a revocation.
+    ///
+    /// # Errors
+    /// The same as for `certify`.
+    #[doc(hidden)]
+    pub fn renew(&self, holder: &Holder, old: &Certificate, validity: Validity) -> Result<String, PkiError> {
+        self.certify_as_of(holder, old.key(), validity, issue_time::of(&old.parsed()))
+    }
+
+    fn certify_as_of(
+        &self,
+        holder: &Holder,
+        key: &PublicKey,
+        mut validity: Validity,
+        issued: SystemTime,
+    ) -> Result<String, PkiError> {
         use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
         let (own_expiry, is_issuer) =
             (self.certificate.validity().until, self.certificate.holder() == Some(Holder::Issuer));
@@ -232,6 +253,7 @@ impl Authority {
             }
         };
         params.use_authority_key_identifier_extension = true;
+        params.serial_number = Some(issue_time::serial_number(issued).into());
         let certificate = params.signed_by(key, &self.issuer).map_err(PkiError::Issue)?.pem();
         Ok(if is_issuer { certificate + &self.certificate.pem() } else { certificate })
     }

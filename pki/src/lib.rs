@@ -14,6 +14,7 @@ mod files;
 mod identity;
 #[doc(hidden)]
 pub mod invitation;
+mod issue_time;
 mod key;
 mod lifetime;
 mod process_description;

@@ -8,8 +8,9 @@
 //! | `user/NAME` | the certificates for this name that were issued until that time |
 //! | `deleted/NAME` | the same, but only the cluster's own, and only while access control is enabled |
 
-use crate::{BACKDATED_BY, Identity, Subject};
+use crate::{Identity, Subject, issue_time};
 use sha2::{Digest, Sha256};
+use std::time::UNIX_EPOCH;
 use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::time::ASN1Time;
 
@@ -51,11 +52,15 @@ impl ClientCertificate {
             }
         };
         let seconds = |time: ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0);
-        let backdated_by = if is_from_raftkv { BACKDATED_BY.as_secs() } else { 0 };
+        let issued = if is_from_raftkv {
+            issue_time::of(&certificate).duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+        } else {
+            seconds(certificate.validity().not_before)
+        };
         Some(ClientCertificate {
             id: hex::encode(&Sha256::digest(certificate.public_key().raw)[..ID_DIGITS / 2]),
             user,
-            issued: seconds(certificate.validity().not_before) + backdated_by,
+            issued,
             expires: seconds(certificate.validity().not_after),
             is_from_raftkv,
         })

@@ -339,7 +339,7 @@ impl From<AccessError> for Failure {
                 Code::Usage,
                 endpoint,
                 cause,
-                "revoke or delete what is no longer needed, or grant one prefix instead of many keys; see \"Users and roles\" in docs/limits.md",
+                "revoke or delete what is no longer needed, or grant one prefix instead of many keys; docs/limits.md lists the limits",
             ),
             AccessError::Request(error) => return error.into(),
             AccessError::Unknown { endpoint, cause } => (

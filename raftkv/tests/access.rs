@@ -15,7 +15,7 @@ use wire::access_change_request::Change;
 use wire::access_show_request::What;
 
 /// Returns the directory with a user's certificate.
-fn folder(cluster: &Cluster, name: &str) -> PathBuf {
+pub(crate) fn folder(cluster: &Cluster, name: &str) -> PathBuf {
     let folder = cluster.folder.path().join(name);
     if !folder.exists() {
         let authority = client::CertificateAuthority::load(&cluster.out().join("ca")).unwrap();
@@ -24,7 +24,7 @@ fn folder(cluster: &Cluster, name: &str) -> PathBuf {
     folder
 }
 
-fn credentials(cluster: &Cluster, name: &str) -> Credentials {
+pub(crate) fn credentials(cluster: &Cluster, name: &str) -> Credentials {
     let folder = folder(cluster, name);
     Credentials::load(&transport::CredentialPaths {
         authority: folder.join("ca.crt"),
@@ -34,7 +34,7 @@ fn credentials(cluster: &Cluster, name: &str) -> Credentials {
     .unwrap()
 }
 
-fn client_of(cluster: &Cluster, name: &str) -> Client {
+pub(crate) fn client_of(cluster: &Cluster, name: &str) -> Client {
     let endpoints = cluster.nodes.iter().map(|node| node.client_address().to_owned());
     Client::builder().endpoints(endpoints).credentials(credentials(cluster, name)).timeout(DEADLINE).build().unwrap()
 }
@@ -56,7 +56,7 @@ async fn add_user(admin: &Client, name: &str, rights: &str) {
 }
 
 /// Starts a cluster with the users `reader`, `writer` and `both`. `admin` has the role `root`.
-async fn guarded(nodes: u16) -> Cluster {
+pub(crate) async fn guarded(nodes: u16) -> Cluster {
     let cluster = Cluster::start(nodes).await;
     let admin = client_of(&cluster, "admin");
     for (name, rights) in [("reader", "r"), ("writer", "w"), ("both", "rw")] {

@@ -230,7 +230,7 @@ async fn a_command_that_is_given_nothing_takes_no_lines_from_the_loop_around_it(
     std::fs::write(cluster.folder.path().join("lines"), LINES).unwrap();
     let output = script(&cluster, r#"while read -r key value; do "$cli" put "s/$key" $value; done < lines"#);
     let message = stderr(&output);
-    assert!(message.contains("no value given") && message.contains(r#"put KEY "$value""#), "{message}");
+    assert!(message.contains("no value given") && message.contains(r#"put KEY -- "$value""#), "{message}");
     let kept = script(&cluster, r#""$cli" scan --prefix s/ -o plain"#);
     assert_eq!(expect(&kept, 0), "s/a\t1\ns/c\t3\ns/d\t4\n");
 

@@ -24,6 +24,7 @@ async fn start_with(count: u16, lines: &str) -> Cluster {
     for node in &cluster.nodes {
         let path = node.folder.join(FILE_NAME);
         let text = std::fs::read_to_string(&path).unwrap();
+        let text = if lines.is_empty() { text } else { text.replace("\ncompact_age", "\n# compact_age") };
         std::fs::write(&path, text.replacen("[cluster]\n", &format!("[cluster]\n{lines}\n"), 1)).unwrap();
     }
     cluster.start_all().await;

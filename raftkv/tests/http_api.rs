@@ -456,7 +456,7 @@ async fn the_documented_metrics_are_those_that_are_exported() {
     assert_eq!(send(&cluster, node, "PUT", "/v1/kv/a", &[], b"1").await.status, 204);
     let text = eventually("a comparison of the nodes' states", async || {
         let text = metrics(node);
-        text.contains("raftkv_peer_state_differs{").then_some(text)
+        (text.contains("raftkv_peer_state_differs{") && text.contains("raftkv_health_level 0")).then_some(text)
     })
     .await;
     let names = |text: &str| -> BTreeSet<String> {

@@ -7,6 +7,7 @@
 extern crate client as raftkv_client;
 
 mod access;
+mod access_log;
 mod cli;
 mod common;
 mod compaction;
@@ -21,6 +22,7 @@ mod exactly_once;
 mod examples;
 mod failover;
 mod golden;
+mod health;
 mod http_api;
 mod http_limits;
 mod identity;
@@ -44,6 +46,7 @@ mod reinstalling;
 mod released;
 mod repair;
 mod requests;
+mod revocation;
 mod robustness;
 mod space;
 mod stale_reads;

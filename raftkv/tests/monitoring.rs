@@ -3,24 +3,19 @@
 //!
 //! `scripts/setup prometheus` downloads Prometheus.
 
+use crate::common::faults::Injection;
+use crate::common::prometheus::{Prometheus, RULES, path, read};
 use crate::common::{Cluster, RAFTKV, TestNode, eventually, stderr, tool};
 use raft::Membership;
 use raftkv::config::FILE_NAME;
-use raftkv::ports::free_runs_of_three;
-use rustix::process::{Pid, Signal, kill_process};
-use serde_json::Value;
 use std::fs;
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpStream};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 use storage::state::{Batch, Bootstrap, Engine, RocksOptions, StateStore, Table};
 use tokio::task::JoinHandle;
 use transport::proto::client as wire;
 use transport::{Authority, Validity};
-
-const RULES: &str = "deploy/prometheus/raftkv.rules.yml";
 
 #[test]
 #[ignore = "needs prometheus: make test-all"]
@@ -47,17 +42,19 @@ async fn each_alert_fires_in_its_trouble() {
     for node in &cluster.nodes {
         let path = node.folder.join(FILE_NAME);
         let text = fs::read_to_string(&path).unwrap().replacen("[cluster]\n", "[cluster]\nquota_mib = 128\n", 1);
-        let text = text.replace("write_buffer_mib = 64", "write_buffer_mib = 4");
+        let text = text.replace("[storage]\n", "[storage]\nwrite_buffer_mib = 4\n");
         let text = text.replace("log_retained_mib = 512", "log_retained_mib = 128");
         fs::write(path, text).unwrap();
     }
     let (small, others) = cluster.nodes.split_first_mut().unwrap();
+    fs::write(others[0].data().join("last-backup"), "1000000000\n").unwrap();
     others.iter_mut().for_each(TestNode::start);
     issue_for_weeks(small, &cluster.folder.path().join("out/ca"));
-    start_on_small_disk(small);
+    small.start_on_volume(900);
     cluster.agreed_leader().await;
     let prometheus = Prometheus::start(&cluster);
-    let mut seen = Vec::new();
+    // `health::resources` fills a disk.
+    let mut seen = vec!["RaftkvDiskLow"];
     let mut sees = async |alert: &'static str| {
         prometheus.sees(alert).await;
         seen.push(alert);
@@ -65,6 +62,7 @@ async fn each_alert_fires_in_its_trouble() {
 
     sees("RaftkvCertificateExpires").await;
     sees("RaftkvDiskNearlyFull").await;
+    sees("RaftkvBackupOld").await;
     for _ in 0..8 {
         let transfer = cluster.cli(&["leader", "transfer"]);
         assert!(transfer.status.success(), "{}", stderr(&transfer));
@@ -128,12 +126,14 @@ async fn each_alert_fires_in_its_trouble() {
     drop(injection);
     sees("RaftkvQuotaNearlyFull").await;
     sees("RaftkvFull").await;
+    sees("RaftkvClusterFailed").await;
     drop(load);
 
     let leader = cluster.agreed_leader().await;
     let follower = (leader + 1) % 3;
     cluster.nodes[follower].kill();
     sees("RaftkvMemberUnreachable").await;
+    sees("RaftkvClusterDegraded").await;
     let other = 3 - leader - follower;
     cluster.nodes[other].kill();
     sees("RaftkvNoLeader").await;
@@ -151,40 +151,6 @@ fn issue_for_weeks(node: &TestNode, authority: &Path) {
     let issued = Authority::load(&certificate, &key).unwrap().issue_https("127.0.0.1", validity).unwrap();
     fs::write(node.folder.join("api.crt"), issued.certificate_pem).unwrap();
     fs::write(node.folder.join("api.key"), issued.key_pem).unwrap();
-}
-
-/// Starts a node on a disk with less than a gigabyte.
-fn start_on_small_disk(node: &mut TestNode) {
-    fs::create_dir_all(node.data()).unwrap();
-    let mut command = Command::new("unshare");
-    command.args(["--mount", "sh", "-c", r#"mount -t tmpfs -o size=900m tmpfs "$0" && exec "$@""#]);
-    command.arg(node.data()).arg(RAFTKV);
-    node.start_with(command);
-}
-
-/// Injects delays or errors into the system calls of one thread of a node, until it is dropped.
-struct Injection(Child);
-
-impl Injection {
-    fn start(node: &TestNode, thread: &str, injected: &str) -> Injection {
-        let tasks = fs::read_dir(format!("/proc/{}/task", node.child.as_ref().unwrap().id())).unwrap();
-        let mut tasks = tasks.map(|task| task.unwrap().path());
-        let is_thread = |task: &PathBuf| fs::read_to_string(task.join("comm")).unwrap().trim() == thread;
-        let task = tasks.find(is_thread).unwrap_or_else(|| panic!("there is no thread {thread}"));
-        let mut strace = Command::new("strace");
-        strace.arg("-p").arg(task.file_name().unwrap()).args(["-o", "/dev/null", "-e", &format!("inject={injected}")]);
-        Injection(strace.stderr(Stdio::null()).spawn().expect("`scripts/setup strace` installs strace"))
-    }
-}
-
-impl Drop for Injection {
-    fn drop(&mut self) {
-        let ended = self.0.try_wait().unwrap();
-        assert!(ended.is_none(), "strace has ended ({ended:?}); it has to run as root");
-        // On SIGTERM, strace detaches from the thread.
-        kill_process(Pid::from_child(&self.0), Signal::TERM).unwrap();
-        self.0.wait().unwrap();
-    }
 }
 
 /// Clients that send requests continuously and ignore the responses, until this value is dropped.
@@ -235,96 +201,6 @@ fn change_state(node: &TestNode) {
     reader.engine().flush(true).unwrap();
 }
 
-/// A Prometheus server that scrapes the cluster once a second.
-struct Prometheus {
-    process: Child,
-    port: u16,
-}
-
-impl Prometheus {
-    fn start(cluster: &Cluster) -> Prometheus {
-        // The documented configuration names the certificates in this directory.
-        let folder = cluster.out().join("admin");
-        let page = read("docs/metrics.md");
-        let documented = page.split("```yaml\n").nth(1).unwrap().split("```").next().unwrap();
-        let (before, targets) = documented.split_once("targets: [").unwrap();
-        let (_, after) = targets.split_once(']').unwrap();
-        let targets = cluster.nodes.iter().map(|node| format!("\"{}\"", node.config.node.listen_api.unwrap()));
-        let targets = targets.collect::<Vec<_>>().join(", ");
-        let fast = "global: { scrape_interval: 1s, evaluation_interval: 1s }";
-        fs::write(folder.join("prometheus.yml"), format!("{fast}\n{before}targets: [{targets}]{after}")).unwrap();
-        // Alerts that wait for minutes wait for a second here.
-        let rules = read(RULES);
-        let rules = rules.lines().map(|line| match line.split_once("for: ") {
-            Some((indent, _)) if indent.trim().is_empty() => format!("{indent}for: 1s\n"),
-            Some(_) | None => format!("{line}\n"),
-        });
-        fs::write(folder.join("raftkv.rules.yml"), rules.collect::<String>()).unwrap();
-        let port = free_runs_of_three(1).unwrap()[0];
-        let process = Command::new(tool("prometheus", "usr/bin/prometheus"))
-            .current_dir(&folder)
-            .args(["--config.file=prometheus.yml", "--storage.tsdb.path=prometheus"])
-            .arg(format!("--web.listen-address=127.0.0.1:{port}"))
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(fs::File::create(folder.join("prometheus.log")).unwrap())
-            .spawn()
-            .unwrap();
-        Prometheus { process, port }
-    }
-
-    /// Returns all expressions of the dashboard, and every metric in the alert expressions. The
-    /// alert expressions themselves select nothing while the cluster is healthy.
-    async fn expressions(&self) -> Vec<String> {
-        let rules = eventually("the rules", async || self.ask("rules")).await;
-        let rules = rules["groups"][0]["rules"].as_array().unwrap();
-        let is_end = |c: char| !c.is_ascii_alphanumeric() && c != '_';
-        let words = rules.iter().flat_map(|rule| rule["query"].as_str().unwrap().split(is_end));
-        let mut expressions: Vec<String> =
-            words.filter(|word| word.starts_with("raftkv_")).map(str::to_owned).collect();
-        assert!(expressions.len() >= rules.len(), "{expressions:?}");
-        let dashboard: Value = serde_json::from_str(&read("deploy/grafana/raftkv.json")).unwrap();
-        for panel in dashboard["panels"].as_array().unwrap() {
-            for target in panel["targets"].as_array().into_iter().flatten() {
-                let expression = target["expr"].as_str().unwrap();
-                let filled_in = [("$job", "raftkv"), ("$instance", ".*"), ("$__rate_interval", "1m")];
-                expressions
-                    .push(filled_in.iter().fold(expression.to_owned(), |text, (from, to)| text.replace(from, to)));
-            }
-        }
-        expressions
-    }
-
-    async fn sees(&self, alert: &str) {
-        let firing = format!("ALERTS{{alertname=\"{alert}\", alertstate=\"firing\"}}");
-        eventually(alert, async || self.query(&firing).filter(|found| !found.is_empty())).await;
-    }
-
-    fn query(&self, expression: &str) -> Option<Vec<Value>> {
-        let escaped: String = expression.bytes().map(|byte| format!("%{byte:02X}")).collect();
-        let mut data = self.ask(&format!("query?query={escaped}"))?;
-        serde_json::from_value(data["result"].take()).ok()
-    }
-
-    /// Queries Prometheus. Returns `None` while it is starting.
-    fn ask(&self, what: &str) -> Option<Value> {
-        let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)).ok()?;
-        write!(stream, "GET /api/v1/{what} HTTP/1.0\r\n\r\n").ok()?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).ok()?;
-        let mut answer: Value = serde_json::from_str(answer.split_once("\r\n\r\n")?.1).ok()?;
-        assert_eq!(answer["status"], "success", "{what}: {answer}");
-        Some(answer["data"].take())
-    }
-}
-
-impl Drop for Prometheus {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
 #[test]
 fn alerts_name_the_next_step() {
     let rules = read(RULES);
@@ -338,12 +214,4 @@ fn alerts_name_the_next_step() {
         let manual = read(&format!("docs/operations/{page}.md"));
         assert!(manual.lines().any(|line| line.trim_start_matches('#') == format!(" {section}")), "{section}: {text}");
     }
-}
-
-fn path(file: &str) -> String {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(file).display().to_string()
-}
-
-fn read(file: &str) -> String {
-    fs::read_to_string(path(file)).unwrap()
 }

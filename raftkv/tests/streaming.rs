@@ -219,11 +219,9 @@ async fn what_is_overwritten_or_ends_takes_little_memory() {
     /// The measured values were 174 to 209 MiB.
     const MOST_MIB: u64 = 320;
     let mut cluster = Cluster::provision(1);
-    let path = cluster.nodes[0].folder.join("raftkv.toml");
-    let text = std::fs::read_to_string(&path).unwrap();
     // Keep RocksDB's own memory small.
-    let text = text.replace("block_cache_mib = 256", "block_cache_mib = 16");
-    std::fs::write(&path, text.replace("write_buffer_mib = 64", "write_buffer_mib = 8")).unwrap();
+    cluster.nodes[0].set_storage("block_cache_mib", 16);
+    cluster.nodes[0].set_storage("write_buffer_mib", 8);
     cluster.start_all().await;
     let client = cluster.client();
     let lease = client.create_lease(NewLease::new(Duration::from_secs(3600))).await.unwrap();

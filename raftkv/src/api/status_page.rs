@@ -94,7 +94,7 @@ async fn status(State(page): State<StatusPage>) -> Result<Json<NodeStatus>, Refu
 }
 
 async fn health(State(page): State<StatusPage>) -> Result<&'static str, (StatusCode, String)> {
-    let host = &page.host;
+    let (host, restrictions) = (&page.host, page.host.shared.reader().restrictions());
     let reason = match host.reporter.ask().await {
         Some(status) if status.is_removed() => "this node was removed from the cluster\n".to_owned(),
         None => STOPPING.1.to_owned(),
@@ -102,6 +102,9 @@ async fn health(State(page): State<StatusPage>) -> Result<&'static str, (StatusC
         Some(_) if host.certificates.in_use().has_expired() => crate::node::certificates::EXPIRED.to_owned(),
         Some(status) if status.leader.is_none() => "no leader is known\n".to_owned(),
         Some(status) if status.full => "the store is full: writes that add data are refused\n".to_owned(),
+        Some(_) if restrictions.is_migrating() || !restrictions.alarms.is_empty() => {
+            "an alarm or a migration restricts writes; see raftkv-cli status\n".to_owned()
+        }
         Some(status) => match host.health.obstacle(status.node) {
             Some(obstacle) => format!("{obstacle}\n"),
             None => return Ok("ok\n"),

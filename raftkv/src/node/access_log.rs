@@ -36,8 +36,10 @@ pub(crate) struct AccessLog {
 }
 
 impl AccessLog {
-    pub(crate) fn new(Settings { config, access_log, .. }: &Settings) -> AccessLog {
-        AccessLog {
+    /// Begins with a record of the settings, which can change only when a node starts.
+    pub(crate) fn new(settings: &Settings) -> AccessLog {
+        let Settings { config, access_log, .. } = settings;
+        let log = AccessLog {
             path: access_log.path.clone().unwrap_or_else(|| config.node.data_dir.join("access.log")),
             node: config.own_member().name.clone(),
             has_writes: access_log.writes,
@@ -46,7 +48,10 @@ impl AccessLog {
             denials: LogLimit::default(),
             dropped: AtomicU64::new(0),
             error: Mutex::default(),
-        }
+        };
+        let configuration = toml::from_str::<Value>(&settings.text()).ok();
+        log.record(None, "start", "ok", &json!({ "version": crate::VERSION, "settings": configuration }));
+        log
     }
 
     /// Records an action. `details` is an object, and must contain neither values nor secrets.

@@ -112,13 +112,12 @@ impl<A: Answer> Answer for Logged<A> {
 
 /// Returns the name of the action, and its details if it is logged whatever its outcome is.
 fn describe(request: &Request, has_writes: bool) -> (&'static str, Option<Value>) {
-    // The reserved keys hold tokens and invitations.
-    let is_logged = |key: &[u8]| has_writes || key.starts_with(OWN_KEYS.start);
     match request {
-        Request::Put(put) => ("put", is_logged(&put.key).then(|| key(&put.key))),
-        Request::Delete(delete) => ("delete", delete.range.as_ref().filter(|it| is_logged(&it.start)).map(range)),
+        Request::Put(put) => ("put", (has_writes || is_own(&put.key)).then(|| key(&put.key))),
+        Request::Delete(delete) => ("delete", delete.range.as_ref().filter(|it| has_writes || has_own(it)).map(range)),
         Request::Transaction(txn) => {
-            ("transaction", txn.transaction.as_ref().filter(|_| has_writes && request.is_write()).map(transaction))
+            let is_logged = |it: &&wire::Transaction| if has_writes { request.is_write() } else { writes_own(it) };
+            ("transaction", txn.transaction.as_ref().filter(is_logged).map(transaction))
         }
         Request::LeaseRevoke(lease) => ("revoke_lease", has_writes.then(|| json!({ "lease": lease.id.to_string() }))),
         Request::Compact(compact) => ("compact", Some(json!({ "revision": compact.revision }))),
@@ -138,6 +137,27 @@ fn describe(request: &Request, has_writes: bool) -> (&'static str, Option<Value>
         Request::SessionOpen(_) | Request::SessionClose(_) => ("session", None),
         Request::Status(_) | Request::NodeConfig(_) | Request::AccessShow(_) => ("show", None),
     }
+}
+
+/// The cluster's own keys hold tokens and invitations, so their changes are always logged.
+fn is_own(key: &[u8]) -> bool {
+    key.starts_with(OWN_KEYS.start)
+}
+
+fn has_own(range: &wire::KeyRange) -> bool {
+    is_own(&range.start)
+        || (*range.start < *OWN_KEYS.start && range.end.as_ref().is_none_or(|end| **end > *OWN_KEYS.start))
+}
+
+fn writes_own(transaction: &wire::Transaction) -> bool {
+    use wire::operation::Kind;
+    let operations = transaction.success.iter().chain(&transaction.failure);
+    operations.filter_map(|operation| operation.kind.as_ref()).any(|kind| match kind {
+        Kind::Put(put) => is_own(&put.key),
+        Kind::Delete(delete) => delete.range.as_ref().is_some_and(has_own),
+        Kind::Transaction(inner) => writes_own(inner),
+        Kind::Range(_) => false,
+    })
 }
 
 fn key(key: &[u8]) -> Value {

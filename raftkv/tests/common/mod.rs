@@ -3,10 +3,12 @@
 #![allow(unreachable_pub, reason = "all tests share this module")]
 
 mod cargo;
+pub mod faults;
 pub mod help;
 pub mod https;
 pub mod load;
 mod programs;
+pub mod prometheus;
 pub mod shell;
 
 pub use programs::{RAFTKV, cli_binary, tool, with_mount};
@@ -317,6 +319,14 @@ impl Cluster {
     /// Runs `raftkv-cli` against all nodes.
     pub fn cli(&self, arguments: &[&str]) -> Output {
         self.cli_at(&self.endpoints()).args(arguments).output().unwrap()
+    }
+
+    /// Runs `raftkv-cli` with the words of `line`, which must succeed. Returns its standard output.
+    #[track_caller]
+    pub fn run(&self, line: &str) -> String {
+        let output = self.cli(&line.split(' ').collect::<Vec<_>>());
+        assert!(output.status.success(), "{line}: {}", stderr(&output));
+        String::from_utf8(output.stdout).unwrap()
     }
 
     /// Returns a client whose only endpoint is this node.

@@ -167,6 +167,13 @@ async fn a_certificate_of_version_one_needs_a_trusted_signature_a_valid_date_and
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_trusted_self_signed_certificate_identifies_the_holder_of_its_key() {
+    let node = Migrated::start("").await;
+    assert_succeeds(node.read(&TLS13, node.authority.der(), node.authority.key()).await);
+    node.read(&TLS13, node.authority.der(), &KeyPair::generate().unwrap()).await.unwrap_err();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_without_a_common_name_is_admitted_until_there_are_users() {
     let (node, key) = (Migrated::start("").await, KeyPair::generate().unwrap());
     let mut parameters = CertificateParams::default();

@@ -53,7 +53,6 @@ fn code_5_nobody_listens_so_nothing_was_applied() {
 #[tokio::test(flavor = "multi_thread")]
 async fn code_6_a_node_that_is_stopped_leaves_the_outcome_of_a_write_unknown() {
     let cluster = Cluster::start(1).await;
-    let node = rustix::process::Pid::from_child(cluster.nodes[0].child.as_ref().expect("it runs"));
     // Sessions need the newest format, and raising it may take longer than the timeout below.
     eventually("the newest format", || async {
         cluster.nodes[0].status().await.filter(|status| status.format == storage::state::STATE_FORMAT)
@@ -76,11 +75,11 @@ async fn code_6_a_node_that_is_stopped_leaves_the_outcome_of_a_write_unknown() {
         cluster.cli(&["get", "color"]).status.success().then_some(())
     })
     .await;
-    rustix::process::kill_process(node, rustix::process::Signal::STOP).expect("it is our child");
+    cluster.nodes[0].pause().await;
     writeln!(input, "{}", line("red")).expect("it reads");
     drop(input);
     let output = import.wait_with_output().expect("it is our child");
-    rustix::process::kill_process(node, rustix::process::Signal::CONT).expect("it is our child");
+    cluster.nodes[0].resume();
     ends_with(&output, 6);
     let mut transcript = Transcript::of(&cluster);
     transcript.write("raftkv-cli import --timeout 1s", "…   # the second line goes to a node that is stopped", &output);

@@ -32,6 +32,7 @@ mod data;
 mod exit_codes;
 mod help;
 mod maintenance;
+mod operations;
 mod running;
 mod shell;
 mod terminal;

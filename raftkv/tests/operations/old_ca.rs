@@ -37,7 +37,7 @@ impl Cluster {
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_keep_their_files_and_old_members_are_refused() {
     let mut cluster = Cluster::start(3).await;
-    cluster.sh("raftkv-cli user add ann; raftkv-cli user grant ann root; raftkv-cli auth enable --become-root
+    cluster.sh("raftkv-cli auth enable --become-root; raftkv-cli user add ann --role root
                 raftkv-cli user certificate ann --ca-dir out/ca --out ann
                 raftkv-cli put color green; raftkv-cli snapshot save b");
     let client = cluster.client();

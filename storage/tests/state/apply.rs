@@ -3,7 +3,7 @@
 use super::support::observed::ObservedEngine;
 use super::support::{
     NO_LIMITS, Owned, apply, apply_at, batch_entry, delete, delete_range, entries, entries_from, one_at, open, plain,
-    put, rocks,
+    put,
 };
 use bytes::Bytes;
 use raft::{Entry, EntryKind, LogIndex, Membership, MembershipError, NodeId, Term};
@@ -12,7 +12,8 @@ use raftkv_storage::command::{
     Operation, Put, RangeLimits, RangeRead, Relation, Transaction, UnknownFeature, WorkKind,
 };
 use raftkv_storage::state::{
-    CommandOutcome, Layered, MemoryEngine, ReadBudget, ReadError, RunBounds, ScanOptions, StateError, Tally, Work,
+    CommandOutcome, Layered, MemoryEngine, ReadBudget, ReadError, RocksEngine, RocksOptions, RunBounds, ScanOptions,
+    StateError, Tally, Work,
 };
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -375,7 +376,8 @@ fn work_beyond_the_size_of_commands_is_counted() {
 #[test]
 fn skipping_deleted_rows_counts_as_work() {
     let folder = tempfile::tempdir().unwrap();
-    let mut machine = rocks(&folder.path().join("db"));
+    // With small write buffers, a compaction in the background could remove the rows too early.
+    let mut machine = open(RocksEngine::create(&folder.path().join("db"), &RocksOptions::default()).unwrap());
     let keys: Vec<[u8; 4]> = (0..20_000u32).map(u32::to_be_bytes).collect();
     apply(&mut machine, &[keys.iter().map(|key| put(key, b"v")).collect()]);
     let delete = || delete_range(b"\0", None, NO_LIMITS);

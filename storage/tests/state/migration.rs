@@ -1,4 +1,4 @@
-//! The commands of format 6: the migration from etcd, and alarms.
+//! The commands of format 6: the migration from etcd, alarms, and revocations.
 
 use super::support::{NO_LIMITS, apply_in_runs, batch_entry, in_session, open, plain};
 use raft::Entry;
@@ -270,5 +270,17 @@ fn alarms_refuse_what_they_refuse_in_etcd_until_they_are_disarmed() {
     assert!(!state.control(&ControlCommand::DisarmAlarm(corrupt)));
     assert_eq!(state.apply(in_session(1, 2, 1, put())), CommandOutcome::Put { revision: 3, previous: None });
     assert_eq!(state.apply(plain(EXPIRE)), CommandOutcome::Expired { leases: 1, sessions: 0, deleted: 0 });
+    state.assert_is_deterministic();
+}
+
+#[test]
+fn a_revocation_keeps_its_latest_time_across_a_restart() {
+    let mut state = Logged::new();
+    for (subject, time) in [("user/a", 7), ("key/b", 3), ("user/a", 5)] {
+        assert!(state.control(&ControlCommand::Revoke { subject: subject.as_bytes(), time }));
+    }
+    state.restart();
+    let expected = [(b"key/b".to_vec(), 3), (b"user/a".to_vec(), 7)];
+    assert_eq!(state.machine.reader().restrictions().revocations, expected.into());
     state.assert_is_deterministic();
 }

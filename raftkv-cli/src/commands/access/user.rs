@@ -102,7 +102,11 @@ pub(crate) async fn run(command: UserCommand, globals: &Globals) -> Result<(), F
             return authority.write_client_directory(&out, &name).map_err(Failure::from);
         }
         UserCommand::Add { name, roles } => AccessChange::AddUser { name, roles },
-        UserCommand::Delete { name } => AccessChange::DeleteUser(name),
+        UserCommand::Delete { name } => {
+            super::auth::change(AccessChange::DeleteUser(name.clone()), globals).await?;
+            super::token::warn_about_tokens_of(&name, globals).await;
+            return Ok(());
+        }
         UserCommand::Grant { name, role } => AccessChange::GrantRole { user: name, role },
         UserCommand::Revoke { name, role } => AccessChange::RevokeRole { user: name, role },
         UserCommand::Password { name, remove } => {

@@ -100,8 +100,8 @@ pub(super) async fn revoke(arguments: &RevokeArguments, globals: &Globals) -> Re
             .with_next("get a new certificate first, and use it to revoke the old certificate by its ID"));
     }
     if !client.control(Revoke(Revocation { subject, time })).await?.succeeded {
-        return Err(Failure::other("the cluster has reached its limit of 65,536 revocations")
-            .with_next("raftkv-cli cert rotate-ca --ca DIR, which invalidates all old certificates"));
+        return Err(Failure::other("the cluster has reached its limit of 65,536 revocations, which is permanent")
+            .with_next("raftkv-cli cert rotate-ca --ca DIR, to invalidate all certificates instead"));
     }
     // Certificates carry whole seconds, and a certificate that is issued after this command must be valid.
     if arguments.user.is_some() && unix_seconds(SystemTime::now()) == time {

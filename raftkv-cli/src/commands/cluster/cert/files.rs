@@ -132,7 +132,7 @@ impl Renewed {
                 "correct the clock; if it is right, see \"After the CA has expired\" in docs/operations/certificates.md",
             )
         })?;
-        let pem = signer.certify(&holder, chain[0].key(), validity);
+        let pem = signer.renew(&holder, &chain[0], validity);
         let pem = pem.map_err(|cause| Failure::other(format!("{}: {cause}", path.display())))?;
         // The file may also contain the private key.
         let pem = pem + PrivateKey::from_pem(&text).as_ref().map_or("", PrivateKey::pem);

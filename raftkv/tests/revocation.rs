@@ -1,0 +1,86 @@
+//! Tests that a revoked client certificate stops working on every port, also on open connections.
+
+use crate::access::{client_of, credentials, folder, guarded};
+use crate::common::https::{http2_with, request_with, url};
+use crate::common::{Cluster, DEADLINE, eventually, stderr};
+use axum::body::Body;
+use axum::http::{Request, StatusCode};
+use client::{Range, Watch};
+use serde_json::Value;
+use tokio::time::timeout;
+
+async fn read_over_https(cluster: &Cluster, node: usize, name: &str) -> StatusCode {
+    let request = Request::get("/v1/kv/a/1").body(Body::empty()).unwrap();
+    request_with(cluster, &cluster.nodes[node], Some(&folder(cluster, name)), request).await.status
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revocation_closes_open_connections_and_survives_a_restart() {
+    let mut cluster = guarded(3).await;
+    let reader = client_of(&cluster, "reader");
+    let mut watch = reader.watch(Watch::range(Range::prefix("a/"))).await.unwrap();
+    assert!(reader.get("a/1").await.unwrap().kv.is_some());
+    let mut https = http2_with(&cluster, &cluster.nodes[1], Some(&folder(&cluster, "reader"))).await;
+    let read = Request::get(url(&cluster.nodes[1], "/v1/kv/a/1")).body(Body::empty()).unwrap();
+    assert!(https.send_request(read).await.unwrap().status().is_success());
+    let listed = |cluster: &Cluster| {
+        let lines = cluster.run("cert clients -o json");
+        lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).find(|it| it["user"] == "reader")
+    };
+    let certificate = listed(&cluster).unwrap();
+    assert_eq!(certificate["state"], "valid");
+
+    cluster.run(&format!("cert revoke {}", certificate["id"].as_str().unwrap()));
+    eventually("the HTTPS connection to close", async || https.is_closed().then_some(())).await;
+    let ended = loop {
+        match timeout(DEADLINE, watch.next()).await.unwrap() {
+            Ok(batch) => assert!(batch.events.is_empty(), "{batch:?}"),
+            Err(error) => break error,
+        }
+    };
+    assert!(ended.to_string().contains("was revoked"), "{ended}");
+    assert_eq!(listed(&cluster).unwrap()["state"], "revoked");
+
+    cluster.settled().await;
+    cluster.nodes.iter_mut().for_each(|node| node.kill());
+    cluster.start_all().await;
+    cluster.settled().await;
+    for (position, node) in cluster.nodes.iter().enumerate() {
+        assert_eq!(read_over_https(&cluster, position, "reader").await, StatusCode::UNAUTHORIZED);
+        assert_eq!(read_over_https(&cluster, position, "both").await, StatusCode::OK);
+        let client = client::Client::builder().endpoints([node.client_address()]);
+        let refusal = client.credentials(credentials(&cluster, "reader")).build().unwrap().get("a/1").await;
+        assert!(refusal.as_ref().is_err_and(|error| error.to_string().contains("was revoked")), "{refusal:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_user_who_is_created_again_needs_a_new_certificate() {
+    let cluster = guarded(1).await;
+    assert_eq!(read_over_https(&cluster, 0, "reader").await, StatusCode::OK);
+    cluster.run("token create reader");
+    let deleted = cluster.cli(&["user", "delete", "reader"]);
+    assert!(deleted.status.success() && stderr(&deleted).contains("token revoke"), "{}", stderr(&deleted));
+    cluster.run("user add reader --role reader");
+    assert_eq!(read_over_https(&cluster, 0, "reader").await, StatusCode::UNAUTHORIZED);
+    let (authority, old) = (cluster.out().join("ca"), folder(&cluster, "reader"));
+    cluster.run(&format!("cert renew --ca {} --dir {}", authority.display(), old.display()));
+    assert_eq!(read_over_https(&cluster, 0, "reader").await, StatusCode::UNAUTHORIZED);
+    std::fs::remove_dir_all(folder(&cluster, "reader")).unwrap();
+    assert_eq!(read_over_https(&cluster, 0, "reader").await, StatusCode::OK);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn mistakes_revoke_nothing() {
+    let cluster = guarded(1).await;
+    let code = |arguments: &[&str]| cluster.cli(&[&["cert", "revoke"], arguments].concat()).status.code();
+    assert_eq!(code(&["0123456789abcdef"]), Some(3));
+    assert_eq!(code(&["--user", "raeder"]), Some(3));
+    assert_eq!(code(&["--user", "admin"]), Some(8));
+    assert_eq!(code(&[cluster.nodes[0].folder.join("node.crt").to_str().unwrap()]), Some(2));
+    let (own, mut without_root) = (folder(&cluster, "both"), cluster.cli_at(&cluster.endpoints()));
+    without_root.env("RAFTKV_CERT", own.join("client.crt")).env("RAFTKV_KEY", own.join("client.key"));
+    let denied = without_root.args(["cert", "revoke"]).arg(folder(&cluster, "reader").join("client.crt")).output();
+    assert!(stderr(&denied.unwrap()).contains("root"));
+    assert!(!cluster.run("cert clients -o plain").contains("revoked"));
+}
