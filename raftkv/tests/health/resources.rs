@@ -24,7 +24,7 @@ async fn a_small_volume_fills_up_and_recovers_without_a_crash() {
     let mut cluster = Cluster::provision(3);
     for node in &cluster.nodes {
         let data = node.data().display().to_string();
-        machine.run(&format!("mount -t tmpfs -o size={VOLUME_MIB}m tmpfs '{data}'"));
+        machine.run(&format!("mount -t tmpfs -o size={VOLUME_MIB}m tmpfs '{data}'; touch '{data}/FIRST_START'"));
     }
     cluster.start_all().await;
     let (prometheus, client) = (Prometheus::start(&cluster), cluster.client());

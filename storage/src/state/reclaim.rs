@@ -451,6 +451,16 @@ impl StateReader<RocksEngine> {
         Ok(self.engine().database().files(Table::Current)?.bytes)
     }
 
+    /// Returns the size of all files of the database, including those that RocksDB is still writing.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be listed.
+    #[doc(hidden)]
+    pub fn directory_bytes(&self) -> std::io::Result<u64> {
+        let files = std::fs::read_dir(self.engine().directory())?;
+        Ok(files.filter_map(|file| file.ok()?.metadata().ok()).map(|file| file.len()).sum())
+    }
+
     /// Stops throttling RocksDB compactions.
     pub fn hurry_merges(&self) {
         self.engine().database().throttle_merges(0);

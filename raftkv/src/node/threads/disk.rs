@@ -23,9 +23,10 @@ use std::time::Duration;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Without writes to the log, a hanging disk is found by a small write at this interval.
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
-/// The part of the reserve for RocksDB's compactions and the log is a quarter of the volume, up to
-/// this size.
-const WORKING_BYTES_MAX: u64 = 1 << 30;
+/// The part of the reserve for the log and for flushes is an eighth of the volume, up to this size.
+const WORKING_BYTES_MAX: u64 = 512 << 20;
+/// RocksDB's compactions may rewrite all of a small state at once, but only a part of a large state.
+const REWRITE_BYTES_MAX: u64 = 1 << 30;
 /// The part of the reserve for deletes is the size of the current values, up to the size of the
 /// largest delete that one request may make by default.
 const DELETE_BYTES_MAX: u64 = 2560 << 20;
@@ -84,22 +85,28 @@ impl DiskThread {
             return None;
         }
         let (of_state, of_log) = (volume(&self.data_dir.join("state"))?, volume(&self.data_dir.join("wal"))?);
-        let working = |volume: Volume| self.reserve_bytes.unwrap_or((volume.total_bytes / 4).min(WORKING_BYTES_MAX));
+        let working = |volume: Volume| self.reserve_bytes.unwrap_or((volume.total_bytes / 8).min(WORKING_BYTES_MAX));
         let reader = self.shared.reader();
         // The space thread reports a database that fails.
         let statistics = reader.statistics().unwrap_or_default();
         let for_data = match self.reserve_bytes {
             Some(_) => 0,
             // Listing the files of a large state is expensive, and does not matter on a roomy disk.
-            None if of_state.free_bytes > 8 * DELETE_BYTES_MAX => DELETE_BYTES_MAX,
-            None => statistics.memtable_bytes + reader.current_bytes().unwrap_or(0).min(DELETE_BYTES_MAX),
+            None if of_state.free_bytes > 8 * DELETE_BYTES_MAX => DELETE_BYTES_MAX + REWRITE_BYTES_MAX,
+            None => {
+                let for_deletes = reader.current_bytes().unwrap_or(0).min(DELETE_BYTES_MAX);
+                // A running compaction has already taken a part of its share from the free space.
+                let taken = reader.directory_bytes().unwrap_or(0).saturating_sub(statistics.disk_bytes);
+                let for_compactions = statistics.disk_bytes.min(REWRITE_BYTES_MAX).saturating_sub(taken);
+                statistics.memtable_bytes + for_deletes + for_compactions
+            }
         };
         let room = of_state.free_bytes.saturating_sub(working(of_state) + for_data);
         let room = room.min(of_log.free_bytes.saturating_sub(working(of_log)));
         let margin = working(of_state).min(working(of_log));
         // Without this gap, the cluster would alternate between accepting and refusing writes.
-        let room = if was_full && room < margin / 4 { 0 } else { room };
-        Some((room, room < margin.max(statistics.disk_bytes / 4)))
+        let room = if was_full && room < margin / 2 { 0 } else { room };
+        Some((room, room < (2 * margin).max(statistics.disk_bytes / 4)))
     }
 
     /// Writes durably to a file without a name, next to the log if the file system allows that.
