@@ -43,6 +43,11 @@ const WRITTEN_BYTES_MAX: usize = 64 << 10;
 /// A reply to a write is always sent if it is no longer than this.
 const SHORT_REPLY_BYTES: usize = 4 << 10;
 
+/// While the replies of all connections exceed their limit, each connection may use only this fraction
+/// of its own limit. Memory then grows slowly with the number of connections, and a client that reads
+/// its replies is still served.
+const SHARES_OVER_LIMIT: usize = 16;
+
 /// The maximum number of edits in a membership change, and of roles of a new user, that are
 /// decoded. The service's own limits are lower.
 const LIST_ELEMENTS_MAX: usize = 1024;
@@ -579,6 +584,7 @@ impl Responder {
         let waiting = shared.reply_bytes.load(Ordering::Relaxed);
         let bytes = value_bytes(&response);
         let (short, limit) = match self.unanswered {
+            Unanswered::Read if shared.listener.unread.is_over_limit() => (0, limit / SHARES_OVER_LIMIT),
             Unanswered::Read => (0, limit),
             Unanswered::Write => (SHORT_REPLY_BYTES, 2 * limit),
         };

@@ -74,7 +74,7 @@ impl Unread {
         }
     }
 
-    fn is_over_limit(&self) -> bool {
+    pub(crate) fn is_over_limit(&self) -> bool {
         self.bytes.load(Ordering::Relaxed) > self.bytes_max
     }
 }
