@@ -29,11 +29,14 @@ async fn revocation() {
     let file = cluster.folder.path().join("web/client.crt");
     for line in [
         &["cert", "revoke", file.to_str().unwrap()][..],
-        &["cert", "clients", "-o", "plain"],
         &["cert", "revoke", "--user", "admin"],
         &["cert", "revoke", "--user", "typo"],
     ] {
         transcript.run(cluster.cli_at(&cluster.endpoints()), line);
     }
+    let listed = cluster.cli(&["cert", "clients", "-o", "plain"]);
+    let text = String::from_utf8_lossy(&listed.stdout);
+    text.split('\t').filter(|cell| cell.ends_with('Z')).for_each(|time| transcript.replace(time, "TIME"));
+    transcript.write("raftkv-cli cert clients -o plain", "", &listed);
     transcript.check("cert-revoke");
 }

@@ -4,7 +4,7 @@
 //! timeout. The check therefore repeats the first step of a handshake with a plain socket: it sends a
 //! datagram of QUIC's minimum size with an unknown version, which a node must answer (RFC 9000 §6).
 
-use crate::quic::lookup::look_up;
+use crate::quic::lookup::look_up_timed;
 use crate::{ClientConnection, ConnectError, Credentials};
 use nix::errno::Errno;
 use nix::sys::socket::{getsockopt, sockopt};
@@ -32,15 +32,15 @@ type Fault = (String, &'static str);
 /// Tests the link to `address`, which is a peer port if the credentials belong to a node. The same
 /// machine should have a TCP port at `tcp_port`, or at least refuse connections there.
 pub async fn check_link(to: &str, address: &str, tcp_port: Option<u16>, credentials: &Credentials) -> Link {
-    let (mut link, began) =
-        (Link { to: to.to_owned(), address: address.to_owned(), ..Link::default() }, Instant::now());
-    let found = timeout(LOOKUP_TIMEOUT, look_up(address)).await;
-    link.lookup_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
+    let mut link = Link { to: to.to_owned(), address: address.to_owned(), ..Link::default() };
+    let found = timeout(LOOKUP_TIMEOUT, look_up_timed(address)).await;
+    let took = found.as_ref().map_or(LOOKUP_TIMEOUT, |(_, took)| *took);
+    link.lookup_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
     let check_name = "check the name, and the name servers in /etc/resolv.conf";
     let (failure, next) = match found {
         Err(_) => (format!("the DNS lookup did not finish within {} s", LOOKUP_TIMEOUT.as_secs()), check_name),
-        Ok(Err(error)) => (error.to_string(), check_name),
-        Ok(Ok(remotes)) => match measure(&mut link, credentials).await {
+        Ok((Err(error), _)) => (error.to_string(), check_name),
+        Ok((Ok(remotes), _)) => match measure(&mut link, credentials).await {
             Ok(()) => return link,
             Err(error) => explain(&error, remotes[0], tcp_port).await,
         },

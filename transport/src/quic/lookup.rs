@@ -19,6 +19,7 @@ const FAILURE_KEPT_FOR: Duration = Duration::from_secs(2);
 
 struct Finished {
     found: Result<Vec<SocketAddr>, String>,
+    took: Duration,
     valid_until: Instant,
 }
 
@@ -30,8 +31,13 @@ static LOOKUPS: Mutex<BTreeMap<String, watch::Receiver<Option<Finished>>>> = Mut
 /// # Errors
 /// Fails if the name has no address.
 pub async fn look_up(address: &str) -> Result<Vec<SocketAddr>, ConnectError> {
+    look_up_timed(address).await.0
+}
+
+/// Like [`look_up`]. Also returns how long the lookup took, even if its result was kept from before.
+pub(crate) async fn look_up_timed(address: &str) -> (Result<Vec<SocketAddr>, ConnectError>, Duration) {
     if let Ok(literal) = address.parse() {
-        return Ok(vec![literal]);
+        return (Ok(vec![literal]), Duration::ZERO);
     }
     look_up_with(address, |address| address.to_socket_addrs().map(Iterator::collect)).await
 }
@@ -39,16 +45,16 @@ pub async fn look_up(address: &str) -> Result<Vec<SocketAddr>, ConnectError> {
 async fn look_up_with(
     address: &str,
     resolve: fn(&str) -> std::io::Result<Vec<SocketAddr>>,
-) -> Result<Vec<SocketAddr>, ConnectError> {
+) -> (Result<Vec<SocketAddr>, ConnectError>, Duration) {
     let mut lookup = {
         let (mut lookups, now) = (LOOKUPS.lock(), Instant::now());
         lookups.retain(|_, lookup| lookup.borrow().as_ref().is_none_or(|finished| now < finished.valid_until));
         lookups.entry(address.to_owned()).or_insert_with(|| start(address.to_owned(), resolve)).clone()
     };
     let finished = lookup.wait_for(Option::is_some).await;
-    let found = finished.ok().and_then(|finished| Some(finished.as_ref()?.found.clone()));
-    let found = found.unwrap_or_else(|| Err("the lookup was abandoned".to_owned()));
-    found.map_err(|detail| ConnectError::Resolve { address: address.to_owned(), detail })
+    let finished = finished.ok().and_then(|finished| finished.as_ref().map(|it| (it.found.clone(), it.took)));
+    let (found, took) = finished.unwrap_or_else(|| (Err("the lookup was abandoned".to_owned()), Duration::ZERO));
+    (found.map_err(|detail| ConnectError::Resolve { address: address.to_owned(), detail }), took)
 }
 
 /// Uses a thread of its own, because the lookup may outlive the caller's runtime.
@@ -56,8 +62,9 @@ fn start(address: String, resolve: fn(&str) -> std::io::Result<Vec<SocketAddr>>)
     let ((sender, lookup), began) = (watch::channel(None), Instant::now());
     let finish = move |found: Result<Vec<SocketAddr>, String>| {
         let kept_for = if found.is_ok() { ADDRESSES_KEPT_FOR } else { FAILURE_KEPT_FOR };
-        let valid_until = if began.elapsed() < SLOW { began } else { Instant::now() + kept_for };
-        sender.send_replace(Some(Finished { found, valid_until }));
+        let took = began.elapsed();
+        let valid_until = if took < SLOW { began } else { Instant::now() + kept_for };
+        sender.send_replace(Some(Finished { found, took, valid_until }));
     };
     let finish_in_thread = finish.clone();
     let spawned = std::thread::Builder::new().name("raftkv-lookup".to_owned()).spawn(move || {
@@ -89,7 +96,8 @@ mod tests {
         while tokio::time::timeout(SLOW / 10, look_up_with("slow.test:1", slow)).await.is_err() {
             assert!(Instant::now() < deadline, "no dial gets the result of the lookup");
         }
-        assert!(look_up_with("slow.test:1", slow).await.is_ok());
+        let (found, took) = look_up_with("slow.test:1", slow).await;
+        assert!(found.is_ok() && took > SLOW);
         assert_eq!(CALLS.load(Ordering::Relaxed), 1);
     }
 }

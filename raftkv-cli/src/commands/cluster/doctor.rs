@@ -47,12 +47,16 @@ struct Tested {
 pub(crate) async fn run(arguments: &DoctorArguments, globals: &Globals) -> Result<(), Failure> {
     let client = connect::client(&Globals { timeout: globals.timeout.max(TIMEOUT_MIN), ..globals.clone() })?;
     let (lines, credentials) = (client.cluster_status().await?, connect::credentials(globals)?);
-    let from_here = async |line: &MemberStatus| Tested {
+    // An endpoint may be another name for a member, or a load balancer.
+    let endpoints = connect::endpoints(globals);
+    let others = endpoints.iter().filter(|endpoint| lines.iter().all(|line| line.address != **endpoint));
+    let targets = lines.iter().map(|line| (name_of(line), &line.address)).chain(others.map(|it| ("an endpoint", it)));
+    let from_here = async |(name, address): (&str, &String)| Tested {
         from: "this client".to_owned(),
-        link: check_link(name_of(line), &line.address, None, &credentials).await,
+        link: check_link(name, address, None, &credentials).await,
     };
     let (mut links, diagnoses, verdict) = tokio::join!(
-        join_all(lines.iter().map(from_here)),
+        join_all(targets.map(from_here)),
         join_all(lines.iter().map(|line| diagnose(&client, line))),
         verdict::ask(&client, &lines)
     );
