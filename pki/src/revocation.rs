@@ -8,7 +8,7 @@
 //! | `user/NAME` | the certificates for this name that were issued until that time |
 //! | `deleted/NAME` | the same, but only the cluster's own, and only while access control is enabled |
 
-use crate::{Identity, Subject, issue_time};
+use crate::{ClusterId, Identity, Subject, issue_time};
 use sha2::{Digest, Sha256};
 use std::time::UNIX_EPOCH;
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -35,7 +35,23 @@ pub struct ClientCertificate {
     pub issued: u64,
     /// When it expires, in seconds since 1970.
     pub expires: u64,
-    is_from_raftkv: bool,
+    /// The cluster that it names, if raftkv has issued it.
+    pub cluster: Option<ClusterId>,
+}
+
+/// Returns the certificates that clients can use, without the CAs that have signed them.
+#[must_use]
+pub fn of_clients(ders: &[impl AsRef<[u8]>]) -> Vec<ClientCertificate> {
+    let is_for_client = |der: &&[u8]| {
+        let Ok((_, it)) = X509Certificate::from_der(der) else { return false };
+        let usage = it.extended_key_usage().ok().flatten();
+        // OpenSSL marks a self-signed certificate as a CA, and such a certificate may be a client's own.
+        let is_of_raftkv =
+            it.subject().iter_common_name().any(|name| name.as_str().is_ok_and(|it| it.starts_with("raftkv ")));
+        let is_signer = it.is_ca() && (ders.len() > 1 || is_of_raftkv || it.subject() != it.issuer());
+        !is_signer && usage.is_none_or(|usage| usage.value.client_auth || usage.value.any)
+    };
+    ders.iter().map(AsRef::as_ref).filter(is_for_client).filter_map(ClientCertificate::parse).collect()
 }
 
 impl ClientCertificate {
@@ -43,16 +59,16 @@ impl ClientCertificate {
     #[must_use]
     pub fn parse(der: &[u8]) -> Option<ClientCertificate> {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
-        let (user, is_from_raftkv) = match Identity::from_certificate(der).map(|it| it.subject) {
-            Ok(Subject::Node(_)) => return None,
-            Ok(Subject::Client(name)) => (name, true),
+        let (user, cluster) = match Identity::from_certificate(der).map(|it| (it.subject, it.cluster)) {
+            Ok((Subject::Node(_), _)) => return None,
+            Ok((Subject::Client(name), cluster)) => (name, Some(cluster)),
             Err(_) => {
                 let name = certificate.subject().iter_common_name().last().and_then(|name| name.as_str().ok());
-                (name.unwrap_or_default().to_owned(), false)
+                (name.unwrap_or_default().to_owned(), None)
             }
         };
         let seconds = |time: ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0);
-        let issued = if is_from_raftkv {
+        let issued = if cluster.is_some() {
             issue_time::of(&certificate).duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
         } else {
             seconds(certificate.validity().not_before)
@@ -62,7 +78,7 @@ impl ClientCertificate {
             user,
             issued,
             expires: seconds(certificate.validity().not_after),
-            is_from_raftkv,
+            cluster,
         })
     }
 
@@ -72,7 +88,7 @@ impl ClientCertificate {
         let covers = |prefix| revoked_at(&format!("{prefix}{user}")).is_some_and(|time| self.issued <= time);
         let cause = if revoked_at(&format!("{OF_KEY}{id}")).is_some() || covers(OF_USER) {
             "was revoked"
-        } else if is_guarded && self.is_from_raftkv && covers(OF_DELETED_USER) {
+        } else if is_guarded && self.cluster.is_some() && covers(OF_DELETED_USER) {
             "is no longer valid, because its user was deleted"
         } else {
             return None;

@@ -291,6 +291,9 @@ impl From<Error> for Failure {
             Error::Tls { .. } => {
                 ". DIR/env, or --ca, --cert and --key with files issued for this cluster's clients".to_owned()
             }
+            Error::Permission { ref cause, .. } if cause.contains("for a new certificate") => {
+                "raftkv-cli login TOKEN, with a token from raftkv-cli token create NAME --login".to_owned()
+            }
             Error::Permission { .. } => {
                 "raftkv-cli user show, to see your permissions; or use another client certificate of this cluster (--ca, --cert and --key)"
                     .to_owned()

@@ -77,10 +77,24 @@ async fn mistakes_revoke_nothing() {
     assert_eq!(code(&["0123456789abcdef"]), Some(3));
     assert_eq!(code(&["--user", "raeder"]), Some(3));
     assert_eq!(code(&["--user", "admin"]), Some(8));
-    assert_eq!(code(&[cluster.nodes[0].folder.join("node.crt").to_str().unwrap()]), Some(2));
+    let (text, file) =
+        (|path: std::path::PathBuf| std::fs::read_to_string(path).unwrap(), cluster.folder.path().join("file"));
+    let [authority, reader, writer] = [("reader", "ca.crt"), ("reader", "client.crt"), ("writer", "client.crt")]
+        .map(|(user, name)| text(folder(&cluster, user).join(name)));
+    let of_node = ["node.crt", "api.crt", "issuer.crt", "ca.crt"].map(|name| text(cluster.nodes[0].folder.join(name)));
+    let foreign = text(Cluster::provision(1).out().join("admin/client.crt"));
+    for wrong in of_node.into_iter().chain([foreign, format!("{reader}{writer}")]) {
+        std::fs::write(&file, wrong).unwrap();
+        assert_eq!(code(&[file.to_str().unwrap()]), Some(2));
+    }
     let (own, mut without_root) = (folder(&cluster, "both"), cluster.cli_at(&cluster.endpoints()));
     without_root.env("RAFTKV_CERT", own.join("client.crt")).env("RAFTKV_KEY", own.join("client.key"));
     let denied = without_root.args(["cert", "revoke"]).arg(folder(&cluster, "reader").join("client.crt")).output();
     assert!(stderr(&denied.unwrap()).contains("root"));
     assert!(!cluster.run("cert clients -o plain").contains("revoked"));
+
+    // In a chain, the client's certificate counts wherever it is.
+    std::fs::write(&file, authority + &reader).unwrap();
+    assert_eq!(code(&[file.to_str().unwrap()]), Some(0));
+    assert_eq!(read_over_https(&cluster, 0, "reader").await, StatusCode::UNAUTHORIZED);
 }

@@ -158,6 +158,7 @@ fn a_dry_run_of_an_import_needs_no_cluster() {
         (&[][..], many.as_str()),
         (&["-o", "json"], "key,value,ttl\nscreen,27\" monitor,60s\n"),
         (&[], cut),
+        (&[], r#"DIR="C:\new\table""#),
         (&[], r#"[{"name":"a","text":"1"}]"#),
         (&["--format", "json"], r#"[{"name":"a","text":"1"}]"#),
     ] {
@@ -165,6 +166,10 @@ fn a_dry_run_of_an_import_needs_no_cluster() {
         cli.env_clear();
         transcript.run_with_input(cli, &[&["import", "--dry-run"], options].concat(), input);
     }
+    let (folder, mut cli) = (tempfile::tempdir().unwrap(), std::process::Command::new(crate::common::cli_binary()));
+    std::fs::write(folder.path().join("app.properties"), "a=1\\\n  x=3\n").unwrap();
+    cli.env_clear().current_dir(&folder);
+    transcript.run(cli, &["import", "--dry-run", "app.properties"]);
     transcript.check("import-dry-run");
 }
 

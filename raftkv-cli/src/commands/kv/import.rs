@@ -190,6 +190,10 @@ fn open_input(arguments: &ImportArguments) -> Result<(File, Options), Failure> {
     if file.is_terminal() {
         print_stderr("reading from the terminal; press Ctrl-D to end the input");
     }
+    if let (Some(extension), None) = (arguments.file.as_deref().and_then(import::foreign_extension), arguments.format) {
+        return Err(Failure::usage(format!("import does not read .{extension} files, and could misread their values"))
+            .with_next("convert the file to JSON; or, if it has only plain KEY=VALUE lines, --format env --dry-run"));
+    }
     let extension = arguments.file.as_deref().and_then(FileFormat::of_path);
     Ok((file, Options { encoding: arguments.encoding, format: arguments.format, extension }))
 }

@@ -39,6 +39,13 @@ impl FileFormat {
     }
 }
 
+/// Returns the extension of a file whose format resembles `.env`, but has other rules for escapes,
+/// quotes and continued lines.
+pub(crate) fn foreign_extension(path: &Path) -> Option<String> {
+    let extension = path.extension()?.to_string_lossy().to_lowercase();
+    ["properties", "toml", "ini", "yaml", "yml", "hcl", "tfvars"].contains(&extension.as_str()).then_some(extension)
+}
+
 impl fmt::Display for FileFormat {
     /// Writes the name that `--format` accepts.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

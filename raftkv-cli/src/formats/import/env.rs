@@ -80,6 +80,8 @@ enum ValueError {
     Variable(String),
     /// The value begins with a `#` that may start a comment.
     Hash(String),
+    /// The value begins like a path of Windows, and contains a backslash that may begin an escape.
+    Backslash,
 }
 
 impl ValueError {
@@ -96,6 +98,10 @@ impl ValueError {
             ValueError::Variable(text) => (
                 format!("`{}` in the value of `{name}` may be a variable or plain text", excerpt(&text)),
                 "put single quotes around plain text, or replace the variable with its value",
+            ),
+            ValueError::Backslash => (
+                format!("a backslash in the value of `{name}` may belong to a path or begin an escape"),
+                "put single quotes around a path, or write each backslash twice",
             ),
             ValueError::Hash(text) => (
                 format!("`{}` may be the value of `{name}` or a comment", excerpt(&text)),
@@ -148,6 +154,9 @@ fn quoted(text: &str, quote: char) -> Result<(String, usize), ValueError> {
         match (character, quote) {
             _ if character == quote => return Ok((value, offset + 1)),
             ('\\', '"') => match characters.next() {
+                Some((_, 'n' | 'r' | 't')) if matches!(text.as_bytes(), [b'A'..=b'Z', b':', b'\\', ..]) => {
+                    return Err(ValueError::Backslash);
+                }
                 Some((_, 'n')) => value.push('\n'),
                 Some((_, 'r')) => value.push('\r'),
                 Some((_, 't')) => value.push('\t'),

@@ -30,8 +30,8 @@ mod text;
 
 use crate::failure::{Code, Failure};
 use crate::output::printable;
-pub(crate) use detection::FileFormat;
 use detection::Syntax;
+pub(crate) use detection::{FileFormat, foreign_extension};
 use encoding_rs::Encoding;
 use json::Document;
 use json_strings::BoundedStrings;

@@ -8,7 +8,7 @@ use clap::Args;
 use client::admin::control::{Revocation, request::Kind::Revoke};
 use client::admin::operations::{ClientCertificate as Seen, ClientCertificates, Empty, request::Kind};
 use client::formats::{date, unix_seconds};
-use client::revocation::{ClientCertificate, ID_DIGITS, OF_DELETED_USER, OF_KEY, OF_USER};
+use client::revocation::{ClientCertificate, ID_DIGITS, OF_DELETED_USER, OF_KEY, OF_USER, of_clients};
 use client::{Client, Error};
 use futures_util::future::join_all;
 use rustls::pki_types::CertificateDer;
@@ -142,7 +142,12 @@ async fn known(client: &Client) -> Result<ClientCertificates, Failure> {
 /// Returns the ID of a file or checks a given ID, because revoking a mistyped ID would protect nothing.
 async fn id_of(client: &Client, text: &str) -> Result<String, Failure> {
     if Path::new(text).exists() || text.len() != ID_DIGITS || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return Ok(read(Path::new(text))?.id);
+        let (certificate, own) = (read(Path::new(text))?, client.status().await?.cluster);
+        return match certificate.cluster.filter(|cluster| cluster.as_str() != own) {
+            Some(other) => Err(Failure::usage(format!("{text} belongs to cluster {other}, but this is cluster {own}"))
+                .with_next("connect to the other cluster, or give another file")),
+            None => Ok(certificate.id),
+        };
     }
     let (id, known) = (text.to_ascii_lowercase(), known(client).await?);
     if known.seen.iter().any(|seen| seen.id == id) || known.revocations.contains_key(&format!("{OF_KEY}{id}")) {
@@ -166,9 +171,18 @@ fn read(path: &Path) -> Result<ClientCertificate, Failure> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
     read.map_err(|cause| Failure::named_file(path, &cause))?;
-    let der = CertificateDer::from_pem_slice(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes));
-    ClientCertificate::parse(der.as_deref().unwrap_or(&bytes)).ok_or_else(|| {
-        Failure::usage(format!("{} is not a client certificate", path.display()))
-            .with_next("give a file such as client.crt; to shut out a node, use raftkv-cli member remove")
-    })
+    let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes);
+    let mut ders: Vec<CertificateDer<'_>> = CertificateDer::pem_slice_iter(text).flatten().collect();
+    if ders.is_empty() {
+        ders.push(bytes.as_slice().into());
+    }
+    match <[ClientCertificate; 1]>::try_from(of_clients(&ders)) {
+        Ok([certificate]) => Ok(certificate),
+        Err(found) if found.is_empty() => {
+            Err(Failure::usage(format!("{} is not a client certificate", path.display()))
+                .with_next("give a file such as client.crt; to shut out a node, use raftkv-cli member remove"))
+        }
+        Err(found) => Err(Failure::usage(format!("{} contains {} client certificates", path.display(), found.len()))
+            .with_next("give a file with one certificate, or revoke each ID from raftkv-cli cert clients")),
+    }
 }
