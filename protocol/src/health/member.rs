@@ -150,8 +150,12 @@ fn warnings(one: &Observation, works: bool) -> Vec<Finding> {
         found.push(finding(Kind::BackgroundErrors, message, "free space on its disk, and check its log"));
     }
     let Some(report) = &one.report else { return found };
-    if let Some(room) = report.disk_room_bytes.filter(|room| report.is_disk_low && *room > 0) {
-        let message = format!("its disk is filling up: writes are refused after {} more", human_bytes(room));
+    if let Some(room) = report.disk_room_bytes.filter(|room| report.is_disk_low || *room == 0) {
+        let message = match room {
+            0 => "its disk is full: the remaining free space is reserved for deletes, compaction and a restart"
+                .to_owned(),
+            _ => format!("its disk is filling up: writes are refused after {} more", human_bytes(room)),
+        };
         let next = format!("raftkv-cli compact {}, delete keys, or add disk space", status.revision);
         found.push(finding(Kind::DiskLow, message, next));
     }

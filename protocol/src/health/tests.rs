@@ -112,6 +112,7 @@ fn a_full_store_has_failed_and_names_the_limit() {
         report(all, 2).disk_room_bytes = Some(0);
     });
     assert!(disk.level == Level::Failed && disk.headline.ends_with("the disk of node 2 n2"), "{disk:?}");
+    assert_eq!((disk.problems[1].kind, disk.problems[1].node), (Kind::DiskLow, Some(2)));
 }
 
 #[test]

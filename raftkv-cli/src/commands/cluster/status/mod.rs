@@ -100,13 +100,15 @@ fn show(
     globals: &Globals,
 ) -> Result<(), Failure> {
     let (width, format) = (output.width(), globals.output.unwrap_or(Format::Table));
-    output.write(|out| print(out, lines, expiry, verdict, format, width))?;
-    output.flush()?;
     // Summaries and warnings are not meant for scripts, so they go to standard error.
     let mut messages = Vec::new();
     if format == Format::Table {
-        messages.extend(verdict::summary(verdict, lines).into_iter().chain(expiry.summary()));
+        output.flush()?;
+        print_stderr(&verdict::headline(verdict, lines));
+        messages.extend(verdict::last_backup(verdict).into_iter().chain(expiry.summary()));
     }
+    output.write(|out| print(out, lines, expiry, verdict, format, width))?;
+    output.flush()?;
     if format != Format::Json {
         messages.extend(verdict::warnings(verdict, format == Format::Table).chain(expiry.warnings(lines)));
     }

@@ -22,27 +22,28 @@ pub(crate) async fn ask(client: &Client, lines: &[MemberStatus]) -> Verdict {
     assess(&client.observe_nodes(lines).await, unix_seconds(SystemTime::now()))
 }
 
-/// Returns the headline and the age of the latest backup.
-pub(super) fn summary(verdict: &Verdict, lines: &[MemberStatus]) -> Vec<String> {
-    let mut headline = verdict.headline.clone();
-    if verdict.spare == Some(0) && verdict.working == lines.len() {
-        headline.push_str("\n  try: raftkv-cli member add NAME --token, until there are three voters");
-    }
-    let backup = verdict.last_backup.map_or_else(
-        || "no backup is on record".to_owned(),
-        |stored| {
-            let minutes = unix_seconds(SystemTime::now()).saturating_sub(stored) / 60;
-            let age = humantime::format_duration(Duration::from_secs(minutes * 60));
-            let age = if minutes == 0 { "less than a minute".to_owned() } else { age.to_string() };
-            format!("the last backup was stored at {}, {age} ago", date(stored))
-        },
-    );
+/// Returns the first line of `status`, with its next step.
+pub(super) fn headline(verdict: &Verdict, lines: &[MemberStatus]) -> String {
+    let headline = printable(verdict.headline.as_bytes(), usize::MAX);
     match verdict.failure() {
-        // The error that ends the command repeats the headline.
-        Some(failure) if !is_refusal(failure) => Vec::new(),
-        Some(failure) => vec![describe(failure), backup],
-        None => vec![headline, backup],
+        Some(failure) if is_refusal(failure) => describe(failure),
+        None if verdict.spare == Some(0) && verdict.working == lines.len() => {
+            format!("{headline}\n  try: raftkv-cli member add NAME --token, until there are three voters")
+        }
+        // The error that ends the command has the next step for any other failure.
+        Some(_) | None => headline,
     }
+}
+
+/// Describes the latest backup, unless an outage may hide it.
+pub(super) fn last_backup(verdict: &Verdict) -> Option<String> {
+    let Some(stored) = verdict.last_backup else {
+        return verdict.failure().is_none_or(is_refusal).then(|| "no backup is on record".to_owned());
+    };
+    let minutes = unix_seconds(SystemTime::now()).saturating_sub(stored) / 60;
+    let age = humantime::format_duration(Duration::from_secs(minutes * 60));
+    let age = if minutes == 0 { "less than a minute".to_owned() } else { age.to_string() };
+    Some(format!("the last backup was stored at {}, {age} ago", date(stored)))
 }
 
 /// Returns the problems that neither the summary nor the command's error shows.
