@@ -7,6 +7,7 @@ use crate::kv::scan::ScanStream;
 use crate::kv::watch::WatchStream;
 use crate::kv::watch_task::watch_failure;
 use crate::routing::clock::Clock;
+use crate::routing::dial::Dial;
 use crate::routing::directory::{Address, Directory};
 use crate::routing::endpoint::{Connected, Endpoint};
 use crate::routing::find_leader::LastFound;
@@ -25,7 +26,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 use transport::proto::client as wire;
-use transport::{CallError, Credentials, Request, Response, ScanError};
+use transport::{CallError, ConnectError, Credentials, Request, Response, ScanError};
 
 /// The delay before a client first fetches the member list. A program that sends only one request
 /// does not need the list.
@@ -478,11 +479,42 @@ impl Client {
             if let (Work::Call(request), Purpose::OpenSession) = (work, purpose) { Some(request) } else { None };
         tokio::select! {
             biased;
-            dialled = endpoint.dial(turn, &self.shared.credentials, dial_timeout, early) => dialled.map_err(Failure::Connect),
+            dialled = self.dial(endpoint, turn, dial_timeout, early) => dialled.map_err(Failure::Connect),
             leader = self.find_leader(Some(endpoint.address())), if purpose != Purpose::StaleRead => {
                 Err(Failure::LeaderElsewhere { leader: leader.to_string(), after: began.elapsed() })
             }
         }
+    }
+
+    /// Returns an open connection, or dials.
+    pub(crate) async fn connection_to(
+        &self,
+        endpoint: &Endpoint,
+        timeout: Duration,
+    ) -> Result<Arc<Connected>, ConnectError> {
+        match endpoint.open() {
+            Ok(connected) => Ok(connected),
+            Err(turn) => self.dial(endpoint, turn, timeout, None).await,
+        }
+    }
+
+    /// Connects a slot of an endpoint.
+    async fn dial(
+        &self,
+        endpoint: &Endpoint,
+        turn: usize,
+        timeout: Duration,
+        early: Option<&Request>,
+    ) -> Result<Arc<Connected>, ConnectError> {
+        let find_relay = || {
+            let known = self.shared.endpoints.read();
+            let open: Vec<_> = known.values().filter_map(|other| other.direct()).collect();
+            // A random choice keeps one unresponsive node from failing every attempt.
+            open.get(rand::random_range(0..open.len().max(1))).cloned()
+        };
+        endpoint
+            .dial(turn, &Dial { credentials: &self.shared.credentials, timeout, early, find_relay: &find_relay })
+            .await
     }
 
     /// Waits until an attempt should be abandoned: after `timeout`, or once the node is

@@ -24,6 +24,8 @@ pub use client::listener::{
 };
 #[doc(hidden)]
 pub use client::renewal::Renewal;
+#[doc(hidden)]
+pub use client::tcp_entrance::TcpEntrance;
 pub use client::watch::{EncodedWatchEvent, WatchFrame, WatchResponder};
 pub use client::watch_stream::{REVISION_BYTES_MAX, WatchError, WatchStream};
 pub use peer::acceptance::Reception;

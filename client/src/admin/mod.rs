@@ -78,7 +78,7 @@ impl Client {
         let endpoint = self.endpoint(&address.into());
         self.wait_for_lookup(&endpoint).await;
         let connect = async || {
-            let connected = endpoint.connection(self.credentials(), DIAL_TIMEOUT.min(self.timeout())).await;
+            let connected = self.connection_to(&endpoint, DIAL_TIMEOUT.min(self.timeout())).await;
             connected.map_err(|cause| error_of(address, Failure::Connect(cause)))
         };
         let mut connected = connect().await?;

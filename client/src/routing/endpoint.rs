@@ -5,18 +5,20 @@
 //! a slot, one dials and the others share the result, so a node that is down delays each request by
 //! only one connection attempt.
 
+use crate::routing::dial::Dial;
 use crate::routing::directory::Address;
 use crate::routing::limits::Limits;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::time::Duration;
-use transport::{ClientConnection, ConnectError, Credentials};
+use transport::{ClientConnection, ConnectError};
 
 /// A connection that has completed its Hello exchange, with the limits that the node reported.
 pub(crate) struct Connected {
     pub(crate) connection: ClientConnection,
     pub(crate) limits: Limits,
+    /// The connection that carries this one, if it is relayed.
+    pub(super) relay: Option<Arc<Connected>>,
 }
 
 pub(crate) struct Endpoint {
@@ -47,16 +49,10 @@ impl Endpoint {
         &self.address
     }
 
-    /// Returns the open connection, or dials.
-    pub(crate) async fn connection(
-        &self,
-        credentials: &Credentials,
-        timeout: Duration,
-    ) -> Result<Arc<Connected>, ConnectError> {
-        match self.open() {
-            Ok(connected) => Ok(connected),
-            Err(turn) => self.dial(turn, credentials, timeout, None).await,
-        }
+    /// Returns an open connection that is not relayed.
+    pub(crate) fn direct(&self) -> Option<Arc<Connected>> {
+        let mut connections = self.slots.iter().filter_map(|slot| slot.current.lock().clone());
+        connections.find(|connected| connected.relay.is_none() && !connected.connection.is_closed())
     }
 
     /// Returns the next slot's connection, or the index of that slot if it has to dial first.
@@ -65,14 +61,9 @@ impl Endpoint {
         self.slots[turn].current.lock().clone().ok_or(turn)
     }
 
-    /// Connects a slot. A new connection may send the request `early` before it is established.
-    pub(crate) async fn dial(
-        &self,
-        turn: usize,
-        credentials: &Credentials,
-        timeout: Duration,
-        early: Option<&transport::Request>,
-    ) -> Result<Arc<Connected>, ConnectError> {
+    /// Connects a slot.
+    pub(crate) async fn dial(&self, turn: usize, dial: &Dial<'_>) -> Result<Arc<Connected>, ConnectError> {
+        let timeout = dial.timeout;
         let slot = &self.slots[turn];
         let failures_before = slot.failures.load(Ordering::Acquire);
         let timed_out = || ConnectError::TimedOut { address: self.address.to_string(), after: timeout };
@@ -85,13 +76,9 @@ impl Endpoint {
         {
             return Err(failure);
         }
-        match ClientConnection::connect_and_send(&self.address, credentials, timeout, early).await {
-            Ok((connection, hello)) => {
-                tracing::debug!(
-                    endpoint = %self.address, node = hello.node, name = hello.name, version = hello.version, "connected"
-                );
-                let limits = Limits { key_bytes_max: hello.key_bytes_max, value_bytes_max: hello.value_bytes_max };
-                let connected = Arc::new(Connected { connection, limits });
+        match dial.connect(&self.address).await {
+            Ok(connected) => {
+                let connected = Arc::new(connected);
                 *slot.current.lock() = Some(connected.clone());
                 Ok(connected)
             }

@@ -73,7 +73,7 @@ impl Client {
     /// [`DELAY_MAX`].
     async fn status_after(&self, address: &Address, term: u64) -> Option<wire::StatusReply> {
         let endpoint = self.endpoint(address);
-        let connected = endpoint.connection(self.credentials(), RESPONSE_TIMEOUT).await.ok()?;
+        let connected = self.connection_to(&endpoint, RESPONSE_TIMEOUT).await.ok()?;
         let wait_ms = u64::try_from(DELAY_MAX.as_millis()).expect("DELAY_MAX in milliseconds fits in a u64");
         let request = Request::Status(wire::StatusRequest { wait_ms, term });
         match connected.connection.call_within(request, DELAY_MAX + RESPONSE_TIMEOUT).await {

@@ -1,6 +1,7 @@
 //! Decides which node receives a request, and whether a failed request may be sent again.
 
 pub mod clock;
+pub(crate) mod dial;
 pub mod directory;
 pub(crate) mod endpoint;
 pub(crate) mod find_leader;

@@ -70,7 +70,8 @@ impl Operations {
         let check = async |member: &Member| {
             // The HTTPS port usually has the number of the client port.
             let tcp_port = check_address(&member.client_address).ok().map(|(_, port)| port);
-            check_link(&member.name, &member.peer_address, tcp_port, host.certificates.credentials()).await
+            check_link(&member.name, Some(member.id), &member.peer_address, tcp_port, host.certificates.credentials())
+                .await
         };
         let mut checks = Vec::new();
         for member in view.members.values() {

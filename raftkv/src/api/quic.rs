@@ -10,6 +10,7 @@ use crate::service::scans::{ScanSink, run_scan};
 use futures_util::future::BoxFuture;
 use replica::access::Requester;
 use replica::service::{Answer, Interest, Service};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use transport::proto::admin;
 use transport::proto::client as wire;
@@ -25,6 +26,8 @@ pub(crate) struct QuicApi {
     pub(crate) api_service: Arc<Service<ServerHost>>,
     pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) operations: Arc<Operations>,
+    /// The address on which this node listens for clients.
+    pub(crate) listen: SocketAddr,
 }
 
 impl ClientService for QuicApi {
@@ -46,6 +49,18 @@ impl ClientService for QuicApi {
 
     fn until_revoked(&self, certificate: &[u8]) -> BoxFuture<'static, String> {
         self.service.host().clients.until_revoked(certificate)
+    }
+
+    fn relay_target(&self, address: &str) -> Option<String> {
+        let (members, listen) = (&self.service.host().members, self.listen);
+        let view = members.view();
+        let member = view.members.values().find(|member| member.client_address == address)?;
+        if member.id != members.own().0 {
+            return Some(address.to_owned());
+        }
+        // A node's own advertised address may lead through a NAT that it cannot use itself.
+        let ip = if listen.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { listen.ip() };
+        Some(SocketAddr::new(ip, listen.port()).to_string())
     }
 
     fn check_transaction_parts(&self, parts: usize) -> Result<(), Box<wire::Error>> {

@@ -117,8 +117,7 @@ impl Monitor {
         }
         let response = self.caller.call_member(member, Request::Status(StatusRequest::default()), RESPONSE_TIMEOUT);
         match response.await {
-            Ok(Response::Status(status)) if status.node == member.id => Ok(status),
-            Ok(Response::Status(status)) => Err(format!("{} responds at its address", status.name)),
+            Ok(Response::Status(status)) => Ok(status),
             Ok(Response::Error(error)) => Err(error.message),
             Ok(_) => Err("the response does not match the request".to_owned()),
             Err(cause) => Err(format!("unreachable: {cause}")),

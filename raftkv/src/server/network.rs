@@ -71,7 +71,7 @@ pub(super) async fn listen(
     links: &Arc<PeerLinks>,
     maintenance: Arc<Maintenance>,
 ) -> Result<Listeners, StartError> {
-    let (config, api) = (&settings.config, settings.api);
+    let (config, api) = (&settings.config, settings.api.clone());
     // Native clients keep the lower limit, because they split a large delete into steps.
     let api_service = Arc::new(handles.service.with_delete_keys_max(api.delete_keys_max()));
     let downloads = maintenance.downloads();
@@ -88,12 +88,18 @@ pub(super) async fn listen(
         diagnostics: diagnostics.clone(),
         configuration: settings.text(),
     });
-    let quic = QuicApi { service: handles.service.clone(), api_service: api_service.clone(), maintenance, operations };
+    let quic = QuicApi {
+        service: handles.service.clone(),
+        api_service: api_service.clone(),
+        maintenance,
+        operations,
+        listen: config.listen_client(),
+    };
     let quic = start_listener(config, handles.credentials(), quic)?;
     links.serve_members(&quic);
     let status_page =
         start_http(config, StatusPage { host: handles.host().clone(), diagnostics: diagnostics.clone() }).await?;
-    let https = start_api(config, api, handles, api_service, downloads, diagnostics).await?;
+    let https = start_api(config, api, handles, api_service, downloads, diagnostics, &quic).await?;
     Ok(Listeners { quic, status_page, https })
 }
 
@@ -254,6 +260,7 @@ async fn start_api(
     service: Arc<Service<ServerHost>>,
     downloads: Arc<Downloads>,
     diagnostics: Arc<Diagnostics>,
+    native: &ClientListener,
 ) -> Result<Option<ApiListener>, StartError> {
     let credentials = handles.credentials();
     let Some((address, tls)) = config.node.listen_api.zip(handles.host().certificates.https()) else {
@@ -265,7 +272,8 @@ async fn start_api(
         cause: error.to_string(),
     })?;
     let handler =
-        HttpApi::new(config, api, service, credentials.clone(), handles.role.clone(), downloads, diagnostics).handler();
+        HttpApi::new(config, api.clone(), service, credentials.clone(), handles.role.clone(), downloads, diagnostics)
+            .handler();
     let second = match api.listen_after_migration {
         Some(address) => bind_after_migration(handles.host().clone(), address).boxed(),
         None => pending().boxed(),
@@ -278,6 +286,7 @@ async fn start_api(
             plaintext: config.node.api_plaintext || api.insecure_allow_plaintext,
             cluster: credentials.identity().cluster.clone(),
             certificates: Some(handles.host().clients.clone()),
+            native: Some(native.tcp_entrance()),
         },
         handler,
         Descriptors::of_process(&config.storage).api_connections,

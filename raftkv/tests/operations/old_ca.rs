@@ -56,8 +56,15 @@ async fn clients_keep_their_files_and_old_members_are_refused() {
     // An old member comes back at the address of a new member.
     cluster.nodes[2].kill();
     let mut old = TestNode::at("n3", cluster.path("out/n3"));
+    old.set("resources", "disk_reserve_mib", 1 << 24);
     old.start();
     cluster.nodes[0].logs("node 3 is not a member").await;
+    let is_reported = async || {
+        let asked = axum::http::Request::get("/raft/health").body(axum::body::Body::empty()).unwrap();
+        let verdict = crate::common::https::request(&cluster, &cluster.nodes[0], asked).await.json();
+        verdict["problems"].to_string().contains("node 3 responds at").then_some(())
+    };
+    eventually("the old member in the verdict", is_reported).await;
     cluster.sh(&format!("raftkv-cli put color white --endpoints {}", cluster.nodes[0].client_address()));
     let status = eventually("its status", || old.status()).await;
     assert!(status.leader.is_none() && status.revision <= lost, "{status:?}");

@@ -55,6 +55,9 @@ pub(crate) mod kind {
     pub(crate) const OF_USER: u8 = 45;
     pub(crate) const ADMIN: u8 = 47;
     pub(crate) const ADMIN_REPLY: u8 = 48;
+    /// The body is a `google.protobuf.StringValue` with the client address of a member.
+    pub(crate) const RELAY: u8 = 49;
+    pub(crate) const RELAY_REPLY: u8 = 50;
 }
 
 /// The request number of the error that ends a drained stream. Requests are numbered from 1.

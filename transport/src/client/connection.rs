@@ -16,12 +16,14 @@
 use crate::client::admin::{self, AdminError};
 use crate::client::codec::{DRAINED, kind};
 use crate::client::codec::{Framed, encode_of_user, encoded_len};
+use crate::client::relay;
 use crate::client::watch_stream::{WatchError, WatchStream};
+use crate::quic;
 use crate::quic::dial::{self, TimeLimit, hello_reply, hello_write_error};
 use crate::quic::error::{ConnectError, Refusal, RefusalCode};
 use crate::quic::frame::{FrameError, FrameReader, put_frame};
+use crate::quic::path::{Path, udp_or_tcp};
 use crate::quic::tls::{self, Credentials, Negotiated, Protocol};
-use crate::quic::{self, Endpoint};
 use crate::wakeups::deferrable;
 use bytes::{Bytes, BytesMut};
 use parking_lot::{Mutex, MutexGuard};
@@ -89,8 +91,7 @@ pub struct ClientConnection {
     inner: Arc<Inner>,
     negotiated: Negotiated,
     remote: SocketAddr,
-    // The endpoint must live as long as its connection.
-    _endpoint: Endpoint,
+    path: Path,
 }
 
 struct Inner {
@@ -173,7 +174,8 @@ impl State {
 
 impl ClientConnection {
     /// Dials `address` (`host:port`), checks the node's identity, and exchanges Hello. If a name
-    /// has several addresses, they are dialled in parallel; `timeout` covers all of them.
+    /// has several addresses, they are dialled in parallel; `timeout` covers all of them. If UDP does
+    /// not get through, the connection uses the TCP port with the same number.
     ///
     /// # Errors
     /// [`ConnectError`] distinguishes refused certificates from a node that is down.
@@ -182,7 +184,7 @@ impl ClientConnection {
         credentials: &Credentials,
         timeout: Duration,
     ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
-        ClientConnection::connect_to_port(Protocol::Client, address, credentials, timeout, None).await
+        ClientConnection::connect_to_port(Protocol::Client, true, address, credentials, timeout, None).await
     }
 
     /// Like [`connect`](ClientConnection::connect), but may send `early` together with the Hello,
@@ -199,7 +201,7 @@ impl ClientConnection {
         timeout: Duration,
         early: Option<&Request>,
     ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
-        ClientConnection::connect_to_port(Protocol::Client, address, credentials, timeout, early).await
+        ClientConnection::connect_to_port(Protocol::Client, true, address, credentials, timeout, early).await
     }
 
     /// Like [`connect`](ClientConnection::connect), for a member that dials the peer address of
@@ -212,11 +214,32 @@ impl ClientConnection {
         credentials: &Credentials,
         timeout: Duration,
     ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
-        ClientConnection::connect_to_port(Protocol::Peer, address, credentials, timeout, None).await
+        ClientConnection::connect_to_port(Protocol::Peer, false, address, credentials, timeout, None).await
     }
 
-    async fn connect_to_port(
+    /// Connects to the member at `address` through the node at the other end of this connection. The
+    /// new connection ends with this one.
+    ///
+    /// # Errors
+    /// The same as for [`connect`](ClientConnection::connect).
+    #[doc(hidden)]
+    pub async fn connect_through(
+        &self,
+        address: &str,
+        credentials: &Credentials,
+        timeout: Duration,
+    ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
+        let connecting = async {
+            let path = relay::open(&self.inner.connection, address).await?;
+            ClientConnection::connect_on(path, Protocol::Client, address, self.remote, credentials, None).await
+        };
+        let late = |_| Err(ConnectError::TimedOut { address: address.to_owned(), after: timeout });
+        tokio::time::timeout(timeout, connecting).await.unwrap_or_else(late)
+    }
+
+    pub(crate) async fn connect_to_port(
         port: Protocol,
+        may_use_tcp: bool,
         address: &str,
         credentials: &Credentials,
         timeout: Duration,
@@ -226,7 +249,12 @@ impl ClientConnection {
         let remotes = limit.look_up(address).await?;
         // With several addresses, every connection that loses the race would send the request too.
         let early = early.filter(|_| remotes.len() == 1);
-        let attempt = |remote| ClientConnection::connect_one(port, address, remote, credentials, early);
+        let attempt = |remote| {
+            udp_or_tcp(address, remote, may_use_tcp, move |path: Path| {
+                let early = early.filter(|_| !path.is_tunnel());
+                ClientConnection::connect_on(path, port, address, remote, credentials, early)
+            })
+        };
         let used = credentials.current();
         match dial::race_addresses(address, &remotes, limit, attempt).await {
             Err(ConnectError::Tls { .. }) if credentials.reload(&used) => {
@@ -236,16 +264,15 @@ impl ClientConnection {
         }
     }
 
-    async fn connect_one(
+    async fn connect_on(
+        path: Path,
         port: Protocol,
         address: &str,
         remote: SocketAddr,
         credentials: &Credentials,
         early: Option<&Request>,
     ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
-        let endpoint = quic::dialler(remote).map_err(|cause| ConnectError::socket(address, &cause))?;
-        let config = quic::dial_config(port, credentials);
-        let connection = dial::handshake(&endpoint, config, address, remote).await?;
+        let connection = path.handshake(quic::dial_config(port, credentials), address, remote).await?;
         let peer = check_node(&connection, credentials, address)?;
         let lost = |cause| ConnectError::from_connection(address, &cause);
         let (mut send, receive) = connection.open_bi().await.map_err(lost)?;
@@ -271,9 +298,9 @@ impl ClientConnection {
         tokio::spawn(deferrable(write_requests(inner.clone(), send)));
         let ending = EndOnDrop { inner: inner.clone(), cause: "the connection's runtime has shut down".to_owned() };
         tokio::spawn(deferrable(read_replies(ending, reader)));
-        tokio::spawn(end_with_node(inner.clone(), endpoint.clone(), port));
+        tokio::spawn(end_with_node(inner.clone(), path.clone(), port));
         let negotiated = tls::negotiated(&connection, &peer);
-        Ok((ClientConnection { inner, negotiated, remote, _endpoint: endpoint }, reply))
+        Ok((ClientConnection { inner, negotiated, remote, path }, reply))
     }
 
     /// Sends a request and waits for its reply. Dropping the future discards the reply, and
@@ -463,6 +490,13 @@ impl ClientConnection {
         self.remote
     }
 
+    /// Returns whether the connection uses TCP or a relay.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_tunnelled(&self) -> bool {
+        self.path.is_tunnel()
+    }
+
     /// Returns the estimated round-trip time to the node.
     pub fn round_trip_time(&self) -> Duration {
         self.inner.connection.rtt()
@@ -628,11 +662,11 @@ impl Drop for EndOnDrop {
 }
 
 /// Ends the connection when the node's process has died.
-async fn end_with_node(inner: Arc<Inner>, endpoint: Endpoint, port: Protocol) {
+async fn end_with_node(inner: Arc<Inner>, path: Path, port: Protocol) {
     tokio::select! {
         biased;
         _ = inner.connection.closed() => {}
-        cause = endpoint.socket.port_closed(&inner.connection, port) => drop(EndOnDrop { inner: inner.clone(), cause }),
+        cause = path.lost(&inner.connection, port) => drop(EndOnDrop { inner: inner.clone(), cause }),
     }
 }
 

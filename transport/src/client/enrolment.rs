@@ -17,10 +17,10 @@ use crate::client::admin::{self, AdminError};
 use crate::client::codec::kind;
 use crate::client::listener::ClientService;
 use crate::quic;
-use crate::quic::Endpoint;
 use crate::quic::dial::{self, HELLO_BYTES_MAX, TimeLimit};
 use crate::quic::error::{ConnectError, RefusalCode};
 use crate::quic::frame::{FrameReader, put_frame};
+use crate::quic::path::{Path, udp_or_tcp};
 use crate::quic::tls;
 use crate::quic::tls::ENROLMENT_ALPN;
 use crate::quic::verifier::verify_server;
@@ -72,7 +72,7 @@ pub async fn enrol(
     authority_hashes: &[Vec<u8>],
     request: &wire::EnrolRequest,
 ) -> Result<wire::EnrolReply, EnrolError> {
-    let (_endpoint, connection) = connect(address).await?;
+    let (_path, connection) = connect(address).await?;
     let exchange = async {
         let (mut send, receive) = connection.open_bi().await.map_err(admin::broken)?;
         write(&mut send, kind::HELLO, &wire::Empty {}).await?;
@@ -87,13 +87,14 @@ pub async fn enrol(
     reply.map_err(|_| admin::broken("the node did not respond in time"))?
 }
 
-async fn connect(address: &str) -> Result<(Endpoint, Connection), ConnectError> {
+async fn connect(address: &str) -> Result<(Path, Connection), ConnectError> {
     let limit = TimeLimit::new(quic::HANDSHAKE_TIMEOUT);
     let remotes = limit.look_up(address).await?;
-    let attempt = |remote| async move {
-        let endpoint = quic::dialler(remote).map_err(|cause| ConnectError::socket(address, &cause))?;
-        let connection = dial::handshake(&endpoint, quic::enrolment_config(), address, remote).await?;
-        Ok((endpoint, connection))
+    let attempt = |remote| {
+        udp_or_tcp(address, remote, true, move |path: Path| async move {
+            let connection = path.handshake(quic::enrolment_config(), address, remote).await?;
+            Ok((path, connection))
+        })
     };
     dial::race_addresses(address, &remotes, limit, attempt).await
 }

@@ -42,8 +42,10 @@
 use crate::client::admin::{self, AdminReply};
 use crate::client::codec::kind;
 use crate::client::enrolment::{ENROLMENTS_MAX, EnrollingClient};
+use crate::client::relay::RELAYS_MAX;
 use crate::client::requests::{self, Greeted};
 use crate::client::response_stream::Unread;
+use crate::client::tcp_entrance::TcpEntrance;
 use crate::client::watch::WatchResponder;
 use crate::quic::WATCHES_MAX;
 use crate::quic::dial::HELLO_BYTES_MAX;
@@ -86,6 +88,13 @@ pub trait ClientService: Send + Sync + 'static {
     #[doc(hidden)]
     fn until_revoked(&self, _certificate: &[u8]) -> BoxFuture<'static, String> {
         Box::pin(std::future::pending())
+    }
+
+    /// Returns where to send the datagrams of a client that wants to reach this address through this
+    /// node, if the address is that of a member. By default, nothing is relayed.
+    #[doc(hidden)]
+    fn relay_target(&self, _address: &str) -> Option<String> {
+        None
     }
 
     /// Checks the number of compares and operations in a transaction before it is decoded. By
@@ -217,6 +226,8 @@ pub(crate) struct ListenerShared {
     pub(crate) request_bytes: Semaphore,
     /// Permits for watches, on all connections.
     pub(crate) watches: Arc<Semaphore>,
+    /// Permits for relays, on all connections.
+    pub(crate) relays: Semaphore,
     /// Replies that wait for clients to read them.
     pub(crate) unread: Arc<Unread>,
     /// Whether the listener is draining. Each stream of requests has a receiver until the stream
@@ -253,6 +264,9 @@ pub struct ClientListener {
     port: ClientPort,
     draining: watch::Sender<bool>,
     endpoint: Endpoint,
+    entrance: Arc<TcpEntrance>,
+    /// The endpoint for the connections that arrive through `entrance`.
+    tunnelled: quinn::Endpoint,
 }
 
 impl ClientListener {
@@ -272,6 +286,10 @@ impl ClientListener {
         }
         let endpoint = quic::listen(bind, Protocol::Client, credentials)
             .map_err(|cause| StartError::Bind { address: bind, cause })?;
+        let (entrance, server) = (TcpEntrance::new(), quic::server_config(Protocol::Client, credentials));
+        let tunnelled =
+            quic::endpoint_on(entrance.socket.clone(), credentials.endpoint_config(Protocol::Client), Some(server))
+                .map_err(|cause| StartError::Bind { address: bind, cause })?;
         let request_bytes = Semaphore::new(limits.request_bytes_total_max.max(limits.frame_bytes_max()));
         let watches = Arc::new(Semaphore::new(limits.watches_total_max));
         let unread = Arc::new(Unread::new(limits.not_taken_max, limits.unread_bytes_max));
@@ -284,12 +302,21 @@ impl ClientListener {
             service,
             request_bytes,
             watches,
+            relays: Semaphore::new(RELAYS_MAX),
             unread,
         });
         let acceptor = Acceptor::new("client", limits.connections_max);
         let port = ClientPort { shared: Arc::downgrade(&shared), runtime: Handle::current() };
-        tokio::spawn(run(acceptor, shared, endpoint.clone()));
-        Ok(ClientListener { port, draining, endpoint })
+        tokio::spawn(run(acceptor.clone(), shared.clone(), endpoint.quic.clone(), None));
+        tokio::spawn(run(acceptor, shared, tunnelled.clone(), Some(entrance.clone())));
+        Ok(ClientListener { port, draining, endpoint, entrance, tunnelled })
+    }
+
+    /// Returns the entrance for clients that cannot use UDP.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tcp_entrance(&self) -> Arc<TcpEntrance> {
+        self.entrance.clone()
     }
 
     pub(crate) fn port(&self) -> ClientPort {
@@ -317,11 +344,14 @@ impl ClientListener {
     pub async fn close(self) {
         self.close_now();
         // A client that misses the notification notices after the idle timeout.
-        let _notified = tokio::time::timeout(Duration::from_millis(500), self.endpoint.quic.wait_idle()).await;
+        let idle = async { tokio::join!(self.endpoint.quic.wait_idle(), self.tunnelled.wait_idle()) };
+        let _notified = tokio::time::timeout(Duration::from_millis(500), idle).await;
     }
 
     fn close_now(&self) {
-        self.endpoint.quic.close(VarInt::from_u32(RefusalCode::Done.code()), SHUTTING_DOWN.as_bytes());
+        for endpoint in [&self.endpoint.quic, &self.tunnelled] {
+            endpoint.close(VarInt::from_u32(RefusalCode::Done.code()), SHUTTING_DOWN.as_bytes());
+        }
     }
 }
 
@@ -331,15 +361,19 @@ impl Drop for ClientListener {
     }
 }
 
-async fn run(acceptor: Arc<Acceptor>, shared: Arc<ListenerShared>, endpoint: Endpoint) {
+async fn run(
+    acceptor: Arc<Acceptor>,
+    shared: Arc<ListenerShared>,
+    endpoint: quinn::Endpoint,
+    entrance: Option<Arc<TcpEntrance>>,
+) {
     let greeter = shared.clone();
-    acceptor
-        .run(
-            endpoint,
-            move |connection| greet(greeter.clone(), connection),
-            move |greeted| serve(shared.clone(), greeted),
-        )
-        .await;
+    let greet = move |connection: Connection| {
+        let (entrance, remote) = (entrance.clone(), connection.remote_address());
+        greet(greeter.clone(), connection).map(move |admitted| Ok((admitted?, entrance.and_then(|it| it.hold(remote)))))
+    };
+    let serve = move |(admitted, tunnel)| serve(shared.clone(), admitted).map(move |()| drop(tunnel));
+    acceptor.run(endpoint, greet, serve).await;
 }
 
 /// A connection that was accepted.

@@ -5,9 +5,11 @@ use crate::client::codec::Framed;
 use crate::client::codec::{BodyError, DRAINED, kind};
 use crate::client::counting::{count_transaction_parts, field};
 use crate::client::listener::{ListenerShared, SHUTTING_DOWN};
+use crate::client::relay::{RELAYS_MAX, RELAYS_PER_CONNECTION_MAX, Target};
 use crate::client::response_stream::{AnswerClosed, ResponseStream};
 use crate::client::watch::WatchResponder;
 use crate::quic;
+use crate::quic::dial::HELLO_BYTES_MAX;
 use crate::quic::error::{Refusal, RefusalCode};
 use crate::quic::frame::{Envelope, Frame, FrameError, FrameReader, put_frame};
 use crate::wakeups::{batched, deferrable};
@@ -82,6 +84,8 @@ struct ConnectionShared {
     watches: Arc<Semaphore>,
     /// Permits for maintenance requests.
     admin: Arc<Semaphore>,
+    /// Permits for relays.
+    relays: Semaphore,
 }
 
 impl ConnectionShared {
@@ -140,6 +144,7 @@ pub(crate) async fn serve_connection(listener: Arc<ListenerShared>, greeted: Gre
         reply_bytes: AtomicUsize::new(0),
         watches: Arc::new(Semaphore::new(limits.watches_max)),
         admin: Arc::new(Semaphore::new(ADMIN_REQUESTS_MAX)),
+        relays: Semaphore::new(RELAYS_PER_CONNECTION_MAX),
     });
     tokio::spawn(serve_requests(shared.clone(), connection.clone(), send, reader, None, draining));
     loop {
@@ -181,6 +186,9 @@ async fn serve_stream(shared: Arc<ConnectionShared>, connection: Connection, sen
         }
         Ok(Some(envelope)) if envelope.kind == kind::SCAN => serve_scan(shared, send, reader, envelope).await,
         Ok(Some(envelope)) if envelope.kind == kind::WATCH => serve_watch(shared, send, reader, envelope).await,
+        Ok(Some(envelope)) if envelope.kind == kind::RELAY && envelope.length as usize <= HELLO_BYTES_MAX => {
+            serve_relay(&shared, send, reader, envelope).await;
+        }
         first => {
             let draining = shared.listener.draining.subscribe();
             serve_requests(shared, connection, send, reader, Some(first), draining).await;
@@ -264,6 +272,27 @@ async fn serve_watch(shared: Arc<ConnectionShared>, send: SendStream, mut reader
         }
     };
     refuse_stream(send, envelope.request, stream_error(refused.0, refused.1)).await;
+}
+
+async fn serve_relay(shared: &ConnectionShared, send: SendStream, mut reader: FrameReader, envelope: Envelope) {
+    let Ok(Ok(frame)) = tokio::time::timeout(BODY_TIMEOUT, reader.body(envelope)).await else { return };
+    let (Ok(address), Some(receive)) = (String::decode(frame.body), reader.into_source()) else { return };
+    let slots = (shared.relays.try_acquire(), shared.listener.relays.try_acquire());
+    let (code, text) = match shared.listener.service.relay_target(&address).filter(|_| !shared.is_removed()) {
+        None => (ErrorCode::Invalid, "this is not the client address of a member".to_owned()),
+        Some(_) if slots.0.is_err() || slots.1.is_err() => (
+            ErrorCode::TooMany,
+            format!("the limits are {RELAYS_MAX} relays, and {RELAYS_PER_CONNECTION_MAX} per connection"),
+        ),
+        Some(target) => match Target::find(&target).await {
+            Ok(target) => {
+                let ended = target.relay(send, receive, envelope.request).await;
+                return tracing::debug!(client = %shared.client, address, ?ended, "a relay has ended");
+            }
+            Err(cause) => (ErrorCode::Unavailable, cause.to_string()),
+        },
+    };
+    refuse_stream(send, envelope.request, stream_error(code, text)).await;
 }
 
 fn stream_error(code: ErrorCode, message: String) -> wire::Error {

@@ -82,7 +82,7 @@ pub(crate) async fn run(acceptor: Arc<Acceptor>, incoming: Arc<Incoming>, endpoi
     let greeter = incoming.clone();
     acceptor
         .run(
-            endpoint,
+            endpoint.quic,
             move |connection| greet(greeter.clone(), connection),
             move |greeted| serve(incoming.clone(), greeted),
         )

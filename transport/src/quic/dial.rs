@@ -101,6 +101,11 @@ fn more_informative(known: Option<ConnectError>, new: ConnectError) -> ConnectEr
     }
 }
 
+/// Returns whether the other side has responded, so that another path would give the same error.
+pub(crate) fn is_from_node(error: &ConnectError) -> bool {
+    rank(error) >= 2
+}
+
 /// Ranks errors: a refusal is more informative than a timeout, and a timeout is more informative
 /// than an address family that this machine does not support.
 fn rank(error: &ConnectError) -> u8 {
@@ -122,8 +127,16 @@ pub(crate) async fn handshake(
     address: &str,
     remote: SocketAddr,
 ) -> Result<Connection, ConnectError> {
+    handshake_on(&endpoint.quic, config, address, remote).await
+}
+
+pub(crate) async fn handshake_on(
+    endpoint: &quinn::Endpoint,
+    config: quinn::ClientConfig,
+    address: &str,
+    remote: SocketAddr,
+) -> Result<Connection, ConnectError> {
     let connecting = endpoint
-        .quic
         .connect_with(config, remote, SERVER_NAME)
         .map_err(|cause| ConnectError::Unreachable { address: address.to_owned(), reason: cause.to_string() })?;
     connecting.await.map_err(|cause| ConnectError::from_connection(address, &cause))

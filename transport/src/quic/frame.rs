@@ -168,6 +168,11 @@ impl<S: ChunkSource> FrameReader<S> {
         Ok(())
     }
 
+    /// Returns the stream, unless some of its bytes have been buffered and would be lost.
+    pub(crate) fn into_source(self) -> Option<S> {
+        (!self.has_buffered()).then_some(self.source)
+    }
+
     /// Returns whether some bytes can be read without waiting.
     pub(crate) fn has_buffered(&self) -> bool {
         self.position < self.filled

@@ -5,6 +5,7 @@
 //! datagram of QUIC's minimum size with an unknown version, which a node must answer (RFC 9000 §6).
 
 use crate::quic::lookup::look_up_timed;
+use crate::quic::tls::Protocol;
 use crate::{ClientConnection, ConnectError, Credentials};
 use nix::errno::Errno;
 use nix::sys::socket::{getsockopt, sockopt};
@@ -30,8 +31,15 @@ const SEGMENT_BYTES_MIN: u32 = 1176;
 type Fault = (String, &'static str);
 
 /// Tests the link to `address`, which is a peer port if the credentials belong to a node. The same
-/// machine should have a TCP port at `tcp_port`, or at least refuse connections there.
-pub async fn check_link(to: &str, address: &str, tcp_port: Option<u16>, credentials: &Credentials) -> Link {
+/// machine should have a TCP port at `tcp_port`, or at least refuse connections there. `id` is the node
+/// that should respond, if it is known.
+pub async fn check_link(
+    to: &str,
+    id: Option<u64>,
+    address: &str,
+    tcp_port: Option<u16>,
+    credentials: &Credentials,
+) -> Link {
     let mut link = Link { to: to.to_owned(), address: address.to_owned(), ..Link::default() };
     let found = timeout(LOOKUP_TIMEOUT, look_up_timed(address)).await;
     let took = found.as_ref().map_or(LOOKUP_TIMEOUT, |(_, took)| *took);
@@ -41,20 +49,25 @@ pub async fn check_link(to: &str, address: &str, tcp_port: Option<u16>, credenti
         Err(_) => (format!("the DNS lookup did not finish within {} s", LOOKUP_TIMEOUT.as_secs()), check_name),
         Ok((Err(error), _)) => (error.to_string(), check_name),
         Ok((Ok(remotes), _)) => match measure(&mut link, credentials).await {
-            Ok(()) => return link,
+            Ok(found) if id.is_none_or(|id| id == found) => return link,
+            Ok(found) => {
+                link.round_trip_us = None;
+                (
+                    format!("another node responds at this address: node {found}"),
+                    "stop that node if it is a former member, or correct the address",
+                )
+            }
             Err(error) => explain(&error, remotes[0], tcp_port).await,
         },
     };
     Link { failure, next: next.to_owned(), ..link }
 }
 
-/// Connects, and measures the round-trip time and the offset of the clocks.
-async fn measure(link: &mut Link, credentials: &Credentials) -> Result<(), ConnectError> {
-    let (connection, _) = if credentials.identity().node_id().is_some() {
-        ClientConnection::connect_as_member(&link.address, credentials, STEP_TIMEOUT).await?
-    } else {
-        ClientConnection::connect(&link.address, credentials, STEP_TIMEOUT).await?
-    };
+/// Connects, and measures the round-trip time and the offset of the clocks. Returns the node's ID.
+async fn measure(link: &mut Link, credentials: &Credentials) -> Result<u64, ConnectError> {
+    let port = if credentials.identity().node_id().is_some() { Protocol::Peer } else { Protocol::Client };
+    let (connection, hello) =
+        ClientConnection::connect_to_port(port, false, &link.address, credentials, STEP_TIMEOUT, None).await?;
     let (sent, began) = (SystemTime::now(), Instant::now());
     let reply = timeout(STEP_TIMEOUT, connection.maintain(&Request { kind: Some(Kind::Report(Empty {})) })).await;
     let reply = reply.map_err(|_| ConnectError::TimedOut { address: link.address.clone(), after: STEP_TIMEOUT })?;
@@ -65,7 +78,7 @@ async fn measure(link: &mut Link, credentials: &Credentials) -> Result<(), Conne
         let own = (sent + round_trip / 2).duration_since(SystemTime::UNIX_EPOCH).ok()?;
         i64::try_from(i128::from(report.now_ms) - i128::try_from(own.as_millis()).ok()?).ok()
     });
-    Ok(())
+    Ok(hello.node)
 }
 
 async fn explain(error: &ConnectError, remote: SocketAddr, tcp_port: Option<u16>) -> Fault {
@@ -74,6 +87,7 @@ async fn explain(error: &ConnectError, remote: SocketAddr, tcp_port: Option<u16>
         (cause, "raise the MTU of every interface and tunnel on the path to at least 1,280 bytes")
     };
     match probe(remote).await {
+        Ok(true) if matches!(error, ConnectError::Refused { .. }) => (error.to_string(), "check the log of that node"),
         Ok(true) => (error.to_string(), "UDP gets through, so check the certificates and the clocks of both machines"),
         Err(error) if error.kind() == ErrorKind::PermissionDenied => (
             "a firewall on the sending machine forbids the datagrams (EPERM)".to_owned(),

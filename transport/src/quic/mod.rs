@@ -30,8 +30,10 @@ pub(crate) mod https;
 pub(crate) mod link_check;
 pub(crate) mod log_limit;
 pub(crate) mod lookup;
+pub(crate) mod path;
 pub(crate) mod socket;
 pub(crate) mod tls;
+pub(crate) mod tunnel;
 pub(crate) mod verifier;
 
 use crate::quic::error::{Refusal, RefusalCode};
@@ -72,7 +74,7 @@ const UNACKNOWLEDGED_PACKETS: u32 = 16;
 const ACKNOWLEDGEMENT_DELAY: Duration = Duration::from_millis(5);
 /// The maximum datagram size, for paths with jumbo frames. quinn sends ten datagrams in one call,
 /// and together they must fit in 64 KiB.
-const DATAGRAM_BYTES_MAX: u16 = 6500;
+pub(crate) const DATAGRAM_BYTES_MAX: u16 = 6500;
 /// The size of the handshake buffer. A chain of two ML-DSA certificates with its signature nearly
 /// fills the default buffer.
 const HANDSHAKE_BUFFER_BYTES: usize = 32 << 10;
@@ -197,16 +199,28 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
-    fn new(mut config: EndpointConfig, server: Option<quinn::ServerConfig>, socket: UdpSocket) -> io::Result<Endpoint> {
-        config.max_udp_payload_size(DATAGRAM_BYTES_MAX).expect("it is within QUIC's limits");
+    fn new(config: EndpointConfig, server: Option<quinn::ServerConfig>, socket: UdpSocket) -> io::Result<Endpoint> {
         let socket = QuicSocket::new(socket)?;
-        let quic = quinn::Endpoint::new_with_abstract_socket(config, server, socket.clone(), Arc::new(TokioRuntime))?;
-        Ok(Endpoint { quic, socket })
+        Ok(Endpoint { quic: endpoint_on(socket.clone(), config, server)?, socket })
     }
+}
+
+pub(crate) fn endpoint_on(
+    socket: Arc<dyn quinn::AsyncUdpSocket>,
+    mut config: EndpointConfig,
+    server: Option<quinn::ServerConfig>,
+) -> io::Result<quinn::Endpoint> {
+    config.max_udp_payload_size(DATAGRAM_BYTES_MAX).expect("it is within QUIC's limits");
+    quinn::Endpoint::new_with_abstract_socket(config, server, socket, Arc::new(TokioRuntime))
 }
 
 /// Creates an endpoint that listens and can also dial.
 pub(crate) fn listen(bind: SocketAddr, protocol: Protocol, credentials: &Credentials) -> io::Result<Endpoint> {
+    let server = Some(server_config(protocol, credentials));
+    Endpoint::new(credentials.endpoint_config(protocol), server, listening_socket(bind, new_socket)?)
+}
+
+pub(crate) fn server_config(protocol: Protocol, credentials: &Credentials) -> quinn::ServerConfig {
     let mut server = quinn::ServerConfig::with_crypto(credentials.server_config(protocol));
     server
         .transport_config(transport(protocol))
@@ -214,18 +228,21 @@ pub(crate) fn listen(bind: SocketAddr, protocol: Protocol, credentials: &Credent
         .max_incoming(INCOMING_MAX)
         .incoming_buffer_size(INCOMING_BUFFER_BYTES)
         .incoming_buffer_size_total(INCOMING_BUFFER_TOTAL_BYTES);
-    Endpoint::new(credentials.endpoint_config(protocol), Some(server), listening_socket(bind, new_socket)?)
+    server
 }
 
 /// Creates an endpoint that only dials, for the address family of `remote`.
 pub(crate) fn dialler(remote: SocketAddr) -> io::Result<Endpoint> {
-    let unspecified = if remote.is_ipv4() {
-        SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0))
-    } else {
-        SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0))
-    };
-    let socket = bound(new_socket(Domain::for_address(unspecified))?, unspecified)?;
-    Endpoint::new(EndpointConfig::default(), None, socket)
+    Endpoint::new(EndpointConfig::default(), None, socket_for(remote)?)
+}
+
+/// Binds a socket that can send to `remote`.
+pub(crate) fn socket_for(remote: SocketAddr) -> io::Result<UdpSocket> {
+    bound(new_socket(Domain::for_address(remote))?, any_port_for(remote))
+}
+
+pub(crate) fn any_port_for(remote: SocketAddr) -> SocketAddr {
+    if remote.is_ipv4() { (Ipv4Addr::UNSPECIFIED, 0).into() } else { (Ipv6Addr::UNSPECIFIED, 0).into() }
 }
 
 /// Returns the endpoint from which a node dials `remote`: its listening endpoint, or a new endpoint
@@ -301,7 +318,7 @@ impl Acceptor {
     /// as long as the connection.
     pub(crate) async fn run<Greeted, Greet, Greeting, Serve, Serving>(
         self: Arc<Acceptor>,
-        endpoint: Endpoint,
+        endpoint: quinn::Endpoint,
         greet: Greet,
         serve: Serve,
     ) where
@@ -311,7 +328,7 @@ impl Acceptor {
         Serving: Future<Output = ()> + Send,
         Greeted: Send,
     {
-        while let Some(incoming) = endpoint.quic.accept().await {
+        while let Some(incoming) = endpoint.accept().await {
             let Some((incoming, slot, handshake)) = self.admit(incoming) else { continue };
             let (acceptor, greet, serve) = (self.clone(), greet.clone(), serve.clone());
             tokio::spawn(async move {

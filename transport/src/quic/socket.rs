@@ -37,6 +37,7 @@ pub(crate) struct QuicSocket {
     closed_ports: broadcast::Sender<SocketAddr>,
     /// Whether a send has found the kernel's buffer full.
     is_full: AtomicBool,
+    has_received: AtomicBool,
 }
 
 impl QuicSocket {
@@ -47,6 +48,7 @@ impl QuicSocket {
             io: UdpSocket::from_std(socket)?,
             state,
             is_full: AtomicBool::new(false),
+            has_received: AtomicBool::new(false),
             closed_ports: broadcast::Sender::new(CLOSED_PORT_REPORTS_MAX),
         }))
     }
@@ -54,12 +56,9 @@ impl QuicSocket {
     /// Waits until the port at the other end of a connection is closed. Returns a description of
     /// the cause.
     pub(crate) async fn port_closed(&self, connection: &Connection, protocol: Protocol) -> String {
-        let (mut closed_ports, remote) = (self.closed_ports.subscribe(), connection.remote_address());
+        let mut closed_ports = self.closed_ports.subscribe();
         loop {
-            tokio::select! {
-                Ok(()) = self.io.async_io(Interest::ERROR, || self.take_error()) => continue,
-                closed = closed_ports.recv() => if closed != Ok(remote) { continue },
-            }
+            self.next_report(&mut closed_ports, connection.remote_address()).await;
             let received = connection.stats().udp_rx.datagrams;
             quic::ping(connection, protocol);
             tokio::time::sleep(CONFIRMATION + 2 * connection.rtt()).await;
@@ -67,6 +66,25 @@ impl QuicSocket {
                 return "nothing is listening on its port any more".to_owned();
             }
         }
+    }
+
+    /// Waits for an unconfirmed report that a port is closed.
+    pub(crate) async fn reported_closed(&self, remote: SocketAddr) {
+        self.next_report(&mut self.closed_ports.subscribe(), remote).await;
+    }
+
+    async fn next_report(&self, closed_ports: &mut broadcast::Receiver<SocketAddr>, remote: SocketAddr) {
+        loop {
+            tokio::select! {
+                Ok(()) = self.io.async_io(Interest::ERROR, || self.take_error()) => {}
+                closed = closed_ports.recv() => if closed == Ok(remote) { return },
+            }
+        }
+    }
+
+    /// Returns whether any datagram has arrived.
+    pub(crate) fn has_received(&self) -> bool {
+        self.has_received.load(Ordering::Relaxed)
     }
 
     /// Sends a datagram that QUIC ignores, and that only a closed port responds to.
@@ -120,7 +138,10 @@ impl AsyncUdpSocket for QuicSocket {
         loop {
             ready!(self.io.poll_recv_ready(context))?;
             match self.io.try_io(Interest::READABLE, || self.state.recv((&self.io).into(), buffers, meta)) {
-                Ok(count) => return Poll::Ready(Ok(count)),
+                Ok(count) => {
+                    self.has_received.store(true, Ordering::Relaxed);
+                    return Poll::Ready(Ok(count));
+                }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 Err(_) => self.take_errors(),
             }

@@ -50,10 +50,13 @@ pub(crate) async fn run(arguments: &DoctorArguments, globals: &Globals) -> Resul
     // An endpoint may be another name for a member, or a load balancer.
     let endpoints = connect::endpoints(globals);
     let others = endpoints.iter().filter(|endpoint| lines.iter().all(|line| line.address != **endpoint));
-    let targets = lines.iter().map(|line| (name_of(line), &line.address)).chain(others.map(|it| ("an endpoint", it)));
-    let from_here = async |(name, address): (&str, &String)| Tested {
+    let targets = lines
+        .iter()
+        .map(|line| (name_of(line), line.member.as_ref().map(|it| it.id), &line.address))
+        .chain(others.map(|it| ("an endpoint", None, it)));
+    let from_here = async |(name, id, address): (&str, Option<u64>, &String)| Tested {
         from: "this client".to_owned(),
-        link: check_link(name, address, None, &credentials).await,
+        link: check_link(name, id.filter(|_| !endpoints.contains(address)), address, None, &credentials).await,
     };
     let (mut links, diagnoses, verdict) = tokio::join!(
         join_all(targets.map(from_here)),

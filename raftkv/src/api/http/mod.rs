@@ -110,7 +110,7 @@ impl HttpApi {
         let budget_bytes = service.host().memory.per_protocol;
         let caller = Arc::new(Caller::new(service, credentials, role.clone()));
         let for_etcd =
-            EtcdApi::new(config, settings, caller.clone(), role.clone(), downloads, diagnostics.grpc.clone());
+            EtcdApi::new(config, settings.clone(), caller.clone(), role.clone(), downloads, diagnostics.grpc.clone());
         HttpApi {
             diagnostics,
             caller,

@@ -56,7 +56,7 @@ pub(crate) struct Caller {
     service: Arc<Service<ServerHost>>,
     credentials: Credentials,
     /// Connections to other members, by their peer addresses.
-    members: Mutex<HashMap<String, Dialled>>,
+    members: Mutex<HashMap<(u64, String), Dialled>>,
     /// Role, term and leader of this node.
     role: watch::Receiver<Option<Changed>>,
     /// The member that a request was last forwarded to.
@@ -161,10 +161,11 @@ impl Caller {
         let dialled = {
             let mut members = self.members.lock();
             // Members change over time, but there are never many at once.
-            if members.len() >= ADDRESSES_MAX && !members.contains_key(address) {
+            let key = (member.id, address.to_owned());
+            if members.len() >= ADDRESSES_MAX && !members.contains_key(&key) {
                 members.clear();
             }
-            members.entry(address.to_owned()).or_default().clone()
+            members.entry(key).or_default().clone()
         };
         let late = |_| format!("no connection to {address} within {} ms", timeout.as_millis());
         let mut dialled = timeout_at(deadline, dialled.lock()).await.map_err(late)?;
@@ -181,7 +182,11 @@ impl Caller {
                 }
                 connected => connected,
             };
-        let (connection, _) = connected.map_err(|error| error.to_string())?;
+        let (connection, hello) = connected.map_err(|error| error.to_string())?;
+        // A former member has a valid certificate too, and may come back at the address of its successor.
+        if hello.node != member.id {
+            return Err(format!("node {} responds at {address} instead of node {}", hello.node, member.id));
+        }
         Ok(dialled.insert(Arc::new(connection)).clone())
     }
 }

@@ -32,11 +32,11 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_io_timeout::TimeoutStream;
 use tokio_rustls::TlsAcceptor;
 use transport::wakeups::deferrable;
-use transport::{ClusterId, https_client, is_unnamed_https_client};
+use transport::{ClusterId, TcpEntrance, https_client, is_unnamed_https_client};
 
 /// The pause after a failed `accept`. The usual cause is that no file descriptor is free.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -63,6 +63,8 @@ pub(crate) struct ClientRules {
     pub(crate) cluster: ClusterId,
     /// `None` if no certificate is ever revoked.
     pub(crate) certificates: Option<Arc<ClientCertificates>>,
+    /// Serves the clients of the native protocol that cannot use UDP.
+    pub(crate) native: Option<Arc<TcpEntrance>>,
 }
 
 /// State that all connections share.
@@ -211,13 +213,25 @@ fn keep_alive(stream: &TcpStream) -> io::Result<()> {
     Ok(sockopt::set_socket_keepalive(stream, true)?)
 }
 
-/// Detects the client's protocol, and performs the TLS handshake.
-async fn establish(stream: TcpStream, address: SocketAddr, shared: &Shared) -> io::Result<Established> {
+/// The first bytes of a connection, which show its protocol.
+type FirstBytes = [u8; HTTP2_PREFACE.len()];
+
+async fn first_bytes(stream: &TcpStream) -> io::Result<FirstBytes> {
     stream.set_nodelay(true)?;
-    keep_alive(&stream)?;
+    keep_alive(stream)?;
     // If the client sends nothing, the handshake fails.
     let mut first = [TLS_HANDSHAKE; HTTP2_PREFACE.len()];
     stream.peek(&mut first).await?;
+    Ok(first)
+}
+
+/// Performs the TLS handshake, if the client uses TLS.
+async fn establish(
+    stream: TcpStream,
+    first: FirstBytes,
+    address: SocketAddr,
+    shared: &Shared,
+) -> io::Result<Established> {
     let mut stream = Box::pin(TimeoutStream::new(stream));
     stream.as_mut().set_write_timeout_pinned(Some(shared.limits.write));
     // Over HTTP/2, a live client responds to pings, so a read timeout is safe.
@@ -258,12 +272,26 @@ async fn ask_for_tls(mut stream: impl Socket) -> io::Result<u64> {
     tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
 }
 
+async fn until<T>(deadline: Instant, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    timeout_at(deadline, work).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+}
+
 async fn serve(stream: TcpStream, address: SocketAddr, shared: Shared, watcher: Watcher) {
+    let deadline = Instant::now() + shared.limits.handshake;
+    let first = match until(deadline, first_bytes(&stream)).await {
+        Ok(first) => first,
+        Err(error) => return shared.refusals.log_handshake(address, &error),
+    };
+    if let Some(native) = shared.rules.native.clone().filter(|_| TcpEntrance::is_for(first[0])) {
+        // The tunnel has a task of its own, because it must outlive this port while the client port drains.
+        drop(watcher);
+        let ended = tokio::spawn(native.serve(stream, address)).await;
+        return tracing::debug!(?ended, "a tunnel to the client port has ended");
+    }
     let Established { stream, is_http2, client, revoked } =
-        match timeout(shared.limits.handshake, establish(stream, address, &shared)).await {
-            Ok(Ok(established)) => established,
-            Ok(Err(error)) => return shared.refusals.log_handshake(address, &error),
-            Err(_) => return shared.refusals.log_handshake(address, &io::ErrorKind::TimedOut.into()),
+        match until(deadline, establish(stream, first, address, &shared)).await {
+            Ok(established) => established,
+            Err(error) => return shared.refusals.log_handshake(address, &error),
         };
     let Shared { handler, limits, read_ahead: budget, .. } = shared;
     let client = Arc::new(client);
@@ -370,7 +398,7 @@ mod tests {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap();
             let handler = Arc::new(move |connection, request| crate::api::http::route(&router, connection, request));
-            let rules = Arc::new(ClientRules { plaintext: false, cluster, certificates: None });
+            let rules = Arc::new(ClientRules { plaintext: false, cluster, certificates: None, native: None });
             let shared =
                 Shared { tls, rules, read_ahead: Budget::new(64 << 20), handler, limits, refusals: Arc::default() };
             let client =

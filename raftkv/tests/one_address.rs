@@ -1,0 +1,186 @@
+//! Tests clients that reach a cluster through one address: a TCP tunnel, or a load balancer.
+
+use crate::common::faults::Isolated;
+use crate::common::{Cluster, DEADLINE, stderr};
+use client::{Client, Range, Watch};
+use std::net::SocketAddr;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::timeout;
+use transport::ClientConnection;
+
+/// Passes each TCP connection to the next of several nodes.
+struct Balancer {
+    address: String,
+    task: JoinHandle<()>,
+}
+
+impl Balancer {
+    async fn start(targets: Vec<SocketAddr>) -> Balancer {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let task = tokio::spawn(async move {
+            let mut connections = JoinSet::new();
+            for target in targets.into_iter().cycle() {
+                let (mut client, _) = listener.accept().await.unwrap();
+                connections.spawn(async move {
+                    let mut node = TcpStream::connect(target).await?;
+                    client.set_nodelay(true).and(node.set_nodelay(true))?;
+                    tokio::io::copy_bidirectional(&mut client, &mut node).await
+                });
+            }
+        });
+        Balancer { address, task }
+    }
+}
+
+impl Drop for Balancer {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+fn api_addresses(cluster: &Cluster) -> Vec<SocketAddr> {
+    cluster.nodes.iter().map(|node| node.config.node.listen_api.unwrap()).collect()
+}
+
+#[track_caller]
+fn run_at(cluster: &Cluster, endpoint: &str, line: &str) -> String {
+    let mut command = cluster.cli_at(endpoint);
+    let output = command.current_dir(cluster.folder.path()).args(["--timeout", "30s"]).args(line.split(' ')).output();
+    let output = output.unwrap();
+    assert!(output.status.success(), "{line}: {}", stderr(&output));
+    String::from_utf8_lossy(&output.stdout).into_owned() + &stderr(&output)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_streams_and_enrolment_work_through_a_tcp_tunnel() {
+    let cluster = Cluster::start(1).await;
+    let tunnel = Balancer::start(api_addresses(&cluster)).await;
+    let client = Client::builder().endpoints([&tunnel.address]).credentials(cluster.credentials());
+    let client = client.timeout(DEADLINE).build().unwrap();
+    let mut watch = client.watch(Watch::range(Range::prefix("large"))).await.unwrap();
+    let value: Vec<u8> = (0..4 << 20).map(|number: u32| number.to_le_bytes()[1]).collect();
+    client.put(("large", value.clone())).await.unwrap();
+    assert!(client.get("large").await.unwrap().kv.unwrap().value == value);
+    assert_eq!(timeout(DEADLINE, watch.next()).await.unwrap().unwrap().events.len(), 1);
+    for line in ["snapshot save backup", "lock name -- true", "scan --keys-only", "health"] {
+        run_at(&cluster, &tunnel.address, line);
+    }
+    let enrolled = transport::enrol(&tunnel.address, &[], &Default::default()).await;
+    assert!(matches!(enrolled, Err(transport::EnrolError::OtherCluster)), "{enrolled:?}");
+
+    let connect =
+        async |address: &str, owner: &Cluster| ClientConnection::connect(address, &owner.credentials(), DEADLINE).await;
+    assert!(connect(&tunnel.address, &cluster).await.unwrap().0.is_tunnelled());
+    assert!(connect(&tunnel.address, &Cluster::provision(1)).await.is_err_and(|error| error.is_permission()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tunnel_without_an_admitted_connection_is_closed() {
+    let cluster = Cluster::start(1).await;
+    for sent in [&b"\0raftkv-quic/1\n\0\x01x"[..], b"\0raftkv-quic/1\n\xff\xff", b"\0something else entirely", b"\0"] {
+        let mut stream = TcpStream::connect(api_addresses(&cluster)[0]).await.unwrap();
+        stream.write_all(sent).await.unwrap();
+        assert_eq!(timeout(DEADLINE, stream.read(&mut [0])).await.unwrap().unwrap_or(0), 0);
+    }
+    cluster.run("put key value");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_relays_only_to_the_client_addresses_of_members() {
+    let cluster = Cluster::start(3).await;
+    let (connection, credentials) = (cluster.connection(0).await, cluster.credentials());
+    for node in &cluster.nodes {
+        let (relayed, hello) = connection.connect_through(node.client_address(), &credentials, DEADLINE).await.unwrap();
+        assert!(hello.name == node.name && relayed.is_tunnelled());
+        let refused = connection.connect_through(&node.config.own_member().peer, &credentials, DEADLINE).await;
+        assert!(refused.is_err_and(|error| error.to_string().contains("not the client address of a member")));
+    }
+}
+
+/// Starts three nodes whose own addresses are unreachable for the group of [`as_outsider`].
+async fn hidden_cluster(network: &Isolated) -> Cluster {
+    let cluster = Cluster::start(3).await;
+    let ports: Vec<String> = api_addresses(&cluster).iter().map(|address| address.port().to_string()).collect();
+    network.drop_packets(
+        "output",
+        &format!("meta skgid {OUTSIDERS} ct status & dnat == 0 th dport {{ {} }}", ports.join(", ")),
+    );
+    cluster
+}
+
+const OUTSIDERS: u32 = 4242;
+
+fn as_outsider(cluster: &Cluster, endpoint: &str, line: &str) -> std::process::Output {
+    use std::os::unix::process::CommandExt;
+    let mut command = cluster.cli_at(endpoint);
+    command.gid(OUTSIDERS).current_dir(cluster.folder.path()).args(["--timeout", "30s"]).args(line.split(' '));
+    command.output().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs network: make test-all"]
+async fn every_command_works_behind_a_balancer_for_tcp_or_udp() {
+    let Some(network) = Isolated::enter() else { return };
+    let mut cluster = hidden_cluster(&network).await;
+    let tcp = Balancer::start(api_addresses(&cluster)).await;
+    // The kernel balances UDP.
+    let targets: Vec<String> =
+        api_addresses(&cluster).iter().zip(0..).map(|(address, turn)| format!("{turn} : {}", address.port())).collect();
+    let rule = format!("udp dport 7000 redirect to : numgen inc mod 3 map {{ {} }}", targets.join(", "));
+    network.run(&format!("nft 'table ip balancer {{ chain out {{ type nat hook output priority -100; {rule}; }}; }}'"));
+    let run = |cluster: &Cluster, endpoint: &str, line: &str| {
+        let output = as_outsider(cluster, endpoint, line);
+        assert!(output.status.success(), "{endpoint} {line}: {}", stderr(&output));
+        stderr(&output)
+    };
+    for (endpoint, key) in [(tcp.address.as_str(), "tcp"), ("127.0.0.1:7000", "udp")] {
+        let logs: String = (0..6).map(|_| run(&cluster, endpoint, &format!("put {key} value -v"))).collect();
+        assert!(logs.contains("path=\"relay\"") && logs.contains(&format!("path=\"{key}\"")), "{logs}");
+        assert_eq!(cluster.client().get(key).await.unwrap().kv.unwrap().version, 6);
+        assert!(run(&cluster, endpoint, "status -o table").contains("3 of 3 voters work"));
+        for line in [&format!("snapshot save {key}"), "lock name -- true", "cert renew --ca out/ca", "leader transfer"]
+        {
+            run(&cluster, endpoint, line);
+        }
+    }
+    let leader = cluster.agreed_leader().await;
+    cluster.nodes[leader].kill();
+    for _ in 0..3 {
+        run(&cluster, &tcp.address, "put after value");
+    }
+    assert_eq!(cluster.client().get("after").await.unwrap().kv.unwrap().version, 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs network: make test-all"]
+async fn writes_over_tcp_are_applied_exactly_once_while_nodes_fail() {
+    let Some(network) = Isolated::enter() else { return };
+    let mut cluster = Cluster::start(3).await;
+    let balancer = Balancer::start(api_addresses(&cluster)).await;
+    let ports: Vec<String> = api_addresses(&cluster).iter().map(|address| address.port().to_string()).collect();
+    network.drop_packets("input", &format!("udp dport {{ {} }}", ports.join(", ")));
+    let client = Client::builder().endpoints([&balancer.address]).credentials(cluster.credentials());
+    let client = client.timeout(DEADLINE).build().unwrap();
+    for round in 0..4 {
+        let writing = client.clone();
+        let writes = tokio::spawn(async move {
+            for _ in 0..200 {
+                writing.put(("counter", "")).await.unwrap();
+            }
+        });
+        let has_begun = async || client.get("counter").await.ok()?.kv.filter(|kv| kv.version > 200 * round + 10);
+        crate::common::eventually("the first writes", has_begun).await;
+        let leader = cluster.agreed_leader().await;
+        if round % 2 == 0 {
+            cluster.nodes[leader].kill();
+        } else {
+            assert!(cluster.nodes[leader].stop().success());
+        }
+        cluster.nodes[leader].start();
+        writes.await.unwrap();
+    }
+    assert_eq!(client.get("counter").await.unwrap().kv.unwrap().version, 800);
+}
