@@ -25,6 +25,13 @@ enum Command {
     Init(commands::init::Arguments),
     /// Run one node
     Start(commands::start::Arguments),
+    /// Run a single node, and create its files first if they do not exist
+    Run(commands::containers::run::Arguments),
+    /// Check whether the node that runs on this machine is healthy
+    Probe(commands::containers::probe::Arguments),
+    /// Perform a step of the Helm chart
+    #[command(subcommand)]
+    Kubernetes(commands::containers::kubernetes::Step),
     /// Check a node's configuration, certificates, ports and disk before a start or a restart
     Check(commands::check::Arguments),
     /// Join a running cluster with a token, and run the new node
@@ -44,9 +51,9 @@ enum Command {
     /// Inspect the data directory of a stopped node, without changing it
     Inspect(commands::inspect::Arguments),
     /// Generate a completion script for a shell
-    Completions(commands::completions::Arguments),
+    Completions(commands::generate::completions::Arguments),
     /// Generate the manual pages
-    Man(commands::man::Arguments),
+    Man(commands::generate::man::Arguments),
 }
 
 fn main() {
@@ -58,6 +65,9 @@ fn main() {
     let outcome = match command {
         Command::Init(arguments) => commands::init::run(&arguments),
         Command::Start(arguments) => commands::start::run(&arguments),
+        Command::Run(arguments) => commands::containers::run::run(&arguments),
+        Command::Probe(arguments) => commands::containers::probe::run(&arguments),
+        Command::Kubernetes(step) => commands::containers::kubernetes::run(&step),
         Command::Check(arguments) => commands::check::run(&arguments),
         Command::Join(arguments) => commands::join::run(&arguments),
         Command::Backup(arguments) => commands::backup::run(&arguments),
@@ -67,8 +77,8 @@ fn main() {
         Command::Readdress(arguments) => commands::readdress::run(&arguments),
         Command::Demo(arguments) => commands::demo::run(&arguments),
         Command::Inspect(arguments) => commands::inspect::run(&arguments),
-        Command::Completions(arguments) => commands::completions::run(&arguments, Arguments::command()),
-        Command::Man(arguments) => commands::man::run(&arguments, Arguments::command()),
+        Command::Completions(arguments) => commands::generate::completions::run(&arguments, Arguments::command()),
+        Command::Man(arguments) => commands::generate::man::run(&arguments, Arguments::command()),
     };
     let code = outcome.map_or_else(|error| commands::report(&error), |()| 0);
     let _closed = (std::io::stdout().flush(), raftkv::log_output::LogOutput.flush());

@@ -10,8 +10,8 @@
 //! files are in `OUT/UNFINISHED.tmp`, so a crash leaves nothing that looks complete.
 
 use crate::config::{
-    ClusterConfig, Config, FILE_NAME, LimitsConfig, LoggingConfig, MemberConfig, NodeConfig, StorageConfig, TlsConfig,
-    check_address, check_new_address, is_new_node_name,
+    ClusterConfig, Config, FILE_NAME, LimitsConfig, LoggingConfig, MemberConfig, NodeConfig, Settings, StorageConfig,
+    TlsConfig, check_address, check_new_address, is_new_node_name,
 };
 use anyhow::{Context, bail};
 use raft::NodeId;
@@ -87,6 +87,10 @@ pub struct Founding {
     pub algorithm: Algorithm,
     /// The lifetime of the nodes' certificates.
     pub lifetime: Duration,
+    /// The setting `api.names` of every node.
+    pub api_names: Vec<String>,
+    /// The endpoints in `admin/env`. If there are none, the file lists the nodes' addresses.
+    pub endpoints: Vec<String>,
 }
 
 impl Founding {
@@ -107,7 +111,13 @@ impl Founding {
             compact_age: None,
             members: Vec::new(),
         };
-        Founding { cluster, algorithm: Algorithm::default(), lifetime: LEAF_VALIDITY }
+        Founding {
+            cluster,
+            algorithm: Algorithm::default(),
+            lifetime: LEAF_VALIDITY,
+            api_names: Vec::new(),
+            endpoints: Vec::new(),
+        }
     }
 
     /// Writes the cluster's directories under `out`. Returns the nodes' directories.
@@ -143,7 +153,7 @@ impl Founding {
         refuse_existing(out)?;
         let cluster = ClusterConfig { joining: false, members: members(nodes, first_id)?, ..self.cluster.clone() };
         let directory = NewDirectory::begin(out).with_context(|| format!("cannot create {}", out.display()))?;
-        write_all(&directory.unfinished(), authority, &cluster, nodes, self.lifetime)?;
+        write_all(&directory.unfinished(), authority, &cluster, nodes, self)?;
         Ok(directory)
     }
 }
@@ -229,7 +239,7 @@ fn write_all(
     authority: &Authority,
     cluster: &ClusterConfig,
     nodes: &[NodeSpec],
-    lifetime: Duration,
+    founding: &Founding,
 ) -> anyhow::Result<()> {
     let members = &cluster.members;
     let ca = staging.join("ca");
@@ -244,16 +254,23 @@ fn write_all(
         .context("cannot issue the admin certificate")?;
     write_file(&admin.join("ca.crt"), authority.certificate_pem(), 0o644)?;
     write_certificate(&admin, "client", &issued)?;
-    let endpoints: Vec<&str> = members.iter().map(|member| member.client.as_str()).collect();
+    let mut endpoints: Vec<&str> = founding.endpoints.iter().map(String::as_str).collect();
+    if endpoints.is_empty() {
+        endpoints.extend(members.iter().map(|member| member.client.as_str()));
+    }
     write_file(&admin.join("env"), &admin_env(&endpoints), 0o644)?;
 
     for (node, member) in nodes.iter().zip(members) {
         let folder = staging.join(&node.name);
         make_directory(&folder)?;
         write_file(&folder.join("ca.crt"), authority.certificate_pem(), 0o644)?;
-        let holders = [Holder::Node(NodeId(member.id)), Holder::https(&node.host), Holder::Issuer];
+        let mut https = Holder::https(&node.host);
+        if let Holder::Https(hosts) = &mut https {
+            hosts.extend_from_slice(&founding.api_names);
+        }
+        let holders = [Holder::Node(NodeId(member.id)), https, Holder::Issuer];
         for (name, holder) in ["node", "api", "issuer"].into_iter().zip(holders) {
-            let issued = authority.issue(&holder, Validity::lasting(lifetime));
+            let issued = authority.issue(&holder, Validity::lasting(founding.lifetime));
             write_certificate(
                 &folder,
                 name,
@@ -262,7 +279,8 @@ fn write_all(
         }
         let config = node_config(cluster, node, member);
         config.check().map_err(|(key, problem)| anyhow::anyhow!("{key}: {problem}"))?;
-        let text = config_text(&config)?;
+        let text = config_text(&config)? + &api_section(&founding.api_names);
+        Settings::parse(&text, Path::new(FILE_NAME))?;
         write_file(&folder.join(FILE_NAME), &text, 0o644)?;
         make_directory(&folder.join("data"))?;
     }
@@ -418,6 +436,13 @@ fn config_text(config: &Config) -> anyhow::Result<String> {
         "# The configuration of one raftkv node. Every key is explained in deploy/raftkv.toml.\n\
          # [cluster] must be the same on every node; everything else is this node's own.\n\n{body}"
     ))
+}
+
+/// Returns the end of a configuration that sets `api.names`.
+#[doc(hidden)]
+#[must_use]
+pub fn api_section(names: &[String]) -> String {
+    if names.is_empty() { String::new() } else { format!("\n[api]\nnames = {}\n", toml::Value::from(names.to_vec())) }
 }
 
 fn write_certificate(folder: &Path, name: &str, issued: &IssuedCertificate) -> anyhow::Result<()> {

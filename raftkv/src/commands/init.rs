@@ -1,14 +1,16 @@
 //! `raftkv init`: creates the files of a new cluster.
 
 use super::{Failure, quoted, tell};
+use raftkv::config::api_name;
 use raftkv::exit::USAGE;
 use raftkv::provision::{ClusterSettings, Founding, NodeSpec, random_cluster_id};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 use transport::{Algorithm, ClusterId};
 
 /// Without a limit, the history would eventually fill any disk.
-const HISTORY_KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
+pub(super) const HISTORY_KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(clap::Args)]
 #[command(
@@ -45,6 +47,36 @@ pub(crate) struct BootstrapArguments {
     /// The lifetime of the nodes' certificates. The nodes renew them halfway through it
     #[arg(long, value_name = "DURATION", default_value = "730d", value_parser = pki::lifetime)]
     valid_for: Duration,
+    #[command(flatten)]
+    entrance: EntranceArguments,
+}
+
+/// The options for a cluster that clients reach through a load balancer or a published port.
+#[derive(clap::Args)]
+pub(crate) struct EntranceArguments {
+    /// A further host name or address for the HTTPS certificates, such as that of a load balancer; may be
+    /// repeated
+    #[arg(long = "api-name", value_name = "HOST", value_delimiter = ',', value_parser = api_name)]
+    api_names: Vec<String>,
+    /// The addresses for clients in admin/env, if they differ from those of the nodes. Their hosts are added
+    /// to the HTTPS certificates
+    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = endpoint)]
+    endpoints: Vec<NodeSpec>,
+}
+
+fn endpoint(text: &str) -> Result<NodeSpec, String> {
+    format!("endpoint={text}").parse()
+}
+
+impl EntranceArguments {
+    /// Returns the description of a new cluster with these options.
+    pub(super) fn founding(&self, cluster: Option<&ClusterId>, settings: ClusterSettings) -> Founding {
+        let mut founding = Founding::new(&cluster.cloned().unwrap_or_else(random_cluster_id), settings);
+        founding.endpoints = self.endpoints.iter().map(|it| format!("{}:{}", it.host, it.port)).collect();
+        let hosts = self.endpoints.iter().filter_map(|it| api_name(&it.host).ok());
+        founding.api_names = self.api_names.iter().cloned().chain(hosts).collect::<BTreeSet<_>>().into_iter().collect();
+        founding
+    }
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
@@ -64,7 +96,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 
 impl BootstrapArguments {
     pub(super) fn founding(&self, settings: ClusterSettings) -> Founding {
-        let mut founding = Founding::new(&self.cluster.clone().unwrap_or_else(random_cluster_id), settings);
+        let mut founding = self.entrance.founding(self.cluster.as_ref(), settings);
         (founding.algorithm, founding.lifetime) = (self.algorithm, self.valid_for);
         founding
     }

@@ -8,10 +8,10 @@ use super::{Failure, runtime, start, tell};
 use anyhow::{Context, anyhow};
 use client::admin::messages::{EnrolReply, EnrolRequest};
 use client::invitation::Invitation;
-use raftkv::config::FILE_NAME;
+use raftkv::config::{FILE_NAME, api_name};
 use raftkv::exit::USAGE;
 use raftkv::ports::free_runs_of_three;
-use raftkv::provision::{DEFAULT_CLIENT_PORT, NodeSpec};
+use raftkv::provision::{DEFAULT_CLIENT_PORT, NodeSpec, api_section};
 use std::fs::{self, File, Permissions};
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
@@ -43,6 +43,10 @@ pub(crate) struct Arguments {
     /// use PORT+1 [default: the address from which this machine reaches the cluster, and port 7420]
     #[arg(long, value_name = "HOST[:PORT]", value_parser = |text: &str| format!("node={text}").parse::<NodeSpec>())]
     address: Option<NodeSpec>,
+    /// A further host name or address for the HTTPS certificate, such as that of a load balancer; may be
+    /// repeated
+    #[arg(long = "api-name", value_name = "HOST", value_delimiter = ',', value_parser = api_name)]
+    api_names: Vec<String>,
     /// Write the files without starting the node. This is implied for /etc/raftkv
     #[arg(long)]
     no_start: bool,
@@ -118,7 +122,7 @@ fn enrol(arguments: &Arguments, invitation: &Invitation) -> Result<(), Failure> 
         }
     })?;
     let EnrolReply { authorities, certificate, api_certificate, configuration, .. } = reply;
-    let configuration = configuration + &comment(invitation);
+    let configuration = configuration + &api_section(&arguments.api_names) + &comment(invitation);
     for (name, text) in
         [("ca.crt", authorities), ("node.crt", certificate), ("api.crt", api_certificate), (FILE_NAME, configuration)]
     {

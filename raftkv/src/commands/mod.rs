@@ -2,12 +2,12 @@
 
 pub(crate) mod backup;
 pub(crate) mod check;
-pub(crate) mod completions;
+pub(crate) mod containers;
 pub(crate) mod demo;
+pub(crate) mod generate;
 pub(crate) mod init;
 pub(crate) mod inspect;
 pub(crate) mod join;
-pub(crate) mod man;
 mod node;
 pub(crate) mod readdress;
 pub(crate) mod recover;

@@ -39,7 +39,7 @@ impl NodeArguments {
     }
 
     pub(super) fn load_settings(&self) -> Result<Settings, Failure> {
-        let mut settings = Settings::load(&self.path()).map_err(|error| Failure::new(USAGE, error))?;
+        let mut settings = Settings::load_with_environment(&self.path()).map_err(|error| Failure::new(USAGE, error))?;
         if let Some(data_dir) = &self.data_dir {
             settings.config.node.data_dir.clone_from(data_dir);
         }

@@ -1,8 +1,9 @@
 //! `[api]`: settings that let the HTTPS port accept what an etcd server accepts.
 
 use super::{Config, within};
+use rustls::pki_types::DnsName;
 use serde::{Deserialize, Serialize};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use transport::HttpsOptions;
 
 /// The default of etcd's `--max-txn-ops`.
@@ -12,11 +13,36 @@ const ETCD_REQUEST_BYTES_MAX: u64 = 3 << 19;
 /// The default of `api.delete_keys_max`.
 const DELETE_KEYS_MAX: u32 = 2_500_000;
 
+/// A request for a certificate with this many long names still fits in one message.
+const NAMES_MAX: usize = 32;
+
+/// Checks an element of `api.names`, and returns it in the form in which certificates have it.
+///
+/// # Errors
+/// Fails if it is neither an IP address nor a DNS name, whose first label may be `*`.
+#[doc(hidden)]
+pub fn api_name(text: &str) -> Result<String, String> {
+    if let Ok(address) = text.trim_matches(['[', ']']).parse::<IpAddr>() {
+        return Ok(address.to_string());
+    }
+    let name = text.strip_suffix('.').unwrap_or(text);
+    match DnsName::try_from(name.strip_prefix("*.").unwrap_or(name)) {
+        Ok(_) => Ok(name.to_owned()),
+        Err(_) => Err(format!(
+            "`{}` is not a host name or an IP address; write it without a scheme and a port, such as kv.example.com",
+            text.escape_debug()
+        )),
+    }
+}
+
 /// The section `[api]`. It applies only to the port `node.listen_api`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 #[non_exhaustive]
 pub struct ApiConfig {
+    /// Further host names and addresses for the certificate of the HTTPS port, such as that of a load
+    /// balancer.
+    pub names: Vec<String>,
     /// The maximum number of comparisons in a transaction of an etcd client, and of operations in
     /// each of its branches. 1 to `cluster.limits.transaction_operations_max`. `None` means 128, as
     /// in etcd.
@@ -83,6 +109,13 @@ impl ApiConfig {
             let problem = "these settings apply to the HTTPS port, which is disabled; set node.listen_api";
             return Err(("api", problem.to_owned()));
         }
+        if self.names.len() > NAMES_MAX {
+            return Err((
+                "api.names",
+                format!("there are {} names, but at most {NAMES_MAX} are allowed", self.names.len()),
+            ));
+        }
+        self.names.iter().try_for_each(|name| api_name(name).map(drop)).map_err(|problem| ("api.names", problem))?;
         if self.allow_x509_v1 && config.tls.api_client_ca.is_none() {
             let problem = "such certificates are accepted only from an additional CA; set tls.api_client_ca to the \
                            certificate of the CA that has signed them";

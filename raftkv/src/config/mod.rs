@@ -8,12 +8,14 @@
 
 mod access_log;
 mod api;
+mod environment;
 mod limits;
 mod resources;
 mod settings;
 
 pub use access_log::AccessLogConfig;
-pub use api::ApiConfig;
+pub use api::{ApiConfig, api_name};
+pub use environment::{host_name, is_named_after};
 pub use limits::LimitsConfig;
 pub use replica::address::{check_address, check_new_address, is_new_node_name, is_node_name};
 pub use replica::error::ConfigError;

@@ -1,10 +1,12 @@
 //! Reads a configuration file.
 
+use super::environment::{Environment, host_name};
 use super::resources::{GivenSizes, fit_to_volumes};
 use super::{AccessLogConfig, MemoryPlan, ResourcesConfig};
 use super::{ApiConfig, ClusterConfig, Config, ConfigError, LoggingConfig, NodeConfig, StorageConfig, TlsConfig};
 use crate::metrics::process::volume;
 use serde::{Deserialize, Serialize};
+use std::io::ErrorKind;
 use std::path::Path;
 
 /// All sections of a node's configuration file.
@@ -59,14 +61,58 @@ impl Settings {
     /// Fails if the file cannot be read, or for the same reasons as [`Settings::parse`].
     pub fn load(path: &Path) -> Result<Settings, ConfigError> {
         let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read { path: path.into(), source })?;
-        let mut settings = Settings::parse(&text, path)?;
-        let (config, folder) = (&mut settings.config, path.parent().unwrap_or(Path::new("")));
+        Ok(Settings::parse(&text, path)?.relative_to(path))
+    }
+
+    /// Like [`load`](Settings::load), and also applies the environment variables of this process. The
+    /// file may be missing if they name the cluster.
+    ///
+    /// # Errors
+    /// Fails for the same reasons as `load`, or if a variable is misspelled or has an invalid value.
+    #[doc(hidden)]
+    pub fn load_with_environment(path: &Path) -> anyhow::Result<Settings> {
+        let environment = Environment::read(std::env::vars_os())?;
+        let text = match std::fs::read_to_string(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound && environment.variable_of("cluster.id").is_some() => {
+                String::new()
+            }
+            text => text.map_err(|source| ConfigError::Read { path: path.into(), source })?,
+        };
+        let applied = text.parse().map_err(anyhow::Error::from).and_then(|file| environment.apply(file, &host_name()));
+        // A mistake in the file explains more than its consequences.
+        let applied = applied.map_err(|consequence| match Settings::parse(&text, path) {
+            Err(ConfigError::Parse { message, .. }) if message.contains("missing field") => consequence,
+            parsed => parsed.err().map_or(consequence, Into::into),
+        })?;
+        match Settings::parse(&applied, path) {
+            Ok(settings) => Ok(settings.relative_to(path)),
+            Err(error) => {
+                if let ConfigError::Value { key, problem, .. } = &error
+                    && let Some(variable) = environment.variable_of(key)
+                {
+                    anyhow::bail!("{variable}: {problem}");
+                }
+                Err(error.into())
+            }
+        }
+    }
+
+    /// Returns the memory that the node plans with, in MiB.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn memory_mib(&self) -> u64 {
+        self.resources.memory_mib()
+    }
+
+    /// Resolves relative paths against the directory of the file at `path`.
+    fn relative_to(mut self, path: &Path) -> Settings {
+        let (config, folder) = (&mut self.config, path.parent().unwrap_or(Path::new("")));
         let TlsConfig { ca, cert, key, api_cert, api_key, api_client_ca } = &mut config.tls;
-        let optional = api_client_ca.iter_mut().chain(&mut settings.access_log.path);
+        let optional = api_client_ca.iter_mut().chain(&mut self.access_log.path);
         for relative in [&mut config.node.data_dir, ca, cert, key, api_cert, api_key].into_iter().chain(optional) {
             *relative = folder.join(&*relative);
         }
-        Ok(settings)
+        self
     }
 
     /// Parses and validates `text`. `path` is used only in error messages.

@@ -2,6 +2,7 @@
 
 use crate::config::Settings;
 use crate::node::certificates::Certificates;
+use crate::node::threads::disk::{REWRITE_BYTES_MAX, working_bytes};
 use replica::error::StartError;
 use transport::proto::admin as wire;
 
@@ -17,4 +18,11 @@ pub fn certificates(settings: &Settings) -> Result<Vec<wire::Certificate>, Start
 #[must_use]
 pub fn warnings(settings: &Settings) -> Vec<String> {
     settings.api.warnings()
+}
+
+/// Returns the part of the disk reserve that is known without opening the state.
+#[must_use]
+pub fn disk_reserve_min(settings: &Settings, volume_bytes: u64, state_bytes: u64) -> u64 {
+    let derived = || working_bytes(volume_bytes) + state_bytes.min(REWRITE_BYTES_MAX);
+    settings.resources.disk_reserve_mib.map_or_else(derived, |mib| mib << 20)
 }

@@ -35,6 +35,8 @@ pub(super) struct Renewer {
     pub(super) peers: Peers,
     /// The client address in the configuration. It applies until this node is listed as a member.
     pub(super) configured_address: String,
+    /// The elements of `api.names`.
+    pub(super) api_names: Vec<String>,
 }
 
 impl Renewer {
@@ -70,7 +72,8 @@ impl Renewer {
         let view = self.peers.members.view();
         let own = view.members.get(&self.peers.members.own());
         let address = own.map_or(&self.configured_address, |own| &own.client_address);
-        NodeProfile { host: host_of(address), is_voter: view.standing == Standing::Voter }
+        let hosts = std::iter::once(host_of(address)).chain(self.api_names.iter().cloned()).collect();
+        NodeProfile { hosts, is_voter: view.standing == Standing::Voter }
     }
 }
 
@@ -129,7 +132,9 @@ async fn renew(renewer: &Renewer) -> anyhow::Result<()> {
         Texts::from([(Part::Issuer, vec![certificate, key])])
     } else if in_use.is_rotating() {
         return Ok(());
-    } else if in_use.is_due() || in_use.api_hosts().is_some_and(|hosts| !hosts.contains(&profile.host)) {
+    } else if in_use.is_due()
+        || in_use.api_hosts().is_some_and(|has| profile.hosts.iter().any(|host| !has.contains(host)))
+    {
         new_leaves(renewer, &in_use).await?
     } else {
         return Ok(());

@@ -29,7 +29,7 @@ use transport::{Holder, LEAF_VALIDITY, PkiError, PublicKey, Request, Response, V
 /// The prefix of the keys `PREFIX/CLUSTER/ID`, which name the user who requested the promotion of
 /// that learner. The keys have no lease, because catching up may take longer than the token's
 /// lifetime.
-const PROMOTIONS: &str = ".raftkv/promotions";
+pub(crate) const PROMOTIONS: &str = ".raftkv/promotions";
 const PROMOTION_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Redeems invitation tokens, and promotes the members that joined with a token.

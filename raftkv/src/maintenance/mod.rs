@@ -13,7 +13,7 @@ mod certificates;
 mod consistency;
 mod control;
 mod health;
-mod invitations;
+pub(crate) mod invitations;
 mod peers;
 mod records;
 
@@ -83,6 +83,7 @@ impl Maintenance {
                 certificates: host.certificates.clone(),
                 peers: peers.clone(),
                 configured_address: own.client.clone(),
+                api_names: settings.api.names.iter().filter_map(|name| crate::config::api_name(name).ok()).collect(),
             }),
             auditor: Arc::new(Auditor {
                 audit: recovered.audit.clone(),

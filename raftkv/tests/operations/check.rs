@@ -94,3 +94,20 @@ fn a_disk_that_is_too_small_or_read_only_is_an_error() {
         cluster.says(&format!("unshare --map-root-user --mount bash -c '{script}'"), 1, words);
     }
 }
+
+#[test]
+fn settings_with_which_a_node_starts_but_does_not_work_are_reported() {
+    let mut cluster = Cluster::provision(1);
+    let node = &mut cluster.nodes[0];
+    node.set("logging", "level", "warning");
+    node.set("access_log", "path", "missing/access.log");
+    node.set("resources", "disk_reserve_mib", 1 << 24);
+    std::fs::copy(node.folder.join("node.key"), node.folder.join("issuer.key")).unwrap();
+    let checked = std::process::Command::new(crate::common::RAFTKV).args(["check", "--dir"]).arg(&node.folder).output();
+    let report = String::from_utf8(checked.unwrap().stdout).unwrap();
+    for finding in
+        ["`warning` is not a level", "access_log.path: there is no directory", "are reserved", "no matching key"]
+    {
+        assert!(report.contains(finding), "{finding}: {report}");
+    }
+}

@@ -2,7 +2,8 @@
 
 use super::report::Section;
 use anyhow::anyhow;
-use raftkv::Config;
+use raftkv::Settings;
+use raftkv::launch::preflight;
 use rustix::fs::{Access, access, statfs, statvfs};
 use rustix::io::Errno;
 use std::fs;
@@ -14,8 +15,8 @@ const TMPFS_MAGIC: u32 = 0x0102_1994;
 const FREE_PERCENT_MIN: u64 = 10;
 
 /// Returns whether the files of the data directory are accessible.
-pub(super) fn check(config: &Config, section: &mut Section<'_>) -> bool {
-    let data = &config.node.data_dir;
+pub(super) fn check(settings: &Settings, section: &mut Section<'_>) -> bool {
+    let data = &settings.config.node.data_dir;
     // The node creates its data directory, but not the parents.
     let parent = data.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let folder = if data.exists() { data } else { parent };
@@ -32,11 +33,21 @@ pub(super) fn check(config: &Config, section: &mut Section<'_>) -> bool {
         section.error(error);
         return false;
     }
-    check_space(config, folder, section);
+    check_space(settings, folder, section);
+    if let Some(Err(error)) = settings.access_log.path.as_deref().map(require_appendable) {
+        section.error(error.context("access_log.path"));
+    }
     if statfs(folder).is_ok_and(|disk| i128::from(disk.f_type) == i128::from(TMPFS_MAGIC)) {
         section.warning(format!("{} is in memory (tmpfs), so a reboot loses the data; use a disk", folder.display()));
     }
     true
+}
+
+fn require_appendable(file: &Path) -> anyhow::Result<()> {
+    let folder = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    anyhow::ensure!(!file.is_dir(), "{} is a directory; name a file in it", file.display());
+    anyhow::ensure!(folder.is_dir(), "there is no directory {}; create it", folder.display());
+    require(if file.exists() { file } else { folder }, Access::WRITE_OK)
 }
 
 /// A missing file passes, because a running node removes files at any time.
@@ -62,7 +73,8 @@ fn require_below(path: &Path, for_files: Access) -> anyhow::Result<()> {
     entries.try_for_each(|entry| require_below(&entry.path(), for_files))
 }
 
-fn check_space(config: &Config, folder: &Path, section: &mut Section<'_>) {
+fn check_space(settings: &Settings, folder: &Path, section: &mut Section<'_>) {
+    let config = &settings.config;
     let disk = match statvfs(folder) {
         Ok(disk) => disk,
         Err(cause) => return section.warning(format!("cannot find the free space of {}: {cause}", folder.display())),
@@ -71,11 +83,19 @@ fn check_space(config: &Config, folder: &Path, section: &mut Section<'_>) {
     // A new log begins with two segments. An existing log must be able to add a segment.
     let segments = if config.node.data_dir.join("wal").exists() { 1 } else { 2 };
     let needed_mib = segments * config.storage.log_segment_mib;
+    let files = fs::read_dir(config.node.data_dir.join("state")).into_iter().flatten().flatten();
+    let files =
+        files.filter(|it| it.file_name().to_string_lossy().starts_with("db-")).flat_map(|it| fs::read_dir(it.path()));
+    let state_bytes = files.flatten().filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum();
+    let reserve_mib = preflight::disk_reserve_min(settings, size_mib << 20, state_bytes) >> 20;
     let space = format!("{} has {free_mib} of {size_mib} MiB free", folder.display());
     if free_mib < needed_mib {
         section.error(anyhow!("{space}, but the log needs {needed_mib} MiB; free disk space, or enlarge the disk"));
     } else if disk.f_files > 0 && disk.f_favail == 0 {
         section.error(anyhow!("{space}, but no free inodes; remove other files from this disk"));
+    } else if free_mib < reserve_mib + reserve_mib / 4 {
+        let effect = "so writes that add data are refused now or soon; compact, or enlarge the disk";
+        section.warning(format!("{space}, and at least {reserve_mib} MiB are reserved, {effect}"));
     } else if free_mib * 100 < size_mib * FREE_PERCENT_MIN {
         section.warning(format!("{space}, so the disk is nearly full; free disk space, or enlarge the disk"));
     } else {

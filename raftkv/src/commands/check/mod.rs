@@ -10,6 +10,7 @@ mod report;
 
 use super::Failure;
 use super::node::{NodeArguments, become_owner};
+use super::start::log_filter;
 use anyhow::anyhow;
 use protocol::formats::{date, unix_seconds};
 use raftkv::Settings;
@@ -56,7 +57,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     check_configuration(&settings, &arguments.node, &mut report.section("configuration"));
     check_certificates(&settings, &mut report.section("certificates"));
     ports::check(config, running, &mut report.section("ports"));
-    if disk::check(config, &mut report.section("disk")) {
+    if disk::check(&settings, &mut report.section("disk")) {
         data::check(config, running, &mut report.section("data"));
     }
     report.finish(&config.own_member().name, if running.is_some() { "restart" } else { "start" })
@@ -74,6 +75,9 @@ fn check_configuration(settings: &Settings, node: &NodeArguments, section: &mut 
         let cause = anyhow!("logging.level: `{level}` is not a level or filter; use error, warn, info, debug or trace");
         section.error(Failure::new(USAGE, cause));
     }
+    if let Some(warning) = log_filter::warning(level) {
+        section.error(Failure::new(USAGE, anyhow!(warning)));
+    }
     if !section.has_errors() {
         section.ok(format!("{} describes node {} of cluster {}", path.display(), config.node.id, config.cluster.id));
     }
@@ -87,6 +91,15 @@ fn check_certificates(settings: &Settings, section: &mut Section<'_>) {
     };
     if certificates.is_empty() {
         section.ok("the certificates and keys are usable".to_owned());
+    }
+    let issuer = settings.config.tls.cert.with_file_name("issuer.crt");
+    if issuer.exists() && certificates.iter().all(|certificate| certificate.name != "issuer") {
+        let advice = "restore issuer.crt and issuer.key, or remove both so that another voter provides them";
+        let cause = anyhow!(
+            "{} has no matching key or is from another CA, so it cannot renew certificates; {advice}",
+            issuer.display()
+        );
+        section.error(Failure::new(TLS, cause));
     }
     let now = unix_seconds(SystemTime::now());
     for certificate in certificates {

@@ -116,7 +116,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     reader.unpack(&unpacked, |bytes| bar.set_position(bytes)).map_err(|cause| unreadable(file, &cause))?;
     bar.set_message("checking");
     let ids = (old_ca.as_ref().map_or(1, |ca| ca.first_id().0)..).map(NodeId);
-    let prepared = prepare(&unpacked, &cluster, arguments, |old| match &old_ca {
+    let prepared = prepare(&unpacked, &cluster, file, &arguments.start, |old| match &old_ca {
         Some(ca) => ca.succeed(old, &old_addresses, &directory.unfinished(), nodes),
         None => Ok(Membership::new(ids.clone().take(nodes.len()))),
     })?;
@@ -133,6 +133,29 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     noted.and_then(|()| directory.finish()).with_context(|| format!("cannot create {}", out.display()))?;
     drop(bar);
     print_summary(&contents, &cluster, &prepared, arguments);
+    Ok(())
+}
+
+/// Creates the directory `data` in `folder` for the only node of a new cluster.
+pub(super) fn as_single_node(
+    (file, secret_key): (&Path, Option<&Path>),
+    start: &NewStartArguments,
+    identity: &Identity,
+    folder: &Path,
+) -> Result<(), Failure> {
+    let reader = Reader::open(file, secret_key).map_err(|cause| unreadable(file, &cause))?;
+    let Contents { cluster, revision, created, .. } = reader.header().contents.clone();
+    if cluster == identity.cluster {
+        let cause = anyhow!("the backup is from cluster {cluster}, and a restored cluster needs another name and CA");
+        return Err(Failure::new(USAGE, cause));
+    }
+    let unpacked = folder.join(UNPACKED);
+    fs::create_dir(&unpacked).with_context(|| format!("cannot create {}", unpacked.display()))?;
+    reader.unpack(&unpacked, |_| {}).map_err(|cause| unreadable(file, &cause))?;
+    let prepared = prepare(&unpacked, &identity.cluster, file, start, |_| Ok(Membership::new([identity.node])))?;
+    write_data(&folder.join("data"), identity, &unpacked, prepared.position)?;
+    fs::remove_dir_all(&unpacked)?;
+    tell(&format!("Restored {} keys from revision {revision} of cluster {cluster}, taken {created}.", prepared.keys));
     Ok(())
 }
 
@@ -188,10 +211,11 @@ fn check_clock(created: &str) -> Result<(), Failure> {
 fn prepare(
     unpacked: &Path,
     cluster: &str,
-    arguments: &Arguments,
+    file: &Path,
+    start: &NewStartArguments,
     members_after: impl FnOnce(&Membership) -> Result<Membership, Failure>,
 ) -> Result<Prepared, Failure> {
-    let unusable = |source| StartError::Store(StoreError::State { path: arguments.file.clone(), source });
+    let unusable = |source| StartError::Store(StoreError::State { path: file.to_owned(), source });
     let keys = Summary::of(unpacked, true).map_err(unusable)?.keys_estimate;
     let engine = RocksEngine::open(unpacked, &RocksOptions::SMALL).map_err(StateError::from);
     let machine = engine.and_then(StateMachine::open_existing).map_err(unusable)?;
@@ -199,7 +223,7 @@ fn prepare(
     let is_other_root = |user: &&str| access.is_on() && access.is_root(user) && !access.is_root("admin");
     let other_roots = access.users().map(|(user, _)| user).filter(is_other_root).map(str::to_owned).collect();
     let was_audited = AuditSettings::of(machine.membership()).is_some_and(|audit| audit.is_on());
-    let start = arguments.start.after(machine.applied(), cluster, members_after(machine.membership())?);
+    let start = start.after(machine.applied(), cluster, members_after(machine.membership())?);
     let revision = machine.start_anew(&start).map_err(unusable)?;
     Ok(Prepared { position: start.position, revision, keys, other_roots, was_audited })
 }

@@ -2,6 +2,8 @@
 //!
 //! A filter such as `raftkv::snapshots=debug` names a module, and modules move between versions.
 
+use tracing::level_filters::LevelFilter;
+
 /// The modules that write to the log and have moved, with their old and their current paths.
 const MOVED: &[(&str, &str)] = &[
     ("raftkv", "raftkv_replica"),
@@ -52,6 +54,18 @@ const MOVED: &[(&str, &str)] = &[
     ("raftkv_transport::snapshot", "raftkv_transport::peer::snapshot"),
     ("raftkv_transport::snapshot_server", "raftkv_transport::peer::snapshot::serve"),
 ];
+
+/// Returns a warning if a filter has a word that looks like a level, but names a module. Such a filter
+/// is valid, but on its own it silences the node.
+pub(crate) fn warning(filter: &str) -> Option<String> {
+    let is_word = |text: &&str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphabetic());
+    let mut words = filter.split(',').map(str::trim).filter(is_word);
+    let word =
+        words.find(|word| word.parse::<LevelFilter>().is_err() && !matches!(*word, "raftkv" | "quinn" | "rustls"))?;
+    Some(format!(
+        "logging.level: `{word}` is not a level, so messages are missing; use error, warn, info, debug or trace"
+    ))
+}
 
 /// Adds a directive with the current path for each directive that names a module that has moved.
 pub(super) fn with_current_paths(filter: &str) -> String {

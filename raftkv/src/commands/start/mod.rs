@@ -1,6 +1,6 @@
 //! `raftkv start`.
 
-mod log_filter;
+pub(crate) mod log_filter;
 pub(crate) mod watchdog;
 
 use super::node::NodeArguments;
@@ -30,6 +30,8 @@ const CLOCK_INTERVAL: Duration = Duration::from_millis(500);
 const CLOCK_EXTENSION: Duration = Duration::from_secs(60);
 /// mimalloc returns free memory only while it is in use, so an idle node has to ask.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(2);
+/// A node with this little memory returns freed memory at once, although that costs CPU time.
+const SMALL_MEMORY_MIB: u64 = 512;
 
 #[derive(clap::Args)]
 #[command(
@@ -72,6 +74,9 @@ pub(super) fn run_node(node: &NodeArguments, bootstrap: Bootstrap) -> Result<(),
     let config = &settings.config;
     if config.node.data_dir.join(FIRST_START).exists() {
         config.check_new(&node.path()).map_err(|error| Failure::new(USAGE, error))?;
+    }
+    if settings.memory_mib() <= SMALL_MEMORY_MIB {
+        mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
     }
     start_logging(config)?;
     abort_on_panic();
@@ -208,6 +213,9 @@ fn start_logging(config: &Config) -> Result<(), Failure> {
         let what = format!("logging.level: `{level}` is not a level or filter; use error, warn, info, debug or trace");
         Failure::new(USAGE, anyhow!(error).context(what))
     })?;
+    if let Some(warning) = log_filter::warning(&config.logging.level) {
+        super::tell(&format!("warning: {warning}"));
+    }
     log_output::start().context("cannot start the thread that writes the log")?;
     let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| LogOutput);
     match config.logging.format {

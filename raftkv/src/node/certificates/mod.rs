@@ -63,8 +63,9 @@ pub(crate) struct NewKeys {
 
 /// The facts about this node that determine which certificates it needs.
 pub(crate) struct NodeProfile {
-    /// The host at which clients reach the node, in the form that certificates use.
-    pub(crate) host: String,
+    /// The hosts at which clients reach the node, in the form that certificates use. The first is the
+    /// node's own.
+    pub(crate) hosts: Vec<String>,
     pub(crate) is_voter: bool,
 }
 
@@ -214,8 +215,12 @@ impl NewKeys {
     pub(crate) fn public(&self, in_use: &InUse, profile: &NodeProfile) -> wire::PublicKeys {
         let der = |key: &PrivateKey| key.public().to_der().into();
         let mut hosts = in_use.api_hosts();
-        if let Some(hosts) = hosts.as_mut().filter(|hosts| !hosts.contains(&profile.host)) {
-            hosts.insert(0, profile.host.clone());
+        if let Some(hosts) = &mut hosts {
+            for (position, host) in profile.hosts.iter().enumerate() {
+                if !hosts.contains(host) {
+                    hosts.insert(position.min(hosts.len()), host.clone());
+                }
+            }
         }
         wire::PublicKeys {
             node: der(&self.node),

@@ -26,10 +26,14 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 /// The part of the reserve for the log and for flushes is an eighth of the volume, up to this size.
 const WORKING_BYTES_MAX: u64 = 512 << 20;
 /// RocksDB's compactions may rewrite all of a small state at once, but only a part of a large state.
-const REWRITE_BYTES_MAX: u64 = 1 << 30;
+pub(crate) const REWRITE_BYTES_MAX: u64 = 1 << 30;
 /// The part of the reserve for deletes is the size of the current values, up to the size of the
 /// largest delete that one request may make by default.
 const DELETE_BYTES_MAX: u64 = 2560 << 20;
+
+pub(crate) fn working_bytes(volume_bytes: u64) -> u64 {
+    (volume_bytes / 8).min(WORKING_BYTES_MAX)
+}
 
 /// The data that the disk thread owns.
 pub(crate) struct DiskThread {
@@ -85,7 +89,7 @@ impl DiskThread {
             return None;
         }
         let (of_state, of_log) = (volume(&self.data_dir.join("state"))?, volume(&self.data_dir.join("wal"))?);
-        let working = |volume: Volume| self.reserve_bytes.unwrap_or((volume.total_bytes / 8).min(WORKING_BYTES_MAX));
+        let working = |volume: Volume| self.reserve_bytes.unwrap_or(working_bytes(volume.total_bytes));
         let reader = self.shared.reader();
         // The space thread reports a database that fails.
         let statistics = reader.statistics().unwrap_or_default();

@@ -1,6 +1,6 @@
 //! `raftkv man`: writes the manual pages, which are generated from the help texts.
 
-use super::Failure;
+use crate::commands::Failure;
 use anyhow::Context;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, roman};

@@ -1,6 +1,6 @@
 //! `raftkv completions`: prints a completion script for a shell.
 
-use super::Failure;
+use crate::commands::Failure;
 use anyhow::Context;
 use clap_complete::Shell;
 use std::io::{self, Write};

@@ -1,0 +1,260 @@
+//! `raftkv kubernetes start`: finds out which member this pod is, prepares its volume, and runs the node.
+
+use super::issuer::Issuer;
+use super::{StatefulSet, read_count};
+use crate::commands::node::NodeArguments;
+use crate::commands::restore::{self, new_start::NewStartArguments};
+use crate::commands::start::run_node;
+use crate::commands::{Failure, runtime, tell};
+use anyhow::{Context, anyhow};
+use client::{Client, Member};
+use futures_util::future::select_ok;
+use raft::NodeId;
+use raftkv::amnesia::FIRST_START;
+use raftkv::config::{Config, FILE_NAME, MemberConfig, host_name};
+use raftkv::exit::{UNSAFE, USAGE};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use storage::identity::Identity;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// The directories in the volume: that of the node, one that is being created, and that of a former member.
+const NODE: &str = "node";
+const UNFINISHED: &str = "node.tmp";
+const REMOVED: &str = "removed";
+const ASK_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(clap::Args)]
+#[command(after_help = "Example:
+  raftkv kubernetes start --name kv --domain kv-peers.default.svc.cluster.local --volume /data --issuer /issuer --sizes /sizes")]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    set: StatefulSet,
+    /// The pod's persistent volume
+    #[arg(long, value_name = "DIR")]
+    volume: PathBuf,
+    /// The Secret with the issuer: tls.crt, tls.key and ca.crt
+    #[arg(long, value_name = "DIR")]
+    issuer: PathBuf,
+    /// The directory with the files `founders` and `replicas`: the initial and the current number of pods
+    #[arg(long, value_name = "DIR")]
+    sizes: PathBuf,
+    /// The backup with which the only pod of a new cluster starts
+    #[arg(long, value_name = "FILE")]
+    restore: Option<PathBuf>,
+    /// For an encrypted backup: the file that contains the secret key
+    #[arg(long, value_name = "FILE", requires = "restore")]
+    identity: Option<PathBuf>,
+    #[command(flatten)]
+    start: NewStartArguments,
+}
+
+/// What is known about a pod and its cluster.
+#[derive(Debug)]
+struct Situation {
+    name: String,
+    ordinal: u8,
+    founders: u8,
+    replicas: u8,
+    /// The ID of the node in the volume.
+    stored: Option<u64>,
+    /// The members according to a leader, if one responds.
+    members: Option<Vec<Member>>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Plan {
+    /// Run the node in the volume.
+    Resume,
+    /// Become this member of a running cluster, with empty data.
+    Join(u64),
+    /// Become an initial member. The node takes part only once all initial members confirm that they are empty.
+    Found,
+    Wait(&'static str),
+}
+
+impl Situation {
+    fn plan(&self) -> Plan {
+        let Some(members) = &self.members else {
+            return match self.stored {
+                Some(_) => Plan::Resume,
+                // A single founder asks nobody, so it must be certain that the cluster has no other pods.
+                None if self.replicas == self.founders && self.ordinal < self.founders => Plan::Found,
+                None => Plan::Wait(
+                    "the volume is empty, and no leader responds; if the other pods have lost their volumes too, \
+                     see \"Restore a backup\" in docs/operations/containers.md",
+                ),
+            };
+        };
+        match (members.iter().find(|member| member.name == self.name), self.stored) {
+            (None, _) => Plan::Wait(
+                "this pod is not a member; change the number of pods with helm upgrade, not with kubectl scale",
+            ),
+            // IDs only grow, so a smaller ID comes from a leader that is out of date.
+            (Some(member), Some(stored)) if member.id <= stored => Plan::Resume,
+            (Some(member), _) => Plan::Join(member.id),
+        }
+    }
+}
+
+pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
+    let usage = |error| Failure::new(USAGE, error);
+    let issuer = Issuer::load(&arguments.issuer).map_err(usage)?;
+    let node = NodeArguments { dir: Some(arguments.volume.join(NODE)), config: None, data_dir: None };
+    let stored =
+        node.path().try_exists()?.then(|| Config::load(&node.path())).transpose().map_err(|it| usage(it.into()))?;
+    if let Some(other) = stored.as_ref().map(|config| &config.cluster.id).filter(|id| *id != issuer.cluster()) {
+        let cause = anyhow!(
+            "the volume belongs to cluster {other}, but the Secret with the issuer belongs to cluster {}; nothing was \
+             changed; restore the Secrets of {other}, or delete this pod's PersistentVolumeClaim to discard its data",
+            issuer.cluster()
+        );
+        return Err(Failure::new(UNSAFE, cause));
+    }
+    let stored = stored.map(|config| config.node.id);
+    let Some(situation) = runtime()?.block_on(until_ready(arguments, &issuer, stored)).map_err(usage)? else {
+        return Ok(());
+    };
+    match situation.plan() {
+        Plan::Join(id) => create_node(arguments, &issuer, id, &situation)?,
+        Plan::Found => create_node(arguments, &issuer, arguments.set.founder(situation.ordinal).id, &situation)?,
+        Plan::Resume | Plan::Wait(_) => {}
+    }
+    if !issuer.equip(&node.load_settings()?)? {
+        tell(
+            "warning: the node trusts another CA than the Secret with the issuer; update the Secret, or new pods cannot join",
+        );
+    }
+    run_node(&node, raftkv::Bootstrap::Unanimous)
+}
+
+/// Returns the first situation in which the pod need not wait, or `None` if the pod is stopped before.
+async fn until_ready(arguments: &Arguments, issuer: &Issuer, stored: Option<u64>) -> anyhow::Result<Option<Situation>> {
+    // The first process of a container ignores signals that it does not handle.
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut logged = None;
+    loop {
+        let situation = observe(arguments, issuer, stored).await?;
+        let Plan::Wait(reason) = situation.plan() else { return Ok(Some(situation)) };
+        if logged.replace(reason) != Some(reason) {
+            tell(&format!("waiting: {reason}"));
+        }
+        if tokio::time::timeout(ASK_INTERVAL, terminate.recv()).await.is_ok() {
+            return Ok(None);
+        }
+    }
+}
+
+async fn observe(
+    Arguments { set, sizes, .. }: &Arguments,
+    issuer: &Issuer,
+    stored: Option<u64>,
+) -> anyhow::Result<Situation> {
+    let name = host_name().split('.').next().unwrap_or_default().to_owned();
+    let ordinal =
+        set.ordinal_of(&name).with_context(|| format!("{name} is not a pod of the StatefulSet {}", set.name))?;
+    let (founders, replicas) = (read_count(&sizes.join("founders"))?, read_count(&sizes.join("replicas"))?);
+    let others: Vec<String> =
+        (0..replicas).filter(|other| *other != ordinal).map(|other| set.founder(other).client).collect();
+    let mut members = None;
+    if !others.is_empty() {
+        let client =
+            Client::builder().endpoints(others.clone()).credentials(issuer.credentials(set.founder(ordinal).id)?);
+        let client = client.timeout(2 * ASK_INTERVAL).build()?;
+        let ask =
+            async |address: &String| client.status_at(address).await.ok().filter(|it| it.role == "leader").ok_or(());
+        members = select_ok(others.iter().map(|address| Box::pin(ask(address)))).await.ok().map(|(it, _)| it.members);
+    }
+    Ok(Situation { name, ordinal, founders, replicas, stored, members })
+}
+
+/// Creates the node's directory in one step. The directory of a former member is kept beside it.
+fn create_node(arguments: &Arguments, issuer: &Issuer, id: u64, situation: &Situation) -> Result<(), Failure> {
+    let [node, unfinished, removed] = [NODE, UNFINISHED, REMOVED].map(|name| arguments.volume.join(name));
+    let cannot_write = || format!("cannot write to the volume at {}", arguments.volume.display());
+    remove(&unfinished).and_then(|()| fs::create_dir(&unfinished)).with_context(cannot_write)?;
+    let as_config = |it: &Member| MemberConfig {
+        id: it.id,
+        name: it.name.clone(),
+        client: it.client_address.clone(),
+        peer: it.peer_address.clone(),
+    };
+    let members: Vec<MemberConfig> = match &situation.members {
+        Some(members) => members.iter().map(as_config).collect(),
+        None => (0..situation.founders).map(|ordinal| arguments.set.founder(ordinal)).collect(),
+    };
+    let (cluster, joining, is_alone) = (issuer.cluster(), situation.members.is_some(), members.len() == 1);
+    let members = toml::Value::try_from(members)?;
+    let configuration = toml::toml! {
+        [cluster]
+        id = cluster
+        joining = joining
+        members = members
+        [node]
+        id = (i64::try_from(id)?)
+        listen_api = "[::]:7420"
+        listen_http = "127.0.0.1:7422"
+        [tls]
+    };
+    pki::atomic_file::replace(&unfinished.join(FILE_NAME), &configuration.to_string()).with_context(cannot_write)?;
+    match &arguments.restore {
+        _ if joining => tell(&format!("joining cluster {cluster} as member {id}")),
+        Some(_) if !is_alone => {
+            return Err(Failure::new(USAGE, anyhow!("a restore needs a new release with one replica")));
+        }
+        Some(file) => {
+            let identity = Identity { cluster: cluster.to_owned(), node: NodeId(id) };
+            restore::as_single_node((file, arguments.identity.as_deref()), &arguments.start, &identity, &unfinished)?;
+        }
+        None if is_alone => {
+            let data = unfinished.join("data");
+            fs::create_dir(&data)
+                .and_then(|()| pki::atomic_file::replace(&data.join(FIRST_START), ""))
+                .with_context(cannot_write)?;
+        }
+        None => {}
+    }
+    if let Some(former) = situation.stored {
+        remove(&removed).and_then(|()| fs::rename(&node, &removed)).with_context(cannot_write)?;
+        tell(&format!("the data of the removed member {former} was moved to {}", removed.display()));
+    }
+    let published = File::open(&unfinished).and_then(|it| it.sync_all()).and_then(|()| fs::rename(&unfinished, &node));
+    Ok(published.and_then(|()| File::open(&arguments.volume)?.sync_all()).with_context(cannot_write)?)
+}
+
+fn remove(folder: &Path) -> io::Result<()> {
+    fs::remove_dir_all(folder).or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `listed` is this pod's ID according to a leader, where zero means that it is not a member.
+    fn plan((founders, replicas): (u8, u8), ordinal: u8, stored: Option<u64>, listed: Option<u64>) -> Plan {
+        let member = |id| transport::proto::client::Member { id, name: "own".to_owned(), ..Default::default() }.into();
+        let members = listed.map(|id| (id > 0).then(|| member(id)).into_iter().collect());
+        Situation { name: "own".to_owned(), ordinal, founders, replicas, stored, members }.plan()
+    }
+
+    #[test]
+    fn an_empty_pod_founds_only_the_cluster_that_was_installed() {
+        assert_eq!(plan((3, 3), 2, None, None), Plan::Found);
+        assert_eq!(plan((1, 1), 0, None, None), Plan::Found);
+        assert_eq!(plan((3, 3), 2, None, Some(3)), Plan::Join(3));
+        for (sizes, ordinal) in [((1, 3), 0), ((3, 1), 0), ((3, 5), 1), ((3, 3), 3)] {
+            assert!(matches!(plan(sizes, ordinal, None, None), Plan::Wait(_)), "{sizes:?}");
+        }
+    }
+
+    #[test]
+    fn data_is_set_aside_only_for_a_newer_member_with_the_same_name() {
+        assert_eq!(plan((3, 5), 3, Some(4), Some(6)), Plan::Join(6));
+        for listed in [None, Some(6), Some(4)] {
+            assert_eq!(plan((3, 5), 3, Some(6), listed), Plan::Resume);
+        }
+        assert!(matches!(plan((3, 3), 3, Some(4), Some(0)), Plan::Wait(_)));
+    }
+}

@@ -1,0 +1,78 @@
+//! `raftkv kubernetes prepare`: creates the objects that must outlive a release, because its volumes do.
+//!
+//! Nothing that exists is changed, so the step can be repeated.
+
+use super::REPLICAS;
+use super::api_server::ApiServer;
+use crate::commands::{Failure, runtime, tell};
+use anyhow::Context;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use raftkv::provision::random_cluster_id;
+use serde_json::{Value, json};
+use transport::{Authority, Holder, IssuedCertificate, LEAF_VALIDITY, Validity};
+
+#[derive(clap::Args)]
+#[command(after_help = "Example:\n  raftkv kubernetes prepare --name kv --replicas 3 --certificates")]
+pub(crate) struct Arguments {
+    /// The name of the StatefulSet
+    #[arg(long)]
+    name: String,
+    /// The number of pods with which the cluster is founded
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(REPLICAS))]
+    replicas: u8,
+    /// Also create the Secrets NAME-ca, NAME-issuer and NAME-client
+    #[arg(long)]
+    certificates: bool,
+}
+
+pub(super) fn run(Arguments { name, replicas, certificates }: &Arguments) -> Result<(), Failure> {
+    let server = ApiServer::of_this_pod()?;
+    runtime()?.block_on(async {
+        let data = json!({ "founders": replicas.to_string() });
+        let founders = json!({ "metadata": metadata(name, "founders"), "immutable": true, "data": data });
+        report(name, "founders", server.create("configmaps", &founders).await?);
+        if *certificates {
+            create_secrets(&server, name).await?;
+        }
+        Ok(())
+    })
+}
+
+async fn create_secrets(server: &ApiServer, name: &str) -> anyhow::Result<()> {
+    // The operator may have moved the CA out of Kubernetes.
+    if server.get("secrets", &format!("{name}-issuer")).await?.is_some() {
+        report(name, "issuer", false);
+        return Ok(());
+    }
+    let new = Authority::create(random_cluster_id())?;
+    let own = IssuedCertificate { certificate_pem: new.certificate_pem().to_owned(), key_pem: new.key_pem() };
+    report(name, "ca", server.create("secrets", &secret(name, "ca", &new, own)).await?);
+    // An earlier attempt may have stored another CA.
+    let stored = server.get("secrets", &format!("{name}-ca")).await?.unwrap_or_default();
+    let text = |key: &str| String::from_utf8(STANDARD.decode(stored["data"][key].as_str()?).ok()?).ok();
+    let authority = Authority::load(&text("tls.crt").unwrap_or_default(), &text("tls.key").unwrap_or_default());
+    let authority = authority.with_context(|| format!("cannot use the Secret {name}-ca"))?;
+    // The issuer is last, because it shows that everything exists.
+    for (suffix, holder) in [("client", Holder::Client("admin".to_owned())), ("issuer", Holder::Issuer)] {
+        let issued = authority.issue(&holder, Validity::lasting(LEAF_VALIDITY))?;
+        report(name, suffix, server.create("secrets", &secret(name, suffix, &authority, issued)).await?);
+    }
+    Ok(())
+}
+
+/// Uses the keys that cert-manager uses, so that the chart can mount either kind of Secret.
+fn secret(name: &str, suffix: &str, authority: &Authority, issued: IssuedCertificate) -> Value {
+    let data =
+        json!({ "ca.crt": authority.certificate_pem(), "tls.crt": issued.certificate_pem, "tls.key": issued.key_pem });
+    json!({ "metadata": metadata(name, suffix), "type": "kubernetes.io/tls", "stringData": data })
+}
+
+fn metadata(name: &str, suffix: &str) -> Value {
+    let labels = json!({ "app.kubernetes.io/name": "raftkv", "app.kubernetes.io/instance": name });
+    json!({ "name": format!("{name}-{suffix}"), "labels": labels })
+}
+
+fn report(name: &str, suffix: &str, is_new: bool) {
+    tell(&format!("{name}-{suffix} {}", if is_new { "is created" } else { "exists already, and is kept" }));
+}

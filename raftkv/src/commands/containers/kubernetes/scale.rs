@@ -1,0 +1,93 @@
+//! `raftkv kubernetes scale`: makes the members match the pods that an upgrade will leave.
+//!
+//! It runs before the StatefulSet changes, so a failure leaves the pods as they are.
+
+use super::{REPLICAS, StatefulSet, read_count};
+use crate::commands::{Failure, runtime, tell};
+use anyhow::anyhow;
+use client::{Client, CredentialPaths, Credentials, MemberEdit, NewMember, Put};
+use raftkv::StartError;
+use raftkv::config::MemberConfig;
+use raftkv::exit::UNSAFE;
+use raftkv::launch::promotion_key;
+use std::path::PathBuf;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+#[derive(clap::Args)]
+#[command(after_help = "Example:
+  raftkv kubernetes scale --name kv --domain kv-peers.default.svc.cluster.local --replicas 5 --client /client --sizes /sizes")]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    set: StatefulSet,
+    /// The new number of pods
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(REPLICAS))]
+    replicas: u8,
+    /// The Secret with the certificate of the user admin: tls.crt, tls.key and ca.crt
+    #[arg(long, value_name = "DIR")]
+    client: PathBuf,
+    /// The directory with the file `replicas`, which has the current number of pods
+    #[arg(long, value_name = "DIR")]
+    sizes: PathBuf,
+}
+
+pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
+    let current = read_count(&arguments.sizes.join("replicas"))?;
+    match runtime()?.block_on(change_members(arguments, current)) {
+        // The upgrade may be the one that repairs the cluster.
+        Err(failure) if current == arguments.replicas => {
+            tell(&format!("warning: the members were not checked: {:#}", failure.error));
+            Ok(())
+        }
+        outcome => outcome,
+    }
+}
+
+async fn change_members(
+    Arguments { set, replicas, client: secret, .. }: &Arguments,
+    current: u8,
+) -> Result<(), Failure> {
+    let [authority, certificate, key] = ["ca.crt", "tls.crt", "tls.key"].map(|name| secret.join(name));
+    let credentials = Credentials::load(&CredentialPaths { authority, certificate, key }).map_err(StartError::from)?;
+    let user = if let transport::Subject::Client(name) = &credentials.identity().subject {
+        name.clone()
+    } else {
+        String::new()
+    };
+    let endpoints = (0..current).map(|ordinal| set.founder(ordinal).client);
+    let client = Client::builder().endpoints(endpoints).credentials(credentials).timeout(TIMEOUT).build()?;
+    // After a linearizable read, the node that serves this client has applied all earlier changes.
+    client.get(promotion_key("", 0)).await?;
+    let status = client.status().await?;
+
+    let surplus = status.members.iter().filter(|member| set.ordinal_of(&member.name).is_some_and(|it| it >= *replicas));
+    let (removals, names): (Vec<_>, Vec<_>) = surplus.map(|it| (MemberEdit::Remove(it.id), it.name.as_str())).unzip();
+    if !removals.is_empty() {
+        match client.change_members(removals, false).await {
+            Err(client::Error::Unsafe { cause, .. }) => {
+                let advice = "nothing was changed; repair the pods that remain, and upgrade again";
+                return Err(Failure::new(UNSAFE, anyhow!("{} cannot be removed: {cause}; {advice}", names.join(", "))));
+            }
+            removed => drop(removed?),
+        }
+        tell(&format!("removed {}", names.join(", ")));
+    }
+    for MemberConfig { name, client: client_address, peer: peer_address, .. } in
+        (0..*replicas).map(|it| set.founder(it))
+    {
+        let learners = match status.members.iter().find(|member| member.name == name) {
+            Some(member) if member.kind == "learner" && !member.under_repair => vec![member.id],
+            Some(_) => continue,
+            None => {
+                let new = NewMember { name: name.clone(), peer_address, client_address };
+                client.change_members(vec![MemberEdit::Add(new)], false).await?.added
+            }
+        };
+        for id in learners {
+            client.put(Put::new(promotion_key(&status.cluster, id), user.clone())).await?;
+            tell(&format!("{name} is member {id}, and becomes a voter when it has caught up"));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,120 @@
+//! `raftkv run`: creates a cluster's files if they do not exist, and runs one of its nodes.
+
+use crate::commands::init::{EntranceArguments, HISTORY_KEPT_FOR};
+use crate::commands::node::NodeArguments;
+use crate::commands::start::run_node;
+use crate::commands::{Failure, quoted, tell};
+use anyhow::{Context, anyhow, bail};
+use raftkv::config::{FILE_NAME, host_name, is_named_after};
+use raftkv::exit::USAGE;
+use raftkv::provision::{ClusterSettings, NodeSpec};
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use transport::ClusterId;
+
+#[derive(clap::Args)]
+#[command(after_help = "The options other than --dir apply only to the first run. The directory has the layout of
+`raftkv init`, so it also contains the CA's key and an administrator's certificate.
+
+If several nodes are given, they must share the directory, and each runs the node that is named
+after its host name. This is meant for containers on one machine.
+
+Example:
+  raftkv run --dir kv
+  raftkv run --dir kv --node n1=10.0.0.1:7420")]
+pub(crate) struct Arguments {
+    /// The directory for the certificates, the configuration and the data
+    #[arg(long)]
+    dir: PathBuf,
+    /// A node's name and advertised address, as for `raftkv init` [default: n1, with the host name and
+    /// port 7420]
+    #[arg(long = "node", value_name = "NAME=HOST[:PORT]")]
+    nodes: Vec<NodeSpec>,
+    /// The cluster's name [default: kv- and a random number]
+    #[arg(long, value_name = "ID", env = "RAFTKV_CLUSTER_ID")]
+    cluster: Option<ClusterId>,
+    #[command(flatten)]
+    entrance: EntranceArguments,
+}
+
+pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
+    let dir = &arguments.dir;
+    let own =
+        create_with_others(arguments).and_then(|()| own_directory(dir)).map_err(|error| Failure::new(USAGE, error))?;
+    let admin = quoted(&dir.join("admin"));
+    if ["/run/.containerenv", "/.dockerenv"].iter().any(|marker| Path::new(marker).exists()) {
+        tell(&format!(
+            "To connect, with podman or docker:\n  podman exec CONTAINER raftkv-cli status\n\
+             From outside the container, through the published port:\n  \
+             podman cp CONTAINER:{admin} . && . admin/env && raftkv-cli status"
+        ));
+    } else {
+        tell(&format!("To connect with raftkv-cli, etcdctl or curl:\n  . {admin}/env && raftkv-cli status"));
+    }
+    run_node(&NodeArguments { dir: Some(own), config: None, data_dir: None }, raftkv::Bootstrap::Marker)
+}
+
+/// The nodes that share a directory start at the same time. One of them gets the directory's lock and
+/// writes the files, and the attempts of the others fail until it has finished.
+fn create_with_others(arguments: &Arguments) -> anyhow::Result<()> {
+    const ATTEMPTS_MAX: usize = 4;
+    for _ in 1..ATTEMPTS_MAX {
+        if create_once(arguments).is_ok() {
+            return Ok(());
+        }
+        // The next attempt reports a directory that cannot be opened.
+        let _waited = File::open(&arguments.dir).and_then(|dir| dir.lock());
+    }
+    create_once(arguments)
+}
+
+fn create_once(Arguments { dir, nodes, cluster, entrance }: &Arguments) -> anyhow::Result<()> {
+    fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+    if !node_names(dir)?.is_empty() && !dir.join(transport::UNFINISHED).exists() {
+        return Ok(());
+    }
+    if dir.join(FILE_NAME).exists() {
+        bail!("this is the directory of one node; start it with: raftkv start --dir {}", quoted(dir));
+    }
+    let mut nodes = nodes.clone();
+    if nodes.is_empty() {
+        let own = format!("n1={}", host_name()).parse();
+        nodes.push(
+            own.map_err(|cause| anyhow!("the host name is not usable as an address: {cause}; pass --node n1=HOST"))?,
+        );
+    }
+    let mut founding = entrance.founding(cluster.as_ref(), ClusterSettings::default());
+    founding.cluster.compact_age = Some(HISTORY_KEPT_FOR);
+    if founding.endpoints.is_empty() && !nodes[0].host.starts_with("127.") && !nodes[0].host.starts_with('[') {
+        // The host name of a container means nothing outside it, but a published port is on this address.
+        founding.endpoints.push(format!("127.0.0.1:{}", nodes[0].port));
+    }
+    founding.write(dir, &nodes)?;
+    tell(&format!(
+        "Cluster {} is created in {}. Old revisions stay readable for one day.",
+        founding.cluster.id,
+        dir.display()
+    ));
+    Ok(())
+}
+
+fn node_names(dir: &Path) -> anyhow::Result<Vec<String>> {
+    let entries = fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))?.flatten();
+    let nodes = entries.filter(|entry| entry.path().join(FILE_NAME).exists());
+    let mut names: Vec<String> = nodes.filter_map(|entry| entry.file_name().into_string().ok()).collect();
+    names.sort();
+    Ok(names)
+}
+
+fn own_directory(dir: &Path) -> anyhow::Result<PathBuf> {
+    let (names, host_name) = (node_names(dir)?, host_name());
+    let own = names.iter().find(|name| names.len() == 1 || is_named_after(name, &host_name));
+    own.map(|name| dir.join(name)).with_context(|| {
+        format!(
+            "none of the nodes {} is named after the host name `{host_name}`; change the host name, or choose a \
+             node: raftkv start --dir {}/NAME",
+            names.join(", "),
+            quoted(dir)
+        )
+    })
+}
