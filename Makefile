@@ -12,7 +12,7 @@ SHELL := /bin/bash
 RELEASE_TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),$(HOME)/.cache/raftkv/target))
 export CARGO_TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
 RELEASE_TARGETS := build build-optimized build-compare build-kubernetes-load test-conformance test-ecosystem test-kubernetes test-robustness test-upgrade test-long sim model bench \
-	instructions record-instructions deb tarball test-deploy
+	instructions record-instructions deb tarball test-deploy image test-containers
 $(RELEASE_TARGETS): export CARGO_TARGET_DIR := $(RELEASE_TARGET_DIR)
 
 # `--workspace` selects the same features as the tests do, so they share the compiled dependencies.
@@ -136,8 +136,8 @@ lint: toolchain ## Check formatting, lints, API documentation, dependencies, scr
 	@scripts/setup lints page
 	npm --prefix raftkv/tests/page run check --silent
 	cargo fmt --all --check
-	shellcheck .ci/run scripts/demo-tour scripts/fuzz scripts/optimize scripts/setup scripts/test scripts/test-robustness raftkv/tests/power_loss/init
-	$(TOOLS)/python-lints/bin/ruff check --quiet --no-cache docs/examples raftkv/tests/ecosystem
+	shellcheck .ci/run scripts/compare-with-memory-limit scripts/demo-tour scripts/fuzz scripts/image scripts/optimize scripts/setup scripts/test scripts/test-robustness raftkv/tests/power_loss/init
+	$(TOOLS)/python-lints/bin/ruff check --quiet --no-cache docs/examples raftkv/tests/containers raftkv/tests/ecosystem
 	$(TOOLS)/python-lints/bin/mypy --strict --cache-dir /dev/null docs/examples
 	$(TOOLS)/actionlint/bin/actionlint .github/workflows/*.yml
 	$(TOOLS)/cargo-deny/bin/cargo-deny --locked check licenses bans sources
@@ -173,6 +173,15 @@ tarball: deb ## Build a tarball with the same files for other systems in dist/
 
 test-deploy: deb ## Install, bootstrap, kill and upgrade a cluster of three Debian machines in containers, as root
 	@scripts/test-deploy
+
+image: build ## Build the container image localhost/raftkv with podman
+	@scripts/setup podman
+	cargo build --locked --profile small --package raftkv-cli
+	@scripts/image $(CARGO_TARGET_DIR)/release/raftkv $(CARGO_TARGET_DIR)/small/raftkv-cli
+
+test-containers: image ## Run the image, the Compose file, and the Helm chart on a real Kubernetes, or only those in ONLY (needs root)
+	@scripts/setup network containers
+	unshare --net --mount --pid --fork --mount-proc python3 -B raftkv/tests/containers/run.py "$(CARGO_TARGET_DIR)/release" $(ONLY)
 
 fmt: ## Format the code
 	cargo fmt --all

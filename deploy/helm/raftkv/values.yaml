@@ -1,0 +1,87 @@
+# docs/operations/containers.md explains how to install, scale, upgrade and restore a cluster.
+
+# The number of members: 1, 3, 5 or 7. Change it only with `helm upgrade`, which changes the members too.
+replicas: 3
+
+# `make image` builds the image. Push it to a registry that your cluster can reach.
+image:
+  repository: localhost/raftkv
+  tag: latest
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# The nodes size their caches by the memory limit, which must be at least 256Mi.
+resources:
+  requests: { cpu: 250m, memory: 1Gi }
+  limits: { memory: 1Gi }
+
+# Kubernetes does not let an upgrade change these two values.
+persistence:
+  size: 8Gi
+  storageClass: ""
+
+# Settings of raftkv as environment variables. The settings from cluster.key_bytes_max to
+# cluster.lease_reads must be equal on all nodes, so a rolling upgrade cannot change them.
+settings:
+  RAFTKV_CLUSTER_COMPACT_AGE: 24h
+
+certificates:
+  # job: a Job creates a CA and the Secrets once.
+  # cert-manager: cert-manager creates them.
+  # existing: you create the Secrets NAME-issuer and NAME-client.
+  source: job
+  # The cluster's name in the certificates of cert-manager. The default is derived from the release.
+  clusterName: ""
+  # Further names for the HTTPS certificates, such as that of a load balancer.
+  extraNames: []
+
+service:
+  type: ClusterIP
+  port: 7420
+  # Set this to false if the load balancer cannot mix TCP and UDP. All clients then use TCP.
+  udp: true
+  annotations: {}
+
+clusterDomain: cluster.local
+
+# required: no two members share a machine. preferred: they share one only if there is no other place.
+antiAffinity: preferred
+nodeSelector: {}
+tolerations: []
+topologySpreadConstraints: []
+priorityClassName: ""
+podAnnotations: {}
+
+networkPolicy:
+  enabled: true
+  # The peers that may use the client port, including Prometheus. The default is this namespace.
+  clients:
+    - podSelector: {}
+
+backup:
+  enabled: false
+  schedule: "17 * * * *"
+  keep: 48
+  # The destination is either an existing PersistentVolumeClaim or s3://BUCKET/PREFIX.
+  claimName: ""
+  s3: ""
+  # A Secret with further environment variables, such as AWS_ACCESS_KEY_ID or RAFTKV_BACKUP_RECIPIENTS.
+  environmentSecret: ""
+
+# Starts a new release with one replica from the backup `file` in a PersistentVolumeClaim.
+restore:
+  claimName: ""
+  file: ""
+  # For an encrypted backup: a Secret whose key `identity` contains the secret key.
+  identitySecret: ""
+  # Discards the history, so that every watcher reads its keys again.
+  markCompacted: false
+
+monitoring:
+  # These two objects need the Prometheus Operator.
+  serviceMonitor: false
+  alertRules: false
+  # A ConfigMap with the label that Grafana's sidecar looks for.
+  grafanaDashboard: false
+  # The labels by which Prometheus selects the ServiceMonitor and the rules.
+  labels: {}

@@ -1,0 +1,66 @@
+"""Runs the image and deploy/compose.yaml with podman, with the commands of the manual."""
+
+import subprocess
+from pathlib import Path
+
+from load import Load
+from sandbox import eventually, run, sandbox
+
+ROOT = Path(__file__).resolve().parents[3]
+ARCHIVE = ROOT / "dist/raftkv-image.tar"
+IMAGE = "localhost/raftkv:latest"
+
+
+def connect(container, folder):
+    """Copies the administrator's files out of a container, and returns a function that runs the CLI."""
+    eventually(f"{container} to be healthy", lambda: is_healthy(container))
+    run("podman", "cp", f"{container}:/data/admin", folder)
+    script = '. admin/env && exec raftkv-cli "$@"'
+    return lambda *arguments: run("bash", "-c", script, "-", *arguments, cwd=folder)
+
+
+def is_healthy(container):
+    return run("podman", "healthcheck", "run", container) is not None
+
+
+def single_node(folder):
+    def start(*options):
+        # Only TCP is published, and the host name differs from run to run.
+        published = ["--publish", "127.0.0.1:7420:7420", "--volume", "raftkv:/data"]
+        run("podman", "run", "--detach", "--name", "raftkv", "--read-only", *published, *options, IMAGE)
+
+    with sandbox(folder / "sandbox"):
+        run("podman", "load", "--input", ARCHIVE)
+        start()
+        cli = connect("raftkv", folder)
+        log = subprocess.run(["podman", "logs", "raftkv"], capture_output=True, text=True, check=True).stderr
+        assert "podman cp CONTAINER:/data/admin" in log, log
+        assert run("podman", "top", "raftkv", "user").split()[1] in ("raftkv", "65532")
+        cli("put", "greeting", "hello")
+        assert run("podman", "exec", "raftkv", "raftkv-cli", "get", "greeting").strip() == "hello"
+
+        run("podman", "stop", "raftkv")
+        assert run("podman", "wait", "raftkv").strip() == "0"
+        run("podman", "rm", "raftkv")
+        start("--memory", "256m", "--env", "RAFTKV_LOGGING_FORMAT=json")
+        eventually("the new container", lambda: is_healthy("raftkv"))
+        assert cli("get", "greeting").strip() == "hello"
+        cli("health", "--strict")
+
+        misspelled = ["podman", "run", "--rm", "--env", "RAFTKV_LOGING_LEVEL=debug", IMAGE]
+        refused = subprocess.run(misspelled, capture_output=True, text=True, check=False)
+        assert refused.returncode == 2 and "RAFTKV_LOGGING_LEVEL" in refused.stderr, refused
+
+
+def three_nodes(folder):
+    with sandbox(folder / "sandbox"):
+        run("podman", "load", "--input", ARCHIVE)
+        run("podman-compose", "--file", ROOT / "deploy/compose.yaml", "up", "--detach")
+        cli = connect("raftkv-n1", folder)
+        eventually("three voters", lambda: cli("health", "--strict"))
+        with Load(cli):
+            for name in ["raftkv-n1", "raftkv-n2", "raftkv-n3"]:
+                run("podman", "stop", name)
+                cli("put", name, "stopped", "--timeout", "30s")
+                run("podman", "start", name)
+                eventually("three voters", lambda: cli("health", "--strict"))
