@@ -12,6 +12,7 @@ LABEL org.opencontainers.image.title="raftkv" \
       org.opencontainers.image.description="A replicated key-value store with etcd's API"
 # These variables let `podman exec CONTAINER raftkv-cli` use the certificate that `raftkv run` creates.
 ENV PATH=/usr/bin \
+    container=oci \
     RAFTKV_ENDPOINTS=127.0.0.1:7420 \
     RAFTKV_CA=/data/admin/ca.crt \
     RAFTKV_CERT=/data/admin/client.crt \

@@ -78,7 +78,7 @@ def cluster(folder):
             yield kubernetes
         except BaseException:
             print(kubernetes.kubectl("get", "pods,pvc", "-o", "wide", check=False))
-            print(kubernetes.kubectl("logs", "-l", "app.kubernetes.io/name=raftkv", "--prefix", check=False))
+            print(kubernetes.kubectl("logs", "-l", "app.kubernetes.io/name=raftkv", "--prefix", "--tail=6", check=False))
             raise
         finally:
             run("nft", "delete table inet outsiders")
@@ -117,9 +117,10 @@ def life_of_a_cluster(folder):
 
         step("use kubectl port-forward")
         forward = ["kubectl", "port-forward", "service/kv", "7420"]
-        with subprocess.Popen(forward, env=kubernetes.environment, stdout=subprocess.DEVNULL) as forwarding:
+        with subprocess.Popen(forward, env=kubernetes.environment, stdout=subprocess.PIPE, text=True) as forwarding:
             try:
-                eventually("the tunnel", lambda: kv.cli("health", "--strict", endpoint="127.0.0.1:7420"))
+                assert forwarding.stdout.readline().startswith("Forwarding from 127.0.0.1:7420")
+                kv.cli("health", "--strict", endpoint="127.0.0.1:7420")
                 kv.cli("put", "kept", "value", endpoint="127.0.0.1:7420")
             finally:
                 forwarding.terminate()

@@ -42,7 +42,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let own =
         create_with_others(arguments).and_then(|()| own_directory(dir)).map_err(|error| Failure::new(USAGE, error))?;
     let admin = quoted(&dir.join("admin"));
-    if ["/run/.containerenv", "/.dockerenv"].iter().any(|marker| Path::new(marker).exists()) {
+    // The image sets this variable, as podman does.
+    if std::env::var_os("container").is_some() {
         tell(&format!(
             "To connect, with podman or docker:\n  podman exec CONTAINER raftkv-cli status\n\
              From outside the container, through the published port:\n  \

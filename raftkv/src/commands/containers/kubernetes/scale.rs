@@ -58,7 +58,11 @@ async fn change_members(
     let endpoints = (0..current).map(|ordinal| set.founder(ordinal).client);
     let client = Client::builder().endpoints(endpoints).credentials(credentials).timeout(TIMEOUT).build()?;
     // After a linearizable read, the node that serves this client has applied all earlier changes.
-    client.get(promotion_key("", 0)).await?;
+    if let Err(error) = client.get(promotion_key("", 0)).await {
+        let advice =
+            "the members can change only while a majority of them works; bring their pods back, and upgrade again";
+        return Err(anyhow!("the cluster does not respond, so nothing was changed: {error}; {advice}").into());
+    }
     let status = client.status().await?;
 
     let surplus = status.members.iter().filter(|member| set.ordinal_of(&member.name).is_some_and(|it| it >= *replicas));
