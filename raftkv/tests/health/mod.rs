@@ -38,12 +38,10 @@ impl Expected<'_> {
         .await;
         assert_eq!(verdict["level"], level, "{status}");
         assert_eq!(cluster.cli(&["health"]).status.code(), Some(if level == "failed" { 5 } else { 0 }), "{status}");
-        assert_eq!(cluster.cli(&["health", "--strict"]).status.code(), Some(if level == "warning" { 0 } else { 5 }));
+        assert_eq!(cluster.cli(&["health", "--strict"]).status.code(), Some(5));
         let health = request(cluster, node, Request::get("/health").body(Body::empty()).unwrap()).await;
         assert_eq!(health.status.is_success(), level != "failed", "{:?}", health.body);
-        let labels =
-            if kind == "disk_low" { "alertname=\"RaftkvDiskLow\"".to_owned() } else { format!("kind=\"{kind}\"") };
-        let firing = format!("ALERTS{{alertstate=\"firing\", {labels}}}");
+        let firing = format!("ALERTS{{alertstate=\"firing\", kind=\"{kind}\"}}");
         eventually(&firing, async || prometheus.query(&firing).filter(|found| !found.is_empty())).await;
     }
 }

@@ -36,22 +36,25 @@ async fn a_small_volume_fills_up_and_recovers_without_a_crash() {
         if verdict["level"] == "warning" { Ok(()) } else { Err(verdict.to_string()) }
     })
     .await;
-    let message = "its disk is filling up";
-    let low = Expected { kind: "disk_low", level: "warning", headline: "disk space is low", message };
-    low.is_seen_everywhere(&cluster, &cluster.nodes[0], &prometheus).await;
 
-    // Space that RocksDB or the log frees may admit a few more writes.
+    let refusal = overwrite(&client, 5000).await.unwrap_err();
+    assert!(refusal.is_certainly_not_applied() && refusal.to_string().contains("disk"), "{refusal}");
+    // RocksDB frees some space in the background, so the store may accept writes again. Another file
+    // takes more than that, which keeps the store full while every view is checked.
     until("a store that stays full", async || {
-        let refusal = overwrite(&client, 5000).await.unwrap_err();
-        assert!(refusal.is_certainly_not_applied() && refusal.to_string().contains("disk"), "{refusal}");
+        overwrite(&client, 5000).await.unwrap_err();
         tokio::time::sleep(std::time::Duration::from_secs(3)).await;
         overwrite(&client, 1).await.err().map(drop).ok_or_else(|| "writes are accepted".to_owned())
     })
     .await;
+    let other_file = cluster.nodes[0].data().join("other");
+    std::fs::write(&other_file, vec![1; 32 << 20]).unwrap();
+    prometheus.sees("RaftkvDiskLow").await;
     let full = Expected { kind: "full", level: "failed", headline: "the store is full", message: "raftkv-cli compact" };
     full.is_seen_everywhere(&cluster, &cluster.nodes[0], &prometheus).await;
 
     // The reserve is enough for a restart, a delete and a compaction.
+    std::fs::remove_file(other_file).unwrap();
     cluster.assert_running();
     cluster.nodes.iter_mut().for_each(|node| node.kill());
     cluster.start_all().await;

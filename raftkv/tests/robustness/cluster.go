@@ -29,7 +29,7 @@ const patience = 90 * time.Second
 var smallBuffers = map[string]string{
 	`(?m)^log_segment_mib = .*`:  "log_segment_mib = 1",
 	`(?m)^log_retained_mib = .*`: "log_retained_mib = 4",
-	`(?m)^\[storage\]$`:         "[storage]\nwrite_buffer_mib = 4",
+	`(?m)^\[storage\]$`:          "[storage]\nwrite_buffer_mib = 4",
 	`(?m)^\[node\]$`:             "[node]\netcd_progress_interval_ms = 300",
 }
 
