@@ -473,7 +473,8 @@ impl Client {
         deadline: Deadline,
     ) -> Result<Arc<Connected>, Failure> {
         let began = Instant::now();
-        let dial_timeout = policy::dial_timeout(round, deadline.remaining());
+        let dial_timeout =
+            (policy::dial_timeout(round, deadline.remaining()) + self.time_for_relay()).min(deadline.remaining());
         // If connecting fails after the request was sent, the unused session expires.
         let early =
             if let (Work::Call(request), Purpose::OpenSession) = (work, purpose) { Some(request) } else { None };
@@ -484,6 +485,14 @@ impl Client {
                 Err(Failure::LeaderElsewhere { leader: leader.to_string(), after: began.elapsed() })
             }
         }
+    }
+
+    /// Returns how much longer a dial may take if it has to go through a distant node.
+    pub(crate) fn time_for_relay(&self) -> Duration {
+        const ROUND_TRIPS: u32 = 8;
+        let known = self.shared.endpoints.read();
+        let times = known.values().filter_map(|endpoint| Some(endpoint.direct()?.connection.round_trip_time()));
+        ROUND_TRIPS * times.max().unwrap_or_default()
     }
 
     /// Returns an open connection, or dials.

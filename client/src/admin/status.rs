@@ -148,13 +148,13 @@ impl Client {
     /// Returns the status of the node at this address, without falling back to another node.
     ///
     /// # Errors
-    /// Fails if the node does not respond within two seconds, or within the client's timeout if
-    /// that is shorter.
+    /// Fails if the node does not respond within two seconds and a few round trips, or within the
+    /// client's timeout if that is shorter.
     pub async fn status_at(&self, address: &str) -> Result<Status, Error> {
         let address: Address = address.into();
         let endpoint = self.endpoint(&address);
         self.wait_for_lookup(&endpoint).await;
-        let deadline = Deadline::after(PROBE_TIMEOUT.min(self.timeout()));
+        let deadline = Deadline::after((PROBE_TIMEOUT + self.time_for_relay()).min(self.timeout()));
         let work = Work::Call(Request::Status(wire::StatusRequest::default()));
         // In a late round, the dial may use all of the remaining time.
         const LATE_ROUND: u32 = 9;

@@ -10,9 +10,10 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# The nodes size their caches by the memory limit, which must be at least 256Mi.
+# The nodes size their caches by the memory limit, which must be at least 256Mi. It is also
+# their memory request, unless you set one.
 resources:
-  requests: { cpu: 250m, memory: 1Gi }
+  requests: { cpu: 250m }
   limits: { memory: 1Gi }
 
 # Kubernetes does not let an upgrade change these two values.

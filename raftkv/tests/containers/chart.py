@@ -199,6 +199,16 @@ def other_input(folder):
         kv.helm("replicas=3", "certificates.source=existing")
         kv.settles(3)
 
+        step("a founder that has lost its volume founds no second cluster")
+        kubernetes.helm("uninstall", "kv", "--wait")
+        kubectl("delete", "pvc/data-kv-0")
+        kv.helm("replicas=1", "certificates.source=existing")
+        kv.logs("kv-0", "the volume is empty, and no leader responds")
+        kubernetes.helm("uninstall", "kv", "--wait")
+        kv.helm("replicas=3", "certificates.source=existing")
+        kv.settles(3)
+        assert kv.cli("get", "kept").strip() == "value"
+
 
 def create_secrets(kubernetes, folder, cluster_name):
     """Replaces the Secrets of the release kv by certificates from OpenSSL, and restarts its pod."""

@@ -21,6 +21,9 @@ metadata:
     {{- include "raftkv.labels" . | nindent 4 }}
 spec:
   secretName: {{ $name }}-ca
+  secretTemplate:
+    labels:
+      {{- include "raftkv.instance" . | nindent 6 }}
   issuerRef: { name: {{ $name }}-self-signed }
   isCA: true
   commonName: raftkv authority
@@ -49,6 +52,9 @@ metadata:
     {{- include "raftkv.labels" . | nindent 4 }}
 spec:
   secretName: {{ $name }}-issuer
+  secretTemplate:
+    labels:
+      {{- include "raftkv.instance" . | nindent 6 }}
   issuerRef: { name: {{ $name }}-ca }
   isCA: true
   commonName: raftkv issuer
@@ -66,6 +72,9 @@ metadata:
     {{- include "raftkv.labels" . | nindent 4 }}
 spec:
   secretName: {{ $name }}-client
+  secretTemplate:
+    labels:
+      {{- include "raftkv.instance" . | nindent 6 }}
   issuerRef: { name: {{ $name }}-ca }
   commonName: admin
   uris: ["raftkv://{{ $cluster }}/client/admin"]

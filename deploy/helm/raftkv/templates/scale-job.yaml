@@ -1,4 +1,46 @@
 {{- $name := include "raftkv.name" . }}
+# The Job records in a ConfigMap that the members have changed.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $name }}-scale
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "raftkv.labels" . | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-upgrade,pre-rollback
+    helm.sh/hook-weight: "-3"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ $name }}-scale
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "raftkv.labels" . | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-upgrade,pre-rollback
+    helm.sh/hook-weight: "-3"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+rules:
+  - { apiGroups: [""], resources: [configmaps], verbs: [create] }
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ $name }}-scale
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "raftkv.labels" . | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-upgrade,pre-rollback
+    helm.sh/hook-weight: "-2"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}-scale }
+subjects:
+  - { kind: ServiceAccount, name: {{ $name }}-scale, namespace: {{ .Release.Namespace | quote }} }
+---
 # This Job changes the members before the number of pods changes. If it fails, the upgrade stops, and
 # the Job stays for its log.
 apiVersion: batch/v1
@@ -28,7 +70,7 @@ spec:
           volumeMounts:
             - { name: client, mountPath: /client, readOnly: true }
             - { name: sizes, mountPath: /sizes, readOnly: true }
-      automountServiceAccountToken: false
+      serviceAccountName: {{ $name }}-scale
       volumes:
         - name: client
           secret: { secretName: {{ $name }}-client, defaultMode: 288, optional: true }

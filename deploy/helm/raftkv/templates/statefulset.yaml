@@ -119,6 +119,7 @@ spec:
             sources:
               - configMap: { name: {{ $name }}-founders }
               - configMap: { name: {{ $name }}-replicas }
+              - configMap: { name: {{ $name }}-scaled, optional: true }
         {{- if .Values.restore.file }}
         - name: backups
           persistentVolumeClaim: { claimName: {{ .Values.restore.claimName | quote }}, readOnly: true }

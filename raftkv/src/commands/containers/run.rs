@@ -77,6 +77,12 @@ fn create_once(Arguments { dir, nodes, cluster, entrance }: &Arguments) -> anyho
     if dir.join(FILE_NAME).exists() {
         bail!("this is the directory of one node; start it with: raftkv start --dir {}", quoted(dir));
     }
+    let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    if let Some(name) = ["RAFTKV_CLUSTER_MEMBERS", "RAFTKV_NODE_DATA_DIR"].into_iter().find(is_set) {
+        bail!(
+            "{name} conflicts with the files that this command creates; unset it, or use raftkv init and raftkv start"
+        );
+    }
     let mut nodes = nodes.clone();
     if nodes.is_empty() {
         let own = format!("n1={}", host_name()).parse();

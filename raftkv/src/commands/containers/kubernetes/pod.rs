@@ -38,7 +38,8 @@ pub(crate) struct Arguments {
     /// The Secret with the issuer: tls.crt, tls.key and ca.crt
     #[arg(long, value_name = "DIR")]
     issuer: PathBuf,
-    /// The directory with the files `founders` and `replicas`: the initial and the current number of pods
+    /// The directory with the files `founders` and `replicas`, which have the initial and the current number
+    /// of pods, and with the file `scaled` if the members have changed
     #[arg(long, value_name = "DIR")]
     sizes: PathBuf,
     /// The backup with which the only pod of a new cluster starts
@@ -58,6 +59,8 @@ struct Situation {
     ordinal: u8,
     founders: u8,
     replicas: u8,
+    /// Whether the members have ever changed.
+    was_scaled: bool,
     /// The ID of the node in the volume.
     stored: Option<u64>,
     /// The members according to a leader, if one responds.
@@ -80,11 +83,16 @@ impl Situation {
         let Some(members) = &self.members else {
             return match self.stored {
                 Some(_) => Plan::Resume,
-                // A single founder asks nobody, so it must be certain that the cluster has no other pods.
+                // The founders may have been replaced, and other volumes may have members that they do not know.
+                None if self.was_scaled => Plan::Wait(
+                    "the volume is empty, and no leader responds; if most pods have lost their volumes, see \
+                     \"Restore a backup\" in docs/operations/containers.md",
+                ),
                 None if self.replicas == self.founders && self.ordinal < self.founders => Plan::Found,
                 None => Plan::Wait(
-                    "the volume is empty, and no leader responds; if the other pods have lost their volumes too, \
-                     see \"Restore a backup\" in docs/operations/containers.md",
+                    "the volume is empty, no leader responds, and the number of pods differs from that of the first \
+                     installation, which is in the ConfigMap NAME-founders; use that number, or see \"Remove a \
+                     cluster\" in docs/operations/containers.md",
                 ),
             };
         };
@@ -121,6 +129,15 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         Plan::Join(id) => create_node(arguments, &issuer, id, &situation)?,
         Plan::Found => create_node(arguments, &issuer, arguments.set.founder(situation.ordinal).id, &situation)?,
         Plan::Resume | Plan::Wait(_) => {}
+    }
+    if arguments.restore.is_some() && stored.is_some() {
+        tell("warning: the volume already has a node, so the backup is not restored; remove the restore values");
+    }
+    if situation.replicas < situation.founders && !situation.was_scaled {
+        tell(&format!(
+            "warning: the cluster has {} members, but fewer pods; restore them with kubectl scale, and then use helm upgrade",
+            situation.founders
+        ));
     }
     if !issuer.equip(&node.load_settings()?)? {
         tell(
@@ -167,7 +184,7 @@ async fn observe(
             async |address: &String| client.status_at(address).await.ok().filter(|it| it.role == "leader").ok_or(());
         members = select_ok(others.iter().map(|address| Box::pin(ask(address)))).await.ok().map(|(it, _)| it.members);
     }
-    Ok(Situation { name, ordinal, founders, replicas, stored, members })
+    Ok(Situation { name, ordinal, founders, replicas, was_scaled: sizes.join("scaled").try_exists()?, stored, members })
 }
 
 /// Creates the node's directory in one step. The directory of a former member is kept beside it.
@@ -236,7 +253,7 @@ mod tests {
     fn plan((founders, replicas): (u8, u8), ordinal: u8, stored: Option<u64>, listed: Option<u64>) -> Plan {
         let member = |id| transport::proto::client::Member { id, name: "own".to_owned(), ..Default::default() }.into();
         let members = listed.map(|id| (id > 0).then(|| member(id)).into_iter().collect());
-        Situation { name: "own".to_owned(), ordinal, founders, replicas, stored, members }.plan()
+        Situation { name: "own".to_owned(), ordinal, founders, replicas, was_scaled: false, stored, members }.plan()
     }
 
     #[test]
@@ -246,6 +263,16 @@ mod tests {
         assert_eq!(plan((3, 3), 2, None, Some(3)), Plan::Join(3));
         for (sizes, ordinal) in [((1, 3), 0), ((3, 1), 0), ((3, 5), 1), ((3, 3), 3)] {
             assert!(matches!(plan(sizes, ordinal, None, None), Plan::Wait(_)), "{sizes:?}");
+        }
+    }
+
+    #[test]
+    fn a_cluster_that_was_scaled_is_never_founded_again() {
+        for count in [1, 3] {
+            let (name, founders, replicas) = (String::new(), count, count);
+            let empty =
+                Situation { name, ordinal: 0, founders, replicas, was_scaled: true, stored: None, members: None };
+            assert!(matches!(empty.plan(), Plan::Wait(_)));
         }
     }
 

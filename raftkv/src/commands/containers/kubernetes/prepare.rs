@@ -29,14 +29,19 @@ pub(crate) struct Arguments {
 pub(super) fn run(Arguments { name, replicas, certificates }: &Arguments) -> Result<(), Failure> {
     let server = ApiServer::of_this_pod()?;
     runtime()?.block_on(async {
-        let data = json!({ "founders": replicas.to_string() });
-        let founders = json!({ "metadata": metadata(name, "founders"), "immutable": true, "data": data });
-        report(name, "founders", server.create("configmaps", &founders).await?);
+        report(name, "founders", record(&server, name, "founders", &replicas.to_string()).await?);
         if *certificates {
             create_secrets(&server, name).await?;
         }
         Ok(())
     })
+}
+
+/// Creates the ConfigMap `NAME-KEY` with one key. Returns `false` if it exists.
+pub(super) async fn record(server: &ApiServer, name: &str, key: &str, value: &str) -> anyhow::Result<bool> {
+    server
+        .create("configmaps", &json!({ "metadata": metadata(name, key), "immutable": true, "data": { key: value } }))
+        .await
 }
 
 async fn create_secrets(server: &ApiServer, name: &str) -> anyhow::Result<()> {

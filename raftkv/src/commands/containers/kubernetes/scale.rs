@@ -2,6 +2,8 @@
 //!
 //! It runs before the StatefulSet changes, so a failure leaves the pods as they are.
 
+use super::api_server::ApiServer;
+use super::prepare::record;
 use super::{REPLICAS, StatefulSet, read_count};
 use crate::commands::{Failure, runtime, tell};
 use anyhow::anyhow;
@@ -59,14 +61,21 @@ async fn change_members(
     let client = Client::builder().endpoints(endpoints).credentials(credentials).timeout(TIMEOUT).build()?;
     // After a linearizable read, the node that serves this client has applied all earlier changes.
     if let Err(error) = client.get(promotion_key("", 0)).await {
-        let advice =
-            "the members can change only while a majority of them works; bring their pods back, and upgrade again";
-        return Err(anyhow!("the cluster does not respond, so nothing was changed: {error}; {advice}").into());
+        let advice = if error.is_permission() {
+            "check the client's Secret, and that its user has the role root"
+        } else {
+            "a majority of the members must work; bring their pods back, if necessary with kubectl scale, and upgrade again"
+        };
+        return Err(anyhow!("nothing was changed: {error}; {advice}").into());
     }
     let status = client.status().await?;
 
     let surplus = status.members.iter().filter(|member| set.ordinal_of(&member.name).is_some_and(|it| it >= *replicas));
     let (removals, names): (Vec<_>, Vec<_>) = surplus.map(|it| (MemberEdit::Remove(it.id), it.name.as_str())).unzip();
+    if !removals.is_empty() || status.members.len() < usize::from(*replicas) {
+        // From now on, an empty pod must not assume that it is an initial member.
+        record(&ApiServer::of_this_pod()?, &set.name, "scaled", "true").await?;
+    }
     if !removals.is_empty() {
         match client.change_members(removals, false).await {
             Err(client::Error::Unsafe { cause, .. }) => {
