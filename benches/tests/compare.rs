@@ -49,7 +49,7 @@ fn scenarios_of_raftkv_give_their_rows_and_leave_nothing_behind() {
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let output = compare()
         .args(["--only", "raftkv", "--rounds", "1", "--seconds", "2", "--warmup", "0", "--keys", "100"])
-        .args(["--scenarios-only", "--scenarios", "nodes,soak", "--soak-seconds", "1", "--dir"])
+        .args(["--scenarios-only", "--scenarios", "nodes,soak", "--soak-seconds", "5", "--dir"])
         .arg(folder.path())
         .output()
         .unwrap();
@@ -58,7 +58,7 @@ fn scenarios_of_raftkv_give_their_rows_and_leave_nothing_behind() {
         assert_eq!(stderr(&output).contains(warning), cfg!(debug_assertions), "{}", stderr(&output));
     }
     let table = String::from_utf8(output.stdout).unwrap();
-    for row in ["| puts/s, five nodes |", "| gets/s, five nodes |", "| longest wait in 1 s", "| the disk's longest"] {
+    for row in ["| puts/s, five nodes |", "| gets/s, five nodes |", "| longest wait in 5 s", "| the disk's longest"] {
         assert!(table.contains(row), "no {row} in\n{table}");
     }
     assert!(table.contains("|  | raftkv | compared with | ratio (lowest–highest) |\n"), "{table}");
