@@ -10,7 +10,7 @@ use crate::service::scans::{ScanSink, run_scan};
 use futures_util::future::BoxFuture;
 use replica::access::Requester;
 use replica::service::{Answer, Interest, Service};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use transport::proto::admin;
 use transport::proto::client as wire;
@@ -26,8 +26,8 @@ pub(crate) struct QuicApi {
     pub(crate) api_service: Arc<Service<ServerHost>>,
     pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) operations: Arc<Operations>,
-    /// The address on which this node listens for clients.
-    pub(crate) listen: SocketAddr,
+    /// The address at which this node reaches its own client port.
+    pub(crate) local: SocketAddr,
 }
 
 impl ClientService for QuicApi {
@@ -52,15 +52,14 @@ impl ClientService for QuicApi {
     }
 
     fn relay_target(&self, address: &str) -> Option<String> {
-        let (members, listen) = (&self.service.host().members, self.listen);
+        let members = &self.service.host().members;
         let view = members.view();
         let member = view.members.values().find(|member| member.client_address == address)?;
         if member.id != members.own().0 {
             return Some(address.to_owned());
         }
         // A node's own advertised address may lead through a NAT that it cannot use itself.
-        let ip = if listen.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { listen.ip() };
-        Some(SocketAddr::new(ip, listen.port()).to_string())
+        Some(self.local.to_string())
     }
 
     fn check_transaction_parts(&self, parts: usize) -> Result<(), Box<wire::Error>> {

@@ -368,6 +368,14 @@ impl Config {
         self.node.listen_client.unwrap_or_else(|| wildcard_address(&self.own_member().client))
     }
 
+    /// The address at which programs on this machine reach the client port.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn local_client_address(&self) -> SocketAddr {
+        let listen = self.listen_client();
+        if listen.ip().is_unspecified() { (std::net::Ipv4Addr::LOCALHOST, listen.port()).into() } else { listen }
+    }
+
     /// The address for peers' connections.
     #[must_use]
     pub fn listen_peer(&self) -> SocketAddr {

@@ -93,7 +93,7 @@ pub(super) async fn listen(
         api_service: api_service.clone(),
         maintenance,
         operations,
-        listen: config.listen_client(),
+        local: config.local_client_address(),
     };
     let quic = start_listener(config, handles.credentials(), quic)?;
     links.serve_members(&quic);

@@ -23,7 +23,6 @@ use destination::{Destination, wait};
 use raftkv::StartError;
 use raftkv::exit::{CORRUPTION, USAGE};
 use std::io::{self, Write};
-use std::net::{Ipv4Addr, SocketAddr};
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use xxhash_rust::xxh3::Xxh3;
@@ -124,9 +123,7 @@ fn client(arguments: &Arguments) -> Result<Client, Failure> {
     if arguments.node.dir.is_some() || arguments.node.config.is_some() {
         let config = arguments.node.load()?;
         // The address in the configuration may be outdated.
-        let listen = config.listen_client();
-        let ip = if listen.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { listen.ip() };
-        return node::client(&config, [SocketAddr::new(ip, listen.port()).to_string()]);
+        return node::client(&config, [config.local_client_address().to_string()]);
     }
     let (Some(authority), Some(certificate), Some(key)) =
         (arguments.ca.clone(), arguments.cert.clone(), arguments.key.clone())
