@@ -144,4 +144,4 @@ pub use routing::route;
 pub use transport::NewFolder;
 pub use transport::{CALLS_MAX, CredentialPaths, Credentials, CredentialsError};
 #[doc(hidden)]
-pub use transport::{check_link, look_up};
+pub use transport::{check_link, end_tunnels, look_up};

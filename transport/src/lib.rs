@@ -56,6 +56,8 @@ pub use quic::link_check::check_link;
 pub use quic::log_limit::LogLimit;
 #[doc(hidden)]
 pub use quic::lookup::look_up;
+#[doc(hidden)]
+pub use quic::path::end_tunnels;
 pub use quic::tls::{CredentialPaths, Credentials, Negotiated, Protocol};
 pub use quic::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, IDLE_TIMEOUT};
 pub use raft::NodeId;

@@ -43,7 +43,7 @@ pub(crate) async fn open(connection: &Connection, address: &str) -> Result<Path,
         return Err(failed(&wire::Error::decode(reply.body).unwrap_or_default().message));
     }
     let receive = reader.into_source().ok_or_else(|| failed(&"it has sent data too early"))?;
-    Path::tunnel(connection.remote_address(), receive, send).map_err(|cause| failed(&cause))
+    Path::tunnel(connection.remote_address(), receive, send, None).map_err(|cause| failed(&cause))
 }
 
 /// A socket that is connected to one address of a member, and the member's other addresses.

@@ -7,6 +7,7 @@ use crate::quic::{self, Endpoint, dial};
 use quinn::{Connection, EndpointConfig};
 use std::io;
 use std::net::SocketAddr;
+use std::sync::LazyLock;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -20,6 +21,19 @@ const LINGER: Duration = Duration::from_secs(1);
 /// How long QUIC has to process the last datagrams of a tunnel, which may contain replies.
 const SETTLE: Duration = Duration::from_millis(50);
 
+/// How long an exiting program waits for the nodes to close its tunnels.
+const EXIT_WAIT_MAX: Duration = Duration::from_millis(400);
+
+/// Changes when the program is about to exit. Each open TCP tunnel has a receiver.
+static EXITING: LazyLock<watch::Sender<()>> = LazyLock::new(watch::Sender::default);
+
+/// Ends all TCP tunnels of this process, and waits briefly until the nodes have closed them. If a program
+/// exits without this, a proxy such as `kubectl port-forward` reports a broken connection.
+pub async fn end_tunnels() {
+    EXITING.send_replace(());
+    let _closed = timeout(EXIT_WAIT_MAX, EXITING.closed()).await;
+}
+
 /// An endpoint that dials one connection. It must live as long as that connection.
 #[derive(Clone)]
 pub(crate) enum Path {
@@ -32,11 +46,12 @@ pub(crate) enum Path {
 }
 
 impl Path {
-    /// Uses a stream as a tunnel to `remote`.
+    /// Uses a stream as a tunnel to `remote`, until the path is dropped or `exiting` changes.
     pub(crate) fn tunnel(
         remote: SocketAddr,
         reader: impl AsyncRead + Send + Unpin + 'static,
         writer: impl AsyncWrite + Send + Unpin + 'static,
+        mut exiting: Option<watch::Receiver<()>>,
     ) -> io::Result<Path> {
         let socket = TunnelSocket::new(quic::any_port_for(remote));
         let route = socket.add_route(remote)?;
@@ -47,10 +62,20 @@ impl Path {
                 users.closed().await;
                 timeout(LINGER, endpoint.wait_idle()).await
             };
+            let ending = async {
+                tokio::select! {
+                    _ = unused => {}
+                    Some(()) = async { exiting.as_mut()?.changed().await.ok() } => {}
+                }
+                route.end();
+                sleep(LINGER).await;
+            };
             tokio::select! {
-                _ = route.run(reader, writer) => sleep(SETTLE).await,
-                _ = unused => {}
+                _ = route.run(reader, writer) => {}
+                () = ending => {}
             }
+            drop(exiting);
+            sleep(SETTLE).await;
         });
         Ok(Path::Tunnel { quic, open })
     }
@@ -60,7 +85,7 @@ impl Path {
         stream.set_nodelay(true)?;
         stream.write_all(TUNNEL_PREFACE).await?;
         let (reader, writer) = stream.into_split();
-        Path::tunnel(remote, reader, writer)
+        Path::tunnel(remote, reader, writer, Some(EXITING.subscribe()))
     }
 
     pub(crate) fn is_tunnel(&self) -> bool {

@@ -65,10 +65,19 @@ impl TunnelSocket {
 
 impl Route {
     /// Moves datagrams in both directions until the stream ends.
-    pub(crate) async fn run(self, reader: impl AsyncRead + Unpin, writer: impl AsyncWrite + Unpin) -> io::Result<()> {
+    pub(crate) async fn run(&self, reader: impl AsyncRead + Unpin, writer: impl AsyncWrite + Unpin) -> io::Result<()> {
         tokio::select! {
             ended = self.receive(BufReader::new(reader)) => ended,
             ended = self.send(writer) => ended,
+        }
+    }
+
+    /// Sends nothing more after the backlog, and asks the other side to close the stream. Shutting down
+    /// one direction would not do, because not every proxy passes that on.
+    pub(crate) fn end(&self) {
+        if let Some(backlog) = self.socket.backlogs.lock().remove(&self.remote) {
+            put_datagram(&mut backlog.bytes.lock(), &[]);
+            backlog.added.notify_one();
         }
     }
 
@@ -92,9 +101,13 @@ impl Drop for Route {
     }
 }
 
+/// Reads the next datagram. An empty one is reported as the end of the stream.
 pub(crate) async fn read_datagram(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<Bytes> {
     let length = reader.read_u16().await?;
-    if !(1..=DATAGRAM_BYTES_MAX).contains(&length) {
+    if length == 0 {
+        return Err(ErrorKind::UnexpectedEof.into());
+    }
+    if length > DATAGRAM_BYTES_MAX {
         return Err(io::Error::new(ErrorKind::InvalidData, format!("the tunnel has a datagram of {length} bytes")));
     }
     let mut datagram = vec![0; length.into()];
