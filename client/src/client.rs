@@ -487,6 +487,10 @@ impl Client {
         }
     }
 
+    pub(crate) fn configured_endpoints(&self) -> Vec<String> {
+        self.shared.directory.read().configured().iter().map(ToString::to_string).collect()
+    }
+
     /// Returns how much longer a dial may take if it has to go through a distant node.
     pub(crate) fn time_for_relay(&self) -> Duration {
         const ROUND_TRIPS: u32 = 8;

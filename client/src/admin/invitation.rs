@@ -45,6 +45,9 @@ pub struct Invitation {
     authority_hashes: Vec<Vec<u8>>,
     #[prost(bool, tag = "7")]
     is_post_quantum: bool,
+    /// Other addresses that lead to the cluster, such as a load balancer's.
+    #[prost(string, repeated, tag = "8")]
+    entrances: Vec<String>,
 }
 
 impl Invitation {
@@ -69,6 +72,8 @@ impl Invitation {
             Subject::Client(user) => user.clone(),
             Subject::Node(_) => String::new(),
         };
+        let mut entrances = client.configured_endpoints();
+        entrances.retain(|address| !endpoints.contains(address));
         let (id, token, row) = TokenRow::create(name.to_owned(), ttl);
         let row = InvitationRow { token: row, cluster: cluster.clone(), user, member, used_by: None };
         let json = serde_json::to_vec(&row).expect("strings and numbers always serialize to JSON");
@@ -81,7 +86,15 @@ impl Invitation {
             endpoints,
             authority_hashes: authorities.iter().map(|authority| authority.key().sha256()).collect(),
             is_post_quantum: algorithm == Algorithm::MlDsa65,
+            entrances,
         })
+    }
+
+    /// Makes [`redeem`](Invitation::redeem) also use these addresses, for a holder who reaches the
+    /// cluster in another way than the creator of the invitation did.
+    #[doc(hidden)]
+    pub fn add_entrances(&mut self, addresses: Vec<String>) {
+        self.entrances.splice(..0, addresses);
     }
 
     /// The invitation's ID, as `token list` shows it.
@@ -96,23 +109,31 @@ impl Invitation {
         if self.is_post_quantum { Algorithm::MlDsa65 } else { Algorithm::EcdsaP256 }
     }
 
-    /// Exchanges the invitation for certificates at the leader. The call can be repeated with the
-    /// same keys.
+    /// Exchanges the invitation for certificates. The call can be repeated with the same keys. The
+    /// endpoints in the reply include the address that has worked.
     ///
     /// # Errors
     /// [`Error::Permission`] if the token is rejected, and [`Error::Tls`] if the nodes do not
     /// belong to the cluster that the invitation names.
     pub async fn redeem(&self, request: EnrolRequest, timeout: Duration) -> Result<EnrolReply, Error> {
         let (request, deadline) = (EnrolRequest { token: self.token.clone(), ..request }, Deadline::after(timeout));
+        // A node has to reach the members in any case, but a user often cannot.
+        let [first, second] =
+            if self.is_for_node { [&self.endpoints, &self.entrances] } else { [&self.entrances, &self.endpoints] };
         loop {
-            let mut waiting: VecDeque<String> = self.endpoints.iter().cloned().collect();
+            let mut waiting: VecDeque<String> = first.iter().chain(second).cloned().collect();
             let (mut errors, mut member_error) = (Vec::<Error>::new(), None);
             while let Some(address) = waiting.pop_front() {
                 if errors.iter().any(|error| error.endpoint() == address) {
                     continue;
                 }
                 errors.push(match transport::enrol(&address, &self.authority_hashes, &request).await {
-                    Ok(reply) => return Ok(reply),
+                    Ok(mut reply) => {
+                        if !reply.endpoints.contains(&address) {
+                            reply.endpoints.insert(0, address);
+                        }
+                        return Ok(reply);
+                    }
                     Err(EnrolError::Request(AdminError::Node(refusal))) => {
                         refusal.leader.iter().for_each(|leader| waiting.push_front(leader.client_address.clone()));
                         let error = error_of(&address, Failure::Node(*refusal));

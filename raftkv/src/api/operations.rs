@@ -40,7 +40,7 @@ impl Operations {
 
     pub(crate) async fn answer(self: Arc<Self>, client: Identity, request: Kind) -> Result<Bytes, Refused> {
         let host = self.service.host();
-        if !matches!(request, Kind::Report(_) | Kind::Share(_)) {
+        if !matches!(request, Kind::Report(_) | Kind::Share(_) | Kind::Enrol(_)) {
             let allowed = check_root(&self.service, &client);
             pending_record(&self.service, &client, "maintain", None).iter().for_each(|it| it.finish_with(&allowed));
             allowed?;
@@ -60,6 +60,7 @@ impl Operations {
                 Vec::new()
             }
             Kind::ClientCertificates(_) => host.clients.list().encode_to_vec(),
+            Kind::Enrol(request) => return self.maintenance.enrol_for_member(&client, request).await,
         };
         Ok(reply.into())
     }

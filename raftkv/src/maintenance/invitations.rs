@@ -24,7 +24,8 @@ use std::time::{Duration, SystemTime};
 use storage::state::{KeyValue, ScanOptions};
 use transport::proto::admin::{EnrolReply, EnrolRequest};
 use transport::proto::client::{self as wire, ErrorCode, member_edit::Kind};
-use transport::{Holder, LEAF_VALIDITY, PkiError, PublicKey, Request, Response, Validity};
+use transport::proto::operations;
+use transport::{AdminError, Holder, LEAF_VALIDITY, PkiError, PublicKey, Request, Response, Validity};
 
 /// The prefix of the keys `PREFIX/CLUSTER/ID`, which name the user who requested the promotion of
 /// that learner. The keys have no lease, because catching up may take longer than the token's
@@ -51,6 +52,20 @@ macro_rules! call {
             other => unreachable!("a request is answered in kind, not with {other:?}"),
         }
     };
+}
+
+/// Passes a request to the leader, because a newcomer behind a load balancer may be unable to reach it.
+/// Returns `None` if this node is the leader, or if no leader responds that supports forwarding. The
+/// newcomer may then try the leader itself, because a request can be repeated.
+pub(super) async fn forward(invitations: &Invitations, request: &EnrolRequest) -> Option<Result<Bytes, Refused>> {
+    let id = invitations.caller.leader()?;
+    let leader = invitations.peers.others().into_iter().find(|member| member.id == id.0)?;
+    let request = operations::Request { kind: Some(operations::request::Kind::Enrol(request.encode_to_vec().into())) };
+    match invitations.peers.connect(&leader).await.ok()?.maintain(&request).await {
+        Ok(reply) => Some(Ok(reply)),
+        Err(AdminError::Node(refused)) if refused.code() != ErrorCode::Unsupported => Some(Err(refused)),
+        Err(AdminError::Node(_) | AdminError::Broken(_)) => None,
+    }
 }
 
 pub(super) async fn enrol(invitations: &Invitations, request: EnrolRequest) -> Result<Bytes, Refused> {

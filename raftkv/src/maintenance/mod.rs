@@ -204,8 +204,22 @@ impl Maintenance {
         self.downloads.clone()
     }
 
-    /// Issues certificates in exchange for a token.
+    /// Issues certificates in exchange for a token, or has the leader issue them.
     pub(crate) async fn enrol(self: Arc<Self>, request: wire::EnrolRequest) -> Result<Bytes, Refused> {
+        match invitations::forward(&self.invitations, &request).await {
+            Some(result) => result,
+            None => self.enrol_here(request).await,
+        }
+    }
+
+    /// Handles an enrolment that another member has forwarded. It is not forwarded again.
+    pub(crate) async fn enrol_for_member(&self, sender: &Identity, request: Bytes) -> Result<Bytes, Refused> {
+        self.peers.member(sender)?;
+        let request = Message::decode(request).map_err(|cause| error(ErrorCode::Invalid, cause.to_string()))?;
+        self.enrol_here(request).await
+    }
+
+    async fn enrol_here(&self, request: wire::EnrolRequest) -> Result<Bytes, Refused> {
         let result = invitations::enrol(&self.invitations, request).await;
         result.inspect_err(|error| self.service().host().log_if_denied(None, "use_token", error))
     }

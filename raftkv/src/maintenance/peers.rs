@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use transport::proto::admin::{self as wire, request::Kind};
 use transport::proto::client::{ErrorCode, Member, StatusReply, StatusRequest};
-use transport::{Identity, Request, Response};
+use transport::{ClientConnection, Identity, Request, Response};
 
 /// How long it may take to connect to another member.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,6 +43,11 @@ impl Peers {
 
     /// Sends a maintenance request to another member.
     pub(super) async fn ask<Reply: Message + Default>(&self, member: &Member, kind: Kind) -> anyhow::Result<Reply> {
+        Ok(Reply::decode(self.connect(member).await?.admin(&wire::Request { kind: Some(kind) }).await?)?)
+    }
+
+    /// Returns a connection whose other end has the certificate of this member.
+    pub(super) async fn connect(&self, member: &Member) -> anyhow::Result<Arc<ClientConnection>> {
         let connection = self.caller.connection(member, CONNECT_TIMEOUT).await;
         let connection = connection.map_err(anyhow::Error::msg)?;
         let found = &connection.negotiated().peer;
@@ -51,7 +56,7 @@ impl Peers {
             "{found} responds at the address of {}",
             member.name
         );
-        Ok(Reply::decode(connection.admin(&wire::Request { kind: Some(kind) }).await?)?)
+        Ok(connection)
     }
 
     /// Returns the status of another member, if it responds in time.

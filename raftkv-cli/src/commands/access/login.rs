@@ -3,6 +3,7 @@
 use crate::commands::local::context::warn_if_environment_overrides;
 use crate::connection::contexts::{Context, Contexts};
 use crate::connection::globals::Globals;
+use crate::connection::{connect, settings};
 use crate::failure::Failure;
 use crate::output::print_stderr;
 use clap::Args;
@@ -17,7 +18,8 @@ use std::path::{Path, PathBuf};
 ///
 /// An administrator creates the single-use token with `raftkv-cli token create NAME --login`. The
 /// private key is generated on this machine and never leaves it. The cluster becomes the current
-/// context, under the name USER.CLUSTER.
+/// context, under the name USER.CLUSTER. The token contains the cluster's addresses; pass --endpoints if you
+/// reach the cluster at another address, such as that of a tunnel.
 #[derive(Debug, Args)]
 pub(crate) struct LoginArguments {
     /// The token, or - to read it from standard input
@@ -32,7 +34,9 @@ pub(crate) async fn run(arguments: LoginArguments, globals: &Globals) -> Result<
         "-" => std::io::read_to_string(std::io::stdin()).map_err(|cause| Failure::io("standard input", &cause))?,
         _ => arguments.token,
     };
-    let invitation: Invitation = token.parse().map_err(Failure::usage)?;
+    let mut invitation: Invitation = token.parse().map_err(Failure::usage)?;
+    // The environment and the current context may belong to another cluster.
+    invitation.add_entrances(connect::endpoints(&settings::without_environment(globals.clone())));
     if invitation.is_for_node {
         return Err(Failure::usage("this token is for a node").with_next("raftkv join --dir DIR TOKEN"));
     }
@@ -58,8 +62,9 @@ pub(crate) async fn run(arguments: LoginArguments, globals: &Globals) -> Result<
     let request = EnrolRequest { key: private.public().to_der().into(), ..EnrolRequest::default() };
     let reply = invitation.redeem(request, globals.timeout).await.map_err(|error| {
         if !error.is_permission() {
-            return Failure::from(error)
-                .with_next("check that the cluster is reachable over UDP, then run the same command again");
+            return Failure::from(error).with_next(
+                "run the same command again, with --endpoints HOST:PORT if you reach the cluster at another address",
+            );
         }
         if !is_resumed {
             let _removed = fs::remove_file(&new_key);
