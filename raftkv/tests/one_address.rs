@@ -100,6 +100,34 @@ async fn a_node_relays_only_to_the_client_addresses_of_members() {
     }
 }
 
+/// `kubectl port-forward` does not pass on that the client has closed its side, and prints an error
+/// if the node sends anything after that.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_keeps_its_tunnel_open_until_the_node_has_closed_it() {
+    let cluster = Cluster::start(1).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut command = cluster.cli_at(&listener.local_addr().unwrap().to_string());
+    let command = tokio::task::spawn_blocking(move || command.args(["--timeout", "30s", "status"]).output());
+    let (mut client, _) = timeout(DEADLINE, listener.accept()).await.unwrap().unwrap();
+    let mut node = TcpStream::connect(api_addresses(&cluster)[0]).await.unwrap();
+    let ((mut from_client, mut to_client), (mut from_node, mut to_node)) = (client.split(), node.split());
+    let mut sent = Vec::new();
+    let upstream = async {
+        while let start = sent.len()
+            && from_client.read_buf(&mut sent).await.unwrap_or(0) > 0
+        {
+            to_node.write_all(&sent[start..]).await.unwrap();
+        }
+    };
+    let downstream = async {
+        let _copied = tokio::io::copy(&mut from_node, &mut to_client).await;
+        to_client.shutdown().await
+    };
+    timeout(DEADLINE, async { tokio::join!(upstream, downstream).0 }).await.unwrap();
+    assert!(sent.ends_with(&[0, 0]), "the tunnel has no end marker");
+    assert!(command.await.unwrap().unwrap().status.success());
+}
+
 /// Starts three nodes whose own addresses are unreachable for the group of [`as_outsider`].
 async fn hidden_cluster(network: &Isolated) -> Cluster {
     let cluster = Cluster::start(3).await;
@@ -117,7 +145,34 @@ fn as_outsider(cluster: &Cluster, endpoint: &str, line: &str) -> std::process::O
     use std::os::unix::process::CommandExt;
     let mut command = cluster.cli_at(endpoint);
     command.gid(OUTSIDERS).current_dir(cluster.folder.path()).args(["--timeout", "30s"]).args(line.split(' '));
-    command.output().unwrap()
+    command.env("RAFTKV_CONTEXTS", cluster.folder.path().join("contexts.toml")).output().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs network: make test-all"]
+async fn login_and_doctor_work_through_a_tunnel_to_a_follower() {
+    let Some(network) = Isolated::enter() else { return };
+    let mut cluster = hidden_cluster(&network).await;
+    let follower = api_addresses(&cluster)[(cluster.agreed_leader().await + 1) % 3];
+    let (first, second) = (Balancer::start(vec![follower]).await, Balancer::start(vec![follower]).await);
+    let run = |endpoint: &str, line: &str| {
+        let output = as_outsider(&cluster, endpoint, line);
+        assert!(output.status.success(), "{line}: {}", stderr(&output));
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let [ann, bob] = ["ann", "bob"].map(|user| {
+        run(&first.address, &format!("token create {user} --login")).split_whitespace().last().unwrap().to_owned()
+    });
+    run("", &format!("login {ann}"));
+    run("", &format!("put key ann --context ann.{}", cluster.nodes[0].config.cluster.id));
+    drop(first);
+    run("", &format!("login {bob} --endpoints {}", second.address));
+    run("", &format!("put key bob --context bob.{}", cluster.nodes[0].config.cluster.id));
+
+    let report = run(&second.address, "doctor");
+    assert_eq!(report.matches("indirect").count(), 3, "{report}");
+    let report = as_outsider(&cluster, &format!("{},127.0.0.1:1", second.address), "doctor");
+    assert!(!report.status.success() && stderr(&report).contains("127.0.0.1:1"), "{}", stderr(&report));
 }
 
 #[tokio::test(flavor = "multi_thread")]

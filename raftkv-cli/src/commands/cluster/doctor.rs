@@ -27,6 +27,9 @@ const CLOCK_OFFSET_MS_MAX: u64 = 2_000;
 /// Names the cause for each link that fails, such as blocked UDP, a firewall on the sender, or an MTU
 /// that is too small. Also reports slow DNS lookups and clocks that differ. Exits with code 5 if it
 /// finds a fault. While access control is enabled, the tests between nodes need the role `root`.
+///
+/// If an endpoint is a tunnel or a load balancer, a link from this machine that works only over TCP or
+/// through another node is shown as indirect, and is not a fault.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   raftkv-cli doctor
@@ -42,6 +45,8 @@ pub(crate) struct DoctorArguments {
 struct Tested {
     from: String,
     link: Link,
+    /// Whether the link fails, but is not needed because this client uses a tunnel or a load balancer.
+    is_indirect: bool,
 }
 
 pub(crate) async fn run(arguments: &DoctorArguments, globals: &Globals) -> Result<(), Failure> {
@@ -50,24 +55,31 @@ pub(crate) async fn run(arguments: &DoctorArguments, globals: &Globals) -> Resul
     // An endpoint may be another name for a member, or a load balancer.
     let endpoints = connect::endpoints(globals);
     let others = endpoints.iter().filter(|endpoint| lines.iter().all(|line| line.address != **endpoint));
+    let others = join_all(others.map(async |address| (address, client.status_at(address).await.is_ok()))).await;
+    let has_entrance = lines.iter().any(responds_elsewhere) || others.iter().any(|(_, responds)| *responds);
     let targets = lines
         .iter()
-        .map(|line| (name_of(line), line.member.as_ref().map(|it| it.id), &line.address))
-        .chain(others.map(|it| ("an endpoint", None, it)));
-    let from_here = async |(name, id, address): (&str, Option<u64>, &String)| Tested {
-        from: "this client".to_owned(),
-        link: check_link(name, id.filter(|_| !endpoints.contains(address)), address, None, &credentials).await,
+        .map(|line| (name_of(line), line.member.as_ref().map(|it| it.id), &line.address, line.status.is_ok()))
+        .chain(others.into_iter().map(|(address, responds)| ("an endpoint", None, address, responds)));
+    let from_here = async |(name, id, address, responds): (&str, Option<u64>, &String, bool)| {
+        let link = check_link(name, id.filter(|_| !endpoints.contains(address)), address, None, &credentials).await;
+        let is_indirect = link.round_trip_us.is_none() && has_entrance && responds;
+        Tested { from: "this client".to_owned(), link, is_indirect }
     };
     let (mut links, diagnoses, verdict) = tokio::join!(
         join_all(targets.map(from_here)),
         join_all(lines.iter().map(|line| diagnose(&client, line))),
         verdict::ask(&client, &lines)
     );
-    let mut notes = Vec::new();
+    let mut notes: Vec<String> = links.iter().filter(|it| it.is_indirect).map(Tested::describe_detour).collect();
     for (line, diagnosis) in lines.iter().zip(&diagnoses) {
         let from = name_of(line);
         match diagnosis {
-            Ok(it) => links.extend(it.links.iter().map(|link| Tested { from: from.to_owned(), link: link.clone() })),
+            Ok(it) => links.extend(it.links.iter().map(|link| Tested {
+                from: from.to_owned(),
+                link: link.clone(),
+                is_indirect: false,
+            })),
             Err(error) => notes.push(format!("the links from {from} were not tested: {error}")),
         }
     }
@@ -98,6 +110,11 @@ pub(crate) async fn run(arguments: &DoctorArguments, globals: &Globals) -> Resul
     Err(Failure::new(Code::Unavailable, "the cluster has faults").with_next("fix the faults above, and run this again"))
 }
 
+/// Returns whether a member has responded at an address other than its own.
+fn responds_elsewhere(line: &MemberStatus) -> bool {
+    line.status.is_ok() && line.member.as_ref().is_some_and(|member| member.client_address != line.address)
+}
+
 async fn diagnose(client: &Client, line: &MemberStatus) -> Result<Diagnosis, Error> {
     line.status.as_ref().map_err(Error::clone)?;
     client.operate(&line.address, Kind::Diagnose(Empty {})).await
@@ -111,6 +128,9 @@ impl Tested {
     /// Returns each fault of the link, with its next step.
     fn faults(&self) -> Vec<(String, String)> {
         let (link, mut faults) = (&self.link, Vec::new());
+        if self.is_indirect {
+            return faults;
+        }
         if link.round_trip_us.is_none() {
             faults.push((link.failure.clone(), link.next.clone()));
         }
@@ -137,6 +157,12 @@ impl Tested {
         self.faults().into_iter().map(describe).collect()
     }
 
+    fn describe_detour(&self) -> String {
+        let Link { to, address, failure, .. } = &self.link;
+        let text = format!("{to} ({address}) responds only over TCP or through another node; directly: {failure}");
+        printable(text.as_bytes(), usize::MAX)
+    }
+
     fn object(&self) -> Value {
         let faults = self.faults().into_iter().map(|(cause, next)| json!({ "cause": cause, "next": next }));
         json!({
@@ -146,6 +172,7 @@ impl Tested {
             "lookup_ms": self.link.lookup_ms,
             "round_trip_us": self.link.round_trip_us,
             "clock_offset_ms": self.link.clock_offset_ms,
+            "is_indirect": self.is_indirect,
             "faults": faults.collect::<Value>(),
         })
     }
@@ -153,6 +180,7 @@ impl Tested {
     fn row(&self) -> [String; 5] {
         let round_trip = self.link.round_trip_us.map(|micros| format!("{:.1} ms", micros as f64 / 1000.0));
         let result = match round_trip {
+            None if self.is_indirect => "indirect",
             None => "fails",
             Some(_) if self.faults().is_empty() => "ok",
             Some(_) => "warning",
