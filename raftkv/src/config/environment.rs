@@ -70,6 +70,34 @@ impl Environment {
     }
 }
 
+/// Returns a warning for each variable that is ignored, although it looks like the short name of a
+/// setting. Such a name is not refused, because scripts use names like `RAFTKV_DATA_DIR` for themselves.
+///
+/// # Errors
+/// Fails if a variable is misspelled or has a value of the wrong type.
+#[doc(hidden)]
+pub fn check_environment() -> anyhow::Result<Vec<String>> {
+    Environment::read(std::env::vars_os())?;
+    let warning = |name: &str| {
+        let meant = setting_shortened_to(name)?.variable;
+        Some(format!("the environment variable {name} is not a setting and is ignored; did you mean {meant}?"))
+    };
+    Ok(std::env::vars_os().filter_map(|(name, _)| warning(name.to_str()?)).collect())
+}
+
+/// Returns the setting whose name this would be, if its section were not omitted or abbreviated.
+fn setting_shortened_to(name: &str) -> Option<Setting> {
+    let rest = name.strip_prefix("RAFTKV")?.to_ascii_lowercase();
+    // The first three are variables of `raftkv-cli`.
+    if ["_ca", "_cert", "_key"].contains(&&*rest) || all_settings().any(|setting| setting.variable == name) {
+        return None;
+    }
+    all_settings().find(|setting| {
+        let section = rest.strip_suffix(&format!("_{}", setting.key)).map(|it| it.trim_start_matches('_'));
+        section.is_some_and(|section| setting.section.split('.').any(|part| part.starts_with(section)))
+    })
+}
+
 /// Returns the machine's host name.
 #[doc(hidden)]
 #[must_use]
@@ -256,6 +284,21 @@ mod tests {
         let config = settings("", &variables, "kv-1.kv.default.svc").unwrap().config;
         assert_eq!((config.node.id, config.own_member().peer.as_str()), (2, "b:8001"));
         assert!(settings("", &variables, "kv-3").unwrap_err().to_string().contains("host name `kv-3`"));
+    }
+
+    #[test]
+    fn short_names_are_recognized() {
+        for (name, meant) in [
+            ("RAFTKV_LOG_LEVEL", Some("RAFTKV_LOGGING_LEVEL")),
+            ("RAFTKV_DATA_DIR", Some("RAFTKV_NODE_DATA_DIR")),
+            ("RAFTKV_LIMITS_LEASES_MAX", Some("RAFTKV_CLUSTER_LIMITS_LEASES_MAX")),
+            ("RAFTKV_LOGGING_LEVEL", None),
+            ("RAFTKV_KEY", None),
+            ("RAFTKV_LOCK_KEY", None),
+            ("RAFTKV_ENDPOINTS", None),
+        ] {
+            assert_eq!(setting_shortened_to(name).map(|setting| setting.variable).as_deref(), meant, "{name}");
+        }
     }
 
     #[test]

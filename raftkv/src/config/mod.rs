@@ -15,7 +15,7 @@ mod settings;
 
 pub use access_log::AccessLogConfig;
 pub use api::{ApiConfig, api_name};
-pub use environment::{host_name, is_named_after};
+pub use environment::{check_environment, host_name, is_named_after};
 pub use limits::LimitsConfig;
 pub use replica::address::{check_address, check_new_address, is_new_node_name, is_node_name};
 pub use replica::error::ConfigError;

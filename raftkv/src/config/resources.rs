@@ -118,6 +118,17 @@ pub(super) fn fit_to_volumes(storage: &mut StorageConfig, log_bytes: Option<u64>
     storage.write_buffer_mib = storage.write_buffer_mib.min(share(state_bytes, 128, 4));
 }
 
+/// Warns if the kernel allows the process less memory than the node plans with.
+pub(super) fn warn_about_memory_limit(memory_mib: u64) {
+    if let Some(limit_mib) = cgroup_limit(Path::new("/")).map(|bytes| bytes / MIB).filter(|mib| *mib < memory_mib) {
+        tracing::warn!(
+            "the memory limit of this container or service is {limit_mib} MiB, but the node needs up to {memory_mib} \
+             MiB and may be killed under load; raise the limit, or lower resources.memory_mib, whose minimum is \
+             {MEMORY_MIB_MIN}"
+        );
+    }
+}
+
 fn machine_bytes() -> Option<u64> {
     let machine = rustix::system::sysinfo();
     u64::try_from(u128::from(machine.totalram) * u128::from(machine.mem_unit)).ok()

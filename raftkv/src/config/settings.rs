@@ -136,6 +136,7 @@ impl Settings {
     /// Fits the sizes in `[storage]` to the node's memory and volumes, and divides the memory.
     pub(crate) fn fit_to_machine(&mut self) -> MemoryPlan {
         let (memory_mib, Config { storage, node, .. }) = (self.resources.memory_mib(), &mut self.config);
+        super::resources::warn_about_memory_limit(memory_mib);
         // A program may have changed a size after the file was read.
         let (defaults, given) = (StorageConfig::default(), self.given_sizes);
         let keep = |size: u64, default: u64, given: Option<u64>| (size != default || given.is_some()).then_some(size);

@@ -50,6 +50,13 @@ def single_node(folder):
         misspelled = ["podman", "run", "--rm", "--env", "RAFTKV_LOGING_LEVEL=debug", IMAGE]
         refused = subprocess.run(misspelled, capture_output=True, text=True, check=False)
         assert refused.returncode == 2 and "RAFTKV_LOGGING_LEVEL" in refused.stderr, refused
+        assert "is created" not in refused.stderr, refused
+
+        run("podman", "rm", "--force", "raftkv")
+        start("--memory", "100m", "--env", "RAFTKV_LOG_LEVEL=debug")
+        eventually("the small container", lambda: is_healthy("raftkv"))
+        log = subprocess.run(["podman", "logs", "raftkv"], capture_output=True, text=True, check=True).stderr
+        assert "is 100 MiB" in log and "did you mean RAFTKV_LOGGING_LEVEL" in log, log
 
 
 def three_nodes(folder):

@@ -5,7 +5,7 @@ use crate::commands::node::NodeArguments;
 use crate::commands::start::run_node;
 use crate::commands::{Failure, quoted, tell};
 use anyhow::{Context, anyhow, bail};
-use raftkv::config::{FILE_NAME, host_name, is_named_after};
+use raftkv::config::{FILE_NAME, check_environment, host_name, is_named_after};
 use raftkv::exit::USAGE;
 use raftkv::provision::{ClusterSettings, NodeSpec};
 use std::fs::{self, File};
@@ -39,6 +39,7 @@ pub(crate) struct Arguments {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let dir = &arguments.dir;
+    check_environment().map_err(|error| Failure::new(USAGE, error))?;
     let own =
         create_with_others(arguments).and_then(|()| own_directory(dir)).map_err(|error| Failure::new(USAGE, error))?;
     let admin = quoted(&dir.join("admin"));

@@ -79,6 +79,9 @@ pub(super) fn run_node(node: &NodeArguments, bootstrap: Bootstrap) -> Result<(),
         mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
     }
     start_logging(config)?;
+    for warning in raftkv::config::check_environment()? {
+        tracing::warn!("{warning}");
+    }
     abort_on_panic();
     raise_open_files_limit();
     runtime()?.block_on(serve(settings, bootstrap))
