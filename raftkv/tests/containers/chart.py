@@ -162,6 +162,8 @@ def other_input(folder):
             ("replicas=4", "1, 3, 5 or 7"),
             ("resources.limits.memory=0.1Gi", "at least 256Mi"),
             ("resources.limits.memory=200000000", "at least 256Mi"),
+            ("settings.RAFTKV_RESOURCES_MEMORY_MIB=8000", "exceeds resources.limits.memory"),
+            ("restore=null", "specifications of the schema"),
             ("replica=3", "replica"),
             ("backup.enabled=true", "one destination"),
             ("settings.RAFTKV_NODE_ID=1", "determined by the chart"),

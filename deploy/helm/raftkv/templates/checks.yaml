@@ -10,6 +10,10 @@
   {{- if lt (include "raftkv.mebibytes" . | int64) 256 }}
     {{- fail (printf "resources.limits.memory is %v, but a node needs at least 256Mi" .) }}
   {{- end }}
+  {{- $planned := dig "RAFTKV_RESOURCES_MEMORY_MIB" 0 ($.Values.settings | default dict) | int64 }}
+  {{- if gt $planned (include "raftkv.mebibytes" . | int64) }}
+    {{- fail (printf "settings.RAFTKV_RESOURCES_MEMORY_MIB is %d, which exceeds resources.limits.memory; raise the limit, or remove the setting" $planned) }}
+  {{- end }}
 {{- end }}
 {{- range $name, $_ := .Values.settings }}
   {{- if regexMatch "^RAFTKV_(CLUSTER_(ID|MEMBERS|JOINING)|NODE_(ID|DATA_DIR|LISTEN_.*)|TLS_(CA|CERT|KEY)|API_NAMES)$" $name }}
