@@ -174,14 +174,14 @@ tarball: deb ## Build a tarball with the same files for other systems in dist/
 test-deploy: deb ## Install, bootstrap, kill and upgrade a cluster of three Debian machines in containers, as root
 	@scripts/test-deploy
 
-image: build ## Build the container image localhost/raftkv with podman
+image: toolchain ## Build the container image localhost/raftkv with podman
 	@scripts/setup podman
-	cargo build --locked --profile small --package raftkv-cli
-	@scripts/image $(CARGO_TARGET_DIR)/release/raftkv $(CARGO_TARGET_DIR)/small/raftkv-cli
+	cargo build --profile image $(PROGRAMS)
+	@scripts/image $(CARGO_TARGET_DIR)/image/raftkv $(CARGO_TARGET_DIR)/image/raftkv-cli
 
 test-containers: image ## Run the image, the Compose file, and the Helm chart on a real Kubernetes, or only those in ONLY (needs root)
 	@scripts/setup network containers
-	unshare --net --mount --pid --fork --mount-proc python3 -B raftkv/tests/containers/run.py "$(CARGO_TARGET_DIR)/release" $(ONLY)
+	unshare --net --mount --pid --fork --mount-proc python3 -B raftkv/tests/containers/run.py "$(CARGO_TARGET_DIR)/image" $(ONLY)
 
 fmt: ## Format the code
 	cargo fmt --all

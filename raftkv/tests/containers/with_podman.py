@@ -9,6 +9,7 @@ from sandbox import eventually, run, sandbox
 ROOT = Path(__file__).resolve().parents[3]
 ARCHIVE = ROOT / "dist/raftkv-image.tar"
 IMAGE = "localhost/raftkv:latest"
+IMAGE_BYTES_MAX = 60_000_000
 
 
 def connect(container, folder):
@@ -31,6 +32,8 @@ def single_node(folder):
 
     with sandbox(folder / "sandbox"):
         run("podman", "load", "--input", ARCHIVE)
+        size = int(run("podman", "image", "inspect", "--format", "{{.Size}}", IMAGE))
+        assert size <= IMAGE_BYTES_MAX, f"the image has {size} bytes"
         start()
         cli = connect("raftkv", folder)
         log = subprocess.run(["podman", "logs", "raftkv"], capture_output=True, text=True, check=True).stderr
