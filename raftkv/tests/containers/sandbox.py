@@ -22,6 +22,7 @@ from pathlib import Path
 
 CGROUPS = Path("/sys/fs/cgroup")
 CLONE_NEWCGROUP = 0x02000000
+CLONE_NEWNET = 0x40000000
 DEADLINE_SECONDS = 120
 # Podman replaces a name server in 127.0.0.0/8 with public name servers.
 NAME_SERVER = "10.243.0.1"
@@ -79,6 +80,8 @@ def sandbox(folder):
                 source.write_text(text)
             stack.enter_context(mounted(target, "--bind", source))
 
+        # Firewall rules outlive killed containers. Those of an earlier sandbox would divert its ports.
+        call_libc("unshare", CLONE_NEWNET)
         run("ip", "link", "set", "lo", "up")
         run("ip", "address", "replace", f"{NAME_SERVER}/32", "dev", "lo")
         for target in ["/run", "/dev/shm"]:
