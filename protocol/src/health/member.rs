@@ -56,6 +56,10 @@ fn fault(one: &Observation, all: &[Observation], is_outage: bool) -> Option<Find
     if (peer.needs_snapshot || peer.behind_ms > WAIT_MS_MAX) && report.snapshot_attempts > SNAPSHOT_ATTEMPTS_MAX {
         return Some(snapshot_loop(report));
     }
+    if one.is_under_repair() && leader(all).is_none() {
+        let next = "start the other voters; if a majority has lost its data, see docs/operations/disaster-recovery.md";
+        return Some(finding(Kind::UnderRepair, "it is waiting for a leader to send it the data", next));
+    }
     if one.is_under_repair() {
         let message = "it is receiving the data from the other nodes; no action is needed";
         return Some((Kind::UnderRepair, message.to_owned(), None));

@@ -101,6 +101,17 @@ fn a_cluster_that_cannot_commit_has_failed_and_says_why() {
 }
 
 #[test]
+fn a_repair_needs_action_only_if_there_is_no_leader() {
+    assert_eq!(after(3, |all| status(all, 3).under_repair = true).problems[0].next, None);
+    let verdict = after(3, |all| {
+        status(all, 1).role = "follower".into();
+        (1..=3).for_each(|id| (status(all, id).leader, status(all, id).under_repair) = (0, id > 1));
+    });
+    let repair = verdict.problems.iter().find(|problem| problem.kind == Kind::UnderRepair).unwrap();
+    assert!(repair.next.as_ref().unwrap().contains("disaster-recovery.md"), "{verdict:?}");
+}
+
+#[test]
 fn a_full_store_has_failed_and_names_the_limit() {
     assert_eq!(after(3, |all| status(all, 2).full = true).level, Level::Ok, "only the leader refuses writes");
     let quota =
