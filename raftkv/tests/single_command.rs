@@ -17,6 +17,8 @@ fn api_hosts(node: &TestNode) -> Vec<String> {
 async fn run(cluster: &mut Cluster, port: u16) {
     let (out, log) = (cluster.out(), File::create(cluster.folder.path().join("run.log")).unwrap());
     let mut command = Command::new(RAFTKV);
+    // An empty variable counts as not set.
+    command.env("RAFTKV_CLUSTER_ID", "");
     let child = command.args(["run", "--node", &format!("n1=127.0.0.1:{port}"), "--dir"]).arg(&out).stderr(log).spawn();
     eventually("a healthy node", async || probe(port).success().then_some(())).await;
     let mut node = TestNode::at("n1", out.join("n1"));
@@ -25,7 +27,8 @@ async fn run(cluster: &mut Cluster, port: u16) {
 }
 
 fn probe(port: u16) -> std::process::ExitStatus {
-    Command::new(RAFTKV).args(["probe", "--address", &format!("127.0.0.1:{}", port + 2)]).output().unwrap().status
+    let address = format!("127.0.0.1:{}", port + 2);
+    Command::new(RAFTKV).arg("probe").env("RAFTKV_NODE_LISTEN_HTTP", address).output().unwrap().status
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -15,6 +15,22 @@ use toml_edit::{DocumentMut, Item};
 
 /// A name that is at most this many edits away from the name of a setting is taken for a typo.
 const TYPO_EDITS_MAX: usize = 2;
+/// The variables that are not settings, but that the programs read or set, without `RAFTKV_`.
+const OTHER_VARIABLES: &[&str] = &[
+    "ADMIN",
+    "API",
+    "BOOTSTRAP",
+    "CA",
+    "CERT",
+    "CONTEXT",
+    "CONTEXTS",
+    "ENDPOINTS",
+    "FENCING_TOKEN",
+    "HTTP",
+    "KEY",
+    "TIMEOUT",
+];
+const OTHER_PREFIXES: &[&str] = &["BACKUP_", "EVENT_", "LOCK_"];
 
 /// A setting that an environment variable can set.
 struct Setting {
@@ -70,28 +86,40 @@ impl Environment {
     }
 }
 
-/// Returns a warning for each variable that is ignored, although it looks like the short name of a
-/// setting. Such a name is not refused, because scripts use names like `RAFTKV_DATA_DIR` for themselves.
+/// Returns a warning for each variable with the prefix `RAFTKV_` that no program of raftkv reads. Such a
+/// name is not refused, because scripts use names like `RAFTKV_DATA_DIR` for themselves.
 ///
 /// # Errors
 /// Fails if a variable is misspelled or has a value of the wrong type.
 #[doc(hidden)]
 pub fn check_environment() -> anyhow::Result<Vec<String>> {
     Environment::read(std::env::vars_os())?;
-    let warning = |name: &str| {
-        let meant = setting_shortened_to(name)?.variable;
-        Some(format!("the environment variable {name} is not a setting and is ignored; did you mean {meant}?"))
+    Ok(std::env::vars_os().filter_map(|(name, text)| warning(name.to_str()?, &text.to_string_lossy())).collect())
+}
+
+fn warning(name: &str, text: &str) -> Option<String> {
+    let rest = name.strip_prefix("RAFTKV_")?;
+    let is_known = OTHER_VARIABLES.contains(&rest)
+        || OTHER_PREFIXES.iter().any(|prefix| rest.starts_with(prefix))
+        || all_settings().any(|setting| setting.variable == name);
+    if is_known || text.is_empty() || describes_service(name, text) {
+        return None;
+    }
+    let advice = match setting_shortened_to(name) {
+        Some(meant) => format!("did you mean {}?", meant.variable),
+        None => "see \"Settings from the environment\" in docs/operations/containers.md".to_owned(),
     };
-    Ok(std::env::vars_os().filter_map(|(name, _)| warning(name.to_str()?)).collect())
+    Some(format!("the environment variable {name} is not a setting and is ignored; {advice}"))
+}
+
+/// Kubernetes describes each Service in variables that begin with the name of the Service.
+fn describes_service(name: &str, text: &str) -> bool {
+    name.contains("_SERVICE_") || name.contains("_PORT_") || name.ends_with("_PORT") && text.contains("://")
 }
 
 /// Returns the setting whose name this would be, if its section were not omitted or abbreviated.
 fn setting_shortened_to(name: &str) -> Option<Setting> {
     let rest = name.strip_prefix("RAFTKV")?.to_ascii_lowercase();
-    // The first three are variables of `raftkv-cli`.
-    if ["_ca", "_cert", "_key"].contains(&&*rest) || all_settings().any(|setting| setting.variable == name) {
-        return None;
-    }
     all_settings().find(|setting| {
         let section = rest.strip_suffix(&format!("_{}", setting.key)).map(|it| it.trim_start_matches('_'));
         section.is_some_and(|section| setting.section.split('.').any(|part| part.starts_with(section)))
@@ -191,7 +219,7 @@ fn member(id: i64, node: &str) -> Result<Value, String> {
 }
 
 fn refuse_typo(name: &str) -> anyhow::Result<()> {
-    // Kubernetes describes each Service in variables that begin with the name of the Service.
+    // These names belong to a Service or to a script, because no setting is a port.
     if name.contains("_SERVICE_") || name.split('_').any(|word| word == "PORT") {
         return Ok(());
     }
@@ -287,18 +315,20 @@ mod tests {
     }
 
     #[test]
-    fn short_names_are_recognized() {
-        for (name, meant) in [
-            ("RAFTKV_LOG_LEVEL", Some("RAFTKV_LOGGING_LEVEL")),
-            ("RAFTKV_DATA_DIR", Some("RAFTKV_NODE_DATA_DIR")),
-            ("RAFTKV_LIMITS_LEASES_MAX", Some("RAFTKV_CLUSTER_LIMITS_LEASES_MAX")),
-            ("RAFTKV_LOGGING_LEVEL", None),
-            ("RAFTKV_KEY", None),
-            ("RAFTKV_LOCK_KEY", None),
-            ("RAFTKV_ENDPOINTS", None),
+    fn names_that_no_program_reads_cause_a_warning() {
+        for (name, advice) in [
+            ("RAFTKV_LOG_LEVEL", "RAFTKV_LOGGING_LEVEL"),
+            ("RAFTKV_DATA_DIR", "RAFTKV_NODE_DATA_DIR"),
+            ("RAFTKV_LIMITS_LEASES_MAX", "RAFTKV_CLUSTER_LIMITS_LEASES_MAX"),
+            ("RAFTKV_LOGLEVEL", "containers.md"),
+            ("RAFTKV_API_PORT", "containers.md"),
         ] {
-            assert_eq!(setting_shortened_to(name).map(|setting| setting.variable).as_deref(), meant, "{name}");
+            assert!(warning(name, "7420").is_some_and(|text| text.contains(advice)), "{name}");
         }
+        for name in ["RAFTKV_LOGGING_LEVEL", "RAFTKV_KEY", "RAFTKV_LOCK_KEY", "RAFTKV_PORT_7420_TCP_PORT", "HOME"] {
+            assert_eq!(warning(name, "7420"), None);
+        }
+        assert_eq!(warning("RAFTKV_API_PORT", "tcp://10.96.0.7:7420"), None);
     }
 
     #[test]

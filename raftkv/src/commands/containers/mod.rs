@@ -3,3 +3,13 @@
 pub(crate) mod kubernetes;
 pub(crate) mod probe;
 pub(crate) mod run;
+
+use anyhow::anyhow;
+use std::fmt::Display;
+use std::str::FromStr;
+
+/// Reads the variable of a setting. Unlike for clap, an empty variable counts as not set.
+fn setting<T: FromStr<Err: Display>>(name: &str) -> anyhow::Result<Option<T>> {
+    let text = std::env::var(name).ok().filter(|text| !text.is_empty());
+    text.map(|text| text.trim().parse().map_err(|cause| anyhow!("{name}: {cause}"))).transpose()
+}

@@ -1,11 +1,15 @@
 //! `raftkv probe`: the health check of a container, which has no HTTP client.
 
+use super::setting;
 use crate::commands::Failure;
 use anyhow::{Context, anyhow};
+use raftkv::exit::USAGE;
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
+const VARIABLE: &str = "RAFTKV_NODE_LISTEN_HTTP";
+const DEFAULT_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7422);
 const TIMEOUT: Duration = Duration::from_secs(3);
 const RESPONSE_BYTES_MAX: u64 = 16 << 10;
 
@@ -15,13 +19,17 @@ const RESPONSE_BYTES_MAX: u64 = 16 << 10;
 Example:
   raftkv probe")]
 pub(crate) struct Arguments {
-    /// The address of the node's status page, which is the setting node.listen_http
-    #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:7422", env = "RAFTKV_NODE_LISTEN_HTTP")]
-    address: SocketAddr,
+    /// The address of the node's status page [default: RAFTKV_NODE_LISTEN_HTTP, or 127.0.0.1:7422]
+    #[arg(long, value_name = "IP:PORT")]
+    address: Option<SocketAddr>,
 }
 
 pub(crate) fn run(Arguments { address }: &Arguments) -> Result<(), Failure> {
-    let response = health(*address).with_context(|| format!("the status page at {address} does not respond"))?;
+    let address = address.map_or_else(|| setting(VARIABLE), |address| Ok(Some(address)));
+    let address = address.map_err(|error| Failure::new(USAGE, error))?.unwrap_or(DEFAULT_ADDRESS);
+    let response = health(address).with_context(|| {
+        format!("the status page at {address} does not respond; if the node uses another address, set {VARIABLE}")
+    })?;
     let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
     if head.split(' ').nth(1) != Some("200") {
         return Err(anyhow!("the node is not healthy: {}", body.trim().escape_debug()).into());

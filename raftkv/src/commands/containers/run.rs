@@ -1,5 +1,6 @@
 //! `raftkv run`: creates a cluster's files if they do not exist, and runs one of its nodes.
 
+use super::setting;
 use crate::commands::init::{EntranceArguments, HISTORY_KEPT_FOR};
 use crate::commands::node::NodeArguments;
 use crate::commands::start::run_node;
@@ -30,8 +31,8 @@ pub(crate) struct Arguments {
     /// port 7420]
     #[arg(long = "node", value_name = "NAME=HOST[:PORT]")]
     nodes: Vec<NodeSpec>,
-    /// The cluster's name [default: kv- and a random number]
-    #[arg(long, value_name = "ID", env = "RAFTKV_CLUSTER_ID")]
+    /// The cluster's name [default: RAFTKV_CLUSTER_ID, or kv- and a random number]
+    #[arg(long, value_name = "ID")]
     cluster: Option<ClusterId>,
     #[command(flatten)]
     entrance: EntranceArguments,
@@ -91,6 +92,7 @@ fn create_once(Arguments { dir, nodes, cluster, entrance }: &Arguments) -> anyho
             own.map_err(|cause| anyhow!("the host name is not usable as an address: {cause}; pass --node n1=HOST"))?,
         );
     }
+    let cluster = cluster.clone().map_or_else(|| setting("RAFTKV_CLUSTER_ID"), |cluster| Ok(Some(cluster)))?;
     let mut founding = entrance.founding(cluster.as_ref(), ClusterSettings::default());
     founding.cluster.compact_age = Some(HISTORY_KEPT_FOR);
     if founding.endpoints.is_empty() && !nodes[0].host.starts_with("127.") && !nodes[0].host.starts_with('[') {
