@@ -1,6 +1,7 @@
 # docs/operations/containers.md explains how to install, scale, upgrade and restore a cluster.
 
 # The number of members: 1, 3, 5 or 7. Change it only with `helm upgrade`, which changes the members too.
+# A single replica has no copy of its data, and starts empty if its volume is deleted.
 replicas: 3
 
 # `make image` builds the image. Push it to a registry that your cluster can reach.
@@ -8,6 +9,7 @@ image:
   repository: localhost/raftkv
   tag: latest
   pullPolicy: IfNotPresent
+  # For example: [{ name: registry }]
   pullSecrets: []
 
 # The nodes size their caches by the memory limit, which must be at least 256Mi. It is also
@@ -32,6 +34,7 @@ certificates:
   # existing: you create the Secrets NAME-issuer and NAME-client.
   source: job
   # The cluster's name in the certificates of cert-manager. The default is derived from the release.
+  # A restored cluster needs another name than the cluster of the backup.
   clusterName: ""
   # Further names for the HTTPS certificates, such as that of a load balancer.
   extraNames: []
@@ -56,6 +59,7 @@ podAnnotations: {}
 networkPolicy:
   enabled: true
   # The peers that may use the client port, including Prometheus. The default is this namespace.
+  # Clients that come through a load balancer or a node port need an ipBlock.
   clients:
     - podSelector: {}
 

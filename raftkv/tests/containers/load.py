@@ -26,8 +26,8 @@ class Operation(NamedTuple):
 class Load:
     """`cli` runs raftkv-cli with its arguments, and returns the output."""
 
-    def __init__(self, cli):
-        self.cli, self.history, self.errors = cli, [], []
+    def __init__(self, cli, key="register"):
+        self.cli, self.key, self.history, self.errors = cli, key, [], []
         self.stopped = threading.Event()
         self.threads = [threading.Thread(target=self.work) for _ in range(CLIENTS)]
 
@@ -47,7 +47,7 @@ class Load:
         for is_read in itertools.cycle([False, True]):
             began, value = time.monotonic(), uuid.uuid4().hex
             try:
-                request = ["get", "register"] if is_read else ["put", "register", value]
+                request = ["get", self.key] if is_read else ["put", self.key, value]
                 reply = json.loads(self.cli(*request, "-o", "json", "--timeout", "30s"))
             except OSError as error:
                 self.errors.append(error)
@@ -66,7 +66,7 @@ class Load:
             assert is_legal and operation.ended >= latest_start, f"{operation} after {written}"
             written, latest_start = written if is_same else operation, max(latest_start, operation.began)
         writes = sum(not operation.is_read for operation in self.history)
-        version = json.loads(self.cli("get", "register", "-o", "json"))["version"]
+        version = json.loads(self.cli("get", self.key, "-o", "json"))["version"]
         assert version == writes > 0, f"{writes} writes were applied {version} times"
         slowest = max(operation.ended - operation.began for operation in self.history)
         print(f"{len(self.history)} requests succeeded and are linearizable; the slowest took {slowest:.1f} s")

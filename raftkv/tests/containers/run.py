@@ -13,6 +13,7 @@ import time
 from pathlib import Path
 
 import chart
+import chart_input
 import with_podman
 from sandbox import exit_on_sigterm
 
@@ -20,7 +21,8 @@ SCENARIOS = {
     "single": with_podman.single_node,
     "compose": with_podman.three_nodes,
     "chart": chart.life_of_a_cluster,
-    "chart-input": chart.other_input,
+    "chart-input": chart_input.other_input,
+    "chart-mistakes": chart_input.mistakes,
 }
 
 

@@ -15,6 +15,17 @@
     {{- fail (printf "settings.RAFTKV_RESOURCES_MEMORY_MIB is %d, which exceeds resources.limits.memory; raise the limit, or remove the setting" $planned) }}
   {{- end }}
 {{- end }}
+{{- /* Kubernetes would refuse these changes only after the Job has changed the members. */}}
+{{- range dig "spec" "volumeClaimTemplates" list (lookup "apps/v1" "StatefulSet" .Release.Namespace (include "raftkv.name" .)) }}
+  {{- $size := .spec.resources.requests.storage }}
+  {{- if ne (include "raftkv.mebibytes" $size) (include "raftkv.mebibytes" $.Values.persistence.size) }}
+    {{- fail (printf "persistence.size cannot change in an upgrade; keep it at %s, and enlarge the PersistentVolumeClaims instead" $size) }}
+  {{- end }}
+  {{- $class := .spec.storageClassName | default "" }}
+  {{- if ne $class ($.Values.persistence.storageClass | default "") }}
+    {{- fail (printf "persistence.storageClass cannot change in an upgrade; keep it at %q" $class) }}
+  {{- end }}
+{{- end }}
 {{- range $name, $_ := .Values.settings }}
   {{- if regexMatch "^RAFTKV_(CLUSTER_(ID|MEMBERS|JOINING)|NODE_(ID|DATA_DIR|LISTEN_.*)|TLS_(CA|CERT|KEY)|API_NAMES)$" $name }}
     {{- fail (printf "settings.%s is determined by the chart; remove it" $name) }}

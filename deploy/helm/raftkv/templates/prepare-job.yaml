@@ -1,6 +1,7 @@
 {{- $name := include "raftkv.name" . }}
 {{- $creates := eq .Values.certificates.source "job" }}
 # This Job creates the objects that must live as long as the volumes, so they are not part of the release.
+# It also runs before an upgrade, which may follow a failed installation or the deletion of a Secret.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -9,8 +10,8 @@ metadata:
   labels:
     {{- include "raftkv.labels" . | nindent 4 }}
   annotations:
-    helm.sh/hook: pre-install
-    helm.sh/hook-weight: "-2"
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-weight: "-6"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -21,14 +22,14 @@ metadata:
   labels:
     {{- include "raftkv.labels" . | nindent 4 }}
   annotations:
-    helm.sh/hook: pre-install
-    helm.sh/hook-weight: "-2"
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-weight: "-6"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 rules:
   - { apiGroups: [""], resources: [configmaps], verbs: [create] }
   {{- if $creates }}
   - { apiGroups: [""], resources: [secrets], verbs: [create] }
-  - { apiGroups: [""], resources: [secrets], verbs: [get], resourceNames: [{{ $name }}-ca, {{ $name }}-issuer] }
+  - { apiGroups: [""], resources: [secrets], verbs: [get], resourceNames: [{{ $name }}-ca, {{ $name }}-client, {{ $name }}-issuer] }
   {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -39,8 +40,8 @@ metadata:
   labels:
     {{- include "raftkv.labels" . | nindent 4 }}
   annotations:
-    helm.sh/hook: pre-install
-    helm.sh/hook-weight: "-1"
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-weight: "-5"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}-prepare }
 subjects:
@@ -54,8 +55,8 @@ metadata:
   labels:
     {{- include "raftkv.labels" . | nindent 4 }}
   annotations:
-    helm.sh/hook: pre-install
-    helm.sh/hook-weight: "0"
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-weight: "-4"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   backoffLimit: 2

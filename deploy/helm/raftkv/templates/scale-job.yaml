@@ -75,4 +75,4 @@ spec:
         - name: client
           secret: { secretName: {{ $name }}-client, defaultMode: 288, optional: true }
         - name: sizes
-          configMap: { name: {{ $name }}-replicas }
+          configMap: { name: {{ $name }}-replicas, optional: true }

@@ -146,7 +146,10 @@ pub(super) fn as_single_node(
     let reader = Reader::open(file, secret_key).map_err(|cause| unreadable(file, &cause))?;
     let Contents { cluster, revision, created, .. } = reader.header().contents.clone();
     if cluster == identity.cluster {
-        let cause = anyhow!("the backup is from cluster {cluster}, and a restored cluster needs another name and CA");
+        let cause = anyhow!(
+            "the backup is from cluster {cluster}, and a restored cluster needs another name and CA; delete the \
+             Secrets of the old cluster, and if cert-manager creates them, set certificates.clusterName"
+        );
         return Err(Failure::new(USAGE, cause));
     }
     let unpacked = folder.join(UNPACKED);

@@ -17,6 +17,7 @@ use rustix::process::{Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_par
 use sd_notify::NotifyState;
 use std::io::Write;
 use std::os::unix::process::CommandExt;
+use std::pin::{Pin, pin};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 use tokio::signal::unix::{SignalKind, signal};
@@ -70,6 +71,15 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 
 /// Runs a node until it is stopped.
 pub(super) fn run_node(node: &NodeArguments, bootstrap: Bootstrap) -> Result<(), Failure> {
+    run_node_until(node, bootstrap, std::future::pending())
+}
+
+/// Runs a node until it is stopped, or until `end` completes.
+pub(super) fn run_node_until(
+    node: &NodeArguments,
+    bootstrap: Bootstrap,
+    end: impl Future<Output = ()>,
+) -> Result<(), Failure> {
     let settings = node.load_settings()?;
     let config = &settings.config;
     if config.node.data_dir.join(FIRST_START).exists() {
@@ -84,10 +94,14 @@ pub(super) fn run_node(node: &NodeArguments, bootstrap: Bootstrap) -> Result<(),
     }
     abort_on_panic();
     raise_open_files_limit();
-    runtime()?.block_on(serve(settings, bootstrap))
+    runtime()?.block_on(serve(settings, bootstrap, pin!(end)))
 }
 
-async fn serve(settings: Settings, bootstrap: Bootstrap) -> Result<(), Failure> {
+async fn serve(
+    settings: Settings,
+    bootstrap: Bootstrap,
+    mut end: Pin<&mut dyn Future<Output = ()>>,
+) -> Result<(), Failure> {
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;
     let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
     let mut hang_ups = HangUps::listen().context("cannot listen for SIGHUP")?;
@@ -114,6 +128,7 @@ async fn serve(settings: Settings, bootstrap: Bootstrap) -> Result<(), Failure> 
             _ = interrupt.recv() => break None,
             _ = terminate.recv() => break None,
             () = terminal_closed(&mut hang_ups) => break None,
+            () = &mut end => break None,
             () = watchdog.due() => watchdog.ping(&server),
         }
     };

@@ -4,9 +4,9 @@ use super::issuer::Issuer;
 use super::{StatefulSet, read_count};
 use crate::commands::node::NodeArguments;
 use crate::commands::restore::{self, new_start::NewStartArguments};
-use crate::commands::start::run_node;
+use crate::commands::start::run_node_until;
 use crate::commands::{Failure, runtime, tell};
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use client::{Client, Member};
 use futures_util::future::select_ok;
 use raft::NodeId;
@@ -113,13 +113,8 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let node = NodeArguments { dir: Some(arguments.volume.join(NODE)), config: None, data_dir: None };
     let stored =
         node.path().try_exists()?.then(|| Config::load(&node.path())).transpose().map_err(|it| usage(it.into()))?;
-    if let Some(other) = stored.as_ref().map(|config| &config.cluster.id).filter(|id| *id != issuer.cluster()) {
-        let cause = anyhow!(
-            "the volume belongs to cluster {other}, but the Secret with the issuer belongs to cluster {}; nothing was \
-             changed; restore the Secrets of {other}, or delete this pod's PersistentVolumeClaim to discard its data",
-            issuer.cluster()
-        );
-        return Err(Failure::new(UNSAFE, cause));
+    if let Some(config) = &stored {
+        check_owner(config, &issuer).map_err(|cause| Failure::new(UNSAFE, cause))?;
     }
     let stored = stored.map(|config| config.node.id);
     let Some(situation) = runtime()?.block_on(until_ready(arguments, &issuer, stored)).map_err(usage)? else {
@@ -139,12 +134,56 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
             situation.founders
         ));
     }
-    if !issuer.equip(&node.load_settings()?)? {
+    let settings = node.load_settings()?;
+    // After a replacement of the CA, the node is right and the Secret is out of date, so the node must start.
+    if !issuer.equip(&settings)? {
         tell(
-            "warning: the node trusts another CA than the Secret with the issuer; update the Secret, or new pods cannot join",
+            "warning: the volume has another CA than the Secrets, so new pods and clients that use the Secrets cannot \
+             connect; if the volume is from an earlier installation, restore the Secrets of that installation, or \
+             delete the PersistentVolumeClaims to discard its data; if you have replaced the CA, update the Secrets",
         );
     }
-    run_node(&node, raftkv::Bootstrap::Unanimous)
+    let is_confirmed = situation.members.is_some();
+    run_node_until(&node, raftkv::Bootstrap::Unanimous, async {
+        if is_confirmed || is_still_a_member(arguments, &issuer, settings.config.node.id).await {
+            std::future::pending::<()>().await;
+        }
+        tracing::warn!("the node in this volume was removed from the cluster, so the pod restarts");
+    })
+}
+
+/// Fails if the volume belongs to another cluster or to another pod.
+fn check_owner(stored: &Config, issuer: &Issuer) -> anyhow::Result<()> {
+    let (cluster, owner, pod) = (&stored.cluster.id, &stored.own_member().name, pod_name());
+    ensure!(
+        cluster == issuer.cluster(),
+        "the volume belongs to cluster {cluster}, but the Secret with the issuer belongs to cluster {}; nothing was \
+         changed; restore the Secrets of {cluster}, or delete this pod's PersistentVolumeClaim to discard its data",
+        issuer.cluster()
+    );
+    ensure!(
+        *owner == pod,
+        "the volume belongs to the pod {owner}, not to {pod}; nothing was changed; bind the volume to the \
+         PersistentVolumeClaim of {owner}"
+    );
+    Ok(())
+}
+
+fn pod_name() -> String {
+    host_name().split('.').next().unwrap_or_default().to_owned()
+}
+
+/// Waits for a leader's word on a node that has started without it. If the node was removed while it was down,
+/// it would otherwise stay alive but never become ready, and the kubelet would not restart it.
+async fn is_still_a_member(arguments: &Arguments, issuer: &Issuer, id: u64) -> bool {
+    loop {
+        tokio::time::sleep(ASK_INTERVAL).await;
+        match observe(arguments, issuer, Some(id), Ask::All).await {
+            Ok(situation) if situation.members.is_some() => return situation.plan() == Plan::Resume,
+            Ok(_) => {}
+            Err(error) => tracing::debug!("cannot ask for the members: {error:#}"),
+        }
+    }
 }
 
 /// Returns the first situation in which the pod need not wait, or `None` if the pod is stopped before.
@@ -153,7 +192,7 @@ async fn until_ready(arguments: &Arguments, issuer: &Issuer, stored: Option<u64>
     let mut terminate = signal(SignalKind::terminate())?;
     let mut logged = None;
     loop {
-        let situation = observe(arguments, issuer, stored).await?;
+        let situation = observe(arguments, issuer, stored, Ask::Others).await?;
         let Plan::Wait(reason) = situation.plan() else { return Ok(Some(situation)) };
         if logged.replace(reason) != Some(reason) {
             tell(&format!("waiting: {reason}"));
@@ -164,25 +203,36 @@ async fn until_ready(arguments: &Arguments, issuer: &Issuer, stored: Option<u64>
     }
 }
 
+/// The pods among which the leader is sought.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ask {
+    Others,
+    All,
+}
+
 async fn observe(
     Arguments { set, sizes, .. }: &Arguments,
     issuer: &Issuer,
     stored: Option<u64>,
+    ask: Ask,
 ) -> anyhow::Result<Situation> {
-    let name = host_name().split('.').next().unwrap_or_default().to_owned();
+    let name = pod_name();
     let ordinal =
         set.ordinal_of(&name).with_context(|| format!("{name} is not a pod of the StatefulSet {}", set.name))?;
     let (founders, replicas) = (read_count(&sizes.join("founders"))?, read_count(&sizes.join("replicas"))?);
-    let others: Vec<String> =
-        (0..replicas).filter(|other| *other != ordinal).map(|other| set.founder(other).client).collect();
+    let asked = (0..replicas).filter(|other| ask == Ask::All || *other != ordinal);
+    let addresses: Vec<String> = asked.map(|other| set.founder(other).client).collect();
     let mut members = None;
-    if !others.is_empty() {
+    if !addresses.is_empty() {
         let client =
-            Client::builder().endpoints(others.clone()).credentials(issuer.credentials(set.founder(ordinal).id)?);
+            Client::builder().endpoints(addresses.clone()).credentials(issuer.credentials(set.founder(ordinal).id)?);
         let client = client.timeout(2 * ASK_INTERVAL).build()?;
-        let ask =
+        let if_leader =
             async |address: &String| client.status_at(address).await.ok().filter(|it| it.role == "leader").ok_or(());
-        members = select_ok(others.iter().map(|address| Box::pin(ask(address)))).await.ok().map(|(it, _)| it.members);
+        members = select_ok(addresses.iter().map(|address| Box::pin(if_leader(address))))
+            .await
+            .ok()
+            .map(|(it, _)| it.members);
     }
     Ok(Situation { name, ordinal, founders, replicas, was_scaled: sizes.join("scaled").try_exists()?, stored, members })
 }
@@ -226,6 +276,10 @@ fn create_node(arguments: &Arguments, issuer: &Issuer, id: u64, situation: &Situ
             restore::as_single_node((file, arguments.identity.as_deref()), &arguments.start, &identity, &unfinished)?;
         }
         None if is_alone => {
+            tell(
+                "the volume is empty, so the only pod starts with an empty store; if it had data before, see \"Restore \
+                 a backup\" in docs/operations/containers.md",
+            );
             let data = unfinished.join("data");
             fs::create_dir(&data)
                 .and_then(|()| pki::atomic_file::replace(&data.join(FIRST_START), ""))

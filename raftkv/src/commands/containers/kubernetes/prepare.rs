@@ -45,20 +45,28 @@ pub(super) async fn record(server: &ApiServer, name: &str, key: &str, value: &st
 }
 
 async fn create_secrets(server: &ApiServer, name: &str) -> anyhow::Result<()> {
-    // The operator may have moved the CA out of Kubernetes.
-    if server.get("secrets", &format!("{name}-issuer")).await?.is_some() {
-        report(name, "issuer", false);
-        return Ok(());
+    let get = async |suffix: &str| server.get("secrets", &format!("{name}-{suffix}")).await;
+    match (get("client").await?, get("issuer").await?) {
+        (Some(_), Some(_)) => {
+            tell(&format!("{name}-client and {name}-issuer exist already, and are kept"));
+            return Ok(());
+        }
+        (None, None) => {
+            let new = Authority::create(random_cluster_id())?;
+            let own = IssuedCertificate { certificate_pem: new.certificate_pem().to_owned(), key_pem: new.key_pem() };
+            report(name, "ca", server.create("secrets", &secret(name, "ca", &new, own)).await?);
+        }
+        // The operator may have moved the CA out of Kubernetes, and a new one would not match the other Secret.
+        _ => {}
     }
-    let new = Authority::create(random_cluster_id())?;
-    let own = IssuedCertificate { certificate_pem: new.certificate_pem().to_owned(), key_pem: new.key_pem() };
-    report(name, "ca", server.create("secrets", &secret(name, "ca", &new, own)).await?);
-    // An earlier attempt may have stored another CA.
-    let stored = server.get("secrets", &format!("{name}-ca")).await?.unwrap_or_default();
+    // An earlier run may have stored another CA.
+    let Some(stored) = get("ca").await? else {
+        tell(&format!("warning: {name}-client or {name}-issuer is missing, and cannot be created without {name}-ca"));
+        return Ok(());
+    };
     let text = |key: &str| String::from_utf8(STANDARD.decode(stored["data"][key].as_str()?).ok()?).ok();
     let authority = Authority::load(&text("tls.crt").unwrap_or_default(), &text("tls.key").unwrap_or_default());
     let authority = authority.with_context(|| format!("cannot use the Secret {name}-ca"))?;
-    // The issuer is last, because it shows that everything exists.
     for (suffix, holder) in [("client", Holder::Client("admin".to_owned())), ("issuer", Holder::Issuer)] {
         let issued = authority.issue(&holder, Validity::lasting(LEAF_VALIDITY))?;
         report(name, suffix, server.create("secrets", &secret(name, suffix, &authority, issued)).await?);

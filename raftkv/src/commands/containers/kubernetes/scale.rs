@@ -35,7 +35,13 @@ pub(crate) struct Arguments {
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let current = read_count(&arguments.sizes.join("replicas"))?;
+    let current = arguments.sizes.join("replicas");
+    // Helm treats the command that follows a failed installation as an upgrade.
+    if !current.try_exists()? {
+        tell("the release has no pods yet, so there are no members to change");
+        return Ok(());
+    }
+    let current = read_count(&current)?;
     match runtime()?.block_on(change_members(arguments, current)) {
         // The upgrade may be the one that repairs the cluster.
         Err(failure) if current == arguments.replicas => {
