@@ -72,8 +72,12 @@ impl Preflight {
         let text = format!("{name} does not accept clients {how} ({}); {advice}", describe(&refusal));
         let is_reachable =
             tokio::time::timeout(etcd.timeout(), tokio::net::TcpStream::connect((target.host.as_str(), port))).await;
-        // A node that takes over etcd's port would certainly lock out the programs.
-        if node.settings.port_after_migration.is_some() && is_reachable.is_ok_and(|connected| connected.is_ok()) {
+        if !is_reachable.is_ok_and(|connected| connected.is_ok()) {
+            self.warning(format!(
+                "this machine cannot reach {name} at {host}:{port}, so check yourself that it accepts clients {how}"
+            ));
+        } else if node.settings.port_after_migration.is_some() {
+            // A node that takes over etcd's port would certainly lock out the programs.
             self.error(text);
         } else {
             self.warning(text);
