@@ -82,6 +82,20 @@ def mistakes(folder):
         assert "persistence.size cannot change" in refused.stderr, refused
         kv.settles(3)
 
+        step("without its ConfigMap, the release is not scaled")
+        kubectl("delete", "configmap", "kv-replicas")
+        refused = kv.helm("replicas=1", check=False)
+        assert "kv-replicas is missing" in refused.stderr, refused
+        kv.helm()
+
+        step("missing Secrets are created again, but only with the cluster's CA")
+        authority = kubectl("get", "secret", "kv-ca", "-o", "json")
+        kubectl("delete", "secret", "kv-ca", "kv-client", "kv-issuer")
+        assert kv.helm(check=False).returncode != 0
+        kv.logs("job/kv-prepare", "cannot be created without kv-ca")
+        kubectl("create", "-f", "-", input=authority)
+        kv.helm()
+
         step("renew the client's certificate")
         kubectl("delete", "secret", "kv-client")
         shutil.rmtree(kv.files)

@@ -15,8 +15,14 @@
     {{- fail (printf "settings.RAFTKV_RESOURCES_MEMORY_MIB is %d, which exceeds resources.limits.memory; raise the limit, or remove the setting" $planned) }}
   {{- end }}
 {{- end }}
+{{- $name := include "raftkv.name" . }}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- /* Without this ConfigMap, the Job assumes that there are no members to change. */}}
+{{- if and $installed (ne $replicas (int $installed.spec.replicas)) (not (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-replicas" $name))) }}
+  {{- fail (printf "the ConfigMap %s-replicas is missing; upgrade with replicas=%d first, which creates it again" $name (int $installed.spec.replicas)) }}
+{{- end }}
 {{- /* Kubernetes would refuse these changes only after the Job has changed the members. */}}
-{{- range dig "spec" "volumeClaimTemplates" list (lookup "apps/v1" "StatefulSet" .Release.Namespace (include "raftkv.name" .)) }}
+{{- range dig "spec" "volumeClaimTemplates" list $installed }}
   {{- $size := .spec.resources.requests.storage }}
   {{- if ne (include "raftkv.mebibytes" $size) (include "raftkv.mebibytes" $.Values.persistence.size) }}
     {{- fail (printf "persistence.size cannot change in an upgrade; keep it at %s, and enlarge the PersistentVolumeClaims instead" $size) }}

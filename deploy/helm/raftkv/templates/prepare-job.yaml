@@ -58,9 +58,20 @@ metadata:
     helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-weight: "-4"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
 spec:
-  backoffLimit: 2
+  backoffLimit: 1
   template:
     {{- include "raftkv.jobPod" . | nindent 4 }}
-          args: [kubernetes, prepare, --name={{ $name }}, --replicas={{ .Values.replicas }}{{ if $creates }}, --certificates{{ end }}]
+          args:
+            - kubernetes
+            - prepare
+            - --name={{ $name }}
+            - --replicas={{ .Values.replicas }}
+            {{- if $creates }}
+            - --certificates
+            {{- end }}
+            {{- if lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+            - --installed
+            {{- end }}
       serviceAccountName: {{ $name }}-prepare

@@ -136,16 +136,18 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     }
     let settings = node.load_settings()?;
     // After a replacement of the CA, the node is right and the Secret is out of date, so the node must start.
-    if !issuer.equip(&settings)? {
+    let has_same_ca = issuer.equip(&settings)?;
+    if !has_same_ca {
         tell(
             "warning: the volume has another CA than the Secrets, so new pods and clients that use the Secrets cannot \
              connect; if the volume is from an earlier installation, restore the Secrets of that installation, or \
              delete the PersistentVolumeClaims to discard its data; if you have replaced the CA, update the Secrets",
         );
     }
-    let is_confirmed = situation.members.is_some();
+    // The other nodes refuse a certificate from another CA.
+    let should_ask = situation.members.is_none() && has_same_ca;
     run_node_until(&node, raftkv::Bootstrap::Unanimous, async {
-        if is_confirmed || is_still_a_member(arguments, &issuer, settings.config.node.id).await {
+        if !should_ask || is_still_a_member(arguments, &issuer, settings.config.node.id).await {
             std::future::pending::<()>().await;
         }
         tracing::warn!("the node in this volume was removed from the cluster, so the pod restarts");

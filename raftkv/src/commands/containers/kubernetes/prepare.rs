@@ -24,14 +24,17 @@ pub(crate) struct Arguments {
     /// Also create the Secrets NAME-ca, NAME-issuer and NAME-client
     #[arg(long)]
     certificates: bool,
+    /// The StatefulSet exists, so create a missing Secret only with the existing CA
+    #[arg(long)]
+    installed: bool,
 }
 
-pub(super) fn run(Arguments { name, replicas, certificates }: &Arguments) -> Result<(), Failure> {
+pub(super) fn run(Arguments { name, replicas, certificates, installed }: &Arguments) -> Result<(), Failure> {
     let server = ApiServer::of_this_pod()?;
     runtime()?.block_on(async {
         report(name, "founders", record(&server, name, "founders", &replicas.to_string()).await?);
         if *certificates {
-            create_secrets(&server, name).await?;
+            create_secrets(&server, name, *installed).await?;
         }
         Ok(())
     })
@@ -44,26 +47,28 @@ pub(super) async fn record(server: &ApiServer, name: &str, key: &str, value: &st
         .await
 }
 
-async fn create_secrets(server: &ApiServer, name: &str) -> anyhow::Result<()> {
+async fn create_secrets(server: &ApiServer, name: &str, is_installed: bool) -> anyhow::Result<()> {
     let get = async |suffix: &str| server.get("secrets", &format!("{name}-{suffix}")).await;
     match (get("client").await?, get("issuer").await?) {
         (Some(_), Some(_)) => {
             tell(&format!("{name}-client and {name}-issuer exist already, and are kept"));
             return Ok(());
         }
-        (None, None) => {
+        (None, None) if !is_installed => {
             let new = Authority::create(random_cluster_id())?;
             let own = IssuedCertificate { certificate_pem: new.certificate_pem().to_owned(), key_pem: new.key_pem() };
             report(name, "ca", server.create("secrets", &secret(name, "ca", &new, own)).await?);
         }
-        // The operator may have moved the CA out of Kubernetes, and a new one would not match the other Secret.
+        // The operator may have moved the CA out of Kubernetes, and a new one would not match the volumes.
         _ => {}
     }
     // An earlier run may have stored another CA.
-    let Some(stored) = get("ca").await? else {
-        tell(&format!("warning: {name}-client or {name}-issuer is missing, and cannot be created without {name}-ca"));
-        return Ok(());
-    };
+    let stored = get("ca").await?.with_context(|| {
+        format!(
+            "the Secret {name}-client or {name}-issuer is missing, and cannot be created without {name}-ca; nothing was \
+             changed; put {name}-ca back, or set certificates.source=existing"
+        )
+    })?;
     let text = |key: &str| String::from_utf8(STANDARD.decode(stored["data"][key].as_str()?).ok()?).ok();
     let authority = Authority::load(&text("tls.crt").unwrap_or_default(), &text("tls.key").unwrap_or_default());
     let authority = authority.with_context(|| format!("cannot use the Secret {name}-ca"))?;
