@@ -31,12 +31,15 @@ async fn changes_that_would_break_a_restart_are_found_while_the_node_runs() {
     let mut cluster = Cluster::start(1).await;
     let taken = UdpSocket::bind(("127.0.0.1", free_runs_of_three(1).unwrap()[0])).unwrap();
     let api = cluster.nodes[0].config.node.listen_api.unwrap().to_string();
-    cluster.until("raftkv-cli put color green").await;
     cluster.sh("cp out/n1/raftkv.toml good");
+    // A new cluster raises its format some time after it has begun to accept writes.
+    cluster.nodes[0].set("node", "format_max", toml_edit::Value::from(2));
+    cluster.until(&format!("! {CHECK}")).await;
+    cluster.says(CHECK, 8, "format");
+    cluster.sh("cp good out/n1/raftkv.toml");
     for (table, key, value, code, words) in [
         ("node", "listen_peer", taken.local_addr().unwrap().to_string().into(), 1, "stop the process that uses"),
-        ("node", "listen_http", api.into(), 1, "its own port"),
-        ("node", "format_max", toml_edit::Value::from(2), 8, "format"),
+        ("node", "listen_http", toml_edit::Value::from(api), 1, "its own port"),
         ("logging", "level", "a=b=c".into(), 2, "logging.level"),
         ("tls", "key", "api.key".into(), 7, "does not belong"),
         ("tls", "api_cert", "missing".into(), 7, "no such file"),
