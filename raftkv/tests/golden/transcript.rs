@@ -128,7 +128,8 @@ impl Transcript {
             |rest| &rest[rest.find([':', '(']).map_or(rest.len(), |end| end - 1)..],
             "TIME",
         );
-        let is_of_time = |character: char| character.is_ascii_digit() || "-:TZ".contains(character);
+        // A test may have replaced the time already.
+        let is_of_time = |character: char| character.is_ascii_digit() || "-:TZIME".contains(character);
         let text = after(&text, ", since ", |rest| rest.trim_start_matches(is_of_time), "TIME");
         let text = after(&text, "certificate expires at ", |rest| rest.trim_start_matches(is_of_time), "TIME");
         let text = after(&text, "\"certificate_expires\":", |rest| rest.trim_start_matches(is_of_time), "TIME");
