@@ -37,6 +37,7 @@ async fn one_command_starts_a_node_that_keeps_its_data_and_grows_to_three() {
     let port = free_runs_of_three(1).unwrap()[0];
     run(&mut cluster, port).await;
     assert!(fs::read_to_string(cluster.folder.path().join("run.log")).unwrap().contains("admin/env && raftkv-cli"));
+    cluster.sh(&format!("raftkv probe --address 127.0.0.1:{}", port + 2));
     cluster.run("put key value");
     cluster.nodes[0].kill();
     assert_eq!(probe(port).code(), Some(1));

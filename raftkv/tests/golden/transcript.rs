@@ -128,8 +128,7 @@ impl Transcript {
             |rest| &rest[rest.find([':', '(']).map_or(rest.len(), |end| end - 1)..],
             "TIME",
         );
-        // A test may have replaced the time already.
-        let is_of_time = |character: char| character.is_ascii_digit() || "-:TZIME".contains(character);
+        let is_of_time = |character: char| character.is_ascii_digit() || "-:TZ".contains(character);
         let text = after(&text, ", since ", |rest| rest.trim_start_matches(is_of_time), "TIME");
         let text = after(&text, "certificate expires at ", |rest| rest.trim_start_matches(is_of_time), "TIME");
         let text = after(&text, "\"certificate_expires\":", |rest| rest.trim_start_matches(is_of_time), "TIME");
@@ -138,12 +137,12 @@ impl Transcript {
 }
 
 /// After each `marker`, replaces the beginning of the text by `word`. `rest` returns the part that
-/// stays. If it returns everything, nothing is replaced.
+/// stays. If it returns everything, or if `word` is already there, nothing is replaced.
 fn after(text: &str, marker: &str, rest: impl Fn(&str) -> &str, word: &str) -> String {
     let mut parts = text.split(marker);
     let first = parts.next().unwrap_or_default().to_owned();
     parts.fold(first, |shown, part| {
-        let kept = rest(part);
+        let kept = if part.starts_with(word) { part } else { rest(part) };
         let word = if kept.len() < part.len() { word } else { "" };
         shown + marker + word + kept
     })
