@@ -1,7 +1,7 @@
 # docs/operations/containers.md explains how to install, scale, upgrade and restore a cluster.
 
 # The number of members: 1, 3, 5 or 7. Change it only with `helm upgrade`, which changes the members too.
-# A single replica has no copy of its data, and starts empty if its volume is deleted.
+# A single replica has no other member to repair it, and starts empty if its volume is deleted.
 replicas: 3
 
 # `make image` builds the image. Push it to a registry that your cluster can reach.
@@ -34,7 +34,7 @@ certificates:
   # existing: you create the Secrets NAME-issuer and NAME-client.
   source: job
   # The cluster's name in the certificates of cert-manager. The default is derived from the release.
-  # A restored cluster needs another name than the cluster of the backup.
+  # A restored cluster's name must differ from the name in the backup.
   clusterName: ""
   # Further names for the HTTPS certificates, such as that of a load balancer.
   extraNames: []

@@ -8,7 +8,7 @@ use anyhow::anyhow;
 use std::fmt::Display;
 use std::str::FromStr;
 
-/// Reads the variable of a setting. Unlike for clap, an empty variable counts as not set.
+/// Reads the environment variable of a setting. An empty variable counts as not set, whereas clap would reject it.
 fn setting<T: FromStr<Err: Display>>(name: &str) -> anyhow::Result<Option<T>> {
     let text = std::env::var(name).ok().filter(|text| !text.is_empty());
     text.map(|text| text.trim().parse().map_err(|cause| anyhow!("{name}: {cause}"))).transpose()

@@ -175,8 +175,8 @@ fn pod_name() -> String {
     host_name().split('.').next().unwrap_or_default().to_owned()
 }
 
-/// Waits for a leader's word on a node that has started without it. If the node was removed while it was down,
-/// it would otherwise stay alive but never become ready, and the kubelet would not restart it.
+/// Waits until a leader responds, and returns whether it lists this node. A node that was removed while it was
+/// down stays alive but never becomes ready, so the kubelet would not restart it.
 async fn is_still_a_member(arguments: &Arguments, issuer: &Issuer, id: u64) -> bool {
     loop {
         tokio::time::sleep(ASK_INTERVAL).await;
@@ -205,7 +205,7 @@ async fn until_ready(arguments: &Arguments, issuer: &Issuer, stored: Option<u64>
     }
 }
 
-/// The pods among which the leader is sought.
+/// The pods that are asked whether they are the leader.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Ask {
     Others,
