@@ -13,6 +13,19 @@ use std::time::{Duration, UNIX_EPOCH};
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::time::ASN1Time;
+use x509_parser::x509::X509Version;
+
+/// Whether a certificate in DER may sign other certificates. `webpki` assumes that of every trusted
+/// certificate. As in etcd, a certificate of version 1 may sign, because it cannot say otherwise.
+#[doc(hidden)]
+#[must_use]
+pub fn may_sign(der: &[u8]) -> bool {
+    X509Certificate::from_der(der).is_ok_and(|(_, certificate)| {
+        let is_usage_allowed =
+            certificate.key_usage().is_ok_and(|usage| usage.is_none_or(|it| it.value.key_cert_sign()));
+        is_usage_allowed && (certificate.is_ca() || certificate.version() == X509Version::V1)
+    })
+}
 
 /// A well-formed certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]

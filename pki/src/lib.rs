@@ -27,6 +27,8 @@ pub use authority::{
     AUTHORITY_VALIDITY, Authority, BACKDATED_BY, Holder, IssuedCertificate, LEAF_VALIDITY, PkiError, Validity,
 };
 pub use certificate::Certificate;
+#[doc(hidden)]
+pub use certificate::may_sign;
 pub use credentials_error::CredentialsError;
 #[doc(hidden)]
 pub use crypto::{provider, without_bom};

@@ -47,6 +47,8 @@ pub use pki::{
 pub use protocol::{CallError, InboundPermit, PeerSet, Request, Response, Verdict, proto};
 pub use quic::error::{ConnectError, RefusalCode, StartError};
 pub use quic::frame::{ENVELOPE_BYTES, FRAME_VERSION};
+#[doc(hidden)]
+pub use quic::https::https_config_of;
 pub use quic::https::{
     HttpsOptions, https_client, https_config, https_config_from_pem, https_config_with, is_unnamed_https_client,
 };

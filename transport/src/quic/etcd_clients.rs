@@ -6,9 +6,12 @@
 //! `webpki`'s path validation here. `webpki` still verifies all signatures.
 //!
 //! **A certificate that is itself among the additional CAs**, usually a self-signed certificate from
-//! `openssl req -x509`. Its holder could issue a client certificate anyway.
+//! `openssl req -x509`. Unless it is marked as a CA, it admits only its own holder.
+//!
+//! The additional CAs name a user only through a common name, as in etcd. They cannot issue an
+//! identity in this cluster, because whoever requests a certificate can often choose its URIs.
 
-use pki::provider;
+use pki::{ClusterId, Identity, may_sign, provider};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime};
@@ -42,6 +45,8 @@ impl From<Refusal> for Error {
 #[derive(Debug)]
 pub(super) struct EtcdClientVerifier {
     others: Arc<dyn ClientCertVerifier>,
+    /// The verifier for the identities of the cluster.
+    own: Option<(ClusterId, Arc<dyn ClientCertVerifier>)>,
     /// The additional CAs.
     authorities: Vec<CertificateDer<'static>>,
     allows_version_one: bool,
@@ -51,11 +56,12 @@ pub(super) struct EtcdClientVerifier {
 impl EtcdClientVerifier {
     pub(super) fn new(
         others: Arc<dyn ClientCertVerifier>,
+        own: Option<(ClusterId, Arc<dyn ClientCertVerifier>)>,
         authorities: Vec<CertificateDer<'static>>,
         allows_version_one: bool,
     ) -> EtcdClientVerifier {
         let algorithms = provider().signature_verification_algorithms;
-        EtcdClientVerifier { others, authorities, allows_version_one, algorithms }
+        EtcdClientVerifier { others, own, authorities, allows_version_one, algorithms }
     }
 
     /// Returns the certificate if it is one of the additional CAs, and may authenticate a client.
@@ -68,7 +74,9 @@ impl EtcdClientVerifier {
     }
 
     fn has_issued(&self, authority: &[u8], certificate: &X509Certificate<'_>) -> bool {
-        let Ok((_, authority)) = X509Certificate::from_der(authority) else { return false };
+        let (true, Ok((_, authority))) = (may_sign(authority), X509Certificate::from_der(authority)) else {
+            return false;
+        };
         let (signed, signature) = (certificate.tbs_certificate.as_ref(), &certificate.signature_value.data);
         authority.subject().as_raw() == certificate.issuer().as_raw()
             && matches!(authority.name_constraints(), Ok(None))
@@ -95,6 +103,11 @@ impl ClientCertVerifier for EtcdClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
+        if let Some((cluster, own)) = &self.own
+            && Identity::from_certificate(end_entity).is_ok_and(|identity| identity.cluster == *cluster)
+        {
+            return own.verify_client_cert(end_entity, intermediates, now);
+        }
         let certificate = match parse_version_one(end_entity) {
             Some(_) if !self.allows_version_one => return Err(Refusal::NotAllowed.into()),
             Some(certificate) if self.authorities.iter().any(|ca| self.has_issued(ca, &certificate)) => certificate,

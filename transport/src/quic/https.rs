@@ -13,7 +13,7 @@
 use crate::quic::etcd_clients::EtcdClientVerifier;
 use crate::quic::tls::{CredentialPaths, certificates, certified_key, read, root_store};
 use pki::{ClusterId, Identity, IdentityError, Subject};
-use pki::{CredentialsError, provider};
+use pki::{CredentialsError, may_sign, provider};
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use rustls::server::WebPkiClientVerifier;
@@ -77,22 +77,43 @@ pub fn https_config_from_pem(
 /// When a file cannot be used. Each error names the file and the next step.
 pub fn https_config_with(
     paths: &CredentialPaths,
+    contents: [&[u8]; 3],
+    others: Option<(&Path, &[u8])>,
+    options: HttpsOptions,
+) -> Result<Arc<ServerConfig>, CredentialsError> {
+    https_config_of(None, paths, contents, others, options)
+}
+
+/// Like [`https_config_with`]. A certificate with an identity in `cluster` is accepted only from the
+/// cluster's own authorities.
+///
+/// # Errors
+/// When a file cannot be used. Each error names the file and the next step.
+#[doc(hidden)]
+pub fn https_config_of(
+    cluster: Option<&ClusterId>,
+    paths: &CredentialPaths,
     [authority, certificate, key]: [&[u8]; 3],
     others: Option<(&Path, &[u8])>,
     options: HttpsOptions,
 ) -> Result<Arc<ServerConfig>, CredentialsError> {
-    let (mut roots, mut other_authorities) = (root_store(&paths.authority, authority)?, Vec::new());
+    let own_roots = root_store(&paths.authority, authority)?;
+    let mut roots = own_roots.clone();
+    let mut listed = Vec::new();
     if let Some((path, others)) = others {
-        other_authorities = certificates(path, others)?;
-        Arc::make_mut(&mut roots).roots.extend_from_slice(&root_store(path, others)?.roots);
+        // This reports a certificate that cannot be parsed.
+        root_store(path, others)?;
+        listed = certificates(path, others)?;
+        Arc::make_mut(&mut roots).add_parsable_certificates(listed.iter().filter(|it| may_sign(it)).cloned());
     }
     let chain = certificates(&paths.certificate, certificate)?;
     let certified = certified_key(paths, chain, key)?;
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider().into())
-        .allow_unauthenticated()
-        .build()
-        .expect("the store holds at least one authority");
-    let verifier = Arc::new(EtcdClientVerifier::new(verifier, other_authorities, options.x509_v1));
+    let [own, others] = [own_roots, roots].map(|roots| {
+        let builder = WebPkiClientVerifier::builder_with_provider(roots, provider().into());
+        builder.allow_unauthenticated().build().expect("the store holds at least one authority")
+    });
+    let own = cluster.map(|cluster| (cluster.clone(), own));
+    let verifier = Arc::new(EtcdClientVerifier::new(others, own, listed, options.x509_v1));
     let versions: &[_] = if options.tls12 { &[&TLS13, &TLS12] } else { &[&TLS13] };
     let mut config = ServerConfig::builder_with_provider(provider().into())
         .with_protocol_versions(versions)

@@ -8,7 +8,7 @@ use rustls::ServerConfig;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use transport::proto::admin as wire;
-use transport::{Authority, Certificate, Credentials, Holder, HttpsOptions, LEAF_VALIDITY, https_config_with};
+use transport::{Authority, Certificate, Credentials, Holder, HttpsOptions, LEAF_VALIDITY, https_config_of};
 
 /// The validated certificates and keys that a node uses, and the TLS configuration built from them.
 pub(crate) struct InUse {
@@ -47,7 +47,8 @@ impl InUse {
         let others = others.map(|others| (files.path(Part::ApiClientAuthorities), others[0].as_bytes()));
         let api = texts.get(&Part::Api);
         let https = api.map(|api| {
-            https_config_with(
+            https_config_of(
+                Some(&credentials.identity().cluster),
                 &files.paths(Part::Api),
                 [trusted, api[0].as_bytes(), api[1].as_bytes()],
                 others,
