@@ -111,10 +111,10 @@ pub use pki::atomic_file;
 #[doc(hidden)]
 pub use pki::authority_directory;
 #[doc(hidden)]
-pub use pki::revocation;
-#[doc(hidden)]
 pub use pki::token;
 pub use pki::{CertificateAuthority, NodeConfig, NodeDirectoryError, check_absent, clean_up, describe_holder};
+#[doc(hidden)]
+pub use pki::{may_sign, revocation};
 /// Checks receipts, checkpoints and votes, without a cluster.
 pub use proof;
 /// The released name of [`formats`].
@@ -131,6 +131,8 @@ pub use protocol::kv::{
 pub use protocol::session;
 #[doc(hidden)]
 pub use protocol::{ErrorReason, formats};
+#[doc(hidden)]
+pub use protocol::{access_limits, migration};
 #[doc(hidden)]
 pub use routing::clock;
 #[doc(hidden)]

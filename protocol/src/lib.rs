@@ -5,6 +5,8 @@
 
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
+pub mod access_limits;
 pub mod audit;
 mod call_error;
 mod error_reason;
@@ -13,6 +15,8 @@ pub mod formats;
 #[doc(hidden)]
 pub mod health;
 pub mod kv;
+#[doc(hidden)]
+pub mod migration;
 mod peer;
 pub mod proto;
 mod request;

@@ -128,6 +128,25 @@ async fn data_of_format_6_opens_whole() {
     cluster.says("raftkv-cli watch --prefix k/ --from-rev 23", 1, "compacted");
 }
 
+/// A cut-over has opened this state at revision 9, and etcd was never seen to stop.
+#[tokio::test(flavor = "multi_thread")]
+async fn data_of_format_7_opens_whole() {
+    let mut cluster = provision("format-7");
+    cluster.start_all().await;
+    assert_eq!(
+        cluster.sh("raftkv-cli export").trim(),
+        fs::read_to_string(released("format-7.ndjson".to_owned())).unwrap().trim()
+    );
+    cluster.says("raftkv-cli status", 0, "the leases that were migrated do not expire");
+    let mut changes = cluster.client().watch(client::Watch::key("k/1").from_revision(4)).await.unwrap();
+    let first = loop {
+        if let Some(event) = changes.next().await.unwrap().events.first() {
+            break event.revision();
+        }
+    };
+    assert_eq!(first, 4, "the changes of the copied revision are kept");
+}
+
 /// This directory also has the cluster's keys, and a receipt that was issued when it was written.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_audited_log_of_format_5_goes_on() {

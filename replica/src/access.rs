@@ -11,6 +11,7 @@
 //! has no name. Such a request is rejected as unavailable, which tells the client that the request
 //! had no effect. The client then retries.
 
+use crate::migration::is_barred;
 use crate::requests::{Refused, error};
 use protocol::proto::client::ErrorCode;
 use std::sync::Arc;
@@ -38,6 +39,8 @@ enum Sender {
     User(Arc<str>),
     /// Access control was off when the request arrived, so the name was not kept.
     Unchecked,
+    /// Access control was off when the request arrived, but the name was kept.
+    Early(Arc<str>),
     Unnamed,
     Node,
 }
@@ -61,12 +64,22 @@ impl Permissions {
         }
     }
 
+    /// Returns the permissions for a watch, which continues if access control is enabled later.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lasting(requester: Requester<'_>, is_guarded: bool) -> Permissions {
+        match requester {
+            Requester::User(name) if !is_guarded => Permissions(Sender::Early(name.into())),
+            Requester::User(_) | Requester::Unnamed | Requester::Node => Permissions::of(requester),
+        }
+    }
+
     /// Rejects a write that names no user although access control is enabled. Its command would be
     /// mistaken for a command of the leader itself.
     pub(crate) fn check_named(&self) -> Result<(), Refused> {
         match self.0 {
             Sender::Unnamed => Err(unnamed()),
-            Sender::User(_) | Sender::Unchecked | Sender::Node => Ok(()),
+            Sender::User(_) | Sender::Early(_) | Sender::Unchecked | Sender::Node => Ok(()),
         }
     }
 
@@ -74,7 +87,7 @@ impl Permissions {
     #[must_use]
     pub fn user(&self) -> Option<&str> {
         match &self.0 {
-            Sender::User(name) => Some(name),
+            Sender::User(name) | Sender::Early(name) => Some(name),
             Sender::Unchecked | Sender::Unnamed | Sender::Node => None,
         }
     }
@@ -100,7 +113,9 @@ impl Permissions {
             return Ok(());
         }
         match &self.0 {
-            Sender::User(name) => may(&reader.access(), name).map_err(|denied| refused(&denied)),
+            // The client must be identified again, because its certificate may no longer name this user.
+            Sender::Early(name) if is_barred(reader, name) => Err(unnamed()),
+            Sender::User(name) | Sender::Early(name) => may(&reader.access(), name).map_err(|denied| refused(&denied)),
             Sender::Unchecked | Sender::Unnamed => Err(unnamed()),
             Sender::Node => Ok(()),
         }

@@ -37,6 +37,8 @@ pub mod log_worker;
 pub mod login;
 pub mod marker;
 pub mod members;
+#[doc(hidden)]
+pub mod migration;
 pub mod moves;
 pub mod peers;
 pub mod recovery;

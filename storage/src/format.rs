@@ -18,6 +18,7 @@
 //! | 4 | transactions, leases, sessions, compaction; time by the leader's monotonic clock |
 //! | 5 | users and roles; auditing |
 //! | 6 | alarms; migration from etcd |
+//! | 7 | the cut-over of a migration; its notes; copies that advance |
 //!
 //! [`Command::RaiseFormat`]: crate::command::Command::RaiseFormat
 
@@ -25,7 +26,7 @@
 pub const STATE_FORMAT_OLDEST: u32 = 2;
 
 /// The newest format that this program knows.
-pub const STATE_FORMAT: u32 = 6;
+pub const STATE_FORMAT: u32 = 7;
 
 /// The first format in which batches carry a time.
 pub const FORMAT_WITH_TIME: u32 = 3;
@@ -41,3 +42,6 @@ pub const FORMAT_WITH_AUDIT: u32 = 5;
 
 /// The first format with alarms and the migration from etcd.
 pub(crate) const FORMAT_WITH_CONTROL: u32 = 6;
+
+/// The first format that records the cut-over of a migration.
+pub(crate) const FORMAT_WITH_CUT_OVER: u32 = 7;

@@ -82,6 +82,14 @@ pub(super) fn refusal(all: &[Observation]) -> Option<Problem> {
     Some(Problem::of_cluster(Kind::Full, Level::Failed, message, next))
 }
 
+pub(super) fn held_leases(all: &[Observation]) -> Option<Problem> {
+    leader(all)?.0.report.as_ref()?.holds_leases.then(|| {
+        let message = "the leases that were migrated do not expire, because etcd may still be running";
+        let next = "stop all members of etcd; if this warning remains, run raftkv-cli migrate --finish";
+        Problem::of_cluster(Kind::LeasesHeld, Level::Warning, message, next)
+    })
+}
+
 pub(super) fn old_backup(stored: u64, now: u64) -> Option<Problem> {
     (now.saturating_sub(stored) > BACKUP_AGE_MAX).then(|| {
         let message = format!("no backup has been stored since {}", date(stored));

@@ -57,6 +57,7 @@ pub enum Kind {
     BackgroundErrors,
     AccessLogFails,
     BackupOld,
+    LeasesHeld,
 }
 
 /// One thing that is wrong.
@@ -131,6 +132,7 @@ pub fn assess(all: &[Observation], now: u64) -> Verdict {
     });
     let last_backup = all.iter().filter_map(|one| one.report.as_ref()?.last_backup).max();
     problems.extend(last_backup.and_then(|stored| cluster::old_backup(stored, now)));
+    problems.extend(cluster::held_leases(all));
     problems.extend(failure.clone());
     problems.sort_by_key(|problem| std::cmp::Reverse(problem.level));
     let level = problems.first().map_or(Level::Ok, |worst| worst.level);

@@ -18,16 +18,24 @@ pub(super) struct Changes {
 
 impl Changes {
     pub(super) async fn open(etcd: &Etcd, range: &Range, start_revision: i64) -> Result<Changes, Status> {
-        let (requests, outgoing) = mpsc::channel(1);
-        let (key, range_end) = bounds(range);
-        let create = WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() };
-        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        requests.try_send(request).expect("a new channel has capacity for one request");
+        Changes::open_many(etcd, range, &[start_revision]).await
+    }
+
+    /// Opens one watch for each start revision, all on the same stream.
+    pub(super) async fn open_many(etcd: &Etcd, range: &Range, start_revisions: &[i64]) -> Result<Changes, Status> {
+        let (requests, outgoing) = mpsc::channel(start_revisions.len());
+        for &start_revision in start_revisions {
+            let (key, range_end) = bounds(range);
+            let create = WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() };
+            let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+            requests.try_send(request).expect("the channel has capacity for these requests");
+        }
         let responses = etcd.open_stream("Watch/Watch", ReceiverStream::new(outgoing)).await?;
         Ok(Changes { requests, responses })
     }
 
-    /// Asks for a response without events, which tells how far the watch has come.
+    /// Asks for a response without events, which tells how far the watch has come. Before versions
+    /// 3.4.31 and 3.5.13, etcd may send that response ahead of the events.
     pub(super) fn request_progress(&self) {
         let request = RequestUnion::ProgressRequest(WatchProgressRequest {});
         // If the channel is full, a request is already waiting. If the watch has ended, its last

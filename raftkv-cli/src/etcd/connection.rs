@@ -7,12 +7,12 @@ use super::pairs::bounds;
 use crate::failure::{Code, Failure};
 use crate::process::password::read_password;
 use client::Range;
-use etcd_api::etcdserverpb::{AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse};
+use etcd_api::etcdserverpb::{AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse, ResponseHeader};
 use hyper::http::uri::PathAndQuery;
 use parking_lot::Mutex;
 use prost::Message;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::client::Grpc;
@@ -30,6 +30,9 @@ const LOGINS_MAX: u32 = 3;
 #[derive(Clone)]
 pub(crate) struct Etcd {
     shared: Arc<Shared>,
+    login: Arc<Login>,
+    /// The time limit of one attempt.
+    timeout: Duration,
     /// How long a call is retried while etcd is unavailable.
     patience: Duration,
 }
@@ -40,16 +43,32 @@ struct Shared {
     members: Vec<(Target, Channel)>,
     /// The position of the member in use, modulo the number of members.
     current: AtomicUsize,
-    timeout: Duration,
+}
+
+#[derive(Default)]
+struct Login {
     user: Option<(String, String)>,
     token: Mutex<Option<AsciiMetadataValue>>,
+    /// Whether etcd has responded to a login.
+    is_done: AtomicBool,
     /// Held during a login, so that concurrent calls wait for one new token.
-    login: tokio::sync::Mutex<()>,
+    turn: tokio::sync::Mutex<()>,
 }
 
 impl Etcd {
     /// Connects to the first endpoint that responds.
     pub(crate) async fn connect(
+        endpoints: &str,
+        options: &EtcdOptions,
+        timeout: Duration,
+        command: &str,
+    ) -> Result<Etcd, Failure> {
+        let etcd = Etcd::unconnected(endpoints, options, timeout, command)?;
+        etcd.find_member().await.map(|()| etcd)
+    }
+
+    /// Reads the password and the certificates, but connects only at the first call.
+    pub(crate) fn unconnected(
         endpoints: &str,
         options: &EtcdOptions,
         timeout: Duration,
@@ -62,34 +81,49 @@ impl Etcd {
         };
         let listed = endpoints.split(',').map(str::trim).filter(|endpoint| !endpoint.is_empty());
         let targets = listed.map(|endpoint| Target::parse(endpoint, options)).collect::<Result<Vec<_>, _>>()?;
-        let mut failure = Failure::usage("no etcd endpoint was given").with_next("https://HOST:2379");
-        let etcd = Etcd::new(endpoints, targets, timeout, user);
-        for (target, _) in &etcd.shared.members {
-            match etcd.greet().await {
-                Ok(()) => {
-                    return etcd.log_in(None).await.map_err(|status| etcd.failure(&status)).map(|()| etcd.clone());
-                }
-                Err(status) => {
-                    failure = Failure::new(Code::Unavailable, format!("etcd does not respond: {}", describe(&status)))
-                        .at(target.authority())
-                        .with_next("check the address and, for https://, --etcd-ca, --etcd-cert and --etcd-key");
-                }
-            }
+        if targets.is_empty() {
+            return Err(Failure::usage("no etcd endpoint was given").with_next("https://HOST:2379"));
         }
-        Err(failure)
+        Ok(Etcd::new(endpoints, targets, timeout, Arc::new(Login { user, ..Login::default() })))
+    }
+
+    /// Changes to the first endpoint that responds, and logs in.
+    pub(super) async fn find_member(&self) -> Result<(), Failure> {
+        let mut failure = None;
+        for (target, _) in &self.shared.members {
+            let Err(status) = self.greet().await else {
+                return self.log_in(None).await.map_err(|status| self.failure(&status));
+            };
+            let cause = format!("etcd does not respond: {}", describe(&status));
+            failure = Some(Failure::new(Code::Unavailable, cause).at(target.authority()));
+        }
+        let next = "check the address and, for https://, --etcd-ca, --etcd-cert and --etcd-key";
+        Err(failure.expect("a connection has an endpoint").with_next(next))
     }
 
     /// Returns a connection to one server, without a user.
     pub(super) fn at(&self, target: Target) -> Etcd {
-        Etcd::new(&target.authority(), vec![target], self.shared.timeout, None)
+        Etcd::new(&target.authority(), vec![target], self.timeout, Arc::default())
     }
 
-    fn new(endpoints: &str, targets: Vec<Target>, timeout: Duration, user: Option<(String, String)>) -> Etcd {
+    /// Returns a connection to one member, with the same user. It renews its token by itself, because
+    /// the member may hang, or another cluster may take over its address.
+    pub(super) fn member(&self, target: Target) -> Etcd {
+        let token = self.login.token.lock().clone();
+        let is_done = AtomicBool::new(self.login.is_done.load(Ordering::Relaxed));
+        let login = Login { user: self.login.user.clone(), token: Mutex::new(token), is_done, ..Login::default() };
+        Etcd { login: Arc::new(login), ..self.at(target) }
+    }
+
+    fn new(endpoints: &str, targets: Vec<Target>, timeout: Duration, login: Arc<Login>) -> Etcd {
         let members = targets.into_iter().map(|target| (target.clone(), target.channel(timeout))).collect();
-        let (endpoints, current) = (endpoints.to_owned(), AtomicUsize::new(0));
-        let shared =
-            Shared { endpoints, members, current, timeout, user, token: Mutex::default(), login: Default::default() };
-        Etcd { shared: Arc::new(shared), patience: Duration::ZERO }
+        let shared = Shared { endpoints: endpoints.to_owned(), members, current: AtomicUsize::new(0) };
+        Etcd { shared: Arc::new(shared), login, timeout, patience: Duration::ZERO }
+    }
+
+    /// Returns a connection that changes to the next endpoint after this time without a response.
+    pub(super) fn with_timeout(&self, timeout: Duration) -> Etcd {
+        Etcd { timeout, ..self.clone() }
     }
 
     /// Returns a connection that retries each call for this long while etcd is unavailable.
@@ -103,7 +137,17 @@ impl Etcd {
 
     /// The time limit of one attempt.
     pub(super) fn timeout(&self) -> Duration {
-        self.shared.timeout
+        self.timeout
+    }
+
+    /// The endpoint in use.
+    pub(super) fn target(&self) -> &Target {
+        self.targets().next().expect("a connection has an endpoint")
+    }
+
+    /// Increases whenever the connection changes to the next endpoint.
+    pub(super) fn failovers(&self) -> usize {
+        self.shared.current.load(Ordering::Relaxed)
     }
 
     /// The endpoints, starting with the one in use.
@@ -113,9 +157,9 @@ impl Etcd {
         all.take(members.len()).map(|(target, _)| target)
     }
 
-    /// The name and the password from the command line.
+    /// The name and the password from the command line, if etcd has accepted them.
     pub(super) fn user(&self) -> Option<&(String, String)> {
-        self.shared.user.as_ref()
+        self.login.user.as_ref().filter(|_| self.login.token.lock().is_some())
     }
 
     /// Checks that the server speaks gRPC. An error that the server itself returns also proves that.
@@ -133,9 +177,11 @@ impl Etcd {
     {
         let (deadline, mut logins) = (Instant::now() + self.patience, 0);
         loop {
-            let token = self.shared.token.lock().clone();
-            let status = match self.once(method, request.clone(), token.clone()).await {
-                Err(status) if is_token_refused(status.message()) && token.is_some() && logins < LOGINS_MAX => {
+            let (token, response) = self.with_login(method, request.clone()).await;
+            let status = match response {
+                Err(status)
+                    if is_token_refused(status.message()) && self.login.user.is_some() && logins < LOGINS_MAX =>
+                {
                     logins += 1;
                     let Err(status) = self.log_in(token).await else { continue };
                     status
@@ -150,6 +196,21 @@ impl Etcd {
         }
     }
 
+    /// Without a token, etcd would take the name in the certificate for the user.
+    async fn with_login<Q, R>(&self, method: &str, request: Q) -> (Option<AsciiMetadataValue>, Result<R, Status>)
+    where
+        Q: Message + 'static,
+        R: Message + Default + 'static,
+    {
+        if !self.login.is_done.load(Ordering::Relaxed)
+            && let Err(status) = self.log_in(None).await
+        {
+            return (None, Err(status));
+        }
+        let token = self.login.token.lock().clone();
+        (token.clone(), self.once(method, request, token).await)
+    }
+
     /// Opens a stream with a new token, because etcd checks the token only when it reads a request.
     pub(super) async fn open_stream<Q, R>(
         &self,
@@ -160,9 +221,9 @@ impl Etcd {
         Q: Message + 'static,
         R: Message + Default + 'static,
     {
-        let outdated = self.shared.token.lock().clone();
+        let outdated = self.login.token.lock().clone();
         self.log_in(outdated).await?;
-        let mut request = with_token(requests, self.shared.token.lock().clone());
+        let mut request = with_token(requests, self.login.token.lock().clone());
         // A member without a leader then ends the stream instead of staying silent.
         request.metadata_mut().insert("hasleader", AsciiMetadataValue::from_static("true"));
         self.attempt(|mut grpc| async move {
@@ -174,21 +235,33 @@ impl Etcd {
 
     /// Returns the latest revision. This needs only the permission to read the range.
     pub(super) async fn revision(&self, range: &Range) -> Result<u64, Status> {
-        let request = RangeRequest { key: bounds(range).0, count_only: true, ..RangeRequest::default() };
-        let response: RangeResponse = self.call("KV/Range", request).await?;
-        Ok(response.header.map_or(0, |header| header.revision.unsigned_abs()))
+        self.header(range, 0).await.map(|header| header.revision.unsigned_abs())
+    }
+
+    /// Reads the first key of the range at a revision, or at the latest revision if it is zero.
+    pub(super) async fn header(&self, range: &Range, revision: u64) -> Result<ResponseHeader, Status> {
+        let (key, _) = bounds(range);
+        let request =
+            RangeRequest { key, revision: revision.cast_signed(), count_only: true, ..RangeRequest::default() };
+        Ok(self.call::<_, RangeResponse>("KV/Range", request).await?.header.unwrap_or_default())
     }
 
     /// Replaces the `outdated` token, unless another call has already replaced it.
     async fn log_in(&self, outdated: Option<AsciiMetadataValue>) -> Result<(), Status> {
-        let Some((name, password)) = self.shared.user.clone() else { return Ok(()) };
-        let _turn = self.shared.login.lock().await;
-        if *self.shared.token.lock() == outdated {
-            let response: AuthenticateResponse =
-                self.once("Auth/Authenticate", AuthenticateRequest { name, password }, None).await?;
-            let invalid = |_| Status::internal("the authentication token cannot be used in a request");
-            *self.shared.token.lock() = Some(response.token.parse().map_err(invalid)?);
+        let Some((name, password)) = self.login.user.clone() else { return Ok(()) };
+        let _turn = self.login.turn.lock().await;
+        if *self.login.token.lock() != outdated {
+            return Ok(());
         }
+        let login = self.once("Auth/Authenticate", AuthenticateRequest { name, password }, None).await;
+        let invalid = |_| Status::internal("the authentication token cannot be used in a request");
+        *self.login.token.lock() = match login {
+            Ok(AuthenticateResponse { token, .. }) => Some(token.parse().map_err(invalid)?),
+            // etcd's own client also ignores the user in this case.
+            Err(status) if has_no_access_control(&status) => None,
+            Err(status) => return Err(status),
+        };
+        self.login.is_done.store(true, Ordering::Relaxed);
         Ok(())
     }
 
@@ -209,11 +282,12 @@ impl Etcd {
     where
         F: Future<Output = Result<tonic::Response<T>, Status>>,
     {
-        let Shared { members, current, timeout: limit, .. } = &*self.shared;
+        let Shared { members, current, .. } = &*self.shared;
+        let limit = self.timeout;
         let position = current.load(Ordering::Relaxed);
         let grpc = Grpc::new(members[position % members.len()].1.clone()).max_decoding_message_size(usize::MAX);
         let late = |_| Err(Status::unavailable(format!("no response within {} s", limit.as_secs_f32())));
-        let response = timeout(*limit, call(grpc)).await.unwrap_or_else(late);
+        let response = timeout(limit, call(grpc)).await.unwrap_or_else(late);
         if response.as_ref().is_err_and(is_transient) {
             // A concurrent call may have moved on already.
             let _ = current.compare_exchange(position, position + 1, Ordering::Relaxed, Ordering::Relaxed);
@@ -259,6 +333,11 @@ pub(super) fn is_transient(status: &Status) -> bool {
 pub(super) fn is_denied(status: &Status) -> bool {
     matches!(status.code(), tonic::Code::Unauthenticated | tonic::Code::PermissionDenied)
         || status.message().contains("user name is empty")
+}
+
+/// Whether a login has failed because etcd has no access control.
+pub(super) fn has_no_access_control(status: &Status) -> bool {
+    status.message().contains("authentication is not enabled")
 }
 
 /// Whether a new login may help. etcd's own client also recognizes these errors by their text.

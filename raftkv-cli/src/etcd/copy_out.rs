@@ -4,7 +4,7 @@
 //! with a lease are therefore written last and in that order, one at a time within each directory.
 
 use super::compare::{Report, compare};
-use super::{Etcd, format_count, is_token, progress};
+use super::{Etcd, access, count_keys, format_count, is_token, progress};
 use crate::failure::{Code, Failure};
 use crate::output::print_stderr;
 use crate::pending_writes::Writes;
@@ -24,8 +24,8 @@ const GETS_MAX: usize = 16;
 
 /// Copies a range at one revision, then compares both sides.
 pub(crate) async fn copy_out(client: Client, etcd: Etcd, range: Range) -> Result<Report, Failure> {
-    let all = client.scan(Scan::new(range.clone()).count_only()).await?;
-    let bar = progress(count(all).await?);
+    let all = Scan::new(range.clone());
+    let bar = progress(count_keys(&client, all).await?);
     let mut pairs = client.scan(Scan::new(range.clone())).await?;
     let mut copy = CopyOut { client, etcd, writes: Writes::new(), leases: HashSet::new(), keys: 0 };
     interrupt::listen()?;
@@ -65,13 +65,14 @@ pub(crate) async fn copy_out(client: Client, etcd: Etcd, range: Range) -> Result
             pairs.revision()
         ));
     }
+    if copy.client.access_status().await?.enabled && !access::status(&copy.etcd).await?.is_enabled {
+        print_stderr(
+            "warning: this cluster has access control, but it is off in etcd, so every client of etcd has full access. \
+             Users and roles were not copied; create them in etcd, and run `etcdctl auth enable`.",
+        );
+    }
     let leases = u64::try_from(copy.leases.len()).unwrap_or(u64::MAX);
     Ok(Report { keys: copy.keys, leases, revision: pairs.revision(), differences })
-}
-
-async fn count(mut scan: client::ScanStream) -> Result<u64, Failure> {
-    while scan.next().await?.is_some() {}
-    Ok(scan.summary().map_or(0, |summary| summary.count))
 }
 
 struct CopyOut {

@@ -2,16 +2,20 @@
 
 use super::EtcdOptions;
 use crate::failure::{Code, Failure};
-use hyper::Uri;
+use bytes::Bytes;
+use http_body_util::{BodyExt, Empty, Limited};
+use hyper::client::conn::http1;
+use hyper::{Request, Uri};
 use hyper_util::rt::TokioIo;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use serde::de::DeserializeOwned;
 use std::fmt::Display;
 use std::io;
 use std::path::Path;
@@ -27,6 +31,8 @@ use x509_parser::time::ASN1Time;
 /// The interval between pings on an idle connection. etcd closes a connection that pings more often
 /// than every 5 s.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
+
+const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 
 pub(super) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
@@ -67,20 +73,46 @@ impl Target {
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
     }
 
+    pub(super) fn url(&self) -> String {
+        format!("{}://{}", if self.has_tls() { "https" } else { "http" }, self.authority())
+    }
+
+    /// Fetches a JSON document over HTTP/1.1. Returns `None` after any failure.
+    pub(super) async fn fetch<T: DeserializeOwned>(&self, path: &str, limit: Duration) -> Option<T> {
+        let request = Request::get(path).header("host", self.authority()).body(Empty::<Bytes>::new()).ok()?;
+        let fetch = async {
+            let socket = TokioIo::new(self.clone().dial(b"http/1.1").await.ok()?);
+            let (mut sender, connection) = http1::handshake(socket).await.ok()?;
+            let exchange = async move {
+                let body = Limited::new(sender.send_request(request).await.ok()?.into_body(), DOCUMENT_BYTES_MAX);
+                serde_json::from_slice(&body.collect().await.ok()?.to_bytes()).ok()
+            };
+            // The connection ends when the exchange has dropped the sender.
+            tokio::join!(exchange, connection).0
+        };
+        tokio::time::timeout(limit, fetch).await.ok()?
+    }
+
+    /// Whether the address accepts a TCP connection within this time.
+    pub(super) async fn is_listening(&self, limit: Duration) -> bool {
+        matches!(tokio::time::timeout(limit, TcpStream::connect((self.host.as_str(), self.port))).await, Ok(Ok(_)))
+    }
+
     /// Opens a connection that speaks this application protocol.
     pub(super) async fn dial(self, protocol: &[u8]) -> io::Result<Box<dyn Socket>> {
         let stream = TcpStream::connect((self.host.as_str(), self.port)).await?;
         stream.set_nodelay(true)?;
         let Some(mut tls) = self.tls else { return Ok(Box::new(stream)) };
         tls.alpn_protocols = vec![protocol.to_vec()];
+        // etcd and a node share a name, and a node fails a handshake that offers a ticket from etcd.
+        tls.resumption = Resumption::disabled();
         let name = ServerName::try_from(self.name).map_err(io::Error::other)?;
         Ok(Box::new(TlsConnector::from(Arc::new(tls)).connect(name, stream).await?))
     }
 
     /// Returns a channel that connects at its first call, and again after each failure.
     pub(super) fn channel(&self, timeout: Duration) -> Channel {
-        let scheme = if self.has_tls() { "https" } else { "http" };
-        let endpoint = Endpoint::from_shared(format!("{scheme}://{}", self.authority()));
+        let endpoint = Endpoint::from_shared(self.url());
         let endpoint = endpoint.expect("the host was parsed from a URI").connect_timeout(timeout);
         let target = self.clone();
         endpoint.http2_keep_alive_interval(PING_INTERVAL).keep_alive_while_idle(true).connect_with_connector_lazy(
@@ -99,11 +131,13 @@ fn tls_config(options: &EtcdOptions) -> Result<ClientConfig, Failure> {
         None => rustls_native_certs::load_native_certs().certs,
     };
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(trusted.iter().cloned());
+    // `webpki` needs a root even if no trusted certificate may sign, and is then not asked about chains.
+    let has_signer = trusted.iter().any(|it| client::may_sign(it));
+    roots.add_parsable_certificates(trusted.iter().filter(|it| !has_signer || client::may_sign(it)).cloned());
     let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();
     let chains = chains.map_err(|_| unusable("there is no trusted CA"))?;
     let builder = ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
-    let verifier = Arc::new(Verifier { chains, trusted });
+    let verifier = Arc::new(Verifier { chains, trusted, has_signer });
     let builder = builder.map_err(unusable)?.dangerous().with_custom_certificate_verifier(verifier);
     Ok(match options.etcd_cert.as_ref().zip(options.etcd_key.as_ref()) {
         Some((certificate, key)) => builder.with_client_cert_resolver(Arc::new(identity(certificate, key, &provider)?)),
@@ -122,6 +156,13 @@ fn identity(certificate: &Path, key: &Path, provider: &CryptoProvider) -> Result
         return Err(unusable(format!("{} is not the key of {}", key.display(), certificate.display())));
     }
     Ok(CertifiedKey::new(chain, signer).into())
+}
+
+/// Whether the client's certificate has a common name, which etcd can treat as a user.
+pub(super) fn has_common_name(certificate: &Path) -> Result<bool, Failure> {
+    let chain = read_certificates(certificate)?;
+    let (_, parsed) = X509Certificate::from_der(&chain[0]).map_err(unusable)?;
+    Ok(parsed.subject().iter_common_name().next().is_some())
 }
 
 fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
@@ -148,6 +189,7 @@ fn unusable(cause: impl Display) -> Failure {
 struct Verifier {
     chains: Arc<WebPkiServerVerifier>,
     trusted: Vec<CertificateDer<'static>>,
+    has_signer: bool,
 }
 
 impl ServerCertVerifier for Verifier {
@@ -160,6 +202,9 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         if !self.trusted.iter().any(|trusted| trusted == certificate) {
+            if !self.has_signer {
+                return Err(CertificateError::UnknownIssuer.into());
+            }
             return self.chains.verify_server_cert(certificate, intermediates, name, ocsp, now);
         }
         verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
@@ -201,7 +246,7 @@ mod tests {
 
     #[test]
     fn an_endpoint_without_a_scheme_uses_tls_only_with_certificates() {
-        let plain = EtcdOptions { etcd_ca: None, etcd_cert: None, etcd_key: None, etcd_user: None };
+        let plain = EtcdOptions::default();
         for (text, authority) in [("h:2379", "h:2379"), ("http://[::1]:1/", "[::1]:1"), ("http://h", "h:80")] {
             let target = Target::parse(text, &plain).unwrap();
             assert_eq!((&target.authority()[..], target.has_tls()), (authority, false));

@@ -5,12 +5,14 @@
 //! | `connection` | calls to etcd, with logins and retries |
 //! | `dial` | TCP and TLS |
 //! | `pairs`, `changes` | reads key-value pairs, and watches them |
+//! | `access` | reads users and roles |
 //! | `migrate` | copies keys with their revisions, and cuts over |
 //! | `copy_in` | writes etcd's keys to this cluster as new revisions, and follows etcd's changes |
 //! | `leases` | keeps the leases of `copy_in` in sync with etcd |
 //! | `copy_out` | copies keys to etcd |
 //! | `compare` | reports the differences between etcd and this cluster after such a copy |
 
+mod access;
 mod changes;
 pub(crate) mod compare;
 mod connection;
@@ -23,13 +25,16 @@ mod pairs;
 
 pub(crate) use connection::Etcd;
 
+use crate::failure::Failure;
+use crate::output::printable;
 use clap::Args;
+use client::{Client, Scan};
 use indicatif::{ProgressBar, ProgressStyle};
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 
 /// The options for connecting to etcd.
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Options for etcd")]
 pub(crate) struct EtcdOptions {
     /// Use TLS and trust this CA. Without this option, an https endpoint is verified against the
@@ -51,6 +56,19 @@ pub(crate) struct EtcdOptions {
 pub(crate) fn format_count(count: u64, what: &str) -> String {
     let plural = if count == 1 { "" } else { "s" };
     format!("{count} {what}{plural}")
+}
+
+/// Lists names from etcd, which may contain any characters.
+fn format_names(names: &[impl AsRef<str>]) -> String {
+    let names: Vec<String> = names.iter().map(|name| printable(name.as_ref().as_bytes(), 64)).collect();
+    names.join(", ")
+}
+
+/// Counts the keys of a scan in this cluster.
+async fn count_keys(client: &Client, scan: Scan) -> Result<u64, Failure> {
+    let mut scan = client.scan(scan.count_only()).await?;
+    while scan.next().await?.is_some() {}
+    Ok(scan.summary().map_or(0, |summary| summary.count))
 }
 
 /// Returns a progress bar for the given number of keys.

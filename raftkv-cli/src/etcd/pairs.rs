@@ -30,6 +30,22 @@ pub(super) fn bounds(range: &Range) -> (Bytes, Bytes) {
     (start, range.end.clone().unwrap_or(first))
 }
 
+/// Counts the keys of a range at the latest revision, and returns the count with that revision.
+pub(super) async fn count(etcd: &Etcd, range: &Range) -> Result<(u64, u64), Status> {
+    let (key, range_end) = bounds(range);
+    let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
+    let RangeResponse { header, count, .. } = etcd.call("KV/Range", request).await?;
+    Ok((count.unsigned_abs(), header.map_or(0, |header| header.revision.unsigned_abs())))
+}
+
+/// All key-value pairs from the end of the previous page up to `end`, at one revision.
+pub(super) struct Page {
+    /// `None` for the last page.
+    pub(super) end: Option<Bytes>,
+    pub(super) revision: u64,
+    pub(super) pairs: Vec<KeyValue>,
+}
+
 /// The key-value pairs of a range, in key order.
 pub(crate) struct Pairs {
     etcd: Etcd,
@@ -39,6 +55,8 @@ pub(crate) struct Pairs {
     /// The length of the prefix that limits the next page.
     prefix_bytes: usize,
     page: VecDeque<KeyValue>,
+    /// The revision of that page, until [`next_page`](Pairs::next_page) has returned the page.
+    page_revision: Option<i64>,
     is_last: bool,
     /// The revision at which the keys are read.
     pub(super) revision: i64,
@@ -57,6 +75,7 @@ impl Pairs {
             limit: FIRST_PAGE,
             prefix_bytes: 0,
             page: VecDeque::new(),
+            page_revision: None,
             is_last: false,
             revision: revision.unwrap_or(0),
             count: 0,
@@ -78,6 +97,8 @@ impl Pairs {
             ..RangeRequest::default()
         };
         let mut response: RangeResponse = self.etcd.call("KV/Range", request).await?;
+        let latest = response.header.as_ref().map_or(0, |header| header.revision);
+        self.page_revision = Some(if self.revision == 0 { latest } else { self.revision });
         self.is_last = !response.more && early_end.is_none();
         if response.count > COUNTED_KEYS_MAX {
             self.prefix_bytes += 1;
@@ -103,6 +124,18 @@ impl Pairs {
             self.load().await?;
         }
         Ok(self.page.pop_front())
+    }
+
+    /// Returns the next page, which may be empty. After an error, the call can be repeated.
+    pub(super) async fn next_page(&mut self) -> Result<Option<Page>, Status> {
+        if self.page_revision.is_none() && !self.is_last {
+            self.load().await?;
+        }
+        Ok(self.page_revision.take().map(|revision| Page {
+            end: (!self.is_last).then(|| self.next.clone()),
+            revision: revision.unsigned_abs(),
+            pairs: self.page.drain(..).collect(),
+        }))
     }
 
     /// Reads the remaining keys at the latest revision.

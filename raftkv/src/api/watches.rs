@@ -94,7 +94,7 @@ pub(crate) fn run_watch(
         }
     };
     // Keep the requester's identity, because access control may be enabled later.
-    let sender = Permissions::of(requester);
+    let sender = Permissions::lasting(requester, service.host().shared.is_guarded());
     let watch = Watch { host: host.clone(), sender, filter, from: request.from_revision, progress_interval };
     // The watch starts after every write acknowledged so far. A watch with an explicit start
     // revision does not need a leader for that.

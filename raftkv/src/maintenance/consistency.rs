@@ -210,7 +210,7 @@ async fn own_hashes(checker: &Checker, revision: u64) -> Option<(Hashes, Duratio
     let content = blocking(move || hash_content(&hashed, revision, &is_wanted)).await;
     let content = content.map_err(|cause| report_damage(cause, &checker.failures)).ok()?;
     // A copy may have started meanwhile, at this revision or at a later one.
-    let is_valid = !reader.restrictions().is_incomplete() && reader.check_not_copied(revision + 1).is_ok();
+    let is_valid = !reader.restrictions().is_incomplete() && reader.copied_revision() <= revision;
     is_valid.then(|| (Hashes { content, chained }, began.elapsed()))
 }
 

@@ -57,6 +57,7 @@ pub(super) fn node_settings(Settings { config, api, .. }: &Settings) -> wire::No
         allows_plaintext: api.insecure_allow_plaintext,
         allows_anonymous: api.insecure_allow_anonymous,
         has_etcd_metrics: api.etcd_metrics,
+        has_client_ca: config.tls.api_client_ca.is_some(),
         compacts: config.cluster.compact_revisions.is_some() || config.cluster.compact_age.is_some(),
     }
 }

@@ -13,6 +13,7 @@ mod certificates;
 mod consistency;
 mod control;
 mod health;
+mod held_leases;
 pub(crate) mod invitations;
 mod peers;
 mod records;
@@ -44,6 +45,7 @@ use std::sync::Arc;
 use storage::wal::LogReader;
 use storage::wal::LogStore;
 use storage::wal::disk::Disk;
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use transport::proto::admin::{self as wire, request::Kind};
 use transport::proto::client::ErrorCode;
@@ -66,6 +68,8 @@ pub(crate) struct Maintenance {
     /// A warning for each insecure setting.
     warnings: Vec<String>,
     settings: NodeSettings,
+    /// Notified after each request of `control.proto`.
+    has_controlled: Arc<Notify>,
 }
 
 impl Maintenance {
@@ -123,6 +127,7 @@ impl Maintenance {
             disk: recovered.disk.clone(),
             warnings: settings.api.warnings(),
             settings: control::node_settings(settings),
+            has_controlled: Arc::default(),
             peers,
             caller,
         }
@@ -140,6 +145,7 @@ impl Maintenance {
         tasks.spawn(consistency::watch_chained_hashes(self.checker.clone()));
         tasks.spawn(backups::remove_abandoned(self.downloads.clone()));
         tasks.spawn(invitations::promote_learners(self.invitations.clone()));
+        tasks.spawn(held_leases::release_when_etcd_stops(self.caller.clone(), self.has_controlled.clone()));
         tasks.spawn(record_refusals(Marker::refused(self.disk.clone()), links.reception()));
         let (members, freshness) = (self.peers.members.clone(), self.service().host().freshness.clone());
         let note = MovesNote::new(self.disk.clone());
@@ -197,7 +203,9 @@ impl Maintenance {
 
     /// Handles a request about alarms or the migration from etcd.
     pub(crate) async fn control(self: Arc<Self>, client: Identity, request: Bytes) -> Result<Bytes, Refused> {
-        control::answer(self.service(), self.settings, &client, request).await.map(Bytes::from)
+        let reply = control::answer(self.service(), self.settings, &client, request).await?;
+        self.has_controlled.notify_one();
+        Ok(reply.into())
     }
 
     pub(crate) fn downloads(&self) -> Arc<Downloads> {

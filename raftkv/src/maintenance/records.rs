@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use transport::proto::admin::{audit_request, request::Kind};
-use transport::proto::control::{request::Kind as Control, step};
+use transport::proto::control::{cut_over, request::Kind as Control, step};
 
 /// Returns the name of the action, and its details if it is logged whatever its outcome is.
 pub(super) fn of_admin(request: Option<&Kind>) -> (&'static str, Option<Value>) {
@@ -25,6 +25,23 @@ pub(super) fn of_control(request: &Control) -> (&'static str, Option<Value>) {
         Control::Revoke(revocation) => ("revoke_certificates", Some(json!({ "subject": revocation.subject }))),
         Control::Claim(_) => ("start_migration", Some(json!({}))),
         Control::Step(it) if matches!(it.kind, Some(step::Kind::Finish(_))) => ("finish_migration", Some(json!({}))),
-        Control::Step(_) | Control::Settings(_) | Control::Show(_) => ("maintain", None),
+        Control::CutOver(request) => {
+            let mut details = json!({ "attempt": request.attempt });
+            let action = match request.kind {
+                Some(cut_over::Kind::Begin(_)) => "begin_cut_over",
+                Some(cut_over::Kind::Abandon(_)) => "abandon_cut_over",
+                Some(cut_over::Kind::Open(accepts_loss)) => {
+                    details["accepts_data_loss"] = accepts_loss.into();
+                    "finish_migration"
+                }
+                Some(cut_over::Kind::Seal(_) | cut_over::Kind::ReleaseLeases(_)) | None => return ("maintain", None),
+            };
+            (action, Some(details))
+        }
+        Control::Step(_)
+        | Control::Settings(_)
+        | Control::Show(_)
+        | Control::ChangeNotes(_)
+        | Control::ShowNotes(_) => ("maintain", None),
     }
 }

@@ -6,32 +6,52 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
-use storage::state::MigrationPhase;
+use storage::state::{CutOver, CutOverStage, MigrationPhase};
 use tokio::net::TcpListener;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-/// Writes pause for up to this long after etcd has released its port.
+/// How often the state is checked during a migration.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The same while etcd is about to stop. Its port refuses connections for up to this long.
+const QUICK_POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// How long the port is kept for a cut-over that does not open the cluster.
+const RESERVED_TIME_MAX: Duration = Duration::from_secs(3);
 
-/// Binds the address once a migration has finished and the address is free. Binding it earlier could
-/// keep etcd from restarting while it is still in use.
+/// Returns a listener once a migration has finished and the address is free. Holding the address
+/// earlier could keep etcd from restarting while it is still in use.
+///
+/// The exception is the moment between stopping etcd and opening the cluster. The address is then
+/// bound as soon as it is free, so that connections wait in the backlog. After a refused connection,
+/// gRPC clients pause for a second, and Patroni demotes its primary.
 pub(super) async fn bind_after_migration(host: Arc<ServerHost>, address: SocketAddr) -> TcpListener {
-    while host.shared.reader().restrictions().phase() != Some(MigrationPhase::Finished) {
-        sleep(POLL_INTERVAL).await;
-    }
+    let mut reserved: Option<(TcpListener, Instant)> = None;
+    let mut reserved_attempt = 0;
     let mut reported = None;
     loop {
-        match bind(address).await {
-            Ok(listener) => {
-                tracing::info!(%address, "the migration has finished, so this node also serves etcd's address");
-                return listener;
+        let restrictions = host.shared.reader().restrictions();
+        let CutOver { stage, attempt, .. } = restrictions.cut_over;
+        let may_reserve = stage == CutOverStage::Sealed && attempt != reserved_attempt;
+        if restrictions.phase() == Some(MigrationPhase::Finished) {
+            let bound = if let Some((listener, _)) = reserved.take() { Ok(listener) } else { bind(address).await };
+            match bound {
+                Ok(listener) => {
+                    tracing::info!(%address, "the migration has finished, so this node also serves etcd's address");
+                    return listener;
+                }
+                Err(error) if reported.replace(error.kind()) != Some(error.kind()) => {
+                    tracing::warn!(%address, %error, "cannot bind api.listen_after_migration yet; stop etcd if it is still running");
+                }
+                Err(_) => {}
             }
-            Err(error) if reported.replace(error.kind()) != Some(error.kind()) => {
-                tracing::warn!(%address, %error, "cannot bind api.listen_after_migration yet; stop etcd if it is still running");
-            }
-            Err(_) => {}
+        } else if may_reserve && let Ok(listener) = bind(address).await {
+            reserved = Some((listener, Instant::now()));
+            reserved_attempt = attempt;
+        } else {
+            reserved.take_if(|(_, since)| stage != CutOverStage::Sealed || since.elapsed() > RESERVED_TIME_MAX);
         }
-        sleep(POLL_INTERVAL).await;
+        let is_urgent =
+            stage == CutOverStage::Begun || may_reserve || reserved.is_some() || restrictions.holds_leases();
+        sleep(if is_urgent { QUICK_POLL_INTERVAL } else { POLL_INTERVAL }).await;
     }
 }
 

@@ -7,19 +7,22 @@ use prost::Message;
 use replica::driver::{Input, WriteOutcome, WriteRefusal, WriteRequest};
 use replica::requests::{ReadLevel, Refused, control_reply, error, write_refused};
 use replica::service::{Service, ServiceHost};
-use storage::state::CommandOutcome;
+use storage::state::{CommandOutcome, StateReader};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 use transport::AdminError;
 use transport::proto::client::ErrorCode;
 use transport::proto::control::{self as wire, request::Kind};
+use xxhash_rust::xxh3::xxh3_64;
 
 /// Executes a request on this node, which must be the leader unless the request only reads.
 pub(crate) async fn execute(service: &Service<ServerHost>, request: &Kind) -> Result<wire::Reply, Refused> {
     let host = service.host();
     let Some(command) = service.limits().control(request)? else {
         readable(service, ReadLevel::Linearizable, None).await?;
-        return Ok(control_reply(&host.shared.reader(), true, 0));
+        let reader = host.shared.reader();
+        let reply = control_reply(&reader, true, 0);
+        return Ok(if matches!(request, Kind::ShowNotes(_)) { with_notes(reply, &reader) } else { reply });
     };
     let (sender, result) = oneshot::channel();
     // The client may have disconnected.
@@ -35,6 +38,17 @@ pub(crate) async fn execute(service: &Service<ServerHost>, request: &Kind) -> Re
         }
         Err(refusal) => Err(write_refused(&refusal, &host.members.view().members)),
     }
+}
+
+fn with_notes(mut reply: wire::Reply, reader: &StateReader) -> wire::Reply {
+    for (name, value) in reader.restrictions().notes.iter() {
+        reply.notes.insert(String::from_utf8_lossy(name).into_owned(), value.clone());
+    }
+    // Each stored hash has a random salt, which the ID does not reveal.
+    for (name, user) in reader.access().users() {
+        reply.password_ids.extend(user.password.as_ref().map(|hash| (name.to_owned(), xxh3_64(hash.as_bytes()))));
+    }
+    reply
 }
 
 /// Executes a request on the leader, and retries while there is no leader.

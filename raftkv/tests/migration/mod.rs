@@ -1,6 +1,10 @@
 //! Tests the migration of keys and leases from and to a running etcd. A second raftkv cluster plays
 //! the role of etcd, because its members serve etcd's API.
 
+mod access;
+mod cut_over;
+mod history;
+mod plain_etcd;
 mod real_etcd;
 mod revisions;
 

@@ -168,6 +168,9 @@ async fn users_move_over_and_the_fence_stops_deletes_and_the_expiry_of_leases() 
         let mut command = Command::new(tool("etcd", "etcdctl"));
         command.arg(format!("--endpoints={}", cluster.nodes[0].config.node.listen_api.unwrap()));
         command.arg("--cacert").arg(cluster.out().join("admin/ca.crt")).arg("--user=ann:hers");
+        // etcd has required a certificate in addition to the password.
+        command.arg("--cert").arg(cluster.out().join("admin/client.crt"));
+        command.arg("--key").arg(cluster.out().join("admin/client.key"));
         command.args(line.split(' ')).output().unwrap()
     };
     assert_says(&as_ann("get app/key -w json"), 0, &[r#""create_revision":3,"mod_revision":4,"version":2"#]);

@@ -14,10 +14,11 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use raftkv::config::FILE_NAME;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
+use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::process::{Child, Output, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -68,7 +69,7 @@ fn write_until_refused(client: Client, name: usize) -> JoinHandle<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_migration_keeps_all_metadata_and_old_watchers_learn_that_they_must_list_again() {
+async fn without_history_all_metadata_is_kept_and_old_watchers_learn_that_they_must_list_again() {
     let (etcd, cluster) = (Cluster::start(1).await, Cluster::start(1).await);
     let (there, here) = (etcd.client(), cluster.client());
     for id in [4_711, 4_712] {
@@ -82,7 +83,8 @@ async fn a_migration_keeps_all_metadata_and_old_watchers_learn_that_they_must_li
 
     assert_says(&migrate(&cluster, &["--dry-run"], &etcd), 0, &["4 keys", "2 leases fit", "this cluster is empty"]);
     assert_eq!(here.get("x").await.unwrap().revision, 1);
-    assert_says(&migrate(&cluster, &[], &etcd), 0, &[&format!("migrated revision {revision} with 2 leases")]);
+    let migrated = migrate(&cluster, &["--history-revisions", "0"], &etcd);
+    assert_says(&migrated, 0, &[&format!("migrated revision {revision} with 2 leases")]);
     assert_eq!(everything(&cluster), everything(&etcd));
     assert_eq!(here.show_lease(4_712, false).await.unwrap().0.ttl, Duration::from_secs(600));
 
@@ -98,8 +100,8 @@ async fn a_migration_keeps_all_metadata_and_old_watchers_learn_that_they_must_li
     first_event(Watch::key("lock/z"), waiting + 1).await.expect("a candidate keeps waiting for its predecessor");
     for (watch, from) in [
         (Watch::key("lock/z"), waiting),
-        (Watch::key("gone"), revision),
-        (Watch::range(Range::prefix("lock/")), revision),
+        (Watch::key("gone"), revision - 1),
+        (Watch::range(Range::prefix("lock/")), revision - 1),
     ] {
         assert!(matches!(first_event(watch, from).await, Err(Error::CompactedRevision { .. })));
     }
@@ -163,21 +165,14 @@ async fn an_interrupted_cut_over_can_be_undone_or_finished_and_only_then_is_the_
 
     assert_says(&migrate(&cluster, &[], &etcd), 8, &["etcd requires a client certificate"]);
     let cut_over = |command| migrate(&cluster, &["--allow-open", "--cut-over", "--stop-etcd", command], &etcd);
-    assert_says(&cut_over("exit 3"), 1, &["--stop-etcd has failed", "etcd is still fenced"]);
-    let disarm = AlarmRequest {
-        action: AlarmAction::Deactivate.into(),
-        member_id: 0x7261_6674_6b76,
-        alarm: AlarmType::Corrupt.into(),
-    };
-    MaintenanceClient::new(grpc(&etcd, &etcd.nodes[0], true).await).alarm(disarm).await.unwrap();
+    assert_says(&cut_over("exit 3"), 1, &["--stop-etcd has failed", "etcd accepts writes again"]);
     etcd.client().put(("k", "2")).await.unwrap();
     let of_etcd = TcpListener::bind(&address).unwrap();
 
     // This command is killed while etcd is fenced.
     assert_eq!(cut_over("kill -KILL $PPID").status.code(), None);
     assert!(matches!(etcd.client().delete(Delete::key("k")).await, Err(Error::Corrupt { .. })));
-    let failed = cut_over("false");
-    assert_says(&failed, 1, &["an earlier cut-over has fenced etcd", "etcd is still fenced"]);
+    assert_says(&migrate(&cluster, &["--allow-open", "--follow"], &etcd), 8, &["an earlier cut-over has fenced etcd"]);
     assert_says(&cluster.cli(&["migrate", "--finish"]), 0, &["open at revision 3"]);
     assert_eq!(cluster.client().put(("k", "3")).await.unwrap().revision, 4);
     cluster.nodes[0].logs("stop etcd if it is still running").await;
@@ -186,18 +181,17 @@ async fn an_interrupted_cut_over_can_be_undone_or_finished_and_only_then_is_the_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_fence_is_lifted_if_the_last_changes_cannot_be_copied() {
+async fn the_fence_is_lifted_only_after_the_cluster_has_recorded_that_the_attempt_is_abandoned() {
     let (etcd, cluster) = (Cluster::start(1).await, Cluster::start(1).await);
     etcd.client().put(("k", "v")).await.unwrap();
-    // This proxy stops the new cluster just before it forwards the request that fences etcd.
+    // This proxy stops the new cluster when the command tests the fence.
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = listener.local_addr().unwrap().to_string();
     let (channel, node) =
         (grpc(&etcd, &etcd.nodes[0], true).await, Pid::from_child(cluster.nodes[0].child.as_ref().unwrap()));
-    let alarms = Arc::new(AtomicU32::new(0));
+    let has_stopped = Arc::new(AtomicBool::new(false));
     let proxy = service_fn(move |request: hyper::Request<Incoming>| {
-        // The first call lists the alarms.
-        if request.uri().path().ends_with("/Alarm") && alarms.fetch_add(1, Ordering::Relaxed) == 1 {
+        if request.uri().path().ends_with("/DeleteRange") && !has_stopped.swap(true, Ordering::Relaxed) {
             kill_process(node, Signal::STOP).unwrap();
         }
         channel.clone().oneshot(request.map(tonic::body::Body::new))
@@ -209,8 +203,16 @@ async fn the_fence_is_lifted_if_the_last_changes_cannot_be_copied() {
             );
         }
     });
-    let failed = tokio::task::block_in_place(|| cluster.cli(&["migrate", "--cut-over", "--from-etcd", &endpoint]));
-    assert_says(&failed, 5, &["fencing etcd", "etcd accepts writes again"]);
+    let mut command = cluster.cli_at(&cluster.endpoints());
+    command.args(["migrate", "--cut-over", "--from-etcd", &endpoint]).stderr(Stdio::piped());
+    let mut child = command.spawn().unwrap();
+    let mut lines = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
+    let mut says = |words| tokio::task::block_in_place(|| lines.any(|line| line.contains(words)));
+    assert!(says("abandoning the attempt"));
+    assert!(matches!(etcd.client().delete(Delete::key("k")).await, Err(Error::Corrupt { .. })));
+    kill_process(node, Signal::CONT).unwrap();
+    assert!(says("etcd accepts writes again"));
+    assert_eq!(child.wait().unwrap().code(), Some(5));
     etcd.client().put(("k", "later")).await.unwrap();
 }
 
@@ -259,12 +261,12 @@ async fn the_preflight_check_names_what_does_not_fit_and_changes_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_of_an_older_format_prevents_the_migration_until_it_is_upgraded() {
     let (etcd, mut cluster) = (Cluster::start(1).await, Cluster::provision(3));
-    cluster.nodes[2].set("node", "format_max", 5);
+    cluster.nodes[2].set("node", "format_max", 6);
     cluster.start_all().await;
     etcd.client().put(("k", "v")).await.unwrap();
     assert_says(&migrate(&cluster, &[], &etcd), 8, &["n3", "upgrade it"]);
     cluster.nodes[2].stop();
-    cluster.nodes[2].set("node", "format_max", 6);
+    cluster.nodes[2].set("node", "format_max", 7);
     cluster.nodes[2].start();
     assert_says(&migrate(&cluster, &[], &etcd), 0, &["migrated revision 2"]);
 }

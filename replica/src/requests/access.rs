@@ -11,6 +11,7 @@
 use super::{QueryError, Refused, RequestLimits, error, range_of};
 use crate::access::Permissions;
 use protocol::Response;
+use protocol::access_limits::{BYTES_MAX, NAME_BYTES_MAX, ROLE_PERMISSIONS_MAX, ROW_BYTES, USER_ROLES_MAX};
 use protocol::proto::client as wire;
 use std::collections::BTreeSet;
 use storage::command::{AccessChange, AccessRow, Permission, Role, User};
@@ -18,17 +19,6 @@ use storage::state::{Access, Engine, ROOT, StateReader};
 use wire::access_change_request::Change;
 use wire::access_show_request::What;
 use wire::{AccessRefusal, ErrorCode};
-
-/// The longest name of a user or role, in bytes.
-const NAME_BYTES_MAX: usize = 256;
-/// The most bytes of all users and roles. They are in memory, and copied at each change.
-const BYTES_MAX: usize = 16 << 20;
-/// The size that is counted for a user or role in addition to its names and keys.
-const ROW_BYTES: usize = 1 << 10;
-/// The most roles of one user.
-const USER_ROLES_MAX: usize = 64;
-/// The most permissions of one role.
-const ROLE_PERMISSIONS_MAX: usize = 1_000;
 
 /// Why a request did not change any users or roles.
 #[derive(Debug)]

@@ -70,7 +70,7 @@ pub fn skip_copied_history<E: Engine>(
     reader: &StateReader<E>,
 ) -> Result<u64, ReadError> {
     let range = KeyRange { start: &filter.range.start, end: filter.range.end.as_deref() };
-    let copied = reader.restrictions().migration.as_ref().map_or(0, |migration| migration.copied_revision);
+    let copied = reader.copied_revision();
     let Some(key) = range.single_key().filter(|_| from <= copied && reader.compacted_revision() == copied) else {
         return Ok(from);
     };

@@ -1,4 +1,4 @@
-//! The commands of format 6, with which an administrator raises alarms, revokes certificates and
+//! The commands of formats 6 and 7, with which an administrator raises alarms, revokes certificates and
 //! migrates from etcd (`docs/decisions/0022-migration.md`).
 //!
 //! They are separate from [`Command`](super::Command), because programs may match on all variants
@@ -8,6 +8,7 @@
 use super::decode::Reader;
 use super::encode::{length_u32, put_bytes};
 use super::{DecodeError, InvalidCommand, UnknownFeature};
+use crate::format::{FORMAT_WITH_CONTROL, FORMAT_WITH_CUT_OVER};
 use bytes::{BufMut, BytesMut};
 
 pub(super) const KIND_CONTROL: u8 = 14;
@@ -21,6 +22,14 @@ const REPLAY: u8 = 6;
 const UPDATE_LEASES: u8 = 7;
 const FINISH: u8 = 8;
 const REVOKE: u8 = 9;
+const REPLAY_IN_COPY: u8 = 10;
+const COPY_CHANGES: u8 = 11;
+const CHANGE_NOTES: u8 = 12;
+const BEGIN: u8 = 13;
+const SEAL: u8 = 14;
+const ABANDON: u8 = 15;
+const OPEN: u8 = 16;
+const RELEASE_LEASES: u8 = 17;
 
 /// A command of an administrator.
 ///
@@ -34,6 +43,7 @@ pub enum ControlCommand<'a> {
     /// Disarms an alarm, if it is active.
     DisarmAlarm(Alarm),
     /// Starts a migration into an empty state, or takes over the unfinished migration from `source`.
+    /// That abandons a cut-over that has begun, and fails if the cut-over is sealed.
     Claim {
         /// Identifies the etcd cluster and the prefix that is migrated.
         source: u64,
@@ -56,6 +66,44 @@ pub enum ControlCommand<'a> {
         /// In seconds since 1970. The subject keeps its latest time.
         time: u64,
     },
+    /// Advances the cut-over of the migration.
+    CutOver {
+        /// The number of the attempt, starting at one.
+        attempt: u64,
+        /// What to record.
+        step: CutOverStep,
+    },
+    /// Sets notes of an unfinished migration, each given by its name and its value. An empty value
+    /// removes a note. The state machine does not interpret notes.
+    ChangeNotes(Vec<(&'a [u8], &'a [u8])>),
+}
+
+/// One step of an attempt to cut over. [`CutOverStage`](crate::state::CutOverStage) shows their order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CutOverStep {
+    /// Begins the next attempt. Its owner may fence etcd afterwards.
+    Begin {
+        /// The process that has claimed the migration.
+        owner: u64,
+    },
+    /// Records that this revision is etcd's last revision behind the fence, and that it was copied.
+    Seal {
+        /// The revision, which must be the latest revision of the state.
+        revision: u64,
+    },
+    /// Records that this attempt will never open the state. Its fence may be lifted afterwards.
+    Abandon {
+        /// Whether a sealed attempt is abandoned too.
+        even_if_sealed: bool,
+    },
+    /// Accepts the writes of clients from now on, and keeps the copied leases from expiring.
+    Open {
+        /// Whether to open although the attempt is not sealed.
+        accepts_loss: bool,
+    },
+    /// Records that etcd has stopped, and restarts the copied leases at their full time to live.
+    ReleaseLeases,
 }
 
 /// An alarm of etcd's API.
@@ -115,6 +163,22 @@ pub enum MigrationStep<'a> {
         /// The leases to create first.
         leases: CopiedLeases,
     },
+    /// Like [`Replay`](MigrationStep::Replay), for the keys that an incomplete copy already has. The
+    /// copy continues at the new revision, so it can keep ahead of etcd's compaction.
+    ReplayInCopy {
+        /// The changes in order, all of which must precede the next key to copy.
+        changes: Vec<CopiedPair<'a>>,
+        /// The revision after the step.
+        through: u64,
+        /// The leases to create first.
+        leases: CopiedLeases,
+    },
+    /// Records the changes of the revision at which the keys were copied, so that a watch can start at
+    /// that revision. It must directly follow the copy.
+    CopyChanges {
+        /// The changes in order. Their values are not needed.
+        changes: Vec<CopiedPair<'a>>,
+    },
     /// Creates and removes leases without changing any key.
     UpdateLeases {
         /// The leases to create.
@@ -122,7 +186,8 @@ pub enum MigrationStep<'a> {
         /// The leases to remove. A lease that still has keys stays.
         removed: Vec<u64>,
     },
-    /// Renews all leases, and accepts the writes of clients from now on.
+    /// Renews all leases, and accepts the writes of clients from now on. It fails once a cut-over has
+    /// begun.
     Finish,
 }
 
@@ -156,7 +221,20 @@ pub struct CopiedLeases {
 impl ControlCommand<'_> {
     /// Whether the command adds data.
     pub(super) fn is_growth(&self) -> bool {
-        matches!(self, ControlCommand::Step { step: MigrationStep::Copy { .. } | MigrationStep::Replay { .. }, .. })
+        matches!(self, ControlCommand::Step { step, .. } if [COPY, REPLAY, REPLAY_IN_COPY].contains(&step.kind()))
+    }
+
+    /// The first format that has the command.
+    pub(super) fn format(&self) -> u32 {
+        match self {
+            ControlCommand::CutOver { .. } | ControlCommand::ChangeNotes(_) => FORMAT_WITH_CUT_OVER,
+            ControlCommand::Step { step, .. } if step.kind() > REVOKE => FORMAT_WITH_CUT_OVER,
+            ControlCommand::RaiseAlarm(_)
+            | ControlCommand::DisarmAlarm(_)
+            | ControlCommand::Claim { .. }
+            | ControlCommand::Step { .. }
+            | ControlCommand::Revoke { .. } => FORMAT_WITH_CONTROL,
+        }
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
@@ -176,6 +254,21 @@ impl ControlCommand<'_> {
                 start(REVOKE, [*time, 0]);
                 put_bytes(out, subject);
             }
+            ControlCommand::CutOver { attempt, step } => match *step {
+                CutOverStep::Begin { owner } => start(BEGIN, [*attempt, owner]),
+                CutOverStep::Seal { revision } => start(SEAL, [*attempt, revision]),
+                CutOverStep::Abandon { even_if_sealed } => start(ABANDON, [*attempt, even_if_sealed.into()]),
+                CutOverStep::Open { accepts_loss } => start(OPEN, [*attempt, accepts_loss.into()]),
+                CutOverStep::ReleaseLeases => start(RELEASE_LEASES, [*attempt, 0]),
+            },
+            ControlCommand::ChangeNotes(notes) => {
+                start(CHANGE_NOTES, [0, 0]);
+                out.put_u32(length_u32(notes.len()));
+                for (name, value) in notes {
+                    put_bytes(out, name);
+                    put_bytes(out, value);
+                }
+            }
         }
     }
 }
@@ -186,6 +279,8 @@ impl MigrationStep<'_> {
             MigrationStep::StartCopy { .. } => START_COPY,
             MigrationStep::Copy { .. } => COPY,
             MigrationStep::Replay { .. } => REPLAY,
+            MigrationStep::ReplayInCopy { .. } => REPLAY_IN_COPY,
+            MigrationStep::CopyChanges { .. } => COPY_CHANGES,
             MigrationStep::UpdateLeases { .. } => UPDATE_LEASES,
             MigrationStep::Finish => FINISH,
         }
@@ -200,7 +295,9 @@ impl MigrationStep<'_> {
                 put_pairs(out, pairs);
                 put_leases(out, leases);
             }
-            MigrationStep::Replay { changes, through, leases } => {
+            MigrationStep::CopyChanges { changes } => put_pairs(out, changes),
+            MigrationStep::Replay { changes, through, leases }
+            | MigrationStep::ReplayInCopy { changes, through, leases } => {
                 put_pairs(out, changes);
                 out.put_u64(*through);
                 put_leases(out, leases);
@@ -245,11 +342,21 @@ pub(super) fn decode_control<'a>(reader: &mut Reader<'a>) -> Result<ControlComma
         let kind = i32::try_from(second).ok().and_then(AlarmKind::from_number);
         kind.map(|kind| Alarm { member: first, kind }).ok_or(unknown)
     };
+    let cut_over = |step| Ok(ControlCommand::CutOver { attempt: first, step });
     let step = match kind {
         RAISE_ALARM => return Ok(ControlCommand::RaiseAlarm(alarm()?)),
         DISARM_ALARM => return Ok(ControlCommand::DisarmAlarm(alarm()?)),
         CLAIM => return Ok(ControlCommand::Claim { owner: first, source: second }),
         REVOKE if second == 0 => return Ok(ControlCommand::Revoke { time: first, subject: reader.prefixed()? }),
+        BEGIN => return cut_over(CutOverStep::Begin { owner: second }),
+        SEAL => return cut_over(CutOverStep::Seal { revision: second }),
+        ABANDON if second <= 1 => return cut_over(CutOverStep::Abandon { even_if_sealed: second == 1 }),
+        OPEN if second <= 1 => return cut_over(CutOverStep::Open { accepts_loss: second == 1 }),
+        RELEASE_LEASES if second == 0 => return cut_over(CutOverStep::ReleaseLeases),
+        CHANGE_NOTES if (first, second) == (0, 0) => {
+            let notes = decode_list(reader, |reader| Ok((reader.prefixed()?, reader.prefixed()?)))?;
+            return Ok(ControlCommand::ChangeNotes(notes));
+        }
         START_COPY => MigrationStep::StartCopy { revision: reader.u64()? },
         COPY => MigrationStep::Copy {
             end: Some(reader.prefixed()?).filter(|end| !end.is_empty()),
@@ -261,6 +368,12 @@ pub(super) fn decode_control<'a>(reader: &mut Reader<'a>) -> Result<ControlComma
             through: reader.u64()?,
             leases: decode_leases(reader)?,
         },
+        REPLAY_IN_COPY => MigrationStep::ReplayInCopy {
+            changes: decode_list(reader, decode_pair)?,
+            through: reader.u64()?,
+            leases: decode_leases(reader)?,
+        },
+        COPY_CHANGES => MigrationStep::CopyChanges { changes: decode_list(reader, decode_pair)? },
         UPDATE_LEASES => {
             MigrationStep::UpdateLeases { leases: decode_leases(reader)?, removed: decode_list(reader, Reader::u64)? }
         }

@@ -87,7 +87,7 @@ impl EncodedCommand {
         EncodedCommand {
             bytes: out.freeze(),
             session: None,
-            format: crate::format::FORMAT_WITH_CONTROL,
+            format: command.format(),
             // This keeps two such commands out of the same entry.
             values_in_memory: super::VALUES_IN_MEMORY_MAX,
             work_kind: WorkKind::KnownCost,

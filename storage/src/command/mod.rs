@@ -36,7 +36,7 @@ mod transaction;
 
 pub use access::{AccessChange, AccessRow, Permission, Role, User};
 #[doc(hidden)]
-pub use control::{Alarm, AlarmKind, ControlCommand, CopiedLeases, CopiedPair, MigrationStep};
+pub use control::{Alarm, AlarmKind, ControlCommand, CopiedLeases, CopiedPair, CutOverStep, MigrationStep};
 #[doc(hidden)]
 pub use decode::AnyItem;
 pub use decode::BatchDecoder;

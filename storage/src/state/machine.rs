@@ -327,6 +327,7 @@ impl<E: Engine> StateMachine<E> {
         audit.extend(progress, &entries[..outcomes.len() - outcomes_before], attestation, run.batch());
         // Publish before the write: a reader that sees the written rows must be checked against the
         // permissions that apply to them.
+        reader.publish_notes(run.restrictions());
         reader.publish_access(run.access());
         *cluster_meta = run.cluster_meta();
         // Readers must learn of a migration before its keys are written, but may learn of its

@@ -81,9 +81,10 @@ pub use reclaim::{Reclaimed, Reclaimer};
 pub use restore::{NewStart, Summary};
 pub use store::{IncomingState, StateStore, StoreError};
 pub use tables::access::{Access, Denied, OWN_KEYS, ROOT, Right};
+#[doc(hidden)]
+pub use tables::cut_over::{CutOver, CutOverStage};
 pub use tables::layout::{KeyValue, LayoutError};
 pub use tables::lease::LeaseStatus;
-#[doc(hidden)]
 pub use tables::restrictions::{Migration, MigrationPhase, Restrictions};
 pub use work::{Tally, Work};
 

@@ -1,10 +1,10 @@
-//! The commands of format 6: the migration from etcd, alarms, and revocations.
+//! The commands of formats 6 and 7: the migration from etcd, alarms, and revocations.
 
 use super::support::{NO_LIMITS, apply_in_runs, batch_entry, in_session, open, plain};
 use raft::Entry;
 use raftkv_storage::command::{
-    Alarm, AlarmKind, Command, ControlCommand, CopiedLeases, CopiedPair, EncodedCommand, KeyRange, LeaseLimits,
-    MigrationStep, Operation, Put, RangeRead, Transaction,
+    Alarm, AlarmKind, Command, ControlCommand, CopiedLeases, CopiedPair, CutOverStep, EncodedCommand, KeyRange,
+    LeaseLimits, MigrationStep, Operation, Put, RangeRead, Transaction,
 };
 use raftkv_storage::state::{
     ChangePosition, CommandOutcome, Interest, MemoryEngine, MigrationPhase, PartBounds, ReadError, ScanOptions,
@@ -65,6 +65,10 @@ impl Logged {
     fn replay(&mut self, changes: &[CopiedPair<'_>], through: u64) -> u64 {
         assert!(self.step(MigrationStep::Replay { changes: changes.to_vec(), through, leases: leases() }));
         self.machine.revision()
+    }
+
+    fn cut_over(&mut self, attempt: u64, step: CutOverStep) -> bool {
+        self.control(&ControlCommand::CutOver { attempt, step })
     }
 
     fn is_refused(&mut self, command: Command<'_>) -> bool {
@@ -242,6 +246,81 @@ fn leases_expire_only_a_full_time_to_live_after_the_migration() {
     state.time_ms = 65_000;
     state.apply(plain(EXPIRE));
     state.assert_holds(&[]);
+}
+
+#[test]
+fn a_copy_advances_with_the_changes_of_the_keys_that_it_has() {
+    let mut state = Logged::copying(10);
+    assert!(state.copy(Some("m"), &[pair("a", 5, 5, 1), leased(pair("b", 6, 6, 1))]));
+    let advance = |changes: &[CopiedPair<'static>]| MigrationStep::ReplayInCopy {
+        changes: changes.to_vec(),
+        through: 20,
+        leases: leases(),
+    };
+    assert!(!state.step(advance(&[pair("m", 12, 12, 1)])), "this key comes with a later page");
+    assert!(state.step(advance(&[pair("a", 5, 12, 2), deletion("b", 15), pair("c", 15, 15, 1)])));
+    state.restart();
+    assert!(state.copy(None, &[leased(pair("x", 3, 19, 4))]));
+    state.assert_holds(&[pair("a", 5, 12, 2), pair("c", 15, 15, 1), leased(pair("x", 3, 19, 4))]);
+    assert_eq!(state.machine.reader().get(b"x", Some(19)), Err(ReadError::Compacted { requested: 19, compacted: 20 }));
+    assert!(!state.step(advance(&[])), "the copy is complete");
+    state.assert_is_deterministic();
+}
+
+#[test]
+fn a_watch_can_start_at_the_copied_revision_once_its_changes_are_copied() {
+    let mut state = Logged::copying(10);
+    assert!(state.copy(None, &[pair("a", 5, 10, 2), pair("b", 6, 6, 1)]));
+    let listing = |changes: &[CopiedPair<'static>]| MigrationStep::CopyChanges { changes: changes.to_vec() };
+    for wrong in [deletion("a", 10), pair("a", 5, 10, 3), pair("b", 6, 6, 1), pair("c", 10, 10, 1)] {
+        assert!(!state.step(listing(&[wrong])), "{wrong:?}");
+    }
+    assert!(state.step(listing(&[deletion("z", 10), pair("a", 5, 10, 2)])));
+    assert!(!state.step(listing(&[])), "the changes are listed only once");
+    state.replay(&[pair("a", 5, 11, 3)], 11);
+    state.restart();
+    let (reader, bounds) = (state.machine.reader(), PartBounds { bytes: 1 << 20, revision_bytes: 1 << 20 });
+    let changes =
+        |from| reader.recent_changes(ChangePosition::start_of(from), 11, bounds, &mut |_, _| Interest::WithPrevious);
+    let found = changes(10).unwrap().changes;
+    let found = found.iter().map(|it| (&it.key[..], it.value.as_ref().map(|kv| kv.version), it.previous.is_some()));
+    assert_eq!(found.collect::<Vec<_>>(), [(&b"z"[..], None, false), (b"a", Some(2), false), (b"a", Some(3), true)]);
+    assert_eq!(changes(9), Err(ReadError::Compacted { requested: 9, compacted: 10 }));
+    state.assert_is_deterministic();
+}
+
+#[test]
+fn a_cut_over_and_its_notes_survive_restarts_and_hold_only_the_copied_leases() {
+    let mut state = Logged::copying(10);
+    assert!(!state.cut_over(1, CutOverStep::Begin { owner: OWNER }), "the copy is incomplete");
+    assert!(state.copy(None, &[leased(pair("a", 2, 2, 1))]));
+    assert!(state.control(&ControlCommand::ChangeNotes(vec![(b"kept", b"1"), (b"removed", b"2")])));
+    assert!(state.control(&ControlCommand::ChangeNotes(vec![(b"removed", b"")])));
+    assert!(!state.control(&ControlCommand::ChangeNotes(vec![(b"large", &vec![0; 4 << 20])])));
+    assert!(state.cut_over(1, CutOverStep::Begin { owner: OWNER }));
+    state.restart();
+    assert!(!state.cut_over(1, CutOverStep::Open { accepts_loss: false }) && !state.step(MigrationStep::Finish));
+    assert!(!state.cut_over(1, CutOverStep::Seal { revision: 11 }));
+    assert!(state.cut_over(1, CutOverStep::Seal { revision: 10 }));
+    state.restart();
+    assert!(!state.step(MigrationStep::StartCopy { revision: 20 }), "a sealed state does not change");
+    assert!(state.cut_over(1, CutOverStep::Open { accepts_loss: false }));
+    assert!(!state.control(&ControlCommand::ChangeNotes(Vec::new())));
+    state.restart();
+    assert_eq!(state.machine.reader().restrictions().notes.keys().collect::<Vec<_>>(), [b"kept"]);
+
+    state.apply(plain(Command::KeepLeaseAlive { id: LEASE }));
+    state.apply(plain(Command::GrantLease {
+        id: 1,
+        ttl_ms: 1_000,
+        limits: LeaseLimits { leases_max: 9, keys_max: 9 },
+    }));
+    state.time_ms = 60_000;
+    assert_eq!(state.apply(plain(EXPIRE)), CommandOutcome::Expired { leases: 1, sessions: 0, deleted: 0 });
+    assert_eq!(state.machine.next_expiry_ms(), None);
+    assert!(state.cut_over(1, CutOverStep::ReleaseLeases));
+    assert_eq!(state.machine.next_expiry_ms(), Some(65_000));
+    state.assert_is_deterministic();
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use crate::connection::connect;
 use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
+use crate::etcd::migrate::set_during_migration;
 use crate::failure::Failure;
 use crate::output::{Output, printable, table, write_table};
 use crate::process::password::read_password;
@@ -83,7 +84,7 @@ pub(crate) enum UserCommand {
     /// Set the password of a user
     ///
     /// Reads the password as one line from standard input. Only clients of the etcd API log in with
-    /// a password.
+    /// a password. During a migration from etcd, the password must be the one that etcd accepts.
     Password {
         /// The name of the user
         name: String,
@@ -112,10 +113,22 @@ pub(crate) async fn run(command: UserCommand, globals: &Globals) -> Result<(), F
         UserCommand::Password { name, remove } => {
             let password =
                 if remove { None } else { Some(read_password("New password: ", "raftkv-cli user password NAME")?) };
+            if let Some(password) = &password
+                && set_verified_password(&name, password, globals).await?
+            {
+                return Ok(());
+            }
             AccessChange::SetPassword { user: name, password }
         }
     };
     super::auth::change(change, globals).await.map(|_| ())
+}
+
+async fn set_verified_password(name: &str, password: &str, globals: &Globals) -> Result<bool, Failure> {
+    let client = connect::client(globals)?;
+    let is_set = set_during_migration(&client, name, password).await;
+    connect::close_session(&client, globals).await;
+    is_set
 }
 
 async fn list(globals: &Globals) -> Result<(), Failure> {

@@ -2,7 +2,7 @@
 
 use crate::connection::connect;
 use crate::connection::globals::Globals;
-use crate::etcd::migrate::{Goal, Migrated, Plan, Preflight, finish, migrate};
+use crate::etcd::migrate::{Given, Goal, Migrated, Plan, Preflight, abort, finish, migrate, resume};
 use crate::etcd::{Etcd, EtcdOptions, format_count};
 use crate::failure::{Code, Failure};
 use crate::options::bytes_of;
@@ -12,11 +12,13 @@ use client::{Client, Range};
 use serde_json::json;
 use std::ffi::OsString;
 
+/// The options that have no effect without a copy.
+const COPY_OPTIONS: [&str; 6] = ["dry_run", "follow", "cut_over", "prefix", "history_revisions", "certificate_users"];
+
 /// Move a running etcd into this cluster, with its revisions
 ///
-/// Copies keys, leases, users and roles into an empty cluster. Each key keeps its revisions, its
-/// version and its lease, so programs can continue without a restart. Older revisions count as
-/// compacted. The cluster refuses writes until the migration has finished.
+/// Copies keys, leases, users, roles and history into an empty cluster. Each key keeps its revisions,
+/// its version and its lease, so programs can continue without a restart. The cluster refuses writes until the migration has finished.
 ///
 /// The command starts with a preflight report, and exits with code 8 if the report has an error. It
 /// then copies the keys, and compares both sides. It can be interrupted at any time, and continues
@@ -31,11 +33,12 @@ use std::ffi::OsString;
 #[command(after_help = "Examples:
   raftkv-cli migrate --from-etcd 10.0.0.1:2379 --dry-run
   raftkv-cli migrate --from-etcd https://10.0.0.1:2379 --etcd-ca ca.crt --follow
-  raftkv-cli migrate --from-etcd 10.0.0.1:2379 --cut-over --stop-etcd ./stop.sh")]
+  raftkv-cli migrate --from-etcd 10.0.0.1:2379 --cut-over --stop-etcd ./stop.sh
+  raftkv-cli migrate --abort")]
 pub(crate) struct MigrateArguments {
     /// The members of etcd. HOST:PORT is unencrypted unless --etcd-ca or --etcd-cert is given; an
     /// https endpoint always uses TLS
-    #[arg(long, value_name = "ENDPOINT,…", required_unless_present = "finish")]
+    #[arg(long, value_name = "ENDPOINT,…", required_unless_present_any = ["finish", "abort"])]
     from_etcd: Option<String>,
     /// Print the preflight report, and change nothing
     #[arg(long)]
@@ -46,51 +49,68 @@ pub(crate) struct MigrateArguments {
     /// Follow until this cluster has caught up, then fence etcd and open this cluster
     #[arg(long)]
     cut_over: bool,
-    /// A shell command that stops all members of etcd. It runs just before this cluster opens, so that
-    /// no program can read outdated data from etcd
+    /// A shell command that stops all members of etcd. This cluster opens when etcd no longer
+    /// responds, or when the command has exited
     #[arg(long, value_name = "COMMAND", requires = "cut_over")]
     stop_etcd: Option<String>,
     /// Migrate only the keys with this prefix
     #[arg(long, value_name = "PREFIX")]
     prefix: Option<OsString>,
+    /// Copy at most this many revisions of history, instead of all that etcd still has
+    #[arg(long, value_name = "COUNT")]
+    history_revisions: Option<u64>,
     /// Migrate even if this cluster would admit clients that etcd refuses
     #[arg(long)]
     allow_open: bool,
-    /// Cut over even if some users have no password here, for example because they use certificates
+    /// The users of etcd who have only certificates, and need no password here
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
+    certificate_users: Vec<String>,
+    /// Cut over even if some users have no password here that etcd has verified
     #[arg(long)]
     allow_missing_passwords: bool,
-    /// Open this cluster with what has been copied, without contacting etcd. Later writes to etcd are
-    /// not copied
-    #[arg(long, conflicts_with_all = ["from_etcd", "dry_run", "follow", "cut_over", "prefix"])]
+    /// Open this cluster with what has been copied. After a cut-over has begun, this requires that etcd's
+    /// last revision was copied; otherwise, later writes to etcd are not copied
+    #[arg(long, conflicts_with_all = COPY_OPTIONS)]
     finish: bool,
+    /// With --finish, open this cluster even if a cut-over has not copied etcd's last writes
+    #[arg(long, requires = "finish", conflicts_with_all = COPY_OPTIONS, conflicts_with = "abort")]
+    accept_data_loss: bool,
+    /// Abandon the cut-over, and lift the fence so that etcd accepts writes again
+    #[arg(long, conflicts_with_all = COPY_OPTIONS, conflicts_with_all = ["finish", "allow_open", "allow_missing_passwords"])]
+    abort: bool,
     #[command(flatten)]
     etcd: EtcdOptions,
 }
 
 pub(crate) async fn run(arguments: MigrateArguments, globals: &Globals) -> Result<(), Failure> {
     let client = connect::client(globals)?;
-    let outcome = match arguments.from_etcd.clone() {
-        Some(endpoints) => run_from(&endpoints, client.clone(), arguments, globals).await,
-        None => finish(client.clone()).await.and_then(|revision| {
-            print_result(
-                globals,
-                format!("this cluster is open at revision {revision}"),
-                &json!({ "revision": revision }),
-            )
-        }),
+    let outcome = if arguments.finish || arguments.abort {
+        end_cut_over(&client, arguments, globals).await
+    } else {
+        copy(&client, arguments, globals).await
     };
     connect::close_session(&client, globals).await;
     outcome
 }
 
-async fn run_from(
-    endpoints: &str,
-    client: Client,
-    arguments: MigrateArguments,
-    globals: &Globals,
-) -> Result<(), Failure> {
+async fn end_cut_over(client: &Client, arguments: MigrateArguments, globals: &Globals) -> Result<(), Failure> {
+    let given = Given { endpoints: arguments.from_etcd, options: arguments.etcd };
+    if arguments.abort {
+        abort(client, given).await?;
+        return print_result(
+            globals,
+            "etcd is not fenced, and this cluster stays closed".to_owned(),
+            &json!({ "fenced": false }),
+        );
+    }
+    let revision = finish(client, given, arguments.accept_data_loss).await?;
+    print_result(globals, format!("this cluster is open at revision {revision}"), &json!({ "revision": revision }))
+}
+
+async fn copy(client: &Client, arguments: MigrateArguments, globals: &Globals) -> Result<(), Failure> {
+    let endpoints = arguments.from_etcd.expect("clap requires the option");
     let etcd =
-        Etcd::connect(endpoints, &arguments.etcd, globals.timeout, "raftkv-cli migrate --from-etcd ENDPOINT").await?;
+        Etcd::unconnected(&endpoints, &arguments.etcd, globals.timeout, "raftkv-cli migrate --from-etcd ENDPOINT")?;
     let plan = Plan {
         range: arguments.prefix.map_or_else(Range::all, |prefix| Range::prefix(bytes_of(prefix))),
         goal: match (arguments.cut_over, arguments.follow) {
@@ -98,14 +118,27 @@ async fn run_from(
             (false, true) => Goal::Follow,
             (false, false) => Goal::Copy,
         },
+        history_revisions: arguments.history_revisions,
+        certificate_users: arguments.certificate_users,
         allow_open: arguments.allow_open,
         allow_missing_passwords: arguments.allow_missing_passwords,
         options: arguments.etcd,
     };
-    let preflight = Preflight::run(&client, &etcd, &plan, arguments.dry_run).await?;
+    if !arguments.dry_run
+        && let Some(migrated) = resume(client, &etcd, &plan).await?
+    {
+        return print_migrated(&migrated, globals);
+    }
+    let preflight = Preflight::run(client, &etcd, &plan, arguments.dry_run).await?;
     for finding in &preflight.findings {
         let line = format!("{:<8} {}", finding.level, finding.text);
         if arguments.dry_run { print_result(globals, line, &json!(finding))? } else { print_stderr(&line) }
+    }
+    if preflight.has_finished() {
+        let next = "use this cluster, and stop etcd if it is still running; another migration needs a new cluster";
+        return Err(
+            Failure::new(Code::Unsafe, "the migration has already finished, and nothing was changed").with_next(next)
+        );
     }
     if preflight.errors() > 0 {
         let cause = format!(
@@ -117,11 +150,11 @@ async fn run_from(
     if arguments.dry_run {
         return Ok(());
     }
-    print_migrated(&migrate(client, &etcd, &plan, &preflight).await?, globals)
+    print_migrated(&migrate(client, &etcd, &plan, preflight).await?, globals)
 }
 
 fn print_migrated(migrated: &Migrated, globals: &Globals) -> Result<(), Failure> {
-    let Migrated { revision, compared_revision, keys, leases, pause } = *migrated;
+    let Migrated { revision, first_revision, compared_revision, keys, leases, pause } = *migrated;
     let pause_ms = pause.map(|pause| pause.as_millis());
     let mut line = format!("migrated revision {revision} with {}\n", format_count(leases, "lease"));
     line += &format!(
@@ -132,9 +165,10 @@ fn print_migrated(migrated: &Migrated, globals: &Globals) -> Result<(), Failure>
         line += "\nthe metadata of each later change was checked when it was applied";
     }
     line.extend(pause_ms.map(|pause_ms| format!("\nthis cluster opened {pause_ms} ms after etcd was fenced")));
+    print_stderr(&format!("the history begins at revision {first_revision}"));
     let object = json!({
         "revision": revision, "leases": leases, "compared_revision": compared_revision, "compared_keys": keys,
-        "pause_ms": pause_ms,
+        "pause_ms": pause_ms, "first_revision": first_revision,
     });
     print_result(globals, line, &object)
 }

@@ -4,47 +4,77 @@
 //! |---|---|
 //! | this module | the order of the steps |
 //! | `preflight` | the report on what does not fit or needs attention |
+//! | `scope`, `source` | what is migrated, and from which members |
 //! | `destination` | sends the steps to this cluster |
-//! | `access` | copies users and roles |
-//! | `transfer`, `leases` | copy the keys and the leases, and follow etcd's changes |
+//! | `users`, `passwords` | copy users and roles, and verify passwords |
+//! | `copy`, `feed`, `transfer`, `leases` | copy the keys and the leases, and follow etcd's changes |
 //! | `verify` | compares both sides |
 //! | `cut_over` | fences etcd, and opens this cluster |
+//! | `recovery` | continues or ends the cut-over of an earlier process |
 //!
 //! The progress is stored in the cluster, so this program can stop at any time.
 
-mod access;
+mod copy;
 mod cut_over;
 mod destination;
+mod feed;
 mod leases;
+mod passwords;
 mod preflight;
+mod recovery;
+mod scope;
+mod source;
 mod transfer;
+mod users;
 mod verify;
 
+pub(crate) use passwords::set_during_migration;
 pub(crate) use preflight::Preflight;
+pub(crate) use recovery::{Given, abort, finish, resume};
 
+use super::access::Access;
 use super::{Etcd, EtcdOptions, format_count};
 use crate::failure::{Code, Failure};
 use crate::output::print_stderr;
 use crate::process::interrupt;
-use client::admin::control::Phase;
+use client::admin::control::{Source, Stage};
+use client::migration::cut_over::Coordinator;
 use client::{Client, Range};
+use cut_over::{CutOver, Members};
 use destination::Destination;
 use std::time::Duration;
-use transfer::Transfer;
-use verify::Verified;
+use tokio::time::{Instant, sleep};
+use transfer::{REPORT_INTERVAL, Transfer};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// How long each call to etcd is retried, so that an election or a restart there does no harm.
 const ETCD_PATIENCE: Duration = Duration::from_secs(30);
+/// etcd is fenced only once catching up takes no longer than this.
+const CATCH_UP_TIME_MAX: Duration = Duration::from_millis(500);
+const CATCH_UP_ATTEMPTS_MAX: u32 = 20;
+/// Replaying more revisions than this takes long enough to deserve a warning.
+const LONG_HISTORY: u64 = 100_000;
 
 /// What to migrate, and how far.
 pub(crate) struct Plan {
     pub(crate) range: Range,
     pub(crate) goal: Goal,
+    /// The maximum number of revisions of history.
+    pub(crate) history_revisions: Option<u64>,
     /// Whether this cluster may admit clients that etcd refuses.
     pub(crate) allow_open: bool,
-    /// Whether the cut-over may happen although some users have no password.
+    /// Whether the cut-over may happen although some users have no verified password.
     pub(crate) allow_missing_passwords: bool,
+    /// The users who need no password.
+    pub(crate) certificate_users: Vec<String>,
     pub(crate) options: EtcdOptions,
+}
+
+impl Plan {
+    /// Identifies the etcd cluster and the prefix that is migrated.
+    fn source(&self, cluster_id: u64) -> u64 {
+        xxh3_64_with_seed(&self.range.start, cluster_id)
+    }
 }
 
 /// When the migration ends.
@@ -61,6 +91,8 @@ pub(crate) enum Goal {
 pub(crate) struct Migrated {
     /// The last revision that was copied.
     pub(crate) revision: u64,
+    /// The oldest revision that was copied.
+    pub(crate) first_revision: u64,
     /// The revision at which all keys were compared, and their number.
     pub(crate) compared_revision: u64,
     pub(crate) keys: u64,
@@ -69,63 +101,134 @@ pub(crate) struct Migrated {
     pub(crate) pause: Option<Duration>,
 }
 
-/// Migrates until the goal is reached. The preflight check must have found no error.
-pub(crate) async fn migrate(
-    client: Client,
-    etcd: &Etcd,
-    plan: &Plan,
-    preflight: &Preflight,
-) -> Result<Migrated, Failure> {
-    let etcd = etcd.with_patience(ETCD_PATIENCE);
-    let prepared = tokio::select! {
-        prepared = prepare(&client, &etcd, plan, preflight) => prepared,
-        Ok(()) = interrupt::interrupted() => Err(Failure::new(Code::Interrupted, "interrupted; the migration is paused")
-            .with_next("run the command again to continue, with --cut-over to finish the migration")),
-    };
-    let (mut transfer, verified) = prepared?;
-    let (verified, pause) = match &plan.goal {
-        Goal::CutOver { stop_command } => {
-            let (verified, pause) =
-                cut_over::cut_over(&mut transfer, verified, stop_command.as_deref(), plan, preflight).await?;
-            (verified, Some(pause))
-        }
-        Goal::Copy | Goal::Follow => {
-            (finish_if_unchanged(&mut transfer, preflight.revision).await.map(|()| verified)?, None)
-        }
-    };
-    let (revision, leases) = (transfer.destination.revision(), transfer.leases.count());
-    Ok(Migrated { revision, compared_revision: verified.revision, keys: verified.keys, leases, pause })
+impl Migrated {
+    async fn read(
+        client: &Client,
+        revision: u64,
+        source: &Source,
+        pause: Option<Duration>,
+    ) -> Result<Migrated, Failure> {
+        let reply = destination::show(client).await?;
+        Ok(Migrated {
+            revision,
+            first_revision: reply.migration.map_or(0, |migration| migration.copied_revision),
+            compared_revision: source.compared_revision,
+            keys: source.compared_keys,
+            leases: leases::key_counts(client).await?.len() as u64,
+            pause,
+        })
+    }
 }
 
-/// Copies everything and compares it. With [`Goal::Follow`], this returns only after a failure.
-async fn prepare(
+/// A cluster that has caught up with etcd.
+struct Prepared {
+    transfer: Transfer,
+    access: Access,
+    source: Source,
+    members: Members,
+}
+
+/// Migrates until the goal is reached. The preflight check must have found no error.
+pub(crate) async fn migrate(
     client: &Client,
     etcd: &Etcd,
     plan: &Plan,
-    preflight: &Preflight,
-) -> Result<(Transfer, Verified), Failure> {
+    preflight: Preflight,
+) -> Result<Migrated, Failure> {
+    let etcd = etcd.with_patience(ETCD_PATIENCE);
+    let prepared = tokio::select! {
+        prepared = prepare(client, &etcd, plan, preflight) => prepared,
+        Ok(()) = interrupt::interrupted() => Err(Failure::new(Code::Interrupted, "interrupted; the migration is paused")
+            .with_next("run the command again to continue, with --cut-over to finish the migration")),
+    };
+    let Prepared { mut transfer, access, source, members } = prepared?;
+    let Goal::CutOver { stop_command } = &plan.goal else {
+        finish_if_unchanged(&mut transfer).await?;
+        return Migrated::read(client, transfer.destination.revision(), &source, None).await;
+    };
+    let latest = transfer.destination.attempt();
+    let coordinator = Coordinator::begin(latest, latest.owner, stop_command.is_some());
+    let cut_over = CutOver::new(client, &etcd, members, stop_command.as_deref()).copying(&mut transfer, &access);
+    let ended = cut_over.run(coordinator).await?;
+    Migrated::read(client, ended.attempt.revision, &source, ended.pause).await
+}
+
+/// Copies everything and compares it. With [`Goal::Follow`], this returns only after a failure.
+async fn prepare(client: &Client, etcd: &Etcd, plan: &Plan, preflight: Preflight) -> Result<Prepared, Failure> {
+    let Preflight { scope, mut source, guards, revision, .. } = preflight;
+    source.is_for_cut_over = matches!(plan.goal, Goal::CutOver { .. });
+    let destination = Destination::claim(client.clone(), plan.source(source.cluster_id)).await?;
+    let mut members = Members::new(etcd, &plan.options, &source);
+    // The claim has abandoned any earlier attempt, so etcd can accept writes during the preparation.
+    if destination.attempt().stage() == Stage::Abandoned {
+        members.lift(destination.attempt()).await?;
+    }
+    destination.describe_source(&source).await?;
     // Access control comes first, so that the keys are never unprotected.
-    access::copy(client, etcd, &preflight.users).await?;
-    let destination = Destination::claim(client.clone(), preflight.source, preflight.step_bytes_max).await?;
-    let mut transfer = Transfer::new(etcd.clone(), plan.range.clone(), destination);
+    let mut access = users::copy(client, etcd, guards).await?;
+    let lag = revision.saturating_sub(destination.revision());
+    let mut transfer = Transfer::new(etcd.clone(), scope, destination, revision);
+    if transfer.destination.is_complete() && lag > transfer.scope.history_max.max(LONG_HISTORY) {
+        transfer.start_copy(0).await?;
+    }
     let verified = verify::while_following(&mut transfer).await?;
     print_stderr(&format!(
         "compared {} at revision {}: values, revisions, versions and leases are the same",
         format_count(verified.keys, "key"),
         verified.revision
     ));
-    if matches!(plan.goal, Goal::Follow) {
+    (source.compared_revision, source.compared_keys) = (verified.revision, verified.keys);
+    transfer.destination.describe_source(&source).await?;
+    let is_following = matches!(plan.goal, Goal::Follow);
+    if is_following {
         print_stderr("following etcd's changes; to finish the migration, run this command with --cut-over");
-        transfer.follow_during(std::future::pending::<()>()).await?;
     }
-    Ok((transfer, verified))
+    loop {
+        if transfer.follow_during(access.is_outdated(etcd)).await?? {
+            transfer.destination.check_owner().await?;
+            access = transfer.follow_during(users::copy(client, etcd, guards)).await??;
+        }
+        if !is_following {
+            break;
+        }
+        transfer.follow_during(sleep(REPORT_INTERVAL)).await?;
+    }
+    if source.is_for_cut_over {
+        passwords::check(client, etcd, &access, plan).await?;
+        approach(&mut transfer, &mut members).await?;
+    }
+    Ok(Prepared { transfer, access, source, members })
 }
 
-/// Opens the cluster, unless the keys have changed in etcd since the command started at `revision`.
-async fn finish_if_unchanged(transfer: &mut Transfer, revision: u64) -> Result<(), Failure> {
-    transfer.synchronize_leases().await?;
+/// Does the remaining work that would otherwise lengthen the pause.
+async fn approach(transfer: &mut Transfer, members: &mut Members) -> Result<(), Failure> {
+    verify::counts(transfer).await?;
+    let survey = async {
+        members.keep_running(None).await;
+        members.watch().await;
+    };
+    transfer.follow_during(survey).await?;
+    for _ in 0..CATCH_UP_ATTEMPTS_MAX {
+        let began = Instant::now();
+        transfer.catch_up().await?;
+        transfer.synchronize_leases(false).await?;
+        if began.elapsed() <= CATCH_UP_TIME_MAX {
+            return Ok(());
+        }
+    }
+    Err(Failure::new(Code::Unavailable, "this cluster does not keep up with etcd's writes, so etcd was not fenced")
+        .with_next("run the command again at a time with less load, on a machine that is close to both clusters"))
+}
+
+/// Opens the cluster, unless the keys have changed in etcd since the command started.
+async fn finish_if_unchanged(transfer: &mut Transfer) -> Result<(), Failure> {
+    if transfer.destination.attempt().stage() != Stage::NotBegun {
+        return Err(recovery::incomplete_cut_over());
+    }
+    transfer.scope.check_own_keys(&transfer.etcd).await?;
+    transfer.synchronize_leases(true).await?;
     transfer.catch_up().await?;
-    if !transfer.has_changed_since(revision) {
+    if !transfer.has_changed() {
         transfer.destination.finish().await?;
         print_stderr("warning: etcd was not fenced, and writes that it accepts from now on are not copied");
         return Ok(());
@@ -134,21 +237,4 @@ async fn finish_if_unchanged(transfer: &mut Transfer, revision: u64) -> Result<(
     let next = "stop them and run the command again, or add --cut-over; `raftkv-cli migrate --finish` opens this \
                 cluster without their later writes";
     Err(Failure::new(Code::PreconditionFailed, cause).with_next(next))
-}
-
-/// Opens the cluster with what it has copied, without etcd. Returns its revision.
-pub(crate) async fn finish(client: Client) -> Result<u64, Failure> {
-    let state = destination::show(&client).await?;
-    let refused = |cause: &str| {
-        Failure::new(Code::PreconditionFailed, cause).with_next("raftkv-cli migrate --from-etcd ENDPOINT")
-    };
-    let migration = state.migration.ok_or_else(|| refused("no migration has started in this cluster"))?;
-    match migration.phase() {
-        Phase::Finished => Ok(state.revision),
-        Phase::Following => {
-            let mut destination = Destination::claim(client, migration.source, 0).await?;
-            destination.finish().await.map(|()| destination.revision())
-        }
-        Phase::Unknown | Phase::Claimed | Phase::Copying => Err(refused("the migration has not copied all keys yet")),
-    }
 }

@@ -9,10 +9,12 @@ use etcd_api::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
 };
+use replica::migration::{inherited_urls, source};
 use replica::requests::ReadLevel;
 use storage::state::{Access, MigrationPhase};
 use tonic::{Request, Response, Status};
 use transport::proto::client as wire;
+use transport::proto::control::Source;
 use wire::ErrorCode;
 use wire::member_edit::Kind;
 
@@ -70,16 +72,18 @@ impl Cluster for EtcdApi {
 
 impl EtcdApi {
     pub(super) fn members(&self) -> Vec<Member> {
+        let restrictions = self.host().shared.reader().restrictions();
+        let taken_over = self.port_after_migration.filter(|_| restrictions.phase() == Some(MigrationPhase::Finished));
+        let source = taken_over.and_then(|_| source(&restrictions)).unwrap_or_default();
         let view = self.host().members.view();
-        view.members.values().map(|member| self.member(member)).collect()
+        view.members.values().map(|member| self.member(member, taken_over.or(self.api_port), &source)).collect()
     }
 
     /// Converts a member to etcd's form. This API usually listens on the client address, but over
     /// TCP. If this node uses a different port, the other members are assumed to use that port too.
-    fn member(&self, member: &wire::Member) -> Member {
+    /// A member that has taken over from etcd keeps etcd's URLs, which etcd's certificate covers.
+    fn member(&self, member: &wire::Member, port: Option<u16>, source: &Source) -> Member {
         let scheme = if self.client.is_plaintext { "http" } else { "https" };
-        let is_migrated = self.host().shared.reader().restrictions().phase() == Some(MigrationPhase::Finished);
-        let port = self.port_after_migration.filter(|_| is_migrated).or(self.api_port);
         let client_url = match port.zip(member.client_address.rsplit_once(':')) {
             Some((port, (host, _))) => format!("{scheme}://{host}:{port}"),
             None => format!("{scheme}://{}", member.client_address),
@@ -88,7 +92,7 @@ impl EtcdApi {
             id: member.id,
             name: member.name.clone(),
             peer_ur_ls: vec![format!("https://{}", member.peer_address)],
-            client_ur_ls: vec![client_url],
+            client_ur_ls: inherited_urls(source, member).unwrap_or_else(|| vec![client_url]),
             is_learner: member.kind == "learner",
         }
     }

@@ -308,7 +308,8 @@ impl EtcdApi {
             ![cluster_server::SERVICE_NAME, maintenance_server::SERVICE_NAME, auth_server::SERVICE_NAME]
                 .contains(&service)
         };
-        if !shared.reader().is_migrating() || !has_data() {
+        // After a crash, the state may not show the migration yet.
+        if !(shared.reader().is_migrating() || self.host().is_replaying()) || !has_data() {
             return Ok(());
         }
         // The migration may have just finished on the leader.

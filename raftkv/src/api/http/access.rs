@@ -24,6 +24,7 @@ use pki::token::{TokenRow, key_of, parse};
 use protocol::kv::{Get, Level};
 use replica::access::Requester;
 use replica::login::TOKEN_TTL;
+use replica::migration::{is_barred, login_needs_certificate};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use tonic::Status;
@@ -39,6 +40,8 @@ pub(crate) struct Connection {
     pub(super) revoked: Option<String>,
     /// Whether the client has a trusted certificate that does not name it.
     has_unnamed_certificate: bool,
+    /// Whether the client's name is only the common name of its certificate.
+    pub(super) has_common_name: bool,
     login: Mutex<Option<Login>>,
     pub(super) priority: Arc<WatchPriority>,
 }
@@ -53,7 +56,7 @@ struct Login {
 impl Connection {
     pub(super) fn new(client: ApiClient, address: SocketAddr, has_unnamed_certificate: bool) -> Connection {
         let (login, priority) = Default::default();
-        Connection { client, address, revoked: None, has_unnamed_certificate, login, priority }
+        Connection { client, address, revoked: None, has_unnamed_certificate, has_common_name: false, login, priority }
     }
 
     /// Returns the user of a token. `user_at` returns that user if the token is valid at a given
@@ -143,8 +146,11 @@ fn is_loopback(authority: &str) -> bool {
 impl HttpApi {
     /// Authenticates a request, and returns its client.
     pub(super) async fn admit(&self, connection: &Connection, head: &Parts) -> Result<ApiClient, Refusal> {
+        let may_be_barred = connection.has_common_name && !self.caller.is_guarded();
         let name = self.identify(connection, head).await.inspect_err(|refusal| self.log_denial(connection, refusal))?;
-        Ok(ApiClient { name, is_plaintext: connection.client.is_plaintext })
+        let barred_by =
+            (may_be_barred && name == connection.client.name).then(|| self.caller.service().host().shared.clone());
+        Ok(ApiClient { name, is_plaintext: connection.client.is_plaintext, barred_by })
     }
 
     fn log_denial(&self, connection: &Connection, refusal: &Refusal) {
@@ -173,21 +179,21 @@ impl HttpApi {
         }
         // A login needs no credentials, and the client's old token may have expired.
         if LOGIN_PATHS.contains(&path) {
-            return Ok(None);
+            return self.check_certificate_for_login(connection).map(|()| None);
         }
         // As in etcd, a login takes precedence over a certificate.
         let login = login_token(path, &head.headers);
         if let Some(token) = login
             && let Some(user) = Box::pin(self.check_login(connection, token)).await.map_err(Refusal::Etcd)?
         {
-            return Ok(Some(user.into()));
+            return self.check_certificate_for_login(connection).map(|()| Some(user.into()));
         }
-        if client.name.is_some() {
+        let is_barred = self.is_name_barred(connection);
+        if client.name.is_some() && !is_barred {
             return Ok(client.name.clone());
         }
         if login.is_some() || !head.headers.contains_key(header::AUTHORIZATION) {
-            let may_be_unnamed =
-                client.is_plaintext || connection.has_unnamed_certificate || self.settings.insecure_allow_anonymous;
+            let may_be_unnamed = is_barred || self.admits_unnamed(connection);
             if may_be_unnamed && self.caller.is_guarded() {
                 // Another member may have just disabled access control.
                 Box::pin(self.caller.catch_up()).await;
@@ -204,6 +210,26 @@ impl HttpApi {
             }
         }
         Ok(Some(Box::pin(self.check_token(&head.headers, path)).await.map_err(Refusal::Problem)?.into()))
+    }
+
+    fn admits_unnamed(&self, connection: &Connection) -> bool {
+        connection.client.is_plaintext || connection.has_unnamed_certificate || self.settings.insecure_allow_anonymous
+    }
+
+    fn check_certificate_for_login(&self, connection: &Connection) -> Result<(), Refusal> {
+        let is_needed = || login_needs_certificate(&self.caller.service().host().shared.reader().restrictions());
+        if connection.client.name.is_some() || self.admits_unnamed(connection) || !is_needed() {
+            return Ok(());
+        }
+        let detail = "a login needs a client certificate too, as it did in the etcd from which this cluster was migrated; \
+                      api.insecure_allow_anonymous removes this requirement";
+        Err(Refusal::Problem(Problem::new(StatusCode::UNAUTHORIZED, "permission", detail)))
+    }
+
+    /// Whether a migration keeps the client's certificate from acting as the user that it names.
+    fn is_name_barred(&self, connection: &Connection) -> bool {
+        let name = connection.client.name.as_deref().filter(|_| connection.has_common_name);
+        name.is_some_and(|name| is_barred(&self.caller.service().host().shared.reader(), name))
     }
 
     /// Returns the user of a login token. Returns `None` while access control is disabled, because

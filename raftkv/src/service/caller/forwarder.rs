@@ -5,6 +5,7 @@ use super::{CONNECT_TIMEOUT, Caller, RETRY_INTERVAL};
 use raft::{NodeId, Role};
 use replica::access::Requester;
 use replica::forwarding::{Forwarder, outcome_unknown};
+use replica::migration::is_barred;
 use replica::requests::{Refused, error, removed};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -28,8 +29,21 @@ pub(super) struct LeaderLink {
 pub(super) struct OneCall<'a> {
     pub(super) caller: &'a Caller,
     pub(super) requester: Requester<'a>,
+    /// Whether access control was enabled when the request arrived.
+    pub(super) was_guarded: bool,
     pub(super) may_forward: bool,
     pub(super) deadline: Instant,
+}
+
+impl<'a> OneCall<'a> {
+    /// A node that is behind may learn only between two attempts that a migration has barred the name.
+    fn requester(&self) -> Requester<'a> {
+        let reader = || self.caller.service().host().shared.reader();
+        match self.requester {
+            Requester::User(name) if !self.was_guarded && is_barred(&reader(), name) => Requester::Unnamed,
+            Requester::User(_) | Requester::Unnamed | Requester::Node => self.requester,
+        }
+    }
 }
 
 impl Forwarder for OneCall<'_> {
@@ -43,7 +57,7 @@ impl Forwarder for OneCall<'_> {
             return Response::error(ErrorCode::Unavailable, "no leader has accepted the write in time");
         }
         let deadline = self.deadline + time_to_apply(&request);
-        let response = self.caller.call_here(self.requester, request);
+        let response = self.caller.call_here(self.requester(), request);
         // Expensive reads have their own time limit.
         if !is_write {
             return response.await;
@@ -64,7 +78,7 @@ impl Forwarder for OneCall<'_> {
             return Some(removed(host.members.own()));
         }
         // Access control was enabled while the request was in progress.
-        (self.requester == Requester::Unnamed && self.caller.is_guarded())
+        (self.requester() == Requester::Unnamed && self.caller.is_guarded())
             .then(|| error(ErrorCode::Permission, "access control is enabled, and this request names no user"))
     }
 
@@ -88,7 +102,7 @@ impl Forwarder for OneCall<'_> {
         // disabled.
         let is_guarded = self.caller.is_guarded() || matches!(request, Request::AccessChange(_));
         let call = async {
-            match self.requester {
+            match self.requester() {
                 Requester::User(user) if is_guarded => {
                     leader.connection.call_of_user(user, request.clone(), remaining).await
                 }

@@ -11,8 +11,10 @@ use parking_lot::Mutex;
 use raft::{Changed, NodeId, Role};
 use replica::access::Requester;
 use replica::forwarding::execute;
+use replica::migration::is_barred;
 use replica::requests::{ReadLevel, error};
 use replica::service::{Answer, Interest, Service};
+use replica::shared_state::SharedState;
 use sessions::UserSessions;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -36,18 +38,22 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const ADDRESSES_MAX: usize = 32;
 
 /// The client of a request to the HTTPS port.
-#[derive(Debug, Clone, Default)]
+#[derive(Clone, Default)]
 pub(crate) struct ApiClient {
     /// The name from the client's certificate or token.
     pub(crate) name: Option<Arc<str>>,
     /// Whether the client connected without TLS.
     pub(crate) is_plaintext: bool,
+    /// Set if the name is the common name of a certificate, and the client was admitted without access
+    /// control. A migration may bar that name before the client's request or stream has ended.
+    pub(crate) barred_by: Option<Arc<SharedState>>,
 }
 
 impl ApiClient {
     /// Returns the identity that the service checks permissions for.
     pub(crate) fn requester(&self) -> Requester<'_> {
-        self.name.as_deref().map_or(Requester::Unnamed, Requester::User)
+        let is_allowed = |name: &&str| !self.barred_by.as_ref().is_some_and(|state| is_barred(&state.reader(), name));
+        self.name.as_deref().filter(is_allowed).map_or(Requester::Unnamed, Requester::User)
     }
 }
 
@@ -120,8 +126,10 @@ impl Caller {
 
     /// Executes a request, and counts the error if it fails.
     async fn execute(&self, requester: Requester<'_>, request: Request, may_forward: bool) -> Response {
-        let call = OneCall { caller: self, requester, may_forward, deadline: Instant::now() + CALL_TIMEOUT };
-        let record = PendingRecord::of(&self.service.host().access_log, self.is_guarded(), requester, &request);
+        let was_guarded = self.is_guarded();
+        let call =
+            OneCall { caller: self, requester, was_guarded, may_forward, deadline: Instant::now() + CALL_TIMEOUT };
+        let record = PendingRecord::of(&self.service.host().access_log, was_guarded, requester, &request);
         let response = execute(&call, request).await;
         if let Some(record) = record {
             record.finish(&response);

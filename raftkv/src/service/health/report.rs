@@ -72,6 +72,7 @@ impl ServerHost {
             snapshot_error,
             forwarding_error: health.forwarding_error.lock().clone(),
             restriction: restriction(&self.shared.reader().restrictions()).map(|refused| refused.message),
+            holds_leases: self.shared.reader().restrictions().holds_leases(),
             access_log_error: self.access_log.error(),
             last_backup: health.last_backup(),
             peers: driver.peers.iter().map(peer).collect(),

@@ -17,6 +17,8 @@ impl<'a, E: Engine> Run<'a, E> {
             ControlCommand::Claim { source, owner } => self.claim_migration(*source, *owner),
             ControlCommand::Step { owner, number, step } => self.migrate(*owner, *number, step),
             ControlCommand::Revoke { subject, time } => self.revoke_certificates(subject, *time),
+            ControlCommand::CutOver { attempt, step } => self.cut_over(*attempt, *step),
+            ControlCommand::ChangeNotes(changes) => self.change_notes(changes),
         };
         match staged {
             Ok(()) => self.commit().map(|()| self.control_outcome(true)),

@@ -16,9 +16,10 @@ use crate::state::engine::Engine;
 use crate::state::error::StateError;
 use crate::state::range::Pair;
 use crate::state::read::walk::At;
-use crate::state::tables::layout::RecordHeader;
+use crate::state::tables::cut_over::CutOverStage;
+use crate::state::tables::layout::{ChangeKind, RecordHeader};
 use crate::state::tables::meta;
-use crate::state::tables::restrictions::{MIGRATION, Migration, MigrationPhase};
+use crate::state::tables::restrictions::{COPIED_CHANGES, MIGRATION, Migration, MigrationPhase};
 use bytes::Bytes;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -67,6 +68,10 @@ impl<'a, E: Engine> Run<'a, E> {
                 }
             }
         };
+        // A repeated claim of the owner must not abandon its own attempt.
+        if self.restrictions.migration.as_ref() != Some(&migration) {
+            self.hand_over_cut_over()?;
+        }
         self.write_migration(migration);
         Ok(())
     }
@@ -75,7 +80,8 @@ impl<'a, E: Engine> Run<'a, E> {
         let migration = self.restrictions.migration.clone().filter(|it| it.owner == owner && it.steps == number);
         let mut migration = migration.ok_or_else(|| self.refusal())?;
         let phase = migration.phase;
-        self.require(phase != MigrationPhase::Finished)?;
+        let stage = self.restrictions.cut_over.stage;
+        self.require(phase != MigrationPhase::Finished && stage != CutOverStage::Sealed)?;
         match step {
             MigrationStep::StartCopy { revision } => self.start_copy(&mut migration, *revision)?,
             MigrationStep::Copy { end, pairs, leases } => {
@@ -92,6 +98,20 @@ impl<'a, E: Engine> Run<'a, E> {
                 self.commit()?;
                 self.replay(changes, *through)?;
             }
+            MigrationStep::ReplayInCopy { changes, through, leases } => {
+                let are_copied = changes.iter().all(|change| change.key < migration.next_key);
+                self.require(phase == MigrationPhase::Copying && are_copied && i64::try_from(*through).is_ok())?;
+                self.stage_leases(leases);
+                self.commit()?;
+                self.replay(changes, *through)?;
+                self.copy_at_latest(&mut migration);
+            }
+            MigrationStep::CopyChanges { changes } => {
+                self.require(
+                    phase == MigrationPhase::Following && migration.copied_revision == self.progress.revision,
+                )?;
+                self.copy_changes(changes)?;
+            }
             MigrationStep::UpdateLeases { leases, removed } => {
                 self.stage_leases(leases);
                 for id in removed {
@@ -101,7 +121,7 @@ impl<'a, E: Engine> Run<'a, E> {
                 }
             }
             MigrationStep::Finish => {
-                self.require(phase == MigrationPhase::Following)?;
+                self.require(phase == MigrationPhase::Following && stage == CutOverStage::NotBegun)?;
                 self.leases.keep_all_alive(self.cluster_meta.time_ms);
                 migration.phase = MigrationPhase::Finished;
             }
@@ -110,7 +130,7 @@ impl<'a, E: Engine> Run<'a, E> {
         Ok(())
     }
 
-    fn write_migration(&mut self, migration: Migration) {
+    pub(super) fn write_migration(&mut self, migration: Migration) {
         self.writer.meta(MIGRATION, &migration.encode());
         Arc::make_mut(self.restrictions).migration = Some(migration);
     }
@@ -120,13 +140,40 @@ impl<'a, E: Engine> Run<'a, E> {
         // revision. No key can be copied at revision 1.
         let is_later = revision > self.progress.revision || (revision, self.progress.revision) == (1, 1);
         self.require(is_later && i64::try_from(revision).is_ok())?;
-        (self.progress.revision, self.has_copied) = (revision, true);
+        self.progress.revision = revision;
+        self.copy_at_latest(migration);
+        migration.next_key.clear();
+        Ok(())
+    }
+
+    /// Makes the latest revision the revision of the copy, and compacts all history before it.
+    fn copy_at_latest(&mut self, migration: &mut Migration) {
+        let revision = self.progress.revision;
+        self.has_copied = true;
         if revision > 1 {
             self.cluster_meta.compacted = revision;
             self.writer.meta(meta::COMPACTED, &revision.to_be_bytes());
         }
         (migration.phase, migration.copied_revision) = (MigrationPhase::Copying, revision);
-        migration.next_key.clear();
+    }
+
+    /// Lists the changes of the latest revision, whose result the state already has.
+    fn copy_changes(&mut self, changes: &[CopiedPair<'a>]) -> Result<(), Stop> {
+        let revision = self.progress.revision;
+        self.require(self.restrictions.copied_changes != revision)?;
+        let mut keys = BTreeSet::new();
+        for change in changes {
+            self.load_named(change.key)?;
+            let stored = self.overlay.slot(change.key).map(|slot| slot.header);
+            let is_result = stored == (change.version != 0).then(|| header(change));
+            self.require(change.mod_revision == revision && is_result && keys.insert(change.key))?;
+        }
+        for (number, change) in (0..).zip(changes) {
+            let kind = if change.version == 0 { ChangeKind::Delete } else { ChangeKind::Put };
+            self.writer.event(kind, change.key, revision, number);
+        }
+        self.writer.meta(COPIED_CHANGES, &revision.to_be_bytes());
+        Arc::make_mut(self.restrictions).copied_changes = revision;
         Ok(())
     }
 

@@ -41,6 +41,7 @@
 mod access;
 mod change;
 mod control;
+mod cut_over;
 mod data;
 mod decoded;
 mod large_delete;

@@ -230,7 +230,12 @@ impl<'a, E: Engine> Writer<'a, E> {
         Ok(())
     }
 
-    fn event(&mut self, kind: ChangeKind, key: &[u8], revision: u64, number: u32) {
+    pub(super) fn remove_meta(&mut self, key: &[u8]) {
+        self.hash_meta_removed(key);
+        self.batch.delete(Table::Meta, key);
+    }
+
+    pub(super) fn event(&mut self, kind: ChangeKind, key: &[u8], revision: u64, number: u32) {
         self.change.clear();
         self.change.push(kind as u8);
         self.change.extend_from_slice(key);

@@ -273,7 +273,11 @@ impl<E: Engine> StateReader<E> {
         let previous = if with_previous && !is_new {
             let held = if replaced.is_some() { replaced } else { values.superseded_at(&key, revision)? };
             // Checked after the look-up: a value that is missing then has been compacted.
-            if revision <= self.floor(floor) { None } else { Some(held.ok_or_else(missing)?) }
+            if revision <= self.floor(floor).max(self.copied_revision()) {
+                None
+            } else {
+                Some(held.ok_or_else(missing)?)
+            }
         } else {
             None
         };

@@ -250,9 +250,8 @@ impl<E: Engine> Pin<E> {
     /// expired.
     fn check_retained(&self) -> Result<(), ReadError> {
         // A migration's copy replaces keys without keeping their history.
-        self.reader.check_not_copied(self.revision() + 1)?;
         let requested = self.revision();
-        if requested >= self.reader.engine().discard_before() {
+        if requested >= self.reader.engine().discard_before().max(self.reader.copied_revision()) {
             return Ok(());
         }
         Err(ReadError::Compacted { requested, compacted: self.reader.compacted_revision() })

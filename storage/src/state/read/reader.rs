@@ -75,6 +75,8 @@ struct Shared<E> {
     is_migrating: AtomicBool,
     /// The revision at which a migration has copied the keys, or zero.
     copied_revision: AtomicU64,
+    /// The latest revision whose changes are missing because of that copy.
+    last_missing_changes: AtomicU64,
 }
 
 /// The result of [`StateReader::lease_with_keys`].
@@ -115,6 +117,7 @@ impl<E: Engine> StateReader<E> {
                 restrictions: RwLock::default(),
                 is_migrating: AtomicBool::new(false),
                 copied_revision: AtomicU64::new(0),
+                last_missing_changes: AtomicU64::new(0),
             }),
             budget: None,
         }
@@ -168,13 +171,30 @@ impl<E: Engine> StateReader<E> {
             *self.shared.restrictions.write() = restrictions.clone();
             self.shared.is_migrating.store(restrictions.is_migrating(), Ordering::Release);
             self.shared.copied_revision.fetch_max(restrictions.copied_revision(), Ordering::AcqRel);
+            self.shared.last_missing_changes.store(restrictions.last_missing_changes(), Ordering::Release);
+        }
+    }
+
+    /// Publishes only the notes, which restrict access like users and roles do.
+    pub(crate) fn publish_notes(&self, restrictions: &Restrictions) {
+        if !Arc::ptr_eq(&self.shared.restrictions.read().notes, &restrictions.notes) {
+            Arc::make_mut(&mut self.shared.restrictions.write()).notes = restrictions.notes.clone();
         }
     }
 
     /// Publishes that a migration replaces keys at `revision`. Called before the keys are written.
     pub(crate) fn publish_copy(&self, revision: u64) {
         self.shared.copied_revision.fetch_max(revision, Ordering::AcqRel);
+        self.shared.last_missing_changes.store(revision, Ordering::Release);
         self.forget_keys_through(revision);
+    }
+
+    /// The revision at which a migration has copied the keys, or zero. The copy has replaced the
+    /// values of earlier revisions without keeping them, even for a reader that has pinned them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn copied_revision(&self) -> u64 {
+        self.shared.copied_revision.load(Ordering::Acquire)
     }
 
     /// Empties the caches of counts and keys, and keeps them from learning anything at `revision` or
@@ -199,13 +219,13 @@ impl<E: Engine> StateReader<E> {
     }
 
     /// Checks that the changes of a revision were not lost in a migration. Unlike a compaction, a
-    /// migration also lacks the changes of the oldest readable revision.
+    /// migration may also lack the changes of the oldest readable revision.
     ///
     /// # Errors
     /// [`ReadError::Compacted`] with the first revision whose changes are complete.
     #[doc(hidden)]
     pub fn check_not_copied(&self, requested: u64) -> Result<(), ReadError> {
-        let copied = self.shared.copied_revision.load(Ordering::Acquire);
+        let copied = self.shared.last_missing_changes.load(Ordering::Acquire);
         // Revision 1 never has changes.
         if requested > copied || copied <= 1 {
             return Ok(());

@@ -43,6 +43,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// format 4, because it affects outcomes.
 pub(crate) const LEASES_MAX: u32 = 1 << 20;
 
+/// The expiry of a lease that a cut-over keeps from expiring. It is part of format 7.
+const HELD: u64 = u64::MAX;
+
 pub(crate) const LEASE_PREFIX: &[u8] = b"lease/";
 const KEY_PREFIX: &[u8] = b"lease-key/";
 pub(crate) const NEXT: &[u8] = b"lease-next";
@@ -176,7 +179,7 @@ impl Leases {
 
     /// The time at which the next lease expires.
     pub(crate) fn next_expiry_ms(&self) -> Option<u64> {
-        self.expiries.first().map(|(ends_at_ms, _)| *ends_at_ms)
+        self.expiries.first().map(|(ends_at_ms, _)| *ends_at_ms).filter(|ends_at_ms| *ends_at_ms != HELD)
     }
 
     /// The lease that has been due for the longest time.
@@ -224,10 +227,26 @@ impl Leases {
         }
     }
 
+    /// Keeps the existing leases from expiring until [`release`](Leases::release) is called.
+    pub(crate) fn hold_all(&mut self) {
+        for (id, lease) in self.leases.clone() {
+            self.set(id, Some(Lease { ends_at_ms: HELD, ..lease }));
+        }
+    }
+
+    /// Restarts the held leases at their full time to live.
+    pub(crate) fn release(&mut self, now_ms: u64) {
+        for (id, lease) in self.leases.clone().into_iter().filter(|(_, lease)| lease.ends_at_ms == HELD) {
+            self.set(id, Some(Lease { ends_at_ms: now_ms.saturating_add(lease.ttl_ms), ..lease }));
+        }
+    }
+
     /// Renews a lease, and returns its time to live.
     pub(crate) fn keep_alive(&mut self, id: u64, now_ms: u64) -> Result<u64, CommandOutcome> {
         let lease = *self.leases.get(&id).ok_or(CommandOutcome::LeaseUnknown { id })?;
-        self.set(id, Some(Lease { ends_at_ms: now_ms.saturating_add(lease.ttl_ms), ..lease }));
+        // A holder that has renewed the lease here may send its next keep-alive to etcd again.
+        let ends_at_ms = if lease.ends_at_ms == HELD { HELD } else { now_ms.saturating_add(lease.ttl_ms) };
+        self.set(id, Some(Lease { ends_at_ms, ..lease }));
         Ok(lease.ttl_ms)
     }
 

@@ -12,7 +12,8 @@
 //! | `lease…` | leases: see `lease.rs` |
 //! | `session…` | sessions: see `session.rs` |
 //! | `access…` | users and roles: see `access.rs` |
-//! | `alarms`, `migration`, `revoked/…` | see `restrictions.rs` |
+//! | `alarms`, `migration`, `copied-changes`, `note/…`, `revoked/…` | see `restrictions.rs` |
+//! | `cut-over` | see `cut_over.rs` |
 //! | `audit…` | the Merkle tree: see `state/audit/mod.rs` |
 //!
 //! `progress` is one row so that position, revision and hash cannot disagree. It is written in the

@@ -7,26 +7,33 @@
 //! |---|---|
 //! | `alarms` | for each alarm in ascending order: member ID (8), kind (1) |
 //! | `migration` | phase (1), source (8), owner (8), steps (8), copied revision (8), the next key to copy |
+//! | `copied-changes` | the latest copied revision whose own changes were copied too (8) |
+//! | `note/NAME` | a note of the migration |
 //! | `revoked/SUBJECT` | the time of the revocation (8) |
 
+use super::cut_over::{CUT_OVER, CutOver, CutOverStage};
 use super::layout::LayoutError;
-use super::meta::take_u64;
+use super::meta::{self, take_u64};
 use crate::command::{Alarm, AlarmKind, Command};
 use crate::state::engine::{Cursor, Engine, Snapshot, Table};
 use crate::state::error::{CorruptRow, StateError};
 use bytes::{BufMut, Bytes};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 pub(crate) const ALARMS: &[u8] = b"alarms";
 pub(crate) const MIGRATION: &[u8] = b"migration";
 pub(crate) const REVOKED: &[u8] = b"revoked/";
-const REVOKED_END: &[u8] = b"revoked0";
+pub(crate) const COPIED_CHANGES: &[u8] = b"copied-changes";
+pub(crate) const NOTE: &[u8] = b"note/";
 
 /// The maximum number of active alarms. This constant is part of format 6, because it affects
 /// outcomes.
 pub(crate) const ALARMS_MAX: usize = 256;
 /// The maximum number of revocations, which is also part of format 6.
 pub(crate) const REVOCATIONS_MAX: usize = 65_536;
+/// The maximum size of the names and values of all notes, which is part of format 7.
+pub(crate) const NOTES_BYTES_MAX: usize = 4 << 20;
 
 /// The alarms, the migration and the revocations of a state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -36,6 +43,12 @@ pub struct Restrictions {
     pub alarms: BTreeSet<Alarm>,
     /// The latest migration, even if it has finished.
     pub migration: Option<Migration>,
+    /// The cut-over of that migration.
+    pub cut_over: CutOver,
+    /// The latest revision at which keys were copied together with the changes of that revision.
+    pub copied_changes: u64,
+    /// The notes of that migration, by name. They are shared, because each step clones this value.
+    pub notes: Arc<BTreeMap<Vec<u8>, Bytes>>,
     /// The time of each revocation of client certificates, by subject.
     pub revocations: BTreeMap<Vec<u8>, u64>,
 }
@@ -53,7 +66,7 @@ pub struct Migration {
     /// The number of steps that have been applied.
     pub steps: u64,
     /// The revision at which the keys were copied, or zero before the first copy. The state does not
-    /// have the changes of this revision or of earlier revisions.
+    /// have the changes of earlier revisions.
     pub copied_revision: u64,
     /// The first key that has not been copied yet.
     pub next_key: Bytes,
@@ -79,7 +92,17 @@ impl Restrictions {
         let alarms = decode_alarms(&engine.load(Table::Meta, ALARMS)?.unwrap_or_default()).map_err(corrupt(ALARMS))?;
         let migration = engine.load(Table::Meta, MIGRATION)?.map(|row| Migration::decode(&row));
         let migration = migration.transpose().map_err(corrupt(MIGRATION))?;
-        Ok(Restrictions { alarms, migration, revocations: load_revocations(engine)? })
+        let cut_over = engine.load(Table::Meta, CUT_OVER)?.map(|row| CutOver::decode(&row));
+        let copied_changes =
+            engine.load(Table::Meta, COPIED_CHANGES)?.map(|row| meta::decode_u64(COPIED_CHANGES, &row));
+        Ok(Restrictions {
+            alarms,
+            migration,
+            cut_over: cut_over.transpose().map_err(corrupt(CUT_OVER))?.unwrap_or_default(),
+            copied_changes: copied_changes.transpose()?.unwrap_or(0),
+            notes: Arc::new(load_rows(engine, NOTE, |row| Ok(Bytes::copy_from_slice(row)))?),
+            revocations: load_rows(engine, REVOKED, |mut row| take_u64(&mut row))?,
+        })
     }
 
     /// The phase of the latest migration.
@@ -92,6 +115,18 @@ impl Restrictions {
     #[must_use]
     pub fn is_migrating(&self) -> bool {
         self.phase().is_some_and(|phase| phase != MigrationPhase::Finished)
+    }
+
+    /// Whether an attempt to cut over has begun, and has neither opened the state nor been abandoned.
+    #[must_use]
+    pub fn is_cutting_over(&self) -> bool {
+        matches!(self.cut_over.stage, CutOverStage::Begun | CutOverStage::Sealed)
+    }
+
+    /// Whether the leases from etcd cannot expire, because etcd may still renew them.
+    #[must_use]
+    pub fn holds_leases(&self) -> bool {
+        self.cut_over.stage == CutOverStage::Opened
     }
 
     /// Whether a migration has not copied all keys yet, so that reads would miss keys.
@@ -133,23 +168,37 @@ impl Restrictions {
         self.migration.as_ref().map_or(0, |migration| migration.copied_revision)
     }
 
+    /// The latest revision whose changes are missing because of a copy, or zero.
+    pub(crate) fn last_missing_changes(&self) -> u64 {
+        let copied = self.copied_revision();
+        copied.saturating_sub(u64::from(self.copied_changes == copied))
+    }
+
     pub(crate) fn encode_alarms(&self) -> Vec<u8> {
         let encode = |alarm: &Alarm| alarm.member.to_be_bytes().into_iter().chain([alarm.kind as u8]);
         self.alarms.iter().flat_map(encode).collect()
     }
 }
 
-fn load_revocations(engine: &impl Engine) -> Result<BTreeMap<Vec<u8>, u64>, StateError> {
-    let (snapshot, mut revocations) = (engine.snapshot(), BTreeMap::new());
-    let mut cursor = snapshot.cursor(Table::Meta, REVOKED, Some(REVOKED_END));
+/// Loads the rows with this prefix, by the rest of their keys.
+fn load_rows<T>(
+    engine: &impl Engine,
+    prefix: &[u8],
+    decode: impl Fn(&[u8]) -> Result<T, LayoutError>,
+) -> Result<BTreeMap<Vec<u8>, T>, StateError> {
+    let snapshot = engine.snapshot();
+    let mut rows = BTreeMap::new();
+    let mut cursor = snapshot.cursor(Table::Meta, prefix, Some(&meta::after(prefix)));
     cursor.seek_first();
-    while let Some((key, mut row)) = cursor.item() {
-        let time = take_u64(&mut row).map_err(|cause| CorruptRow::new(Table::Meta, key, cause))?;
-        revocations.insert(key[REVOKED.len()..].to_vec(), time);
+    while let Some((key, row)) = cursor.item() {
+        rows.insert(
+            key[prefix.len()..].to_vec(),
+            decode(row).map_err(|cause| CorruptRow::new(Table::Meta, key, cause))?,
+        );
         cursor.next();
     }
     cursor.check()?;
-    Ok(revocations)
+    Ok(rows)
 }
 
 fn decode_alarms(row: &[u8]) -> Result<BTreeSet<Alarm>, LayoutError> {

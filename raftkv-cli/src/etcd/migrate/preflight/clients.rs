@@ -1,6 +1,6 @@
 //! Checks that the programs that use etcd can connect to this cluster, by connecting as they do.
 
-use super::{Node, Preflight, names_of};
+use super::{Node, Preflight};
 use crate::etcd::connection::{describe, is_transient};
 use crate::etcd::dial::Target;
 use crate::etcd::migrate::Plan;
@@ -10,16 +10,13 @@ use etcd_api::etcdserverpb::{StatusRequest, StatusResponse};
 use tonic::{Code, Status};
 
 impl Preflight {
-    pub(super) async fn check_clients(
-        &mut self,
-        etcd: &Etcd,
-        plan: &Plan,
-        nodes: &[Node],
-        is_guarded: bool,
-    ) -> Result<(), Failure> {
-        let target = etcd.targets().next().expect("a connection has an endpoint");
+    pub(super) async fn check_clients(&mut self, etcd: &Etcd, plan: &Plan, nodes: &[Node]) {
+        let target = etcd.target();
+        self.find_successors(nodes).await;
         for node in nodes {
-            self.check_node(etcd, target, node, plan.options.etcd_cert.is_some()).await;
+            if let Some(reachable) = self.check_node(etcd, target, node, plan.options.etcd_cert.is_some()).await {
+                self.check_urls(etcd, node, reachable).await;
+            }
         }
         if target.has_tls() {
             self.warn_of_nodes(
@@ -30,19 +27,20 @@ impl Preflight {
         }
         let text = "programs need new endpoints, unless you set api.listen_after_migration to etcd's address";
         self.warn_of_nodes(nodes, |it| it.api_port.is_some() && it.port_after_migration.is_none(), text);
-        if let Some(names) = names_of(nodes, |it| it.allows_anonymous || it.allows_plaintext)
-            && !is_guarded
-            && needs_certificate(etcd, target, &plan.options).await?
-        {
-            self.exposure(plan, &format!("etcd requires a client certificate, but clients without one have full access on {names}; remove the settings api.insecure_…"));
-        }
-        Ok(())
     }
 
-    async fn check_node(&mut self, etcd: &Etcd, of_etcd: &Target, node: &Node, has_certificate: bool) {
+    /// Returns how to connect to the node, if it admits the programs.
+    async fn check_node(
+        &mut self,
+        etcd: &Etcd,
+        of_etcd: &Target,
+        node: &Node,
+        has_certificate: bool,
+    ) -> Option<Target> {
         let name = &node.member.name;
         let Some(port) = node.settings.api_port.and_then(|port| u16::try_from(port).ok()) else {
-            return self.warning(format!("{name} does not serve etcd's API; set node.listen_api"));
+            self.warning(format!("{name} does not serve etcd's API; set node.listen_api"));
+            return None;
         };
         let mut target = of_etcd.clone();
         let host = node.member.client_address.rsplit_once(':').map_or("", |(host, _)| host);
@@ -57,7 +55,10 @@ impl Preflight {
         for server_name in etcd.targets().map(|it| it.name.clone()).chain([target.host.clone()]) {
             target.name = server_name;
             match is_admitted(&etcd.at(target.clone())).await {
-                Ok(()) => return self.ok(format!("{name} accepts clients {how}")),
+                Ok(()) => {
+                    self.ok(format!("{name} accepts clients {how}"));
+                    return Some(target);
+                }
                 Err(status) => refusal = status,
             }
         }
@@ -70,9 +71,7 @@ impl Preflight {
             (false, _) => "set api.insecure_allow_plaintext, or node.api_plaintext for loopback",
         };
         let text = format!("{name} does not accept clients {how} ({}); {advice}", describe(&refusal));
-        let is_reachable =
-            tokio::time::timeout(etcd.timeout(), tokio::net::TcpStream::connect((target.host.as_str(), port))).await;
-        if !is_reachable.is_ok_and(|connected| connected.is_ok()) {
+        if !target.is_listening(etcd.timeout()).await {
             self.warning(format!(
                 "this machine cannot reach {name} at {host}:{port}, so check yourself that it accepts clients {how}"
             ));
@@ -82,22 +81,24 @@ impl Preflight {
         } else {
             self.warning(text);
         }
+        None
     }
 }
 
 /// Checks that a server admits a client, which may still have to log in.
-async fn is_admitted(server: &Etcd) -> Result<(), Status> {
+pub(super) async fn is_admitted(server: &Etcd) -> Result<(), Status> {
     match server.call::<_, StatusResponse>("Maintenance/Status", StatusRequest {}).await {
         Err(status) if is_transient(&status) || status.code() == Code::Unauthenticated => Err(status),
         Ok(_) | Err(_) => Ok(()),
     }
 }
 
-async fn needs_certificate(etcd: &Etcd, target: &Target, options: &EtcdOptions) -> Result<bool, Failure> {
+pub(super) async fn needs_certificate(etcd: &Etcd, options: &EtcdOptions) -> Result<bool, Failure> {
+    let target = etcd.target();
     if !target.has_tls() || options.etcd_cert.is_none() {
         return Ok(false);
     }
     let anonymous = EtcdOptions { etcd_cert: None, etcd_key: None, ..options.clone() };
-    let target = Target::parse(&format!("https://{}", target.authority()), &anonymous)?;
+    let target = Target::parse(&target.url(), &anonymous)?;
     Ok(is_admitted(&etcd.at(target)).await.is_err())
 }

@@ -1,6 +1,8 @@
 //! Reads all keys and leases of etcd, and checks them against the limits of this cluster.
 
-use super::{Node, Preflight};
+use super::{Node, Preflight, least};
+use crate::etcd::migrate::LONG_HISTORY;
+use crate::etcd::migrate::scope::OWN_PREFIX;
 use crate::etcd::pairs::Pairs;
 use crate::etcd::{Etcd, format_count, leases, progress};
 use crate::failure::Failure;
@@ -9,9 +11,6 @@ use bytes::Bytes;
 use client::Range;
 use client::admin::control::NodeSettings;
 use std::collections::HashMap;
-
-/// The prefix under which raftkv keeps its own keys, such as tokens.
-const OWN_PREFIX: &[u8] = b".raftkv/";
 
 #[derive(Default)]
 struct Sizes {
@@ -32,7 +31,7 @@ impl Preflight {
         }
         let Sizes { keys, bytes, longest_key, longest_value, own_keys, keys_by_lease } = sizes;
         let (errors, leases) = (self.errors(), keys_by_lease.len() as u64);
-        let least = |limit: fn(&NodeSettings) -> u64| nodes.iter().map(|node| limit(&node.settings)).min().unwrap_or(0);
+        let least = |limit: fn(&NodeSettings) -> u64| least(nodes, limit);
         let (lease, lease_keys) =
             keys_by_lease.iter().max_by_key(|(_, keys)| **keys).map_or((0, 0), |(id, keys)| (*id, *keys));
         for (found, limit, what, setting) in [
@@ -80,6 +79,31 @@ impl Preflight {
         if self.errors() == errors {
             let (keys, leases) = (format_count(keys, "key"), format_count(leases, "lease"));
             self.ok(format!("{keys} ({}) and {leases} fit the limits of this cluster", human_bytes(bytes)));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn check_history(
+        &mut self,
+        etcd: &Etcd,
+        database_bytes: u64,
+        nodes: &[Node],
+        is_new: bool,
+    ) -> Result<(), Failure> {
+        if self.scope.history_max == u64::MAX && database_bytes > least(nodes, |it| it.capacity_bytes) {
+            self.scope.history_max = 0;
+            self.warning("etcd's history is not copied, because its database is larger than the capacity of this cluster; --history-revisions copies a part of it");
+        } else if is_new {
+            let (oldest, latest) = self.scope.history(etcd).await?;
+            let text = format!("the history is copied from revision {oldest}");
+            if latest - oldest > LONG_HISTORY {
+                self.warning(format!(
+                    "{text}; etcd delays its writes while it reads these {} revisions, so consider --history-revisions",
+                    latest - oldest
+                ));
+            } else {
+                self.ok(text);
+            }
         }
         Ok(())
     }

@@ -3,16 +3,8 @@
 
 use super::{Node, Preflight};
 use crate::etcd::Etcd;
-use crate::etcd::dial::Target;
 use crate::etcd::migrate::Plan;
-use bytes::Bytes;
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::Request;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use serde::Deserialize;
-
-const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// Flags that have no equivalent, each with its consequence.
 const UNSUPPORTED: [(&str, &str); 3] = [
@@ -32,9 +24,13 @@ impl Preflight {
     pub(super) async fn check_flags(&mut self, etcd: &Etcd, plan: &Plan, nodes: &[Node]) {
         let text = "alert rules for etcd find no metrics, unless you set api.etcd_metrics";
         self.warn_of_nodes(nodes, |it| it.api_port.is_some() && !it.has_etcd_metrics, text);
-        let target = etcd.targets().next().expect("a connection has an endpoint").clone();
-        let line = tokio::time::timeout(etcd.timeout(), command_line(target)).await.ok().flatten();
-        let Some(line) = line.filter(|line| line.len() > 1 && value(line, "config-file").is_none()) else {
+        let line = etcd.target().fetch::<Variables>("/debug/vars", etcd.timeout()).await.map(|it| it.cmdline);
+        let line = line.filter(|line| line.len() > 1 && value(line, "config-file").is_none());
+        let retention = line.as_ref().and_then(|line| value(line, "auto-compaction-retention"));
+        let text = "etcd is not known to compact its history automatically, but old revisions will expire here; if \
+                    programs read them, remove cluster.compact_age and cluster.compact_revisions";
+        self.warn_of_nodes(nodes, |it| it.compacts && matches!(retention, None | Some("0")), text);
+        let Some(line) = line else {
             return self.warning("etcd's settings are not on its command line, so they were not checked; compare them with the table in docs/migration.md");
         };
         let number = |flag| value(&line, flag).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
@@ -57,17 +53,6 @@ impl Preflight {
             self.exposure(plan, &format!("etcd has --{flag}, but a CA in tls.api_client_ca admits all of its certificates; give the programs new certificates"));
         }
     }
-}
-
-async fn command_line(target: Target) -> Option<Vec<String>> {
-    let request = Request::get("/debug/vars").header("host", target.authority()).body(Empty::<Bytes>::new()).ok()?;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(target.dial(b"http/1.1").await.ok()?)).await.ok()?;
-    let exchange = async move {
-        let body = Limited::new(sender.send_request(request).await.ok()?.into_body(), RESPONSE_BYTES_MAX);
-        serde_json::from_slice::<Variables>(&body.collect().await.ok()?.to_bytes()).ok()
-    };
-    // The connection ends when the exchange has dropped the sender.
-    tokio::join!(exchange, connection).0.map(|variables| variables.cmdline)
 }
 
 /// Returns the last value of a flag, in any of the forms that Go accepts.

@@ -17,6 +17,12 @@ use transport::proto::control::{self, request::Kind};
 impl EtcdApi {
     /// Returns the alarms that were asked for, or the alarm that was raised or disarmed.
     pub(super) async fn answer_alarm(&self, request: AlarmRequest) -> Result<Vec<AlarmMember>, Status> {
+        // An operator who wants to lift etcd's fence must not be told that there is nothing to disarm.
+        if self.host().shared.reader().restrictions().is_cutting_over() {
+            return Err(Status::failed_precondition(
+                "this is raftkv, whose cut-over has fenced etcd; lift the fence with `raftkv-cli migrate --abort`",
+            ));
+        }
         let AlarmRequest { member_id, alarm, .. } = request;
         let changed = control::Alarm { member: member_id, kind: alarm };
         let change = match request.action() {

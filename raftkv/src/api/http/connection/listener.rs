@@ -23,6 +23,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use rustix::net::sockopt;
+use rustls::pki_types::CertificateDer;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
@@ -36,7 +37,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tokio_io_timeout::TimeoutStream;
 use tokio_rustls::TlsAcceptor;
 use transport::wakeups::deferrable;
-use transport::{ClusterId, TcpEntrance, https_client, is_unnamed_https_client};
+use transport::{ClusterId, Identity, TcpEntrance, https_client, is_unnamed_https_client};
 
 /// The pause after a failed `accept`. The usual cause is that no file descriptor is free.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -244,7 +245,8 @@ async fn establish(
         socket.as_mut().set_read_timeout_pinned(read_timeout(is_http2));
         let name = https_client(session.peer_certificates(), &shared.rules.cluster).map(Arc::from);
         let is_unnamed = is_unnamed_https_client(session.peer_certificates());
-        let mut client = Connection::new(ApiClient { name, is_plaintext: false }, address, is_unnamed);
+        let mut client = Connection::new(ApiClient { name, ..ApiClient::default() }, address, is_unnamed);
+        client.has_common_name = !is_unnamed && lacks_identity(session.peer_certificates());
         let checked = shared.rules.certificates.as_ref().zip(session.peer_certificates().and_then(<[_]>::first));
         let mut revoked = checked.map_or_else(|| pending().boxed(), |(known, own)| known.until_revoked(own));
         // The connection stays open in this case, so that its requests can be told the reason.
@@ -254,7 +256,7 @@ async fn establish(
     } else if shared.rules.plaintext {
         let is_http2 = first == HTTP2_PREFACE;
         stream.as_mut().set_read_timeout_pinned(read_timeout(is_http2));
-        let client = Connection::new(ApiClient { name: None, is_plaintext: true }, address, false);
+        let client = Connection::new(ApiClient { is_plaintext: true, ..ApiClient::default() }, address, false);
         Ok(Established { stream: Box::new(stream), is_http2, client, revoked: pending().boxed() })
     } else {
         // The missing TLS is the reason to log, even if the client has already disconnected.
@@ -263,6 +265,10 @@ async fn establish(
             "the client does not use TLS; give it an https:// address, or set api.insecure_allow_plaintext",
         ))
     }
+}
+
+fn lacks_identity(certificates: Option<&[CertificateDer<'_>]>) -> bool {
+    certificates.and_then(<[_]>::first).is_some_and(|own| Identity::from_certificate(own).is_err())
 }
 
 async fn ask_for_tls(mut stream: impl Socket) -> io::Result<u64> {

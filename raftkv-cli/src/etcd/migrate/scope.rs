@@ -1,0 +1,92 @@
+//! Which keys and revisions are migrated, and whether they fit this cluster.
+
+use crate::etcd::Etcd;
+use crate::etcd::pairs::count;
+use crate::failure::{Code, Failure};
+use crate::output::printable;
+use client::Range;
+use client::admin::control::Pair;
+use etcd_api::mvccpb::KeyValue;
+
+/// The prefix under which raftkv keeps its own keys, such as tokens. Such keys are never copied.
+pub(super) const OWN_PREFIX: &[u8] = b".raftkv/";
+/// Upper bounds on what a step needs for a deletion and for a put with a new lease, in addition to
+/// the key and the value.
+const DELETION_BYTES: usize = 24;
+pub(super) const PUT_BYTES: usize = 80;
+
+/// The part of etcd that is migrated, and the limits of this cluster.
+#[derive(Clone)]
+pub(super) struct Scope {
+    pub(super) range: Range,
+    /// Whether all of etcd's keys are watched. Every revision then has an event, which proves that no
+    /// event is missing. Otherwise the progress of the watch must be trusted.
+    pub(super) watches_all: bool,
+    /// The maximum number of revisions before the latest revision that a copy includes.
+    pub(super) history_max: u64,
+    pub(super) key_bytes_max: u64,
+    pub(super) value_bytes_max: u64,
+    pub(super) step_bytes_max: u64,
+}
+
+impl Scope {
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
+        self.range.start <= key && self.range.end.as_ref().is_none_or(|end| key < end) && !key.starts_with(OWN_PREFIX)
+    }
+
+    /// Fails if a key does not fit this cluster.
+    pub(super) fn check(&self, pair: &Pair) -> Result<(), Failure> {
+        let (problem, next) = if pair.key.len() as u64 > self.key_bytes_max {
+            ("is too long for this cluster", "raise cluster.key_bytes_max on every node, or delete the key")
+        } else if pair.value.len() as u64 > self.value_bytes_max {
+            ("has too long a value for this cluster", "raise cluster.value_bytes_max on every node, or delete the key")
+        } else if pair.lease.cast_signed() < 0 {
+            ("has a negative lease ID, which raftkv does not support", "stop the program that chooses such IDs")
+        } else {
+            return Ok(());
+        };
+        let cause = format!("the key {} of revision {} {problem}", printable(&pair.key, 100), pair.mod_revision);
+        Err(Failure::other(cause).with_next(format!("{next}, and run the command again")))
+    }
+
+    /// Fails if opening this cluster would drop keys that etcd has under [`OWN_PREFIX`].
+    pub(super) async fn check_own_keys(&self, etcd: &Etcd) -> Result<(), Failure> {
+        let own = Range::prefix(OWN_PREFIX);
+        let end = [own.end, self.range.end.clone()].into_iter().flatten().min();
+        let both = Range { start: own.start.max(self.range.start.clone()), end };
+        if both.is_empty() || count(etcd, &both).await.map_err(|status| etcd.failure(&status))?.0 == 0 {
+            return Ok(());
+        }
+        let cause = "etcd has keys under .raftkv/, where raftkv keeps its tokens, and they are not copied";
+        Err(Failure::new(Code::Unsafe, cause).with_next("delete them in etcd, and run the command again"))
+    }
+
+    /// Returns the first revision that a copy should include, and etcd's latest revision.
+    pub(super) async fn history(&self, etcd: &Etcd) -> Result<(u64, u64), Failure> {
+        let latest = etcd.revision(&self.range).await.map_err(|status| etcd.failure(&status))?;
+        // etcd does not report the revision of its last compaction to a reader, so it is searched for.
+        let mut candidates = latest.saturating_sub(self.history_max).max(1)..latest;
+        while !candidates.is_empty() {
+            let middle = candidates.start.midpoint(candidates.end);
+            match etcd.header(&self.range, middle).await {
+                Ok(_) => candidates.end = middle,
+                Err(status) if status.code() == tonic::Code::OutOfRange => candidates.start = middle + 1,
+                Err(status) => return Err(etcd.failure(&status)),
+            }
+        }
+        Ok((candidates.start, latest))
+    }
+}
+
+/// Converts a key-value pair, or the key of a delete event, whose version is zero.
+pub(super) fn pair(kv: KeyValue) -> Pair {
+    let [create_revision, mod_revision, version, lease] =
+        [kv.create_revision, kv.mod_revision, kv.version, kv.lease].map(i64::cast_unsigned);
+    Pair { key: kv.key, value: kv.value, create_revision, mod_revision, version, lease }
+}
+
+/// An upper bound on the size of these changes in a step.
+pub(super) fn size(pairs: &[Pair]) -> usize {
+    let overhead = |pair: &Pair| if pair.version == 0 { DELETION_BYTES } else { PUT_BYTES };
+    pairs.iter().map(|pair| pair.key.len() + pair.value.len() + overhead(pair)).sum()
+}

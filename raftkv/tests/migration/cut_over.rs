@@ -1,0 +1,239 @@
+//! Tests the cut-over with a real etcd, while commands are killed, stall, or compete with an operator.
+
+use super::assert_says;
+use super::plain_etcd::{PlainEtcd, VERSIONS, migrate, output};
+use crate::common::https::grpc;
+use crate::common::{Cluster, eventually};
+use client::NewLease;
+use etcd_api::etcdserverpb::lease_client::LeaseClient;
+use etcd_api::etcdserverpb::maintenance_client::MaintenanceClient;
+use etcd_api::etcdserverpb::{AlarmRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest};
+use futures_util::StreamExt;
+use rustix::process::{Pid, Signal, kill_process};
+use std::process::{Child, Command};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+async fn start(version: &'static str) -> (PlainEtcd, Cluster) {
+    let (etcd, cluster) = tokio::join!(PlainEtcd::start(version), Cluster::start(1));
+    etcd.run("put first 1");
+    (etcd, cluster)
+}
+
+/// Returns a step for a proxy, which runs these commands of `etcdctl`.
+fn running(etcd: &PlainEtcd, lines: &[&str]) -> impl Fn() -> bool + use<> {
+    let script: Vec<String> = lines.iter().map(|line| format!("{} {line}", etcd.etcdctl())).collect();
+    move || Command::new("sh").args(["-c", &script.join(" && ")]).output().unwrap().status.success()
+}
+
+/// Starts a cut-over that is suspended right after its fence, which follows one last write.
+async fn stalled_behind_the_fence(etcd: &PlainEtcd, cluster: &Cluster) -> Child {
+    let pid = Arc::new(OnceLock::new());
+    let (known, write) = (pid.clone(), running(etcd, &["put last acknowledged"]));
+    let proxy = etcd.proxy(move || kill_process(*known.wait(), Signal::STOP).is_ok() && write()).await;
+    let child = migrate(cluster, &proxy, "--cut-over").spawn().unwrap();
+    pid.set(Pid::from_child(&child)).unwrap();
+    eventually("the fence", async || etcd.run("alarm list").contains("CORRUPT").then_some(())).await;
+    child
+}
+
+fn cut_over_and_stop(etcd: &PlainEtcd, cluster: &Cluster, command: &str) -> std::process::Output {
+    output(migrate(cluster, &etcd.endpoint, "--cut-over --stop-etcd").arg(command))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd, old-etcd: make test-all"]
+async fn an_incomplete_cut_over_can_be_aborted_but_opens_only_if_the_loss_is_accepted() {
+    for version in VERSIONS {
+        let (mut etcd, cluster) = start(version).await;
+        let mut killed = stalled_behind_the_fence(&etcd, &cluster).await;
+        killed.kill().unwrap();
+        killed.wait().unwrap();
+        assert_says(&cluster.cli(&["migrate", "--finish"]), 8, &["could lose writes", "--accept-data-loss"]);
+        assert_says(&cluster.cli(&["status"]), 0, &["a cut-over from etcd has begun", "--abort"]);
+        let mut maintenance = MaintenanceClient::new(grpc(&cluster, &cluster.nodes[0], true).await);
+        let mistaken = maintenance.alarm(AlarmRequest::default()).await.unwrap_err();
+        assert!(mistaken.message().contains("raftkv-cli migrate --abort"), "{mistaken}");
+        assert!(!etcd.accepts_writes());
+        for _ in 0..2 {
+            assert_says(
+                &cluster.cli(&["migrate", "--abort", "--from-etcd", &etcd.endpoint]),
+                0,
+                &["etcd is not fenced"],
+            );
+        }
+        assert!(etcd.accepts_writes());
+        assert_says(&output(&mut migrate(&cluster, &etcd.endpoint, "")), 8, &["could lose writes"]);
+        etcd.kill();
+        assert_says(&cluster.cli(&["migrate", "--finish"]), 8, &["could lose writes"]);
+        assert_says(&cluster.cli(&["migrate", "--finish", "--accept-data-loss"]), 0, &["are lost", "is open"]);
+        assert_says(&cluster.cli(&["migrate", "--abort"]), 8, &["has already finished"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: make test-all"]
+async fn a_replaced_command_leaves_the_fence_of_its_successor() {
+    let (etcd, cluster) = start("etcd").await;
+    let stalled = stalled_behind_the_fence(&etcd, &cluster).await;
+    assert_says(&output(&mut migrate(&cluster, &etcd.endpoint, "--cut-over")), 0, &["an earlier cut-over has fenced"]);
+    kill_process(Pid::from_child(&stalled), Signal::CONT).unwrap();
+    assert_says(&tokio::task::block_in_place(|| stalled.wait_with_output().unwrap()), 4, &["has taken over"]);
+    assert!(!etcd.accepts_writes());
+    assert_eq!(cluster.client().get("last").await.unwrap().kv.unwrap().value, "acknowledged");
+    assert_says(&output(&mut migrate(&cluster, &etcd.endpoint, "--cut-over")), 8, &["has already finished"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: make test-all"]
+async fn the_fence_is_lifted_through_another_endpoint_if_the_one_in_use_goes_silent() {
+    let (etcd, cluster) = start("etcd").await;
+    let proxy = etcd.proxy(|| false).await;
+    assert_says(&output(&mut migrate(&cluster, &proxy, "--cut-over")), 5, &["etcd accepts writes again"]);
+    assert!(etcd.accepts_writes());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd, old-etcd: make test-all"]
+async fn a_write_after_a_disarmed_fence_keeps_the_cluster_closed_even_if_etcd_stops_at_once() {
+    for version in VERSIONS {
+        let (etcd, cluster) = start(version).await;
+        // The command is suspended meanwhile, so only its watch can reveal the write.
+        let ctl = etcd.etcdctl();
+        let script = format!(
+            "kill -STOP $PPID; {ctl} alarm disarm; {ctl} put late 1; {ctl} get late; kill -9 {}; kill -CONT $PPID",
+            etcd.pid()
+        );
+        assert_says(&cut_over_and_stop(&etcd, &cluster, &script), 8, &["has disarmed the alarm", "stays closed"]);
+        assert_says(&cluster.cli(&["migrate", "--finish"]), 8, &["could lose writes"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: make test-all"]
+async fn finish_checks_the_fence_of_an_etcd_that_is_still_running() {
+    let (etcd, cluster) = start("etcd").await;
+    assert_eq!(cut_over_and_stop(&etcd, &cluster, "kill -KILL $PPID").status.code(), None);
+    etcd.run("alarm disarm");
+    etcd.run("put late 1");
+    assert_says(&cluster.cli(&["migrate", "--finish"]), 8, &["has disarmed the alarm", "etcd accepts writes again"]);
+
+    assert_eq!(cut_over_and_stop(&etcd, &cluster, "kill -KILL $PPID").status.code(), None);
+    let resumed = cut_over_and_stop(&etcd, &cluster, &format!("kill -KILL {}", etcd.pid()));
+    assert_says(&resumed, 0, &["continuing it", "migrated revision 3"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: make test-all"]
+async fn the_cluster_opens_while_a_slow_stop_command_still_runs() {
+    let (etcd, cluster) = start("etcd").await;
+    let put = format!("{} put opened 1", cluster.cli_at("").get_program().display());
+    let script =
+        format!("sleep 1.5; kill -TERM {}; for i in $(seq 100); do {put} && exit; sleep 0.1; done; exit 1", etcd.pid());
+    assert_says(&cut_over_and_stop(&etcd, &cluster, &script), 0, &["--stop-etcd is slow", "migrated revision 2"]);
+    assert!(!super::text(&cluster.cli(&["status"])).contains("do not expire"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: make test-all"]
+async fn a_lock_does_not_expire_while_etcd_renews_it_during_a_graceful_shutdown() {
+    let (etcd, cluster) = start("etcd").await;
+    let channel = tonic::transport::Channel::from_shared(etcd.endpoint.clone()).unwrap().connect().await.unwrap();
+    let mut leases = LeaseClient::new(channel);
+    leases.lease_grant(LeaseGrantRequest { id: 1, ttl: 3 }).await.unwrap();
+    let requests = futures_util::stream::repeat(LeaseKeepAliveRequest { id: 1 }).then(async |request| {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        request
+    });
+    let mut renewals = leases.lease_keep_alive(requests).await.unwrap().into_inner();
+    let mut command = migrate(&cluster, &etcd.endpoint, "--cut-over --stop-etcd");
+    let child = command.arg(format!("kill -TERM {}", etcd.pid())).spawn().unwrap();
+    let client = cluster.client();
+    let mut has_copied = false;
+    while let Ok(Some(_)) = renewals.message().await {
+        let exists = client.show_lease(1, false).await.is_ok();
+        assert!(exists || !has_copied, "etcd has renewed a lease that has expired here");
+        has_copied |= exists;
+    }
+    assert!(has_copied);
+    assert_says(&tokio::task::block_in_place(|| child.wait_with_output().unwrap()), 0, &[]);
+    eventually("the lease to expire", async || client.show_lease(1, false).await.err()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd, old-etcd: make test-all"]
+async fn leases_keep_their_latest_time_to_live_and_expire_only_after_etcd_has_stopped() {
+    for version in ["etcd-3.4", "etcd"] {
+        let (mut etcd, cluster) = start(version).await;
+        let channel = tonic::transport::Channel::from_shared(etcd.endpoint.clone()).unwrap().connect().await.unwrap();
+        let leases = LeaseClient::new(channel);
+        for id in [1, 2] {
+            leases.clone().lease_grant(LeaseGrantRequest { id, ttl: 600 }).await.unwrap();
+        }
+        etcd.run("put lock held --lease 1");
+        let lock_again = running(&etcd, &["put lock again --lease 1"]);
+        let grant_again = move || {
+            tokio::runtime::Handle::current().block_on(async {
+                for id in [1, 2] {
+                    leases.clone().lease_revoke(LeaseRevokeRequest { id }).await.unwrap();
+                    leases.clone().lease_grant(LeaseGrantRequest { id, ttl: 3 }).await.unwrap();
+                }
+            });
+            lock_again()
+        };
+        let proxy = etcd.proxy(grant_again).await;
+        assert_says(&output(&mut migrate(&cluster, &proxy, "--cut-over")), 0, &["do not expire here"]);
+        let client = cluster.client();
+        for id in [1, 2] {
+            assert_eq!(client.show_lease(id, false).await.unwrap().0.ttl, Duration::from_secs(3), "lease {id}");
+        }
+        let longer = client.create_lease(NewLease::new(Duration::from_secs(4))).await.unwrap().id;
+        eventually("a newer lease to expire", async || client.show_lease(longer, false).await.err()).await;
+        assert_eq!(client.get("lock").await.unwrap().kv.unwrap().value, "again");
+        assert_says(&cluster.cli(&["status"]), 0, &["do not expire, because etcd may still be running"]);
+        etcd.kill();
+        eventually("the lock to expire", async || client.get("lock").await.unwrap().kv.is_none().then_some(())).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: make test-all"]
+async fn a_key_under_the_reserved_prefix_is_never_copied() {
+    let (etcd, cluster) = start("etcd").await;
+    let proxy = etcd.proxy(running(&etcd, &["put .raftkv/tokens/forged root"])).await;
+    assert_says(
+        &output(&mut migrate(&cluster, &proxy, "--cut-over")),
+        8,
+        &["keys under .raftkv/", "accepts writes again"],
+    );
+    assert_says(&output(&mut migrate(&cluster, &etcd.endpoint, "--cut-over")), 8, &["keys under .raftkv/"]);
+    assert_eq!(cluster.client().get(".raftkv/tokens/forged").await.unwrap().kv, None);
+    etcd.run("del .raftkv/tokens/forged");
+    assert_says(&output(&mut migrate(&cluster, &etcd.endpoint, "--cut-over")), 0, &["migrated revision 4"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd, old-etcd: make test-all"]
+async fn a_permission_that_is_revoked_just_before_the_fence_is_not_kept() {
+    for version in ["etcd-3.4", "etcd"] {
+        let (etcd, cluster) = start(version).await;
+        for line in [
+            "user add root:secret",
+            "user add ann:hers",
+            "user grant-role root root",
+            "user grant-role ann root",
+            "auth enable",
+        ] {
+            etcd.run(line);
+        }
+        let options = "--cut-over --etcd-user root:secret --certificate-users ann";
+        let proxy = etcd.proxy(running(&etcd, &["--user root:secret user revoke-role ann root"])).await;
+        assert_says(
+            &output(&mut migrate(&cluster, &proxy, options)),
+            4,
+            &["users or roles have changed", "accepts writes again"],
+        );
+        assert_says(&output(&mut migrate(&cluster, &etcd.endpoint, options)), 0, &[]);
+        assert_eq!(cluster.client().user("ann").await.unwrap().roles, [""; 0]);
+    }
+}

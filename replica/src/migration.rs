@@ -1,0 +1,117 @@
+//! What a node derives from the notes of a migration (`protocol/src/migration/notes.rs`), and its
+//! decision that etcd has stopped.
+
+use prost::Message;
+use protocol::migration::notes;
+use protocol::proto::client::Member;
+use protocol::proto::control::{Source, SourceMember};
+use std::time::Duration;
+use storage::state::{Engine, Restrictions, StateReader};
+
+/// How long a member of etcd must refuse connections. A service manager restarts a crashed process
+/// sooner.
+const STOPPED_AFTER: Duration = Duration::from_secs(5);
+
+/// Describes the etcd cluster of the latest migration.
+#[must_use]
+pub fn source(restrictions: &Restrictions) -> Option<Source> {
+    Source::decode(restrictions.notes.get(notes::SOURCE.as_bytes())?.clone()).ok()
+}
+
+/// Returns the client URLs that a member has taken over from etcd.
+#[must_use]
+pub fn inherited_urls(source: &Source, member: &Member) -> Option<Vec<String>> {
+    let mut successors = source.members.iter().filter_map(|it| it.successor.as_ref());
+    let found = successors.find(|it| it.id == member.id && it.client_address == member.client_address)?;
+    Some(found.client_urls.clone())
+}
+
+/// Whether a certificate must not act as this user through its common name.
+#[must_use]
+pub fn is_barred<E: Engine>(reader: &StateReader<E>, user: &str) -> bool {
+    // The notes are published before access control is, so they must be read afterwards.
+    reader.is_guarded() && {
+        let notes = &reader.restrictions().notes;
+        !notes.is_empty() && notes.contains_key([notes::BARRED, user].concat().as_bytes())
+    }
+}
+
+/// Whether a login with a password also needs a client certificate.
+#[must_use]
+pub fn login_needs_certificate(restrictions: &Restrictions) -> bool {
+    restrictions.notes.contains_key(notes::LOGIN_NEEDS_CERTIFICATE.as_bytes())
+}
+
+/// The result of connecting to the peer port of a member of etcd.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Probe {
+    /// The member accepts connections.
+    Open,
+    /// The connection was refused.
+    Refused,
+    /// There was no response, or another error.
+    Unknown,
+}
+
+/// Decides from probes whether etcd can still renew leases.
+///
+/// A refusal counts only at a port that this node has seen open. Otherwise a firewall, or an address
+/// such as `localhost`, would make a running member look stopped.
+#[derive(Debug, Default)]
+pub struct EtcdLiveness {
+    members: Vec<MemberLiveness>,
+}
+
+#[derive(Debug, Default)]
+struct MemberLiveness {
+    addresses: Vec<String>,
+    was_open: bool,
+    refused_since: Option<Duration>,
+}
+
+impl EtcdLiveness {
+    /// Accepts one probe of each member. Returns `true` if no member is seen running and most voters
+    /// have stopped, so that etcd cannot have a leader. `now` is the time since any fixed instant.
+    pub fn has_stopped(&mut self, probes: &[(&SourceMember, Probe)], now: Duration) -> bool {
+        self.members.resize_with(probes.len(), MemberLiveness::default);
+        let mut stopped_voters = 0;
+        for (known, (member, probe)) in self.members.iter_mut().zip(probes) {
+            if known.addresses != member.peer_addresses {
+                *known = MemberLiveness { addresses: member.peer_addresses.clone(), ..MemberLiveness::default() };
+            }
+            known.was_open |= *probe == Probe::Open;
+            known.refused_since =
+                (*probe == Probe::Refused && known.was_open).then(|| known.refused_since.unwrap_or(now));
+            let has_stopped = known.refused_since.is_some_and(|since| now >= since + STOPPED_AFTER);
+            stopped_voters += usize::from(has_stopped && !member.is_learner);
+        }
+        let voters = probes.iter().filter(|(member, _)| !member.is_learner).count();
+        stopped_voters * 2 > voters && probes.iter().all(|(_, probe)| *probe != Probe::Open)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Probe::{Open, Refused, Unknown};
+    use super::*;
+
+    /// Returns the verdict after these rounds, which are three seconds apart.
+    fn verdict(rounds: &[[Probe; 3]]) -> bool {
+        let member = SourceMember::default();
+        let mut liveness = EtcdLiveness::default();
+        let rounds = (0..).step_by(3).map(Duration::from_secs).zip(rounds);
+        rounds.fold(false, |_, (now, probes)| liveness.has_stopped(&probes.map(|probe| (&member, probe)), now))
+    }
+
+    #[test]
+    fn etcd_has_stopped_once_most_ports_that_were_open_stay_closed() {
+        let stopped = [Refused, Refused, Unknown];
+        assert!(verdict(&[[Open; 3], stopped, stopped, stopped]));
+        assert!(!verdict(&[[Open; 3], stopped, stopped]), "a service manager may still restart it");
+        assert!(!verdict(&[[Open; 3], stopped, [Open; 3], stopped]), "it was restarted");
+        assert!(!verdict(&[[Refused; 3]; 4]), "a firewall may refuse the connections");
+        for rest in [[Refused, Refused, Open], [Refused, Unknown, Unknown]] {
+            assert!(!verdict(&[[Open; 3], rest, rest, rest]), "{rest:?}");
+        }
+    }
+}
