@@ -97,9 +97,9 @@ test-kubernetes: build ## Run a real Kubernetes API server on a cluster whose le
 	@scripts/setup kube-apiserver
 	$(RELEASE_TESTS) --ignored --nocapture kubernetes::
 
-test-ecosystem: build ## Migrate Kubernetes, Patroni, Traefik and an election from etcd under load, or only those in ONLY (needs root)
-	@scripts/setup network etcd ecosystem
-	unshare --net python3 -B raftkv/tests/ecosystem/run.py "$(CARGO_TARGET_DIR)/release" $(ONLY)
+test-ecosystem: build ## Migrate real programs from etcd with the manual's commands, also under faults, or only the scenarios in ONLY (needs Go and root)
+	@scripts/setup network debian etcd old-etcd ecosystem
+	python3 -B raftkv/tests/ecosystem/run.py "$(CARGO_TARGET_DIR)/release" $(ONLY)
 
 MINUTES ?= 10
 test-robustness: build ## Check the guarantees with etcd's Go client while nodes fail, for MINUTES minutes (needs Go and root)

@@ -1,0 +1,103 @@
+"""Debian machines that boot under systemd-nspawn, and that are reached over SSH."""
+
+import os
+import platform
+import uuid
+from pathlib import Path
+
+from manual import ADDRESSES
+from processes import DEADLINE_SECONDS, Process, eventually, run
+
+SYSTEM = (
+    Path.home() / ".cache/raftkv/machines" / platform.freedesktop_os_release()["VERSION_CODENAME"]
+)
+HOST_NAMES = ["etcd-1.test", "etcd-2.test", "etcd-3.test"]
+
+
+def find_control_groups():
+    """Yields the directory of this process in each hierarchy that systemd uses."""
+    mounts = {"": ["", "unified"], "name=systemd": ["systemd"]}
+    for entry in Path("/proc/self/cgroup").read_text().splitlines():
+        _, controllers, path = entry.split(":", 2)
+        for mount in mounts.get(controllers, []):
+            if Path("/sys/fs/cgroup", mount, "cgroup.procs").exists():
+                yield Path("/sys/fs/cgroup", mount, path.lstrip("/"))
+
+
+def remove_control_groups(folder):
+    """Removes the groups of the machines that ran in the folder, once their processes are gone."""
+    for parent in find_control_groups():
+        for group, _, _ in os.walk(parent / folder.name, topdown=False):
+            eventually(f"{group} to be empty", lambda it=group: os.rmdir(it) is None)
+
+
+def prepare_host():
+    """Creates the network, the host names and the SSH key of the administrator's machine."""
+    # A private /run keeps systemd-nspawn from contacting the host's services.
+    run("mount", "-t", "tmpfs", "tmpfs", "/run")
+    run("ip", "link", "add", "bridge", "type", "bridge")
+    run("ip", "address", "add", "10.0.0.254/24", "dev", "bridge")
+    run("ip", "link", "set", "bridge", "up")
+    hosts = zip(["127.0.0.1", *ADDRESSES], ["localhost", *HOST_NAMES])
+    Path("hosts").write_text("".join(f"{address} {name}\n" for address, name in hosts))
+    run("mount", "--bind", "hosts", "/etc/hosts")
+    Path(".ssh").mkdir()
+    run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", ".ssh/key")
+    # ssh ignores $HOME, so a wrapper keeps it from using the real account's configuration.
+    options = "-F none -i ~/.ssh/key -o UserKnownHostsFile=/dev/null -o StrictHostKeyChecking=no"
+    Path("bin/ssh").write_text(f'#!/bin/sh\nexec /usr/bin/ssh {options} -o LogLevel=ERROR "$@"\n')
+    Path("bin/ssh").chmod(0o755)
+
+
+class Machine:
+    def __init__(self, name, address, programs):
+        """`programs` appear in the machine's /usr/bin."""
+        self.name, self.address, self.programs = name, address, programs
+        self.root, changes, work = (Path(name, it).resolve() for it in ["root", "changes", "work"])
+        for folder in [self.root, changes, work]:
+            folder.mkdir(parents=True)
+        layers = f"lowerdir={SYSTEM},upperdir={changes},workdir={work}"
+        run("mount", "-t", "overlay", "overlay", "-o", layers, self.root)
+        self.write("etc/hostname", name)
+        self.write("etc/machine-id", uuid.uuid4().hex)
+        self.copy("hosts", "etc/hosts")
+        self.copy(".ssh/key.pub", "root/.ssh/authorized_keys")
+        network = f"[Match]\nName=host0\n[Network]\nAddress={address}/24\n"
+        self.write("etc/systemd/network/10-host0.network", network)
+        run("systemctl", f"--root={self.root}", "enable", "systemd-networkd")
+        self.boot()
+
+    def write(self, path, text):
+        (self.root / path).parent.mkdir(parents=True, exist_ok=True)
+        (self.root / path).write_text(text)
+
+    def copy(self, source, path):
+        self.write(path, Path(source).read_text())
+
+    def boot(self):
+        # systemd expects to own the control group in which it starts.
+        groups = [it / Path.cwd().name / uuid.uuid4().hex for it in find_control_groups()]
+        enter = "".join(f"mkdir -p '{it}'; echo 0 >'{it}/cgroup.procs'; " for it in groups)
+        self.process = Process(
+            self.name,
+            *["sh", "-ec", f'{enter}exec systemd-nspawn "$@"', "sh", "--boot", "--console=pipe"],
+            *[f"--directory={self.root}", f"--machine={self.name}", "--network-bridge=bridge"],
+            *["--register=no", "--keep-unit", "--link-journal=no", "--resolv-conf=off"],
+            *[f"--bind-ro={it}:/usr/bin/{it.name}" for it in self.programs],
+        )
+
+    def wait_until_booted(self):
+        eventually(
+            f"{self.name} to boot", lambda: self.run("systemctl is-active multi-user.target")
+        )
+
+    def reboot(self):
+        self.run(
+            "systemd-run --on-active=100ms --timer-property=AccuracySec=1ms systemctl poweroff"
+        )
+        self.process.wait(DEADLINE_SECONDS)
+        self.boot()
+        self.wait_until_booted()
+
+    def run(self, commands):
+        return run("ssh", f"root@{self.address}", f"set -e\n{commands}")
