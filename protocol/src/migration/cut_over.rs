@@ -288,10 +288,8 @@ impl Coordinator {
         if record.may_lift(self.attempt.fence()) {
             self.attempt.set_stage(Stage::Abandoned);
             let is_latest = record.number == self.attempt.number;
-            return match self.state {
-                State::Abandoning { cause, .. } if is_latest => State::Lifting(cause),
-                _ => State::Lifting(Cause::Replaced),
-            };
+            let own_cause = if let State::Abandoning { cause, .. } = self.state { Some(cause) } else { None };
+            return State::Lifting(own_cause.filter(|_| is_latest).unwrap_or(Cause::Replaced));
         }
         self.attempt = record;
         match (self.state, record.stage()) {

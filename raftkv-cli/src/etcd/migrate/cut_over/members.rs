@@ -195,7 +195,7 @@ impl Members {
                 Answer::Unclear(status) if status.code() == tonic::Code::Unavailable && Instant::now() < deadline => {
                     sleep(RETRY_PAUSE).await;
                 }
-                answer => return answer,
+                answer @ (Answer::View(_) | Answer::Unclear(_) | Answer::Gone(_)) => return answer,
             }
         }
     }
