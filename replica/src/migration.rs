@@ -66,15 +66,27 @@ pub struct EtcdLiveness {
 struct MemberLiveness {
     addresses: Vec<String>,
     was_open: bool,
+    was_refused: bool,
     refused_since: Option<Duration>,
 }
 
+/// What the probes have shown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Liveness {
+    /// No member is seen running, and most voters have stopped, so etcd cannot have a leader.
+    Stopped,
+    /// A member that had stopped is running again.
+    Restarted,
+    /// Neither is known.
+    Unchanged,
+}
+
 impl EtcdLiveness {
-    /// Accepts one probe of each member. Returns `true` if no member is seen running and most voters
-    /// have stopped, so that etcd cannot have a leader. `now` is the time since any fixed instant.
-    pub fn has_stopped(&mut self, probes: &[(&SourceMember, Probe)], now: Duration) -> bool {
+    /// Accepts one probe of each member. `now` is the time since any fixed instant.
+    pub fn assess(&mut self, probes: &[(&SourceMember, Probe)], now: Duration) -> Liveness {
         self.members.resize_with(probes.len(), MemberLiveness::default);
         let mut stopped_voters = 0;
+        let mut has_restarted = false;
         for (known, (member, probe)) in self.members.iter_mut().zip(probes) {
             if known.addresses != member.peer_addresses {
                 *known = MemberLiveness { addresses: member.peer_addresses.clone(), ..MemberLiveness::default() };
@@ -82,36 +94,46 @@ impl EtcdLiveness {
             known.was_open |= *probe == Probe::Open;
             known.refused_since =
                 (*probe == Probe::Refused && known.was_open).then(|| known.refused_since.unwrap_or(now));
+            known.was_refused |= known.refused_since.is_some();
+            has_restarted |= known.was_refused && *probe == Probe::Open;
             let has_stopped = known.refused_since.is_some_and(|since| now >= since + STOPPED_AFTER);
             stopped_voters += usize::from(has_stopped && !member.is_learner);
         }
         let voters = probes.iter().filter(|(member, _)| !member.is_learner).count();
-        stopped_voters * 2 > voters && probes.iter().all(|(_, probe)| *probe != Probe::Open)
+        if has_restarted {
+            Liveness::Restarted
+        } else if stopped_voters * 2 > voters && probes.iter().all(|(_, probe)| *probe != Probe::Open) {
+            Liveness::Stopped
+        } else {
+            Liveness::Unchanged
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::Liveness::{Restarted, Stopped, Unchanged};
     use super::Probe::{Open, Refused, Unknown};
     use super::*;
 
     /// Returns the verdict after these rounds, which are three seconds apart.
-    fn verdict(rounds: &[[Probe; 3]]) -> bool {
+    fn verdict(rounds: &[[Probe; 3]]) -> Liveness {
         let member = SourceMember::default();
         let mut liveness = EtcdLiveness::default();
         let rounds = (0..).step_by(3).map(Duration::from_secs).zip(rounds);
-        rounds.fold(false, |_, (now, probes)| liveness.has_stopped(&probes.map(|probe| (&member, probe)), now))
+        rounds.fold(Unchanged, |_, (now, probes)| liveness.assess(&probes.map(|probe| (&member, probe)), now))
     }
 
     #[test]
     fn etcd_has_stopped_once_most_ports_that_were_open_stay_closed() {
         let stopped = [Refused, Refused, Unknown];
-        assert!(verdict(&[[Open; 3], stopped, stopped, stopped]));
-        assert!(!verdict(&[[Open; 3], stopped, stopped]), "a service manager may still restart it");
-        assert!(!verdict(&[[Open; 3], stopped, [Open; 3], stopped]), "it was restarted");
-        assert!(!verdict(&[[Refused; 3]; 4]), "a firewall may refuse the connections");
+        assert_eq!(verdict(&[[Open; 3], stopped, stopped, stopped]), Stopped);
+        assert_eq!(verdict(&[[Open; 3], stopped, stopped]), Unchanged, "a service manager may still restart it");
+        assert_eq!(verdict(&[[Open; 3], stopped, [Open; 3]]), Restarted);
+        assert_eq!(verdict(&[[Open; 3], stopped, [Open; 3], stopped]), Unchanged);
+        assert_eq!(verdict(&[[Refused; 3]; 4]), Unchanged, "a firewall may refuse the connections");
         for rest in [[Refused, Refused, Open], [Refused, Unknown, Unknown]] {
-            assert!(!verdict(&[[Open; 3], rest, rest, rest]), "{rest:?}");
+            assert_eq!(verdict(&[[Open; 3], rest, rest, rest]), Unchanged, "{rest:?}");
         }
     }
 }

@@ -102,6 +102,10 @@ pub enum Outcome {
     },
     /// The cluster has not responded, so the fence stays.
     Undecided,
+    /// Somebody else has lifted the fence, and the cluster has not recorded that the attempt is abandoned.
+    BreachUnrecorded,
+    /// The cluster was not opened with a loss, because etcd accepts writes.
+    EtcdInUse,
     /// The attempt stays sealed, because etcd is running but could not confirm the fence.
     Unconfirmed,
 }
@@ -136,6 +140,8 @@ enum State {
     },
     /// Checks the fence of an attempt that was sealed or opened some time ago.
     Resuming,
+    /// Checks that etcd is not in use, before the cluster is opened with a loss.
+    Forcing,
     StartingToStop,
     Stopping,
     Opening {
@@ -186,7 +192,7 @@ impl Coordinator {
     #[must_use]
     pub fn finish(attempt: Attempt, accepts_loss: bool) -> Option<Coordinator> {
         let state = match attempt.stage() {
-            Stage::Begun | Stage::Sealed | Stage::Abandoned if accepts_loss => State::Opening { accepts_loss },
+            Stage::Begun | Stage::Sealed | Stage::Abandoned if accepts_loss => State::Forcing,
             Stage::Sealed | Stage::Opened | Stage::Complete => State::Resuming,
             Stage::NotBegun | Stage::Begun | Stage::Abandoned => return None,
         };
@@ -217,7 +223,7 @@ impl Coordinator {
             State::Beginning { owner } => record(Kind::Begin(owner)),
             State::Fencing | State::FencingAgain => Action::RaiseFence(self.attempt.fence()),
             State::Copying => Action::CopyLastChanges,
-            State::Confirming { .. } | State::Resuming | State::Stopping | State::Finishing => {
+            State::Confirming { .. } | State::Resuming | State::Forcing | State::Stopping | State::Finishing => {
                 Action::Observe(self.attempt.fence())
             }
             State::Sealing { revision } => record(Kind::Seal(revision)),
@@ -263,7 +269,8 @@ impl Coordinator {
                 self.ended_open()
             }
             State::StartingToStop | State::Stopping => abandon(Cause::Failed),
-            State::Resuming => State::Ended(Outcome::Unconfirmed),
+            State::Resuming | State::Forcing => State::Ended(Outcome::Unconfirmed),
+            State::Abandoning { cause: Cause::Breached, .. } => State::Ended(Outcome::BreachUnrecorded),
             State::Opening { .. } | State::Abandoning { .. } | State::Finishing | State::Releasing => {
                 State::Ended(Outcome::Undecided)
             }
@@ -312,7 +319,13 @@ impl Coordinator {
 
     fn on_observation(&self, seen: Observation) -> State {
         let last = if let State::Confirming { revision } = self.state { revision } else { self.attempt.revision };
-        if seen.is_fenced == Some(false) || seen.revision > last {
+        if self.state == State::Forcing {
+            let is_in_use = seen.is_fenced == Some(false);
+            return if is_in_use { State::Ended(Outcome::EtcdInUse) } else { State::Opening { accepts_loss: true } };
+        }
+        // A cluster that another process has opened may lack revisions because the operator has accepted that.
+        let must_be_complete = self.has_opened || !self.attempt.has_opened();
+        if seen.is_fenced == Some(false) || (must_be_complete && seen.revision > last) {
             return match (self.attempt.has_opened(), self.has_opened) {
                 (false, _) => abandon(Cause::Breached),
                 (true, true) => State::FencingAgain,

@@ -1,7 +1,7 @@
 //! Compares the keys in etcd with the keys in this cluster, one by one.
 
 use super::pairs::Pairs;
-use super::{Etcd, format_count, is_token};
+use super::{Etcd, format_count, is_own_key};
 use crate::connection::globals::Format;
 use crate::failure::{Code, Failure};
 use crate::output::{Output, print_stderr, printable};
@@ -47,11 +47,12 @@ pub(super) async fn compare(
             (Some(their), Some(our)) => their.key.cmp(&our.key),
         };
         match (order, &their, &our) {
+            (Ordering::Less | Ordering::Equal, Some(their), _) if is_own_key(&their.key) => {}
             (Ordering::Less, Some(their), _) => {
                 differences.only_in_etcd += 1;
                 differences.name("only in etcd", &their.key);
             }
-            (Ordering::Greater, _, Some(our)) if is_token(&our.key) => {}
+            (Ordering::Greater, _, Some(our)) if is_own_key(&our.key) => {}
             (Ordering::Greater, _, Some(our)) if prune => {
                 client.delete(Delete::key(our.key.clone())).await?;
                 differences.pruned += 1;

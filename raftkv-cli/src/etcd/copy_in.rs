@@ -10,7 +10,7 @@ use super::compare::{Report, compare};
 use super::connection::is_transient;
 use super::leases::{Leases, local_lease_id};
 use super::pairs::Pairs;
-use super::{Etcd, format_count, progress};
+use super::{Etcd, format_count, is_own_key, progress};
 use crate::failure::{Code, Failure};
 use crate::output::{print_stderr, printable};
 use crate::pending_writes::Writes;
@@ -263,6 +263,13 @@ impl CopyIn {
     }
 
     async fn put(&mut self, pair: KeyValue) -> Result<(), Failure> {
+        if is_own_key(&pair.key) {
+            print_stderr(&format!(
+                "warning: {} is not copied, because raftkv reserves its prefix",
+                printable(&pair.key, 100)
+            ));
+            return Ok(());
+        }
         let mut put = Put::new(pair.key.clone(), pair.value.clone());
         if let Some(lease) = local_lease_id(pair.lease) {
             if !self.leases.has(lease) {
@@ -277,6 +284,9 @@ impl CopyIn {
     }
 
     async fn delete(&mut self, key: Bytes) -> Result<(), Failure> {
+        if is_own_key(&key) {
+            return Ok(());
+        }
         let (client, delete) = (self.client.clone(), Delete::key(key.clone()));
         let bytes = key.len();
         self.write(key, bytes, async move { client.delete(delete).await.map(|_| ()) }).await

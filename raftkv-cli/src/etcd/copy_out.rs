@@ -4,7 +4,7 @@
 //! with a lease are therefore written last and in that order, one at a time within each directory.
 
 use super::compare::{Report, compare};
-use super::{Etcd, access, count_keys, format_count, is_token, progress};
+use super::{Etcd, access, count_keys, format_count, is_own_key, progress};
 use crate::failure::{Code, Failure};
 use crate::output::print_stderr;
 use crate::pending_writes::Writes;
@@ -31,7 +31,7 @@ pub(crate) async fn copy_out(client: Client, etcd: Etcd, range: Range) -> Result
     interrupt::listen()?;
     let mut leased = Vec::new();
     while let Some(pair) = pairs.next().await.map_err(|error| Failure::of_aborted_scan(&error))? {
-        if is_token(&pair.key) {
+        if is_own_key(&pair.key) {
             continue;
         }
         if pair.lease.is_some() {

@@ -32,7 +32,7 @@ use x509_parser::time::ASN1Time;
 /// than every 5 s.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 
-const DOCUMENT_BYTES_MAX: usize = 1 << 20;
+const DOCUMENT_BYTES_MAX: usize = 8 << 20;
 
 pub(super) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
@@ -77,15 +77,19 @@ impl Target {
         format!("{}://{}", if self.has_tls() { "https" } else { "http" }, self.authority())
     }
 
-    /// Fetches a JSON document over HTTP/1.1. Returns `None` after any failure.
-    pub(super) async fn fetch<T: DeserializeOwned>(&self, path: &str, limit: Duration) -> Option<T> {
+    pub(super) async fn fetch_json<T: DeserializeOwned>(&self, path: &str, limit: Duration) -> Option<T> {
+        serde_json::from_slice(&self.fetch(path, limit).await?).ok()
+    }
+
+    /// Fetches a document over HTTP/1.1. Returns `None` after any failure.
+    pub(super) async fn fetch(&self, path: &str, limit: Duration) -> Option<Bytes> {
         let request = Request::get(path).header("host", self.authority()).body(Empty::<Bytes>::new()).ok()?;
         let fetch = async {
             let socket = TokioIo::new(self.clone().dial(b"http/1.1").await.ok()?);
             let (mut sender, connection) = http1::handshake(socket).await.ok()?;
             let exchange = async move {
                 let body = Limited::new(sender.send_request(request).await.ok()?.into_body(), DOCUMENT_BYTES_MAX);
-                serde_json::from_slice(&body.collect().await.ok()?.to_bytes()).ok()
+                Some(body.collect().await.ok()?.to_bytes())
             };
             // The connection ends when the exchange has dropped the sender.
             tokio::join!(exchange, connection).0

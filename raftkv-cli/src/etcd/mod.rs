@@ -33,6 +33,9 @@ use indicatif::{ProgressBar, ProgressStyle};
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 
+/// The prefix under which raftkv keeps its own keys, such as tokens.
+const OWN_PREFIX: &[u8] = b".raftkv/";
+
 /// The options for connecting to etcd.
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Options for etcd")]
@@ -80,8 +83,8 @@ fn progress(keys: u64) -> ProgressBar {
     ProgressBar::new(keys).with_style(ProgressStyle::with_template(template).expect("the template is well-formed"))
 }
 
-/// Returns whether a key holds a token for this cluster's HTTP API. Such keys do not belong in
-/// etcd.
-fn is_token(key: &[u8]) -> bool {
-    key.starts_with(client::token::KEYS.as_bytes())
+/// Whether raftkv reserves a key for itself. Such keys are never copied in either direction: they mean
+/// nothing in etcd, and whoever can write them there could create a token for any user here.
+fn is_own_key(key: &[u8]) -> bool {
+    key.starts_with(OWN_PREFIX)
 }

@@ -6,34 +6,50 @@
 use crate::service::caller::Caller;
 use crate::service::control::execute;
 use futures_util::future::join_all;
-use replica::migration::{EtcdLiveness, Probe, source};
+use replica::migration::{EtcdLiveness, Liveness, Probe, source};
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
+use storage::state::{CutOver as CutOverState, CutOverStage};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 use transport::proto::control::{CutOver, Empty, SourceMember, cut_over, request};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long after the release the leases are held again if etcd is restarted, for example by a reboot.
+const RESTART_TIME_MAX: Duration = Duration::from_secs(600);
 
 /// `has_changed` wakes the task early, so that the leader sees etcd running before a cut-over stops it.
 pub(super) async fn release_when_etcd_stops(caller: Arc<Caller>, has_changed: Arc<Notify>) {
     let began = Instant::now();
     let mut liveness = EtcdLiveness::default();
+    let mut last_held: Option<Instant> = None;
     loop {
         let _ = timeout(PROBE_INTERVAL, has_changed.notified()).await;
         let restrictions = caller.service().host().shared.reader().restrictions();
-        let is_needed = restrictions.is_cutting_over() || restrictions.holds_leases();
+        let CutOverState { stage, attempt, .. } = restrictions.cut_over;
+        if restrictions.is_cutting_over() || restrictions.holds_leases() {
+            last_held = Some(Instant::now());
+        }
+        let is_needed = last_held.is_some_and(|at| at.elapsed() < RESTART_TIME_MAX) && stage != CutOverStage::Abandoned;
         let Some(source) = is_needed.then(|| source(&restrictions)).flatten() else { continue };
         let probes = join_all(source.members.iter().map(async |member| (member, probe(member).await))).await;
-        if liveness.has_stopped(&probes, began.elapsed()) && restrictions.holds_leases() && caller.leads() {
-            let kind = Some(cut_over::Kind::ReleaseLeases(Empty {}));
-            let release = request::Kind::CutOver(CutOver { attempt: restrictions.cut_over.attempt, kind });
-            // After a failure, the next round tries again.
-            if execute(caller.service(), &release).await.is_ok_and(|reply| reply.succeeded) {
-                tracing::info!("etcd has stopped, so the leases that were migrated can expire from now on");
+        // A member whose client port was taken over opens its peer port only for the moment before it exits.
+        let may_restart = source.members.iter().any(|member| member.successor.is_none());
+        let (kind, text) = match (liveness.assess(&probes, began.elapsed()), stage) {
+            (Liveness::Stopped, CutOverStage::Opened) => {
+                (cut_over::Kind::ReleaseLeases(Empty {}), "etcd has stopped, so the leases can expire from now on")
             }
+            (Liveness::Restarted, CutOverStage::Complete) if may_restart => {
+                (cut_over::Kind::HoldLeases(Empty {}), "etcd is running again, so leases do not expire until it stops")
+            }
+            _ => continue,
+        };
+        // After a failure, the next round tries again.
+        let request = request::Kind::CutOver(CutOver { attempt, kind: Some(kind) });
+        if caller.leads() && execute(caller.service(), &request).await.is_ok_and(|reply| reply.succeeded) {
+            tracing::info!("{text}");
         }
     }
 }

@@ -34,7 +34,8 @@ pub(super) fn of_control(request: &Control) -> (&'static str, Option<Value>) {
                     details["accepts_data_loss"] = accepts_loss.into();
                     "finish_migration"
                 }
-                Some(cut_over::Kind::Seal(_) | cut_over::Kind::ReleaseLeases(_)) | None => return ("maintain", None),
+                Some(cut_over::Kind::Seal(_) | cut_over::Kind::ReleaseLeases(_) | cut_over::Kind::HoldLeases(_))
+                | None => return ("maintain", None),
             };
             (action, Some(details))
         }

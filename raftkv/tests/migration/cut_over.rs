@@ -64,6 +64,7 @@ async fn an_incomplete_cut_over_can_be_aborted_but_opens_only_if_the_loss_is_acc
         }
         assert!(etcd.accepts_writes());
         assert_says(&output(&mut migrate(&cluster, &etcd.endpoint, "")), 8, &["could lose writes"]);
+        assert_says(&cluster.cli(&["migrate", "--finish", "--accept-data-loss"]), 8, &["is not fenced"]);
         etcd.kill();
         assert_says(&cluster.cli(&["migrate", "--finish"]), 8, &["could lose writes"]);
         assert_says(&cluster.cli(&["migrate", "--finish", "--accept-data-loss"]), 0, &["are lost", "is open"]);
@@ -82,6 +83,36 @@ async fn a_replaced_command_leaves_the_fence_of_its_successor() {
     assert!(!etcd.accepts_writes());
     assert_eq!(cluster.client().get("last").await.unwrap().kv.unwrap().value, "acknowledged");
     assert_says(&output(&mut migrate(&cluster, &etcd.endpoint, "--cut-over")), 8, &["has already finished"]);
+    let second = Cluster::start(1).await;
+    assert_says(
+        &output(&mut migrate(&second, &etcd.endpoint, "--cut-over")),
+        8,
+        &["another raftkv cluster has fenced"],
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: make test-all"]
+async fn an_abandoned_attempt_ends_its_stop_command() {
+    let (etcd, cluster) = start("etcd").await;
+    // The output is complete only once every process of the command has exited.
+    let script = format!("(sleep 30; kill -9 {}) & {} alarm disarm; wait", etcd.pid(), etcd.etcdctl());
+    assert_says(&cut_over_and_stop(&etcd, &cluster, &script), 8, &["etcd accepts writes again"]);
+    assert!(etcd.accepts_writes());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: make test-all"]
+async fn leases_are_held_again_if_etcd_is_restarted() {
+    let (mut etcd, cluster) = start("etcd").await;
+    assert_says(&cut_over_and_stop(&etcd, &cluster, &format!("kill -9 {}; sleep 3", etcd.pid())), 0, &[]);
+    assert!(!super::text(&cluster.cli(&["status"])).contains("do not expire"));
+    etcd.kill();
+    // This stands for the peer port of the restarted etcd.
+    let port: u16 = etcd.endpoint.rsplit_once(':').unwrap().1.parse().unwrap();
+    let _peer = std::net::TcpListener::bind(("127.0.0.1", port + 1)).unwrap();
+    eventually("the warning", async || super::text(&cluster.cli(&["status"])).contains("do not expire").then_some(()))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

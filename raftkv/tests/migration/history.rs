@@ -2,7 +2,7 @@
 
 use super::plain_etcd::{PlainEtcd, VERSIONS, compact, migrate, output, put};
 use super::{assert_says, text};
-use crate::common::{Cluster, DEADLINE};
+use crate::common::{Cluster, DEADLINE, eventually};
 use client::{Error, Get, Range, Watch};
 use etcd_api::etcdserverpb::RangeRequest;
 use futures_util::future::join_all;
@@ -79,6 +79,25 @@ async fn a_copy_succeeds_although_etcd_compacts_after_every_write() {
     for theirs in kv.range(all).await.unwrap().into_inner().kvs {
         assert_eq!(ours.next().await.unwrap().unwrap().mod_revision, theirs.mod_revision.unsigned_abs());
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: make test-all"]
+async fn a_follower_compacts_as_far_as_etcd() {
+    let (etcd, cluster) = tokio::join!(PlainEtcd::start("etcd"), Cluster::start(1));
+    let mut following = migrate(&cluster, &etcd.endpoint, "--follow").spawn().unwrap();
+    let mut kv = etcd.kv().await;
+    let client = cluster.client();
+    for revision in [2, 3] {
+        put(&mut kv, "k", "").await;
+        eventually("the put", async || client.get("k").await.ok()?.kv.filter(|it| it.mod_revision == revision)).await;
+    }
+    compact(&mut kv, 3).await;
+    let is_compacted =
+        async || matches!(client.get(Get::new("k").at_revision(2)).await, Err(Error::CompactedRevision { .. }));
+    eventually("the compaction", async || is_compacted().await.then_some(())).await;
+    following.kill().unwrap();
+    following.wait().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -92,6 +92,11 @@ async fn keys_and_leases_move_over_and_back() {
     assert!(pruned.contains("1 key deleted") && pruned.contains("hold the same"), "{pruned}");
     assert!(run(&["export", "--to-etcd"]).contains("hold the same"));
     assert_eq!(export(&cluster)[1..], export(&etcd));
+
+    there.put((".raftkv/tokens/forged", "{}")).await.unwrap();
+    let guarded = run(&["import", "--from-etcd"]);
+    assert!(guarded.contains("forged is not copied") && guarded.contains("hold the same"), "{guarded}");
+    assert_eq!(here.get(".raftkv/tokens/forged").await.unwrap().kv, None);
 }
 
 #[tokio::test(flavor = "multi_thread")]

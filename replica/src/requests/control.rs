@@ -109,6 +109,7 @@ fn cut_over_step(request: &wire::CutOver) -> Result<CutOverStep, Refused> {
         cut_over::Kind::Abandon(even_if_sealed) => CutOverStep::Abandon { even_if_sealed },
         cut_over::Kind::Open(accepts_loss) => CutOverStep::Open { accepts_loss },
         cut_over::Kind::ReleaseLeases(_) => CutOverStep::ReleaseLeases,
+        cut_over::Kind::HoldLeases(_) => CutOverStep::HoldLeases,
     })
 }
 

@@ -109,6 +109,22 @@ fn the_rules_hold_with_many_faults_and_commands_at_once() {
 }
 
 #[test]
+fn a_disarmed_fence_is_reported_even_if_the_cluster_cannot_record_it() {
+    let mut world = after_steps(Stop::After { members: 0, succeeds: true }, 7).unwrap();
+    assert!(matches!(world.action(0), Some(Action::Observe(_))));
+    world.etcd.alarms.clear();
+    world.step(0, Fault::None);
+    world.step(0, Fault::LoseRequest);
+    world.run(0);
+    let finish = world.start(Command::Finish);
+    world.run(finish);
+    assert_eq!(
+        world.outcomes,
+        [Outcome::BreachUnrecorded, Outcome::Abandoned { cause: Cause::Breached, is_lifted: true }]
+    );
+}
+
+#[test]
 fn a_fence_that_is_disarmed_by_hand_is_noticed_at_any_step() {
     let mut outcomes = Vec::new();
     for stop in [Stop::None, Stop::After { members: 0, succeeds: true }] {

@@ -30,6 +30,7 @@ const SEAL: u8 = 14;
 const ABANDON: u8 = 15;
 const OPEN: u8 = 16;
 const RELEASE_LEASES: u8 = 17;
+const HOLD_LEASES: u8 = 18;
 
 /// A command of an administrator.
 ///
@@ -104,6 +105,8 @@ pub enum CutOverStep {
     },
     /// Records that etcd has stopped, and restarts the copied leases at their full time to live.
     ReleaseLeases,
+    /// Records that etcd is running again, and keeps all existing leases from expiring.
+    HoldLeases,
 }
 
 /// An alarm of etcd's API.
@@ -260,6 +263,7 @@ impl ControlCommand<'_> {
                 CutOverStep::Abandon { even_if_sealed } => start(ABANDON, [*attempt, even_if_sealed.into()]),
                 CutOverStep::Open { accepts_loss } => start(OPEN, [*attempt, accepts_loss.into()]),
                 CutOverStep::ReleaseLeases => start(RELEASE_LEASES, [*attempt, 0]),
+                CutOverStep::HoldLeases => start(HOLD_LEASES, [*attempt, 0]),
             },
             ControlCommand::ChangeNotes(notes) => {
                 start(CHANGE_NOTES, [0, 0]);
@@ -353,6 +357,7 @@ pub(super) fn decode_control<'a>(reader: &mut Reader<'a>) -> Result<ControlComma
         ABANDON if second <= 1 => return cut_over(CutOverStep::Abandon { even_if_sealed: second == 1 }),
         OPEN if second <= 1 => return cut_over(CutOverStep::Open { accepts_loss: second == 1 }),
         RELEASE_LEASES if second == 0 => return cut_over(CutOverStep::ReleaseLeases),
+        HOLD_LEASES if second == 0 => return cut_over(CutOverStep::HoldLeases),
         CHANGE_NOTES if (first, second) == (0, 0) => {
             let notes = decode_list(reader, |reader| Ok((reader.prefixed()?, reader.prefixed()?)))?;
             return Ok(ControlCommand::ChangeNotes(notes));

@@ -85,6 +85,7 @@ pub use tables::access::{Access, Denied, OWN_KEYS, ROOT, Right};
 pub use tables::cut_over::{CutOver, CutOverStage};
 pub use tables::layout::{KeyValue, LayoutError};
 pub use tables::lease::LeaseStatus;
+#[doc(hidden)]
 pub use tables::restrictions::{Migration, MigrationPhase, Restrictions};
 pub use work::{Tally, Work};
 

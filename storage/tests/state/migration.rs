@@ -320,6 +320,8 @@ fn a_cut_over_and_its_notes_survive_restarts_and_hold_only_the_copied_leases() {
     assert_eq!(state.machine.next_expiry_ms(), None);
     assert!(state.cut_over(1, CutOverStep::ReleaseLeases));
     assert_eq!(state.machine.next_expiry_ms(), Some(65_000));
+    assert!(state.cut_over(1, CutOverStep::HoldLeases));
+    assert_eq!(state.machine.next_expiry_ms(), None);
     state.assert_is_deterministic();
 }
 

@@ -7,11 +7,11 @@
 //! then sends only 1,000 of them. One watch would make it read a long history a quadratic number of
 //! times. Such a history is therefore read with many watches at once, which share each of those passes.
 
-use super::scope::{OWN_PREFIX, Scope, pair, size};
+use super::scope::{Scope, pair, size};
 use super::transfer::{STEP_BYTES, Stop};
-use crate::etcd::Etcd;
 use crate::etcd::changes::Changes;
 use crate::etcd::connection::{describe, is_transient};
+use crate::etcd::{Etcd, is_own_key};
 use crate::failure::Failure;
 use crate::output::{print_stderr, printable};
 use client::Range;
@@ -82,6 +82,7 @@ impl Feed {
             latest: 0,
             windows: 1,
             has_warned: false,
+            failovers: etcd.failovers(),
         };
         let mut task = JoinSet::new();
         task.spawn(reader.run(changes, sender));
@@ -109,6 +110,8 @@ struct Reader {
     latest: u64,
     windows: u64,
     has_warned: bool,
+    /// [`Etcd::failovers`] when the watch was opened.
+    failovers: usize,
 }
 
 /// Why a batch could not be read.
@@ -154,6 +157,7 @@ impl Reader {
         let changes = match open {
             Some(changes) => changes,
             None => {
+                self.failovers = self.etcd.failovers();
                 let opened = Changes::open(&self.etcd, &watched(&self.scope), self.received.cast_signed()).await;
                 open.insert(opened.map_err(Broken::Call)?)
             }
@@ -163,8 +167,14 @@ impl Reader {
             let response = if found.is_empty() && progress == 0 {
                 tokio::select! {
                     response = changes.next() => response,
-                    () = sleep(POLL_INTERVAL), if !self.scope.watches_all => {
-                        changes.request_progress();
+                    () = sleep(POLL_INTERVAL) => {
+                        // The watch itself would notice a silent member only after its next ping.
+                        if self.etcd.failovers() != self.failovers {
+                            return Err(Broken::Call(Status::unavailable("the member in use has stopped responding")));
+                        }
+                        if !self.scope.watches_all {
+                            changes.request_progress();
+                        }
                         continue;
                     }
                 }
@@ -238,10 +248,7 @@ impl Reader {
                 return Err(self.outdated(format!("etcd has not reported revision {}", self.received + 1)));
             }
             self.received = self.received.max(change.mod_revision);
-            if change.key.starts_with(OWN_PREFIX)
-                && change.version != 0
-                && !std::mem::replace(&mut self.has_warned, true)
-            {
+            if is_own_key(&change.key) && change.version != 0 && !std::mem::replace(&mut self.has_warned, true) {
                 let key = printable(&change.key, 100);
                 print_stderr(&format!("warning: keys under .raftkv/, such as {key}, are not copied"));
             }

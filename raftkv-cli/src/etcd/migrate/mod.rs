@@ -41,7 +41,7 @@ use client::admin::control::{Source, Stage};
 use client::migration::cut_over::Coordinator;
 use client::{Client, Range};
 use cut_over::{CutOver, Members};
-use destination::Destination;
+use destination::{Destination, Notes};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use transfer::{REPORT_INTERVAL, Transfer};
@@ -156,7 +156,11 @@ pub(crate) async fn migrate(
 /// Copies everything and compares it. With [`Goal::Follow`], this returns only after a failure.
 async fn prepare(client: &Client, etcd: &Etcd, plan: &Plan, preflight: Preflight) -> Result<Prepared, Failure> {
     let Preflight { scope, mut source, guards, revision, .. } = preflight;
-    source.is_for_cut_over = matches!(plan.goal, Goal::CutOver { .. });
+    source.is_for_cut_over = match plan.goal {
+        Goal::CutOver { .. } => true,
+        Goal::Follow => Notes::read(client).await?.source().is_for_cut_over,
+        Goal::Copy => false,
+    };
     let destination = Destination::claim(client.clone(), plan.source(source.cluster_id)).await?;
     let mut members = Members::new(etcd, &plan.options, &source);
     // The claim has abandoned any earlier attempt, so etcd can accept writes during the preparation.
@@ -192,8 +196,9 @@ async fn prepare(client: &Client, etcd: &Etcd, plan: &Plan, preflight: Preflight
             break;
         }
         transfer.follow_during(sleep(REPORT_INTERVAL)).await?;
+        transfer.follow_compaction().await?;
     }
-    if source.is_for_cut_over {
+    if matches!(plan.goal, Goal::CutOver { .. }) {
         passwords::check(client, etcd, &access, plan).await?;
         approach(&mut transfer, &mut members).await?;
     }

@@ -52,12 +52,8 @@ async fn connect(notes: &Notes, timeout: Duration) -> Result<Etcd, Failure> {
     etcd.find_member().await.map(|()| etcd.with_patience(timeout))
 }
 
-/// Sets a password that etcd has accepted, unless the user has a verified password.
-pub(super) async fn set_verified(client: &Client, name: &str, password: &str) -> Result<(), Failure> {
-    if is_verified(&Notes::read(client).await?, name) { Ok(()) } else { set(client, name, password).await }
-}
-
-async fn set(client: &Client, name: &str, password: &str) -> Result<(), Failure> {
+/// Sets a password that etcd has accepted.
+pub(super) async fn set(client: &Client, name: &str, password: &str) -> Result<(), Failure> {
     client
         .change_access(AccessChange::SetPassword { user: name.to_owned(), password: Some(password.to_owned()) })
         .await?;

@@ -1,15 +1,13 @@
 //! Which keys and revisions are migrated, and whether they fit this cluster.
 
-use crate::etcd::Etcd;
 use crate::etcd::pairs::count;
+use crate::etcd::{Etcd, OWN_PREFIX, is_own_key};
 use crate::failure::{Code, Failure};
 use crate::output::printable;
 use client::Range;
 use client::admin::control::Pair;
 use etcd_api::mvccpb::KeyValue;
 
-/// The prefix under which raftkv keeps its own keys, such as tokens. Such keys are never copied.
-pub(super) const OWN_PREFIX: &[u8] = b".raftkv/";
 /// Upper bounds on what a step needs for a deletion and for a put with a new lease, in addition to
 /// the key and the value.
 const DELETION_BYTES: usize = 24;
@@ -31,7 +29,7 @@ pub(super) struct Scope {
 
 impl Scope {
     pub(super) fn contains(&self, key: &[u8]) -> bool {
-        self.range.start <= key && self.range.end.as_ref().is_none_or(|end| key < end) && !key.starts_with(OWN_PREFIX)
+        self.range.start <= key && self.range.end.as_ref().is_none_or(|end| key < end) && !is_own_key(key)
     }
 
     /// Fails if a key does not fit this cluster.

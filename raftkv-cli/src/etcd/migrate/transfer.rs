@@ -10,8 +10,8 @@ use super::scope::{PUT_BYTES, Scope, size};
 use crate::etcd::{Etcd, format_count};
 use crate::failure::Failure;
 use crate::output::print_stderr;
-use client::Range;
 use client::admin::control::{Pair, Phase, Replay, step};
+use client::{Error, Range};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -39,6 +39,8 @@ pub(super) struct Transfer {
     /// The revision of the cluster, or zero while its copy is incomplete.
     pub(super) reached: watch::Sender<u64>,
     next_report: Instant,
+    /// The revision of the last compaction that this process has followed.
+    compacted: u64,
 }
 
 /// Why a copy or a replay cannot continue.
@@ -72,6 +74,7 @@ impl Transfer {
             feed: None,
             pending: Batch::default(),
             copies: 0,
+            compacted: 0,
             last_change: 0,
             first_revision,
             reached: watch::Sender::new(0),
@@ -139,6 +142,23 @@ impl Transfer {
                 self.next_report = Instant::now() + REPORT_INTERVAL;
             }
         }
+    }
+
+    /// Compacts as far as etcd has. Otherwise the history would grow for as long as etcd is followed.
+    pub(super) async fn follow_compaction(&mut self) -> Result<(), Failure> {
+        let known = self.compacted.max(self.destination.migration().copied_revision);
+        if self.etcd.header(&self.scope.range, known).await.is_ok() {
+            return Ok(());
+        }
+        let (oldest, _) = Scope { history_max: u64::MAX, ..self.scope.clone() }.history(&self.etcd).await?;
+        let revision = oldest.min(self.destination.revision());
+        // After a failure, the next call tries again.
+        if revision > known
+            && matches!(self.destination.client.compact(revision).await, Ok(_) | Err(Error::CompactedRevision { .. }))
+        {
+            self.compacted = revision;
+        }
+        Ok(())
     }
 
     async fn report(&mut self) -> Result<(), Failure> {

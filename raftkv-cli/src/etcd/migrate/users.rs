@@ -55,7 +55,7 @@ pub(super) async fn copy(client: &Client, etcd: &Etcd, guards: Guards) -> Result
         client.change_access(change).await?;
     }
     if let Some((name, password)) = etcd.user() {
-        passwords::set_verified(client, name, password).await?;
+        passwords::set(client, name, password).await?;
     }
     Ok(access)
 }

@@ -45,6 +45,11 @@ impl<E: Engine> Run<'_, E> {
                 self.leases.release(self.cluster_meta.time_ms);
                 CutOver { stage: Complete, ..old }
             }
+            CutOverStep::HoldLeases => {
+                self.require(old.stage == Complete)?;
+                self.leases.hold_all();
+                CutOver { stage: Opened, ..old }
+            }
         };
         self.write_cut_over(new);
         Ok(())

@@ -25,7 +25,7 @@ pub struct CutOver {
 /// The stages of an attempt.
 ///
 /// ```text
-/// NotBegun → Begun → Sealed → Opened → Complete
+/// NotBegun → Begun → Sealed → Opened ⇄ Complete
 ///             ↑ ↓      ↓
 ///            Abandoned ←
 /// ```

@@ -1,21 +1,14 @@
-//! Asks all members of etcd about the fence, and raises and lifts it.
-//!
-//! etcd is *fenced* with its alarm `CORRUPT`. The alarm is an entry in etcd's log, and every member
-//! refuses all later puts, deletes, transactions and expiries of leases, even after a restart. Reads,
-//! watches and keep-alives still work.
+//! Asks the members of etcd whether they are still fenced, and whether they are still running.
 
 use crate::etcd::changes::Changes;
-use crate::etcd::connection::is_transient;
-use crate::etcd::migrate::scope::OWN_PREFIX;
+use crate::etcd::connection::is_denied;
 use crate::etcd::migrate::source;
 use crate::etcd::{Etcd, EtcdOptions};
-use crate::failure::{Code, Failure};
 use client::Range;
-use client::admin::control::{Attempt, Source};
+use client::admin::control::Source;
 use client::migration::cut_over::{Observation, StopCommand};
-use etcd_api::etcdserverpb::alarm_request::AlarmAction;
-use etcd_api::etcdserverpb::{AlarmRequest, AlarmResponse, AlarmType, DeleteRangeRequest, DeleteRangeResponse};
-use futures_util::future::{join_all, select_ok};
+use etcd_api::etcdserverpb::{AlarmRequest, AlarmResponse, AlarmType};
+use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -31,24 +24,20 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 /// How long one member may take to respond before the next member is asked, or it is asked again.
-const CALL_TIME_MAX: Duration = Duration::from_secs(1);
+pub(super) const CALL_TIME_MAX: Duration = Duration::from_secs(1);
 /// The same for a question that may need a login first, which both stores make slow on purpose.
 const ASK_TIME_MAX: Duration = Duration::from_secs(3);
 /// How long an observation waits while etcd is being stopped, and how long it waits otherwise.
 const GLANCE_TIME_MAX: Duration = Duration::from_millis(250);
 const OBSERVATION_TIME_MAX: Duration = Duration::from_secs(4);
-/// How long the members are asked to lift the fence. etcd may have to elect a leader first.
-const LIFT_TIME_MAX: Duration = Duration::from_secs(15);
-/// The same for a member that refuses connections, which a service manager may restart.
-const RESTART_TIME_MAX: Duration = Duration::from_secs(3);
 /// How long a member that shuts down gracefully may keep its streams open.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(20);
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// The members of one etcd cluster.
 pub(crate) struct Members {
     /// Every known way to reach a member.
-    routes: Vec<Etcd>,
+    pub(super) routes: Vec<Etcd>,
     /// The members that are observed.
     connections: Vec<Etcd>,
     peer_addresses: Vec<String>,
@@ -67,14 +56,14 @@ pub(crate) struct Members {
 }
 
 /// What a member has applied after a round through etcd's log.
-struct View {
+pub(super) struct View {
     member_id: u64,
     revision: u64,
     /// The IDs of all alarms of the type `CORRUPT`.
-    alarms: Vec<u64>,
+    pub(super) alarms: Vec<u64>,
 }
 
-enum Answer {
+pub(super) enum Answer {
     View(View),
     /// Something is there, but it has no leader, is slow, or does not admit this client.
     Unclear(Status),
@@ -158,12 +147,14 @@ impl Members {
                     is_fenced = Some(view.alarms.contains(&fence));
                     self.revision.fetch_max(view.revision, Ordering::Relaxed);
                 }
+                // A node that has taken over does not say who it is to a client that has not logged in.
+                Answer::Unclear(status) if is_open && self.is_taken_over && is_denied(&status) => running -= 1,
                 Answer::Unclear(_) => {}
                 Answer::Gone(_) => running -= 1,
             }
         }
-        if is_open && running == 0 && command != StopCommand::Running && !self.has_drained().await {
-            running = 1;
+        if !is_paused && running == 0 && command != StopCommand::Running && !self.has_drained().await {
+            running = self.count.max(1);
         }
         Observation {
             is_fenced,
@@ -226,34 +217,7 @@ impl Members {
         answer
     }
 
-    /// Lifts the fences of abandoned attempts. Returns whether an alarm still keeps etcd from writing.
-    pub(crate) async fn lift(&self, attempt: Attempt) -> Result<bool, Failure> {
-        let began = Instant::now();
-        let limit = |status: &Status| if has_lost_connection(status) { RESTART_TIME_MAX } else { LIFT_TIME_MAX };
-        let lift_through = async |member: &Etcd| loop {
-            match self.lift_through(member, attempt).await {
-                Err(status) if began.elapsed() >= limit(&status) || !is_transient(&status) => {
-                    return Err(member.failure(&status));
-                }
-                Err(_) => sleep(RETRY_PAUSE).await,
-                Ok(has_alarm) => return Ok(has_alarm),
-            }
-        };
-        select_ok(self.routes.iter().map(|member| Box::pin(lift_through(member)))).await.map(|(it, _)| it)
-    }
-
-    async fn lift_through(&self, member: &Etcd, attempt: Attempt) -> Result<bool, Status> {
-        let alarms = match self.ask(member).await {
-            Answer::View(view) => view.alarms,
-            Answer::Unclear(status) | Answer::Gone(status) => return Err(status),
-        };
-        for fence in alarms.iter().filter(|id| attempt.may_lift(**id)) {
-            set_alarm(member, AlarmAction::Deactivate, *fence).await?;
-        }
-        Ok(alarms.iter().any(|id| !attempt.may_lift(*id)))
-    }
-
-    async fn ask(&self, member: &Etcd) -> Answer {
+    pub(super) async fn ask(&self, member: &Etcd) -> Answer {
         let view = async {
             let response: AlarmResponse = member.call("Maintenance/Alarm", AlarmRequest::default()).await?;
             // Early releases of version 3.4 leave the header empty.
@@ -272,7 +236,7 @@ impl Members {
         match timeout(ASK_TIME_MAX, view).await.unwrap_or_else(|_| Err(Status::unavailable("no response in time"))) {
             Ok((cluster_id, view)) if cluster_id == self.cluster_id => Answer::View(view),
             Ok(_) => Answer::Gone(Status::unavailable("another cluster responds at this address")),
-            Err(status) if has_lost_connection(&status) => Answer::Gone(status),
+            Err(status) if has_lost_connection(&status) && !completes_handshake(member).await => Answer::Gone(status),
             Err(status) => Answer::Unclear(status),
         }
     }
@@ -282,27 +246,15 @@ async fn watch_end(watch: &watch::Receiver<bool>) {
     drop(watch.clone().wait_for(|has_ended| *has_ended).await);
 }
 
+/// With TLS 1.3, a member that does not admit a client closes the connection only after the handshake.
+async fn completes_handshake(member: &Etcd) -> bool {
+    let target = member.target().clone();
+    target.has_tls() && matches!(timeout(CALL_TIME_MAX, target.dial(b"h2")).await, Ok(Ok(_)))
+}
+
 /// Whether a connection was refused or closed. A timeout or an error of TLS proves nothing.
-fn has_lost_connection(status: &Status) -> bool {
+pub(super) fn has_lost_connection(status: &Status) -> bool {
     let causes = || std::iter::successors(status.source(), |cause| (*cause).source());
     let mut kinds = causes().filter_map(|cause| cause.downcast_ref::<io::Error>()).map(io::Error::kind);
     causes().next().is_some() && !kinds.any(|kind| matches!(kind, io::ErrorKind::InvalidData | io::ErrorKind::TimedOut))
-}
-
-/// Raises the fence, and checks that this version of etcd refuses changes behind it.
-pub(super) async fn raise_fence(etcd: &Etcd, fence: u64) -> Result<(), Failure> {
-    let etcd = etcd.with_timeout(CALL_TIME_MAX);
-    set_alarm(&etcd, AlarmAction::Activate, fence).await.map_err(|status| etcd.failure(&status))?;
-    let request = DeleteRangeRequest { key: OWN_PREFIX.into(), ..DeleteRangeRequest::default() };
-    match etcd.call::<_, DeleteRangeResponse>("KV/DeleteRange", request).await {
-        Err(status) if status.message().contains("corrupt cluster") => Ok(()),
-        Err(status) => Err(etcd.failure(&status)),
-        Ok(_) => Err(Failure::new(Code::Unsafe, "etcd accepts changes although it was fenced")
-            .with_next("stop the program that disarms etcd's alarms, and run the command again")),
-    }
-}
-
-async fn set_alarm(etcd: &Etcd, action: AlarmAction, member_id: u64) -> Result<(), Status> {
-    let request = AlarmRequest { action: action.into(), member_id, alarm: AlarmType::Corrupt.into() };
-    etcd.call::<_, AlarmResponse>("Maintenance/Alarm", request).await.map(drop)
 }

@@ -1,5 +1,6 @@
 //! Performs the actions of a [`Coordinator`], which makes all decisions of a cut-over.
 
+mod fence;
 mod members;
 mod outcome;
 mod stop_command;
@@ -86,6 +87,7 @@ impl<'a> CutOver<'a> {
                 }
                 Action::Record(step) => {
                     if matches!(step.kind, Some(cut_over::Kind::Abandon(_))) {
+                        self.stopper.iter().for_each(Stopper::cancel);
                         print_stderr("abandoning the attempt; the fence is lifted once this cluster has recorded that");
                     }
                     let reply = send(self.client, request::Kind::CutOver(step)).await;
@@ -95,10 +97,7 @@ impl<'a> CutOver<'a> {
                 Action::CopyLastChanges => self.copy_last_changes().await.map(Event::Copied),
                 Action::Observe(fence) => Ok(self.observe(fence, attempt).await),
                 Action::StartStopCommand => self.start_stop_command().map(|()| Event::Done),
-                Action::LiftFences(attempt) => self.members.lift(attempt).await.map(|has_other_alarm| {
-                    self.has_other_alarm = has_other_alarm;
-                    Event::Done
-                }),
+                Action::LiftFences(attempt) => self.lift_fences(attempt).await.map(|()| Event::Done),
             };
             coordinator.step(result.unwrap_or_else(|failure| {
                 self.failures.push(failure);
@@ -109,13 +108,19 @@ impl<'a> CutOver<'a> {
 
     async fn raise_fence(&mut self, fence: u64, attempt: Attempt) -> Result<(), Failure> {
         if attempt.has_opened() {
-            return members::raise_fence(self.etcd, fence).await;
+            return fence::raise(self.etcd, fence).await;
         }
         print_stderr(
             "fencing etcd; if this command is killed, run it again, or undo the fence with `raftkv-cli migrate --abort`",
         );
         let fenced_at = *self.fenced_at.insert(Instant::now());
-        in_time(fenced_at, members::raise_fence(self.etcd, fence)).await
+        in_time(fenced_at, fence::raise(self.etcd, fence)).await
+    }
+
+    async fn lift_fences(&mut self, attempt: Attempt) -> Result<(), Failure> {
+        self.stopper.iter().for_each(Stopper::cancel);
+        self.has_other_alarm = self.members.lift(attempt).await?;
+        Ok(())
     }
 
     async fn copy_last_changes(&mut self) -> Result<u64, Failure> {
@@ -131,7 +136,8 @@ impl<'a> CutOver<'a> {
                 true => Err(Failure::new(
                     Code::PreconditionFailed,
                     "etcd's users or roles have changed during the cut-over",
-                )),
+                )
+                .with_next("check that an administrator has made that change, and run the command again")),
                 false => Ok(()),
             }
         };

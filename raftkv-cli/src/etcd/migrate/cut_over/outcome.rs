@@ -63,6 +63,13 @@ impl CutOver<'_> {
                 };
                 and(failure, "etcd stays fenced, because this cluster has not recorded the end of the cut-over").with_next(next)
             }
+            Outcome::BreachUnrecorded => {
+                let cause = format!("{BREACH}, so etcd may have writes that were not copied, and this cluster could not record that");
+                Failure::new(Code::Unsafe, cause)
+                    .with_next("do not use --finish; keep etcd running or start it, and run `raftkv-cli migrate --abort` when this cluster responds again")
+            }
+            Outcome::EtcdInUse => Failure::new(Code::Unsafe, "etcd is running and is not fenced, so this cluster stays closed")
+                .with_next("run `raftkv-cli migrate --cut-over`, which loses nothing, or stop etcd first"),
             Outcome::Unconfirmed => {
                 Failure::new(Code::Unsafe, "etcd is running, but has not confirmed that it is still fenced; this cluster stays closed")
                     .with_next("give --from-etcd, its options and --etcd-user, or stop all members of etcd and run `raftkv-cli migrate --finish`")
@@ -88,6 +95,11 @@ impl CutOver<'_> {
             )
         } else {
             let next = failure.next.clone().unwrap_or_else(|| RUN_AGAIN.to_owned());
+            let next = if self.stopper.is_some() {
+                format!("check that the stop command has not stopped etcd after all, and {next}")
+            } else {
+                next
+            };
             and(failure, "etcd accepts writes again, and this cluster stays closed").with_next(next)
         }
     }

@@ -4,6 +4,8 @@ use crate::failure::{Code, Failure};
 use crate::output::print_stderr;
 use crate::process::interrupt;
 use client::migration::cut_over::StopCommand;
+use rustix::process::{Pid, Signal, kill_process};
+use std::fs;
 use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::{Child, Command};
@@ -49,10 +51,23 @@ impl Stopper {
             .map_or(StopCommand::Running, |it| if it.is_ok() { StopCommand::Succeeded } else { StopCommand::Failed })
     }
 
+    /// Ends the command with all its descendants, so that it does not stop an etcd that is in use again.
+    /// A process group of its own would keep `ssh` from asking for a passphrase.
+    pub(super) fn cancel(&self) {
+        let mut remaining: Vec<i32> = self.child.id().map(u32::cast_signed).into_iter().collect();
+        while let Some(id) = remaining.pop() {
+            // Each call fails only if the process has exited. A suspended process starts no more children.
+            let signal = |signal| Pid::from_raw(id).map(|pid| kill_process(pid, signal));
+            signal(Signal::STOP);
+            remaining.extend(children_of(id));
+            signal(Signal::TERM);
+            signal(Signal::CONT);
+        }
+    }
+
     async fn wait(&mut self, limit: Duration) -> Option<Result<(), Failure>> {
         if interrupt::is_interrupted() {
-            // This fails only if the command has exited already.
-            let _ = self.child.start_kill();
+            self.cancel();
             return Some(Err(Failure::new(Code::Interrupted, "the command of --stop-etcd was interrupted")));
         }
         Some(match timeout(limit, self.child.wait()).await.ok()? {
@@ -73,4 +88,15 @@ impl Stopper {
             ));
         }
     }
+}
+
+fn children_of(parent: i32) -> Vec<i32> {
+    let child = |entry: fs::DirEntry| {
+        let id = entry.file_name().to_str()?.parse().ok()?;
+        let status = fs::read(entry.path().join("stat")).ok()?;
+        // The parent follows the name, which may contain anything, and the state.
+        let of_entry = String::from_utf8_lossy(&status).rsplit_once(')')?.1.split_whitespace().nth(1)?.parse::<i32>();
+        (of_entry == Ok(parent)).then_some(id)
+    };
+    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(child).collect()
 }

@@ -39,6 +39,9 @@ impl Preflight {
             }
             return Ok(());
         };
+        if access.status.is_enabled && self.has_fragile_fence {
+            self.warning("while this version of etcd is fenced, it lets every user change users and roles; stop it at once with --stop-etcd, and check its users after an attempt that has failed");
+        }
         let counts = [(definitions.users.len(), "user"), (definitions.roles.len(), "role")];
         let [users, roles] = counts.map(|(count, what)| format_count(count as u64, what));
         let copied = format!("{users} and {roles} are copied");

@@ -2,15 +2,17 @@
 
 use super::{Node, Preflight, least};
 use crate::etcd::migrate::LONG_HISTORY;
-use crate::etcd::migrate::scope::OWN_PREFIX;
 use crate::etcd::pairs::Pairs;
-use crate::etcd::{Etcd, format_count, leases, progress};
+use crate::etcd::{Etcd, format_count, is_own_key, leases, progress};
 use crate::failure::Failure;
 use crate::output::{human_bytes, printable};
 use bytes::Bytes;
 use client::Range;
 use client::admin::control::NodeSettings;
 use std::collections::HashMap;
+
+/// Reading more leases than this lengthens the pause noticeably.
+const MANY_LEASES: usize = 2_000;
 
 #[derive(Default)]
 struct Sizes {
@@ -70,6 +72,10 @@ impl Preflight {
                 "lease {id} has a negative ID, which raftkv does not support; stop the program that chooses such IDs"
             ));
         }
+        let without_keys = keys_by_lease.values().filter(|keys| **keys == 0).count();
+        if without_keys > MANY_LEASES {
+            self.warning(format!("etcd has {without_keys} leases without keys; a cut-over reads each of them while writes are paused, and fails after five seconds"));
+        }
         if own_keys > 0 {
             self.error(format!(
                 "etcd has {} under .raftkv/, where raftkv keeps its tokens; delete them",
@@ -122,7 +128,7 @@ async fn measure(etcd: &Etcd, range: &Range) -> Result<Sizes, Failure> {
             }
         }
         (sizes.keys, sizes.bytes) = (sizes.keys + 1, sizes.bytes + key_bytes + value_bytes);
-        sizes.own_keys += u64::from(kv.key.starts_with(OWN_PREFIX));
+        sizes.own_keys += u64::from(is_own_key(&kv.key));
         if kv.lease != 0 {
             *sizes.keys_by_lease.entry(kv.lease).or_default() += 1;
         }

@@ -24,7 +24,7 @@ impl Preflight {
     pub(super) async fn check_flags(&mut self, etcd: &Etcd, plan: &Plan, nodes: &[Node]) {
         let text = "alert rules for etcd find no metrics, unless you set api.etcd_metrics";
         self.warn_of_nodes(nodes, |it| it.api_port.is_some() && !it.has_etcd_metrics, text);
-        let line = etcd.target().fetch::<Variables>("/debug/vars", etcd.timeout()).await.map(|it| it.cmdline);
+        let line = etcd.target().fetch_json::<Variables>("/debug/vars", etcd.timeout()).await.map(|it| it.cmdline);
         let line = line.filter(|line| line.len() > 1 && value(line, "config-file").is_none());
         let retention = line.as_ref().and_then(|line| value(line, "auto-compaction-retention"));
         let text = "etcd is not known to compact its history automatically, but old revisions will expire here; if \

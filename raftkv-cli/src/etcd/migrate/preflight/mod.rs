@@ -16,7 +16,7 @@ use crate::etcd::connection::is_denied;
 use crate::failure::Failure;
 use crate::output::printable;
 use client::admin::control::{Attempt, NodeSettings, Phase, Source, Stage};
-use client::migration::fence::is_fence;
+use client::migration::fence::{FENCE_OF_FORMAT_6, is_fence};
 use client::{Client, Error, Member, Range, Scan};
 use etcd_api::etcdserverpb::{AlarmRequest, AlarmResponse, AlarmType};
 use serde::Serialize;
@@ -33,6 +33,8 @@ pub(crate) struct Preflight {
     pub(super) guards: Guards,
     /// The revision that etcd had at the start.
     pub(super) revision: u64,
+    /// Whether a member runs a version before 3.6, in which the fence has side effects.
+    has_fragile_fence: bool,
 }
 
 /// One line of the report.
@@ -66,6 +68,7 @@ impl Preflight {
             source: Source::default(),
             guards: Guards::default(),
             revision: 0,
+            has_fragile_fence: false,
         };
         let nodes = report.check_members(client).await?;
         if report.errors() > 0 {
@@ -168,11 +171,17 @@ impl Preflight {
         for id in alarms.iter().filter(|alarm| alarm.alarm() == AlarmType::Corrupt).map(|alarm| alarm.member_id) {
             if attempt.age_of(id).is_some() {
                 self.warning("an earlier cut-over has fenced etcd, so it refuses writes until this command or `raftkv-cli migrate --abort` runs");
+            } else if id == FENCE_OF_FORMAT_6 {
+                self.warning("an older version of this command has fenced etcd; if it has opened another cluster, etcd's data is outdated");
             } else if is_fence(id) {
-                self.warning("a cut-over that this cluster has not recorded has fenced etcd; if it has opened another cluster, etcd's data is outdated");
+                self.error("the cut-over of another raftkv cluster has fenced etcd, so that cluster may have newer data; if it is gone for good, lift the fence as \"The way back\" in docs/migration.md shows");
             } else {
                 self.error(format!("etcd reports that its member {id:x} is corrupt; repair etcd first"));
             }
+        }
+        // With that alarm already active, the fence stays in effect.
+        if self.has_fragile_fence && alarms.iter().all(|alarm| alarm.alarm() != AlarmType::Nospace) {
+            self.check_quota(etcd, plan).await;
         }
         if plan.range != Range::all() && matches!(plan.goal, Goal::CutOver { .. }) {
             self.warning("the cut-over fences all of etcd, including the keys outside the prefix");

@@ -2,7 +2,7 @@
 
 use super::Preflight;
 use crate::etcd::connection::is_denied;
-use crate::etcd::migrate::{Plan, source};
+use crate::etcd::migrate::{Goal, Plan, source};
 use crate::etcd::pairs::bounds;
 use crate::etcd::{Etcd, format_names};
 use crate::failure::Failure;
@@ -15,6 +15,9 @@ use std::time::Duration;
 
 /// How long another member may take to report its version. It may not be reachable from here.
 const VERSION_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// The largest request that etcd recommends to allow.
+const REQUEST_BYTES_MAX: f64 = 10.0 * 1024.0 * 1024.0;
 
 type Version = [u64; 3];
 
@@ -51,6 +54,7 @@ impl Preflight {
                 (_, name) => self.warning(format!("this release of raftkv was not tested with etcd {name}")),
             }
         }
+        self.has_fragile_fence = names.iter().any(|name| parse(name).is_some_and(|version| version < [3, 6, 0]));
         self.scope.watches_all = plan.range == Range::all() || may_read_all(etcd).await?;
         let is_trusted = |name: &&str| parse(name).is_some_and(reports_progress_in_order);
         if !self.scope.watches_all && (names.is_empty() || !names.iter().all(is_trusted)) {
@@ -61,6 +65,20 @@ impl Preflight {
         }
         Ok(database_bytes)
     }
+
+    /// Before version 3.6, the alarm `NOSPACE` replaces the effect of the fence, and lets deletes through.
+    /// Any put that does not fit raises it, even behind the fence.
+    pub(super) async fn check_quota(&mut self, etcd: &Etcd, plan: &Plan) {
+        let members = source::connections(etcd, &plan.options, &self.source);
+        let metrics = join_all(members.iter().map(|member| member.target().fetch("/metrics", VERSION_TIME_MAX))).await;
+        let text = "etcd's database is close to its quota, and this version of etcd stops enforcing the fence when it runs out \
+                    of space; compact and defragment etcd, or raise --quota-backend-bytes";
+        match metrics.iter().flatten().any(|page| is_nearly_full(&String::from_utf8_lossy(page))) {
+            true if matches!(plan.goal, Goal::CutOver { .. }) => self.error(text),
+            true => self.warning(text),
+            false => {}
+        }
+    }
 }
 
 /// Returns the version of a member, and the size of its data.
@@ -69,7 +87,7 @@ async fn report(member: &Etcd) -> Option<(String, u64)> {
         Ok(status) => Some((status.version, status.db_size_in_use.unsigned_abs())),
         // Some versions show their status only to `root`.
         Err(status) if is_denied(&status) => {
-            member.target().fetch::<Versions>("/version", member.timeout()).await.map(|it| (it.etcdserver, 0))
+            member.target().fetch_json::<Versions>("/version", member.timeout()).await.map(|it| (it.etcdserver, 0))
         }
         Err(_) => None,
     }
@@ -84,6 +102,12 @@ async fn may_read_all(etcd: &Etcd) -> Result<bool, Failure> {
         Err(status) if status.code() != tonic::Code::OutOfRange => Err(etcd.failure(&status)),
         Ok(_) | Err(_) => Ok(true),
     }
+}
+
+fn is_nearly_full(metrics: &str) -> bool {
+    let value = |name| metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<f64>().ok());
+    let sizes = value("etcd_mvcc_db_total_size_in_bytes ").zip(value("etcd_server_quota_backend_bytes "));
+    sizes.is_some_and(|(size, quota)| quota > 0.0 && size + REQUEST_BYTES_MAX > 0.95 * quota)
 }
 
 fn parse(name: &str) -> Option<Version> {
@@ -109,6 +133,14 @@ fn reports_progress_in_order(version: Version) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_database_is_nearly_full_if_one_request_could_fill_it() {
+        let page =
+            |size, quota| format!("etcd_mvcc_db_total_size_in_bytes {size}\netcd_server_quota_backend_bytes {quota}\n");
+        assert!(is_nearly_full(&page("2.1e+09", "2.147483648e+09")) && is_nearly_full(&page("20480", "4.194304e+06")));
+        assert!(!is_nearly_full(&page("1.9e+09", "2.147483648e+09")) && !is_nearly_full(&page("20480", "-1")));
+    }
 
     #[test]
     fn versions_are_refused_or_trusted_by_their_defects() {
