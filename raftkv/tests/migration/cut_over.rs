@@ -268,3 +268,18 @@ async fn a_permission_that_is_revoked_just_before_the_fence_is_not_kept() {
         assert_eq!(cluster.client().user("ann").await.unwrap().roles, [""; 0]);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: make test-all"]
+async fn finish_does_not_open_the_cluster_after_etcd_has_enabled_access_control() {
+    let (etcd, cluster) = start("etcd").await;
+    let following = migrate(&cluster, &etcd.endpoint, "--follow").spawn().unwrap();
+    let client = cluster.client();
+    eventually("the copy", async || client.get("first").await.ok()?.kv).await;
+    for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        etcd.run(line);
+    }
+    assert_says(&tokio::task::block_in_place(|| following.wait_with_output().unwrap()), 7, &["--etcd-user"]);
+    assert_says(&cluster.cli(&["migrate", "--finish"]), 8, &["access control has changed"]);
+    assert_says(&cluster.cli(&["migrate", "--finish", "--allow-open"]), 0, &["is open"]);
+}

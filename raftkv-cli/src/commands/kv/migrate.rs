@@ -103,7 +103,7 @@ async fn end_cut_over(client: &Client, arguments: MigrateArguments, globals: &Gl
             &json!({ "fenced": false }),
         );
     }
-    let revision = finish(client, given, arguments.accept_data_loss).await?;
+    let revision = finish(client, given, arguments.accept_data_loss, arguments.allow_open).await?;
     print_result(globals, format!("this cluster is open at revision {revision}"), &json!({ "revision": revision }))
 }
 

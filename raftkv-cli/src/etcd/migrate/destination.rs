@@ -18,7 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// This cluster, while this process owns its migration.
 pub(super) struct Destination {
     pub(super) client: Client,
-    owner: u64,
+    pub(super) owner: u64,
     revision: u64,
     migration: Migration,
 }
@@ -89,6 +89,10 @@ pub(super) async fn change_notes(
     Ok(())
 }
 
+pub(super) async fn describe_source(client: &Client, source: &Source) -> Result<(), Failure> {
+    change_notes(client, [(SOURCE.to_owned(), source.encode_to_vec())]).await
+}
+
 impl Destination {
     /// Starts the migration from `source`, or takes it over from an earlier process.
     pub(super) async fn claim(client: Client, source: u64) -> Result<Destination, Failure> {
@@ -104,10 +108,6 @@ impl Destination {
     /// The latest attempt to cut over, which names this process as the owner.
     pub(super) fn attempt(&self) -> Attempt {
         self.migration.attempt.unwrap_or_default()
-    }
-
-    pub(super) async fn describe_source(&self, source: &Source) -> Result<(), Failure> {
-        change_notes(&self.client, [(SOURCE.to_owned(), source.encode_to_vec())]).await
     }
 
     pub(super) fn revision(&self) -> u64 {
@@ -138,20 +138,11 @@ impl Destination {
         Ok(self.migration.steps != number)
     }
 
-    /// Fails if another process has taken over the migration.
-    pub(super) async fn check_owner(&mut self) -> Result<(), Failure> {
-        let reply = send(&self.client, request::Kind::Show(Empty {})).await?;
-        self.update(reply)
-    }
-
     fn update(&mut self, reply: Reply) -> Result<(), Failure> {
         // A delayed copy of this process's claim can make it the owner again, after steps of another process.
         let is_own = |it: &Migration| it.owner == self.owner && it.steps <= self.migration.steps + 1;
         let Some(migration) = reply.migration.filter(is_own) else {
-            return Err(Failure::new(
-                Code::PreconditionFailed,
-                "another `raftkv-cli migrate` has taken over the migration",
-            ));
+            return Err(replaced());
         };
         (self.migration, self.revision) = (migration, reply.revision);
         Ok(())
@@ -161,6 +152,16 @@ impl Destination {
     pub(super) async fn finish(&mut self) -> Result<(), Failure> {
         self.apply(step::Kind::Finish(Empty {}), Vec::new()).await
     }
+}
+
+/// Fails if another process has taken over or finished the migration.
+pub(super) async fn check_owner(client: &Client, owner: u64) -> Result<(), Failure> {
+    let migration = show(client).await?.migration;
+    migration.filter(|it| it.owner == owner && it.phase() != Phase::Finished).map(drop).ok_or_else(replaced)
+}
+
+pub(super) fn replaced() -> Failure {
+    Failure::new(Code::PreconditionFailed, "another `raftkv-cli migrate` has taken over the migration")
 }
 
 pub(super) fn refused_step() -> Failure {

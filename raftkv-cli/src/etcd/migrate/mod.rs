@@ -41,7 +41,7 @@ use client::admin::control::{Source, Stage};
 use client::migration::cut_over::Coordinator;
 use client::{Client, Range};
 use cut_over::{CutOver, Members};
-use destination::{Destination, Notes};
+use destination::{Destination, Notes, describe_source};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use transfer::{REPORT_INTERVAL, Transfer};
@@ -141,6 +141,13 @@ pub(crate) async fn migrate(
         Ok(()) = interrupt::interrupted() => Err(Failure::new(Code::Interrupted, "interrupted; the migration is paused")
             .with_next("run the command again to continue, with --cut-over to finish the migration")),
     };
+    // etcd has probably enabled access control since the preflight check, and this cluster lacks it.
+    if prepared
+        .as_ref()
+        .is_err_and(|it| it.code == Code::Permission && it.endpoint.as_deref() == Some(etcd.endpoints()))
+    {
+        describe_source(client, &Source { was_denied: true, ..Notes::read(client).await?.source() }).await?;
+    }
     let Prepared { mut transfer, access, source, members } = prepared?;
     let Goal::CutOver { stop_command } = &plan.goal else {
         finish_if_unchanged(&mut transfer).await?;
@@ -162,14 +169,15 @@ async fn prepare(client: &Client, etcd: &Etcd, plan: &Plan, preflight: Preflight
         Goal::Copy => false,
     };
     let destination = Destination::claim(client.clone(), plan.source(source.cluster_id)).await?;
+    let owner = destination.owner;
     let mut members = Members::new(etcd, &plan.options, &source);
     // The claim has abandoned any earlier attempt, so etcd can accept writes during the preparation.
     if destination.attempt().stage() == Stage::Abandoned {
         members.lift(destination.attempt()).await?;
     }
-    destination.describe_source(&source).await?;
+    describe_source(client, &source).await?;
     // Access control comes first, so that the keys are never unprotected.
-    let mut access = users::copy(client, etcd, guards).await?;
+    let mut access = users::copy(client, owner, etcd, guards).await?;
     let lag = revision.saturating_sub(destination.revision());
     let mut transfer = Transfer::new(etcd.clone(), scope, destination, revision);
     if transfer.destination.is_complete() && lag > transfer.scope.history_max.max(LONG_HISTORY) {
@@ -182,15 +190,14 @@ async fn prepare(client: &Client, etcd: &Etcd, plan: &Plan, preflight: Preflight
         verified.revision
     ));
     (source.compared_revision, source.compared_keys) = (verified.revision, verified.keys);
-    transfer.destination.describe_source(&source).await?;
+    describe_source(client, &source).await?;
     let is_following = matches!(plan.goal, Goal::Follow);
     if is_following {
         print_stderr("following etcd's changes; to finish the migration, run this command with --cut-over");
     }
     loop {
         if transfer.follow_during(access.is_outdated(etcd)).await?? {
-            transfer.destination.check_owner().await?;
-            access = transfer.follow_during(users::copy(client, etcd, guards)).await??;
+            access = transfer.follow_during(users::copy(client, owner, etcd, guards)).await??;
         }
         if !is_following {
             break;

@@ -30,10 +30,10 @@ pub(crate) async fn resume(client: &Client, etcd: &Etcd, plan: &Plan) -> Result<
     let mut members = members(etcd, &plan.options, &notes).await;
     if !members.has_answered() {
         // The endpoints may belong to another etcd, which the command must not stop.
-        let cause =
-            "an earlier cut-over has copied all of etcd's writes, but that etcd does not respond at these endpoints";
-        let failure = Failure::new(Code::Unavailable, cause)
-            .with_next("stop all members of etcd, and run `raftkv-cli migrate --finish`");
+        let cause = "an earlier cut-over has copied all of etcd's writes, but that etcd does not respond or does not admit this client";
+        let failure = Failure::new(Code::Unavailable, cause).with_next(
+            "check --from-etcd and its options, or stop all members of etcd and run `raftkv-cli migrate --finish`",
+        );
         return if attempt.has_opened() { Ok(None) } else { Err(failure) };
     }
     print_stderr("an earlier cut-over has finished copying etcd's writes; continuing it");
@@ -44,10 +44,21 @@ pub(crate) async fn resume(client: &Client, etcd: &Etcd, plan: &Plan) -> Result<
 }
 
 /// Opens the cluster with what it has copied. Returns its revision.
-pub(crate) async fn finish(client: &Client, given: Given, accepts_loss: bool) -> Result<u64, Failure> {
+pub(crate) async fn finish(
+    client: &Client,
+    given: Given,
+    accepts_loss: bool,
+    allow_open: bool,
+) -> Result<u64, Failure> {
     let notes = Notes::read(client).await?;
     let migration = notes.migration().ok_or_else(|| refused("no migration has started in this cluster"))?;
     let attempt = notes.attempt();
+    if notes.source().was_denied && migration.phase() != Phase::Finished && !allow_open {
+        let cause =
+            "etcd's access control has changed during the migration, so this cluster may admit more clients than etcd";
+        return Err(Failure::new(Code::Unsafe, cause)
+            .with_next("run the migration again with --etcd-user, or add --allow-open"));
+    }
     match (migration.phase(), attempt.stage()) {
         (Phase::Finished, Stage::NotBegun | Stage::Complete) => return Ok(notes.revision()),
         (Phase::Following, Stage::NotBegun) if notes.source().is_for_cut_over && !accepts_loss => {
@@ -58,7 +69,7 @@ pub(crate) async fn finish(client: &Client, given: Given, accepts_loss: bool) ->
             destination.finish().await?;
             let revision = destination.revision();
             print_stderr(&format!(
-                "warning: etcd was not fenced, and any writes after revision {revision} are not copied"
+                "warning: this cluster has recorded no cut-over, so any writes after revision {revision} are not copied"
             ));
             return Ok(revision);
         }

@@ -3,7 +3,7 @@
 //! Whenever a revision cannot be replayed, the keys are copied again at a newer revision. That
 //! happens if etcd has compacted the revision, or if the revision is larger than one step.
 
-use super::destination::Destination;
+use super::destination::{Destination, check_owner};
 use super::feed::{Batch, Feed};
 use super::leases::Leases;
 use super::scope::{PUT_BYTES, Scope, size};
@@ -162,7 +162,7 @@ impl Transfer {
     }
 
     async fn report(&mut self) -> Result<(), Failure> {
-        self.destination.check_owner().await?;
+        check_owner(&self.destination.client, self.destination.owner).await?;
         self.synchronize_leases(false).await?;
         let revision = self.destination.revision();
         let lag = format_count(self.latest_revision().await?.saturating_sub(revision), "revision");

@@ -1,6 +1,6 @@
 //! Gives etcd's users and roles the same rights in this cluster, and nobody else any more rights.
 
-use super::destination::{Notes, change_notes};
+use super::destination::{Notes, change_notes, check_owner};
 use super::passwords;
 use crate::etcd::Etcd;
 use crate::etcd::access::{Access, Definitions, ROOT};
@@ -22,7 +22,14 @@ pub(super) struct Guards {
 }
 
 /// Copies users and roles, and enables access control if etcd has it. Returns what was copied.
-pub(super) async fn copy(client: &Client, etcd: &Etcd, guards: Guards) -> Result<Access, Failure> {
+///
+/// The cluster does not tie these changes to the migration's `owner`. Each of them is therefore preceded
+/// by a check, so that a process that has stalled does not undo the work of its successor.
+pub(super) async fn copy(client: &Client, owner: u64, etcd: &Etcd, guards: Guards) -> Result<Access, Failure> {
+    let apply = async |change| {
+        check_owner(client, owner).await?;
+        Ok::<_, Failure>(client.change_access(change).await?)
+    };
     let access = Access::read(etcd).await?;
     let own = client.access_status().await?;
     if let Some(cause) = name_conflict(&access, &own.own_name) {
@@ -35,26 +42,30 @@ pub(super) async fn copy(client: &Client, etcd: &Etcd, guards: Guards) -> Result
         is_gone && user.name != own.own_name && notes.has(COPIED, &user.name)
     };
     for user in existing.extract_if(.., is_deleted).collect::<Vec<_>>() {
-        client.change_access(AccessChange::DeleteUser(user.name)).await?;
+        apply(AccessChange::DeleteUser(user.name)).await?;
     }
     // The notes come before the users, so that no user is ever unprotected.
     let wanted = wanted_notes(&access, &existing, &own.own_name, guards);
     let owned =
         notes.names().filter(|name| [BARRED, COPIED, LOGIN_NEEDS_CERTIFICATE].iter().any(|it| name.starts_with(it)));
     let present: BTreeSet<String> = owned.cloned().collect();
+    check_owner(client, owner).await?;
     let changed = wanted.symmetric_difference(&present);
     change_notes(client, changed.map(|name| (name.clone(), if wanted.contains(name) { SET } else { b"" }.into())))
         .await?;
 
     let Some(definitions) = &access.definitions else { return Ok(access) };
     if access.status.is_enabled && !own.enabled {
-        enable(client, &own, &existing).await?;
+        for change in enabling(&own, &existing) {
+            apply(change).await?;
+        }
     }
     let changes = [role_changes(client, definitions).await?, user_changes(client, definitions, &own.own_name).await?];
     for change in changes.concat() {
-        client.change_access(change).await?;
+        apply(change).await?;
     }
     if let Some((name, password)) = etcd.user() {
+        check_owner(client, owner).await?;
         passwords::set(client, name, password).await?;
     }
     Ok(access)
@@ -87,15 +98,13 @@ fn wanted_notes(access: &Access, existing: &[User], own: &str, guards: Guards) -
 }
 
 /// The operator must stay an administrator, even if etcd's own `root` already exists here.
-async fn enable(client: &Client, own: &AccessStatus, existing: &[User]) -> Result<(), Failure> {
+fn enabling(own: &AccessStatus, existing: &[User]) -> [AccessChange; 2] {
     let name = own.own_name.clone();
     let change = match existing.iter().any(|user| user.name == name) {
         true => AccessChange::GrantRole { user: name, role: ROOT.to_owned() },
         false => AccessChange::AddUser { name, roles: vec![ROOT.to_owned()] },
     };
-    client.change_access(change).await?;
-    client.change_access(AccessChange::Enable { become_root: false }).await?;
-    Ok(())
+    [change, AccessChange::Enable { become_root: false }]
 }
 
 async fn role_changes(client: &Client, definitions: &Definitions) -> Result<Vec<AccessChange>, Failure> {

@@ -1,6 +1,7 @@
 //! Tells the operator how a cut-over has ended, and what each store does now.
 
 use super::CutOver;
+use crate::etcd::migrate::destination::replaced;
 use crate::failure::{Code, Failure};
 use crate::output::print_stderr;
 use client::admin::control::{Attempt, Stage};
@@ -41,7 +42,7 @@ impl CutOver<'_> {
                     .with_next("stop all members of etcd, or see \"The way back\" in docs/migration.md")
             }
             Outcome::NotBegun => {
-                let failure = first(Code::PreconditionFailed, "another `raftkv-cli migrate` has taken over the migration");
+                let failure = self.failures.first().cloned().unwrap_or_else(replaced);
                 and(failure, "this command has not fenced etcd")
             }
             Outcome::Abandoned { cause: Cause::Aborted, is_lifted: true } if !self.has_other_alarm => return Ok(()),
@@ -49,7 +50,7 @@ impl CutOver<'_> {
                 let failure = match cause {
                     Cause::Aborted => Failure::new(Code::Unavailable, "the cut-over is abandoned"),
                     Cause::Failed => first(Code::Unavailable, "etcd has not confirmed the fence in time"),
-                    Cause::Replaced => Failure::new(Code::PreconditionFailed, "another `raftkv-cli migrate` has taken over the migration"),
+                    Cause::Replaced => replaced(),
                     Cause::Breached => Failure::new(Code::Unsafe, BREACH),
                     Cause::StopFailed => stop_failure.expect("the coordinator was told that the command has failed"),
                 };
