@@ -266,7 +266,7 @@ async fn start_api(
     let Some((address, tls)) = config.node.listen_api.zip(handles.host().certificates.https()) else {
         return Ok(None);
     };
-    let listener = bind(address).await.map_err(|error| StartError::Listen {
+    let listener = bind(address).map_err(|error| StartError::Listen {
         address,
         what: "node.listen_api, TCP",
         cause: error.to_string(),

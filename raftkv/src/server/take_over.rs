@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use storage::state::{CutOver, CutOverStage, MigrationPhase};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::time::{Instant, sleep};
 
 /// How often the state is checked during a migration.
@@ -16,6 +16,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const QUICK_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How long the port is kept for a cut-over that does not open the cluster.
 const RESERVED_TIME_MAX: Duration = Duration::from_secs(3);
+
+/// All clients of etcd connect at once. One that does not fit the backlog tries again after a second.
+const BACKLOG: u32 = 4096;
 
 /// Returns a listener once a migration has finished and the address is free. Holding the address
 /// earlier could keep etcd from restarting while it is still in use.
@@ -32,7 +35,7 @@ pub(super) async fn bind_after_migration(host: Arc<ServerHost>, address: SocketA
         let CutOver { stage, attempt, .. } = restrictions.cut_over;
         let may_reserve = stage == CutOverStage::Sealed && attempt != reserved_attempt;
         if restrictions.phase() == Some(MigrationPhase::Finished) {
-            let bound = if let Some((listener, _)) = reserved.take() { Ok(listener) } else { bind(address).await };
+            let bound = if let Some((listener, _)) = reserved.take() { Ok(listener) } else { bind(address) };
             match bound {
                 Ok(listener) => {
                     tracing::info!(%address, "the migration has finished, so this node also serves etcd's address");
@@ -43,7 +46,7 @@ pub(super) async fn bind_after_migration(host: Arc<ServerHost>, address: SocketA
                 }
                 Err(_) => {}
             }
-        } else if may_reserve && let Ok(listener) = bind(address).await {
+        } else if may_reserve && let Ok(listener) = bind(address) {
             reserved = Some((listener, Instant::now()));
             reserved_attempt = attempt;
         } else {
@@ -57,11 +60,18 @@ pub(super) async fn bind_after_migration(host: Arc<ServerHost>, address: SocketA
 
 /// Binds an address of the HTTPS port. As on the other ports, `[::]` falls back to IPv4 on a machine
 /// without IPv6.
-pub(super) async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
-    match TcpListener::bind(address).await {
+pub(super) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    match listen(address) {
         Err(error) if address.ip().is_unspecified() && Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) => {
-            TcpListener::bind((Ipv4Addr::UNSPECIFIED, address.port())).await
+            listen((Ipv4Addr::UNSPECIFIED, address.port()).into())
         }
         bound => bound,
     }
+}
+
+fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
 }
