@@ -27,8 +27,9 @@ use tonic::Status;
 
 /// The number of revisions that etcd sends at a time to a watch that is behind.
 const WINDOW: u64 = 1_000;
-/// The limits on the watches that read a long history at once, and on what they receive.
-const WINDOWS_MAX: u64 = 128;
+/// The limits on the watches that read a long history at once, and on what they receive. Each watch
+/// lengthens the passes, and thus the delay of etcd's writes.
+const WINDOWS_MAX: u64 = 16;
 const WINDOWS_BYTES: usize = 64 << 20;
 /// How long those watches may be silent before a missing revision is reported.
 const WINDOWS_SILENCE_MAX: Duration = Duration::from_secs(60);
