@@ -54,7 +54,8 @@ class Deployment:
         for machine in self.machines:
             eventually("etcd to be disabled", lambda it=machine: is_etcd_off(it))
 
-    def migrate_under(self, *writers, options=""):
+    def migrate_under(self, writers, options, indirect):
+        direct, writers = writers, [*writers, *indirect]
         self.shell.run(manual.line("--dry-run") + options)
         for writer in writers:
             writer.wait_for_more()
@@ -62,17 +63,20 @@ class Deployment:
         for writer in writers:
             writer.wait_for_more()
             writer.stop()
-        self.pause_seconds = max(writer.pause_seconds() for writer in writers)
+        self.pause_seconds = max(writer.pause_seconds() for writer in direct)
 
-    def migrate_under_puts(self, options="", **client):
-        """Migrates while one client writes to the address of each member."""
+    def migrate_under_puts(self, options="", indirect=(), **client):
+        """Migrates while one client writes to the address of each member.
+
+        `indirect` are more writers, which go through another program.
+        """
 
         def start_writer(host):
             gateway = Gateway(host, **client)
             return Writer(lambda number: gateway.put(f"load/{host}/{number}"))
 
         writers = [start_writer(host) for host in self.hosts]
-        self.migrate_under(*writers, options=options)
+        self.migrate_under(writers, options, indirect)
         stored = Gateway(self.hosts[0], **client).revisions("load/")
         for host, writer in zip(self.hosts, writers):
             for number, response in writer.acknowledged.items():

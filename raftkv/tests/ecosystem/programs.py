@@ -167,7 +167,7 @@ def kubernetes():
 
     maps = "/api/v1/namespaces/default/configmaps"
     writer = Writer(lambda number: api(maps, {"metadata": {"name": f"load-{number}"}}))
-    deployment.migrate_under(writer)
+    deployment.migrate_under_puts(indirect=[writer])
     assert {f"load-{number}" for number in writer.acknowledged} <= names("configmaps")
     patch = {"method": "PATCH", "headers": {"Content-Type": "application/merge-patch+json"}}
     api(f"{deployments}/web", {"spec": {"replicas": 5}}, **patch)
@@ -177,6 +177,9 @@ def kubernetes():
     assert pods < names("pods") and leader()["holderIdentity"] == holder
     server.assert_running()
     controllers.assert_running()
+    # The API server first spends most of a second of CPU time on hundreds of new connections.
+    print(f"writes through the API server paused for {writer.pause_seconds() * 1000:.0f} ms")
+    assert writer.pause_seconds() <= 2, "the API server's pause is too long"
     deployment.check_pause()
 
 

@@ -14,6 +14,9 @@ use std::collections::HashMap;
 /// Reading more leases than this lengthens the pause noticeably.
 const MANY_LEASES: usize = 2_000;
 
+/// The history of a larger database may take etcd a second to read, even if it has few revisions.
+const LARGE_DATABASE_BYTES: u64 = 64 << 20;
+
 #[derive(Default)]
 struct Sizes {
     keys: u64,
@@ -102,7 +105,7 @@ impl Preflight {
         } else if is_new {
             let (oldest, latest) = self.scope.history(etcd).await?;
             let text = format!("the history is copied from revision {oldest}");
-            if latest - oldest > LONG_HISTORY {
+            if latest - oldest > LONG_HISTORY || (latest > oldest && database_bytes > LARGE_DATABASE_BYTES) {
                 self.warning(format!(
                     "{text}; etcd delays its writes while it reads these {} revisions, so consider --history-revisions",
                     latest - oldest
