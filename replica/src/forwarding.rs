@@ -60,11 +60,11 @@ pub trait Forwarder {
 
 /// Tries a request on this node and at the leader until it has an outcome or its deadline passes.
 pub async fn execute<F: Forwarder>(node: &F, request: Request) -> Response {
-    let mut call = Call { node, request, number: None, may_be_applied: false };
+    let mut call = Call { node, request, number: None, may_be_applied: false, may_add_session: true };
     // The driver would only name the leader. The futures for forwarding are boxed because they are
     // large, and most requests do not need them.
     if node.may_forward()
-        && call.request.is_write()
+        && needs_leader(&call.request)
         && let Some(leader) = node.connected_leader()
         && let Break(response) = Box::pin(call.forward(&leader)).await
     {
@@ -95,6 +95,16 @@ pub async fn execute<F: Forwarder>(node: &F, request: Request) -> Response {
     }
 }
 
+/// Whether only the leader can carry out a request. All of these requests take the same way, so that
+/// none of them overtakes another.
+fn needs_leader(request: &Request) -> bool {
+    request.is_write()
+        || matches!(
+            request,
+            Request::LeaseKeepAlive(_) | Request::Compact(_) | Request::SessionOpen(_) | Request::SessionClose(_)
+        )
+}
+
 /// Whether the same request may be accepted a moment later: there may be no leader yet, it may be
 /// overloaded, or a new cluster may not be ready. A removal is permanent.
 #[must_use]
@@ -122,12 +132,14 @@ struct Call<'a, F: Forwarder> {
     number: Option<F::Number>,
     /// An earlier attempt has ended without an outcome.
     may_be_applied: bool,
+    may_add_session: bool,
 }
 
 impl<F: Forwarder> Call<'_, F> {
     /// Makes one attempt at the leader. Returns `Continue` if another attempt may follow.
     async fn forward(&mut self, leader: &F::Link) -> ControlFlow<Response> {
-        if self.request.is_write()
+        if self.may_add_session
+            && self.request.is_write()
             && let Some(session @ None) = self.request.session_mut()
         {
             let Continue(numbered) = self.node.number(leader).await else { return Continue(()) };
@@ -168,6 +180,14 @@ impl<F: Forwarder> Call<'_, F> {
             }
             *self.request.session_mut().expect("the request has had a number") = None;
             return Continue(crate::requests::error(ErrorCode::Unavailable, "no session could be opened in time"));
+        } else if code == ErrorCode::NoSpace
+            && !self.may_be_applied
+            && let Request::Transaction(transaction) = &mut self.request
+            && self.number.take().is_some()
+        {
+            // Only the response that this node's session would store may lack the space. The client has
+            // not asked for a session, and must get the same result as from the leader.
+            (transaction.session, self.may_add_session) = (None, false);
         } else if !is_transient(&error) {
             return Break(self.fail(error));
         }

@@ -22,6 +22,8 @@ pub enum Kind {
     KeyUnknown,
     DuplicateKey,
     Invalid,
+    NoSpace,
+    Corrupt,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -90,6 +90,13 @@ impl Etcd {
         status.unwrap().version
     }
 
+    /// Sends a request about alarms, and returns the kinds of the alarms in the response.
+    pub async fn alarm(&self, action: wire::alarm_request::AlarmAction, alarm: wire::AlarmType) -> Vec<i32> {
+        let request = wire::AlarmRequest { action: action.into(), member_id: 1, alarm: alarm.into() };
+        let response: wire::AlarmResponse = self.call("/etcdserverpb.Maintenance/Alarm", request).await.unwrap();
+        response.alarms.iter().map(|member| member.alarm).collect()
+    }
+
     /// Runs an operation. `newest` is the store's newest revision.
     pub async fn run(&self, operation: &Operation, newest: u64) -> Answer {
         match self.attempt(operation, newest).await {
@@ -322,6 +329,8 @@ fn kind(status: &tonic::Status) -> Kind {
         ("required revision is a future revision", Kind::FutureRevision),
         ("requested lease not found", Kind::LeaseUnknown),
         ("lease already exists", Kind::LeaseExists),
+        ("database space exceeded", Kind::NoSpace),
+        ("corrupt cluster", Kind::Corrupt),
         ("key not found", Kind::KeyUnknown),
         ("duplicate key given in txn request", Kind::DuplicateKey),
         ("too large lease TTL", Kind::Invalid),

@@ -11,7 +11,8 @@
 //! These cannot be compared:
 //!
 //! - The order of key-value pairs with equal sort keys, because etcd's sort is not stable.
-//! - Which error comes first if a transaction has two (`errors.rs`).
+//! - Which error comes first if a transaction has two (`errors.rs`), or if an alarm refuses an invalid
+//!   request.
 //! - Deletes at the first revision of a watch, if the store was compacted at that revision. etcd
 //!   before 3.5.18 misses them (etcd issue 19179), and raftkv does not.
 //! - The leases of pairs that are read without their values: etcd 3.7 leaves them out.
@@ -39,10 +40,11 @@ mod etcd;
 mod etcdctl;
 mod operation;
 mod raftkv;
+mod restrictions;
 mod watching;
 
 use crate::common::Cluster;
-use answer::{Answer, Coming, Done, Event, Found, Pair};
+use answer::{Answer, Coming, Done, Event, Found, Kind, Pair};
 use bytes::Bytes;
 use errors::possible_errors;
 use etcd::Etcd;
@@ -229,6 +231,9 @@ impl Both {
             (Operation::Transaction(transaction), Answer::Error(theirs), Answer::Error(ours)) if theirs != ours => {
                 let possible = possible_errors(transaction, newest, self.compacted, &self.leases);
                 possible.contains(theirs) && possible.contains(ours)
+            }
+            (_, Answer::Error(Kind::NoSpace | Kind::Corrupt), Answer::Error(Kind::Invalid | Kind::DuplicateKey)) => {
+                true
             }
             _ => false,
         };

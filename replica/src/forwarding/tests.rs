@@ -60,8 +60,16 @@ impl Forwarder for Follower {
 
 /// Forwards a put. Returns the code of its error, and the session of each attempt.
 fn put(session: u64, results: Vec<Result<Response, CallError>>) -> (Option<ErrorCode>, Vec<Option<u64>>) {
+    forward(Request::Put(Default::default()), session, results)
+}
+
+fn forward(
+    request: Request,
+    session: u64,
+    results: Vec<Result<Response, CallError>>,
+) -> (Option<ErrorCode>, Vec<Option<u64>>) {
     let node = Follower { results: RefCell::new(results.into()), session: session.into(), sent: RefCell::default() };
-    let call = std::pin::pin!(execute(&node, Request::Put(Default::default())));
+    let call = std::pin::pin!(execute(&node, request));
     let Poll::Ready(response) = call.poll(&mut Context::from_waker(Waker::noop())) else { panic!("nothing waits") };
     let code = if let Response::Error(error) = response { Some(error.code()) } else { None };
     (code, node.sent.take())
@@ -105,4 +113,15 @@ fn a_refusal_does_not_hide_an_earlier_attempt() {
 fn a_request_outlasts_the_removal_of_the_leader_but_not_of_its_own_node() {
     assert_eq!(put(0, vec![Ok(Response::Error(*removed(NodeId(3)))), done()]).0, None);
     assert!(!is_transient(&removed(NodeId(3))));
+}
+
+#[test]
+fn the_session_of_a_follower_does_not_make_a_full_store_refuse_a_transaction() {
+    let delete = wire::Operation { kind: Some(wire::operation::Kind::Delete(Default::default())) };
+    let transaction = Some(wire::Transaction { success: vec![delete], ..Default::default() });
+    let request = Request::Transaction(wire::TransactionRequest { transaction, ..Default::default() });
+    let full = || refused(ErrorCode::NoSpace);
+    assert_eq!(forward(request.clone(), 7, vec![full(), done()]), (None, vec![Some(7), None]));
+    assert_eq!(forward(request.clone(), 7, vec![full(), full(), done()]).0, Some(ErrorCode::NoSpace));
+    assert_eq!(forward(request, 7, vec![lost(), full(), done()]).0, Some(ErrorCode::OutcomeUnknown));
 }

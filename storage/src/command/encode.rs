@@ -35,6 +35,10 @@ pub(super) const READ_UNCOUNTED: u8 = 1 << 3;
 /// order: revision, limit, and the four bounds on revisions.
 pub(super) const READ_NUMBERS: usize = 6;
 
+/// The number of responses that a session may store without counting as growth. A client needs
+/// conditional deletes most when the store is full.
+const FREE_RESPONSES: u64 = 16;
+
 /// An encoded command, with the properties that admission and batching need.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EncodedCommand {
@@ -64,7 +68,7 @@ impl EncodedCommand {
             format: format.max(command.format()),
             values_in_memory: command.values_in_memory(),
             work_kind: command.work_kind(),
-            is_growth: is_growth(command, session.is_some()),
+            is_growth: is_growth(command, session),
             is_repeatable: session.is_some() || is_repeatable(command),
             ends_entry: matches!(command, Command::DeleteRange { range, limits, .. }
                 if limits.keys_max > super::ORDINARY_KEYS_MAX && range.single_key().is_none()),
@@ -167,13 +171,16 @@ impl EncodedCommand {
     }
 }
 
-fn is_growth(command: &Command<'_>, in_session: bool) -> bool {
+fn is_growth(command: &Command<'_>, session: Option<SessionCall>) -> bool {
     match command {
         Command::Put(_) | Command::GrantLease { .. } | Command::OpenSession { .. } => true,
         // A user may need a new permission in order to free disk space.
         Command::ChangeAccess(_) => false,
         // A session stores the response, which is as large as the data that the transaction reads.
-        Command::Transaction { transaction, .. } => transaction.puts() || (in_session && transaction.reads()),
+        Command::Transaction { transaction, .. } => {
+            let stores_many = |call: SessionCall| call.sequence.saturating_sub(call.oldest) >= FREE_RESPONSES;
+            transaction.puts() || (session.is_some_and(stores_many) && transaction.reads())
+        }
         Command::DeleteRange { .. }
         | Command::RaiseFormat { .. }
         | Command::KeepLeaseAlive { .. }

@@ -593,10 +593,10 @@ fn single_key_ranges_are_recognized() {
 }
 
 #[test]
-fn a_kept_answer_counts_as_growth() {
+fn many_kept_answers_count_as_growth() {
     let range = KeyRange { start: b"a", end: None };
     let delete = |previous| Operation::DeleteRange { range, previous };
-    let call = SessionCall { session: 1, sequence: 1, oldest: 1 };
+    let call = SessionCall { session: 1, sequence: 17, oldest: 1 };
     let is_growth = |operations: Vec<Operation<'_>>, session| {
         let transaction = Transaction { compares: Vec::new(), success: operations, failure: Vec::new() };
         let limits = RangeLimits { keys_max: 1, bytes_max: 1 };
@@ -605,6 +605,7 @@ fn a_kept_answer_counts_as_growth() {
     let read = Operation::Range(RangeRead::all_of(range));
     assert!(is_growth(vec![delete(false), read.clone()], Some(call)));
     assert!(is_growth(vec![delete(true)], Some(call)));
+    assert!(!is_growth(vec![delete(false), read.clone()], Some(SessionCall { oldest: 2, ..call })));
     assert!(!is_growth(vec![delete(false)], Some(call)), "a delete frees space");
     assert!(!is_growth(vec![delete(true), read], None), "nothing is kept of it");
 }

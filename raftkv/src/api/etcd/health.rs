@@ -53,7 +53,8 @@ impl EtcdApi {
         if restrictions.has_alarm(AlarmKind::Corrupt) {
             return Some("ALARM CORRUPT".to_owned());
         }
-        if (status.full || restrictions.has_alarm(AlarmKind::NoSpace)) && !full {
+        let is_full = async || if stale { status.full } else { self.full_member(&status).await.is_some() };
+        if !full && (restrictions.has_alarm(AlarmKind::NoSpace) || is_full().await) {
             return Some("ALARM NOSPACE".to_owned());
         }
         if stale {

@@ -1,18 +1,25 @@
 //! Lists, raises and disarms alarms.
 //!
 //! An alarm that a client raises is replicated, and stays active until a client disarms it. In
-//! addition, a node reports `NOSPACE` for itself for as long as its state exceeds the quota.
+//! addition, every node reports `NOSPACE` for the leader for as long as the leader's store is full.
 
 use crate::api::etcd::EtcdApi;
 use crate::api::etcd::errors::{status_of, too_many_requests};
+use crate::node::status::NodeStatus;
 use crate::service::access_records::PendingRecord;
 use crate::service::control::execute_on_leader;
 use etcd_api::etcdserverpb::alarm_request::AlarmAction;
 use etcd_api::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
+use raft::NodeId;
+use std::time::Duration;
 use storage::state::Access;
 use tonic::Status;
-use transport::proto::client::Header;
+use transport::proto::client::{Header, StatusRequest};
 use transport::proto::control::{self, request::Kind};
+use transport::{Request, Response};
+
+/// The status is needed most when the leader hangs, so it does not wait long.
+const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl EtcdApi {
     /// Returns the alarms that were asked for, or the alarm that was raised or disarmed.
@@ -51,19 +58,34 @@ impl EtcdApi {
     /// As in etcd, the member in the request does not matter.
     async fn list_alarms(&self, kind: AlarmType) -> Result<Vec<AlarmMember>, Status> {
         self.caller.catch_up().await;
-        let mut alarms = self.active_alarms(self.status_now().await?.full);
+        let mut alarms = self.active_alarms(&self.status_now().await?).await;
         alarms.retain(|alarm| kind == AlarmType::None || alarm.alarm() == kind);
         Ok(alarms)
     }
 
-    pub(super) fn active_alarms(&self, is_full: bool) -> Vec<AlarmMember> {
+    pub(super) async fn active_alarms(&self, status: &NodeStatus) -> Vec<AlarmMember> {
         let restrictions = self.host().shared.reader().restrictions();
         let raised = restrictions.alarms.iter().map(|it| AlarmMember { member_id: it.member, alarm: it.kind as i32 });
         let mut alarms: Vec<AlarmMember> = raised.collect();
-        let own = AlarmMember { member_id: self.member_id, alarm: AlarmType::Nospace.into() };
-        if is_full && !alarms.contains(&own) {
-            alarms.push(own);
+        if let Some(member_id) = self.full_member(status).await {
+            let full = AlarmMember { member_id, alarm: AlarmType::Nospace.into() };
+            alarms.retain(|alarm| *alarm != full);
+            alarms.push(full);
         }
         alarms
+    }
+
+    /// Returns the leader if it refuses writes for lack of space. The sizes of the members' states
+    /// differ, so this node speaks for itself only if no other leader responds.
+    pub(in crate::api::etcd) async fn full_member(&self, own: &NodeStatus) -> Option<u64> {
+        let leader = own.leader.filter(|leader| *leader != own.node);
+        let leader = leader.and_then(|leader| self.host().members.view().members.get(&NodeId(leader)).cloned());
+        if let Some(leader) = leader
+            && let request = Request::Status(StatusRequest::default())
+            && let Ok(Response::Status(status)) = self.caller.call_member(&leader, request, LEADER_TIMEOUT).await
+        {
+            return status.full.then_some(leader.id);
+        }
+        own.full.then_some(own.node)
     }
 }

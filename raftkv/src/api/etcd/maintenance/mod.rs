@@ -35,7 +35,7 @@ impl Maintenance for EtcdApi {
         if status.leader.is_none() {
             errors.push("etcdserver: no leader".to_owned());
         }
-        for alarm in self.active_alarms(status.full) {
+        for alarm in self.active_alarms(&status).await {
             errors.push(format!("memberID:{} alarm:{} ", alarm.member_id, alarm.alarm().as_str_name()));
         }
         Ok(Response::new(StatusResponse {
