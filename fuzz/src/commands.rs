@@ -4,7 +4,8 @@ use crate::frames;
 use crate::state::{State, TIME_MS};
 use bytes::Bytes;
 use storage::command::{
-    AccessChange, AccessRow, BatchDecoder, BatchEncoder, BatchItem, Command, EncodedCommand, Permission, Role, User,
+    AccessChange, AccessRow, BatchDecoder, BatchEncoder, BatchItem, Command, EncodedCommand, EndedCredentials,
+    Permission, Role, User,
 };
 
 /// Checks that a valid command survives encoding, and that any batch leaves a state that can be
@@ -38,6 +39,8 @@ pub fn samples() -> Vec<Vec<u8>> {
     commands.push(commands[0].as_user("ann"));
     let own = [Command::Expire { leases_max: 4, sessions_max: 4, keys_max: 4 }, Command::ChangeAccess(access_change())];
     commands.extend(own.iter().map(|command| EncodedCommand::new(command, None)));
+    let credentials = EndedCredentials { revocation: Some((b"deleted/ann", 1)), token_keys: vec![b"a"] };
+    commands.push(EncodedCommand::of_user_deletion(access_change(), &credentials, None));
     let batch_of = |commands: &[EncodedCommand]| {
         let mut batch = BatchEncoder::new();
         commands.iter().for_each(|command| batch.append_encoded(command));

@@ -10,6 +10,7 @@
 //! | [`service`] | handles client requests of all protocols |
 //! | [`forwarding`] | forwards requests to the leader, and retries them when that is safe |
 //! | [`access`], [`login`] | authenticate the sender of a request and check its permissions |
+//! | `access_change` | changes users and roles, and ends the credentials of a deleted user |
 //! | [`requests`] | validates requests, and converts their outcomes to the wire format |
 //! | [`driver`] | owns the protocol state: feeds the Raft core and dispatches its actions |
 //! | [`log_worker`], [`apply_worker`] | write a batch to the log, and apply a range of entries |
@@ -23,6 +24,7 @@
 #![forbid(unsafe_code)]
 
 pub mod access;
+mod access_change;
 pub mod address;
 pub mod apply_worker;
 pub mod data_loss;

@@ -15,22 +15,21 @@
 //! get their clients' permissions from [`Service::permissions`].
 
 use crate::access::{Permissions, Requester};
+use crate::access_change;
 use crate::driver::{Input, ReadRefusal, ReadWaiter, WriteOutcome, WriteRefusal, WriteRequest};
 use crate::login;
 use crate::members::{Members, Standing};
 use crate::requests::{
-    self, Asked, Query, ReadLevel, Refused, RequestLimits, Unchanged, Write, change_input, check_asked, check_state,
-    error, first_answer, get_reply, session_call, transfer_input, unchanged_reply, write_reply,
+    self, Query, ReadLevel, Refused, RequestLimits, Write, change_input, check_asked, check_state, error, first_answer,
+    get_reply, transfer_input, write_reply,
 };
 use crate::shared_state::SharedState;
 use protocol::proto::client as wire;
 use protocol::{Request, Response};
 use std::sync::Arc;
 use std::time::Duration;
-use storage::command::{Command, EncodedCommand, SessionCall};
 use storage::state::{Access, CommandOutcome, Engine, ReadError, Right};
 use wire::ErrorCode;
-use wire::access_change_request::Change;
 
 /// Sends the response to one request. If it is dropped without sending, the client learns that the
 /// node has abandoned the request.
@@ -74,6 +73,16 @@ pub trait ServiceHost: Send + Sync + 'static {
     /// Calls `then` once the node has had time to learn whether it was removed while it was down.
     /// Only a node that has just started waits for that.
     fn when_settled(&self, then: impl FnOnce() + Send + 'static) {
+        then();
+    }
+    /// Returns the time by the clock that dates certificates, in milliseconds since 1970.
+    #[doc(hidden)]
+    fn wall_clock_ms(&self) -> u64 {
+        0
+    }
+    /// Calls `then` once the wall clock shows this time, which is at most a second away.
+    #[doc(hidden)]
+    fn at_wall_clock(&self, _time_ms: u64, then: impl FnOnce() + Send + 'static) {
         then();
     }
     /// Reports a failed read. If stored data is damaged, the host must stop the node, because its
@@ -175,7 +184,9 @@ impl<H: ServiceHost> Service<H> {
             Request::AccessShow(request) => {
                 self.run_query(Permissions::of(requester), Query::AccessShow(request), answer);
             }
-            Request::AccessChange(request) => self.change_access(Permissions::of(requester), request, answer),
+            Request::AccessChange(request) => {
+                access_change::begin(&self.host, self.limits, Permissions::of(requester), request, answer);
+            }
         }
     }
 
@@ -325,34 +336,6 @@ impl<H: ServiceHost> Service<H> {
         );
     }
 
-    /// Changes users and roles.
-    fn change_access(&self, sender: Permissions, mut request: wire::AccessChangeRequest, answer: impl Answer) {
-        let session = match session_call(request.session.as_ref()) {
-            Ok(session) => session,
-            Err(error) => return answer.send(Response::Error(*error)),
-        };
-        let password = match &mut request.change {
-            Some(Change::AddUser(wire::NewUser { password, .. })) => password.take(),
-            Some(Change::SetPassword(wire::Password { password, .. })) => password.take(),
-            Some(_) | None => None,
-        };
-        let mut change = AccessRequest { host: self.host.clone(), limits: self.limits, sender, request, session };
-        let Some(password) = password else { return change.execute(answer) };
-        self.host.hash_password(password, move |hashed| match hashed {
-            Ok(hash) => {
-                if let Some(
-                    Change::AddUser(wire::NewUser { password, .. })
-                    | Change::SetPassword(wire::Password { password, .. }),
-                ) = &mut change.request.change
-                {
-                    *password = Some(hash);
-                }
-                change.execute(answer);
-            }
-            Err(refused) => answer.send(Response::Error(*refused)),
-        });
-    }
-
     /// Checks a user's password against a state that includes all acknowledged writes. Calls `then`
     /// with a token, which [`user_of`](Service::user_of) accepts on every member. `now_ms` is the
     /// wall clock time.
@@ -398,63 +381,6 @@ impl<H: ServiceHost> Service<H> {
     }
 }
 
-/// A change of users and roles, until it is applied or refused.
-struct AccessRequest<H> {
-    host: Arc<H>,
-    limits: RequestLimits,
-    sender: Permissions,
-    /// The request, whose password is already hashed.
-    request: wire::AccessChangeRequest,
-    session: Option<SessionCall>,
-}
-
-impl<H: ServiceHost> AccessRequest<H> {
-    /// Computes the change from the newest users and roles, and proposes it. Starts over if they
-    /// are changed concurrently.
-    fn execute(self, answer: impl Answer) {
-        let host = self.host.clone();
-        host.submit(Input::Read(Box::new(move |allowed| match allowed {
-            Ok(()) => self.propose(answer),
-            Err(refusal) => answer.send(Response::Error(*read_refused(&*self.host, refusal))),
-        })));
-    }
-
-    fn propose(self, answer: impl Answer) {
-        let command = match self.command() {
-            Ok(command) => command,
-            Err(response) => return answer.send(*response),
-        };
-        let host = self.host.clone();
-        let waiter = Box::new(move |result| match result {
-            Ok(WriteOutcome { outcome: CommandOutcome::AccessOutdated { .. }, .. }) => self.execute(answer),
-            Ok(outcome) => answer.send(write_reply(outcome, Asked::Access)),
-            Err(refusal) => answer.send(Response::Error(*write_refused(&*self.host, &refusal))),
-        });
-        host.submit(Input::Write(WriteRequest { command, waiter }));
-    }
-
-    /// The command to propose, or the response if there is nothing to do.
-    fn command(&self) -> Result<EncodedCommand, Box<Response>> {
-        let reader = self.host.state().reader();
-        if let Some(call) = self.session {
-            match first_answer(&reader, call, &self.sender, Asked::Access) {
-                Ok(Some(first)) => return Err(Box::new(first)),
-                Ok(None) => {}
-                Err(cause) => return Err(Box::new(Response::Error(*read_failed(&*self.host, cause)))),
-            }
-        }
-        let access = reader.access();
-        let allowed = self.sender.check(&reader, Access::may_govern).map_err(Unchanged::from);
-        match allowed.and_then(|()| self.limits.access_change(&access, &self.sender, &self.request)) {
-            Ok(change) => {
-                let command = EncodedCommand::new(&Command::ChangeAccess(change), self.session);
-                Ok(self.sender.sign(command))
-            }
-            Err(unchanged) => Err(Box::new(unchanged_reply(unchanged, reader.revision(), &access))),
-        }
-    }
-}
-
 fn read_stale(host: &impl ServiceHost, age_max: Option<Duration>, waiter: ReadWaiter) {
     if host.is_removed() {
         return waiter(Err(ReadRefusal::NotLeader { leader: None }));
@@ -474,7 +400,7 @@ fn is_replaying(host: &impl ServiceHost) -> bool {
 
 /// Returns the error for the client whose read was refused. A removed node knows no leader, so the
 /// error names the removal instead.
-fn read_refused(host: &impl ServiceHost, refusal: ReadRefusal) -> Refused {
+pub(crate) fn read_refused(host: &impl ServiceHost, refusal: ReadRefusal) -> Refused {
     if refusal == (ReadRefusal::NotLeader { leader: None }) && host.is_removed() {
         return requests::removed(host.members().own());
     }
@@ -486,7 +412,7 @@ fn read_refused(host: &impl ServiceHost, refusal: ReadRefusal) -> Refused {
 }
 
 /// Returns the error for the client whose write was refused.
-fn write_refused(host: &impl ServiceHost, refusal: &WriteRefusal) -> Refused {
+pub(crate) fn write_refused(host: &impl ServiceHost, refusal: &WriteRefusal) -> Refused {
     if *refusal == (WriteRefusal::NotLeader { leader: None }) && host.is_removed() {
         return requests::removed(host.members().own());
     }

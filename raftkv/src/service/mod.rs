@@ -4,7 +4,6 @@
 pub(crate) mod access_records;
 pub(crate) mod caller;
 pub(crate) mod control;
-mod deleted_users;
 pub(crate) mod draining;
 pub(crate) mod health;
 pub(crate) mod leader_wait;
@@ -137,6 +136,18 @@ impl ServiceHost for ServerHost {
 
     fn has_gone_back(&self) -> bool {
         self.has_gone_back
+    }
+
+    fn wall_clock_ms(&self) -> u64 {
+        crate::clock::wall_clock_ms()
+    }
+
+    fn at_wall_clock(&self, time_ms: u64, then: impl FnOnce() + Send + 'static) {
+        let delay = Duration::from_millis(time_ms.saturating_sub(self.wall_clock_ms()).min(1000));
+        self.runtime.spawn(async move {
+            tokio::time::sleep(delay).await;
+            then();
+        });
     }
 
     fn members(&self) -> &Arc<Members> {

@@ -105,11 +105,7 @@ fn measure(
     if !is_write && !matches!(request, Request::Get(_) | Request::Transaction(_)) {
         return service.call(requester, request, answer);
     }
-    let answer = measured(service, answer, is_write, is_final);
-    if let Request::AccessChange(request) = request {
-        return super::deleted_users::change_access(service, requester, request, answer);
-    }
-    service.call(requester, request, answer);
+    service.call(requester, request, measured(service, answer, is_write, is_final));
 }
 
 /// Like [`call`], for each get in a batch.

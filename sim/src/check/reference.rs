@@ -10,7 +10,7 @@ use super::model::Model;
 use crate::environment::schedule::Time;
 use raft::{Entry, LogIndex, LogPosition, Membership, Term};
 use std::time::Duration;
-use storage::state::{Bootstrap, FORMAT_WITH_TRANSACTIONS, MemoryEngine, StateMachine};
+use storage::state::{Access, Bootstrap, FORMAT_WITH_TRANSACTIONS, MemoryEngine, STATE_FORMAT, StateMachine};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// An entry of the reference log.
@@ -33,6 +33,8 @@ pub(crate) struct Reference {
     raised_in: Option<Term>,
     /// When the first entry of a later term was applied, and the cluster time at that moment.
     time_origin: Option<(Time, u64)>,
+    /// The latest term in which an older format was in effect.
+    old_format_term: Term,
 }
 
 /// How far the cluster time may be ahead: a batch is created before it is applied, and each forward
@@ -43,7 +45,14 @@ impl Reference {
     pub(crate) fn new(cluster: &str, membership: Membership) -> Reference {
         let bootstrap = Bootstrap { cluster: cluster.to_owned(), membership };
         let machine = StateMachine::open(MemoryEngine::new(), &bootstrap).expect("a new state can be set up");
-        Reference { known: Vec::new(), machine, model: Model::new(), raised_in: None, time_origin: None }
+        Reference {
+            known: Vec::new(),
+            machine,
+            model: Model::new(),
+            raised_in: None,
+            time_origin: None,
+            old_format_term: Term::ZERO,
+        }
     }
 
     /// Checks the `entries` that a node in `term` has applied, and its resulting state hash.
@@ -68,6 +77,7 @@ impl Reference {
                 node + 1
             );
             let mut outcomes = Vec::new();
+            let access = self.machine.access().clone();
             self.machine
                 .apply(std::slice::from_ref(entry), &mut outcomes)
                 .unwrap_or_else(|error| panic!("committed entry {} cannot be applied: {error}", entry.index));
@@ -81,11 +91,32 @@ impl Reference {
             );
             assert_eq!(self.machine.revision(), self.model.revision(), "revisions after entry {}", entry.index);
             self.check_time(now, entry.term);
+            self.check_deleted_users(&access, entry);
             let state_hash = self.machine.state_hash();
             self.known.push(Known { term: entry.term, payload, state_hash, committed_by: term });
         }
         if let Some(last) = entries.last() {
             self.check_state(node, last.position(), state_hash);
+        }
+    }
+
+    /// A user never disappears without the revocation of its certificates. The check starts
+    /// with the first leader that has never proposed a command under an older format.
+    fn check_deleted_users(&mut self, before: &Access, entry: &Entry) {
+        if self.machine.format() < STATE_FORMAT {
+            self.old_format_term = entry.term;
+        }
+        if entry.term <= self.old_format_term {
+            return;
+        }
+        let deleted = before.users().filter(|(name, _)| self.machine.access().user(name).is_none());
+        for (name, _) in deleted.filter(|_| before.is_on()) {
+            let subject = format!("deleted/{name}");
+            assert!(
+                self.machine.reader().restrictions().revocations.contains_key(subject.as_bytes()),
+                "entry {} deletes user {name}, whose certificates are not revoked",
+                entry.index
+            );
         }
     }
 

@@ -7,6 +7,7 @@ use super::encode::{
     OPERATION_DELETE_RANGE, OPERATION_PUT, OPERATION_RANGE, OPERATION_TRANSACTION, READ_COUNT_ONLY, READ_DESCENDING,
     READ_KEYS_ONLY, READ_NUMBERS, READ_UNCOUNTED,
 };
+use super::user_deletion::{EndedCredentials, KIND_DELETE_USER};
 use super::{
     BATCH_VERSION, BatchItem, CONDITION_ABSENT, CONDITION_MOD_REVISION, CONDITION_NONE, CONDITION_VALUE, Command,
     Compare, CompareTarget, Condition, DecodeError, FLAG_END, FLAG_KEEP_LEASE, FLAG_KEEP_VALUE, FLAG_PREVIOUS,
@@ -29,12 +30,14 @@ pub enum AnyItem<'a> {
     Command(BatchItem<'a>),
     /// An alarm, or a step of a migration.
     Control(ControlCommand<'a>),
+    /// A change of users that deletes a user, and the credentials that end with that user.
+    UserDeletion(BatchItem<'a>, Box<EndedCredentials<'a>>),
 }
 
 /// Decodes the commands of a batch in order, without copying.
 ///
 /// The iteration ends after an error that makes it impossible to find the next command. It reports
-/// an alarm or a step of a migration as an unknown kind, because [`Command`] cannot represent them.
+/// the commands of formats 6 and 7 as unknown kinds, because [`Command`] cannot represent them.
 #[derive(Debug, Clone)]
 pub struct BatchDecoder<'a> {
     reader: Reader<'a>,
@@ -106,6 +109,7 @@ impl<'a> Iterator for BatchDecoder<'a> {
     fn next(&mut self) -> Option<Self::Item> {
         Some(self.next_any()?.and_then(|item| match item {
             AnyItem::Command(item) => Ok(item),
+            AnyItem::UserDeletion(..) => Err(UnknownFeature::Kind { found: KIND_DELETE_USER }.into()),
             AnyItem::Control(_) => Err(UnknownFeature::Kind { found: KIND_CONTROL }.into()),
         }))
     }
@@ -144,6 +148,12 @@ fn decode_item(bytes: &[u8]) -> Result<AnyItem<'_>, DecodeError> {
         }
         _ => (kind, None),
     };
+    if kind == KIND_DELETE_USER {
+        let command = Command::ChangeAccess(decode_access_change(&mut reader)?);
+        let credentials = Box::new(EndedCredentials::decode(&mut reader)?);
+        reader.finish()?;
+        return Ok(AnyItem::UserDeletion(BatchItem { session, user, command }, credentials));
+    }
     let command = decode_command(kind, &mut reader)?;
     reader.finish()?;
     Ok(AnyItem::Command(BatchItem { session, user, command }))

@@ -2,13 +2,14 @@
 
 use super::access::put_access_change;
 use super::control::{ControlCommand, KIND_CONTROL};
+use super::user_deletion::{EndedCredentials, KIND_DELETE_USER};
 use super::{
-    BATCH_HEADER_BYTES, BATCH_VERSION, CONDITION_ABSENT, CONDITION_MOD_REVISION, CONDITION_NONE, CONDITION_VALUE,
-    Command, Compare, CompareTarget, Condition, FLAG_END, FLAG_KEEP_LEASE, FLAG_KEEP_VALUE, FLAG_PREVIOUS,
-    FLAG_TIME_TO_LIVE, KIND_AS_USER, KIND_CHANGE_ACCESS, KIND_CLOSE_SESSION, KIND_COMPACT, KIND_DELETE_RANGE,
-    KIND_EXPIRE, KIND_GRANT_LEASE, KIND_KEEP_LEASE_ALIVE, KIND_OPEN_SESSION, KIND_PUT, KIND_RAISE_FORMAT,
-    KIND_REVOKE_LEASE, KIND_TRANSACTION, KeyRange, LeaseBinding, Operation, Put, RangeRead, SessionCall, TIME_BYTES,
-    Transaction, VERSION_WITHOUT_TIME, WorkKind,
+    AccessChange, BATCH_HEADER_BYTES, BATCH_VERSION, CONDITION_ABSENT, CONDITION_MOD_REVISION, CONDITION_NONE,
+    CONDITION_VALUE, Command, Compare, CompareTarget, Condition, FLAG_END, FLAG_KEEP_LEASE, FLAG_KEEP_VALUE,
+    FLAG_PREVIOUS, FLAG_TIME_TO_LIVE, KIND_AS_USER, KIND_CHANGE_ACCESS, KIND_CLOSE_SESSION, KIND_COMPACT,
+    KIND_DELETE_RANGE, KIND_EXPIRE, KIND_GRANT_LEASE, KIND_KEEP_LEASE_ALIVE, KIND_OPEN_SESSION, KIND_PUT,
+    KIND_RAISE_FORMAT, KIND_REVOKE_LEASE, KIND_TRANSACTION, KeyRange, LeaseBinding, Operation, Put, RangeRead,
+    SessionCall, TIME_BYTES, Transaction, VERSION_WITHOUT_TIME, WorkKind,
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -99,6 +100,23 @@ impl EncodedCommand {
             is_repeatable: true,
             ends_entry: false,
         }
+    }
+
+    /// Encodes a change that deletes a user, together with the credentials that end with the user.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_user_deletion(
+        change: AccessChange,
+        credentials: &EndedCredentials<'_>,
+        session: Option<SessionCall>,
+    ) -> EncodedCommand {
+        let change = EncodedCommand::new(&Command::ChangeAccess(change), session);
+        let mut out = BytesMut::from(&change.bytes[..]);
+        credentials.encode(&mut out);
+        let length = length_u32(out.len() - 4);
+        out[..4].copy_from_slice(&length.to_be_bytes());
+        out[4] = KIND_DELETE_USER;
+        EncodedCommand { bytes: out.freeze(), format: crate::format::FORMAT_WITH_USER_DELETION, ..change }
     }
 
     /// Returns the same command, attributed to this user.

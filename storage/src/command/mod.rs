@@ -11,6 +11,7 @@
 //! | `access` | users and roles |
 //! | `control` | alarms, and the migration from etcd |
 //! | `transaction` | compares and operations, and the rules for a valid transaction |
+//! | `user_deletion` | the credentials that end with their user |
 //! | `encode`, `decode` | the encoding |
 //!
 //! There are two kinds of undecodable input. An *unknown* version, kind or flag may be a feature of
@@ -33,6 +34,7 @@ mod control;
 mod decode;
 mod encode;
 mod transaction;
+mod user_deletion;
 
 pub use access::{AccessChange, AccessRow, Permission, Role, User};
 #[doc(hidden)]
@@ -44,6 +46,8 @@ pub use encode::{BatchEncoder, EncodedCommand};
 pub use transaction::{
     Compare, CompareTarget, NESTING_MAX, Operation, RangeRead, Relation, SortBy, Transaction, TransactionError,
 };
+#[doc(hidden)]
+pub use user_deletion::EndedCredentials;
 
 #[doc(hidden)]
 #[allow(deprecated, reason = "a name of the first release")]

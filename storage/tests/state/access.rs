@@ -4,8 +4,8 @@
 use super::support::{apply_at, apply_in_runs, batch_entry, in_session, one_at, open, plain, rocks, small_options};
 use raft::EntryKind;
 use raftkv_storage::command::{
-    AccessChange, AccessRow, Command, EncodedCommand, LeaseBinding, LeaseLimits, Permission, Put, Role, SessionCall,
-    User,
+    AccessChange, AccessRow, Command, EncodedCommand, EndedCredentials, LeaseBinding, LeaseLimits, Permission, Put,
+    Role, SessionCall, User,
 };
 use raftkv_storage::state::{CommandOutcome, Denied, Engine, MemoryEngine, ROOT, Right, StateMachine};
 
@@ -178,4 +178,25 @@ fn users_and_roles_are_the_same_on_every_node_after_a_restart_and_in_a_snapshot(
     let mut copy = StateMachine::open_existing(engine).unwrap();
     assert_eq!((copy.access(), copy.reader().is_guarded()), (together.access(), true));
     assert_eq!(by(&mut copy, "ann", put(b"a2")), may_not_write("ann", "a2"));
+}
+
+#[test]
+fn a_user_and_its_credentials_end_together_or_not_at_all() {
+    let mut machine = guarded(MemoryEngine::new());
+    for key in [&b"token/1"[..], b"token/2", b"token/3"] {
+        by(&mut machine, "root", put(key));
+    }
+    let token_keys = vec![&b"token/1"[..], b"token/2", b"token/expired"];
+    let credentials = EndedCredentials { revocation: Some((b"deleted/ann", 7)), token_keys };
+    let mut delete = |sender: &str, seen| {
+        let change = AccessChange { seen, is_on: true, rows: vec![AccessRow::User("ann".into(), None)] };
+        apply_at(&mut machine, 0, &[EncodedCommand::of_user_deletion(change, &credentials, None).as_user(sender)]);
+        let reader = machine.reader();
+        let tokens = reader.count(raftkv_storage::command::KeyRange { start: b"token/", end: None }, None).unwrap();
+        let revoked_at = reader.restrictions().revocations.get(&b"deleted/ann"[..]).copied();
+        (reader.access().user("ann").is_some(), revoked_at, tokens, reader.revision())
+    };
+    assert_eq!(delete("bob", 1), (true, None, 3, 4), "only root may delete a user");
+    assert_eq!(delete("root", 0), (true, None, 3, 4), "the change is outdated");
+    assert_eq!(delete("root", 1), (false, Some(7), 1, 5));
 }

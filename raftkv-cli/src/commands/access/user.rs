@@ -105,6 +105,7 @@ pub(crate) async fn run(command: UserCommand, globals: &Globals) -> Result<(), F
         UserCommand::Add { name, roles } => AccessChange::AddUser { name, roles },
         UserCommand::Delete { name } => {
             super::auth::change(AccessChange::DeleteUser(name.clone()), globals).await?;
+            // A leader of an older version leaves the tokens behind.
             super::token::warn_about_tokens_of(&name, globals).await;
             return Ok(());
         }

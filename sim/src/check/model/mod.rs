@@ -23,8 +23,10 @@ use leases::Leases;
 use raft::{Entry, EntryKind, LogIndex};
 use sessions::Sessions;
 use std::collections::BTreeMap;
-use storage::command::{BatchDecoder, BatchItem, Command, Condition, KeyRange, LeaseBinding, Put, RangeLimits};
-use storage::state::{CommandOutcome, KeyValue, STATE_FORMAT_OLDEST};
+use storage::command::{
+    AnyItem, BatchDecoder, BatchItem, Command, Condition, ControlCommand, KeyRange, LeaseBinding, Put, RangeLimits,
+};
+use storage::state::{CommandOutcome, KeyValue, STATE_FORMAT_OLDEST, TransactionOutcome};
 
 /// A command in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -122,14 +124,20 @@ impl Model {
         if entry.kind != EntryKind::Command {
             return;
         }
-        let batch = BatchDecoder::new(&entry.payload);
+        let mut batch = BatchDecoder::new(&entry.payload);
         self.time_ms = self.time_ms.max(batch.time_ms().unwrap_or(0));
-        for item in batch {
-            let item = item.unwrap_or_else(|error| panic!("entry {} does not decode: {error:?}", entry.index));
+        while let Some(item) = batch.next_any() {
             let before = self.revision;
-            let (outcome, repeats) = self.item(&item);
+            let ((outcome, repeats), kind) = match item {
+                // Simulated users have no tokens.
+                Ok(AnyItem::Command(item) | AnyItem::UserDeletion(item, _)) => (self.item(&item), kind(&item)),
+                Ok(AnyItem::Control(ControlCommand::Revoke { .. })) => {
+                    let outcome = TransactionOutcome { succeeded: true, operations: Vec::new() };
+                    ((CommandOutcome::Transaction { revision: before, outcome }, false), Kind::Other)
+                }
+                other => panic!("entry {} has an unexpected command: {other:?}", entry.index),
+            };
             let changes = self.revision > before;
-            let kind = kind(&item);
             self.done.push(AppliedCommand {
                 index: entry.index,
                 revision: self.revision,

@@ -10,8 +10,10 @@ use super::super::engine::{Batch, Engine, Table};
 use super::super::outcome::CommandOutcome;
 use super::Run;
 use super::change::Stop;
-use crate::command::{AccessChange, Command};
+use crate::command::{AccessChange, Command, EndedCredentials};
+use crate::state::error::StateError;
 use crate::state::tables::access::{Access, Right, named_leases};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -89,10 +91,13 @@ impl<'a, E: Engine> Run<'a, E> {
     }
 
     /// Changes users and roles, unless they have changed since the author of the change read them.
-    pub(super) fn change_access(&mut self, change: &AccessChange) -> CommandOutcome {
+    pub(super) fn change_access(&mut self, change: &AccessChange) -> Result<CommandOutcome, StateError> {
         let revision = self.access.current.revision();
         if change.seen != revision {
-            return CommandOutcome::AccessOutdated { revision };
+            return Ok(CommandOutcome::AccessOutdated { revision });
+        }
+        if let Some(credentials) = self.ended_credentials.take() {
+            self.end_credentials(&credentials)?;
         }
         let (access, writer) = (Arc::make_mut(&mut self.access.current), &mut self.writer);
         access.change(change, |key, row| match row {
@@ -103,6 +108,21 @@ impl<'a, E: Engine> Run<'a, E> {
             }
         });
         self.access.writers.clear();
-        CommandOutcome::AccessChanged { revision: access.revision() }
+        Ok(CommandOutcome::AccessChanged { revision: access.revision() })
+    }
+
+    /// Nothing refuses this step, because it must always be possible to lock a user out.
+    fn end_credentials(&mut self, credentials: &EndedCredentials<'a>) -> Result<(), StateError> {
+        if let Some((subject, time)) = credentials.revocation.filter(|(subject, _)| self.may_revoke(subject)) {
+            self.revoke_certificates(subject, time);
+        }
+        // A migration must keep the revisions of etcd, and no token can be created while it lasts.
+        if !self.restrictions.is_migrating() {
+            for key in &credentials.token_keys {
+                self.load_named(key)?;
+                self.stage_delete(Cow::Borrowed(key), false)?;
+            }
+        }
+        Ok(())
     }
 }

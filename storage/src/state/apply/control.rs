@@ -16,7 +16,9 @@ impl<'a, E: Engine> Run<'a, E> {
             ControlCommand::DisarmAlarm(alarm) => self.set_alarm(*alarm, false),
             ControlCommand::Claim { source, owner } => self.claim_migration(*source, *owner),
             ControlCommand::Step { owner, number, step } => self.migrate(*owner, *number, step),
-            ControlCommand::Revoke { subject, time } => self.revoke_certificates(subject, *time),
+            ControlCommand::Revoke { subject, time } => {
+                self.require(self.may_revoke(subject)).map(|()| self.revoke_certificates(subject, *time))
+            }
             ControlCommand::CutOver { attempt, step } => self.cut_over(*attempt, *step),
             ControlCommand::ChangeNotes(changes) => self.change_notes(changes),
         };
@@ -44,14 +46,16 @@ impl<'a, E: Engine> Run<'a, E> {
         CommandOutcome::Transaction { revision: self.progress.revision, outcome }
     }
 
-    fn revoke_certificates(&mut self, subject: &[u8], time: u64) -> Result<(), Stop> {
+    pub(super) fn may_revoke(&self, subject: &[u8]) -> bool {
         let revocations = &self.restrictions.revocations;
-        self.require(revocations.len() < REVOCATIONS_MAX || revocations.contains_key(subject))?;
+        revocations.len() < REVOCATIONS_MAX || revocations.contains_key(subject)
+    }
+
+    pub(super) fn revoke_certificates(&mut self, subject: &[u8], time: u64) {
         let latest = Arc::make_mut(self.restrictions).revocations.entry(subject.to_vec()).or_default();
         *latest = time.max(*latest);
         let row = latest.to_be_bytes();
         self.writer.meta(&[REVOKED, subject].concat(), &row);
-        Ok(())
     }
 
     fn set_alarm(&mut self, alarm: Alarm, is_active: bool) -> Result<(), Stop> {

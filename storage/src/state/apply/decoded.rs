@@ -65,7 +65,7 @@ impl<'a> DecodedRun<'a> {
     /// Returns the valid commands, except for alarms and the steps of a migration.
     fn items(&self) -> impl Iterator<Item = &BatchItem<'a>> {
         self.commands.iter().flatten().filter_map(|item| match item {
-            AnyItem::Command(item) => Some(item),
+            AnyItem::Command(item) | AnyItem::UserDeletion(item, _) => Some(item),
             AnyItem::Control(_) => None,
         })
     }

@@ -69,7 +69,7 @@ use super::tables::meta::{self, Progress};
 use super::tables::restrictions::Restrictions;
 use super::tables::session::Sessions;
 use super::work::{self, Work, rows_of};
-use crate::command::{AnyItem, BatchItem, Command, InvalidCommand, WorkKind};
+use crate::command::{AnyItem, BatchItem, Command, EndedCredentials, InvalidCommand, WorkKind};
 use change::{Change, Stop};
 use decoded::DecodedEntry;
 use overlay::{CowBytes, Overlay, Superseded};
@@ -150,6 +150,8 @@ pub(crate) struct Run<'a, E: Engine> {
     is_last_of_entry: bool,
     /// The user who sent the current command. `None` while access control is off.
     user: Option<&'a str>,
+    /// The credentials that end if the current command deletes its user.
+    ended_credentials: Option<Box<EndedCredentials<'a>>>,
     writer: Writer<'a, E>,
 }
 
@@ -189,6 +191,7 @@ impl<'a, E: Engine> Run<'a, E> {
             has_bypassed_overlay: false,
             is_last_of_entry: false,
             user: None,
+            ended_credentials: None,
             writer: Writer::new(engine, bytes_hint, bounds.history_bytes_max),
         };
         let keys = run.keys();
@@ -257,7 +260,7 @@ impl<'a, E: Engine> Run<'a, E> {
                 self.is_last_of_entry = results.len() + 1 == commands.len();
                 let kind = match item {
                     Ok(AnyItem::Command(item)) => item.command.work_kind(),
-                    Ok(AnyItem::Control(_)) | Err(_) => WorkKind::KnownCost,
+                    Ok(AnyItem::Control(_) | AnyItem::UserDeletion(..)) | Err(_) => WorkKind::KnownCost,
                 };
                 let before = (kind != WorkKind::KnownCost).then(|| self.work_bytes());
                 let outcome = self.item(item)?;
@@ -355,11 +358,13 @@ impl<'a, E: Engine> Run<'a, E> {
     }
 
     fn item(&mut self, item: &Result<AnyItem<'a>, InvalidCommand>) -> Result<CommandOutcome, StateError> {
-        let BatchItem { session, user, command } = match item {
-            Ok(AnyItem::Command(item)) => item,
+        let (BatchItem { session, user, command }, ended_credentials) = match item {
+            Ok(AnyItem::Command(item)) => (item, None),
+            Ok(AnyItem::UserDeletion(item, credentials)) => (item, Some(credentials.clone())),
             Ok(AnyItem::Control(command)) => return self.control(command),
             Err(reason) => return Ok(CommandOutcome::Invalid { reason: *reason }),
         };
+        self.ended_credentials = ended_credentials;
         self.user = match self.user_of(*user, command) {
             Ok(user) => user,
             Err(missing) => return Ok(missing),
@@ -409,7 +414,7 @@ impl<'a, E: Engine> Run<'a, E> {
                 self.open_session(*ttl_ms, *sessions_max, *answers_max)
             }
             Command::CloseSession { id } => Ok(self.close_session(*id)),
-            Command::ChangeAccess(change) => Ok(self.change_access(change)),
+            Command::ChangeAccess(change) => Ok(self.change_access(change)?),
         }
     }
 

@@ -165,7 +165,7 @@ fn row(entry: &Entry) -> EntryRow {
         let mut batch = BatchDecoder::new(&entry.payload);
         while let Some(item) = batch.next_any() {
             let name = match item {
-                Ok(AnyItem::Command(item)) => name(&item.command),
+                Ok(AnyItem::Command(item) | AnyItem::UserDeletion(item, _)) => name(&item.command),
                 Ok(AnyItem::Control(ControlCommand::RaiseAlarm(_) | ControlCommand::DisarmAlarm(_))) => "alarm",
                 Ok(AnyItem::Control(_)) => "migrate",
                 Ok(_) | Err(_) => "unknown",
