@@ -186,6 +186,7 @@ impl Host for ThreadHost {
         if leader.is_none() && self.role.borrow().is_some_and(|before| before.leader.is_some()) {
             self.freshness.lose_leader();
         }
+        self.links.set_leading(role == Role::Leader);
         self.role.send_replace(Some(changed));
         self.audit.changes.send_replace(());
         self.proposals.follow(role == Role::Leader);

@@ -197,7 +197,8 @@ impl Server {
     /// # Errors
     /// Fails if a client cannot dial the node's own address.
     pub fn client(&self) -> Result<client::Client, client::BuildError> {
-        let address = self.host.reporter.own().client.clone();
+        let listed = self.host.members.view().members.get(&self.host.members.own()).cloned();
+        let address = listed.map_or_else(|| self.config.own_member().client.clone(), |own| own.client_address);
         client::Client::builder().endpoints([address]).credentials(self.credentials.clone()).build()
     }
 

@@ -44,6 +44,7 @@ use crate::quic::tls::{Credentials, Protocol};
 use crate::quic::{self, Acceptor, Endpoint};
 use bytes::Bytes;
 use incoming::Incoming;
+use parking_lot::Mutex;
 use pki::ClusterId;
 use protocol::InboundPermit;
 use protocol::PeerSet;
@@ -51,7 +52,7 @@ use quinn::VarInt;
 use raft::{Message, NodeId};
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -90,6 +91,10 @@ pub trait PeerTransport: Send + Sync {
 
     /// Replaces the member list; links are opened and closed accordingly. Never blocks.
     fn set_peers(&self, peers: PeerSet);
+
+    /// Says whether this node is the leader, whose list of addresses is the newest.
+    #[doc(hidden)]
+    fn set_leading(&self, _is_leading: bool) {}
 }
 
 /// Why a message was not queued. The message is dropped.
@@ -245,7 +250,9 @@ pub(crate) struct Shared {
     pub(crate) settings_digest: u64,
     pub(crate) format_max: u32,
     pub(crate) agent: String,
-    pub(crate) address: String,
+    /// The address that this node announces.
+    pub(crate) address: Mutex<String>,
+    pub(crate) is_leading: AtomicBool,
     pub(crate) limits: PeerLimits,
     pub(crate) handler: InboundHandler,
     pub(crate) votes: VoteHandler,
@@ -305,7 +312,8 @@ impl PeerLinks {
             settings_digest: config.settings_digest,
             format_max: config.format_max,
             agent: config.agent,
-            address: config.address,
+            address: Mutex::new(config.address),
+            is_leading: AtomicBool::new(false),
             limits: config.limits,
             handler,
             votes,
@@ -366,7 +374,14 @@ impl PeerLinks {
     /// Returns this peer's address, if it is a member or connected to us.
     #[must_use]
     pub fn address_of(&self, peer: NodeId) -> Option<String> {
-        self.roster.link(peer).map(|link| link.address().to_owned())
+        self.roster.link(peer).map(|link| link.address_in_use())
+    }
+
+    /// Returns why the latest attempt to connect to this peer has failed, unless it is connected.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn dial_error(&self, peer: NodeId) -> Option<String> {
+        self.roster.link(peer)?.dial_error()
     }
 
     /// Returns the counts since the start.
@@ -432,5 +447,9 @@ impl PeerTransport for PeerLinks {
 
     fn set_peers(&self, peers: PeerSet) {
         self.roster.set_peers(peers);
+    }
+
+    fn set_leading(&self, is_leading: bool) {
+        self.shared.is_leading.store(is_leading, Ordering::Relaxed);
     }
 }

@@ -18,6 +18,7 @@ use crate::quic::socket::QuicSocket;
 use crate::quic::tls::{self, Negotiated};
 use crate::quic::{self, Endpoint};
 use bytes::{Bytes, BytesMut};
+use futures_util::future::{Either, select};
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use protocol::Verdict;
@@ -55,6 +56,10 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 pub(crate) struct Outgoing {
     peer: NodeId,
     address: String,
+    /// The address that the peer has announced, if it differs from `address`.
+    announced: Mutex<Option<String>>,
+    /// The address at which the latest dial has succeeded, or the reason why that dial has failed.
+    last_dial: Mutex<Option<Result<String, String>>>,
     control: SendQueue,
     bulk: SendQueue,
     open: AtomicBool,
@@ -124,6 +129,8 @@ impl Outgoing {
         Outgoing {
             peer,
             address,
+            announced: Mutex::default(),
+            last_dial: Mutex::default(),
             control: SendQueue::new(),
             bulk: SendQueue::new(),
             open: AtomicBool::new(false),
@@ -135,6 +142,20 @@ impl Outgoing {
 
     pub(crate) fn address(&self) -> &str {
         &self.address
+    }
+
+    /// Returns the address at which the peer was last reached, or else the address to dial first.
+    pub(crate) fn address_in_use(&self) -> String {
+        self.last_dial.lock().clone().and_then(Result::ok).unwrap_or_else(|| self.address.clone())
+    }
+
+    pub(crate) fn dial_error(&self) -> Option<String> {
+        self.last_dial.lock().clone()?.err()
+    }
+
+    /// Sets the address that the peer announces on its own connection.
+    pub(crate) fn set_announced(&self, address: Option<&str>) {
+        *self.announced.lock() = address.filter(|address| *address != self.address).map(str::to_owned);
     }
 
     pub(crate) fn is_open(&self) -> bool {
@@ -228,11 +249,12 @@ async fn run_until_stopped(link: &Outgoing, shared: &Shared, endpoint: &Endpoint
                 continue;
             }
         };
-        let response = dialled.as_ref().map(|(_, response)| *response);
+        let response = dialled.as_ref().map(|dialled| dialled.response);
         shared.reception.send_if_modified(|reception| reception.dialled(link.peer, response));
         match dialled {
-            Ok((connection, _)) => {
-                info!(node = %shared.id, peer = %link.peer, address = link.address, "connected to peer");
+            Ok(Dialled { connection, address, .. }) => {
+                info!(node = %shared.id, peer = %link.peer, address, "connected to peer");
+                *link.last_dial.lock() = Some(Ok(address));
                 backoff.reset();
                 last_error.clear();
                 serve(link, shared, &connection, &endpoint.socket).await;
@@ -243,6 +265,7 @@ async fn run_until_stopped(link: &Outgoing, shared: &Shared, endpoint: &Endpoint
                 if text != last_error && log.admit().is_some() {
                     warn!(node = %shared.id, peer = %link.peer, error = text, "cannot connect to peer");
                 }
+                *link.last_dial.lock() = Some(Err(text.clone()));
                 last_error = text;
                 if error.is_permission() {
                     backoff.use_longest();
@@ -253,29 +276,48 @@ async fn run_until_stopped(link: &Outgoing, shared: &Shared, endpoint: &Endpoint
     }
 }
 
+/// A connection whose Hello the peer has answered.
+struct Dialled {
+    connection: Connection,
+    response: PeerResponse,
+    address: String,
+}
+
+/// Dials the peer's address in the membership, and also the address that the peer has announced
+/// (`roster.rs`). An error concerns the address in the membership.
 async fn dial_peer(
     link: &Outgoing,
     shared: &Shared,
     endpoint: &Endpoint,
     config: &quinn::ClientConfig,
-) -> Result<(Connection, PeerResponse), ConnectError> {
-    let address = link.address.as_str();
-    let remotes = crate::look_up(address).await?;
-    let attempt = |remote| dial_address(link, shared, endpoint, config, remote);
-    dial::race_addresses(address, &remotes, TimeLimit::new(DIAL_TIMEOUT), attempt).await
+) -> Result<Dialled, ConnectError> {
+    let dial = async |address: String| {
+        let remotes = crate::look_up(&address).await?;
+        let attempt = |remote| dial_address(link.peer, &address, shared, endpoint, config, remote);
+        let (connection, response) =
+            dial::race_addresses(&address, &remotes, TimeLimit::new(DIAL_TIMEOUT), attempt).await?;
+        Ok(Dialled { connection, response, address })
+    };
+    let announced = link.announced.lock().clone().filter(|_| !shared.is_leading.load(Ordering::Relaxed));
+    let Some(announced) = announced else { return dial(link.address.clone()).await };
+    match select(pin!(dial(link.address.clone())), pin!(dial(announced))).await {
+        Either::Left((Ok(dialled), _)) | Either::Right((Ok(dialled), _)) => Ok(dialled),
+        Either::Left((Err(error), announced)) => announced.await.map_err(|_| error),
+        Either::Right((Err(_), listed)) => listed.await,
+    }
 }
 
 async fn dial_address(
-    link: &Outgoing,
+    peer: NodeId,
+    address: &str,
     shared: &Shared,
     endpoint: &Endpoint,
     config: &quinn::ClientConfig,
     remote: SocketAddr,
 ) -> Result<(Connection, PeerResponse), ConnectError> {
-    let address = link.address.as_str();
     let endpoint = quic::dialler_for_node(endpoint, remote).map_err(|cause| ConnectError::socket(address, &cause))?;
     let connection = dial::handshake(&endpoint, config.clone(), address, remote).await?;
-    let outcome = check_and_greet(&connection, shared, address, link.peer).await;
+    let outcome = check_and_greet(&connection, shared, address, peer).await;
     if let Err(ConnectError::WrongPeer { .. } | ConnectError::PeerIdentity { .. }) = &outcome {
         Refusal::new(RefusalCode::WrongNode, "a different node responded at the dialled address").close(&connection);
     }
@@ -295,7 +337,7 @@ pub(crate) async fn check_and_greet(
         node: shared.id.0,
         settings_digest: shared.settings_digest,
         agent: shared.agent.clone(),
-        address: shared.address.clone(),
+        address: shared.address.lock().clone(),
         format_max: shared.format_max,
     };
     let incarnation = shared.introductions.as_ref().and_then(|introductions| introductions.incarnation());

@@ -15,6 +15,11 @@
 //! For as long as the visitor's connection lasts, this node keeps a link to that address, as it
 //! does for a member.
 //!
+//! **A member that has moved** announces the address from its own membership. A node that was down
+//! or is replaying the log still has an earlier address, and cannot learn the new one before it has
+//! replied. It therefore dials the announced address too; the certificate proves who responds. A
+//! leader has the newest membership, so it dials no other address.
+//!
 //! A link that is no longer needed and a connection that is no longer allowed stay open for
 //! [`LINGER`]. In that time, a node that is being removed still learns of its removal, and can
 //! transfer its leadership.
@@ -87,6 +92,12 @@ impl Roster {
             let mut state = self.write();
             if state.peers == peers {
                 return;
+            }
+            if let Some(own) = peers.members.get(&self.shared.id)
+                && std::mem::replace(&mut *self.shared.address.lock(), own.clone()) != *own
+            {
+                // Only a new connection announces the new address.
+                std::mem::take(&mut state.links).values().for_each(|link| self.stop_later(link));
             }
             state.peers = peers;
             state.byte_permits.retain(|_, permits| Arc::strong_count(permits) > 1);
@@ -197,22 +208,27 @@ impl Roster {
             let stays = wanted.get(id).is_some_and(|address| *address == link.address());
             if !stays {
                 info!(node = %own, peer = %id, address = link.address(), "closing the link to a peer");
-                let link = link.clone();
-                self.runtime.spawn(async move {
-                    tokio::time::sleep(LINGER).await;
-                    link.stop();
-                });
+                self.stop_later(link);
             }
             stays
         });
         for (id, address) in wanted {
-            links.entry(id).or_insert_with(|| {
+            let link = links.entry(id).or_insert_with(|| {
                 let link = Arc::new(Outgoing::new(id, address.to_owned()));
                 let (shared, endpoint, dial) = (self.shared.clone(), self.endpoint.clone(), self.dial.clone());
                 self.runtime.spawn(outgoing::run(link.clone(), shared, endpoint, dial));
                 link
             });
+            link.set_announced(inbound_peers.get(&id).map(|it| &*it.address).filter(|address| !address.is_empty()));
         }
+    }
+
+    fn stop_later(&self, link: &Arc<Outgoing>) {
+        let link = link.clone();
+        self.runtime.spawn(async move {
+            tokio::time::sleep(LINGER).await;
+            link.stop();
+        });
     }
 
     fn read(&self) -> RwLockReadGuard<'_, State> {
