@@ -7,6 +7,7 @@ use raft::NodeId;
 use raftkv::StartError;
 use raftkv::config::{Config, FILE_NAME, Settings};
 use raftkv::exit::USAGE;
+use raftkv::launch::preflight;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -74,12 +75,14 @@ pub(super) fn data_dir(config: &Config) -> Result<&Path, Failure> {
 
 /// Fails unless the disk has space for a new log and a state of `state_bytes`, so that the command
 /// does not stop halfway.
-pub(super) fn require_disk_space(config: &Config, state_bytes: u64) -> Result<(), Failure> {
+pub(super) fn require_disk_space(settings: &Settings, state_bytes: u64) -> Result<(), Failure> {
+    let config = &settings.config;
     // A log begins with two segments.
     let bytes = state_bytes + ((2 * config.storage.log_segment_mib) << 20);
     let path = data_dir(config)?;
-    let free = rustix::fs::statvfs(path).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+    let free = preflight::disk_space(settings, true).map_or(u64::MAX, |(free, _)| free);
     if free >= bytes {
+        preflight::release_ballast(settings);
         return Ok(());
     }
     Err(anyhow!(

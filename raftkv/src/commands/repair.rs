@@ -42,7 +42,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     // If this condition is false, an interrupted repair is resumed.
     if diverged.read()?.is_some() || !RepairMarker::new(stopped.disk.clone()).path().exists() {
         // The old files are kept, so the new state needs additional disk space.
-        node::require_disk_space(&config, state_bytes)?;
+        node::require_disk_space(&arguments.node.load_settings()?, state_bytes)?;
         let noted = DamageNote::new(stopped.disk.clone()).write(Loss::LogAndState).and_then(|()| diverged.remove());
         noted.map_err(|cause| anyhow!("cannot write to {}: {cause}; try again", config.node.data_dir.display()))?;
     }

@@ -19,8 +19,8 @@ pub use environment::{check_environment, host_name, is_named_after};
 pub use limits::LimitsConfig;
 pub use replica::address::{check_address, check_new_address, is_new_node_name, is_node_name};
 pub use replica::error::ConfigError;
-pub(crate) use resources::MemoryPlan;
 pub use resources::ResourcesConfig;
+pub(crate) use resources::{MemoryPlan, log_retained_mib_max};
 pub use settings::Settings;
 
 use raft::{Membership, NodeId};

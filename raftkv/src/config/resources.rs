@@ -1,4 +1,4 @@
-//! `[resources]`: the node's memory and disk reserve, from which the sizes of its parts follow
+//! `[resources]`: the node's memory and disk space, from which the sizes of its parts follow
 //! (`docs/operations/sizing.md`).
 
 use super::{StorageConfig, within};
@@ -7,6 +7,7 @@ use std::fs;
 use std::path::Path;
 
 const MIB: u64 = 1 << 20;
+const VOLUME_MIB_MIN: u64 = 64;
 const MEMORY_MIB_MIN: u64 = 128;
 /// More memory rarely helps, so a node uses more only on request. Above this size, only the block
 /// cache grows.
@@ -23,6 +24,9 @@ pub struct ResourcesConfig {
     /// The free disk space, in MiB, below which writes that add data are refused. Zero disables the
     /// reserve. `None` derives it from the sizes of the volume and of the data.
     pub disk_reserve_mib: Option<u64>,
+    /// The disk space that the data directory may use, in MiB, if the file system reports more. 64 to
+    /// 16,777,216. `None` means the size that the file system reports.
+    pub volume_mib: Option<u64>,
 }
 
 /// The sizes in `[storage]` that follow from the node's memory unless they are set.
@@ -54,6 +58,7 @@ pub(crate) struct MemoryPlan {
 impl ResourcesConfig {
     pub(super) fn check(&self) -> Result<(), (&'static str, String)> {
         within("resources.memory_mib", self.memory_mib.unwrap_or(MEMORY_MIB_MIN), MEMORY_MIB_MIN, 1 << 24)?;
+        within("resources.volume_mib", self.volume_mib.unwrap_or(VOLUME_MIB_MIN), VOLUME_MIB_MIN, 1 << 24)?;
         within("resources.disk_reserve_mib", self.disk_reserve_mib.unwrap_or(0), 0, 1 << 24)
     }
 
@@ -113,9 +118,14 @@ impl MemoryPlan {
 /// a quarter of its volume, and the files that wait for a RocksDB compaction fit in the reserve.
 pub(super) fn fit_to_volumes(storage: &mut StorageConfig, log_bytes: Option<u64>, state_bytes: Option<u64>) {
     let share = |volume: Option<u64>, divisor: u64, least: u64| (volume.unwrap_or(u64::MAX) / MIB / divisor).max(least);
-    storage.log_retained_mib = storage.log_retained_mib.min(share(log_bytes, 8, 4));
+    storage.log_retained_mib = storage.log_retained_mib.min(log_retained_mib_max(log_bytes.unwrap_or(u64::MAX)));
     storage.log_segment_mib = storage.log_segment_mib.min(share(log_bytes, 64, 1));
     storage.write_buffer_mib = storage.write_buffer_mib.min(share(state_bytes, 128, 4));
+}
+
+/// Returns how much log a volume of this size can retain.
+pub(crate) fn log_retained_mib_max(volume_bytes: u64) -> u64 {
+    (volume_bytes / MIB / 8).max(4)
 }
 
 /// Warns if the kernel allows the process less memory than the node plans with.

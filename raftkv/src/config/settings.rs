@@ -4,7 +4,7 @@ use super::environment::{Environment, host_name};
 use super::resources::{GivenSizes, fit_to_volumes};
 use super::{AccessLogConfig, MemoryPlan, ResourcesConfig};
 use super::{ApiConfig, ClusterConfig, Config, ConfigError, LoggingConfig, NodeConfig, StorageConfig, TlsConfig};
-use crate::metrics::process::volume;
+use crate::volume::DataVolume;
 use serde::{Deserialize, Serialize};
 use std::io::ErrorKind;
 use std::path::Path;
@@ -133,9 +133,14 @@ impl Settings {
         Ok(Settings { config, api, resources, access_log, given_sizes })
     }
 
+    pub(crate) fn volume(&self) -> DataVolume {
+        DataVolume::new(&self.config.node.data_dir, self.resources.volume_mib)
+    }
+
     /// Fits the sizes in `[storage]` to the node's memory and volumes, and divides the memory.
     pub(crate) fn fit_to_machine(&mut self) -> MemoryPlan {
-        let (memory_mib, Config { storage, node, .. }) = (self.resources.memory_mib(), &mut self.config);
+        let volume = self.volume();
+        let (memory_mib, Config { storage, .. }) = (self.resources.memory_mib(), &mut self.config);
         super::resources::warn_about_memory_limit(memory_mib);
         // A program may have changed a size after the file was read.
         let (defaults, given) = (StorageConfig::default(), self.given_sizes);
@@ -146,7 +151,7 @@ impl Settings {
         };
         sizes.complete(storage, memory_mib);
         let wanted = storage.clone();
-        let size_of = |name| node.data_dir.join(name).ancestors().find_map(volume).map(|volume| volume.total_bytes);
+        let size_of = |name| volume.space_for(name).map(|space| space.total_bytes);
         fit_to_volumes(storage, size_of("wal"), size_of("state"));
         if *storage != wanted {
             let StorageConfig { log_segment_mib, log_retained_mib, write_buffer_mib, .. } = *storage;

@@ -3,6 +3,7 @@
 use crate::config::Settings;
 use crate::node::certificates::Certificates;
 use crate::node::threads::disk::{REWRITE_BYTES_MAX, working_bytes};
+use crate::volume::DataVolume;
 use replica::error::StartError;
 use transport::proto::admin as wire;
 
@@ -25,4 +26,22 @@ pub fn warnings(settings: &Settings) -> Vec<String> {
 pub fn disk_reserve_min(settings: &Settings, volume_bytes: u64, state_bytes: u64) -> u64 {
     let derived = || working_bytes(volume_bytes) + state_bytes.min(REWRITE_BYTES_MAX);
     settings.resources.disk_reserve_mib.map_or_else(derived, |mib| mib << 20)
+}
+
+/// Returns the free space and the size of the data directory's volume in bytes, within any quota. A
+/// quota that is not known yet can be found only if the node `is_stopped`.
+#[doc(hidden)]
+#[must_use]
+pub fn disk_space(settings: &Settings, is_stopped: bool) -> Option<(u64, u64)> {
+    let volume = settings.volume();
+    let found = is_stopped.then(|| volume.find_limit(settings.config.storage.log_segment_mib << 20)).flatten();
+    let limit_mib = found.map(|bytes| bytes >> 20).into_iter().chain(settings.resources.volume_mib).min();
+    let space = DataVolume::new(volume.data_dir(), limit_mib).space_for("")?;
+    Some((space.free_bytes, space.total_bytes))
+}
+
+/// Frees the disk space that a stopped node keeps for its next start.
+#[doc(hidden)]
+pub fn release_ballast(settings: &Settings) {
+    settings.volume().resize_ballast(0);
 }

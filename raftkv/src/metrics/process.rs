@@ -2,7 +2,6 @@
 
 use rustix::time::{ClockId, clock_gettime};
 use std::fs;
-use std::path::Path;
 use std::time::Duration;
 
 /// The process's statistics at one moment. A field is `None` if the system does not report it.
@@ -33,20 +32,6 @@ impl ProcessFacts {
             dropped_datagrams: dropped.reduce(|a, b| a + b),
         }
     }
-}
-
-/// The size of a file system, and the free space that is available to this process.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Volume {
-    pub(crate) total_bytes: u64,
-    pub(crate) free_bytes: u64,
-}
-
-/// Returns the file system of `directory`, unless it does not report its size.
-pub(crate) fn volume(directory: &Path) -> Option<Volume> {
-    let disk = rustix::fs::statvfs(directory).ok().filter(|disk| disk.f_blocks > 0)?;
-    let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
-    Some(Volume { total_bytes: bytes(disk.f_blocks), free_bytes: bytes(disk.f_bavail) })
 }
 
 fn resident_bytes(status: &str) -> Option<u64> {

@@ -1,16 +1,15 @@
 //! A node's status, for clients, the status page and the demo.
 
-use crate::config::{Config, MemberConfig};
-use crate::metrics::process::volume;
+use crate::config::{MemberConfig, Settings};
 use crate::node::inbox::Inbox;
 use crate::node::peers::removal::Removal;
+use crate::volume::DataVolume;
 use flume::Sender;
 use raft::Role;
 use replica::driver::{DriverStatus, Input, ReadWaiter};
 use replica::members::Standing;
 use replica::shared_state::SharedState;
 use serde::{Deserialize, Serialize};
-use std::path::PathBuf;
 use std::sync::Arc;
 use storage::state::RocksStatistics;
 use tokio::sync::oneshot;
@@ -109,7 +108,7 @@ pub(crate) type StatusCallback = Box<dyn FnOnce(NodeStatus) + Send>;
 pub(crate) struct StatusReporter {
     cluster: String,
     own: MemberConfig,
-    data_dir: PathBuf,
+    volume: DataVolume,
     credentials: Credentials,
     removal: Arc<Removal>,
     inbox: Inbox,
@@ -121,17 +120,18 @@ pub(crate) struct StatusReporter {
 impl StatusReporter {
     /// A reporter for the node with this configuration.
     pub(crate) fn new(
-        config: &Config,
+        settings: &Settings,
         credentials: Credentials,
         removal: Arc<Removal>,
         inbox: Inbox,
         reads: Sender<Vec<ReadWaiter>>,
         shared: Arc<SharedState>,
     ) -> StatusReporter {
+        let config = &settings.config;
         StatusReporter {
             cluster: config.cluster.id.clone(),
             own: config.own_member().clone(),
-            data_dir: config.node.data_dir.clone(),
+            volume: settings.volume(),
             credentials,
             removal,
             inbox,
@@ -231,7 +231,7 @@ impl StatusReporter {
             under_repair: driver.repair.is_some(),
             lost_logs: driver.peers.iter().filter(|peer| peer.lost).map(|peer| peer.id.0).collect(),
             format: driver.format,
-            disk_free_bytes: volume(&self.data_dir).map_or(0, |volume| volume.free_bytes),
+            disk_free_bytes: self.volume.space_for("").map_or(0, |space| space.free_bytes),
             certificate_expires: self.credentials.expires_unix_seconds(),
         }
     }

@@ -69,7 +69,7 @@ impl Handles {
         ));
         let removal = Arc::new(Removal::new(members.clone()));
         let reporter = Arc::new(StatusReporter::new(
-            config,
+            settings,
             certificates.credentials().clone(),
             removal.clone(),
             inbox.clone(),

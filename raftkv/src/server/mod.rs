@@ -31,8 +31,10 @@ mod threads;
 
 use crate::config::{Config, Settings};
 use crate::maintenance::Maintenance;
+use crate::node::blocking::blocking;
 use crate::node::certificates::Certificates;
 use crate::node::disk::data_directory::{Recovered, open_data_directory};
+use crate::node::disk::own_files::record_displacement;
 use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
 use crate::node::observer::Observer;
@@ -112,6 +114,7 @@ impl Server {
         observer: Box<dyn Observer>,
         bootstrap: Bootstrap,
     ) -> Result<Server, StartError> {
+        prepare_volume(&settings).await;
         let memory = settings.fit_to_machine();
         let Settings { config, api, .. } = settings.clone();
         for warning in api.warnings() {
@@ -225,6 +228,17 @@ impl Server {
         access_log.flush().await;
         outcome
     }
+}
+
+/// Makes the space of the ballast available, unless another process is using the data directory.
+async fn prepare_volume(settings: &Settings) {
+    let (volume, segment_bytes) = (settings.volume(), settings.config.storage.log_segment_mib << 20);
+    blocking(move || {
+        if DataDirectory::check_unused(volume.data_dir()).is_ok() {
+            volume.prepare_start(segment_bytes);
+        }
+    })
+    .await;
 }
 
 async fn recover(config: Config, bootstrap: Bootstrap) -> Result<(Config, Recovered), StartError> {

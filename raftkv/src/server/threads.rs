@@ -89,7 +89,7 @@ pub(super) fn driver_host(
 
 /// Creates the driver, and hands the log and the state to their threads.
 pub(super) fn start(
-    Settings { config, resources, .. }: &Settings,
+    settings @ Settings { config, resources, .. }: &Settings,
     recovered: Recovered,
     handles: &Handles,
     host: ThreadHost,
@@ -130,7 +130,8 @@ pub(super) fn start(
     let sample = move || space::run(&state, quota_bytes, key_index_bytes, &stopped, &inbox, &reporter, &metrics);
     threads.push(failures.spawn("space", sample)?);
     let disk = DiskThread {
-        data_dir: config.node.data_dir.clone(),
+        volume: settings.volume(),
+        segment_bytes: config.storage.log_segment_mib << 20,
         reserve_bytes: resources.disk_reserve_mib.map(|mib| mib << 20),
         shared: shared.clone(),
         driver: server.inbox.clone(),

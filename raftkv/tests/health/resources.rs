@@ -74,3 +74,77 @@ fn init_sets_a_history_retention_and_says_so() {
     let configuration = std::fs::read_to_string(folder.path().join("n1/raftkv.toml")).unwrap();
     assert!(configuration.contains("compact_age = "), "{configuration}");
 }
+
+/// Starts a single node on btrfs, whose quotas do not show in `statvfs`. Returns the volume's path.
+async fn start_with_quota(machine: &Isolated, cluster: &mut Cluster) -> String {
+    let (image, data) = (cluster.path("image").display().to_string(), cluster.nodes[0].data().display().to_string());
+    machine.run(&format!(
+        "truncate -s 8G '{image}'; mkfs.btrfs -q '{image}'; mount -o loop '{image}' '{data}'; rm '{image}'
+        btrfs quota enable '{data}'; btrfs qgroup limit {VOLUME_MIB}m '{data}'; touch '{data}/FIRST_START'"
+    ));
+    cluster.start_all().await;
+    data
+}
+
+async fn delete_and_compact(cluster: &Cluster) {
+    let client = cluster.client();
+    client.delete(Delete::range(Range::prefix("key/"))).await.unwrap();
+    cluster.run(&format!("compact {}", client.get("key").await.unwrap().revision));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs btrfs, mount, network: make test-all"]
+async fn a_configured_volume_size_stops_writes_before_a_hidden_quota_does() {
+    let Some(machine) = Isolated::enter() else { return };
+    let mut cluster = Cluster::provision(1);
+    cluster.nodes[0].set("resources", "volume_mib", i64::from(VOLUME_MIB));
+    start_with_quota(&machine, &mut cluster).await;
+    let refusal = overwrite(&cluster.client(), 5000).await.unwrap_err();
+    assert!(refusal.is_certainly_not_applied() && refusal.to_string().contains("disk"), "{refusal}");
+    cluster.sh(&format!("raftkv check --dir out/n1 2>&1 | grep 'of {VOLUME_MIB} MiB free'"));
+    delete_and_compact(&cluster).await;
+    recovers(&cluster).await;
+    cluster.assert_running();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs btrfs, mount, network: make test-all"]
+async fn a_node_starts_deletes_and_compacts_after_it_has_reached_a_hidden_quota() {
+    let Some(machine) = Isolated::enter() else { return };
+    let mut cluster = Cluster::provision(1);
+    let data = start_with_quota(&machine, &mut cluster).await;
+    // The node either finds the quota with its ballast, or stops because one of its writes fails.
+    overwrite(&cluster.client(), 5000).await.unwrap_err();
+    let mut process = cluster.nodes[0].child.take().unwrap();
+    process.kill().and_then(|()| process.wait()).unwrap();
+    let checked = cluster.sh("raftkv check --dir out/n1 2>&1 | grep -oE 'of [0-9]+ MiB free' | tr -dc 0-9");
+    assert!(checked.parse::<u32>().unwrap() <= VOLUME_MIB, "{checked}");
+
+    cluster.start_all().await;
+    delete_and_compact(&cluster).await;
+    recovers(&cluster).await;
+    let refusal = overwrite(&cluster.client(), 5000).await.unwrap_err();
+    assert!(refusal.is_certainly_not_applied() && refusal.to_string().contains("disk"), "{refusal}");
+    machine.run(&format!("btrfs qgroup limit 2g '{data}'"));
+    recovers(&cluster).await;
+    cluster.assert_running();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs mount, network: make test-all"]
+async fn a_node_starts_deletes_and_compacts_after_another_program_has_filled_its_disk() {
+    let Some(machine) = Isolated::enter() else { return };
+    let mut cluster = Cluster::provision(1);
+    let data = cluster.nodes[0].data().display().to_string();
+    machine.run(&format!("mount -t tmpfs -o size={VOLUME_MIB}m tmpfs '{data}'; touch '{data}/FIRST_START'"));
+    cluster.start_all().await;
+    overwrite(&cluster.client(), 30).await.unwrap();
+    cluster.until(&format!("test $(stat -c %s '{data}/RESERVE') -ge 16000000")).await;
+    machine.run(&format!("! cat /dev/zero >'{data}/other'"));
+    cluster.until("! raftkv-cli health").await;
+    cluster.nodes[0].kill();
+    machine.run(&format!("! cat /dev/zero >>'{data}/other'"));
+    cluster.start_all().await;
+    delete_and_compact(&cluster).await;
+    assert!(cluster.nodes[0].stop().success(), "{}", cluster.logs());
+}

@@ -15,7 +15,7 @@ const TMPFS_MAGIC: u32 = 0x0102_1994;
 const FREE_PERCENT_MIN: u64 = 10;
 
 /// Returns whether the files of the data directory are accessible.
-pub(super) fn check(settings: &Settings, section: &mut Section<'_>) -> bool {
+pub(super) fn check(settings: &Settings, is_stopped: bool, section: &mut Section<'_>) -> bool {
     let data = &settings.config.node.data_dir;
     // The node creates its data directory, but not the parents.
     let parent = data.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -33,7 +33,7 @@ pub(super) fn check(settings: &Settings, section: &mut Section<'_>) -> bool {
         section.error(error);
         return false;
     }
-    check_space(settings, folder, section);
+    check_space(settings, is_stopped, folder, section);
     if let Some(Err(error)) = settings.access_log.path.as_deref().map(require_appendable) {
         section.error(error.context("access_log.path"));
     }
@@ -73,16 +73,18 @@ fn require_below(path: &Path, for_files: Access) -> anyhow::Result<()> {
     entries.try_for_each(|entry| require_below(&entry.path(), for_files))
 }
 
-fn check_space(settings: &Settings, folder: &Path, section: &mut Section<'_>) {
+fn check_space(settings: &Settings, is_stopped: bool, folder: &Path, section: &mut Section<'_>) {
     let config = &settings.config;
     let disk = match statvfs(folder) {
         Ok(disk) => disk,
         Err(cause) => return section.warning(format!("cannot find the free space of {}: {cause}", folder.display())),
     };
-    let [free_mib, size_mib] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize) >> 20);
-    // A new log begins with two segments. An existing log must be able to add a segment.
+    let (free_mib, size_mib) =
+        preflight::disk_space(settings, is_stopped).map_or((0, 0), |(free, size)| (free >> 20, size >> 20));
+    // A new log begins with two segments. An existing log must be able to add a segment. A node
+    // uses smaller segments on a small volume.
     let segments = if config.node.data_dir.join("wal").exists() { 1 } else { 2 };
-    let needed_mib = segments * config.storage.log_segment_mib;
+    let needed_mib = segments * config.storage.log_segment_mib.min((size_mib / 64).max(1));
     let files = fs::read_dir(config.node.data_dir.join("state")).into_iter().flatten().flatten();
     let files =
         files.filter(|it| it.file_name().to_string_lossy().starts_with("db-")).flat_map(|it| fs::read_dir(it.path()));

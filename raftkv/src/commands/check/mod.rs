@@ -57,7 +57,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     check_configuration(&settings, &arguments.node, &mut report.section("configuration"));
     check_certificates(&settings, &mut report.section("certificates"));
     ports::check(config, running, &mut report.section("ports"));
-    if disk::check(&settings, &mut report.section("disk")) {
+    if disk::check(&settings, running.is_none(), &mut report.section("disk")) {
         data::check(config, running, &mut report.section("data"));
     }
     report.finish(&config.own_member().name, if running.is_some() { "restart" } else { "start" })

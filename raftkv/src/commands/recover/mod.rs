@@ -65,7 +65,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     become_owner(&config)?;
     let stopped = StoppedNode::lock(&config)?;
     if !arguments.dry_run {
-        require_disk_space(&config, 0)?;
+        require_disk_space(&arguments.node.load_settings()?, 0)?;
     }
     let storage = Storage::open(&config, &stopped)?;
     let mut survey = storage.survey(&config);

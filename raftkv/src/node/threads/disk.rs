@@ -4,25 +4,31 @@
 //! copies their values to the history, RocksDB writes new files before it removes old files, and a
 //! restart flushes the replayed log. The thread tells the driver how much *room* there is above the
 //! reserve, and the driver refuses writes that add data when there is none.
+//!
+//! The thread also keeps the ballast at its size (`volume/ballast.rs`).
 
 use super::space::is_stopped;
+use crate::config::log_retained_mib_max;
 use crate::metrics::Metrics;
-use crate::metrics::process::{Volume, volume};
 use crate::metrics::vitals::DiskCondition;
 use crate::node::inbox::Inbox;
+use crate::volume::ballast::{self, is_out_of_space};
+use crate::volume::{DataVolume, Space};
 use flume::Receiver;
 use replica::shared_state::SharedState;
 use rustix::fs::{Mode, OFlags};
 use std::convert::Infallible;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
-use std::path::PathBuf;
+use std::io::{self, Write};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Without writes to the log, a hanging disk is found by a small write at this interval.
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
+/// How long a full store must not change before the node tests whether its quota was raised. The test
+/// may take all remaining space for a moment.
+const QUIET_TIME: Duration = Duration::from_secs(5);
 /// The part of the reserve for the log and for flushes is an eighth of the volume, up to this size.
 const WORKING_BYTES_MAX: u64 = 512 << 20;
 /// RocksDB's compactions may rewrite all of a small state at once, but only a part of a large state.
@@ -37,7 +43,8 @@ pub(crate) fn working_bytes(volume_bytes: u64) -> u64 {
 
 /// The data that the disk thread owns.
 pub(crate) struct DiskThread {
-    pub(crate) data_dir: PathBuf,
+    pub(crate) volume: DataVolume,
+    pub(crate) segment_bytes: u64,
     /// The configured reserve, which replaces the derived reserve.
     pub(crate) reserve_bytes: Option<u64>,
     pub(crate) shared: Arc<SharedState>,
@@ -49,8 +56,10 @@ impl DiskThread {
     /// Runs until the sender of `stop` is dropped.
     pub(crate) fn run(self, stop: &Receiver<Infallible>) {
         let vitals = &self.metrics.vitals;
+        let mut unchanged = (0, Instant::now());
         loop {
             self.check_space();
+            self.follow_found_limit(&mut unchanged);
             if is_stopped(stop, CHECK_INTERVAL) {
                 return;
             }
@@ -58,7 +67,7 @@ impl DiskThread {
                 vitals.disk.lock().error = None;
             } else if !vitals.probe.has_begun_within(PROBE_INTERVAL) {
                 // A full disk is reported as such, and the log has space of its own.
-                let error = vitals.probe.during(|| self.probe()).err().filter(|it| it.kind() != ErrorKind::StorageFull);
+                let error = vitals.probe.during(|| self.probe()).err().filter(|it| !is_out_of_space(it));
                 vitals.disk.lock().error = error.map(|error| error.to_string());
             }
         }
@@ -83,13 +92,35 @@ impl DiskThread {
         self.driver.run(move |driver, _| driver.set_own_disk_room(room_bytes));
     }
 
+    /// Adapts to a hidden limit, and looks for more space while that limit stops writes. `unchanged`
+    /// holds the free space, and the time since which it has been the same.
+    fn follow_found_limit(&self, unchanged: &mut (u64, Instant)) {
+        let Some(limit) = self.volume.found_limit() else { return };
+        self.driver.run(move |driver, _| driver.retain_log_up_to(log_retained_mib_max(limit) << 20));
+        let free_mib = self.volume.space_for("state").map_or(0, |space| space.free_bytes >> 20);
+        if free_mib != unchanged.0 || !self.metrics.vitals.disk.lock().is_low {
+            *unchanged = (free_mib, Instant::now());
+        } else if unchanged.1.elapsed() >= QUIET_TIME {
+            self.volume.check_found_limit(2 * self.segment_bytes + working_bytes(limit));
+            unchanged.1 = Instant::now();
+        }
+    }
+
+    /// The ballast gives way when space runs short, so that the reserve is really free. A part of it
+    /// remains for the next start, in case another program fills the disk.
+    fn fit_ballast(&self, state_bytes: u64, room: u64, working: u64) {
+        let fitting = room.checked_ilog2().map_or(0, |power| (1 << power) / 2);
+        let kept = self.volume.ballast_bytes().min(working / 2);
+        self.volume.resize_ballast(ballast::wanted_bytes(self.segment_bytes, state_bytes).min(fitting.max(kept)));
+    }
+
     /// Returns the room and whether it is low, or `None` if there is no reserve.
     fn measure(&self, was_full: bool) -> Option<(u64, bool)> {
         if self.reserve_bytes == Some(0) {
             return None;
         }
-        let (of_state, of_log) = (volume(&self.data_dir.join("state"))?, volume(&self.data_dir.join("wal"))?);
-        let working = |volume: Volume| self.reserve_bytes.unwrap_or(working_bytes(volume.total_bytes));
+        let (of_state, of_log) = (self.volume.space_for("state")?, self.volume.space_for("wal")?);
+        let working = |space: Space| self.reserve_bytes.unwrap_or(working_bytes(space.total_bytes));
         let reader = self.shared.reader();
         // The space thread reports a database that fails.
         let statistics = reader.statistics().unwrap_or_default();
@@ -106,6 +137,7 @@ impl DiskThread {
             }
         };
         let room = of_state.free_bytes.saturating_sub(working(of_state) + for_data);
+        self.fit_ballast(statistics.disk_bytes + statistics.memtable_bytes, room, working(of_state));
         let room = room.min(of_log.free_bytes.saturating_sub(working(of_log)));
         let margin = working(of_state).min(working(of_log));
         // Without this gap, the cluster would alternate between accepting and refusing writes.
@@ -116,10 +148,10 @@ impl DiskThread {
     /// Writes durably to a file without a name, next to the log if the file system allows that.
     fn probe(&self) -> io::Result<()> {
         let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
-        let mut file = match rustix::fs::open(self.data_dir.join("wal"), flags, Mode::WUSR) {
+        let mut file = match rustix::fs::open(self.volume.data_dir().join("wal"), flags, Mode::WUSR) {
             Ok(unnamed) => File::from(unnamed),
             Err(_) => {
-                let path = self.data_dir.join("probe.tmp");
+                let path = self.volume.data_dir().join("probe.tmp");
                 File::create(&path).and_then(|file| fs::remove_file(&path).map(|()| file))?
             }
         };
