@@ -259,8 +259,7 @@ impl Leader {
         loop {
             if let Some(round) = core.reads.confirmation() {
                 let echoed = |id: NodeId| {
-                    id == core.id()
-                        || self.progress(id).is_some_and(|it| it.repair.is_none() && it.read_round >= round.number)
+                    id == core.id() || self.progress(id).is_some_and(|it| it.counts() && it.read_round >= round.number)
                 };
                 if !core.membership().has_quorum(echoed) {
                     return;

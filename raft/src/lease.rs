@@ -76,7 +76,7 @@ impl Leader {
         let duration = duration(core.config.election_timeout);
         core.membership().has_quorum(|id| {
             id == core.id()
-                || self.progress(id).filter(|progress| progress.repair.is_none()).is_some_and(|progress| {
+                || self.progress(id).filter(|progress| progress.counts()).is_some_and(|progress| {
                     let sent_at = self.lease.sent_at(progress.read_round);
                     sent_at.is_some_and(|sent_at| core.now.since(sent_at) < duration)
                 })

@@ -1,7 +1,7 @@
 //! Detects a peer that has lost its log and has not noticed the loss.
 //!
 //! A node that notices a loss reports it and is repaired (`repair.rs`). A node may also fail to
-//! notice the loss, for instance because its files were removed while it ran. It then refuses
+//! notice the loss, for instance because its disk was reverted to a snapshot. It then refuses
 //! appends at positions that it had acknowledged. Within one term that cannot happen to an intact
 //! log, since entries that match the leader's log stay (Raft §5.3). However, such a refusal may
 //! also be a delayed message that was sent before the acknowledgement. The leader distinguishes the
@@ -22,10 +22,10 @@
 //! ([`DropReason::LostLog`]), and sees the state in
 //! [`PeerProgress::lost`](crate::PeerProgress::lost).
 //!
-//! The leader does not repair such a peer. The peer must detect the loss itself, at its next start.
-//! The reason is that the peer may also have lost its vote, and must not receive a log before the
-//! possible loss of its vote is resolved. A new leader has no acknowledgements to compare with, so
-//! it notices no loss, and replicates its log to the peer as if the peer were merely behind.
+//! The leader sends no entries to such a peer, because the peer may also have lost its vote. The
+//! caller tells the peer about the loss, and the peer then asks for a repair (`repair.rs`). The
+//! peer has to record the loss itself: a new leader has no acknowledgements to compare with, and
+//! would treat the peer as if it were merely behind.
 
 use crate::leader::Leader;
 use crate::state::{Core, drop_message};

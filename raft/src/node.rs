@@ -16,7 +16,7 @@ use crate::state::{Core, drop_message};
 use crate::status::{PeerProgress, Status};
 use crate::{
     Actions, Body, ChangeError, Changed, Config, DropReason, Event, FetchSnapshot, InstallSnapshot, Instant,
-    LogPosition, Membership, Message, NodeId, ProposeError, Restored, Role, Term, TransferError,
+    LogPosition, Membership, Message, NodeId, ProposeError, RepairId, Restored, Role, Term, TransferError,
 };
 use bytes::Bytes;
 
@@ -84,6 +84,15 @@ impl Node {
     pub fn cancel_repair(&mut self) {
         assert!(self.core.term() == Term(0), "the repair is canceled in term {}", self.core.term());
         self.core.repair = None;
+    }
+
+    /// Starts the repair of a running node that has learned of a loss from a leader (`log_loss.rs`).
+    /// The caller must have recorded `id` durably. The node steps down in its next step.
+    #[doc(hidden)]
+    pub fn begin_repair(&mut self, id: RepairId) {
+        assert!(!self.core.is_under_repair(), "repair {id:?} begins during {:?}", self.core.repair);
+        self.core.repair = Some(id);
+        self.core.vote_owed = None;
     }
 
     /// Returns when to call [`Node::step`] with [`Event::Wake`] if nothing else happens. `None` if
@@ -375,11 +384,15 @@ impl Node {
         }
     }
 
-    /// A leader that was cut off, or whose disk hangs, steps down before it does anything else.
+    /// A leader that was cut off, or whose disk hangs, steps down before it does anything else. So
+    /// does a leader or a candidate whose repair has begun.
     fn check_authority(&mut self, actions: &mut Actions) {
-        if let RoleState::Leader(leader) = &self.role
-            && !leader.has_authority(&self.core)
-        {
+        let must_step_down = match &self.role {
+            RoleState::Leader(leader) => self.core.is_under_repair() || !leader.has_authority(&self.core),
+            RoleState::Candidate(_) => self.core.is_under_repair(),
+            RoleState::Follower(_) => false,
+        };
+        if must_step_down {
             self.step_down(actions);
         }
     }

@@ -6,7 +6,7 @@
 use crate::common::rig::{HEARTBEAT, Rig};
 use raftkv_raft::{
     Actions, AppendOutcome, Body, DropReason, Event, LogIndex, LogPosition, NodeId, PeerProgress, RepairId,
-    RepairReport, TransferError,
+    RepairReport, Role, TransferError,
 };
 
 const LOST: Option<DropReason> = Some(DropReason::LostLog { peer: NodeId(3) });
@@ -132,4 +132,27 @@ fn leadership_is_not_handed_to_a_peer_without_its_log() {
     let (mut alone, _) = leader_that_knows();
     alone.step(Event::TransferLeadership { target: Some(NodeId(3)) });
     assert_eq!(alone.actions.transfer, Some(Err(TransferError::UnderRepair { target: NodeId(3) })));
+}
+
+/// The peer may also have forgotten a vote for a later leader.
+#[test]
+fn a_peer_without_its_log_does_not_confirm_a_read() {
+    let (mut rig, _) = leader_that_knows();
+    rig.step(Event::Read { token: 1 });
+    let asked = round(&rig);
+    assert!(refuse(&mut rig, 2, asked).reads.is_empty());
+    assert_eq!(rig.acknowledge(2, 1, asked).reads.len(), 1);
+}
+
+#[test]
+fn a_node_that_learns_of_its_loss_steps_down_and_does_not_vote() {
+    let mut rig = leader();
+    rig.node.begin_repair(RepairId(7));
+    rig.step(Event::Wake);
+    assert_eq!(rig.role(), Role::Follower);
+    let (term, last) = (rig.term() + 1, crate::common::rig::position(9, rig.term()));
+    rig.receive(2, term, Body::Vote { last, transfer: true });
+    rig.durable();
+    rig.time_out();
+    assert_eq!((rig.role(), rig.node.status().vote), (Role::Follower, None));
 }

@@ -53,6 +53,7 @@ mod single_command;
 mod space;
 mod stale_reads;
 mod streaming;
+mod unnoticed_losses;
 mod upgrade;
 mod usage;
 mod watches;

@@ -22,9 +22,11 @@
 //! a directory with `FIRST_START` is copied to a node a second time, the peers detect the
 //! reinstallation (`incarnation.rs`).
 //!
+//! A running node also stops when its files are deleted or replaced (`storage/src/wal/presence.rs`).
+//!
 //! Caveat: an old copy of a data directory has forgotten recent votes and entries, and nothing in
-//! the copy reveals this loss. Never restore such a copy. Instead, remove the node from the group
-//! and add a new node.
+//! the copy reveals this loss. Only a leader that remembers the node's acknowledgements can find it
+//! (`driver/lost_logs.rs`).
 
 use crate::error::StartError;
 use crate::exit::{log_failure_is_damage, log_is_damaged, state_is_damaged, store_is_damaged};
@@ -179,6 +181,8 @@ impl Loss {
     #[must_use]
     pub fn behind_failure(failure: &FatalError) -> Option<Loss> {
         match failure {
+            // The directory may now hold an old copy, which would look intact.
+            FatalError::Log(_) if failure.is_displaced() => Some(Loss::LogAndState),
             FatalError::Log(error) if log_failure_is_damage(error) => Some(Loss::Log),
             FatalError::State(error) if state_is_damaged(error) => Some(Loss::LogAndState),
             FatalError::Log(_)

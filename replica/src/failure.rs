@@ -15,7 +15,7 @@ use storage::wal::LogError;
 #[derive(Debug, thiserror::Error)]
 pub enum FatalError {
     /// The log could not be written or read. Everything acknowledged before is on disk.
-    #[error("the log failed, so the node stops: {0}; check the disk, then start the node again")]
+    #[error("{}", log_message(.0))]
     Log(#[source] LogError),
     /// The state machine could not apply a committed entry.
     #[error("the state machine failed, so the node stops: {0}")]
@@ -62,11 +62,26 @@ impl FatalError {
         matches!(self, FatalError::Marker { source, .. } if is_reinstalled(source))
     }
 
+    /// Returns the error of a node whose `file` was deleted, replaced or moved while it ran.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn displaced(file: PathBuf) -> FatalError {
+        let source = io::Error::new(io::ErrorKind::NotFound, Displaced);
+        FatalError::Log(LogError::Io { operation: "find", file, source })
+    }
+
+    /// Returns whether the node's files are no longer in its data directory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_displaced(&self) -> bool {
+        matches!(self, FatalError::Log(error) if displaced_file(error).is_some())
+    }
+
     /// Returns the exit code of a process that fails with this error.
     #[must_use]
     pub fn exit_status(&self) -> ExitStatus {
         match self {
-            FatalError::Log(error) if log_failure_is_damage(error) => CORRUPTION,
+            FatalError::Log(error) if log_failure_is_damage(error) || self.is_displaced() => CORRUPTION,
             FatalError::State(error) if state_is_damaged(error) => CORRUPTION,
             FatalError::State(StateError::UnknownFormat { .. } | StateError::UnknownFeature { .. }) => UNSAFE,
             FatalError::Marker { source, .. } if Diverged::is_cause_of(source) => CORRUPTION,
@@ -78,6 +93,26 @@ impl FatalError {
             | FatalError::Panicked { .. } => OTHER,
         }
     }
+}
+
+/// The cause of the error for a file that the node has open, but no longer finds by its name.
+#[derive(Debug, thiserror::Error)]
+#[error("the data directory has changed")]
+struct Displaced;
+
+fn displaced_file(error: &LogError) -> Option<&Path> {
+    let LogError::Io { file, source, .. } = error else { return None };
+    source.get_ref()?.is::<Displaced>().then_some(file)
+}
+
+fn log_message(error: &LogError) -> String {
+    let Some(file) = displaced_file(error) else {
+        return format!("the log failed, so the node stops: {error}; check the disk, then start the node again");
+    };
+    format!(
+        "{} was deleted, replaced, moved or hidden by a mount while the node was running, so the node stops; if no other voter can repair it, put its files back or restore a backup",
+        file.display()
+    )
 }
 
 /// The error of a reinstalled node. It is wrapped in an [`io::Error`], like [`Diverged`].

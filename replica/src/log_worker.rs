@@ -5,6 +5,7 @@
 //! queue. The simulator calls the worker when the write ends in simulated time.
 
 use crate::driver::{Input, PersistJob};
+use crate::failure::FatalError;
 use raft::{InstallSnapshot, LogPosition};
 use storage::wal::{LogError, LogStore, LogWrite};
 
@@ -32,6 +33,17 @@ impl<L: LogStore> LogWorker<L> {
             gathered.drain(..).map(|job| LogWrite { hard_state: job.hard_state, entries: job.entries }).collect();
         self.log.write(&writes)?;
         Ok(Input::Durable { mark, hard_state_sequence, log_bytes: self.log.bytes() })
+    }
+
+    /// Checks that the next start would find what this worker has written. The caller repeats this
+    /// check at short intervals, and passes no further results to the driver if it fails.
+    ///
+    /// # Errors
+    /// All errors are fatal.
+    #[doc(hidden)]
+    pub fn check_files(&mut self) -> Result<(), FatalError> {
+        let displaced = self.log.find_displaced().map_err(FatalError::Log)?;
+        displaced.map_or(Ok(()), |file| Err(FatalError::displaced(file)))
     }
 
     /// Drops the log up to `position`.

@@ -95,6 +95,15 @@ impl PeersNote {
         }
         Ok(())
     }
+
+    /// Records that others could repair this node at `index`, in a directory that has lost the file.
+    ///
+    /// # Errors
+    /// When the file cannot be written.
+    #[doc(hidden)]
+    pub fn restore(self, index: LogIndex) -> io::Result<()> {
+        self.marker.write(&seal(Peers { index, can_repair: true, joining: self.joining }))
+    }
 }
 
 /// Whether each voter set of `membership` has a voter other than `own`. With two voters, neither

@@ -76,6 +76,8 @@ pub const SOMETIMES: &[&str] = &[
     "repair: a node started under repair",
     "repair: damage found while running",
     "repair: a node was repaired",
+    "repair: a running node missed its log",
+    "repair: a leader told a node of its loss",
     "membership: change done",
     "membership: change requested during a partition",
     "membership: several edits in one change",

@@ -87,6 +87,7 @@ fn status(status: &Status) -> wire::StatusReply {
         under_repair: status.under_repair,
         quota_bytes: status.quota_bytes.unwrap_or(0),
         full: status.full,
+        uptime_ms: u64::try_from(status.uptime.as_millis()).unwrap_or(u64::MAX),
         background_errors: status.background_errors,
         ..wire::StatusReply::default()
     }

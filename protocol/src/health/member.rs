@@ -11,6 +11,8 @@ const LAG_MAX: u64 = 10_000;
 const WAIT_MS_MAX: u64 = 5_000;
 /// The largest allowed delete takes about ten seconds to apply.
 const APPLY_WAIT_MS_MAX: u64 = 20_000;
+/// A node that is being filled acknowledges entries far more often than this, even on a slow link.
+const STALLED_MS_MAX: u64 = 10_000;
 /// A second snapshot can follow from a change of the leader, but a third is a pattern.
 const SNAPSHOT_ATTEMPTS_MAX: u32 = 2;
 
@@ -60,6 +62,16 @@ fn fault(one: &Observation, all: &[Observation], is_outage: bool) -> Option<Find
         let next = "start the other voters; if a majority has lost its data, see docs/operations/disaster-recovery.md";
         return Some(finding(Kind::UnderRepair, "it is waiting for a leader to send it the data", next));
     }
+    let check_link = format!(
+        "check its peer port with raftkv-cli doctor; if it has moved: raftkv-cli member update {} --peer HOST:PORT",
+        member.name
+    );
+    if (one.is_under_repair() || peer.needs_snapshot)
+        && let Some((cause, next)) = cause_of_stall(status, report, peer, &check_link)
+    {
+        let work = if one.is_under_repair() { "its join or repair" } else { "its snapshot transfer" };
+        return Some(finding(Kind::Stalled, format!("{work} makes no progress: {cause}"), next));
+    }
     if one.is_under_repair() {
         let message = "it is receiving the data from the other nodes; no action is needed";
         return Some((Kind::UnderRepair, message.to_owned(), None));
@@ -68,20 +80,46 @@ fn fault(one: &Observation, all: &[Observation], is_outage: bool) -> Option<Find
     if is_outage {
         return None;
     }
-    let check_link = format!(
-        "check its peer port with raftkv-cli doctor; if it has moved: raftkv-cli member update {} --peer HOST:PORT",
-        member.name
-    );
-    if status.leader == 0 {
-        return Some(finding(Kind::CutOff, "it does not hear from a leader", check_link));
-    }
-    if let Some(silent_ms) = peer.silent_ms {
-        let message = format!("the leader has not heard from it for {} s", silent_ms / 1000);
-        return Some(finding(Kind::CutOff, message, check_link));
+    if let Some((cause, next)) = broken_link(status, report, peer, &check_link) {
+        return Some(finding(Kind::CutOff, cause, next));
     }
     of_replication(status, report, peer, all).or_else(|| {
         let message = format!("it cannot forward writes to the leader: {}", report.forwarding_error.as_ref()?);
         Some(finding(Kind::CannotForward, message, "raftkv-cli doctor, to test its link to the leader"))
+    })
+}
+
+/// Describes why a node and the leader cannot exchange messages, and the next step.
+fn broken_link(status: &StatusReply, report: &Report, peer: &Peer, check_link: &str) -> Option<(String, String)> {
+    if status.leader == 0 {
+        return Some(("it does not hear from a leader".to_owned(), check_link.to_owned()));
+    }
+    let silence = format!("the leader has not heard from it for {} s", peer.silent_ms? / 1000);
+    Some(match &report.leader_link_error {
+        Some(error) => (
+            format!("{silence}, because it cannot connect to the leader: {error}"),
+            "check the leader's peer port with raftkv-cli doctor, and its address with raftkv-cli member list"
+                .to_owned(),
+        ),
+        None => (silence, check_link.to_owned()),
+    })
+}
+
+/// Describes why a node that needs the data of the other nodes does not get it, and the next step.
+fn cause_of_stall(status: &StatusReply, report: &Report, peer: &Peer, check_link: &str) -> Option<(String, String)> {
+    // The leader's view may be from before the node started.
+    if status.uptime_ms <= WAIT_MS_MAX {
+        return None;
+    }
+    let check_log = "check its log, and run raftkv-cli doctor".to_owned();
+    broken_link(status, report, peer, check_link).or_else(|| match &report.snapshot_error {
+        Some(error) if peer.needs_snapshot => Some((format!("it cannot fetch a snapshot: {error}"), check_log)),
+        _ if peer.stalled_ms > STALLED_MS_MAX => {
+            let seconds = peer.stalled_ms / 1000;
+            let next = "check its disk, and test with raftkv-cli doctor whether large packets reach it".to_owned();
+            Some((format!("it responds to the leader, but has stored no entry for {seconds} s"), next))
+        }
+        _ => None,
     })
 }
 
@@ -126,7 +164,8 @@ fn snapshot_loop(report: &Report) -> Finding {
 fn of_replication(status: &StatusReply, report: &Report, peer: &Peer, all: &[Observation]) -> Option<Finding> {
     let commit = statuses(all).map(|status| status.commit).max().unwrap_or(0);
     let message = if peer.has_lost_log {
-        let next = "check its disk, then restart it, which begins the repair";
+        let next =
+            "its repair begins by itself; if it runs an older version, stop it and run raftkv repair on its machine";
         return Some(finding(Kind::LostLog, "it has lost entries that it had acknowledged", next));
     } else if peer.needs_snapshot {
         return Some((Kind::Behind, "it is catching up from a snapshot".to_owned(), None));

@@ -58,6 +58,7 @@ pub enum Kind {
     AccessLogFails,
     BackupOld,
     LeasesHeld,
+    Stalled,
 }
 
 /// One thing that is wrong.

@@ -86,6 +86,40 @@ fn a_voter_that_cannot_acknowledge_a_write_does_not_work() {
 }
 
 #[test]
+fn a_repair_without_progress_is_a_problem_with_a_cause() {
+    type Change = fn(&mut [Observation]);
+    let stalls: [(&str, Change); 5] = [
+        ("does not hear from a leader", |all| status(all, 3).leader = 0),
+        ("has not heard from it for 4 s", |all| report(all, 1).peers[1].silent_ms = Some(4_000)),
+        ("cannot connect to the leader: no route", |all| {
+            report(all, 1).peers[1].silent_ms = Some(4_000);
+            report(all, 3).leader_link_error = Some("no route".into());
+        }),
+        ("cannot fetch a snapshot: disk full", |all| {
+            report(all, 1).peers[1].needs_snapshot = true;
+            report(all, 3).snapshot_error = Some("disk full".into());
+        }),
+        ("stored no entry for 11 s", |all| report(all, 1).peers[1].stalled_ms = 11_000),
+    ];
+    for (cause, change) in stalls {
+        let problem_after = |uptime_ms| {
+            let mut verdict = after(3, |all| {
+                status(all, 3).under_repair = true;
+                status(all, 3).uptime_ms = uptime_ms;
+                change(all);
+            });
+            verdict.problems.remove(0)
+        };
+        assert_eq!(problem_after(1_000).kind, Kind::UnderRepair, "it has only just started");
+        let problem = problem_after(60_000);
+        assert!(
+            problem.kind == Kind::Stalled && problem.message.contains(cause) && problem.next.is_some(),
+            "{problem:?}"
+        );
+    }
+}
+
+#[test]
 fn a_cluster_that_cannot_commit_has_failed_and_says_why() {
     let forget_leader = |all: &mut [Observation]| all.iter_mut().for_each(|it| it.status.as_mut().unwrap().leader = 0);
     for (verdict, wanted) in [

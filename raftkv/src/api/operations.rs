@@ -40,7 +40,7 @@ impl Operations {
 
     pub(crate) async fn answer(self: Arc<Self>, client: Identity, request: Kind) -> Result<Bytes, Refused> {
         let host = self.service.host();
-        if !matches!(request, Kind::Report(_) | Kind::Share(_) | Kind::Enrol(_)) {
+        if !matches!(request, Kind::Report(_) | Kind::Share(_) | Kind::Enrol(_) | Kind::LostLog(_)) {
             let allowed = check_root(&self.service, &client);
             pending_record(&self.service, &client, "maintain", None).iter().for_each(|it| it.finish_with(&allowed));
             allowed?;
@@ -52,6 +52,10 @@ impl Operations {
             }
             Kind::Share(observations) => {
                 self.maintenance.accept_observations(&client, &observations.all)?;
+                Vec::new()
+            }
+            Kind::LostLog(timestamp) => {
+                self.maintenance.accept_lost_log(&client, timestamp)?;
                 Vec::new()
             }
             Kind::Diagnose(_) => self.diagnose().await.encode_to_vec(),

@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use transport::proto::client::{Member, StatusReply, StatusRequest};
 use transport::proto::operations::{self as wire, Empty, Report, request::Kind};
-use transport::{Identity, Request, Response};
+use transport::{Identity, PeerLinks, Request, Response};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The members of a cluster often start together, and would report each other as unreachable.
@@ -41,10 +41,11 @@ impl Monitor {
     }
 
     /// Runs until the future is dropped.
-    pub(super) async fn run(self: Arc<Self>) {
+    pub(super) async fn run(self: Arc<Self>, links: Arc<PeerLinks>) {
         let mut has_failed_to_forward = false;
         sleep(FIRST_DELAY).await;
         loop {
+            *self.host().health.leader_link_error.lock() = self.caller.leader().and_then(|id| links.dial_error(id));
             let is_informed = |(leader, at): (NodeId, Instant)| {
                 self.caller.leader() == Some(leader) && at.elapsed() < SHARED_VALID_FOR
             };

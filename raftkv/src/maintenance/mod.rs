@@ -15,6 +15,7 @@ mod control;
 mod health;
 mod held_leases;
 pub(crate) mod invitations;
+mod lost_logs;
 mod peers;
 mod records;
 
@@ -25,6 +26,7 @@ use crate::config::Settings;
 use crate::metrics::Metrics;
 use crate::node::blocking::blocking;
 use crate::node::disk::data_directory::Recovered;
+use crate::node::host::LostLog;
 use crate::node::peers::removal::record_refusals;
 use crate::service::caller::Caller;
 use crate::service::{ServerHost, readable};
@@ -37,6 +39,7 @@ use peers::Peers;
 use prost::Message;
 use protocol::health::Observation;
 use raft::{LogRange, NodeId};
+use replica::data_loss::RepairMarker;
 use replica::marker::Marker;
 use replica::moves::MovesNote;
 use replica::requests::{ReadLevel, Refused, error};
@@ -46,6 +49,7 @@ use storage::wal::LogReader;
 use storage::wal::LogStore;
 use storage::wal::disk::Disk;
 use tokio::sync::Notify;
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use transport::proto::admin::{self as wire, request::Kind};
 use transport::proto::client::ErrorCode;
@@ -134,10 +138,11 @@ impl Maintenance {
     }
 
     /// Starts the background tasks. Dropping the returned set aborts them.
-    pub(crate) fn start_tasks(&self, links: Arc<PeerLinks>) -> JoinSet<()> {
+    pub(crate) fn start_tasks(&self, links: Arc<PeerLinks>, notices: mpsc::Receiver<LostLog>) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
         tasks.spawn(certificates::keep_renewed(self.renewer.clone()));
-        tasks.spawn(self.monitor.clone().run());
+        tasks.spawn(self.monitor.clone().run(links.clone()));
+        tasks.spawn(lost_logs::send_notices(self.peers.clone(), notices));
         tasks.spawn(self.service().host().access_log.clone().keep_written());
         tasks.spawn(audit::lead(self.auditor.clone()));
         tasks.spawn(self.auditor.audit.votes.keep_saved());
@@ -164,6 +169,16 @@ impl Maintenance {
     /// Accepts the leader's observations of the members.
     pub(crate) fn accept_observations(&self, sender: &Identity, all: &[Observation]) -> Result<(), Refused> {
         self.monitor.accept(sender, all)
+    }
+
+    /// Accepts a leader's notice that this node has lost its log.
+    pub(crate) fn accept_lost_log(&self, sender: &Identity, timestamp: u64) -> Result<(), Refused> {
+        // The membership on a reverted disk may not include the leader yet.
+        if !sender.node_id().is_some_and(|id| self.peers.members.view().peers.admits(id)) {
+            self.peers.member(sender)?;
+        }
+        lost_logs::accept_notice(self.service().host(), RepairMarker::new(self.disk.clone()), timestamp);
+        Ok(())
     }
 
     async fn route(self: Arc<Self>, client: Identity, request: wire::Request) -> Result<Bytes, Refused> {

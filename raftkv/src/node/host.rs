@@ -26,11 +26,17 @@ use replica::marker::InstallIntent;
 use replica::members::{Members, Standing};
 use replica::shared_state::SharedState;
 use std::sync::Arc;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use transport::PeerTransport;
 
 /// The maximum number of reads in one job, so that a large batch is spread over the read threads.
 const READS_PER_JOB: usize = 64;
+
+/// A notice for a peer that has lost entries that it had acknowledged.
+pub(crate) struct LostLog {
+    pub(crate) peer: NodeId,
+    pub(crate) timestamp: u64,
+}
 
 /// Carries out the driver's actions by passing them to the node's threads, peer links and files.
 pub(crate) struct ThreadHost {
@@ -76,6 +82,8 @@ pub(crate) struct ThreadHost {
     pub(crate) proposals: Proposals,
     /// Holds the key that signs votes.
     pub(crate) audit: Arc<Audit>,
+    /// The queue of the task that sends these notices.
+    pub(crate) lost_logs: mpsc::Sender<LostLog>,
 }
 
 /// Sends a job to a thread. Sending fails only if the thread has exited, in which case it has
@@ -102,6 +110,11 @@ impl Host for ThreadHost {
             self.metrics.send_failures.get_or_create(&crate::metrics::peer_label(to)).inc();
             self.inbox.push(Input::Unreachable { peer: to });
         }
+    }
+
+    fn report_lost_log(&mut self, peer: NodeId, timestamp: u64) {
+        // If the queue is full, the driver reports the loss again after the next heartbeat.
+        let _ = self.lost_logs.try_send(LostLog { peer, timestamp });
     }
 
     fn sign_vote(&mut self, vote: Vote) -> Option<SignedVote> {

@@ -52,7 +52,6 @@ use replica::failure::FatalError;
 use replica::incarnation::Bootstrap;
 use replica::shutdown::shut_down;
 use std::sync::Arc;
-use std::time::Duration;
 use stopping::Stopping;
 use storage::identity::DataDirectory;
 use storage::wal::LogStore;
@@ -65,7 +64,7 @@ use transport::{Credentials, PeerLinks};
 /// A running node. [`Server::stop`] shuts it down gracefully. If it is dropped instead, its threads
 /// exit on their own.
 pub struct Server {
-    election_timeout: Duration,
+    config: Config,
     inbox: Inbox,
     role: watch::Receiver<Option<Changed>>,
     failures: mpsc::UnboundedReceiver<FatalError>,
@@ -136,7 +135,9 @@ impl Server {
         let listeners =
             network::listen(&settings, recovered.log.reader(), &handles, &links, maintenance.clone()).await?;
 
-        let (driver_host, jobs) = threads::driver_host(&config, &recovered, &handles, &links, observer, role_sender);
+        let (lost_logs, notices) = mpsc::channel(raft::MEMBERS_MAX);
+        let (driver_host, jobs) =
+            threads::driver_host(&config, &recovered, &handles, &links, observer, role_sender, lost_logs);
         let (driver, threads) =
             threads::start(&settings, recovered, &handles, driver_host, jobs).map_err(StartError::Thread)?;
         driver_thread.run(driver, handles.clock);
@@ -148,12 +149,11 @@ impl Server {
             "serving"
         );
         Ok(Server {
-            election_timeout: config.raft().election_timeout,
             inbox: host.inbox.clone(),
             role,
             failures,
             threads,
-            tasks: maintenance.start_tasks(links.clone()),
+            tasks: maintenance.start_tasks(links.clone(), notices),
             links,
             driver_thread,
             listeners,
@@ -161,6 +161,7 @@ impl Server {
             disk,
             credentials,
             directory,
+            config,
         })
     }
 
@@ -182,8 +183,13 @@ impl Server {
         let Some(loss) = Loss::behind_failure(failure).filter(|_| self.host.members.have_other_voters()) else {
             return false;
         };
-        let noted = DamageNote::new(self.disk.clone()).write(loss);
+        let noted = if failure.is_displaced() {
+            record_displacement(&self.config, self.host.shared.published().applied.index, loss)
+        } else {
+            DamageNote::new(self.disk.clone()).write(loss)
+        };
         match noted {
+            Ok(()) if failure.is_displaced() => {}
             Ok(()) => tracing::error!(
                 "this node's files are damaged; start the node again: the next start sets aside the damaged files, and the other nodes then repair this node"
             ),

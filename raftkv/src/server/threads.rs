@@ -5,7 +5,7 @@ use super::network::snapshot_client;
 use crate::config::{Config, Settings};
 use crate::metrics::Proposals;
 use crate::node::disk::data_directory::Recovered;
-use crate::node::host::ThreadHost;
+use crate::node::host::{LostLog, ThreadHost};
 use crate::node::observer::Observer;
 use crate::node::peers::linked_members::LinkedMembers;
 use crate::node::peers::snapshots::SnapshotFetcher;
@@ -25,7 +25,7 @@ use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use storage::wal::LogStore;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use transport::PeerLinks;
 
 /// The running threads of a node, except for the driver's thread and the read threads.
@@ -50,6 +50,7 @@ pub(super) fn driver_host(
     links: &Arc<PeerLinks>,
     observer: Box<dyn Observer>,
     role: watch::Sender<Option<Changed>>,
+    lost_logs: mpsc::Sender<LostLog>,
 ) -> (ThreadHost, Jobs) {
     let server = handles.host();
     let ((log, log_jobs), (state, state_jobs), (loads, load_jobs)) = (unbounded(), unbounded(), unbounded());
@@ -83,6 +84,7 @@ pub(super) fn driver_host(
         linked: Arc::new(Mutex::new(LinkedMembers::new(server.members.view().peers.clone()))),
         members: server.members.clone(),
         audit: recovered.audit.clone(),
+        lost_logs,
     };
     (host, Jobs { log: log_jobs, state: state_jobs, loads: load_jobs })
 }
@@ -95,7 +97,7 @@ pub(super) fn start(
     host: ThreadHost,
     jobs: Jobs,
 ) -> io::Result<(Driver<ThreadHost>, Threads)> {
-    let (Recovered { log, state, shared, restored, peers, .. }, server, clock) =
+    let (Recovered { log, state, opened_state, shared, restored, peers, .. }, server, clock) =
         (recovered, handles.host(), handles.clock);
     let on_disk = RestoredDisk { applied: restored.applied, log_bytes: log.bytes(), facts: state.facts() };
     let node = Node::new(config.raft(), restored, clock.now(), rand::random());
@@ -122,7 +124,7 @@ pub(super) fn start(
     };
     threads.push(failures.spawn("apply", move || apply.run(&jobs.state))?);
     let (inbox, reporter, metrics) = reporting();
-    threads.push(failures.spawn("log", move || log::run(log, &jobs.log, &inbox, &reporter, &metrics))?);
+    threads.push(failures.spawn("log", move || log::run(log, &opened_state, &jobs.log, &inbox, &reporter, &metrics))?);
     let (space, stop) = unbounded();
     let (turn, quota_bytes) = (space::reclaim_delay(config.node.id), config.cluster.space_limits().quota_bytes);
     let ((inbox, reporter, metrics), state, stopped) = (reporting(), shared.clone(), stop.clone());

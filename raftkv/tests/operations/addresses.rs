@@ -1,7 +1,7 @@
 //! Tests `member update` and `readdress`.
 
-use crate::common::Cluster;
 use crate::common::shell::{address_options, node_options};
+use crate::common::{Cluster, TestNode};
 use raftkv::ports::free_runs_of_three;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -59,4 +59,38 @@ async fn a_member_does_not_count_until_it_answers_at_its_new_address() {
     cluster.says(&update(&second.name, 3), 8, "writes would stop");
     cluster.until("raftkv-cli status 2>&1 | grep '2 of 3 voters work: writes stop if one more fails'").await;
     cluster.sh("raftkv-cli put color green");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nodes_join_and_are_repaired_while_a_moved_member_leads() {
+    let mut cluster = Cluster::start(3).await;
+    // As in the manual, the member's own list of members keeps the old address.
+    cluster.nodes[0].stop();
+    let port = free_runs_of_three(1).unwrap()[0];
+    let (client, peer) = (format!("127.0.0.1:{port}"), format!("127.0.0.1:{}", port + 1));
+    cluster.nodes[0].set("node", "listen_client", &client);
+    cluster.nodes[0].set("node", "listen_api", &client);
+    cluster.nodes[0].set("node", "listen_peer", &peer);
+    cluster.nodes[0].start();
+    cluster.sh(&format!("raftkv-cli member update n1 --client {client} --peer {peer}"));
+    cluster.until("raftkv-cli leader transfer n1").await;
+    cluster.grow("n4").await;
+
+    // This node starts again from the initial members in its configuration.
+    cluster.nodes[1].kill();
+    std::fs::remove_dir_all(cluster.nodes[1].data()).unwrap();
+    cluster.nodes[1].start();
+    cluster.nodes[1].logs("this node is repaired").await;
+    cluster.until_voter("n2").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_join_that_makes_no_progress_is_reported_with_its_cause() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.sh("cd out; $(raftkv-cli member add n2 --token) --no-start");
+    let mut node = TestNode::at("n2", cluster.out().join("n2"));
+    node.set("node", "listen_peer", format!("127.0.0.1:{}", free_runs_of_three(1).unwrap()[0]));
+    node.start();
+    cluster.nodes.push(node);
+    cluster.until("raftkv-cli status 2>&1 | grep 'n2: its join or repair makes no progress: it does not hear'").await;
 }

@@ -29,6 +29,7 @@ mod freshness;
 mod input;
 mod jobs;
 mod log_retention;
+mod lost_logs;
 mod membership;
 mod quota;
 mod time;
@@ -125,6 +126,10 @@ pub trait Host {
     fn send_signed(&mut self, to: NodeId, message: Message, _signed_vote: Bytes) {
         self.send(to, message);
     }
+    /// Tells a peer that it has lost entries that it had acknowledged. The peer passes the
+    /// timestamp to `Driver::on_lost_log`. The host may drop the notice, because it is repeated.
+    #[doc(hidden)]
+    fn report_lost_log(&mut self, _peer: NodeId, _timestamp: u64) {}
 }
 
 /// Settings of the driver.
@@ -201,6 +206,8 @@ pub struct Driver<H> {
     cost_limits: CostLimits,
     /// Set until the membership in effect is known to be committed.
     membership_open: bool,
+    /// When this node last accepted a notice that it has lost entries.
+    loss_noticed_at: Option<Instant>,
 }
 
 /// The driver's part of a node's status.
@@ -287,6 +294,7 @@ impl<H: Host> Driver<H> {
             admission: Admission::new(now),
             cost_limits: CostLimits::new(),
             membership_open: false,
+            loss_noticed_at: None,
         };
         driver.publish_membership(true);
         driver
@@ -442,8 +450,15 @@ impl<H: Host> Driver<H> {
             // A peer that lost its log or vote may have followed another leader before.
             is_reply = repair.is_none_or(|report| report.done);
         }
+        let is_refusal = matches!(
+            message.body,
+            raft::Body::AppendReply { outcome: raft::AppendOutcome::Mismatch { .. }, repair: None, .. }
+        );
         self.record_vote_request(from, &message);
         self.step(now, Event::Receive { from, message });
+        if is_refusal {
+            self.report_if_lost(from, timestamps.sent);
+        }
         if let Some(at) = sent_after.filter(|_| is_reply) {
             self.timestamp_echoes.record_response(from, term, at);
         }
@@ -549,7 +564,7 @@ impl<H: Host> Driver<H> {
             if let DropReason::LostLog { peer } = reason {
                 tracing::warn!(
                     %peer,
-                    "a node rejects entries that it had acknowledged: that node has lost its log without noticing, so its acknowledgements no longer count; check the disk of that node, then restart that node to begin the repair"
+                    "a node rejects entries that it had acknowledged: that node has lost its log without noticing, so its acknowledgements no longer count; that node is told to begin a repair"
                 );
             }
             tracing::debug!(?reason, "a peer's message was dropped");

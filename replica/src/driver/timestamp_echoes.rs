@@ -55,12 +55,17 @@ impl TimestampEchoes {
     /// A message arrived with these timestamps. Returns a moment after which it was sent, if known.
     pub(super) fn on_timestamps(&mut self, now: Instant, from: NodeId, timestamps: Timestamps) -> Option<Instant> {
         self.peers.entry(from).or_default().heard = timestamps.sent;
-        if timestamps.heard == 0 {
+        self.instant_of(now, timestamps.heard)
+    }
+
+    /// Returns when this run of the process created a timestamp, or `None` if it did not create it.
+    pub(super) fn instant_of(&self, now: Instant, timestamp: u64) -> Option<Instant> {
+        if timestamp == 0 {
             return None;
         }
         // A timestamp of an earlier run is a random number, so it is very unlikely to fall within
         // the last hour.
-        let at = Instant::from_nanos(timestamps.heard.wrapping_sub(self.first));
+        let at = Instant::from_nanos(timestamp.wrapping_sub(self.first));
         (at <= now && now.since(at) <= AGE_MAX).then_some(at)
     }
 

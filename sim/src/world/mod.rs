@@ -123,6 +123,10 @@ pub(crate) enum AtNode {
         message: WireMessage,
         late: bool,
     },
+    /// A leader's notice arrives that the node has lost its log.
+    LostLog {
+        timestamp: u64,
+    },
     /// A client's request arrives.
     ClientRequest {
         operation: OperationId,
@@ -210,6 +214,13 @@ pub(crate) enum FaultEnd {
     Full(usize),
     /// The process is killed, so that its next start checks the disk.
     Restart(usize),
+    /// The disks are replaced by a copy that was made in this generation of the process.
+    Revert {
+        node: usize,
+        generation: u64,
+        copy: Box<node::disks::Disks>,
+    },
+    RemoveRevertedLog(usize),
 }
 
 /// A message in transit.

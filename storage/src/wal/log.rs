@@ -8,6 +8,7 @@ use super::error::{LogError, OpenError};
 use super::factory::Factory;
 use super::format::{FIRST_RECORD, Head, SegmentEnd};
 use super::high_water::{HighWater, Mark};
+use super::presence::{Presence, Sample};
 use super::reader::{Poison, Shared};
 use super::recover::scan;
 use super::segment::Segment;
@@ -34,6 +35,7 @@ pub struct SegmentedLog {
     encoder: Encoder,
     high_water: HighWater,
     maintenance: Maintenance,
+    presence: Presence,
     bytes: Arc<AtomicU64>,
 }
 
@@ -73,7 +75,7 @@ impl SegmentedLog {
         let bytes = Arc::new(AtomicU64::new(held + found.spares.len() as u64 * length));
         let next_spare = found.spares.iter().map(|(number, _)| number + 1).max().unwrap_or(1);
         let spares = found.spares.into_iter().map(|(_, name)| name).collect();
-        let factory = Factory::new(disk, config, spares, next_spare, Arc::clone(&bytes));
+        let factory = Factory::new(Arc::clone(&disk), config, spares, next_spare, Arc::clone(&bytes));
         let offset = found.active.as_ref().map_or(FIRST_RECORD, |active| active.end());
         let next = found.segments.last().map_or(1, |segment| segment.header.sequence + 1);
         let poison = Arc::new(Poison::default());
@@ -90,6 +92,7 @@ impl SegmentedLog {
             encoder: Encoder::default(),
             high_water,
             maintenance,
+            presence: Presence::new(disk),
             bytes,
         };
         Ok((log, recovered))
@@ -122,9 +125,12 @@ impl SegmentedLog {
         let room = segment.header.length - placement.offset;
         assert!(bytes <= room, "a write of {bytes} bytes where there is room for {room}");
         let encoded = self.encoder.encode(&parts, placement);
-        let written = segment.file.write_at(&mut encoded.slices(), placement.offset);
+        let mut slices = encoded.slices();
+        let sample = Sample::of(&segment, placement.offset, &slices);
+        let written = segment.file.write_at(&mut slices, placement.offset);
         written.map_err(|source| LogError::io("write to", &segment.path, source))?;
         segment.file.sync().map_err(|source| LogError::io("flush", &segment.path, source))?;
+        self.presence.record(sample);
         self.index(&parts, &segment);
         self.offset += bytes;
         self.write_sequence += 1;
@@ -249,6 +255,10 @@ impl LogStore for SegmentedLog {
 
     fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
+    }
+
+    fn find_displaced(&mut self) -> Result<Option<PathBuf>, LogError> {
+        self.presence.find_displaced(&self.segments)
     }
 }
 

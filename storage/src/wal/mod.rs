@@ -85,6 +85,7 @@ mod format;
 mod high_water;
 mod inspect;
 mod log;
+mod presence;
 mod reader;
 mod recover;
 mod scan;
@@ -144,6 +145,16 @@ pub trait LogStore: Send {
 
     /// Bytes on disk, including spare segments.
     fn bytes(&self) -> u64;
+
+    /// Returns a file of the log that was deleted, replaced or moved while the log was open.
+    ///
+    /// # Errors
+    ///
+    /// If a file cannot be read.
+    #[doc(hidden)]
+    fn find_displaced(&mut self) -> Result<Option<PathBuf>, LogError> {
+        Ok(None)
+    }
 }
 
 /// A hard state, entries, or both.

@@ -3,4 +3,5 @@
 mod crash;
 mod damage;
 mod log;
+mod presence;
 mod support;

@@ -17,6 +17,7 @@ use rustix::process::{Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_par
 use sd_notify::NotifyState;
 use std::io::Write;
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::pin::{Pin, pin};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
@@ -29,6 +30,8 @@ const CLOCK_INTERVAL: Duration = Duration::from_millis(500);
 /// How much longer systemd is asked to wait each time. Well above the interval, because a booting
 /// machine is busy.
 const CLOCK_EXTENSION: Duration = Duration::from_secs(60);
+/// The time that a command which deletes or replaces the data directory gets to finish its work.
+const SETTLING_TIME: Duration = Duration::from_secs(1);
 /// mimalloc returns free memory only while it is in use, so an idle node has to ask.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(2);
 /// A node with this little memory returns freed memory at once, although that costs CPU time.
@@ -94,11 +97,12 @@ pub(super) fn run_node_until(
     }
     abort_on_panic();
     raise_open_files_limit();
-    runtime()?.block_on(serve(settings, bootstrap, pin!(end)))
+    runtime()?.block_on(serve(settings, &node.path(), bootstrap, pin!(end)))
 }
 
 async fn serve(
     settings: Settings,
+    file: &Path,
     bootstrap: Bootstrap,
     mut end: Pin<&mut dyn Future<Output = ()>>,
 ) -> Result<(), Failure> {
@@ -106,6 +110,7 @@ async fn serve(
     let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
     let mut hang_ups = HangUps::listen().context("cannot listen for SIGHUP")?;
     let mut has_warned = false;
+    let has_file = file.exists();
     let mut server = loop {
         let cause = match Server::start_with_settings(settings.clone(), Box::new(NoObserver), bootstrap).await {
             Err(StartError::Credentials(cause @ CredentialsError::NotYetValid { .. })) => cause,
@@ -140,11 +145,23 @@ async fn serve(
         // go on voting and look healthy.
         return Err(restart().into());
     }
+    if let Some(failure) = failure.as_ref().filter(|failure| failure.is_displaced()) {
+        // An old copy must be marked at once, but a missing directory may be about to be replaced.
+        let is_repairable = !settings.config.node.data_dir.exists() || server.remember(failure);
+        if is_repairable {
+            tokio::time::sleep(SETTLING_TIME).await;
+        }
+        // Without its configuration, `raftkv run` would create a new cluster.
+        if is_repairable && file.exists() == has_file && server.remember(failure) {
+            tracing::warn!("this node is restarting to be repaired");
+            return Err(restart().into());
+        }
+    }
     notify(&[NotifyState::Stopping]);
     match failure {
         // The next start repairs this by itself. An ordinary failure makes systemd start the node
         // again.
-        Some(failure) if server.remember(&failure) => Err(Failure::new(OTHER, failure)),
+        Some(failure) if !failure.is_displaced() && server.remember(&failure) => Err(Failure::new(OTHER, failure)),
         // The reason is in the log already.
         Some(FatalError::Removed { .. }) => Ok(server.stop().await?),
         Some(failure) => Err(failure.into()),

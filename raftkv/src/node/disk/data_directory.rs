@@ -3,6 +3,7 @@
 use crate::config::Config;
 use crate::node::audit::Audit;
 use crate::node::disk::descriptors::Descriptors;
+use crate::node::disk::own_files::OpenedState;
 use crate::node::disk::quarantine::set_aside;
 use crate::node::disk::state::NodeState;
 use crate::node::peers::introductions::Directories;
@@ -38,6 +39,8 @@ pub(crate) struct Recovered {
     pub(crate) shared: Arc<SharedState>,
     /// Where snapshots are received.
     pub(crate) store: Arc<Mutex<StateStore>>,
+    /// Notices if the state's files are deleted or replaced.
+    pub(crate) opened_state: OpenedState,
     /// The core's initial state.
     pub(crate) restored: Restored,
     /// Whether the state may lack entries that this node had applied before.
@@ -85,6 +88,7 @@ pub(crate) fn open_data_directory(config: &Config, bootstrap: incarnation::Boots
     let confirmations = incarnations.confirmations(provisioned.node, &restored);
     let directories = Directories::new(incarnations, confirmations, repair.clone());
     let store = Arc::new(Mutex::new(store));
+    let opened_state = OpenedState::open(node_storage.state_path(), store.clone()).map_err(unusable)?;
     let shared = Arc::new(SharedState::of(&machine));
     let state = NodeState::new(machine, store.clone(), shared.clone(), intent.clone());
     let outgoing = path.join("snapshots");
@@ -95,6 +99,7 @@ pub(crate) fn open_data_directory(config: &Config, bootstrap: incarnation::Boots
         state,
         shared,
         store,
+        opened_state,
         restored,
         has_gone_back,
         directories,

@@ -4,20 +4,25 @@
 //! driver. Jobs that arrive during the fdatasync form the next write. If a write fails, nothing
 //! more is acknowledged and the node stops, because a retried fsync can report success for lost
 //! data.
+//!
+//! Writes to a deleted file succeed too. The thread therefore checks twice a second that the node's
+//! files are still in its data directory.
 
 use crate::metrics::Metrics;
+use crate::node::disk::own_files::OpenedState;
 use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
-use flume::Receiver;
+use flume::{Receiver, RecvTimeoutError};
 use raft::{InstallSnapshot, LogPosition};
-use replica::driver::PersistJob;
+use replica::driver::{Input, PersistJob};
 use replica::failure::FatalError;
 use replica::log_worker::LogWorker;
-use std::time::Instant;
-use storage::wal::LogStore;
+use std::time::{Duration, Instant};
+use storage::wal::{LogError, LogStore};
 
 /// A write stops gathering further jobs once its entries reach this size.
 const GATHER_BYTES_MAX: usize = 4 << 20;
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Work for the log thread, in order.
 pub(crate) enum LogJob {
@@ -37,21 +42,55 @@ pub(crate) enum LogJob {
 /// Runs the log thread until the job channel is closed.
 pub(crate) fn run<L: LogStore>(
     log: L,
+    state: &OpenedState,
     jobs: &Receiver<LogJob>,
     driver: &Inbox,
     failures: &FailureReporter,
     metrics: &Metrics,
 ) {
-    let mut log = LogWorker::new(log);
-    let mut gathered = Vec::new();
-    let mut next = None;
-    while let Some(job) = next.take().or_else(|| jobs.recv().ok()) {
-        let done = metrics.vitals.log.during(|| match job {
+    let mut thread = LogThread { log: LogWorker::new(log), gathered: Vec::new(), next: None, jobs, metrics };
+    let mut check_at = Instant::now() + CHECK_INTERVAL;
+    loop {
+        let done = match thread.next.take().map_or_else(|| jobs.recv_deadline(check_at), Ok) {
+            Ok(job) => Some(metrics.vitals.log.during(|| thread.execute(job))),
+            Err(RecvTimeoutError::Timeout) => None,
+            Err(RecvTimeoutError::Disconnected) => return,
+        };
+        // A deleted directory is the cause of any other error, so it is reported instead.
+        if matches!(done, Some(Err(_))) || Instant::now() >= check_at {
+            if let Err(failure) = state.check().and_then(|()| thread.log.check_files())
+                && (failure.is_displaced() || !matches!(done, Some(Err(_))))
+            {
+                return failures.report(failure);
+            }
+            check_at = Instant::now() + CHECK_INTERVAL;
+        }
+        match done {
+            Some(Ok(input)) => driver.push(input),
+            Some(Err(error)) => return failures.report(FatalError::Log(error)),
+            None => {}
+        }
+    }
+}
+
+struct LogThread<'a, L> {
+    log: LogWorker<L>,
+    gathered: Vec<PersistJob>,
+    /// The job that ended the last batch.
+    next: Option<LogJob>,
+    jobs: &'a Receiver<LogJob>,
+    metrics: &'a Metrics,
+}
+
+impl<L: LogStore> LogThread<'_, L> {
+    fn execute(&mut self, job: LogJob) -> Result<Input, LogError> {
+        let LogThread { log, gathered, next, jobs, metrics } = self;
+        match job {
             LogJob::Persist(job) => {
-                next = gather(job, jobs, &mut gathered);
+                *next = gather(job, jobs, gathered);
                 let entries: usize = gathered.iter().map(|job| job.entries.len()).sum();
                 let began = Instant::now();
-                log.write(&mut gathered).inspect(|_| {
+                log.write(gathered).inspect(|_| {
                     metrics.log_write_seconds.observe_since(began);
                     metrics.log_write_entries.observe_count(entries);
                     metrics.log_waiting.dec_by(entries as i64);
@@ -59,13 +98,6 @@ pub(crate) fn run<L: LogStore>(
             }
             LogJob::Compact(position) => log.compact(position),
             LogJob::Install { install, finished } => log.start_after(install).inspect(|_| finished()),
-        });
-        match done {
-            Ok(input) => driver.push(input),
-            Err(error) => {
-                failures.report(FatalError::Log(error));
-                return;
-            }
         }
     }
 }

@@ -20,6 +20,8 @@ pub(crate) struct Health {
     pub(crate) history: Mutex<History>,
     /// Why this node cannot send requests to the leader.
     pub(crate) forwarding_error: Mutex<Option<String>>,
+    /// Why this node cannot connect to the peer port of the leader.
+    pub(crate) leader_link_error: Mutex<Option<String>>,
     metrics: Arc<Metrics>,
     commits: Mutex<Commits>,
     /// When the latest backup was stored, in seconds since 1970.
@@ -35,6 +37,7 @@ impl Health {
         Health {
             history: Mutex::default(),
             forwarding_error: Mutex::default(),
+            leader_link_error: Mutex::default(),
             metrics,
             commits: Mutex::default(),
             last_backup: Mutex::new(last_backup),
@@ -54,7 +57,8 @@ impl Health {
     pub(crate) fn obstacle(&self, node: u64) -> Option<String> {
         let assessment = self.assessment()?;
         let problem = assessment.verdict.problems.iter().find(|problem| {
-            let is_direct = matches!(problem.kind, Kind::Unreachable | Kind::UnderRepair | Kind::NotAMember);
+            let is_direct =
+                matches!(problem.kind, Kind::Unreachable | Kind::UnderRepair | Kind::Stalled | Kind::NotAMember);
             let is_own = problem.node == Some(node) && problem.level == Level::Degraded && !is_direct;
             is_own || matches!(problem.kind, Kind::NoWorkingMajority | Kind::Diverged)
         })?;

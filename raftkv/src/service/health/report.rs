@@ -2,10 +2,10 @@
 
 use crate::clock::wall_clock_ms;
 use crate::service::ServerHost;
-use raft::{LogIndex, PeerProgress, Replication, Term};
+use raft::{LogIndex, NodeId, PeerProgress, Replication, Term};
 use replica::driver::DriverStatus;
 use replica::requests::restriction;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 use transport::proto::operations::{Peer, Report};
 
@@ -20,6 +20,8 @@ const RECORDS_MAX: usize = 256;
 pub(super) struct Commits {
     term: Term,
     records: VecDeque<(Instant, LogIndex)>,
+    /// The index that each peer has acknowledged, and when it was first seen.
+    matched: BTreeMap<NodeId, (LogIndex, Instant)>,
 }
 
 impl Commits {
@@ -27,6 +29,13 @@ impl Commits {
         // A new leader first has to find out where its peers are.
         if std::mem::replace(&mut self.term, driver.term) != driver.term {
             self.records.clear();
+        }
+        let before = std::mem::take(&mut self.matched);
+        for peer in &driver.peers {
+            // A peer that needs a snapshot acknowledges nothing until it has installed it.
+            let is_waiting = peer.replication != Replication::Snapshot;
+            let unchanged = before.get(&peer.id).filter(|(matched, _)| is_waiting && *matched == peer.matched);
+            self.matched.insert(peer.id, unchanged.copied().unwrap_or((peer.matched, Instant::now())));
         }
         let is_due = |(at, commit): &(Instant, LogIndex)| *commit < driver.commit && at.elapsed() >= RECORD_INTERVAL;
         if self.records.back().is_none_or(is_due) {
@@ -40,6 +49,11 @@ impl Commits {
     /// Returns how long at least the entry after `index` has been committed.
     fn lag_ms(&self, index: LogIndex) -> u64 {
         self.records.iter().find(|(_, commit)| *commit > index).map_or(0, |(at, _)| milliseconds(at.elapsed()))
+    }
+
+    /// Returns how long a peer has lacked committed entries without making progress.
+    fn stalled_ms(&self, peer: NodeId) -> u64 {
+        self.matched.get(&peer).map_or(0, |(index, since)| self.lag_ms(*index).min(milliseconds(since.elapsed())))
     }
 }
 
@@ -58,6 +72,7 @@ impl ServerHost {
             silent_ms: (peer.silent_for > silence_max).then(|| milliseconds(peer.silent_for)),
             needs_snapshot: peer.replication == Replication::Snapshot,
             has_lost_log: peer.lost,
+            stalled_ms: commits.stalled_ms(peer.id),
         };
         let (disk, (snapshot_attempts, snapshot_error)) = (vitals.disk.lock().clone(), vitals.snapshots());
         let (write_buckets, read_buckets) = self.request_times.buckets();
@@ -71,6 +86,7 @@ impl ServerHost {
             snapshot_attempts,
             snapshot_error,
             forwarding_error: health.forwarding_error.lock().clone(),
+            leader_link_error: health.leader_link_error.lock().clone(),
             restriction: restriction(&self.shared.reader().restrictions()).map(|refused| refused.message),
             holds_leases: self.shared.reader().restrictions().holds_leases(),
             access_log_error: self.access_log.error(),

@@ -42,7 +42,7 @@ impl World {
     }
 
     /// Whether this node's disk may lose data.
-    fn may_lose(&self, node: usize) -> bool {
+    pub(super) fn may_lose(&self, node: usize) -> bool {
         let id = self.nodes[node].id;
         !self.nodes[node].damage.lost
             && self.nodes[node].presence == Presence::Active
@@ -53,6 +53,13 @@ impl World {
     pub(crate) fn lose_disk(&mut self, node: usize) {
         if !self.may_lose(node) {
             return;
+        }
+        if self.nodes[node].process.is_some() && !self.nodes[node].damage.lost_power {
+            match self.random.below(8) {
+                0 => return self.delete_open_log(node),
+                1..=3 => return self.copy_disks(node),
+                _ => {}
+            }
         }
         let leads = self.nodes[node].leads();
         if self.is_changing_members() {
@@ -151,6 +158,7 @@ impl World {
     /// Makes the disk work again. Lost data stays lost.
     pub(crate) fn restore_disk(&mut self, node: usize) {
         self.free_disk_space(node);
+        self.remove_reverted_log(node);
         if self.nodes[node].damage.hidden {
             self.kill_if_up(node, false);
         }
@@ -171,7 +179,9 @@ impl World {
         state.damage.forgotten = false;
         state.damage.lost_power = false;
         state.damage.reinstalled &= !found.under_repair;
-        state.damage.lost = found.under_repair || state.damage.reinstalled;
+        state.damage.is_deleted = false;
+        state.damage.reverted_in = state.damage.reverted_in.filter(|_| !found.under_repair);
+        state.damage.lost = found.under_repair || state.damage.reinstalled || state.damage.reverted_in.is_some();
         if found.lost.is_some() {
             self.counters.count("repair: a damaged log was moved aside");
         }

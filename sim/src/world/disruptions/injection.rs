@@ -172,6 +172,8 @@ impl World {
             FaultEnd::Slow(node) => self.nodes[node].slowness = 1,
             FaultEnd::Full(node) => self.free_disk_space(node),
             FaultEnd::Restart(node) => self.kill_if_up(node, false),
+            FaultEnd::Revert { node, generation, copy } => self.revert(node, generation, *copy),
+            FaultEnd::RemoveRevertedLog(node) => self.remove_reverted_log(node),
         }
     }
 

@@ -3,4 +3,5 @@
 pub(crate) mod damage;
 pub(crate) mod injection;
 pub(crate) mod operator;
+mod unnoticed_losses;
 pub(crate) mod upgrade;

@@ -24,6 +24,7 @@ pub(crate) enum HostRequest {
     Changed(Changed),
     Membership { effective: Membership, committed: Membership },
     Repaired,
+    ReportLostLog { peer: NodeId, timestamp: u64 },
 }
 
 /// A queue of requests, shared between the driver and the world.
@@ -112,6 +113,10 @@ impl Host for SimHost {
 
     fn wall_clock_ms(&mut self) -> u64 {
         self.0.wall_clock_ms.get()
+    }
+
+    fn report_lost_log(&mut self, peer: NodeId, timestamp: u64) {
+        self.request(HostRequest::ReportLostLog { peer, timestamp });
     }
 
     fn repaired(&mut self) {

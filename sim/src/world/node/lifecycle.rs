@@ -27,6 +27,7 @@ impl World {
             AtNode::Deliver { from, from_generation, to_generation, message, late } => {
                 self.deliver(node, from, (from_generation, to_generation), message, late);
             }
+            AtNode::LostLog { timestamp } => self.hear_of_lost_log(node, timestamp),
             AtNode::ClientRequest { operation, pending } => self.asked(node, operation, pending),
             AtNode::Forwarded { generation, pending } => self.forwarded(node, generation, pending),
             AtNode::Watch { watcher, stream, request } => self.watch_asked(node, watcher, stream, &request),
@@ -55,6 +56,7 @@ impl World {
             InProcess::Space => {
                 self.sample_space(node);
                 self.introduce(node);
+                self.check_files(node);
             }
             InProcess::GatherWatched => self.gather_watched(node),
             InProcess::PublishWatched(part) => self.publish_watched(node, part),

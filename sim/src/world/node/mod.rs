@@ -119,6 +119,10 @@ pub(crate) struct Damage {
     pub(crate) reinstalled: bool,
     /// The disk is full.
     pub(crate) full: bool,
+    /// The log was deleted while the node was running.
+    pub(crate) is_deleted: bool,
+    /// The term in which the disk was reverted to an earlier copy, until the node knows that.
+    pub(crate) reverted_in: Option<Term>,
 }
 
 /// A running process.

@@ -121,6 +121,7 @@ impl World {
             HostRequest::FetchSnapshot(fetch) => self.fetch_snapshot(node, fetch),
             HostRequest::Changed(changed) => self.changed(node, changed),
             HostRequest::Membership { effective, committed } => self.follow_members(node, &effective, &committed),
+            HostRequest::ReportLostLog { peer, timestamp } => self.report_lost_log(node, peer, timestamp),
             HostRequest::Repaired => {
                 let delay = self.random.latency(Duration::from_micros(100), Duration::from_millis(10));
                 self.later_at_its_speed(node, delay, InProcess::Repaired);
@@ -168,6 +169,9 @@ impl World {
             return self.push(from, Input::Unreachable { peer: to });
         }
         let to = index_of(to);
+        if self.is_withheld(from, to, &message) {
+            return;
+        }
         self.trace_line(format_args!("{} → {}: {message:?}", from + 1, to + 1));
         match self.network.delivery(from, to) {
             Delivery::Cut => {
@@ -238,6 +242,9 @@ impl World {
             WireMessage::Encoded(body) => decode_message(body).expect("an encoded message can be decoded"),
         };
         self.receive_format(node, from, from_generation);
+        if self.is_withheld(from, node, &message) {
+            return;
+        }
         let from = self.nodes[from].id;
         self.push(node, Input::Message { from, message, permit: InboundPermit::unmetered() });
     }

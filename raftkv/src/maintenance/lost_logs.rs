@@ -1,0 +1,40 @@
+//! Carries the notices with which a leader starts the repair of a member that has lost its log
+//! (`replica/src/driver/lost_logs.rs`).
+
+use super::peers::Peers;
+use crate::node::host::LostLog;
+use crate::service::ServerHost;
+use raft::RepairId;
+use replica::data_loss::RepairMarker;
+use replica::failure::FatalError;
+use std::time::Duration;
+use tokio::sync::mpsc::Receiver;
+use tokio::time::{sleep, timeout};
+use transport::proto::operations::{Request, request::Kind};
+
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A member of an older version does not act on a notice, and so causes another one.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Sends the driver's notices, until the future is dropped.
+pub(super) async fn send_notices(peers: Peers, mut notices: Receiver<LostLog>) {
+    while let Some(LostLog { peer, timestamp }) = notices.recv().await {
+        let Some(member) = peers.members.view().members.get(&peer).cloned() else { continue };
+        let request = Request { kind: Some(Kind::LostLog(timestamp)) };
+        let send = async { anyhow::Ok(peers.connect(&member).await?.maintain(&request).await?) };
+        if let Ok(Err(error)) = timeout(RESPONSE_TIMEOUT, send).await {
+            tracing::debug!(%peer, %error, "cannot tell a member that it has lost its log");
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// Passes a leader's notice to this node's driver.
+pub(super) fn accept_notice(host: &ServerHost, marker: RepairMarker, timestamp: u64) {
+    let failures = host.failures.clone();
+    host.inbox.run(move |driver, now| {
+        if let Err(source) = driver.on_lost_log(now, timestamp, &marker, RepairId(rand::random())) {
+            failures.report(FatalError::Marker { path: marker.path(), source });
+        }
+    });
+}

@@ -1,0 +1,50 @@
+//! Tests that an open log notices when its files are no longer the files in its directory.
+
+use super::support::{run, small_config};
+use raftkv_storage::wal::{LogStore, SegmentedLog};
+use std::process::Command;
+
+#[test]
+fn a_log_that_was_deleted_replaced_moved_or_overwritten_is_noticed() {
+    for change in [
+        "rm -r wal",
+        "rm wal/*1.wal",
+        "rm wal/high-water",
+        "mv wal moved",
+        "mv wal moved; touch wal",
+        "mv wal moved; mv earlier wal",
+        "mv wal moved; cp -a moved wal",
+        "cp earlier/* wal/",
+        "truncate --size 0 wal/*.wal",
+    ] {
+        let folder = tempfile::tempdir().unwrap();
+        let shell = |script| {
+            assert!(Command::new("sh").args(["-ec", script]).current_dir(folder.path()).status().unwrap().success());
+        };
+        let (mut log, _) = SegmentedLog::open(&folder.path().join("wal"), small_config()).unwrap();
+        log.write(&[run(1, 1, 1, 100)]).unwrap();
+        shell("cp -a wal earlier");
+        log.write(&[run(1, 2, 1, 100)]).unwrap();
+        assert_eq!(log.find_displaced().unwrap(), None);
+        shell(change);
+        log.write(&[run(1, 3, 1, 100)]).unwrap();
+        assert!(log.find_displaced().unwrap().is_some(), "{change}");
+    }
+}
+
+#[test]
+fn recycled_segments_are_not_missed() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut log, _) = SegmentedLog::open(folder.path(), small_config()).unwrap();
+    for index in 1..60 {
+        let write = run(1, index, 1, 5000);
+        let position = write.entries[0].position();
+        log.write(&[write]).unwrap();
+        if index % 5 == 0 {
+            log.compact(position).unwrap();
+        }
+        if index % 7 < 2 {
+            assert_eq!(log.find_displaced().unwrap(), None, "after entry {index}");
+        }
+    }
+}
