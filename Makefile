@@ -29,7 +29,7 @@ BOOT := --locked --release --manifest-path boot/Cargo.toml --target-dir $(BOOT_T
 IS_X86_64 := $(filter x86_64,$(shell uname -m))
 
 .PHONY: $(RELEASE_TARGETS) help setup toolchain packaging build-dev demo boot boot-demo boot-run boot-check \
-	test test-tools test-all test-page test-metrics test-power-loss mutants fuzz lint check fmt clean
+	test test-tools test-all test-page test-metrics test-runbooks test-power-loss mutants fuzz lint check fmt clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-20s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -86,6 +86,10 @@ test-metrics: build-dev ## Test the alerts and the Grafana dashboard with a real
 	@scripts/setup prometheus strace mount
 	cargo test --locked --workspace --test integration -- --include-ignored monitoring::
 
+test-runbooks: build-dev ## Run the procedures of the operations manual on Debian machines, or only the scenarios in ONLY (needs root)
+	@scripts/setup runbooks
+	python3 -B raftkv/tests/ecosystem/run.py runbooks "$(CARGO_TARGET_DIR)/debug" $(ONLY)
+
 test-power-loss: build-dev ## Cut the power of a node in QEMU under load, and check its acknowledged writes (needs Debian)
 	@scripts/setup guest
 	cargo test --locked --workspace --test integration -- --ignored --nocapture --test-threads 1 power_loss::
@@ -98,8 +102,8 @@ test-kubernetes: build ## Run a real Kubernetes API server on a cluster whose le
 	$(RELEASE_TESTS) --ignored --nocapture kubernetes::
 
 test-ecosystem: build ## Migrate real programs from etcd with the manual's commands, also under faults, or only the scenarios in ONLY (needs Go and root)
-	@scripts/setup network debian etcd old-etcd ecosystem
-	python3 -B raftkv/tests/ecosystem/run.py "$(CARGO_TARGET_DIR)/release" $(ONLY)
+	@scripts/setup ecosystem etcd old-etcd
+	python3 -B raftkv/tests/ecosystem/run.py ecosystem "$(CARGO_TARGET_DIR)/release" $(ONLY)
 
 MINUTES ?= 10
 test-robustness: build ## Check the guarantees with etcd's Go client while nodes fail, for MINUTES minutes (needs Go and root)
@@ -171,8 +175,9 @@ deb: $(if $(OPTIMIZED),build-optimized,build) packaging ## Build the Debian pack
 tarball: deb ## Build a tarball with the same files for other systems in dist/
 	@scripts/package tarball
 
-test-deploy: deb ## Install, bootstrap, kill and upgrade a cluster of three Debian machines in containers, as root
-	@scripts/test-deploy
+test-deploy: deb ## Run `make test-runbooks` with the programs of the package (needs root)
+	@scripts/setup runbooks
+	python3 -B raftkv/tests/ecosystem/run.py runbooks "$(CARGO_TARGET_DIR)/release" $(ONLY)
 
 image: toolchain ## Build the container image localhost/raftkv with podman
 	@scripts/setup podman

@@ -1,6 +1,6 @@
 //! Checks the files in `deploy/` with systemd's own tools: the unit must pass verification without
 //! a warning and be as isolated as required here, and the definition of the account must be valid.
-//! `make test-deploy` installs all of them on real machines.
+//! `make test-runbooks` installs all of them on real machines.
 
 use crate::common::{Cluster, DEADLINE, RAFTKV};
 use raftkv::config::{Config, LoggingConfig, StorageConfig};

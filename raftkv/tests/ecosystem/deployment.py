@@ -1,7 +1,6 @@
 """Three machines on which systemd runs etcd and raftkv, set up as the manual describes."""
 
 import re
-from pathlib import Path
 
 import certificates
 import etcd
@@ -9,38 +8,31 @@ import machines
 import manual
 from gateway import Gateway
 from load import Writer
-from processes import CHECKOUT, TOOLS, eventually, run
+from processes import TOOLS, eventually, run
 
 PAUSE_SECONDS_MAX = 1
-# The files of raftkv's Debian package, except for the programs.
-PACKAGE = {
-    "raftkv.service": "usr/lib/systemd/system/raftkv.service",
-    "raftkv.sysusers": "usr/lib/sysusers.d/raftkv.conf",
-    "raftkv.tmpfile": "usr/lib/tmpfiles.d/raftkv.conf",
-}
 
 
 class Deployment:
-    def __init__(self, hosts=manual.ADDRESSES):
+    def __init__(self, hosts=machines.ADDRESSES):
         """etcd advertises the hosts, and its certificate covers nothing else."""
         self.hosts, self.etcdctl, self.shell = hosts, etcd.etcdctl(hosts), manual.Shell(hosts)
         self.pause_seconds = 0
         machines.prepare_host()
         certificates.create_for_etcd(hosts)
-        run("sh", "-c", manual.block("raftkv init", manual.DEPLOYMENT))
-        programs = [etcd.PROGRAM, Path("bin/raftkv").resolve()]
+        self.shell.run(manual.DEPLOYMENT.block("raftkv init"))
         self.machines = [
-            machines.Machine(f"n{number}", address, programs)
-            for number, address in enumerate(manual.ADDRESSES, start=1)
+            machines.Machine(f"n{number}", address, [etcd.PROGRAM])
+            for number, address in enumerate(machines.ADDRESSES, start=1)
         ]
         for machine, host in zip(self.machines, hosts):
             machine.wait_until_booted()
             install_etcd(machine, host)
-            install_raftkv(machine)
+        self.shell.run(manual.DEPLOYMENT.block("FIRST_START"))
         eventually(
             "etcd", lambda: run(*self.etcdctl, "endpoint", "health", "--cluster") is not None
         )
-        eventually("raftkv", lambda: self.shell.run(manual.block("status", manual.DEPLOYMENT)))
+        eventually("raftkv", lambda: self.shell.run(manual.DEPLOYMENT.block("status")))
         self.shell.run(manual.block("[Service]"))
         self.shell.run(manual.block(">>out/admin/env"))
         eventually("raftkv", lambda: self.shell.run("raftkv-cli health --strict"))
@@ -99,18 +91,6 @@ def install_etcd(machine, host):
         chown etcd /etc/etcd/server.key
         chmod 0600 /etc/etcd/server.key
         systemctl enable --now --no-block etcd""")
-
-
-def install_raftkv(machine):
-    for name, path in PACKAGE.items():
-        machine.copy(CHECKOUT / "deploy" / name, path)
-    run("cp", "-r", f"out/{machine.name}", machine.root / "root/node")
-    machine.run("""
-        systemd-sysusers
-        systemd-tmpfiles --create raftkv.conf
-        install -m 0640 -g raftkv node/*.* /etc/raftkv/
-        install -m 0600 -o raftkv node/data/FIRST_START /var/lib/raftkv/
-        systemctl enable --now raftkv""")
 
 
 def is_etcd_off(machine):

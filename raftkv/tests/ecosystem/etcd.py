@@ -3,7 +3,8 @@
 import os
 from pathlib import Path
 
-from manual import ADDRESSES, ROOT_PASSWORD
+from machines import ADDRESSES
+from manual import ROOT_PASSWORD
 from processes import TOOLS, run
 
 PROGRAM = Path(os.environ.get("ETCD", TOOLS / "etcd/etcd")).resolve()

@@ -5,12 +5,12 @@ import platform
 import uuid
 from pathlib import Path
 
-from manual import ADDRESSES
-from processes import DEADLINE_SECONDS, Process, eventually, run
+from processes import DEADLINE_SECONDS, Process, attempt, eventually, output_of, run
 
 SYSTEM = (
     Path.home() / ".cache/raftkv/machines" / platform.freedesktop_os_release()["VERSION_CODENAME"]
 )
+ADDRESSES = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
 HOST_NAMES = ["etcd-1.test", "etcd-2.test", "etcd-3.test"]
 
 
@@ -45,15 +45,18 @@ def prepare_host():
     run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", ".ssh/key")
     # ssh ignores $HOME, so a wrapper keeps it from using the real account's configuration.
     options = "-F none -i ~/.ssh/key -o UserKnownHostsFile=/dev/null -o StrictHostKeyChecking=no"
-    Path("bin/ssh").write_text(f'#!/bin/sh\nexec /usr/bin/ssh {options} -o LogLevel=ERROR "$@"\n')
-    Path("bin/ssh").chmod(0o755)
+    options += " -o LogLevel=ERROR -o KexAlgorithms=curve25519-sha256"
+    for program in [Path("bin/ssh"), Path("bin/scp")]:
+        program.write_text(f'#!/bin/sh\nexec /usr/{program} {options} "$@"\n')
+        program.chmod(0o755)
 
 
 class Machine:
-    def __init__(self, name, address, programs):
+    def __init__(self, name, address, programs=()):
         """`programs` appear in the machine's /usr/bin."""
         self.name, self.address, self.programs = name, address, programs
-        self.root, changes, work = (Path(name, it).resolve() for it in ["root", "changes", "work"])
+        disk = Path(f"{name}-disk").resolve()
+        self.root, changes, work = (disk / it for it in ["root", "changes", "work"])
         for folder in [self.root, changes, work]:
             folder.mkdir(parents=True)
         layers = f"lowerdir={SYSTEM},upperdir={changes},workdir={work}"
@@ -62,10 +65,12 @@ class Machine:
         self.write("etc/machine-id", uuid.uuid4().hex)
         self.copy("hosts", "etc/hosts")
         self.copy(".ssh/key.pub", "root/.ssh/authorized_keys")
-        network = f"[Match]\nName=host0\n[Network]\nAddress={address}/24\n"
-        self.write("etc/systemd/network/10-host0.network", network)
         run("systemctl", f"--root={self.root}", "enable", "systemd-networkd")
         self.boot()
+
+    def path(self, path):
+        """Returns the path at which the host sees a file of the machine."""
+        return self.root / path.lstrip("/")
 
     def write(self, path, text):
         (self.root / path).parent.mkdir(parents=True, exist_ok=True)
@@ -75,6 +80,8 @@ class Machine:
         self.write(path, Path(source).read_text())
 
     def boot(self):
+        network = f"[Match]\nName=host0\n[Network]\nAddress={self.address}/24\n"
+        self.write("etc/systemd/network/10-host0.network", network)
         # systemd expects to own the control group in which it starts.
         groups = [it / Path.cwd().name / uuid.uuid4().hex for it in find_control_groups()]
         enter = "".join(f"mkdir -p '{it}'; echo 0 >'{it}/cgroup.procs'; " for it in groups)
@@ -91,13 +98,22 @@ class Machine:
             f"{self.name} to boot", lambda: self.run("systemctl is-active multi-user.target")
         )
 
-    def reboot(self):
-        self.run(
-            "systemd-run --on-active=100ms --timer-property=AccuracySec=1ms systemctl poweroff"
-        )
+    def power_off(self):
+        # With --boot, systemd-nspawn shuts the machine down gracefully.
+        self.process.terminate()
         self.process.wait(DEADLINE_SECONDS)
+
+    def reboot(self):
+        self.power_off()
         self.boot()
         self.wait_until_booted()
 
+    def attempt(self, commands):
+        return attempt("ssh", f"root@{self.address}", f"set -e\n{commands}")
+
     def run(self, commands):
-        return run("ssh", f"root@{self.address}", f"set -e\n{commands}")
+        return output_of(self.attempt(commands))
+
+    def journal(self):
+        """Returns the log of raftkv's units, even while the machine is off."""
+        return run("journalctl", f"--root={self.root}", "--unit=raftkv*", "--output=cat")

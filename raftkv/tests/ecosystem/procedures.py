@@ -8,14 +8,9 @@ import etcd
 import manual
 from deployment import Deployment, is_etcd_off
 from machines import HOST_NAMES
-from processes import DEADLINE_SECONDS, Process, attempt, eventually, run
+from processes import DEADLINE_SECONDS, Process, assert_fails, attempt, eventually, run
 
 AS_ROOT = f"--user=root:{manual.ROOT_PASSWORD}"
-
-
-def assert_fails(done, *reasons):
-    said = done.stdout + done.stderr
-    assert done.returncode != 0 and any(it in said for it in reasons), done
 
 
 def access():

@@ -5,7 +5,6 @@ import subprocess
 import time
 from pathlib import Path
 
-CHECKOUT = Path(__file__).resolve().parents[3]
 TOOLS = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "raftkv/tools"
 DEADLINE_SECONDS = 120
 
@@ -27,6 +26,11 @@ def output_of(done):
 def run(*command, input=""):
     """Runs a command that must succeed, and returns its standard output."""
     return output_of(attempt(*command, input=input))
+
+
+def assert_fails(done, *reasons):
+    said = done.stdout + done.stderr
+    assert done.returncode != 0 and any(it in said for it in reasons), done
 
 
 def eventually(what, condition):

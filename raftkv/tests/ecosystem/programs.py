@@ -10,7 +10,7 @@ import etcd
 from deployment import Deployment
 from gateway import Gateway
 from load import Writer
-from manual import ADDRESSES
+from machines import ADDRESSES
 from processes import TOOLS, Process, eventually, run
 
 ETCD_HOSTS = [f"{address}:2379" for address in ADDRESSES]

@@ -13,7 +13,7 @@ import time
 import certificates
 from gateway import Gateway, Refused, encode
 from load import Writer
-from manual import ADDRESSES
+from machines import ADDRESSES
 from processes import eventually
 
 USERS = {"app": ("app-secret", "app/"), "guest": ("guest-secret", "guest/")}

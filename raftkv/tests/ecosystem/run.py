@@ -1,11 +1,13 @@
-"""Migrates from etcd to raftkv with the manual's commands. `make test-ecosystem` runs this.
+"""Runs scenarios that follow the manual.
 
-usage: python3 run.py DIRECTORY_OF_THE_PROGRAMS [SCENARIO...]
+usage: python3 run.py ecosystem|runbooks DIRECTORY_OF_THE_PROGRAMS [SCENARIO...]
 
+`ecosystem` migrates from etcd, and `runbooks` performs the procedures of the operations manual.
 Each scenario runs in its own directory and its own namespaces, from which no other machine can be
 reached. All its processes exit with it. docs/testing.md describes the environment variables.
 """
 
+import json
 import os
 import shutil
 import signal
@@ -13,61 +15,122 @@ import socket
 import subprocess
 import sys
 import tempfile
+import time
 from pathlib import Path
 
+import pages
 import procedures
 import programs
+import runbooks
 import torture
 from machines import remove_control_groups
 from processes import TOOLS, run
 
-SCENARIOS = {
-    "elect": programs.elect,
-    "watch": programs.watch,
-    "traefik": programs.traefik,
-    "kubernetes": programs.kubernetes,
-    "patroni": programs.patroni,
-    "access": procedures.access,
-    "recovery": procedures.recovery,
-    "torture": torture.one_round,
+SUITES = {
+    "ecosystem": {
+        "elect": programs.elect,
+        "watch": programs.watch,
+        "traefik": programs.traefik,
+        "kubernetes": programs.kubernetes,
+        "patroni": programs.patroni,
+        "access": procedures.access,
+        "recovery": procedures.recovery,
+        "torture": torture.one_round,
+    },
+    "runbooks": runbooks.SCENARIOS,
 }
+# The migrations measure pauses, so they run alone. The runbooks mostly wait.
+CONCURRENT_SCENARIOS = {"ecosystem": 1, "runbooks": 2}
 UNSHARE = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
 
 
-def main(directory, *names):
-    if unknown := set(names) - set(SCENARIOS):
-        sys.exit(f"there is no scenario {min(unknown)}; choose from {', '.join(SCENARIOS)}")
+def main(suite, directory, *names):
+    if unknown := set(names) - set(SUITES[suite]):
+        sys.exit(f"there is no scenario {min(unknown)}; choose from {', '.join(SUITES[suite])}")
+    if os.geteuid() != 0:
+        sys.exit("only root can boot machines; run this after: sudo --preserve-env=HOME,PATH")
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    failed = []
-    for name in names or SCENARIOS:
-        runs = [[name, seed] for seed in torture.seeds()] if name == "torture" else [[name]]
-        failed += [it for it in runs if not isolate(Path(directory).resolve(), it)]
-    for name, *seed in failed:
-        again = f" SEED={seed[0]} ROUNDS=1" if seed else ""
-        print(f"FAILED: make test-ecosystem ONLY={name}{again}")
-    sys.exit(1 if failed else 0)
+    scenarios = []
+    for name in names or SUITES[suite]:
+        scenarios += [[name, seed] for seed in torture.seeds()] if name == "torture" else [[name]]
+    with tempfile.TemporaryDirectory(prefix="raftkv-packages-") as packages:
+        make_packages(Path(directory).resolve(), Path(packages))
+        results = run_all(suite, scenarios, Path(packages))
+    if suite == "runbooks" and not names and all(results):
+        left_out = runbooks.left_out()
+        for procedure in left_out:
+            print(f"No scenario in raftkv/tests/ecosystem/runbooks/ performs {procedure}")
+        results.append(report("every_procedure_is_performed", not left_out))
+    # scripts/test reads the same format from Rust's tests.
+    verdict, passed = "ok" if all(results) else "FAILED", sum(results)
+    print(f"test result: {verdict}. {passed} passed; {len(results) - passed} failed")
+    sys.exit(0 if all(results) else 1)
 
 
-def isolate(directory, scenario):
-    """Runs a scenario in new namespaces, and returns whether it has passed."""
-    folder = Path(tempfile.mkdtemp(prefix=f"raftkv-{scenario[0]}-"))
-    print(f"== {' '.join(scenario)}; after a failure, the logs stay in {folder}", flush=True)
-    (folder / "bin").mkdir()
-    for program in [directory / "raftkv", directory / "raftkv-cli", TOOLS / "etcd/etcdctl"]:
-        (folder / "bin" / program.name).symlink_to(program)
-    command = [*UNSHARE, sys.executable, "-B", Path(__file__).resolve(), "--inside", *scenario]
-    child = subprocess.Popen(command, cwd=folder)
+def make_packages(directory, packages):
+    """Packages the programs, and unpacks the package for the administrator's machine."""
+    script = pages.CHECKOUT / "scripts/package"
+    subprocess.run([script, "test", directory, packages], check=True, stdout=subprocess.DEVNULL)
+    run("dpkg-deb", "--extract", *packages.glob("*.deb"), packages)
+
+
+def run_all(suite, scenarios, packages):
+    """Returns for each scenario whether it has passed."""
+    running, results = [], []
     try:
-        has_passed = child.wait() == 0
+        while scenarios or running:
+            while scenarios and len(running) < CONCURRENT_SCENARIOS[suite]:
+                running.append(Isolated(suite, scenarios.pop(0), packages))
+            os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT)
+            for finished in [it for it in running if it.child.poll() is not None]:
+                running.remove(finished)
+                results.append(finished.finish())
     finally:
-        child.kill()
-        remove_control_groups(folder)
-    if has_passed:
-        shutil.rmtree(folder)
+        for interrupted in running:
+            interrupted.stop()
+    return results
+
+
+def report(name, has_passed, note=""):
+    print(f"test {name} ... {'ok' if has_passed else 'FAILED'}\n{note}".strip(), flush=True)
     return has_passed
 
 
-def inside(name, *arguments):
+class Isolated:
+    """A scenario that runs in new namespaces."""
+
+    def __init__(self, suite, scenario, packages):
+        self.suite, self.scenario, self.started = suite, scenario, time.monotonic()
+        self.folder = Path(tempfile.mkdtemp(prefix=f"raftkv-{scenario[0]}-"))
+        print(
+            f"== {' '.join(scenario)}; after a failure, the logs stay in {self.folder}", flush=True
+        )
+        (self.folder / "dist").symlink_to(packages)
+        (self.folder / "bin").mkdir()
+        for program in [*(packages / "usr/bin").iterdir(), TOOLS / "etcd/etcdctl"]:
+            (self.folder / "bin" / program.name).symlink_to(program)
+        command = [*UNSHARE, sys.executable, "-B", Path(__file__).resolve(), "--inside", suite]
+        self.child = subprocess.Popen([*command, *scenario], cwd=self.folder)
+
+    def stop(self):
+        self.child.kill()
+        self.child.wait()
+        remove_control_groups(self.folder)
+
+    def finish(self):
+        self.stop()
+        name, *seed = self.scenario
+        note = f"   {name} took {time.monotonic() - self.started:.0f} s"
+        if self.child.returncode == 0:
+            pages.taken.update(json.loads((self.folder / "taken.json").read_text()))
+            shutil.rmtree(self.folder)
+        else:
+            note += f"; to repeat it: make test-{self.suite} ONLY={name}"
+            note += f" SEED={seed[0]} ROUNDS=1" if seed else ""
+        return report(" ".join(self.scenario), self.child.returncode == 0, note)
+
+
+def inside(suite, name, *arguments):
     # The manual's addresses may belong to somebody else outside.
     if os.getpid() != 1 or any(
         it.startswith(("en", "eth", "wl")) for _, it in socket.if_nameindex()
@@ -77,11 +140,14 @@ def inside(name, *arguments):
     os.environ.clear()
     os.environ.update(PATH=path, HOME=str(Path.cwd()), LANG="C.UTF-8")
     run("ip", "link", "set", "lo", "up")
-    SCENARIOS[name](*arguments)
+    SUITES[suite][name](*arguments)
+    Path("taken.json").write_text(json.dumps(sorted(pages.taken)))
 
 
 if __name__ == "__main__":
-    if sys.argv[1] == "--inside":
+    if sys.argv[1:2] == ["--inside"]:
         inside(*sys.argv[2:])
+    elif len(sys.argv) < 3 or sys.argv[1] not in SUITES:
+        sys.exit(__doc__)
     else:
         main(*sys.argv[1:])

@@ -15,7 +15,7 @@ import certificates
 import etcd
 import manual
 import rules
-from manual import ADDRESSES
+from machines import ADDRESSES
 from processes import DEADLINE_SECONDS, TOOLS, Process, eventually, run
 
 VERSIONS = ["etcd-3.4", "etcd-3.5", "etcd-3.6", "etcd"]
@@ -60,7 +60,7 @@ class Stores:
         for address in ADDRESSES:
             run("ip", "address", "add", address, "dev", "lo")
         certificates.create_for_etcd(ADDRESSES)
-        run("sh", "-c", manual.block("raftkv init", manual.DEPLOYMENT))
+        run("sh", "-c", manual.DEPLOYMENT.block("raftkv init"))
         self.start_raftkv()
         self.start_etcd()
         self.etcd_leader()

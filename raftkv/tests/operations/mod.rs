@@ -1,6 +1,6 @@
 //! Tests the operations of a long-lived cluster with real processes: backups, certificates, new
-//! members, disaster recovery and upgrades. `scripts/test-deploy` runs the same tasks under
-//! systemd, from the runbooks.
+//! members, disaster recovery and upgrades. `make test-runbooks` runs the same tasks under
+//! systemd, from the text of the manual.
 
 mod addresses;
 mod audit;

@@ -1,0 +1,35 @@
+"""Performs the procedures of the operations manual on Debian machines, and checks their results.
+
+The commands come from the pages. Where a step is prose, the scenario does what the prose says.
+"""
+
+from pages import CHECKOUT, Page
+
+from . import certificates, damage, disasters, membership, package, production
+
+# The longest scenarios are first, so that two at a time finish together.
+SCENARIOS = {
+    "damage": damage.damage,
+    "package": package.package,
+    "production": production.production,
+    "disasters": disasters.disasters,
+    "membership": membership.membership,
+    "certificates": certificates.certificates,
+    "small": damage.small_clusters,
+    "expiry": certificates.expiry,
+}
+
+
+def left_out():
+    """Describes the procedures that no scenario has taken from its page."""
+    # This command is a measurement of the source tree, whose test `make test` runs.
+    Page("docs/operations/upgrades.md").block("cargo test")
+    # This command is a benchmark, which needs a release build and an idle machine.
+    Page("docs/operations/sizing.md").block("compare-with-memory-limit")
+    # These steps diagnose hardware that is too slow for its load, which these machines lack.
+    Page("docs/operations/troubleshooting.md").steps("log_retained_mib", 3)
+
+    paths = [CHECKOUT / "docs/operations.md", *sorted(CHECKOUT.glob("docs/operations/*.md"))]
+    # The tests in raftkv/tests/containers/ perform the procedures of containers.md.
+    pages = [Page(str(it.relative_to(CHECKOUT))) for it in paths if it.name != "containers.md"]
+    return [procedure for page in pages for procedure in page.left_out()]
