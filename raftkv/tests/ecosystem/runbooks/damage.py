@@ -6,7 +6,7 @@ from pathlib import Path
 from pages import code
 from processes import eventually
 
-from .cluster import CONFIGURATION, DATA, Cluster, configure, for_machine, wait_for_exit
+from .cluster import CONFIGURATION, DATA, Cluster, configure, for_machine, unit, wait_for_exit
 from .common import (
     DEPLOY,
     LOG_DISK,
@@ -134,16 +134,26 @@ def empty_directory(cluster, node):
 
 def log_disk_not_mounted(cluster, node):
     """The log's disk is not listed in /etc/fstab, so it is missing after a reboot."""
-    node.reboot()
-    cluster.wait_for_voters(*cluster.machines)
     TROUBLESHOOTING.steps("Empty the log disk", 4)
-    node.run(f"""
-        find {LOG_DISK} -mindepth 1 -delete
-        systemctl stop raftkv
-        mount --bind {LOG_DISK} {DATA}/wal
-        systemctl start raftkv""")
+
+    def mount_log_disk():
+        node.run(f"""
+            find {LOG_DISK} -mindepth 1 -delete
+            systemctl stop raftkv
+            mount --bind {LOG_DISK} {DATA}/wal
+            systemctl start raftkv""")
+        cluster.wait_for_voters(*cluster.machines)
+        assert list(node.path(LOG_DISK).glob("*.wal"))
+
+    # The mount point belongs to root, so the node cannot begin a new log.
+    node.reboot()
+    eventually("the node to fail", lambda: unit(node, "ExecMainStatus") != "0")
+    mount_log_disk()
+
+    node.run(f"systemctl stop raftkv; umount {DATA}/wal; chown raftkv: {DATA}/wal")
+    node.run("systemctl start raftkv")
     cluster.wait_for_voters(*cluster.machines)
-    assert list(node.path(LOG_DISK).glob("*.wal"))
+    mount_log_disk()
 
 
 def one_state_differs(cluster, node):
