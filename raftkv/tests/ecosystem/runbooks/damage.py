@@ -6,7 +6,15 @@ from pathlib import Path
 from pages import code
 from processes import eventually
 
-from .cluster import CONFIGURATION, DATA, Cluster, configure, for_machine, unit, wait_for_exit
+from .cluster import (
+    CONFIGURATION,
+    DATA,
+    Cluster,
+    configure,
+    for_machine,
+    unit,
+    wait_for_exit,
+)
 from .common import (
     DEPLOY,
     LOG_DISK,
