@@ -7,6 +7,7 @@
 //! Where a format has checksums, the check first corrects the checksums in the input. Otherwise
 //! nearly every input would be rejected before it reaches the parser.
 
+pub mod authorities;
 pub mod backups;
 pub mod commands;
 pub mod frames;

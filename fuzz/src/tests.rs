@@ -89,3 +89,8 @@ fn mutated_transactions_are_read_or_refused() {
 fn mutated_imports_are_read_or_refused() {
     check_mutations(crate::imports::samples(), crate::imports::check);
 }
+
+#[test]
+fn mutated_connections_lose_only_their_invalid_authorities() {
+    check_mutations(crate::authorities::samples(), crate::authorities::check);
+}

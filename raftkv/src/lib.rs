@@ -20,6 +20,8 @@ mod api;
 mod clock;
 pub mod config;
 #[doc(hidden)]
+pub mod fuzzing;
+#[doc(hidden)]
 pub mod launch;
 #[doc(hidden)]
 pub mod log_output;

@@ -60,6 +60,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "raftkv-fuzz",
         &[
+            "raftkv",
             "raftkv-backup",
             "raftkv-cli",
             "raftkv-client",

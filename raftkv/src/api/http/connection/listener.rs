@@ -637,23 +637,66 @@ mod tests {
         assert_eq!(axum::body::to_bytes(Body::new(unread.into_body()), BYTES).await.unwrap().len(), BYTES);
     }
 
-    #[tokio::test]
-    async fn a_list_of_addresses_is_accepted_as_the_authority() {
-        let port = Port::open(Router::new().fallback(async || "hello"), ConnectionLimits::default()).await;
+    /// Sends a GET request with these further fields for each element of `requests`, with a frame
+    /// for each fragment. Returns the bodies of the responses, up to the first error.
+    async fn exchange(port: &Port, requests: &[Vec<&[u8]>]) -> Vec<String> {
         let mut stream = port.dial("h2").await;
-        // The first request adds the authority to HPACK's dynamic table, and the second refers to it.
-        let first = b"\0\0\x0c\x01\x05\0\0\0\x01\x82\x84\x87\x41\x07a:1,b:2";
-        let second = b"\0\0\x04\x01\x05\0\0\0\x03\x82\x84\x87\xbe";
-        stream.write_all(&[PREFACE, first, second].concat()).await.unwrap();
-        let mut answers = 0;
-        while answers < 2 {
-            let mut head = [0; 9];
-            timeout(DEADLINE, stream.read_exact(&mut head)).await.unwrap().unwrap();
-            let mut content = vec![0; usize::from(head[2])];
-            stream.read_exact(&mut content).await.unwrap();
-            assert_ne!(head[3], 3, "the stream was reset");
-            answers += usize::from(content == b"hello");
+        stream.write_all(PREFACE).await.unwrap();
+        let mut bodies = Vec::new();
+        for (fragments, number) in requests.iter().zip((1_u8..).step_by(2)) {
+            let mut frames = Vec::new();
+            for (position, fragment) in [&b"\x82\x84\x87"[..]].iter().chain(fragments).enumerate() {
+                // HEADERS with END_STREAM, or CONTINUATION with or without END_HEADERS.
+                let [kind, flags] = if position == 0 { [1, 1] } else { [9, 4 * u8::from(position == fragments.len())] };
+                frames.extend([&fragment.len().to_be_bytes()[5..], &[kind, flags, 0, 0, 0, number], fragment].concat());
+            }
+            stream.write_all(&frames).await.unwrap();
+            loop {
+                let mut head = [0; 9];
+                timeout(DEADLINE, stream.read_exact(&mut head)).await.unwrap().unwrap();
+                let mut content = vec![0; usize::from(head[2])];
+                stream.read_exact(&mut content).await.unwrap();
+                match head[3] {
+                    0 => break bodies.push(String::from_utf8(content).unwrap()),
+                    // RST_STREAM or GOAWAY
+                    3 | 7 => return bodies,
+                    _ => {}
+                }
+            }
         }
+        bodies
+    }
+
+    #[tokio::test]
+    async fn an_invalid_authority_is_ignored() {
+        let echo = async |request: Request<Body>| format!("{} {:?}", request.uri(), request.headers().get("a"));
+        let port = Port::open(Router::new().fallback(echo), ConnectionLimits::default()).await;
+        let long_list = [&b"\x41\x7f\xa1\x9b\x01"[..], &b"a:1,".repeat(5000)].concat();
+        for (name, fragments) in [
+            ("a list", vec![&b"\x41\x07a:1,b:2"[..]]),
+            ("empty", vec![b"\x41\x00"]),
+            ("empty, from the static table", vec![b"\x81"]),
+            ("not ASCII", vec!["\x41\x04ü:1".as_bytes()]),
+            ("not ASCII, with Huffman's code", vec![b"\x41\x84\xff\xff\xfb\xbf"]),
+            ("a literal name", vec![b"\x40\x0a:authority\x01#"]),
+            ("split", vec![b"\x41", b"\x07a:1", b"", b",b:2"]),
+            ("longer than a frame", long_list.chunks(16 << 10).collect()),
+        ] {
+            let requests = [vec![&b"\x01\x01h"[..]], [fragments, vec![b"\x40\x01a\x011"]].concat(), vec![b"\xbe"]];
+            let expected = ["https://h/ None", "/ Some(\"1\")", "/ Some(\"1\")"];
+            assert_eq!(exchange(&port, &requests).await, expected, "{name}");
+        }
+        // Later requests refer to the invalid authority, and to an older entry of the dynamic table.
+        let requests = [vec![&b"\x40\x01a\x011"[..]], vec![b"\x41\x00"], vec![b"\xbe\xbf"], vec![b"\x7e\x01h\xc0"]];
+        assert_eq!(exchange(&port, &requests).await[2..], ["/ Some(\"1\")", "https://h/ Some(\"1\")"]);
+    }
+
+    #[tokio::test]
+    async fn the_filter_examines_as_many_frames_of_a_header_as_the_server_accepts() {
+        let port = Port::open(Router::new().fallback(async || "hello"), ConnectionLimits::default()).await;
+        let in_frames = |count: usize, last: &'static [u8]| [[vec![&b""[..]; count - 2], vec![last]].concat()];
+        assert_eq!(exchange(&port, &in_frames(12, b"\x41\x01#")).await, ["hello"]);
+        assert!(exchange(&port, &in_frames(13, b"\x41\x01h")).await.is_empty());
     }
 
     #[tokio::test]

@@ -1,6 +1,6 @@
 //! The connections of the HTTPS port: accepting them, and bounding the memory and time they use.
 
-mod authority;
+pub(crate) mod authority;
 pub(crate) mod coalescing;
 pub(crate) mod listener;
 pub(crate) mod read_ahead;
