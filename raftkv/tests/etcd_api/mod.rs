@@ -3,6 +3,7 @@
 
 mod access;
 mod bursts;
+mod deadlines;
 mod elections;
 mod forwarding;
 mod limits;

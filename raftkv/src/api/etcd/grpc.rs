@@ -377,16 +377,19 @@ fn no_service(service: &str) -> Status {
 /// Builds a response from the parts of one message, followed by its status. Nothing is read after
 /// the first trailers.
 fn respond(parts: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) -> Response {
-    let trailers = |status: Status| {
-        let mut trailers = HeaderMap::new();
-        status.add_header(&mut trailers).expect("the message is percent-encoded, and there is no metadata");
-        Frame::trailers(trailers)
-    };
+    let trailers = |status: Status| trailers_of(&status);
     let ok = HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))]);
     let frames = parts.map(move |part| part.map_or_else(trailers, Frame::data)).chain(iter([Frame::trailers(ok)]));
     let mut answer = Response::new(Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>))));
     answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     answer
+}
+
+/// Returns the frame that ends a response with this status.
+pub(super) fn trailers_of(status: &Status) -> Frame<Bytes> {
+    let mut trailers = HeaderMap::new();
+    status.add_header(&mut trailers).expect("the message is percent-encoded, and there is no metadata");
+    Frame::trailers(trailers)
 }
 
 /// Holds a call's slot until its response ends.

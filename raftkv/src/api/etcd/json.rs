@@ -200,9 +200,14 @@ async fn stream(mut answers: Streaming<DynamicMessage>) -> Result<JsonAnswer, St
             write(&answer, out);
             out.push(b'}');
         }),
-        Err(status) => line(|out| out.extend(json!({ "error": error_json(&status) }).to_string().into_bytes())),
+        Err(status) => error_line(&status),
     });
     Ok(JsonAnswer::Many(lines.boxed()))
+}
+
+/// Returns the line that ends a stream with an error.
+pub(super) fn error_line(status: &Status) -> Vec<u8> {
+    line(|out| out.extend(json!({ "error": error_json(status) }).to_string().into_bytes()))
 }
 
 fn line(write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {

@@ -1,5 +1,6 @@
 //! The metrics of gRPC calls, under the names that etcd exports (`api.etcd_metrics`).
 
+use super::deadline::Deadline;
 use crate::metrics::{Histogram, Labels};
 use axum::body::Body;
 use axum::extract::Request;
@@ -59,7 +60,9 @@ pub(super) struct MeasuredCall {
     method: Arc<MethodMetrics>,
     sent_bytes: Counter,
     began: Instant,
-    code: Code,
+    deadline: Option<Deadline>,
+    /// `None` until the response has a status.
+    code: Option<Code>,
 }
 
 impl Default for GrpcMetrics {
@@ -104,7 +107,8 @@ impl GrpcMetrics {
             }))
         });
         let sent_bytes = self.sent_bytes.clone();
-        (request, Some(MeasuredCall { method, sent_bytes, began: Instant::now(), code: Code::Cancelled }))
+        let deadline = request.extensions().get().copied();
+        (request, Some(MeasuredCall { method, sent_bytes, began: Instant::now(), deadline, code: None }))
     }
 
     fn series_of(&self, method: &MethodDescriptor) -> MethodMetrics {
@@ -148,14 +152,16 @@ impl MeasuredCall {
     /// Returns whether the headers have a status.
     fn read_status(&mut self, headers: &HeaderMap) -> bool {
         let code = headers.get(Status::GRPC_STATUS).map(|code| Code::from_bytes(code.as_bytes()));
-        self.code = code.unwrap_or(self.code);
+        self.code = code.or(self.code);
         code.is_some()
     }
 }
 
 impl Drop for MeasuredCall {
     fn drop(&mut self) {
-        self.method.handled[self.code as usize].inc();
+        let is_late = || self.deadline.is_some_and(Deadline::has_passed);
+        let code = self.code.unwrap_or_else(|| if is_late() { Code::DeadlineExceeded } else { Code::Cancelled });
+        self.method.handled[code as usize].inc();
         self.method.seconds.observe_since(self.began);
     }
 }

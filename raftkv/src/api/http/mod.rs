@@ -24,7 +24,7 @@ mod problem;
 pub(crate) mod routes;
 mod stream;
 
-use crate::api::etcd::{EtcdApi, GrpcMetrics, JsonCalls, is_call, unknown_service, with_current_prefix};
+use crate::api::etcd::{EtcdApi, GrpcMetrics, JsonCalls, is_call, unknown_service, with_current_prefix, with_deadline};
 use crate::api::memory_budget::MemoryBudget;
 use crate::config::{ApiConfig, Config};
 use crate::maintenance::Downloads;
@@ -133,23 +133,25 @@ impl HttpApi {
         let api = Arc::new(self);
         let router = HttpApi::router(api.clone());
         Arc::new(move |connection, request| {
-            let request = unread::read_unread(request);
-            if !is_call(&request) {
-                return route(&router, connection, with_current_prefix(request));
-            }
-            let (api, (head, body)) = (api.clone(), request.into_parts());
-            Box::pin(async move {
-                match api.admit(&connection, &head).await {
-                    Ok(client) => {
-                        api.for_etcd.serve(client, connection.priority.clone(), Request::from_parts(head, body)).await
-                    }
-                    Err(Refusal::Etcd(why)) => {
-                        Box::pin(api.for_etcd.refuse(why, Request::from_parts(head, body))).await
-                    }
-                    Err(refusal @ Refusal::Problem(_)) => refusal.answer(&head),
+            with_deadline(with_current_prefix(unread::read_unread(request)), |request| {
+                if is_call(&request) {
+                    Box::pin(api.clone().serve_call(connection, request))
+                } else {
+                    route(&router, connection, request)
                 }
             })
         })
+    }
+
+    async fn serve_call(self: Arc<Self>, connection: Arc<Connection>, request: Request) -> Response {
+        let (head, body) = request.into_parts();
+        match self.admit(&connection, &head).await {
+            Ok(client) => {
+                self.for_etcd.serve(client, connection.priority.clone(), Request::from_parts(head, body)).await
+            }
+            Err(Refusal::Etcd(why)) => Box::pin(self.for_etcd.refuse(why, Request::from_parts(head, body))).await,
+            Err(refusal @ Refusal::Problem(_)) => refusal.answer(&head),
+        }
     }
 
     fn router(api: Arc<HttpApi>) -> Router {
