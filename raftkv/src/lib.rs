@@ -20,8 +20,6 @@ mod api;
 mod clock;
 pub mod config;
 #[doc(hidden)]
-pub mod fuzzing;
-#[doc(hidden)]
 pub mod launch;
 #[doc(hidden)]
 pub mod log_output;
@@ -46,6 +44,8 @@ pub mod amnesia {
     pub use replica::data_loss::*;
 }
 
+#[doc(hidden)]
+pub use api::fuzzing;
 pub use client;
 pub use config::{Config, ConfigError, Settings};
 #[doc(inline)]

@@ -6,6 +6,7 @@
 //! that the API provides.
 
 pub(crate) mod etcd;
+pub mod fuzzing;
 pub(crate) mod http;
 mod leaderless;
 mod memory_budget;

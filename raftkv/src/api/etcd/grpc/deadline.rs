@@ -4,8 +4,8 @@
 //! may still be applied, so `DEADLINE_EXCEEDED` says nothing about the outcome. gRPC defines the
 //! code in this way, and clients do not retry after it.
 
-use super::grpc::{is_grpc, trailers_of};
-use super::json::{JSON_PREFIX, error_line, refused};
+use super::{is_grpc, trailers_of};
+use crate::api::etcd::json::{JSON_PREFIX, error_line, refused};
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
@@ -26,10 +26,10 @@ const DIGITS_MAX: usize = 8;
 
 /// When a call ends. It is an extension of the request.
 #[derive(Clone, Copy)]
-pub(super) struct Deadline(Instant);
+pub(in crate::api::etcd) struct Deadline(Instant);
 
 impl Deadline {
-    pub(super) fn has_passed(self) -> bool {
+    pub(in crate::api::etcd) fn has_passed(self) -> bool {
         self.0 <= Instant::now()
     }
 }
