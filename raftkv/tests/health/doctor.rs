@@ -53,6 +53,20 @@ async fn the_silent_faults_of_a_network_are_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs network: make test-all"]
+async fn a_stopped_node_is_named_even_if_no_icmp_message_arrives() {
+    let Some(network) = Isolated::enter() else { return };
+    let mut cluster = Cluster::start(3).await;
+    cluster.nodes[2].stop();
+    // Linux limits the rate of ICMP messages on every interface but loopback.
+    network.drop_packets("input", "icmp type destination-unreachable");
+    let doctor = cluster.cli(&["doctor"]);
+    for link in ["from this client to n3", "from n1 to n3"] {
+        assert_names(&doctor, link, "the node is probably stopped");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs faketime: make test-all"]
 async fn a_wrong_clock_is_named() {
     let cluster = Cluster::start(1).await;

@@ -103,16 +103,24 @@ async fn explain(error: &ConnectError, remote: SocketAddr, tcp_port: Option<u16>
         Err(error) => (format!("the machine cannot be reached: {error}"), "check the machine and the routes to it"),
         Ok(false) => {
             let tcp = SocketAddr::new(remote.ip(), tcp_port.unwrap_or(remote.port()));
-            let blocked = || {
-                let cause = "UDP is blocked, or the node is frozen: its machine responds over TCP, but not over UDP";
-                (cause.to_owned(), "allow UDP to and from this port in every firewall on the path")
-            };
             match timeout(STEP_TIMEOUT, TcpStream::connect(tcp)).await {
                 Ok(Ok(stream)) => match getsockopt(&stream, sockopt::TcpMaxSeg) {
                     Ok(bytes) if bytes < SEGMENT_BYTES_MIN => small_mtu(&format!("TCP uses segments of {bytes} bytes")),
-                    Ok(_) | Err(_) => blocked(),
+                    Ok(_) | Err(_) => (
+                        "UDP is blocked, or the node is frozen: its machine responds over TCP, but not over UDP"
+                            .to_owned(),
+                        "allow UDP to and from this port in every firewall on the path",
+                    ),
                 },
-                Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => blocked(),
+                // Linux sends a peer about one ICMP error per second, and the handshakes that have just
+                // failed use up that allowance. So a closed UDP port is often silent. TCP has no such limit.
+                Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => (
+                    format!(
+                        "the node is probably stopped: nothing responds over UDP, and nothing listens on TCP port {}",
+                        tcp.port()
+                    ),
+                    "start the node; if it is running, check its listen addresses, and allow UDP in every firewall",
+                ),
                 Ok(Err(_)) | Err(_) => (
                     "the machine responds neither over UDP nor over TCP".to_owned(),
                     "check that the machine runs and has this address, and check the firewalls on the path",
