@@ -144,8 +144,10 @@ fn warn_on_stderr() {
 
 fn log_to_stderr() {
     use tracing_subscriber::EnvFilter;
-    let filter = EnvFilter::try_from_default_env()
-        .unwrap_or_else(|_| EnvFilter::new("warn,raftkv_client=debug,raftkv_transport=debug"));
+    let directives = std::env::var(EnvFilter::DEFAULT_ENV).ok().filter(|directives| !directives.is_empty());
+    let directives = directives.as_deref().unwrap_or("raftkv_client=debug,raftkv_transport=debug");
+    // A misspelled level counts as the name of a module, and on its own would turn the log off.
+    let filter = EnvFilter::new(format!("warn,{directives}"));
     tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)

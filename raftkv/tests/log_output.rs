@@ -53,3 +53,13 @@ async fn livez_fails_while_the_driver_is_stuck() {
         .await;
     server.stop().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_misspelled_level_does_not_turn_the_log_off() {
+    let mut cluster = Cluster::provision(1);
+    cluster.nodes[0].set("logging", "level", "warning");
+    cluster.says("raftkv check --dir out/n1 >&2", 0, "`warning` is not a level");
+    cluster.start_all().await;
+    cluster.nodes[0].logs("`warning` is not a level").await;
+    cluster.nodes[0].logs("role changed").await;
+}

@@ -20,7 +20,6 @@ use raftkv::launch::preflight;
 use report::{Report, Section};
 use std::time::SystemTime;
 use storage::identity::{DataDirectory, DirectoryError};
-use tracing_subscriber::EnvFilter;
 
 #[derive(clap::Args)]
 #[command(after_help = "The command changes nothing, and the node may be running. If root runs it, it switches to the
@@ -71,12 +70,9 @@ fn check_configuration(settings: &Settings, node: &NodeArguments, section: &mut 
         section.error(Failure::new(USAGE, error));
     }
     let level = &config.logging.level;
-    if EnvFilter::try_new(level).is_err() {
-        let cause = anyhow!("logging.level: `{level}` is not a level or filter; use error, warn, info, debug or trace");
-        section.error(Failure::new(USAGE, cause));
-    }
-    if let Some(warning) = log_filter::warning(level) {
-        section.error(Failure::new(USAGE, anyhow!(warning)));
+    match log_filter::parse(level) {
+        Ok(_) => log_filter::warning(level).into_iter().for_each(|warning| section.warning(warning)),
+        Err(cause) => section.error(Failure::new(USAGE, cause)),
     }
     if !section.has_errors() {
         section.ok(format!("{} describes node {} of cluster {}", path.display(), config.node.id, config.cluster.id));

@@ -1,8 +1,18 @@
-//! Keeps the log filters in the configurations of released versions working.
+//! Turns `logging.level` into a filter.
 //!
-//! A filter such as `raftkv::snapshots=debug` names a module, and modules move between versions.
+//! To `tracing`, any unknown word is the name of a module, and modules that a filter does not name
+//! are silent. A typo would therefore turn the log off, so every filter gets a default level.
+//!
+//! A filter such as `raftkv::snapshots=debug` names a module, and modules move between versions. The
+//! paths of released versions keep working.
 
+use anyhow::Context;
 use tracing::level_filters::LevelFilter;
+use tracing_subscriber::EnvFilter;
+
+const USE_A_LEVEL: &str = "use error, warn, info, debug or trace";
+/// The prefixes of the crates that write to the log.
+const CRATES: [&str; 8] = ["raftkv", "quinn", "rustls", "h2", "hyper", "tonic", "tower", "axum"];
 
 /// The modules that write to the log and have moved, with their old and their current paths.
 const MOVED: &[(&str, &str)] = &[
@@ -55,20 +65,34 @@ const MOVED: &[(&str, &str)] = &[
     ("raftkv_transport::snapshot_server", "raftkv_transport::peer::snapshot::serve"),
 ];
 
-/// Returns a warning if a filter has a word that looks like a level, but names a module. Such a filter
-/// is valid, but on its own it silences the node.
+/// Returns the filter for `logging.level`.
+pub(crate) fn parse(filter: &str) -> anyhow::Result<EnvFilter> {
+    // A later directive replaces this one.
+    let default = if misspelled_level(filter).is_some() { "info" } else { "warn" };
+    let directives = [default].into_iter().chain(directives(filter)).collect::<Vec<_>>().join(",");
+    EnvFilter::try_new(with_current_paths(&directives))
+        .with_context(|| format!("logging.level: `{filter}` is not a level or filter; {USE_A_LEVEL}"))
+}
+
+/// Returns a warning if a filter has a word that is neither a level nor a crate. Released versions
+/// start with such a filter, so it is not an error.
 pub(crate) fn warning(filter: &str) -> Option<String> {
-    let is_word = |text: &&str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphabetic());
-    let mut words = filter.split(',').map(str::trim).filter(is_word);
-    let word =
-        words.find(|word| word.parse::<LevelFilter>().is_err() && !matches!(*word, "raftkv" | "quinn" | "rustls"))?;
-    Some(format!(
-        "logging.level: `{word}` is not a level, so messages are missing; use error, warn, info, debug or trace"
-    ))
+    let word = misspelled_level(filter)?;
+    Some(format!("logging.level: `{word}` is not a level, so it is ignored, and the default is info; {USE_A_LEVEL}"))
+}
+
+fn misspelled_level(filter: &str) -> Option<&str> {
+    let is_module = |word: &str| word.contains("::") || CRATES.iter().any(|name| word.starts_with(name));
+    directives(filter)
+        .find(|word| !word.contains(['=', '[']) && !is_module(word) && word.parse::<LevelFilter>().is_err())
+}
+
+fn directives(filter: &str) -> impl Iterator<Item = &str> {
+    filter.split(',').map(str::trim).filter(|directive| !directive.is_empty())
 }
 
 /// Adds a directive with the current path for each directive that names a module that has moved.
-pub(super) fn with_current_paths(filter: &str) -> String {
+fn with_current_paths(filter: &str) -> String {
     let mut extended = filter.to_owned();
     for directive in filter.split(',').filter(|directive| directive.contains("::")) {
         let (module, level) = directive.split_at(directive.find(['=', '[']).unwrap_or(directive.len()));
@@ -92,7 +116,27 @@ fn path_below<'a>(parent: &str, path: &'a str) -> Option<&'a str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tracing_subscriber::EnvFilter;
+
+    #[test]
+    fn only_the_level_off_turns_the_log_off() {
+        for (filter, level, is_misspelled) in [
+            ("warning", "info", true),
+            ("INFO1", "info", true),
+            ("log-debug", "info", true),
+            ("debug,verbose", "debug", true),
+            ("", "warn", false),
+            ("raftvk=debug", "warn", false),
+            ("raftkv::drvier", "warn", false),
+            ("quinn_proto", "warn", false),
+            (" Error , h2", "error", false),
+            ("off", "off", false),
+        ] {
+            let parsed = parse(filter).expect(filter).to_string().to_lowercase();
+            let levels: Vec<&str> = parsed.split(',').filter(|directive| !directive.contains('=')).collect();
+            assert_eq!((levels, warning(filter).is_some()), (vec![level], is_misspelled), "{filter}");
+        }
+        assert!(parse("raftkv=warning").is_err());
+    }
 
     #[test]
     fn a_filter_for_a_module_selects_it_wherever_it_is() {

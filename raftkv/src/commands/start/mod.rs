@@ -22,7 +22,6 @@ use std::pin::{Pin, pin};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 use tokio::signal::unix::{SignalKind, signal};
-use tracing_subscriber::EnvFilter;
 use transport::CredentialsError;
 
 /// How often a clock that is behind is checked.
@@ -243,11 +242,7 @@ fn die_with_parent(parent: i32) -> anyhow::Result<()> {
 }
 
 fn start_logging(config: &Config) -> Result<(), Failure> {
-    let filter = EnvFilter::try_new(log_filter::with_current_paths(&config.logging.level)).map_err(|error| {
-        let level = &config.logging.level;
-        let what = format!("logging.level: `{level}` is not a level or filter; use error, warn, info, debug or trace");
-        Failure::new(USAGE, anyhow!(error).context(what))
-    })?;
+    let filter = log_filter::parse(&config.logging.level).map_err(|cause| Failure::new(USAGE, cause))?;
     if let Some(warning) = log_filter::warning(&config.logging.level) {
         super::tell(&format!("warning: {warning}"));
     }
