@@ -88,6 +88,24 @@ async fn lost_data_is_an_error_unless_other_members_can_repair_it() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_verdict_on_a_damaged_log_is_what_a_start_does() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.settled().await;
+    cluster.nodes[0].kill();
+    let report = cluster.sh("rm out/n1/data/wal/high-water; raftkv check --dir out/n1");
+    assert!(report.ends_with("n1 is ready to start, but it needs a repair before it can vote."), "{report}");
+    assert!(report.contains("high-water") && !report.contains("cannot start"), "{report}");
+
+    cluster.sh("mkdir out/n1/data/damaged-{1..8}");
+    for command in [CHECK, "raftkv start --dir out/n1"] {
+        cluster.says(command, 9, "too many directories from earlier repairs");
+    }
+    cluster.says(&format!("rmdir out/n1/data/damaged-8; {CHECK}"), 0, "is ready to start");
+    cluster.nodes[0].start();
+    cluster.until("raftkv-cli health 2>&1 | grep '3 of 3 voters work'").await;
+}
+
 #[test]
 #[ignore = "needs mount: make test-all"]
 fn a_disk_that_is_too_small_or_read_only_is_an_error() {

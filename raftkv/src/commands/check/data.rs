@@ -21,6 +21,8 @@ use storage::wal::disk::{Disk, RealDisk};
 use storage::wal::{Inspection, Verdict, holds_log};
 
 const REPAIR: &str = "the node will not vote until the other members have repaired it";
+/// The number of directories in which a node keeps damaged files.
+const QUARANTINES_MAX: u32 = 8;
 
 pub(super) fn check(config: &Config, running: Option<RunningNode>, section: &mut Section<'_>) {
     if let Err(failure) = examine(config, running, section) {
@@ -51,13 +53,20 @@ fn examine(config: &Config, running: Option<RunningNode>, section: &mut Section<
     let has_peers = peers.is_overruled() || peers.noted().map_or(as_configured, |noted| noted.can_repair);
     let is_damaged = DamageNote::new(disk.clone()).read().map_err(unusable)?.is_some();
     let is_under_repair = RepairMarker::new(disk).path().exists() || is_damaged && has_peers;
+    let is_quarantine_full = (1..=QUARANTINES_MAX).all(|number| path.join(format!("damaged-{number}")).exists());
 
     if ["IN_USE", "wal", "state"].iter().any(|name| path.join(name).exists()) {
         match open(config)? {
             Err(error) if Loss::behind(&error).is_none() => return Err(error.into()),
             Err(error) if !has_peers && !is_under_repair => return Err(error.into()),
-            Err(error) => section.warning(format!("{error}; the node can start, but {REPAIR}")),
-            Ok(()) if is_under_repair => section.warning(format!("this node has lost data; {REPAIR}")),
+            Err(_) if is_quarantine_full => return Err(StartError::DamagedTooOften { path: path.clone() }.into()),
+            // The advice in this error is for a node that cannot be repaired.
+            Err(StartError::Log(cause)) => section.needs_repair(format!("{cause}; {REPAIR}")),
+            Err(error) => section.needs_repair(format!("{error}; {REPAIR}")),
+            Ok(()) if is_damaged && has_peers && is_quarantine_full => {
+                return Err(StartError::DamagedTooOften { path: path.clone() }.into());
+            }
+            Ok(()) if is_under_repair => section.needs_repair(format!("this node has lost data; {REPAIR}")),
             Ok(()) => section.ok(format!("{shown} belongs to this node, and its log and state can be opened")),
         }
     } else if joining || path.join(FIRST_START).exists() {

@@ -10,6 +10,7 @@ use std::io::{self, Write};
 pub(super) struct Report {
     lines: Vec<String>,
     errors: Vec<ExitStatus>,
+    needs_repair: bool,
 }
 
 /// Adds the findings about one subject to a report.
@@ -27,7 +28,8 @@ impl Report {
     /// Prints the findings. `action` is what the node is about to do.
     pub(super) fn finish(mut self, node: &str, action: &str) -> Result<(), Failure> {
         if self.errors.is_empty() {
-            self.lines.push(format!("{node} is ready to {action}."));
+            let caveat = if self.needs_repair { ", but it needs a repair before it can vote" } else { "" };
+            self.lines.push(format!("{node} is ready to {action}{caveat}."));
         }
         // The exit code reports the result even if nobody reads the output.
         let _written = writeln!(io::stdout(), "{}", self.lines.join("\n"));
@@ -46,6 +48,12 @@ impl Section<'_> {
     /// Reports a problem that does not keep the node from starting.
     pub(super) fn warning(&mut self, text: String) {
         self.add("warning", &text);
+    }
+
+    /// Reports lost data that the other members can restore once the node has started.
+    pub(super) fn needs_repair(&mut self, text: String) {
+        self.warning(text);
+        self.report.needs_repair = true;
     }
 
     pub(super) fn error(&mut self, failure: impl Into<Failure>) {
