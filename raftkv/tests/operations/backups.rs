@@ -78,6 +78,19 @@ async fn a_backup_from_a_follower_under_load_restores_everything() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_that_is_discarded_is_not_a_backup() {
+    let cluster = Cluster::start(1).await;
+    let record = cluster.nodes[0].data().join("last-backup");
+    for output in [">/dev/null", ">/dev/zero", ">&-"] {
+        cluster.says(&format!("raftkv-cli snapshot save - {output}"), 0, "not recorded as a backup");
+    }
+    cluster.says("raftkv-cli snapshot save - >/dev/full", 1, "space");
+    assert!(!record.exists());
+    cluster.sh("raftkv-cli snapshot save - >file; raftkv-cli snapshot save - | cat >piped");
+    eventually("the record of the backup", async || record.exists().then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_download_goes_on_after_its_connection_broke() {
     let mut cluster = Cluster::start(1).await;
     fill(&cluster, 16);

@@ -12,6 +12,8 @@ use client::admin::messages::SnapshotOptions;
 use client::atomic_file::{AtomicFile, directory_of};
 use client::snapshot::{ATTEMPTS_MAX, Download};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use rustix::fs::FileType;
+use rustix::io::Errno;
 use serde_json::{Value, json};
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -110,16 +112,13 @@ async fn save(arguments: &SaveArguments, globals: &Globals) -> Result<(), Failur
     loop {
         let mut download =
             unless_interrupted(async { Download::open(&client, options).await.map_err(open_failure) }).await?;
-        let saving = async {
-            if is_piped {
-                copy(&mut download, &mut io::stdout(), path).await
-            } else {
-                to_file(&mut download, path).await
-            }
-        };
+        let saving =
+            async { if is_piped { to_stdout(&mut download, path).await } else { to_file(&mut download, path).await } };
         let saved = unless_interrupted(saving).await;
         download.close().await;
-        if saved.is_ok() {
+        if saved.is_ok() && is_piped && is_stdout_discarded() {
+            print_stderr("Standard output discards the snapshot, so it is not recorded as a backup.");
+        } else if saved.is_ok() {
             client.record_backup().await;
         }
         match saved {
@@ -158,6 +157,24 @@ async fn to_file(download: &mut Download, path: &Path) -> Result<Header, Failure
     let mut file = AtomicFile::create(&path.canonicalize().unwrap_or_else(|_| path.to_owned())).map_err(failed)?;
     let header = copy(download, &mut file, path).await?;
     file.publish().map_err(failed).map(|()| header)
+}
+
+async fn to_stdout(download: &mut Download, path: &Path) -> Result<Header, Failure> {
+    let header = copy(download, &mut io::stdout(), path).await?;
+    // Some file systems report a full disk only now.
+    match rustix::fs::fsync(io::stdout()) {
+        // These errors mean that the output is not a file.
+        Ok(()) | Err(Errno::INVAL | Errno::ROFS | Errno::NOTSUP) => Ok(header),
+        Err(cause) => Err(Failure { code: Code::Other, ..Failure::named_file(path, &cause.into()) }),
+    }
+}
+
+/// Returns whether standard output is a device that keeps nothing. What the reader of a pipe does with
+/// a snapshot cannot be known, so a pipe counts as storage.
+fn is_stdout_discarded() -> bool {
+    let Ok(output) = rustix::fs::fstat(io::stdout()) else { return false };
+    let is_output = |device: &&str| rustix::fs::stat(*device).is_ok_and(|device| device.st_rdev == output.st_rdev);
+    FileType::from_raw_mode(output.st_mode).is_char_device() && ["/dev/null", "/dev/zero"].iter().any(is_output)
 }
 
 async fn copy(download: &mut Download, out: &mut impl Write, path: &Path) -> Result<Header, Failure> {
