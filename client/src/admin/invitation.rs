@@ -18,6 +18,10 @@ use std::str::FromStr;
 use std::time::Duration;
 use transport::{AdminError, Algorithm, Certificate, EnrolError, Identity, Subject};
 
+/// The start of the cause of [`Error::Unavailable`] if no address of an invitation leads to a node.
+#[doc(hidden)]
+pub const NO_NODE_RESPONDS: &str = "no node responds";
+
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// An invitation in the form that its holder receives: `raftkv_ID_SECRET.REST`, where `REST` is
@@ -153,7 +157,8 @@ impl Invitation {
             }
             // An error from a member of the right cluster is the most useful, and a missing
             // response is the least useful.
-            let error = member_error.or_else(|| errors.into_iter().max_by_key(Error::is_permission));
+            let error = member_error.or_else(|| no_node_responds(&errors));
+            let error = error.or_else(|| errors.into_iter().max_by_key(Error::is_permission));
             let error = error.expect("an invitation has at least one endpoint");
             if deadline.is_over() || error.is_permission() {
                 return Err(error);
@@ -161,6 +166,18 @@ impl Invitation {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
+}
+
+/// Combines the errors of all addresses, if none of them could be reached. Any of the addresses may be
+/// the one that the holder expects to work.
+fn no_node_responds(errors: &[Error]) -> Option<Error> {
+    let describe = |error: &Error| {
+        let Error::Unavailable { endpoint, cause } = error else { return None };
+        Some(format!("{endpoint}: {cause}"))
+    };
+    let causes = errors.iter().map(describe).collect::<Option<Vec<_>>>()?.join("; ");
+    let endpoint = errors.last()?.endpoint().to_owned();
+    Some(Error::Unavailable { endpoint, cause: format!("{NO_NODE_RESPONDS}: {causes}") })
 }
 
 /// Returns the CAs that a member with an issuer trusts, and the issuer's algorithm.

@@ -1,5 +1,6 @@
 //! Tests `raftkv recover`.
 
+use crate::common::faults::Isolated;
 use crate::common::{Cluster, DEADLINE, eventually};
 use transport::proto::client::StatusRequest;
 
@@ -82,6 +83,48 @@ async fn the_best_survivor_goes_on_and_the_dead_who_return_are_refused() {
     cluster.agreed_leader().await;
     cluster.nodes[0].kill();
     assert_eq!(cluster.sh("raftkv-cli get color"), "blue");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_member_joins_again_in_its_directory_once_its_data_is_deleted() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.settled().await;
+    let join = |token: &str| format!("raftkv join --dir out/n2 --no-start {token}");
+    let token =
+        |cluster: &Cluster, name| cluster.sh(&format!("raftkv-cli member add {name} --token | cut -d ' ' -f 5"));
+    let early = join(&token(&cluster, "early"));
+    cluster.says(&early, 2, "n2, which is a member");
+    cluster.nodes.clear();
+    cluster.says(&early, 2, "the cluster cannot confirm its removal");
+    cluster.sh("raftkv recover --dir out/n1 --yes; touch out/n2/backup.env; cp -r out/n2 before");
+    cluster.adopt("n1");
+    cluster.agreed_leader().await;
+
+    let revoked = token(&cluster, "revoked");
+    let valid = token(&cluster, "n2");
+    cluster.says(&join(&valid), 2, "out/n2/data has the data of another node");
+    cluster.sh("diff -r before out/n2; find out/n2/data/ -mindepth 1 -delete");
+    cluster.says(&format!("raftkv-cli token revoke {revoked}; {}", join(&revoked)), 7, "out/n2/former-node-2");
+    cluster.sh(&join(&valid));
+    cluster.sh("ls out/n2/backup.env; for f in raftkv.toml node.key; do cmp {before,out/n2/former-node-2}/$f; done");
+    cluster.adopt("n2");
+    cluster.until_voter("n2").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs network, mount: make test-all"]
+async fn a_packaged_node_does_not_use_its_token_while_old_data_remains() {
+    let Some(machine) = Isolated::enter() else { return };
+    let mut cluster = Cluster::start(2).await;
+    cluster.sh("raftkv-cli member remove n2");
+    cluster.nodes.truncate(1);
+    let token = cluster.sh("raftkv-cli member add n2 --token | cut -d ' ' -f 5");
+    machine.run("mount -t tmpfs tmpfs /etc; mount -t tmpfs tmpfs /var/lib");
+    cluster.sh("mv out/n2/data /var/lib/raftkv; mkdir /etc/raftkv");
+    let join = format!("raftkv join --dir /etc/raftkv {token}");
+    cluster.says(&join, 2, "/var/lib/raftkv has the data of another node");
+    cluster.says(&format!("cp out/n2/* /etc/raftkv; {join}"), 2, "/var/lib/raftkv has the data of another node");
+    cluster.says(&format!("find /var/lib/raftkv/ -mindepth 1 -delete; {join}"), 0, "n2 is member 3");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,17 +3,20 @@
 //! The node's private keys are written to disk before the token is used, and the configuration is
 //! written last. Repeating the command therefore resumes an interrupted attempt.
 
+mod addresses;
+mod former_member;
+
 use super::node::NodeArguments;
 use super::{Failure, runtime, start, tell};
+use addresses::MemberAddresses;
 use anyhow::{Context, anyhow};
 use client::admin::messages::{EnrolReply, EnrolRequest};
-use client::invitation::Invitation;
+use client::invitation::{Invitation, NO_NODE_RESPONDS};
+use former_member::{FormerMember, check_no_data};
 use raftkv::config::{FILE_NAME, api_name};
 use raftkv::exit::USAGE;
-use raftkv::ports::free_runs_of_three;
-use raftkv::provision::{DEFAULT_CLIENT_PORT, NodeSpec, api_section};
+use raftkv::provision::{NodeSpec, api_section};
 use std::fs::{self, File, Permissions};
-use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -25,6 +28,7 @@ const JOINING: &str = "JOINING";
 const KEYS: [&str; 2] = ["node.key", "api.key"];
 /// The configuration directory of the Debian package. Its node is started by systemd.
 const PACKAGED: &str = "/etc/raftkv";
+const PACKAGED_DATA: &str = "/var/lib/raftkv";
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(clap::Args)]
@@ -36,7 +40,8 @@ Example:
 pub(crate) struct Arguments {
     /// The token, or - to read it from standard input
     token: String,
-    /// The directory for the node's files; must be new or empty
+    /// The directory for the node's files; must be new or empty, or belong to a former member whose
+    /// data was deleted
     #[arg(long)]
     dir: PathBuf,
     /// This node's advertised address, unless `member add` has set it. Clients use PORT, and peers
@@ -94,18 +99,30 @@ fn comment(invitation: &Invitation) -> String {
 
 fn enrol(arguments: &Arguments, invitation: &Invitation) -> Result<(), Failure> {
     let dir = &arguments.dir;
-    let is_resumed = dir.join(JOINING).exists() && !dir.join(FILE_NAME).exists();
-    if !is_resumed && !NewDirectory::is_free(dir).unwrap_or(false) {
-        let cause =
-            anyhow!("{} exists and is not empty; choose another --dir (nothing was overwritten)", dir.display());
-        return Err(Failure::new(USAGE, cause));
+    let members = MemberAddresses::resolve(&invitation.endpoints);
+    match members.check_resolved() {
+        // The files may be meant for another machine.
+        Err(cause) if arguments.no_start && arguments.address.is_some() => tell(&format!("warning: {cause}")),
+        checked => checked?,
     }
+    let was_begun = dir.join(JOINING).exists() && !dir.join(FILE_NAME).exists();
+    let former = examine_directory(dir, was_begun, invitation).map_err(|cause| Failure::new(USAGE, cause))?;
     let (host, port) = match &arguments.address {
         Some(given) => (given.host.clone(), given.port),
-        None => own_address(&invitation.endpoints)?,
+        None => members.own_address()?,
     };
     let created = NewFolder::create(dir).and_then(|new| File::create(dir.join(JOINING)).map(|_| new));
     let _new = created.with_context(|| format!("cannot create {}", dir.display()))?;
+    if let Some(former) = &former {
+        let aside = former.aside.display();
+        former.move_aside().with_context(|| format!("cannot move the old files to {aside}; fix that and retry"))?;
+        tell(&format!(
+            "The files of the former member were moved to {aside}. Copy the settings that you need from its \
+             {FILE_NAME}, and then delete that directory, because it contains private keys."
+        ));
+    }
+    // Without its marker, a directory that has other files would be refused in the next attempt.
+    let is_resumed = was_begun || former.is_some();
     let undo = || {
         for name in KEYS.iter().chain(&[JOINING]).filter(|_| !is_resumed) {
             let _missing = fs::remove_file(dir.join(name));
@@ -115,11 +132,17 @@ fn enrol(arguments: &Arguments, invitation: &Invitation) -> Result<(), Failure> 
     let (key, api_key) = key.and_then(|key| Ok((key.into(), api_key?.into()))).inspect_err(|_| undo())?;
     let (client_address, peer_address) = (format!("{host}:{port}"), format!("{host}:{}", port + 1));
     let request = EnrolRequest { key, api_key, client_address, peer_address, token: String::new() };
-    let reply = runtime()?.block_on(invitation.redeem(request, TIMEOUT)).inspect_err(|error| {
+    let reply = runtime()?.block_on(invitation.redeem(request, TIMEOUT)).map_err(|error| {
         // After any other error the token may be bound to these keys.
         if error.is_permission() {
             undo();
         }
+        if let client::Error::Unavailable { cause, .. } = &error
+            && cause.starts_with(NO_NODE_RESPONDS)
+        {
+            return anyhow!("{error}\n{}", members.advice());
+        }
+        anyhow::Error::from(error)
     })?;
     let EnrolReply { authorities, certificate, api_certificate, configuration, .. } = reply;
     let configuration = configuration + &api_section(&arguments.api_names) + &comment(invitation);
@@ -129,6 +152,15 @@ fn enrol(arguments: &Arguments, invitation: &Invitation) -> Result<(), Failure> 
         write(dir, name, &text).context("the node has already been added as a learner")?;
     }
     Ok(())
+}
+
+/// Checks that a new node can use the directory, and returns the files that must be moved first.
+fn examine_directory(dir: &Path, was_begun: bool, invitation: &Invitation) -> anyhow::Result<Option<FormerMember>> {
+    let data_dir = (dir == Path::new(PACKAGED)).then_some(Path::new(PACKAGED_DATA));
+    if was_begun || NewDirectory::is_free(dir).unwrap_or(false) {
+        return data_dir.map_or(Ok(()), check_no_data).map(|()| None);
+    }
+    FormerMember::find(dir, data_dir, invitation).map(Some)
 }
 
 /// Reuses the key of an earlier attempt or generates a new key, and returns its public key.
@@ -151,17 +183,4 @@ fn write(dir: &Path, name: &str, text: &str) -> anyhow::Result<()> {
         std::io::Result::Ok(())
     };
     write().with_context(|| format!("cannot write {}; fix that and retry", path.display()))
-}
-
-/// Returns the address from which this machine reaches the members. No packet is sent.
-fn own_address(endpoints: &[String]) -> anyhow::Result<(String, u16)> {
-    let towards = |remote: SocketAddr| {
-        let socket = UdpSocket::bind(if remote.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
-        socket.connect(remote).and_then(|()| socket.local_addr()).ok()
-    };
-    let found = endpoints.iter().filter_map(|endpoint| endpoint.to_socket_addrs().ok()).flatten().find_map(towards);
-    let ip = found.with_context(|| format!("this machine has no route to {}", endpoints.join(", ")))?.ip();
-    // On loopback, the members share one machine, so the default port may be in use.
-    let port = if ip.is_loopback() { free_runs_of_three(1)?[0] } else { DEFAULT_CLIENT_PORT };
-    Ok((if ip.is_ipv6() { format!("[{ip}]") } else { ip.to_string() }, port))
 }
