@@ -6,7 +6,6 @@ pub(crate) mod export;
 pub(crate) mod get;
 pub(crate) mod history;
 pub(crate) mod import;
-mod import_preview;
 pub(crate) mod migrate;
 pub(crate) mod put;
 pub(crate) mod range_deletion;

@@ -4,7 +4,8 @@
 //! in progress, so that the last value of a key wins. After the first error no more puts are sent,
 //! and the message says how many pairs were certainly imported.
 
-use super::import_preview::Preview;
+mod preview;
+
 use crate::connection::connect;
 use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
@@ -22,6 +23,7 @@ use clap::Args;
 use client::{Client, Error, Put, Range};
 use encoding_rs::Encoding;
 use indicatif::{ProgressBar, ProgressStyle};
+use preview::Preview;
 use serde_json::json;
 use std::ffi::OsString;
 use std::fs::File;
