@@ -11,7 +11,8 @@
 //!
 //! NDJSON and CSV are streamed, so files of any size need little memory. When an error is found in
 //! such a file, the key-value pairs before the error have already been delivered to the caller. For
-//! the other formats, errors are found before any key-value pair is delivered.
+//! the other formats, errors are found before any key-value pair is delivered. Only the text of such
+//! a file is kept in memory, and it is read twice ([`check_and_deliver`]).
 //!
 //! Nothing is guessed silently. Ambiguous input is an error that names the line, and [`detection`]
 //! explains how the format is chosen.
@@ -20,8 +21,10 @@ mod consul;
 mod csv;
 mod detection;
 mod env;
+mod env_value;
 mod etcd;
 mod json;
+mod json_document;
 mod json_strings;
 mod ndjson;
 mod pair;
@@ -33,7 +36,7 @@ use crate::output::printable;
 use detection::Syntax;
 pub(crate) use detection::{FileFormat, foreign_extension};
 use encoding_rs::Encoding;
-use json::Document;
+use json_document::Document;
 use json_strings::BoundedStrings;
 pub(crate) use pair::Pair;
 use std::collections::BTreeSet;
@@ -53,6 +56,8 @@ const HEADER_LINES: usize = 20;
 const HEADER_BYTES: u64 = 64 << 10;
 /// The maximum width of an excerpt in an error message, in columns.
 const EXCERPT_COLUMNS_MAX: usize = 40;
+/// Limits an excerpt of characters that have no width.
+const EXCERPT_BYTES_MAX: usize = 1024;
 
 /// An error in a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -139,6 +144,13 @@ pub(crate) struct Summary {
 pub(crate) fn read(input: impl Read, options: Options, take: PairSink<'_>) -> Result<Summary, Problem> {
     let mut text = Text::new(input, options.encoding)?;
     let (mut head, mut summary) = (Vec::new(), Summary::default());
+    if let Some(named) = options.encoding.filter(|named| *named != text.encoding()) {
+        summary.warnings.push(format!(
+            "the file is read as {} instead of {}, because it begins with a byte order mark",
+            text.encoding().name(),
+            named.name()
+        ));
+    }
     let Some(syntax) = detection::syntax_of(&mut text, &mut head, options)? else { return Ok(summary) };
     let input = io::Cursor::new(head).chain(text);
     summary.format = Some(match syntax {
@@ -148,7 +160,8 @@ pub(crate) fn read(input: impl Read, options: Options, take: PairSink<'_>) -> Re
             FileFormat::Csv
         }
         Syntax::Env => {
-            deliver(env::pairs(&read_all(input, Vec::new(), TEXT_BYTES_MAX)?)?, take);
+            let text = read_all(input, Vec::new(), TEXT_BYTES_MAX)?;
+            check_and_deliver(take, &mut summary, |take, summary| env::read(&text, take, &mut summary.warnings))?;
             FileFormat::Env
         }
     });
@@ -184,30 +197,34 @@ fn read_json(
     let document = Document::parse(&text)?;
     let format = match options.format {
         Some(format) => format,
-        None if etcd::is_format_of(&document) => FileFormat::Etcd,
-        None if consul::is_format_of(&document) => FileFormat::Consul,
+        None if etcd::is_format_of(document) => FileFormat::Etcd,
+        None if consul::is_format_of(document) => FileFormat::Consul,
         None => FileFormat::Json,
     };
-    let pairs = if format == FileFormat::Etcd {
-        etcd::pairs(document, &mut summary.warnings)?
-    } else if format == FileFormat::Consul {
-        consul::pairs(document, &mut summary.ignored)?
-    } else {
-        if options.format.is_none() {
-            json::reject_unknown_records(&document, options.extension == Some(FileFormat::Ndjson))?;
+    if options.format.is_none() && format == FileFormat::Json {
+        json::reject_unknown_records(document, options.extension == Some(FileFormat::Ndjson))?;
+    }
+    check_and_deliver(take, summary, |take, summary| {
+        if format == FileFormat::Etcd {
+            etcd::read(document, take, &mut summary.warnings)
+        } else if format == FileFormat::Consul {
+            consul::read(document, take, &mut summary.ignored)
+        } else {
+            json::read(document, take, &mut summary.ignored)
         }
-        json::pairs(document, &mut summary.ignored)?
-    };
-    deliver(pairs, take);
+    })?;
     Ok(format)
 }
 
-fn deliver(pairs: Vec<(u64, Pair)>, take: PairSink<'_>) {
-    for (line, pair) in pairs {
-        if !take(line, pair) {
-            return;
-        }
-    }
+/// Calls `read` once to find any error, and again to deliver the key-value pairs. A list of the
+/// pairs would need up to thirty times the size of the file.
+fn check_and_deliver(
+    take: PairSink<'_>,
+    summary: &mut Summary,
+    read: impl Fn(PairSink<'_>, &mut Summary) -> Result<(), Problem>,
+) -> Result<(), Problem> {
+    read(&mut |_, _| true, &mut Summary::default())?;
+    read(take, summary)
 }
 
 fn read_line(text: &mut impl BufRead, line: &mut Vec<u8>, bytes_max: u64) -> io::Result<usize> {
@@ -241,7 +258,7 @@ fn utf8(text: &[u8]) -> &str {
 
 /// Returns a short, printable excerpt for an error message.
 fn excerpt(text: &str) -> String {
-    printable(text.as_bytes(), EXCERPT_COLUMNS_MAX)
+    printable(&text.as_bytes()[..text.len().min(EXCERPT_BYTES_MAX)], EXCERPT_COLUMNS_MAX)
 }
 
 #[cfg(test)]

@@ -5,22 +5,29 @@
 //! {"key":"photo","value_base64":"/9j/4AAQ"}
 //! ```
 
-use super::json::Object;
+use super::json_document::Object;
 use super::pair::Pair;
-use super::{PairSink, Problem, WHOLE_FILE_BYTES_MAX, etcd, utf8};
+use super::{PairSink, Problem, WHOLE_FILE_BYTES_MAX, consul, etcd, json, utf8};
 use std::collections::BTreeSet;
 use std::io::BufRead;
 
 /// Returns whether the first line of a file is a key-value pair of this format.
 pub(super) fn is_first_line(line: &str, warnings: &mut Vec<String>) -> bool {
-    let Ok(object) = serde_json::from_str::<Object<'_>>(line) else { return false };
-    if etcd::is_pair_of_response(&object) {
+    let Some(object) = Object::parse(line).ok().filter(|object| json::is_pair(*object)) else { return false };
+    // Consul's API writes `Key`, `Flags` and a `Value` in base64.
+    if object.field("key").is_none() && object.has_field_in_any_case("flags") {
+        return false;
+    }
+    if etcd::is_pair_of_response(object) {
         let warning = "the keys and values look like base64 from etcd, but they are taken as plain text; to decode \
                        them, import the unchanged output of etcdctl get -w json";
         warnings.push(warning.to_owned());
+    } else if consul::is_item_of_export(object) {
+        let warning = "the values look like base64 from Consul, but they are taken as plain text; to decode them, \
+                       pass --format consul";
+        warnings.push(warning.to_owned());
     }
-    // Consul's API writes `Key`, `Flags` and a `Value` in base64.
-    object.is_pair() && (object.field("key").is_some() || !object.has_field_in_any_case("flags"))
+    true
 }
 
 /// Appends line `number` to `text`, and returns its length.
@@ -57,6 +64,5 @@ pub(super) fn read(
 
 /// Parses one line.
 pub(crate) fn pair(line: &str, ignored: &mut BTreeSet<String>) -> Result<Pair, String> {
-    let object: Object<'_> = serde_json::from_str(line).map_err(|cause| format!("not a JSON object: {cause}"))?;
-    object.into_pair(ignored)
+    json::pair_of(Object::parse(line)?, ignored)
 }

@@ -273,6 +273,92 @@ fn a_file_with_two_readings_is_rejected() {
 }
 
 #[test]
+fn values_from_shells_and_from_windows_are_read_as_they_are_meant() {
+    for (text, wanted, warning) in [
+        (
+            "DSN=host=db,\\\nport=5432\nB=2\n",
+            &["DSN=host=db,port=5432", "B=2"][..],
+            Some("line 1: a backslash continues"),
+        ),
+        ("A=one \\\r\ntwo \\\r\nthree # note\r\nB=2", &["A=one two three", "B=2"], None),
+        ("A=\"one \\\ntwo \\\r\nthree\"\nB='x\\\ny'\n", &["A=one two three", "B=x\\\ny"], None),
+        ("A=1 # note \\\nB=x\\\n\nC=y\\\\\nD=z\\", &["A=1", r"B=x\", r"C=y\\", r"D=z\"], None),
+        ("A=C:\\temp\\\nB=\\\\nas\\share\\\nC=1\n", &[r"A=C:\temp\", r"B=\\nas\share\", "C=1"], None),
+        (r#"DIR="c:\new\table""#, &[r"DIR=c:\new\table"], Some("read as a Windows path")),
+        ("\nA=\"..\\tools\"\nB=\"%TEMP%\\run\"", &[r"A=..\tools", r"B=%TEMP%\run"], Some("line 2: the value of `A`")),
+        ("A=\"C:\\Program Files\\\"\nB=\"\\\\nas\\share\"", &[r"A=C:\Program Files\", r"B=\\nas\share"], None),
+        ("A=\"c:\\\\new\\\\table\"\nB=\"\\\\\\\\nas\\\\new\"", &[r"A=c:\new\table", r"B=\\nas\new"], None),
+        ("A=\"Usage:\\n\\trun\"\nB=\"^\\d+\\.\\d+\"", &["A=Usage:\n\trun", r"B=^\d+\.\d+"], None),
+        ("A=1; export A\nB=2;export B; # note\nC=; export C\n", &["A=1", "B=2", "C="], None),
+        ("A='x y'; export A;\nexport B=\"2\";\n", &["A=x y", "B=2"], None),
+        ("A=Server=db; Port=1;\nB=host=db port=1\n", &["A=Server=db; Port=1;", "B=host=db port=1"], None),
+    ] {
+        let (pairs, summary) = read_named("a.env", None, text.as_bytes()).expect(text);
+        assert_eq!(pairs, wanted, "{text}");
+        assert_eq!(summary.warnings.len(), usize::from(warning.is_some()), "{text}: {summary:?}");
+        assert!(warning.is_none_or(|warning| summary.warnings[0].contains(warning)), "{text}: {summary:?}");
+    }
+}
+
+#[test]
+fn a_value_that_only_a_shell_could_read_is_rejected() {
+    for (text, wanted) in [
+        ("A=1; export B", "shell syntax"),
+        ("A=1 && export A", "shell syntax"),
+        ("export A=1 B=2", "shell syntax"),
+        ("export A=1;", "shell syntax"),
+        ("A=`hostname`", "shell syntax"),
+        (r"A=$'one\ntwo'", "shell syntax"),
+        (r"A=one\ two", "shell syntax"),
+        ("A:=1", "is not KEY=VALUE"),
+        ("A='1'; export B", "follows the closing quote"),
+        ("A=logs\\app\\\nB=2", "a backslash"),
+        (r#"A="logs\app\new""#, "a backslash"),
+        (r#"A="-Dhome=c:\new""#, "a backslash"),
+        (r#"A="c:\new\\table""#, "a backslash"),
+        (r#"A="a:\n  b""#, "a backslash"),
+    ] {
+        let problem = read_named("a.env", None, format!("X=a\\\nb\n{text}\n").as_bytes()).expect_err(text);
+        assert!(problem.line == 3 && problem.cause.contains(wanted), "{text}: {problem}");
+    }
+}
+
+#[test]
+fn the_keys_of_consul_sessions_and_locks_count_as_leased() {
+    for (fields, had_lease) in [
+        (r#""Flags": 0, "LockIndex": 1, "Session": "adf4238a-882b-9ddc-4a9d-5b6758e4159e""#, true),
+        (r#""flags": 3304740253564472344"#, true),
+        (r#""flags": 16210313421097356768"#, true),
+        (r#""Flags": 0, "LockIndex": 1, "Session": """#, false),
+        (r#""Flags": 7, "Session": null"#, false),
+    ] {
+        let mut found = Vec::new();
+        let text = format!(r#"[{{"Key": "leader", "Value": "bjE=", {fields}}}]"#);
+        read(text.as_bytes(), Options::default(), &mut |_, pair| {
+            found.push(pair.would_outlive_lease());
+            true
+        })
+        .unwrap();
+        assert_eq!(found, [had_lease], "{text}");
+    }
+}
+
+#[test]
+fn json_is_split_at_its_structure_and_not_inside_its_strings() {
+    let text =
+        "[ ] [[\"a]\",\",:\"] , {\"b\\\"}\" :\n\"[\"}]\n[{\"\\u006bey\":\"c\",\"x\":[{\"key\":1}],\"value\":-1e3}] []";
+    let mut found = Vec::new();
+    read(text.as_bytes(), Options { format: Some(FileFormat::Json), ..Options::default() }, &mut |line, pair| {
+        found.push(format!("{line} {} {}", utf8(&pair.key), utf8(&pair.value)));
+        true
+    })
+    .unwrap();
+    assert_eq!(found, ["1 a] ,:", "2 b\"} [", "3 c -1e3"]);
+    let problem = read_bytes(br#"{"\ud800": 1}"#).1.unwrap_err();
+    assert!(problem.cause.contains("a key is not a valid string"), "{problem}");
+}
+
+#[test]
 fn a_named_format_decides() {
     let (either, flags) = ("A='x\nkey,value\nb,2'\n", r#"[{"key":"a","flags":0,"value":"MQ=="}]"#);
     for (format, text, wanted) in [
@@ -296,6 +382,7 @@ fn missing_and_doubtful_data_gets_a_warning() {
         (cut, Some("only 1 of 9 keys")),
         (r#"{"header":{},"count":"9"}"#, Some("only 0 of 9 keys")),
         (pages.as_str(), None),
+        (r#"{"key":"a","flags":0,"value":"MQ=="}"#, Some("--format consul")),
         ("a,1\nb,2\nkey,value\nc,3\n", Some("2 rows above the header in line 3")),
         ("sep=;\n\nkey;value\nc;3\n", None),
         (r#"{"key":"YQ==","create_revision":2,"version":1,"value":"MQ=="}"#, Some("base64")),

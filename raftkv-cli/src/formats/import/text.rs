@@ -66,6 +66,10 @@ impl<R: Read> Text<R> {
         Ok(Text { input, decoder, raw, is_eof: false, text: String::new(), consumed: 0, line: 1, problem: None })
     }
 
+    pub(super) fn encoding(&self) -> &'static Encoding {
+        self.decoder.encoding()
+    }
+
     /// Replaces `text` with the next decoded chunk.
     fn decode(&mut self) {
         self.line += lines_in(&self.text);
@@ -76,7 +80,7 @@ impl<R: Read> Text<R> {
         let (result, read) = self.decoder.decode_to_string_without_replacement(&self.raw, &mut self.text, self.is_eof);
         self.raw.drain(..read);
         if let DecoderResult::Malformed(_, _) = result {
-            let encoding = self.decoder.encoding().name();
+            let encoding = self.encoding().name();
             let before = self.text.rsplit('\n').next().unwrap_or_default();
             let problem = Problem::new(
                 self.line + lines_in(&self.text),
