@@ -13,6 +13,8 @@ const MARK: &[u8] = b"age-encryption.org/";
 const SECRET_MARK: &str = "AGE-SECRET-KEY-";
 /// The maximum number of bytes read from an identity file.
 const IDENTITY_BYTES_MAX: u64 = 1 << 20;
+/// The maximum size of the encryption header, which is enough for hundreds of post-quantum recipients.
+const HEADER_BYTES_MAX: u64 = 1 << 20;
 
 /// A writer that encrypts its input. The file is complete only after `finish` is called.
 pub type Encrypted<W> = age::stream::StreamWriter<W>;
@@ -61,7 +63,13 @@ pub(crate) fn decrypted(mut input: BufReader<File>, identity: Option<&Path>) -> 
     let unusable = |problem: String| ReadError::Identity { path: path.to_owned(), problem };
     let keys = secret_keys(path).map_err(|cause| unusable(cause.to_string()))?;
     let keys = keys.iter().map(|key| &**key as &dyn Identity);
-    match Decryptor::new_buffered(input).and_then(|file| file.decrypt(keys)) {
+    // The library would read a damaged header up to the end of the file.
+    let mut start = Vec::new();
+    let is_longer = input.by_ref().take(HEADER_BYTES_MAX).read_to_end(&mut start)? as u64 == HEADER_BYTES_MAX;
+    if is_longer && Decryptor::new_buffered(start.as_slice()).is_err() {
+        return Err(ReadError::damaged("in its encryption header"));
+    }
+    match Decryptor::new_buffered(io::Cursor::new(start).chain(input)).and_then(|file| file.decrypt(keys)) {
         Ok(plain) => Ok(Box::new(BufReader::new(plain))),
         Err(DecryptError::NoMatchingKeys) => Err(unusable("the snapshot was encrypted for another key".to_owned())),
         Err(DecryptError::Io(cause)) => Err(cause.into()),

@@ -111,6 +111,8 @@ pub use pki::atomic_file;
 #[doc(hidden)]
 pub use pki::authority_directory;
 #[doc(hidden)]
+pub use pki::small_file;
+#[doc(hidden)]
 pub use pki::token;
 pub use pki::{CertificateAuthority, NodeConfig, NodeDirectoryError, check_absent, clean_up, describe_holder};
 #[doc(hidden)]

@@ -14,7 +14,7 @@ pub enum CredentialsError {
         path: PathBuf,
     },
     /// The file exists but cannot be read.
-    #[error("{}: cannot be read: {cause}; check its owner and mode", path.display())]
+    #[error("{}: cannot be read: {cause}; {}", path.display(), next_step(cause))]
     Unreadable {
         /// The file.
         path: PathBuf,
@@ -93,4 +93,8 @@ fn quoted(path: &Path) -> String {
 
 fn folder_of(path: &Path) -> &Path {
     path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+fn next_step(cause: &std::io::Error) -> &'static str {
+    if crate::small_file::is_too_large(cause) { "check the path" } else { "check its owner and mode" }
 }

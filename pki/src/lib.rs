@@ -36,7 +36,7 @@ pub use files::new_directory::{NewDirectory, UNFINISHED};
 pub use files::new_folder::NewFolder;
 pub use files::node_directory::{CertificateAuthority, NodeConfig, NodeDirectoryError, check_absent, clean_up};
 #[doc(hidden)]
-pub use files::{atomic_file, authority_directory};
+pub use files::{atomic_file, authority_directory, small_file};
 pub use identity::{ClusterId, Identity, IdentityError, NAME_BYTES_MAX, Role, Subject};
 pub use key::{Algorithm, PrivateKey, PublicKey};
 #[doc(hidden)]

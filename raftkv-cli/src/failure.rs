@@ -129,6 +129,9 @@ impl Failure {
         if cause.kind() == io::ErrorKind::BrokenPipe {
             return Failure::new(Code::BrokenPipe, "the output pipe was closed");
         }
+        if client::small_file::is_too_large(cause) {
+            return Failure::usage(format!("{what}: {cause}")).with_next("check the path or the redirection");
+        }
         Failure::other(format!("{what}: {cause}")).with_next(next_step_for(cause.kind()))
     }
 

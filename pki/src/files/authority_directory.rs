@@ -91,7 +91,7 @@ impl AuthorityDirectory {
     pub fn has_issued(&self, chain: &[Certificate]) -> bool {
         let files = fs::read_dir(&self.path).into_iter().flatten().flatten();
         let retired = files.filter(|file| file.file_name().to_string_lossy().starts_with("retired-"));
-        let retired: String = retired.filter_map(|file| fs::read_to_string(file.path()).ok()).collect();
+        let retired: String = retired.filter_map(|file| super::small_file::read_to_string(file.path()).ok()).collect();
         let authorities = Certificate::all(&(self.trusted_pem() + &retired));
         let is_ours =
             |certificate: &Certificate| authorities.iter().any(|authority| certificate.is_signed_by(authority));
@@ -168,7 +168,7 @@ fn retired_name(authority: &Certificate) -> String {
 
 fn read(folder: &Path, certificate: &str, key: &str) -> Result<Authority, NodeDirectoryError> {
     let text = |name| {
-        let bytes = fs::read(folder.join(name)).map_err(failed("read", folder.join(name)));
+        let bytes = super::small_file::read(folder.join(name)).map_err(failed("read", folder.join(name)));
         bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
     };
     Authority::load(&text(certificate)?, &text(key)?).map_err(|cause| unusable(folder, &cause))

@@ -5,3 +5,4 @@ pub mod authority_directory;
 pub(crate) mod new_directory;
 pub(crate) mod new_folder;
 pub(crate) mod node_directory;
+pub mod small_file;

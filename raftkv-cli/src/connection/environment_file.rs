@@ -8,7 +8,6 @@
 
 use crate::failure::Failure;
 use crate::quoting::quoted;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The variable in which the file from `raftkv init` stores its own directory.
@@ -36,7 +35,7 @@ pub(crate) fn read(given: &Path) -> Result<EnvironmentFile, Failure> {
         Failure::usage(format!("{} contains neither env nor admin/env", quoted(given.as_os_str())))
             .with_next("--from DIR, with the directory that `raftkv demo --dir DIR` or `raftkv init --dir DIR` wrote")
     })?;
-    let text = fs::read_to_string(path).map_err(|cause| Failure::io(&path.display().to_string(), &cause))?;
+    let text = client::small_file::read_to_string(path).map_err(|cause| Failure::named_file(path, &cause))?;
     // The path must be absolute, as it is when bash sources the file, because expanded paths are
     // joined to the directory a second time.
     let path = &std::path::absolute(path).map_err(|cause| Failure::io(&path.display().to_string(), &cause))?;
@@ -94,6 +93,7 @@ fn value(name: &str, raw: &str, folder: &Path) -> Result<String, String> {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
+    use std::fs;
 
     #[test]
     fn both_kinds_of_files_are_understood() {

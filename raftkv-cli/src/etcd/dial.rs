@@ -177,7 +177,7 @@ fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Failur
 
 /// Reads a PEM file, even if an editor has added a byte order mark or has saved it as UTF-16.
 fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    let bytes = std::fs::read(path).map_err(|cause| Failure::named_file(path, &cause))?;
+    let bytes = client::small_file::read(path).map_err(|cause| Failure::named_file(path, &cause))?;
     let (text, _, _) = encoding_rs::UTF_8.decode(&bytes);
     Ok(text.lines().flat_map(|line| [line.trim(), "\n"]).collect::<String>().into_bytes())
 }

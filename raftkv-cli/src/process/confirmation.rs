@@ -16,8 +16,8 @@ pub(crate) fn can_ask() -> bool {
 /// Asks a question, and returns whether the answer is `y` or `yes`.
 pub(crate) fn ask(question: &str) -> Result<bool, Failure> {
     print_prompt(&format!("{question} [y/N] "));
-    let mut answer = String::new();
     // A separate thread would outlive Ctrl-C in `raftkv-cli shell`, and consume the next command.
-    block_in_place(|| io::stdin().read_line(&mut answer)).map_err(|cause| Failure::io("standard input", &cause))?;
+    let answer = block_in_place(|| client::small_file::read_line(io::stdin().lock()));
+    let answer = answer.map_err(|cause| Failure::io("standard input", &cause))?;
     Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
 }

@@ -5,7 +5,7 @@ use crate::output::{print_prompt, print_stderr};
 use crate::process::input;
 use rustix::termios::{LocalModes, OptionalActions, Termios, isatty, tcgetattr, tcsetattr};
 use std::fs::File;
-use std::io::{BufRead, BufReader};
+use std::io::BufReader;
 
 /// Reads a password, without echoing it on a terminal. `command` names the calling command in error
 /// messages.
@@ -17,13 +17,12 @@ pub(crate) fn read_password(question: &str, command: &str) -> Result<String, Fai
     if terminal.is_some() {
         print_prompt(question);
     }
-    let mut line = String::new();
-    let read = BufReader::new(&input).read_line(&mut line);
+    let read = client::small_file::read_line(BufReader::new(&input));
     if terminal.is_some() {
         // The newline that the user typed was not echoed either.
         print_stderr("");
     }
-    read.map_err(|cause| Failure::io("standard input", &cause))?;
+    let line = read.map_err(|cause| Failure::io("standard input", &cause))?;
     let password = line.trim_end_matches(['\r', '\n']);
     if password.is_empty() {
         return Err(Failure::usage("the password is empty").with_next(format!("{command} < FILE")));

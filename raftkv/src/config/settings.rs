@@ -60,7 +60,8 @@ impl Settings {
     /// # Errors
     /// Fails if the file cannot be read, or for the same reasons as [`Settings::parse`].
     pub fn load(path: &Path) -> Result<Settings, ConfigError> {
-        let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read { path: path.into(), source })?;
+        let text =
+            pki::small_file::read_to_string(path).map_err(|source| ConfigError::Read { path: path.into(), source })?;
         Ok(Settings::parse(&text, path)?.relative_to(path))
     }
 
@@ -72,7 +73,7 @@ impl Settings {
     #[doc(hidden)]
     pub fn load_with_environment(path: &Path) -> anyhow::Result<Settings> {
         let environment = Environment::read(std::env::vars_os())?;
-        let text = match std::fs::read_to_string(path) {
+        let text = match pki::small_file::read_to_string(path) {
             Err(error) if error.kind() == ErrorKind::NotFound && environment.variable_of("cluster.id").is_some() => {
                 String::new()
             }

@@ -7,8 +7,8 @@ pub mod preflight;
 
 use crate::api::status_page::fetch_status;
 use std::ffi::OsStr;
-use std::fs;
-use std::io;
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
@@ -23,6 +23,8 @@ pub fn promotion_key(cluster: &str, learner: u64) -> String {
 
 /// The number of lines that [`log_tail`] returns.
 const LOG_LINES: usize = 15;
+/// How much of the end of a log is read for those lines.
+const LOG_BYTES_MAX: u64 = 64 << 10;
 
 /// Runs `raftkv init` for the nodes `n1`, `n2` and so on, and returns their client ports.
 ///
@@ -57,7 +59,15 @@ pub async fn agreed_leader(status_pages: &[SocketAddr]) -> Option<usize> {
 /// Returns the last lines of a log file, indented, for an error message.
 #[must_use]
 pub fn log_tail(file: &Path) -> String {
-    let text = fs::read_to_string(file).unwrap_or_default();
+    let bytes = read_end(file).unwrap_or_default();
+    let text = String::from_utf8_lossy(&bytes);
     let lines: Vec<&str> = text.lines().collect();
     lines[lines.len().saturating_sub(LOG_LINES)..].iter().map(|line| format!("  {line}\n")).collect()
+}
+
+fn read_end(path: &Path) -> io::Result<Vec<u8>> {
+    let mut file = File::open(path)?;
+    file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(LOG_BYTES_MAX)))?;
+    let mut bytes = Vec::new();
+    file.take(LOG_BYTES_MAX).read_to_end(&mut bytes).map(|_| bytes)
 }

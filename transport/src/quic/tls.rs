@@ -314,7 +314,7 @@ fn for_quic(mut config: rustls::ClientConfig, alpn: &[u8]) -> Arc<QuicClientConf
 }
 
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, CredentialsError> {
-    std::fs::read(path).map_err(|cause| {
+    pki::small_file::read(path).map_err(|cause| {
         if cause.kind() == io::ErrorKind::NotFound {
             CredentialsError::Missing { path: path.to_owned() }
         } else {

@@ -6,6 +6,7 @@ use crate::connection::globals::Globals;
 use crate::connection::{connect, settings};
 use crate::failure::Failure;
 use crate::output::print_stderr;
+use crate::process::input;
 use clap::Args;
 use client::admin::messages::EnrolRequest;
 use client::atomic_file::{directory_of, replace};
@@ -31,7 +32,9 @@ pub(crate) struct LoginArguments {
 
 pub(crate) async fn run(arguments: LoginArguments, globals: &Globals) -> Result<(), Failure> {
     let token = match &*arguments.token {
-        "-" => std::io::read_to_string(std::io::stdin()).map_err(|cause| Failure::io("standard input", &cause))?,
+        "-" => {
+            client::small_file::read_text(input::explicit()?).map_err(|cause| Failure::io("standard input", &cause))?
+        }
         _ => arguments.token,
     };
     let mut invitation: Invitation = token.parse().map_err(Failure::usage)?;
@@ -48,7 +51,7 @@ pub(crate) async fn run(arguments: LoginArguments, globals: &Globals) -> Result<
     // The key file gets its final name in the last step. Until then, running the same command again
     // resumes with the same key.
     let new_key = dir.join("client.key.new");
-    let earlier = fs::read_to_string(&new_key).ok().and_then(|pem| PrivateKey::from_pem(&pem));
+    let earlier = client::small_file::read_to_string(&new_key).ok().and_then(|pem| PrivateKey::from_pem(&pem));
     let is_resumed = earlier.is_some();
     if !is_resumed && client::check_absent(&dir).is_err() {
         return Err(Failure::usage(format!("{} is not empty; nothing is overwritten", dir.display()))

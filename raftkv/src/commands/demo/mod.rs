@@ -196,7 +196,7 @@ fn prepare(arguments: &Arguments, folder: &Path) -> Result<Vec<NodeDirectory>, F
 /// Sets `node.api_plaintext` in a configuration that was just provisioned.
 fn allow_plaintext(directory: &Path) -> anyhow::Result<()> {
     let path = directory.join(raftkv::config::FILE_NAME);
-    fs::read_to_string(&path)
+    pki::small_file::read_to_string(&path)
         .and_then(|text| fs::write(&path, text.replacen("[node]\n", "[node]\napi_plaintext = true\n", 1)))
         .with_context(|| format!("cannot change {}", path.display()))
 }

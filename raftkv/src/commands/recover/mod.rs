@@ -123,8 +123,8 @@ fn report(config: &Config, survey: &Survey) -> String {
 
 fn confirm(name: &str) -> Result<(), Failure> {
     write!(io::stderr(), "This cannot be undone. To continue, type the name of this node ({name}): ")?;
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
+    let answer = pki::small_file::read_line(io::stdin().lock())
+        .map_err(|cause| Failure::new(USAGE, anyhow!("cannot read the answer from standard input: {cause}")))?;
     if !io::stdin().is_terminal() {
         tell("");
     }

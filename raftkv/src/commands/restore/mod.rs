@@ -99,7 +99,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     founding.cluster = ClusterConfig { id: cluster.clone(), ..settings };
     let record = record(&contents, arguments);
     if NewDirectory::clean_up(out).with_context(|| format!("cannot use {}", out.display()))?
-        && fs::read_to_string(out.join(RECORD)).is_ok_and(|found| found == record)
+        && pki::small_file::read_to_string(out.join(RECORD)).is_ok_and(|found| found == record)
     {
         tell(&format!(
             "The interrupted restore had already written all files. The restored cluster is now in {}.",

@@ -78,7 +78,7 @@ impl OldCa {
         for file in fs::read_dir(self.authorities.path())? {
             let file = file?;
             if ["next.", "retired-"].iter().any(|prefix| file.file_name().to_string_lossy().starts_with(prefix)) {
-                replace(&staging.join("ca").join(file.file_name()), &fs::read_to_string(file.path())?)?;
+                replace(&staging.join("ca").join(file.file_name()), &pki::small_file::read_to_string(file.path())?)?;
             }
         }
         let reissue = |folder: &Path, name: &str, holder: Holder, lifetime| {

@@ -126,11 +126,11 @@ impl CertificateFiles {
 }
 
 fn hash_of(path: &Path) -> u64 {
-    xxh3_64(&fs::read(path).unwrap_or_default())
+    xxh3_64(&pki::small_file::read(path).unwrap_or_default())
 }
 
 fn read(path: &Path) -> Result<String, CredentialsError> {
-    match fs::read(path) {
+    match pki::small_file::read(path) {
         Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => Err(CredentialsError::Missing { path: path.into() }),
         Err(cause) => Err(CredentialsError::Unreadable { path: path.into(), cause }),

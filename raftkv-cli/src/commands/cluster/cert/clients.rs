@@ -15,12 +15,9 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde_json::json;
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::Read;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-const FILE_BYTES_MAX: u64 = 1 << 20;
 const DISPLAY_WIDTH_MAX: usize = 64;
 
 /// Revoke a client certificate, and close its connections
@@ -168,9 +165,7 @@ async fn check_user(client: &Client, name: &str) -> Result<(), Failure> {
 }
 
 fn read(path: &Path) -> Result<ClientCertificate, Failure> {
-    let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
-    read.map_err(|cause| Failure::named_file(path, &cause))?;
+    let bytes = client::small_file::read(path).map_err(|cause| Failure::named_file(path, &cause))?;
     let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes);
     let mut ders: Vec<CertificateDer<'_>> = CertificateDer::pem_slice_iter(text).flatten().collect();
     if ders.is_empty() {

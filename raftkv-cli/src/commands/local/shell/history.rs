@@ -17,6 +17,9 @@ use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+/// The maximum size of the file, which the editor reads whole.
+const BYTES_MAX: u64 = 64 << 20;
+
 /// The history file, until an error makes it unusable.
 pub(super) struct History {
     path: Option<PathBuf>,
@@ -51,12 +54,15 @@ impl History {
 }
 
 /// Creates the file so that only its owner can read it, before the editor can create it with other
-/// permissions.
+/// permissions. Fails if the file exists and is too large.
 fn create(path: &Path) -> io::Result<()> {
     if let Some(parent) = path.parent() {
         create_private_directory(parent)?;
     }
-    OpenOptions::new().create(true).append(true).mode(0o600).open(path).map(drop)
+    if OpenOptions::new().create(true).append(true).mode(0o600).open(path)?.metadata()?.len() > BYTES_MAX {
+        return Err(io::Error::other(format!("it is larger than the limit of {} MiB, so remove it", BYTES_MAX >> 20)));
+    }
+    Ok(())
 }
 
 fn path() -> Option<PathBuf> {
