@@ -9,10 +9,10 @@ use hyper_util::rt::TokioIo;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use serde_json::Value;
+use std::env;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{env, fs};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
@@ -36,7 +36,7 @@ impl ApiServer {
         let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?.parse()?);
         let read = |name| {
             let path = Path::new(SERVICE_ACCOUNT).join(name);
-            fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
+            pki::small_file::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
         };
         let mut roots = rustls::RootCertStore::empty();
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(read("ca.crt")?.as_bytes()).flatten());

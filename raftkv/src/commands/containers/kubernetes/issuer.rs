@@ -3,7 +3,6 @@
 use anyhow::{Context, ensure};
 use raft::NodeId;
 use raftkv::config::{Settings, api_name, check_address};
-use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::time::SystemTime;
@@ -19,7 +18,7 @@ impl Issuer {
     /// Reads the files of a mounted Secret.
     pub(super) fn load(secret: &Path) -> anyhow::Result<Issuer> {
         let advice = "see \"Certificates\" in docs/operations/containers.md";
-        let read = |name| match fs::read_to_string(secret.join(name)) {
+        let read = |name| match pki::small_file::read_to_string(secret.join(name)) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 anyhow::bail!("the Secret with the issuer does not exist, or has no key {name}; {advice}")
             }
@@ -54,7 +53,7 @@ impl Issuer {
     pub(super) fn equip(&self, Settings { config, api, .. }: &Settings) -> anyhow::Result<bool> {
         let keys = |pem: &str| Certificate::all(pem).iter().map(|it| it.key().sha256()).collect::<Vec<_>>();
         let tls = &config.tls;
-        if fs::read_to_string(&tls.ca).is_ok_and(|trusted| keys(&trusted) != keys(&self.trusted)) {
+        if pki::small_file::read_to_string(&tls.ca).is_ok_and(|trusted| keys(&trusted) != keys(&self.trusted)) {
             return Ok(false);
         }
         let mut https = Holder::https(check_address(&config.own_member().client).map_err(anyhow::Error::msg)?.0);
