@@ -24,16 +24,12 @@ use commands::access::role::RoleCommand;
 use commands::access::token::TokenCommand;
 use commands::access::user::UserCommand;
 use commands::arguments::{Arguments, Command};
-use commands::cluster::audit::{AuditArguments, AuditCommand};
 use commands::cluster::cert::CertCommand;
 use commands::cluster::leader::LeaderCommand;
 use commands::cluster::member::MemberCommand;
-use commands::cluster::receipt::ReceiptCommand;
-use commands::cluster::snapshot::SnapshotCommand;
 use commands::coordination::lease::LeaseCommand;
-use commands::kv::import::ImportArguments;
 use commands::local::context::ContextCommand;
-use commands::{access, cluster, coordination, kv, local};
+use commands::{access, cluster, coordination, global_options, kv, local};
 use connection::globals::Globals;
 use connection::settings;
 use failure::Failure;
@@ -68,21 +64,11 @@ pub fn main() -> ExitCode {
 /// Runs one command, after filling in missing settings from the context.
 async fn run(command: Command, globals: Globals) -> Result<(), Failure> {
     settings::check_given(&globals)?;
-    // These commands need no cluster. They must also work if the selected context does not exist,
-    // because `context` is the command that fixes that problem.
-    let is_local = matches!(
-        command,
-        Command::Context { .. }
-            | Command::Completions(_)
-            | Command::Man(_)
-            | Command::Login(_)
-            | Command::Import(ImportArguments { dry_run: true, .. })
-            | Command::Snapshot(SnapshotCommand::Inspect(_) | SnapshotCommand::Verify(_))
-            | Command::Receipt(ReceiptCommand::Verify { .. })
-            | Command::Audit(AuditArguments { command: Some(AuditCommand::Verify { .. }), .. })
-    );
-    let globals =
-        &if is_local || matches!(command, Command::Cert { .. }) { globals } else { settings::complete(globals)? };
+    global_options::warn_about_unused(&command, &globals);
+    // A command that needs no cluster must also work if the selected context does not exist, because
+    // `context` is the command that fixes that problem. `cert` completes the settings by itself.
+    let needs_context = global_options::uses_selected_cluster(&command) && !matches!(command, Command::Cert { .. });
+    let globals = &if needs_context { settings::complete(globals)? } else { globals };
     match command {
         Command::Put(arguments) => kv::put::run(arguments, globals).await,
         Command::Get(arguments) => kv::get::run(arguments, globals).await,

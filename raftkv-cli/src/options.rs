@@ -5,7 +5,7 @@ use crate::output::print_stderr;
 use crate::quoting::quoted;
 use bytes::Bytes;
 use clap::builder::{OsStringValueParser, PossibleValue, TypedValueParser};
-use clap::{Arg, Args};
+use clap::{Arg, ArgAction, Args};
 use client::formats::{LEASE_ID_MAX, level};
 use client::{LEASE_TTL_MAX, LEASE_TTL_MIN, Level, Range};
 use humantime::format_duration;
@@ -52,7 +52,7 @@ pub(crate) struct KeysArguments {
     #[arg(long, value_name = "PREFIX")]
     pub(crate) prefix: Option<OsString>,
     /// All keys from FROM (inclusive) to TO (exclusive)
-    #[arg(long, num_args = 2, value_names = ["FROM", "TO"])]
+    #[arg(long, num_args = 2, action = ArgAction::Set, value_names = ["FROM", "TO"])]
     pub(crate) range: Option<Vec<OsString>>,
 }
 

@@ -5,6 +5,10 @@ pub(crate) mod access;
 pub(crate) mod arguments;
 pub(crate) mod cluster;
 pub(crate) mod coordination;
+pub(crate) mod global_options;
 pub(crate) mod kv;
 pub(crate) mod local;
 pub(crate) mod tips;
+
+#[cfg(test)]
+mod combinations;

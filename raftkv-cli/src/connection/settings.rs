@@ -51,6 +51,21 @@ impl GivenFlags {
         }
     }
 
+    /// Returns the names of the given options, other than `--verbose`.
+    pub(crate) fn names(self) -> impl Iterator<Item = &'static str> {
+        let GivenFlags { endpoints, ca, cert, key, timeout, output, context } = self;
+        let flags = [
+            ("--endpoints", endpoints),
+            ("--ca", ca),
+            ("--cert", cert),
+            ("--key", key),
+            ("--context", context),
+            ("--timeout", timeout),
+            ("--output", output),
+        ];
+        flags.into_iter().filter_map(|(name, is_given)| is_given.then_some(name))
+    }
+
     /// Returns whether the command line selects a cluster. If it does, the environment variables
     /// may belong to another cluster.
     pub(crate) fn selects_cluster(self) -> bool {

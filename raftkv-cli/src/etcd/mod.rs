@@ -27,7 +27,7 @@ pub(crate) use connection::Etcd;
 
 use crate::failure::Failure;
 use crate::output::printable;
-use clap::Args;
+use clap::{Arg, Args};
 use client::{Client, Scan};
 use indicatif::{ProgressBar, ProgressStyle};
 use std::io::{self, IsTerminal};
@@ -53,6 +53,29 @@ pub(crate) struct EtcdOptions {
     /// The etcd user to log in as. If the password is omitted, it is read from standard input
     #[arg(long, value_name = "NAME[:PASSWORD]")]
     etcd_user: Option<String>,
+}
+
+impl EtcdOptions {
+    /// Makes these options depend on the option `endpoints`. clap waives a requirement if an option
+    /// that conflicts with the required option is present, so those `conflicts` apply here too.
+    pub(crate) fn only_with(endpoints: &'static str, conflicts: &'static [&'static str]) -> impl Fn(Arg) -> Arg {
+        move |option| {
+            let is_own = option.get_id().as_str().starts_with("etcd_");
+            if is_own { option.requires(endpoints).conflicts_with_all(conflicts) } else { option }
+        }
+    }
+
+    /// Rejects certificates if no endpoint would use them. The user expects TLS, but the keys and the
+    /// password would be sent without it.
+    pub(crate) fn check_use_of_tls(&self, endpoints: &str) -> Result<(), Failure> {
+        let has_certificates = self.etcd_ca.is_some() || self.etcd_cert.is_some();
+        let mut listed = endpoints.split(',').map(str::trim).filter(|endpoint| !endpoint.is_empty()).peekable();
+        if has_certificates && listed.peek().is_some() && listed.all(|endpoint| endpoint.starts_with("http://")) {
+            return Err(Failure::usage("--etcd-ca, --etcd-cert and --etcd-key need TLS, but http:// turns it off")
+                .with_next("write the endpoints with https://, or omit these options"));
+        }
+        Ok(())
+    }
 }
 
 /// Formats a count with its noun, such as "1 key" or "2 keys".

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 /// A node may need this long to test its links, if DNS is slow and nothing responds.
-const TIMEOUT_MIN: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT_MIN: Duration = Duration::from_secs(30);
 const LOOKUP_MS_MAX: u64 = 1_000;
 const CLOCK_OFFSET_MS_MAX: u64 = 2_000;
 

@@ -47,7 +47,7 @@ pub(crate) enum SnapshotCommand {
 pub(crate) struct SaveArguments {
     /// The file, or - for standard output
     #[arg(value_name = "FILE|-")]
-    file: PathBuf,
+    pub(crate) file: PathBuf,
     /// The consistency level. A stale snapshot needs no quorum, but may lack the latest writes
     #[arg(long, default_value = "linearizable", value_parser = ["linearizable", "stale"])]
     level: String,

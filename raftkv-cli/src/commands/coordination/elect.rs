@@ -52,7 +52,7 @@ pub(crate) struct ElectArguments {
     #[arg(value_name = "VALUE")]
     pub(crate) value: Option<OsString>,
     /// Observe the leader without campaigning
-    #[arg(long)]
+    #[arg(long, conflicts_with = "ttl")]
     pub(crate) observe: bool,
     /// How long leadership lasts after this program is killed, such as 10s
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = options::ttl)]

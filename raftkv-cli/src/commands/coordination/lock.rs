@@ -77,7 +77,7 @@ pub(crate) struct LockArguments {
     pub(crate) wait: Option<Duration>,
     /// How long the command may take to exit after the lock is lost, or after SIGTERM or SIGHUP was
     /// forwarded
-    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = options::duration)]
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = options::duration, requires = "command")]
     pub(crate) grace: Duration,
     /// The command and its arguments
     #[arg(last = true, value_name = "CMD")]

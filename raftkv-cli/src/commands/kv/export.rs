@@ -24,6 +24,8 @@ use std::path::{Path, PathBuf};
 const BUFFER_BYTES: usize = 256 << 10;
 /// The progress bar is updated each time this many keys have been exported.
 const PROGRESS_EVERY: u64 = 256;
+/// The arguments that apply only to a file.
+const FILE_OPTIONS: [&str; 4] = ["file", "rev", "level", "at_least_rev"];
 
 /// Export keys and values as NDJSON
 ///
@@ -36,6 +38,7 @@ const PROGRESS_EVERY: u64 = 256;
 ///
 /// --to-etcd copies keys and leases to a running etcd, and then compares both sides.
 #[derive(Debug, Args)]
+#[command(mut_args(EtcdOptions::only_with("to_etcd", &FILE_OPTIONS)))]
 #[command(after_help = "Examples:
   raftkv-cli export backup.ndjson
   raftkv-cli export --prefix service/ | zstd > services.ndjson.zst
@@ -49,7 +52,7 @@ pub(crate) struct ExportArguments {
     #[arg(long, value_name = "PREFIX")]
     pub(crate) prefix: Option<OsString>,
     /// Export as of this revision instead of the newest
-    #[arg(long, value_name = "REVISION", conflicts_with = "to_etcd")]
+    #[arg(long, value_name = "REVISION")]
     pub(crate) rev: Option<u64>,
 
     #[command(flatten)]
@@ -57,7 +60,7 @@ pub(crate) struct ExportArguments {
 
     /// Copy to a running etcd; one endpoint is enough. HOST:PORT is unencrypted unless
     /// --etcd-ca or --etcd-cert is given; an https endpoint always uses TLS
-    #[arg(long, value_name = "ENDPOINT,…", conflicts_with_all = ["file", "level", "at_least_rev"])]
+    #[arg(long, value_name = "ENDPOINT,…", conflicts_with_all = FILE_OPTIONS)]
     pub(crate) to_etcd: Option<String>,
     #[command(flatten)]
     pub(crate) etcd: EtcdOptions,
@@ -67,6 +70,7 @@ pub(crate) async fn run(arguments: ExportArguments, globals: &Globals) -> Result
     let client = connect::client(globals)?;
     let range = arguments.prefix.map_or_else(Range::all, |prefix| Range::prefix(bytes_of(prefix)));
     if let Some(endpoints) = &arguments.to_etcd {
+        arguments.etcd.check_use_of_tls(endpoints)?;
         let etcd =
             Etcd::connect(endpoints, &arguments.etcd, globals.timeout, "raftkv-cli export --to-etcd ENDPOINT").await?;
         return copy_out(client, etcd, range).await?.print(globals.output, true);

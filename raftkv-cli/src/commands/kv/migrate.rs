@@ -13,7 +13,8 @@ use serde_json::json;
 use std::ffi::OsString;
 
 /// The options that have no effect without a copy.
-const COPY_OPTIONS: [&str; 6] = ["dry_run", "follow", "cut_over", "prefix", "history_revisions", "certificate_users"];
+const COPY_OPTIONS: [&str; 7] =
+    ["dry_run", "follow", "cut_over", "stop_etcd", "prefix", "history_revisions", "certificate_users"];
 
 /// Move a running etcd into this cluster, with its revisions
 ///
@@ -44,7 +45,7 @@ pub(crate) struct MigrateArguments {
     #[arg(long)]
     dry_run: bool,
     /// Apply each later revision of etcd as the same revision, until Ctrl-C. The cluster stays closed
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["cut_over", "stop_etcd"])]
     follow: bool,
     /// Follow until this cluster has caught up, then fence etcd and open this cluster
     #[arg(long)]
@@ -83,6 +84,9 @@ pub(crate) struct MigrateArguments {
 }
 
 pub(crate) async fn run(arguments: MigrateArguments, globals: &Globals) -> Result<(), Failure> {
+    if let Some(endpoints) = &arguments.from_etcd {
+        arguments.etcd.check_use_of_tls(endpoints)?;
+    }
     let client = connect::client(globals)?;
     let outcome = if arguments.finish || arguments.abort {
         end_cut_over(&client, arguments, globals).await

@@ -69,9 +69,10 @@ pub(crate) struct ScanArguments {
     /// Print keys without their values
     #[arg(long, conflicts_with = "count")]
     pub(crate) keys_only: bool,
-    /// Print only the number of keys in the range; --limit and the revision filters do not affect
-    /// it
-    #[arg(long)]
+    /// Print only the number of keys in the range. To count the keys that pass a revision filter,
+    /// count the lines of --keys-only -o json
+    #[arg(long, conflicts_with_all = ["limit", "sort", "reverse"])]
+    #[arg(conflicts_with_all = ["min_mod_rev", "max_mod_rev", "min_create_rev", "max_create_rev"])]
     pub(crate) count: bool,
     /// At the end, print the total number of keys in the range to standard error, including omitted
     /// keys

@@ -307,8 +307,9 @@ impl<'a> Auditor<'a> {
     /// Saves evidence, and returns a message that says where it is. Evidence that cannot be saved
     /// is printed to the terminal.
     fn save(&self, name: &str, evidence: &impl Display) -> String {
-        let path = self.arguments.evidence.join(format!("{name}.txt"));
-        let _made = std::fs::create_dir_all(&self.arguments.evidence);
+        let directory = self.arguments.evidence.clone().unwrap_or_else(|| ".".into());
+        let path = directory.join(format!("{name}.txt"));
+        let _made = std::fs::create_dir_all(&directory);
         match proof_files::create(&path).and_then(|file| proof_files::write(file, &path, evidence)) {
             Ok(()) => format!("saved {}", path.display()),
             Err(failure) => {

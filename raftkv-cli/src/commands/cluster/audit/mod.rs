@@ -50,9 +50,9 @@ pub(crate) struct AuditArguments {
     /// Repeat the check every second, until it finds a problem
     #[arg(long, short)]
     follow: bool,
-    /// The directory in which evidence is saved
-    #[arg(long, value_name = "DIR", default_value = ".")]
-    evidence: PathBuf,
+    /// The directory in which evidence is saved [default: .]
+    #[arg(long, value_name = "DIR")]
+    evidence: Option<PathBuf>,
 }
 
 /// The subcommands of `audit`.
@@ -81,8 +81,9 @@ pub(crate) enum AuditCommand {
 }
 
 pub(crate) async fn run(arguments: AuditArguments, globals: &Globals) -> Result<(), Failure> {
-    let AuditArguments { command, trust, checkpoint, receipts, follow, .. } = &arguments;
-    if command.is_some() && (trust.is_some() || checkpoint.is_some() || !receipts.is_empty() || *follow) {
+    let AuditArguments { command, trust, checkpoint, receipts, follow, evidence } = &arguments;
+    let has_path = trust.is_some() || checkpoint.is_some() || evidence.is_some() || !receipts.is_empty();
+    if command.is_some() && (has_path || *follow) {
         return Err(Failure::usage("the options before the subcommand apply only to `audit` without a subcommand")
             .with_next("raftkv-cli audit --help"));
     }

@@ -8,7 +8,6 @@ use client::atomic_file::replace;
 use client::authority_directory::AuthorityDirectory;
 use client::formats::{date, unix_seconds};
 use client::renewal::{Authority, Certificate, Holder, LEAF_VALIDITY, PrivateKey, Validity};
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -122,8 +121,8 @@ impl Renewed {
         }
         let before = chain[0].validity();
         let is_cut_short = chain.get(1).is_some_and(|issuer| issuer.validity().until == before.until);
-        let lifetime = lifetime.or((!is_cut_short).then(|| chain[0].lifetime()));
-        let lifetime = lifetime.filter(|_| !matches!(holder, Holder::Client(_))).unwrap_or(LEAF_VALIDITY);
+        let keeps_lifetime = !is_cut_short && !matches!(holder, Holder::Client(_));
+        let lifetime = lifetime.unwrap_or(if keeps_lifetime { chain[0].lifetime() } else { LEAF_VALIDITY });
         // Nodes accept leaf certificates from an expired CA, and they must be running before the CA
         // can be replaced.
         let despite_expiry = || (trusts_clock && has_expired(signer)).then(|| Validity::lasting(lifetime));
@@ -162,7 +161,7 @@ pub(super) fn has_expired(authority: &Authority) -> bool {
 }
 
 fn read(path: &Path) -> Result<String, Failure> {
-    let bytes = fs::read(path).map_err(|cause| Failure::named_file(path, &cause))?;
+    let bytes = client::small_file::read(path).map_err(|cause| Failure::named_file(path, &cause))?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 

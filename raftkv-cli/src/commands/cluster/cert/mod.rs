@@ -48,7 +48,7 @@ pub(crate) struct RenewArguments {
     /// Instead, renew the .crt files in this directory, which belongs to a client or to a node that
     /// does not start. The private keys do not change, and need not be present
     #[arg(long = "dir", value_name = "DIR")]
-    dirs: Vec<PathBuf>,
+    pub(crate) dirs: Vec<PathBuf>,
     /// Renew these files even if their dates suggest that this machine's clock is wrong
     #[arg(long, requires = "dirs")]
     trust_clock: bool,
@@ -60,7 +60,8 @@ struct SigningArguments {
     /// The directory with ca.crt and ca.key, which `raftkv init` wrote; --ca DIR is the same
     #[arg(long, value_name = "DIR")]
     ca_dir: Option<PathBuf>,
-    /// The lifetime of the nodes' certificates [default: their current lifetime]
+    /// The lifetime of the nodes' certificates, or of those in --dir [default: a node's current
+    /// lifetime, and two years for a client]
     #[arg(long, value_name = "DURATION", value_parser = lifetime)]
     valid_for: Option<Duration>,
 }
@@ -70,6 +71,11 @@ impl SigningArguments {
     /// settings.
     fn load(&self, globals: &Globals) -> Result<(AuthorityDirectory, Globals), Failure> {
         let (given, globals) = settings::take_ca_directory(globals.clone());
+        if let (Some(one), Some(other)) = (&self.ca_dir, &given)
+            && one.canonicalize().ok() != other.canonicalize().ok()
+        {
+            return Err(Failure::usage("--ca and --ca-dir name different directories").with_next("omit one of them"));
+        }
         let directory = self.ca_dir.clone().or(given).ok_or_else(|| {
             Failure::usage("this command needs the CA's key")
                 .with_next("--ca DIR, with the directory `ca` that `raftkv init` wrote (ca.crt and ca.key)")

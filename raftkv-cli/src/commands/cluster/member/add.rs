@@ -51,7 +51,7 @@ pub(crate) struct AddArguments {
     pub(crate) token: bool,
 
     /// How long the token is valid
-    #[arg(long, default_value = "1h", value_parser = options::ttl, conflicts_with = "ca_dir")]
+    #[arg(long, default_value = "1h", value_parser = options::ttl, conflicts_with_all = ["ca_dir", "out", "dry_run"])]
     pub(crate) ttl: Duration,
 
     /// With --token, keep the node a learner instead of promoting it
@@ -78,6 +78,7 @@ pub(crate) async fn run(arguments: AddArguments, globals: &Globals) -> Result<()
     let (client_address, peer_address) = addresses.expect("clap requires both addresses unless --token is given");
     let new = NewMember { name: arguments.name.clone(), peer_address, client_address };
     let Some(ca_dir) = arguments.ca_dir.as_ref().filter(|_| !arguments.dry_run) else {
+        check_directories(arguments.ca_dir.as_deref(), arguments.out.as_deref())?;
         return add(&client, new, true, globals).await.map(|_| ());
     };
     let out = arguments.out.clone().unwrap_or_else(|| PathBuf::from(&arguments.name));
@@ -88,6 +89,13 @@ pub(crate) async fn run(arguments: AddArguments, globals: &Globals) -> Result<()
          then here:  raftkv-cli member promote {name}",
         name = arguments.name,
     ));
+    Ok(())
+}
+
+/// Checks the directories that are given for a dry run, which fails where the real run would.
+pub(super) fn check_directories(ca_dir: Option<&Path>, out: Option<&Path>) -> Result<(), Failure> {
+    out.map(check_absent).transpose()?;
+    ca_dir.map(CertificateAuthority::load).transpose()?;
     Ok(())
 }
 

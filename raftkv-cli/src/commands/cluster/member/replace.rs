@@ -4,7 +4,7 @@
 //! member and the removal of the old member are a single membership change, so the number of voters
 //! stays constant, and the old member may be down.
 
-use super::add::add_with_directory;
+use super::add::{add_with_directory, check_directories};
 use super::change::{apply, names, show};
 use super::invite::{new_member, print_join_command};
 use super::{replacement_record, resolve_member};
@@ -80,7 +80,12 @@ pub(super) async fn run(arguments: ReplaceArguments, globals: &Globals) -> Resul
         }
         found => found?,
     };
+    if let Some(learner) = &new {
+        check_addresses(learner, &arguments)?;
+    }
     if arguments.dry_run {
+        // An earlier attempt that has added the member has also written its directory.
+        check_directories(arguments.ca_dir.as_deref(), arguments.out.as_deref().filter(|_| new.is_none()))?;
         return dry_run(&client, &old, new.as_ref(), &arguments, globals).await;
     }
     provision(&client, &arguments, new.is_some(), globals).await?;
@@ -113,6 +118,17 @@ pub(super) async fn run(arguments: ReplaceArguments, globals: &Globals) -> Resul
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Rejects addresses that differ from those with which an earlier attempt has added the member.
+fn check_addresses(learner: &Member, arguments: &ReplaceArguments) -> Result<(), Failure> {
+    let Member { name, client_address, peer_address, .. } = learner;
+    let given = arguments.client.as_ref().zip(arguments.peer.as_ref());
+    if given.is_none_or(|given| given == (client_address, peer_address)) {
+        return Ok(());
+    }
+    Err(Failure::usage(format!("{name} is already a learner, with --client {client_address} --peer {peer_address}"))
+        .with_next(format!("give those addresses, or first run raftkv-cli member remove {name}")))
 }
 
 /// Shows the quorum before the replacement, and after it if the new member is reachable.

@@ -5,6 +5,7 @@
 //! and the message says how many pairs were certainly imported.
 
 mod preview;
+mod selection;
 
 use crate::connection::connect;
 use crate::connection::globals::Format;
@@ -13,7 +14,7 @@ use crate::etcd::copy_in::copy_in;
 use crate::etcd::{Etcd, EtcdOptions};
 use crate::failure::{Code, Failure};
 use crate::formats::import::{self, FileFormat, Options, Pair, Problem, Summary};
-use crate::options::bytes_of;
+use crate::options::{bytes_of, warn_if_pattern};
 use crate::output::{Output, print_stderr};
 use crate::pending_writes::Writes;
 use crate::process::input::{self, StdinArgument};
@@ -24,15 +25,23 @@ use client::{Client, Error, Put, Range};
 use encoding_rs::Encoding;
 use indicatif::{ProgressBar, ProgressStyle};
 use preview::Preview;
+use selection::Selection;
 use serde_json::json;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
-use tokio::sync::mpsc;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use tokio::runtime::Handle;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 /// The maximum number of key-value pairs that the thread reads ahead.
 const PAIRS_AHEAD: usize = 64;
+/// The maximum size of those key-value pairs. A larger pair waits alone.
+const BYTES_AHEAD: usize = 32 << 20;
+/// The arguments that apply only to a file.
+const FILE_OPTIONS: [&str; 5] = ["file", "leased", "encoding", "format", "dry_run"];
 /// The wording of the error if no file is given.
 const STDIN_ARGUMENT: StdinArgument =
     StdinArgument { name: "file", direct_example: "raftkv-cli import FILE", stdin_example: "raftkv-cli import -" };
@@ -41,14 +50,16 @@ const STDIN_ARGUMENT: StdinArgument =
 ///
 /// Detects the format of the file: NDJSON as `export` and `scan -o json` write it, JSON, CSV with a
 /// header, .env, and the exports of Consul and etcd. The encoding is UTF-8 or UTF-16, unless
-/// --encoding names another encoding. If a key occurs several times, the last value wins.
+/// --encoding names another encoding. If a key occurs several times, the last value wins. With
+/// --prefix, the other keys of the file are skipped. An import from a file never deletes a key.
 ///
 /// If the contents fit two formats, the file extension decides. Without an extension, such a file
 /// is rejected unless --format names its format. --dry-run shows how a file would be read.
 ///
 /// A key with a "ttl" such as "60s" expires that long after it is imported. Keys that had a lease
 /// in their old store are skipped, because they would never expire here. These are the keys of
-/// locks and elections, and keys that were put with --ttl. --leased imports them without a lease.
+/// locks and elections, keys that were put with --ttl, and keys of Consul's sessions and locks.
+/// --leased imports them without a lease.
 ///
 /// Prints the number of imported key-value pairs. At the first error, or on Ctrl-C, the import
 /// stops and reports how many pairs were certainly imported. It is safe to import the same file
@@ -62,6 +73,7 @@ const STDIN_ARGUMENT: StdinArgument =
 /// --follow it also copies later changes, until Ctrl-C. The keys get new revisions; `migrate` keeps
 /// the revisions of etcd.
 #[derive(Debug, Args)]
+#[command(mut_args(EtcdOptions::only_with("from_etcd", &FILE_OPTIONS)))]
 #[command(after_help = r#"Formats:
   NDJSON   {"key": "color", "value": "green"}
            {"key": "photo", "value_base64": "/9j/4AAQ"}
@@ -78,6 +90,7 @@ const STDIN_ARGUMENT: StdinArgument =
 
 Examples:
   raftkv-cli export backup.ndjson && raftkv-cli import backup.ndjson
+  raftkv-cli import backup.ndjson --prefix config/
   raftkv-cli import settings.env --dry-run
   raftkv-cli import settings.csv --encoding windows-1252
   jq -c '.[] | {key, value}' pairs.json | raftkv-cli import
@@ -90,7 +103,7 @@ pub(crate) struct ImportArguments {
     /// never released
     #[arg(long)]
     pub(crate) leased: bool,
-    /// The encoding of the file, such as windows-1252 or shift_jis
+    /// The encoding of the file, such as windows-1252 or shift_jis, unless it has a byte order mark
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     pub(crate) encoding: Option<&'static Encoding>,
     /// The format of the file [default: detected]
@@ -102,16 +115,16 @@ pub(crate) struct ImportArguments {
     pub(crate) dry_run: bool,
     /// Copy from a running etcd; one endpoint is enough. HOST:PORT is unencrypted unless
     /// --etcd-ca or --etcd-cert is given; an https endpoint always uses TLS
-    #[arg(long, value_name = "ENDPOINT,…", conflicts_with_all = ["file", "leased", "encoding", "format", "dry_run"])]
+    #[arg(long, value_name = "ENDPOINT,…", conflicts_with_all = FILE_OPTIONS)]
     pub(crate) from_etcd: Option<String>,
-    /// Keep copying changes from etcd until Ctrl-C
-    #[arg(long, requires = "from_etcd")]
+    /// With --from-etcd, keep copying changes from etcd until Ctrl-C
+    #[arg(long, requires = "from_etcd", conflicts_with_all = FILE_OPTIONS)]
     pub(crate) follow: bool,
-    /// At the end, delete the keys in raftkv that etcd does not have
-    #[arg(long, requires = "from_etcd")]
+    /// With --from-etcd, delete the keys in raftkv that etcd does not have, at the end
+    #[arg(long, requires = "from_etcd", conflicts_with_all = FILE_OPTIONS)]
     pub(crate) prune: bool,
-    /// Copy only keys with this prefix, and their leases
-    #[arg(long, value_name = "PREFIX", requires = "from_etcd")]
+    /// Import only keys with this prefix
+    #[arg(long, value_name = "PREFIX")]
     pub(crate) prefix: Option<OsString>,
     #[command(flatten)]
     pub(crate) etcd: EtcdOptions,
@@ -122,16 +135,20 @@ fn encoding(name: &str) -> Result<&'static Encoding, String> {
         .ok_or_else(|| "unknown encoding; the supported encodings are utf-8, utf-16le, windows-1250 to -1258, iso-8859-1 to -16, shift_jis, gbk, big5 and euc-kr".to_owned())
 }
 
-/// A key-value pair and its line number from the reader thread, or the error that stopped the
-/// thread.
-type Read = Result<(u64, Pair), Problem>;
+/// A key-value pair with its line number and its share of [`BYTES_AHEAD`], or the error that stopped
+/// the reader thread.
+type Read = Result<(u64, Pair, OwnedSemaphorePermit), Problem>;
 
 pub(crate) async fn run(arguments: ImportArguments, globals: &Globals) -> Result<(), Failure> {
+    if let Some(prefix) = &arguments.prefix {
+        warn_if_pattern(prefix);
+    }
     if arguments.dry_run {
         return dry_run(&arguments, globals).await;
     }
     let client = connect::client(globals)?;
     if let Some(endpoints) = &arguments.from_etcd {
+        arguments.etcd.check_use_of_tls(endpoints)?;
         let etcd = Etcd::connect(endpoints, &arguments.etcd, globals.timeout, "raftkv-cli import --from-etcd ENDPOINT")
             .await?;
         let range = arguments.prefix.map_or_else(Range::all, |prefix| Range::prefix(bytes_of(prefix)));
@@ -143,43 +160,67 @@ pub(crate) async fn run(arguments: ImportArguments, globals: &Globals) -> Result
     let implied = arguments.file.is_none().then(|| file.try_clone().ok()).flatten();
     let bytes_total = file.metadata().ok().filter(|metadata| metadata.is_file()).map(|metadata| metadata.len());
     let bar = progress(bytes_total);
-    let (sender, receiver) = mpsc::channel(PAIRS_AHEAD);
-    let input = bar.wrap_read(file);
-    let reader = std::thread::spawn(move || {
-        let mut take = |line, pair| sender.blocking_send(Ok((line, pair))).is_ok();
-        let read = import::read(input, options, &mut take);
-        read.unwrap_or_else(|problem| {
-            // If the receiver is gone, the command has failed already.
-            let _sent = sender.blocking_send(Err(problem));
-            Summary::default()
-        })
-    });
+    let (receiver, reader) = spawn_reader(bar.wrap_read(file), options, selection(&arguments));
     interrupt::listen()?;
-    let outcome = Import::new(client.clone(), arguments.leased).run(receiver, &bar, interrupt::interrupted()).await;
+    let outcome = Import::new(client.clone()).run(receiver, &bar, interrupt::interrupted()).await;
     bar.finish_and_clear();
     if let Some(implied) = implied {
         input::warn_if_shared(&implied, STDIN_ARGUMENT, bar.position());
     }
     connect::close_session(&client, globals).await;
-    let Import { imported, skipped, .. } = outcome?;
-    print_warnings(&reader.join().expect("reading a file does not panic"), skipped);
+    let imported = outcome?.imported;
+    let (summary, selection) = reader.join().expect("reading a file does not panic");
+    print_warnings(&summary, &selection);
     let mut output = Output::escaping();
     output.write(|out| match globals.output {
-        Some(Format::Json) => writeln!(out, "{}", json!({ "imported": imported, "left_out": skipped })),
+        Some(Format::Json) => writeln!(out, "{}", json!({ "imported": imported, "left_out": selection.leased })),
         Some(Format::Plain) => writeln!(out, "{imported}"),
         Some(Format::Table) | None => writeln!(out, "{imported} imported"),
     })?;
     output.finish()
 }
 
+/// Starts the thread that reads the file, and sends the selected key-value pairs to the receiver.
+fn spawn_reader(
+    input: impl io::Read + Send + 'static,
+    options: Options,
+    mut selection: Selection,
+) -> (mpsc::Receiver<Read>, JoinHandle<(Summary, Selection)>) {
+    let (sender, receiver) = mpsc::channel(PAIRS_AHEAD);
+    let runtime = Handle::current();
+    let budget = Arc::new(Semaphore::new(BYTES_AHEAD));
+    let reader = std::thread::spawn(move || {
+        let read = import::read(input, options, &mut |line, pair| {
+            if !selection.select(&pair) {
+                return !sender.is_closed();
+            }
+            let bytes = (pair.key.len() + pair.value.len()).min(BYTES_AHEAD) as u32;
+            let share = runtime.block_on(budget.clone().acquire_many_owned(bytes));
+            sender.blocking_send(Ok((line, pair, share.expect("the semaphore is never closed")))).is_ok()
+        });
+        let summary = read.unwrap_or_else(|problem| {
+            // If the receiver is gone, the command has failed already.
+            let _sent = sender.blocking_send(Err(problem));
+            Summary::default()
+        });
+        (summary, selection)
+    });
+    (receiver, reader)
+}
+
+fn selection(arguments: &ImportArguments) -> Selection {
+    Selection::new(arguments.prefix.clone().unwrap_or_default(), arguments.leased)
+}
+
 async fn dry_run(arguments: &ImportArguments, globals: &Globals) -> Result<(), Failure> {
-    let ((file, options), leased) = (open_input(arguments)?, arguments.leased);
-    let read = tokio::task::spawn_blocking(move || Preview::read(file, options, leased));
+    let (file, options) = open_input(arguments)?;
+    let selection = selection(arguments);
+    let read = tokio::task::spawn_blocking(move || Preview::read(file, options, selection));
     let preview = read.await.expect("reading a file does not panic").map_err(|problem| {
         let cause = problem.to_string();
         Failure { cause, ..Failure::from(problem) }
     })?;
-    print_warnings(&preview.summary, preview.skipped);
+    print_warnings(&preview.summary, &preview.selection);
     preview.print(globals)
 }
 
@@ -200,12 +241,8 @@ fn open_input(arguments: &ImportArguments) -> Result<(File, Options), Failure> {
     Ok((file, Options { encoding: arguments.encoding, format: arguments.format, extension }))
 }
 
-fn print_warnings(summary: &Summary, skipped: u64) {
-    if skipped > 0 {
-        print_stderr(&format!(
-            "keys skipped because they were attached to a lease: {skipped} (--leased imports them as permanent keys)"
-        ));
-    }
+fn print_warnings(summary: &Summary, selection: &Selection) {
+    selection.report_skipped();
     if !summary.ignored.is_empty() {
         let names: Vec<&str> = summary.ignored.iter().map(String::as_str).collect();
         print_stderr(&format!("ignored unknown fields: {}", names.join(", ")));
@@ -236,17 +273,14 @@ struct Import {
     client: Client,
     puts: Writes<CompletedPut>,
     imported: u64,
-    /// Whether pairs that had a lease are imported.
-    leased: bool,
-    skipped: u64,
     unknown: u64,
     /// The failure with the lowest line number.
     failed: Option<(u64, Failure)>,
 }
 
 impl Import {
-    fn new(client: Client, leased: bool) -> Import {
-        Import { client, puts: Writes::new(), imported: 0, leased, skipped: 0, unknown: 0, failed: None }
+    fn new(client: Client) -> Import {
+        Import { client, puts: Writes::new(), imported: 0, unknown: 0, failed: None }
     }
 
     /// Sends the pairs until there are no more, a put fails, or `interrupted` completes. Then waits
@@ -270,8 +304,7 @@ impl Import {
             };
             match read {
                 None => break,
-                Some(Ok((_, pair))) if pair.would_outlive_lease() && !self.leased => self.skipped += 1,
-                Some(Ok((line, pair))) => self.send(line, pair).await,
+                Some(Ok((line, pair, _share))) => self.send(line, pair).await,
                 Some(Err(problem)) => self.fail(problem.line, problem.into()),
             }
             bar.set_message(format!("{} pairs", self.imported));

@@ -1,54 +1,56 @@
 //! The output of `import --dry-run`: the format of a file, and its first key-value pairs.
 
+use super::selection::Selection;
 use crate::connection::globals::{Format, Globals};
 use crate::failure::Failure;
 use crate::formats::import::{self, Options, Pair, Problem, Summary};
-use crate::output::{Output, printable, table, write_table};
+use crate::output::{Output, print_stderr, printable, table, write_table};
 use client::formats::{key_field, value_field};
 use serde_json::{Value, json};
 use std::io::{self, Read, Write};
 
 /// The number of key-value pairs that are shown.
 const PAIRS_MAX: usize = 10;
+/// No further key-value pair is shown once those before it have this size.
+const BYTES_MAX: usize = 32 << 20;
 /// The maximum display width of a key or a value in the table.
 const DISPLAY_WIDTH_MAX: usize = 60;
 
 /// What an import of a file would do.
 pub(super) struct Preview {
     pub(super) summary: Summary,
-    /// The number of key-value pairs that would be skipped because they had a lease.
-    pub(super) skipped: u64,
-    /// The number of key-value pairs that would be imported.
-    count: u64,
-    /// The first of them, with their line numbers.
+    pub(super) selection: Selection,
+    /// The first selected key-value pairs, with their line numbers.
     first: Vec<(u64, Pair)>,
 }
 
 impl Preview {
     /// Reads the whole file, so that an error in any line is found.
-    pub(super) fn read(input: impl Read, options: Options, leased: bool) -> Result<Preview, Problem> {
-        let (mut skipped, mut count, mut first) = (0, 0, Vec::new());
+    pub(super) fn read(input: impl Read, options: Options, mut selection: Selection) -> Result<Preview, Problem> {
+        let mut first = Vec::new();
+        let mut bytes = 0;
         let summary = import::read(input, options, &mut |line, pair| {
-            if pair.would_outlive_lease() && !leased {
-                skipped += 1;
-            } else {
-                count += 1;
-                if first.len() < PAIRS_MAX {
-                    first.push((line, pair));
-                }
+            if selection.select(&pair) && first.len() < PAIRS_MAX && bytes < BYTES_MAX {
+                bytes += pair.key.len() + pair.value.len();
+                first.push((line, pair));
             }
             true
         })?;
-        Ok(Preview { summary, skipped, count, first })
+        Ok(Preview { summary, selection, first })
     }
 
     pub(super) fn print(&self, globals: &Globals) -> Result<(), Failure> {
         let mut output = Output::escaping();
         output.write(|out| match globals.output {
             Some(Format::Json) => writeln!(out, "{}", self.to_json()),
-            Some(Format::Table | Format::Plain) | None => self.write_text(out),
+            Some(Format::Plain) => self.rows().try_for_each(|row| writeln!(out, "{}", row.join("\t"))),
+            Some(Format::Table) | None => self.write_table(out),
         })?;
-        output.finish()
+        output.finish()?;
+        if globals.output == Some(Format::Plain) {
+            print_stderr(&format!("{}\n{}", self.describe_format(), self.describe_count()));
+        }
+        Ok(())
     }
 
     fn to_json(&self) -> Value {
@@ -58,23 +60,30 @@ impl Preview {
         };
         let first: Vec<Value> = self.first.iter().map(object).collect();
         let format = self.summary.format.map(|format| format.to_string());
-        json!({ "format": format, "pairs": self.count, "left_out": self.skipped, "first": first })
+        json!({ "format": format, "pairs": self.selection.selected, "left_out": self.selection.leased, "first": first })
     }
 
-    fn write_text(&self, out: &mut dyn Write) -> io::Result<()> {
-        match self.summary.format {
-            Some(format) => writeln!(out, "format: {format}")?,
-            None => writeln!(out, "the file is empty")?,
-        }
+    fn write_table(&self, out: &mut dyn Write) -> io::Result<()> {
+        writeln!(out, "{}", self.describe_format())?;
         if !self.first.is_empty() {
-            let mut rows = table(&["LINE", "KEY", "VALUE", "TTL"]);
-            for (line, pair) in &self.first {
-                let (key, value) = (printable(&pair.key, DISPLAY_WIDTH_MAX), printable(&pair.value, DISPLAY_WIDTH_MAX));
-                rows.add_row([line.to_string(), key, value, ttl_of(pair).unwrap_or_else(|| "-".to_owned())]);
-            }
-            write_table(out, &rows)?;
+            write_table(out, table(&["LINE", "KEY", "VALUE", "TTL"]).add_rows(self.rows()))?;
         }
-        writeln!(out, "{} would be imported", self.count)
+        writeln!(out, "{}", self.describe_count())
+    }
+
+    fn rows(&self) -> impl Iterator<Item = [String; 4]> {
+        self.first.iter().map(|(line, pair)| {
+            let [key, value] = [&pair.key, &pair.value].map(|bytes| printable(bytes, DISPLAY_WIDTH_MAX));
+            [line.to_string(), key, value, ttl_of(pair).unwrap_or_else(|| "-".to_owned())]
+        })
+    }
+
+    fn describe_format(&self) -> String {
+        self.summary.format.map_or_else(|| "the file is empty".to_owned(), |format| format!("format: {format}"))
+    }
+
+    fn describe_count(&self) -> String {
+        format!("{} would be imported", self.selection.selected)
     }
 }
 

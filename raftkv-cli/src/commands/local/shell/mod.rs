@@ -43,13 +43,17 @@ use rustyline::config::Configurer;
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, BufRead, IsTerminal, Read, Write};
 use std::sync::Arc;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::block_in_place;
 
 /// The maximum number of lines in the history.
 const HISTORY_LINES_MAX: usize = 1000;
+/// The maximum size of a command in a script, including the lines on which it continues.
+const COMMAND_BYTES_MAX: usize = 16 << 20;
+/// The maximum number of those lines. The command is scanned again after each of them.
+const COMMAND_LINES_MAX: u64 = 16_384;
 /// The wording of the error if standard input cannot be used as the script.
 const STDIN_ARGUMENT: StdinArgument = StdinArgument {
     name: "script",
@@ -108,23 +112,10 @@ pub(crate) async fn run(arguments: ShellArguments, globals: &Globals) -> Result<
 
 /// Runs the lines of standard input until one fails.
 async fn script(globals: &Globals) -> Result<(), Failure> {
-    let mut lines = io::stdin().lines();
     let mut number = 0_u64;
     loop {
-        let mut text = String::new();
         let first = number + 1;
-        while text.is_empty() || line::is_incomplete(&text) {
-            match block_in_place(|| lines.next()) {
-                Some(read) => {
-                    number += 1;
-                    let read = read.map_err(|cause| Failure::io(&format!("line {number} of the input"), &cause))?;
-                    text.push_str(if number == 1 { without_byte_order_mark(&read) } else { &read });
-                    text.push('\n');
-                }
-                None if text.is_empty() => return Ok(()),
-                None => break,
-            }
-        }
+        let Some(text) = block_in_place(|| read_script_command(&mut number))? else { return Ok(()) };
         let at_line = |failure: Failure| {
             // A command normally exits quietly when its output pipe is closed. In a script this is
             // a failure, because the remaining lines are not run.
@@ -138,6 +129,30 @@ async fn script(globals: &Globals) -> Result<(), Failure> {
             Line::Help(text) => show_help(&text)?,
         }
     }
+}
+
+/// Reads the next command of a script, and adds its lines to `number`. Returns `None` at the end.
+fn read_script_command(number: &mut u64) -> Result<Option<String>, Failure> {
+    let first = *number + 1;
+    let mut text = String::new();
+    while text.is_empty() || line::is_incomplete(&text) {
+        let mut bytes = Vec::new();
+        let bytes_left = COMMAND_BYTES_MAX.saturating_sub(text.len());
+        *number += 1;
+        let failed = |cause| Failure::io(&format!("line {number} of the input"), &cause);
+        if io::stdin().lock().take(bytes_left as u64 + 1).read_until(b'\n', &mut bytes).map_err(failed)? == 0 {
+            break;
+        }
+        if bytes.len() > bytes_left || *number - first >= COMMAND_LINES_MAX {
+            let limit = format!("{} MiB or {COMMAND_LINES_MAX} lines", COMMAND_BYTES_MAX >> 20);
+            return Err(Failure::usage(format!("line {first}: the command is longer than the limit of {limit}"))
+                .with_next("close its quotes and braces; for a large value, use @FILE"));
+        }
+        let read = io::read_to_string(bytes.as_slice()).map_err(failed)?;
+        let read = read.lines().next().unwrap_or_default();
+        text.extend([if *number == 1 { without_byte_order_mark(read) } else { read }, "\n"]);
+    }
+    Ok((!text.is_empty()).then_some(text))
 }
 
 /// Runs the typed commands until Ctrl-D.
@@ -255,6 +270,9 @@ fn editor(helper: ShellHelper) -> rustyline::Result<Editor<ShellHelper, FileHist
 
 /// Runs one command of the session.
 async fn run_line(arguments: Arguments, session: &Globals) -> Result<(), Failure> {
+    if arguments.globals.verbose && !session.verbose {
+        print_stderr("warning: --verbose has no effect on a single line; start the shell with --verbose");
+    }
     let globals = settings::of_line(session, arguments.globals);
     let _command = ShellCommand::begin();
     // The future is boxed, because `crate::run` can call the shell and therefore contains it.
