@@ -2,7 +2,7 @@
 
 mod commands;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::io::Write;
 
 /// Most memory is freed by a different thread than the thread that allocated it, which is slow with
@@ -57,7 +57,9 @@ enum Command {
 }
 
 fn main() {
-    let command = Arguments::parse().command;
+    let matches = Arguments::command().get_matches();
+    let command = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command;
+    let (_, options) = matches.subcommand().expect("clap requires a command");
     if matches!(command, Command::Backup(_) | Command::Restore(_)) {
         // These commands free many large buffers, and must stay within 64 MiB of memory.
         mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
@@ -70,7 +72,7 @@ fn main() {
         Command::Kubernetes(step) => commands::containers::kubernetes::run(&step),
         Command::Check(arguments) => commands::check::run(&arguments),
         Command::Join(arguments) => commands::join::run(&arguments),
-        Command::Backup(arguments) => commands::backup::run(&arguments),
+        Command::Backup(arguments) => commands::backup::run(&arguments, options),
         Command::Restore(arguments) => commands::restore::run(&arguments),
         Command::Recover(arguments) => commands::recover::run(&arguments),
         Command::Repair(arguments) => commands::repair::run(&arguments),

@@ -79,6 +79,15 @@ impl EntranceArguments {
     }
 }
 
+/// Warns about further names that were given for a node whose files already exist without them.
+pub(super) fn warn_about_missing_api_names(given: &[String], settings: &raftkv::config::Settings) {
+    for name in given.iter().filter(|name| !settings.api.names.contains(name)) {
+        tell(&format!(
+            "warning: {name} is not added to the HTTPS certificate, because the node's files exist; add it to api.names"
+        ));
+    }
+}
+
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let Arguments { founding: options, key_bytes_max, value_bytes_max } = arguments;
     let settings = ClusterSettings {

@@ -47,7 +47,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             anyhow!("this node knows no member called {}; specify all members by name", unknown_names.join(" or "));
         return Err(Failure::new(USAGE, cause));
     }
-    let text = edited_config(&std::fs::read_to_string(&path)?, &config, &moves)?;
+    let text = edited_config(&pki::small_file::read_to_string(&path)?, &config, &moves)?;
     Config::parse(&text, &path).map_err(|cause| Failure::new(USAGE, anyhow!("nothing was changed: {cause}")))?;
     let again = |path: &Path| format!("cannot write to {}; fix that and retry", path.display());
     let note = MovesNote::new(Arc::new(RealDisk::create(data)?));
@@ -77,8 +77,10 @@ fn moves(arguments: &Arguments) -> anyhow::Result<Vec<Move>> {
         Move { name: name.clone(), to, from: None }
     };
     let mut moves: Vec<Move> = arguments.nodes.iter().map(of_node).collect();
+    let mut named = std::collections::BTreeSet::new();
     for peer in &arguments.peers {
         let (name, address) = peer.split_once('=').with_context(|| format!("write `{peer}` as NAME=HOST:PORT"))?;
+        ensure!(named.insert(name), "--peer {name}=… is given twice; a member has one peer address");
         check_new_address(address).map_err(anyhow::Error::msg)?;
         let moved = moves
             .iter_mut()

@@ -13,9 +13,10 @@ mod s3;
 
 use super::node::{self, NodeArguments};
 use super::{Failure, progress_bar, runtime, tell, with_causes};
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use backup::{Header, Recipients};
-use clap::Args;
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args};
 use client::admin::messages::SnapshotOptions;
 use client::snapshot::{ATTEMPTS_MAX, Download};
 use client::{Client, CredentialPaths, Credentials};
@@ -69,7 +70,8 @@ pub(crate) struct Arguments {
     key: Option<PathBuf>,
 }
 
-pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
+pub(crate) fn run(arguments: &Arguments, matches: &ArgMatches) -> Result<(), Failure> {
+    refuse_unused(arguments, matches).map_err(|cause| Failure::new(USAGE, cause))?;
     let variables = std::env::vars_os().map(|(name, _)| name.to_string_lossy().into_owned());
     environment::refuse_unknown(&Arguments::augment_args(clap::Command::new("backup")), variables)
         .map_err(|cause| Failure::new(USAGE, cause))?;
@@ -115,6 +117,30 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     for old in retention::backups_to_delete(&destination.list()?, &name, keep.get()) {
         destination.remove(old)?;
         tell(&format!("removed {old}"));
+    }
+    Ok(())
+}
+
+/// Rejects options on the command line that would have no effect. clap's own conflicts would also
+/// reject their environment variables, which are only defaults.
+fn refuse_unused(arguments: &Arguments, matches: &ArgMatches) -> anyhow::Result<()> {
+    let is_given = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
+    if arguments.node.dir.is_some() || arguments.node.config.is_some() {
+        for id in ["endpoints", "ca", "cert", "key"] {
+            ensure!(
+                !is_given(id),
+                "--{id} cannot be used with --dir or --config, which connect to that node with its own certificate; omit one of them"
+            );
+        }
+    } else {
+        ensure!(!is_given("data_dir"), "--data-dir needs --dir or --config; to store backups in a directory, use --to");
+    }
+    if is_given("instance_role") {
+        ensure!(arguments.to.starts_with("s3://"), "--instance-role applies only to s3://BUCKET/PREFIX; omit it");
+        ensure!(
+            std::env::var_os("AWS_ACCESS_KEY_ID").is_none(),
+            "AWS_ACCESS_KEY_ID would take precedence over --instance-role; unset the access keys, or omit the option"
+        );
     }
     Ok(())
 }

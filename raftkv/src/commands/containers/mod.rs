@@ -1,6 +1,7 @@
 //! The commands that run a node in a container (`docs/operations/containers.md`).
 
 pub(crate) mod kubernetes;
+mod later_run;
 pub(crate) mod probe;
 pub(crate) mod run;
 

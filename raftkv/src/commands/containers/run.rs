@@ -43,6 +43,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     check_environment().map_err(|error| Failure::new(USAGE, error))?;
     let own =
         create_with_others(arguments).and_then(|()| own_directory(dir)).map_err(|error| Failure::new(USAGE, error))?;
+    let node = NodeArguments { dir: Some(own), config: None, data_dir: None };
+    super::later_run::check_options(dir, &node, &arguments.nodes, arguments.cluster.as_ref(), &arguments.entrance)?;
     let admin = quoted(&dir.join("admin"));
     // The image sets this variable, as podman does.
     if std::env::var_os("container").is_some() {
@@ -54,7 +56,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     } else {
         tell(&format!("To connect with raftkv-cli, etcdctl or curl:\n  . {admin}/env && raftkv-cli status"));
     }
-    run_node(&NodeArguments { dir: Some(own), config: None, data_dir: None }, raftkv::Bootstrap::Marker)
+    run_node(&node, raftkv::Bootstrap::Marker)
 }
 
 /// The nodes that share a directory start at the same time. One of them gets the directory's lock and

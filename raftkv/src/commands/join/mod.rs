@@ -59,13 +59,17 @@ pub(crate) struct Arguments {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let (dir, usage) = (&arguments.dir, |cause| Failure::new(USAGE, cause));
-    let token =
-        if arguments.token == "-" { std::io::read_to_string(std::io::stdin())? } else { arguments.token.clone() };
+    let token = match arguments.token.as_str() {
+        "-" => pki::small_file::read_text(std::io::stdin())
+            .map_err(|cause| usage(anyhow!("cannot read the token from standard input: {cause}")))?,
+        token => token.to_owned(),
+    };
     let invitation: Invitation = token.parse().map_err(|cause| usage(anyhow!("{cause}")))?;
     if !invitation.is_for_node {
         return Err(usage(anyhow!("this token is for a user, not a node; run: raftkv-cli login TOKEN")));
     }
-    let has_joined = fs::read_to_string(dir.join(FILE_NAME)).is_ok_and(|text| text.contains(&comment(&invitation)));
+    let has_joined =
+        pki::small_file::read_to_string(dir.join(FILE_NAME)).is_ok_and(|text| text.contains(&comment(&invitation)));
     if !has_joined {
         enrol(arguments, &invitation)?;
     }
@@ -80,6 +84,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
              member update",
         );
     }
+    super::init::warn_about_missing_api_names(&arguments.api_names, &node.load_settings()?);
     if dir == Path::new(PACKAGED) {
         tell("Start it: systemctl enable --now raftkv");
     } else if arguments.no_start {
@@ -165,7 +170,7 @@ fn examine_directory(dir: &Path, was_begun: bool, invitation: &Invitation) -> an
 
 /// Reuses the key of an earlier attempt or generates a new key, and returns its public key.
 fn public_key(dir: &Path, name: &str, invitation: &Invitation) -> anyhow::Result<Vec<u8>> {
-    let earlier = fs::read_to_string(dir.join(name)).ok().and_then(|pem| PrivateKey::from_pem(&pem));
+    let earlier = pki::small_file::read_to_string(dir.join(name)).ok().and_then(|pem| PrivateKey::from_pem(&pem));
     let key = earlier.map_or_else(|| PrivateKey::generate(invitation.algorithm()), Ok)?;
     write(dir, name, key.pem())?;
     Ok(key.public().to_der())
