@@ -18,6 +18,10 @@ const COMMANDS_INTRODUCTION: &str = "\
 This page shows the help of every command of [`raftkv-cli`](#raftkv-cli), the client, and of
 [`raftkv`](#raftkv), the server. The global options of `raftkv-cli` are accepted by all of its
 commands, and are listed only once.
+
+A command rejects an option that it would not use, and exits with code 2. The global options are
+an exception, so that a script can pass them to every command: one that has no effect gets a warning
+on standard error. Environment variables and contexts are defaults, and get no warning.
 ";
 
 const CONFIGURATION_INTRODUCTION: &str = "\
