@@ -42,7 +42,7 @@ metadata:
     {{ $label | quote }}: {{ $value | quote }}
     {{- end }}
 spec:
-  {{- .Files.Get "files/raftkv.rules.yml" | nindent 2 }}
+  {{- .Files.Get "files/raftkv.rules.yml" | required "the chart lacks files/raftkv.rules.yml; copy the whole chart" | nindent 2 }}
 {{- end }}
 {{- if .Values.monitoring.grafanaDashboard }}
 ---
@@ -55,5 +55,5 @@ metadata:
     {{- include "raftkv.labels" . | nindent 4 }}
     grafana_dashboard: "1"
 data:
-  raftkv.json: {{ .Files.Get "files/raftkv.json" | toJson }}
+  raftkv.json: {{ .Files.Get "files/raftkv.json" | required "the chart lacks files/raftkv.json; copy the whole chart" | toJson }}
 {{- end }}
