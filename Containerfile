@@ -5,8 +5,8 @@
 FROM scratch
 
 COPY dist/image/root/ /
-# A new volume takes its owner from this directory.
-COPY --chown=65532:65532 dist/image/data/ /data/
+# A new volume takes its owner and mode from /data. A container with another user ID has the group 0.
+COPY --chown=65532:0 dist/image/volume/ /
 
 LABEL org.opencontainers.image.title="raftkv" \
       org.opencontainers.image.description="A replicated key-value store with etcd's API"
