@@ -11,6 +11,7 @@ mod access_log;
 mod cli;
 mod common;
 mod compaction;
+mod container_host;
 mod deploy;
 mod disk;
 mod draining;

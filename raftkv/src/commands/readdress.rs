@@ -47,18 +47,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             anyhow!("this node knows no member called {}; specify all members by name", unknown_names.join(" or "));
         return Err(Failure::new(USAGE, cause));
     }
-    let text = edited_config(&pki::small_file::read_to_string(&path)?, &config, &moves)?;
-    Config::parse(&text, &path).map_err(|cause| Failure::new(USAGE, anyhow!("nothing was changed: {cause}")))?;
-    let again = |path: &Path| format!("cannot write to {}; fix that and retry", path.display());
-    let note = MovesNote::new(Arc::new(RealDisk::create(data)?));
-    let earlier = note.read()?;
-    let kept = earlier.iter().filter(|old| moves.iter().all(|new| new.name != old.name));
-    write_note(&note, data, &kept.chain(&moves).cloned().collect::<Vec<_>>()).with_context(|| again(data))?;
-    if let Err(cause) = pki::atomic_file::replace(&path, &text) {
-        // If this rollback fails too, the next attempt still fixes both files.
-        let _undone = write_note(&note, data, &earlier);
-        return Err(cause).context(again(&path))?;
-    }
+    write(&config, &path, &moves)?;
     for Move { name, to, .. } in &moves {
         let remark = if unknown_names.contains(&&**name) {
             " (unknown to this node; check the name, unless the member joined recently)"
@@ -68,6 +57,24 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         tell(&format!("{name}: clients {}, peers {}{remark}", to.client, to.peer));
     }
     tell("Start the node. Clients need the new addresses as their endpoints.");
+    Ok(())
+}
+
+/// Writes the moves to the configuration at `path` and to the data directory of a stopped node.
+pub(super) fn write(config: &Config, path: &Path, moves: &[Move]) -> Result<(), Failure> {
+    let data = data_dir(config)?;
+    let text = edited_config(&std::fs::read_to_string(path)?, config, moves)?;
+    Config::parse(&text, path).map_err(|cause| Failure::new(USAGE, anyhow!("nothing was changed: {cause}")))?;
+    let again = |path: &Path| format!("cannot write to {}; fix that and retry", path.display());
+    let note = MovesNote::new(Arc::new(RealDisk::create(data)?));
+    let earlier = note.read()?;
+    let kept = earlier.iter().filter(|old| moves.iter().all(|new| new.name != old.name));
+    write_note(&note, data, &kept.chain(moves).cloned().collect::<Vec<_>>()).with_context(|| again(data))?;
+    if let Err(cause) = pki::atomic_file::replace(path, &text) {
+        // If this rollback fails too, the next attempt still fixes both files.
+        let _undone = write_note(&note, data, &earlier);
+        return Err(cause).context(again(path))?;
+    }
     Ok(())
 }
 

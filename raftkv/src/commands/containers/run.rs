@@ -1,6 +1,6 @@
 //! `raftkv run`: creates a cluster's files if they do not exist, and runs one of its nodes.
 
-use super::setting;
+use super::{host, setting};
 use crate::commands::init::{EntranceArguments, HISTORY_KEPT_FOR};
 use crate::commands::node::NodeArguments;
 use crate::commands::start::run_node;
@@ -15,7 +15,8 @@ use transport::ClusterId;
 
 #[derive(clap::Args)]
 #[command(after_help = "The options other than --dir apply only to the first run. The directory has the layout of
-`raftkv init`, so it also contains the CA's key and an administrator's certificate.
+`raftkv init`, so it also contains the CA's key and an administrator's certificate. In a
+container, a node that was created without --node follows the container's host name.
 
 If several nodes are given, they must share the directory, and each runs the node that is named
 after its host name. This is meant for containers on one machine.
@@ -43,11 +44,14 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     check_environment().map_err(|error| Failure::new(USAGE, error))?;
     let own =
         create_with_others(arguments).and_then(|()| own_directory(dir)).map_err(|error| Failure::new(USAGE, error))?;
-    let node = NodeArguments { dir: Some(own), config: None, data_dir: None };
+    let node = NodeArguments { dir: Some(own.clone()), config: None, data_dir: None };
     super::later_run::check_options(dir, &node, &arguments.nodes, arguments.cluster.as_ref(), &arguments.entrance)?;
     let admin = quoted(&dir.join("admin"));
     // The image sets this variable, as podman does.
     if std::env::var_os("container").is_some() {
+        if arguments.nodes.is_empty() {
+            host::follow(&node, &own)?;
+        }
         tell(&format!(
             "To connect, with podman or docker:\n  podman exec CONTAINER raftkv-cli status\n\
              From outside the container, through the published port:\n  \
@@ -88,11 +92,10 @@ fn create_once(Arguments { dir, nodes, cluster, entrance }: &Arguments) -> anyho
         );
     }
     let mut nodes = nodes.clone();
-    if nodes.is_empty() {
-        let own = format!("n1={}", host_name()).parse();
-        nodes.push(
-            own.map_err(|cause| anyhow!("the host name is not usable as an address: {cause}; pass --node n1=HOST"))?,
-        );
+    let has_default_host = nodes.is_empty();
+    if has_default_host {
+        let own = format!("n1={}", host::default_host()).parse();
+        nodes.push(own.map_err(|cause| anyhow!("this machine has no usable address: {cause}; pass --node n1=HOST"))?);
     }
     let cluster = cluster.clone().map_or_else(|| setting("RAFTKV_CLUSTER_ID"), |cluster| Ok(Some(cluster)))?;
     let mut founding = entrance.founding(cluster.as_ref(), ClusterSettings::default());
@@ -101,7 +104,10 @@ fn create_once(Arguments { dir, nodes, cluster, entrance }: &Arguments) -> anyho
         // The host name of a container means nothing outside it, but a published port is on this address.
         founding.endpoints.push(format!("127.0.0.1:{}", nodes[0].port));
     }
-    founding.write(dir, &nodes)?;
+    let directories = founding.write(dir, &nodes)?;
+    if has_default_host {
+        host::record(&directories[0], &[&nodes[0].host])?;
+    }
     tell(&format!(
         "Cluster {} is created in {}. Old revisions stay readable for one day.",
         founding.cluster.id,
