@@ -24,6 +24,7 @@ mod examples;
 mod failover;
 mod golden;
 mod health;
+mod helm_chart;
 mod http_api;
 mod http_limits;
 mod identity;

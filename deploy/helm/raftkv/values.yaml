@@ -18,6 +18,24 @@ resources:
   requests: { cpu: 250m }
   limits: { memory: 1Gi }
 
+# The resources of the Jobs that run during an installation or an upgrade. If this is empty, they
+# request 50m of CPU and 64Mi of memory, and have a limit of 256Mi.
+hookResources: {}
+
+# The user ID and the group ID of all pods. The group owns the volumes.
+runAs:
+  user: 65532
+  group: 65532
+  # Leaves both IDs to the platform, as OpenShift requires.
+  omit: false
+
+# An existing ServiceAccount for the nodes. They never use its token.
+serviceAccountName: ""
+
+# Further volumes of the nodes, and their mounts, as in a pod.
+extraVolumes: []
+extraVolumeMounts: []
+
 # Kubernetes does not let an upgrade change these two values.
 persistence:
   size: 8Gi
@@ -72,6 +90,14 @@ backup:
   s3: ""
   # A Secret with further environment variables, such as AWS_ACCESS_KEY_ID or RAFTKV_BACKUP_RECIPIENTS.
   environmentSecret: ""
+  # An existing ServiceAccount, such as one that has a role for the bucket.
+  serviceAccountName: ""
+  # Uses the role of the ServiceAccount or of the machine for S3, instead of access keys.
+  instanceRole: false
+  # If this is empty, the Job requests 50m of CPU and 64Mi of memory, and has a limit of 256Mi.
+  resources: {}
+  extraVolumes: []
+  extraVolumeMounts: []
 
 # Starts a new release with one replica from the backup `file` in a PersistentVolumeClaim.
 restore:

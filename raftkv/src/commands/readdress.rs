@@ -63,7 +63,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 /// Writes the moves to the configuration at `path` and to the data directory of a stopped node.
 pub(super) fn write(config: &Config, path: &Path, moves: &[Move]) -> Result<(), Failure> {
     let data = data_dir(config)?;
-    let text = edited_config(&std::fs::read_to_string(path)?, config, moves)?;
+    let text = edited_config(&pki::small_file::read_to_string(path)?, config, moves)?;
     Config::parse(&text, path).map_err(|cause| Failure::new(USAGE, anyhow!("nothing was changed: {cause}")))?;
     let again = |path: &Path| format!("cannot write to {}; fix that and retry", path.display());
     let note = MovesNote::new(Arc::new(RealDisk::create(data)?));

@@ -23,19 +23,30 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 
-{{/* The part of a pod that all pods share. It meets the restricted Pod Security profile. */}}
+{{/*
+The part of a pod that all pods share. It meets the restricted Pod Security profile.
+With --reuse-values, Helm ignores values.yaml, so values that an older release lacks need a default here.
+*/}}
 {{- define "raftkv.pod" -}}
+{{- $runAs := .Values.runAs | default dict -}}
 enableServiceLinks: false
 securityContext:
   runAsNonRoot: true
-  runAsUser: 65532
-  runAsGroup: 65532
-  fsGroup: 65532
-  fsGroupChangePolicy: OnRootMismatch
+  {{- if not $runAs.omit }}
+  runAsUser: {{ dig "user" 65532 $runAs | int64 }}
+  runAsGroup: {{ dig "group" 65532 $runAs | int64 }}
+  {{- /* The default fsGroupChangePolicy gives the group access to the files of an earlier user. */}}
+  fsGroup: {{ dig "group" 65532 $runAs | int64 }}
+  {{- end }}
   seccompProfile: { type: RuntimeDefault }
 imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
 nodeSelector: {{ toJson .Values.nodeSelector }}
 tolerations: {{ toJson .Values.tolerations }}
+{{- end }}
+
+{{/* The mode of a Secret's files: 0440, or 0444 if the pod may have no fsGroup, and root would own them. */}}
+{{- define "raftkv.secretMode" -}}
+{{ (.Values.runAs | default dict).omit | default false | ternary 292 288 }}
 {{- end }}
 
 {{- define "raftkv.container" -}}
@@ -49,20 +60,45 @@ securityContext:
   capabilities: { drop: [ALL] }
 {{- end }}
 
-{{/* The pod of a Job, up to its containers. */}}
+{{/* The pod of a Job, up to the arguments of its container. It takes the root context and the resources. */}}
 {{- define "raftkv.jobPod" -}}
 metadata:
   labels:
-    {{- include "raftkv.instance" . | nindent 4 }}
+    {{- include "raftkv.instance" .root | nindent 4 }}
     app.kubernetes.io/component: job
 spec:
-  {{- include "raftkv.pod" . | nindent 2 }}
+  {{- include "raftkv.pod" .root | nindent 2 }}
   restartPolicy: Never
   containers:
-    - {{ include "raftkv.container" . | indent 6 | trim }}
+    - {{ include "raftkv.container" .root | indent 6 | trim }}
+      {{- with .resources }}
+      resources: {{ toJson . }}
+      {{- else }}
       resources:
         requests: { cpu: 50m, memory: 64Mi }
         limits: { memory: 256Mi }
+      {{- end }}
+{{- end }}
+
+{{/* The ports of the Service for clients, as JSON. */}}
+{{- define "raftkv.ports" -}}
+{{- $api := dict "name" "api" "port" (int .Values.service.port) "targetPort" 7420 "protocol" "TCP" }}
+{{- $quic := merge (dict "name" "quic" "protocol" "UDP") $api }}
+{{- .Values.service.udp | default false | ternary (list $api $quic) (list $api) | toJson }}
+{{- end }}
+
+{{/* Describes a list of ports, for example as 7420/TCP,7420/UDP. */}}
+{{- define "raftkv.portList" -}}
+{{ range $index, $it := . }}{{ if $index }},{{ end }}{{ int $it.port }}/{{ $it.protocol }}{{ end }}
+{{- end }}
+
+{{/* With label tracking, Argo CD would otherwise delete a Secret that has the label of the release. */}}
+{{- define "raftkv.secretTemplate" -}}
+labels:
+  {{- include "raftkv.instance" . | nindent 2 }}
+annotations:
+  argocd.argoproj.io/sync-options: Prune=false,Delete=false
+  argocd.argoproj.io/compare-options: IgnoreExtraneous
 {{- end }}
 
 {{/* Converts a quantity of memory to MiB. */}}

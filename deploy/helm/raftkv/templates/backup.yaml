@@ -14,7 +14,7 @@ spec:
     spec:
       backoffLimit: 2
       template:
-        {{- include "raftkv.jobPod" . | nindent 8 }}
+        {{- include "raftkv.jobPod" (dict "root" . "resources" .Values.backup.resources) | nindent 8 }}
               args:
                 - backup
                 - --endpoints={{ $name }}:{{ .Values.service.port }}
@@ -23,6 +23,9 @@ spec:
                 - --key=/client/tls.key
                 - {{ printf "--to=%s" (.Values.backup.s3 | default "/backups") | quote }}
                 - --keep={{ int .Values.backup.keep }}
+                {{- if .Values.backup.instanceRole }}
+                - --instance-role
+                {{- end }}
               {{- with .Values.backup.environmentSecret }}
               envFrom:
                 - secretRef: { name: {{ . | quote }} }
@@ -32,12 +35,21 @@ spec:
                 {{- if .Values.backup.claimName }}
                 - { name: backups, mountPath: /backups }
                 {{- end }}
+                {{- range .Values.backup.extraVolumeMounts }}
+                - {{ toJson . }}
+                {{- end }}
+          {{- with .Values.backup.serviceAccountName }}
+          serviceAccountName: {{ . | quote }}
+          {{- end }}
           automountServiceAccountToken: false
           volumes:
             - name: client
-              secret: { secretName: {{ $name }}-client, defaultMode: 288 }
+              secret: { secretName: {{ $name }}-client, defaultMode: {{ include "raftkv.secretMode" $ }} }
             {{- with .Values.backup.claimName }}
             - name: backups
               persistentVolumeClaim: { claimName: {{ . | quote }} }
+            {{- end }}
+            {{- range .Values.backup.extraVolumes }}
+            - {{ toJson . }}
             {{- end }}
 {{- end }}

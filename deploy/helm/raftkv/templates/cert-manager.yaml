@@ -22,8 +22,7 @@ metadata:
 spec:
   secretName: {{ $name }}-ca
   secretTemplate:
-    labels:
-      {{- include "raftkv.instance" . | nindent 6 }}
+    {{- include "raftkv.secretTemplate" . | nindent 4 }}
   issuerRef: { name: {{ $name }}-self-signed }
   isCA: true
   commonName: raftkv authority
@@ -53,8 +52,7 @@ metadata:
 spec:
   secretName: {{ $name }}-issuer
   secretTemplate:
-    labels:
-      {{- include "raftkv.instance" . | nindent 6 }}
+    {{- include "raftkv.secretTemplate" . | nindent 4 }}
   issuerRef: { name: {{ $name }}-ca }
   isCA: true
   commonName: raftkv issuer
@@ -73,8 +71,7 @@ metadata:
 spec:
   secretName: {{ $name }}-client
   secretTemplate:
-    labels:
-      {{- include "raftkv.instance" . | nindent 6 }}
+    {{- include "raftkv.secretTemplate" . | nindent 4 }}
   issuerRef: { name: {{ $name }}-ca }
   commonName: admin
   uris: ["raftkv://{{ $cluster }}/client/admin"]

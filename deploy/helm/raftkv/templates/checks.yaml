@@ -15,23 +15,17 @@
     {{- fail (printf "settings.RAFTKV_RESOURCES_MEMORY_MIB is %d, which exceeds resources.limits.memory; raise the limit, or remove the setting" $planned) }}
   {{- end }}
 {{- end }}
-{{- $name := include "raftkv.name" . }}
-{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-{{- /* Without this ConfigMap, the Job assumes that there are no members to change. */}}
-{{- if and $installed (ne $replicas (int $installed.spec.replicas)) (not (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-replicas" $name))) }}
-  {{- fail (printf "the ConfigMap %s-replicas is missing; upgrade with replicas=%d first, which creates it again" $name (int $installed.spec.replicas)) }}
-{{- end }}
-{{- /* Kubernetes would refuse these changes only after the Job has changed the members. */}}
-{{- range dig "spec" "volumeClaimTemplates" list $installed }}
-  {{- $size := .spec.resources.requests.storage }}
-  {{- if ne (include "raftkv.mebibytes" $size) (include "raftkv.mebibytes" $.Values.persistence.size) }}
-    {{- fail (printf "persistence.size cannot change in an upgrade; keep it at %s, and enlarge the PersistentVolumeClaims instead" $size) }}
+{{- $runAs := .Values.runAs | default dict }}
+{{- range list "user" "group" }}
+  {{- if and $runAs.omit (ne (dig . 65532 $runAs | int64) 65532) }}
+    {{- fail (printf "runAs.%s has no effect with runAs.omit=true; remove one of them" .) }}
   {{- end }}
-  {{- $class := .spec.storageClassName | default "" }}
-  {{- if ne $class ($.Values.persistence.storageClass | default "") }}
-    {{- fail (printf "persistence.storageClass cannot change in an upgrade; keep it at %q" $class) }}
+  {{- if and (hasKey $runAs "omit") (not $runAs.omit) (not (hasKey $runAs .)) }}
+    {{- fail (printf "runAs.%s is missing; set it, or set runAs.omit=true to let the platform assign the IDs" .) }}
   {{- end }}
 {{- end }}
+{{- include "raftkv.checkVolumes" (dict "prefix" "" "values" .Values "own" (list "data" "issuer" "sizes" "backups" "identity")) }}
+{{- include "raftkv.checkVolumes" (dict "prefix" "backup." "values" .Values.backup "own" (list "client" "backups")) }}
 {{- range $name, $_ := .Values.settings }}
   {{- if regexMatch "^RAFTKV_(CLUSTER_(ID|MEMBERS|JOINING)|NODE_(ID|DATA_DIR|LISTEN_.*)|TLS_(CA|CERT|KEY)|API_NAMES)$" $name }}
     {{- fail (printf "settings.%s is determined by the chart; remove it" $name) }}
@@ -40,9 +34,32 @@
 {{- if and .Values.backup.enabled (eq (empty .Values.backup.claimName) (empty .Values.backup.s3)) }}
   {{- fail "backups need one destination: set either backup.claimName or backup.s3" }}
 {{- end }}
+{{- if and .Values.backup.instanceRole (not .Values.backup.s3) }}
+  {{- fail "backup.instanceRole applies only to S3; set backup.s3, or remove it" }}
+{{- end }}
 {{- if ne (empty .Values.restore.claimName) (empty .Values.restore.file) }}
   {{- fail "a restore needs both restore.claimName and restore.file" }}
 {{- end }}
 {{- if and .Values.restore.file (ne $replicas 1) }}
   {{- fail "a restore needs replicas=1; when the data is back, upgrade without the restore values, and then add replicas" }}
+{{- end }}
+
+{{- /* Kubernetes would refuse these mistakes only when it creates a pod. The chart mounts its volume NAME at /NAME. */}}
+{{- define "raftkv.checkVolumes" }}
+  {{- $names := list }}
+  {{- range .values.extraVolumes }}
+    {{- if or (has .name $.own) (has .name $names) }}
+      {{- fail (printf "%sextraVolumes: the name %s is already in use; choose another name" $.prefix .name) }}
+    {{- end }}
+    {{- $names = append $names .name }}
+  {{- end }}
+  {{- range .values.extraVolumeMounts }}
+    {{- if not (has .name $names) }}
+      {{- fail (printf "%sextraVolumeMounts: there is no volume %s; add it to %[1]sextraVolumes" $.prefix .name) }}
+    {{- end }}
+    {{- $top := clean .mountPath | trimPrefix "/" | splitList "/" | first }}
+    {{- if has $top $.own }}
+      {{- fail (printf "%sextraVolumeMounts: the chart uses /%s; choose another mountPath" $.prefix $top) }}
+    {{- end }}
+  {{- end }}
 {{- end }}

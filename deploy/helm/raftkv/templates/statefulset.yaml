@@ -35,6 +35,9 @@ spec:
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       {{- include "raftkv.pod" . | nindent 6 }}
+      {{- with .Values.serviceAccountName }}
+      serviceAccountName: {{ . | quote }}
+      {{- end }}
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 60
       priorityClassName: {{ .Values.priorityClassName | quote }}
@@ -110,10 +113,13 @@ spec:
             - { name: identity, mountPath: /identity, readOnly: true }
             {{- end }}
             {{- end }}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
       volumes:
         - name: issuer
           # Without the Secret, the pod starts and explains in its log what is missing.
-          secret: { secretName: {{ $name }}-issuer, defaultMode: 288, optional: true }
+          secret: { secretName: {{ $name }}-issuer, defaultMode: {{ include "raftkv.secretMode" $ }}, optional: true }
         - name: sizes
           projected:
             sources:
@@ -125,8 +131,11 @@ spec:
           persistentVolumeClaim: { claimName: {{ .Values.restore.claimName | quote }}, readOnly: true }
         {{- with .Values.restore.identitySecret }}
         - name: identity
-          secret: { secretName: {{ . | quote }}, defaultMode: 288 }
+          secret: { secretName: {{ . | quote }}, defaultMode: {{ include "raftkv.secretMode" $ }} }
         {{- end }}
+        {{- end }}
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
         {{- end }}
   volumeClaimTemplates:
     - metadata:

@@ -1,4 +1,4 @@
-//! The two requests to the Kubernetes API server that the chart needs. A client library for
+//! The three requests to the Kubernetes API server that the chart needs. A client library for
 //! Kubernetes would add more to the program than the whole chart.
 
 use anyhow::{Context, bail};
@@ -55,6 +55,12 @@ impl ApiServer {
         Ok(self.request(Method::POST, resource, object.to_string().into(), StatusCode::CONFLICT).await?.is_some())
     }
 
+    /// Applies a JSON merge patch, which replaces lists as a whole. Does nothing if the object does not exist.
+    pub(super) async fn patch(&self, resource: &str, name: &str, patch: &Value) -> anyhow::Result<()> {
+        let path = format!("{resource}/{name}");
+        self.request(Method::PATCH, &path, patch.to_string().into(), StatusCode::NOT_FOUND).await.map(drop)
+    }
+
     /// Returns `None` for a response with the status `tolerated`.
     async fn request(
         &self,
@@ -63,12 +69,14 @@ impl ApiServer {
         body: Body,
         tolerated: StatusCode,
     ) -> anyhow::Result<Option<Value>> {
+        let group = if path.starts_with("statefulsets") { "apis/apps" } else { "api" };
+        let content_type = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
         let request = Request::builder()
             .method(method)
-            .uri(format!("/api/v1/namespaces/{}/{path}", self.namespace.trim()))
+            .uri(format!("/{group}/v1/namespaces/{}/{path}", self.namespace.trim()))
             .header(header::HOST, "kubernetes")
             .header(header::AUTHORIZATION, format!("Bearer {}", self.token.trim()))
-            .header(header::CONTENT_TYPE, "application/json")
+            .header(header::CONTENT_TYPE, content_type)
             .body(body)?;
         let exchange =
             tokio::time::timeout(TIMEOUT, self.exchange(request)).await.map_err(anyhow::Error::from).flatten();

@@ -4,7 +4,10 @@ mod api_server;
 mod issuer;
 mod pod;
 mod prepare;
+mod pruning;
 mod scale;
+mod service;
+mod volumes;
 
 use crate::commands::Failure;
 use anyhow::Context;

@@ -9,12 +9,14 @@ use crate::commands::{Failure, runtime, tell};
 use anyhow::{Context, anyhow, ensure};
 use client::{Client, Member};
 use futures_util::future::select_ok;
+use pki::atomic_file::AtomicFile;
 use raft::NodeId;
 use raftkv::amnesia::FIRST_START;
 use raftkv::config::{Config, FILE_NAME, MemberConfig, host_name};
 use raftkv::exit::{UNSAFE, USAGE};
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use storage::identity::Identity;
@@ -27,6 +29,7 @@ const REMOVED: &str = "removed";
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args)]
+#[command(mut_arg("bump_revision", |it| it.requires("restore")), mut_arg("mark_compacted", |it| it.requires("restore")))]
 #[command(after_help = "Example:
   raftkv kubernetes start --name kv --domain kv-peers.default.svc.cluster.local --volume /data --issuer /issuer --sizes /sizes")]
 pub(crate) struct Arguments {
@@ -134,6 +137,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
             situation.founders
         ));
     }
+    take_over_files(&arguments.volume.join(NODE)).context("cannot take over the files of an earlier user ID")?;
     let settings = node.load_settings()?;
     // After a replacement of the CA, the node is right and the Secret is out of date, so the node must start.
     let has_same_ca = issuer.equip(&settings)?;
@@ -295,6 +299,23 @@ fn create_node(arguments: &Arguments, issuer: &Issuer, id: u64, situation: &Situ
     }
     let published = File::open(&unfinished).and_then(|it| it.sync_all()).and_then(|()| fs::rename(&unfinished, &node));
     Ok(published.and_then(|()| File::open(&arguments.volume)?.sync_all()).with_context(cannot_write)?)
+}
+
+/// Replaces the certificates and the configuration that another user ID has written by copies. Kubernetes
+/// changes only their group, but a renewal keeps the owner of a file, which only that owner may do.
+fn take_over_files(node: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(node)? {
+        let path = entry?.path();
+        let metadata = path.symlink_metadata()?;
+        let is_foreign = metadata.is_file() && metadata.uid() != rustix::process::geteuid().as_raw();
+        // If the node needs a file that it cannot read, it reports that itself.
+        if is_foreign && let Ok(contents) = fs::read(&path) {
+            let mut copy = AtomicFile::create(&path)?;
+            copy.write_all(&contents)?;
+            copy.publish()?;
+        }
+    }
+    Ok(())
 }
 
 fn remove(folder: &Path) -> io::Result<()> {

@@ -1,9 +1,11 @@
 //! `raftkv kubernetes prepare`: creates the objects that must outlive a release, because its volumes do.
 //!
-//! Nothing that exists is changed, so the step can be repeated.
+//! The contents of an existing object are never changed, so the step can be repeated.
 
 use super::REPLICAS;
 use super::api_server::ApiServer;
+use super::pruning::{metadata, protect};
+use super::volumes::{CLAIMS, Volume};
 use crate::commands::{Failure, runtime, tell};
 use anyhow::Context;
 use base64::Engine as _;
@@ -24,20 +26,51 @@ pub(crate) struct Arguments {
     /// Also create the Secrets NAME-ca, NAME-issuer and NAME-client
     #[arg(long)]
     certificates: bool,
-    /// The StatefulSet exists, so create a missing Secret only with the existing CA
+    /// A cluster exists, so create a missing Secret only with the existing CA
     #[arg(long)]
     installed: bool,
+    /// Find out from the volumes whether a cluster exists, and protect its objects from pruning
+    #[arg(long, env = "RAFTKV_CHART_VOLUMES")]
+    volumes: bool,
 }
 
-pub(super) fn run(Arguments { name, replicas, certificates, installed }: &Arguments) -> Result<(), Failure> {
+pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
+    let Arguments { name, replicas, certificates, installed, volumes } = arguments;
     let server = ApiServer::of_this_pod()?;
     runtime()?.block_on(async {
-        report(name, "founders", record(&server, name, "founders", &replicas.to_string()).await?);
+        // The Job of an older chart is not allowed to read the volumes.
+        let has_data = *volumes && inspect(&server, arguments).await?;
         if *certificates {
-            create_secrets(&server, name, *installed).await?;
+            create_secrets(&server, name, *installed || has_data).await?;
         }
+        // This comes last, because no pod starts without this ConfigMap.
+        report(name, "founders", record(&server, name, "founders", &replicas.to_string()).await?);
         Ok(())
     })
+}
+
+/// Protects the objects that exist, and returns whether a volume may contain the data of a cluster.
+async fn inspect(server: &ApiServer, Arguments { name, certificates, .. }: &Arguments) -> anyhow::Result<bool> {
+    let volumes = Volume::all(server, name).await?;
+    // This is read after the pods, because another run may create it and thereby let them start.
+    let has_founders = server.get("configmaps", &format!("{name}-founders")).await?.is_some();
+    let has_data = volumes.iter().any(|volume| volume.may_have_data(name, has_founders));
+
+    let secrets = ["ca", "issuer", "client"].into_iter().filter(|_| *certificates).map(|suffix| ("secrets", suffix));
+    for (resource, suffix) in secrets.chain([("configmaps", "founders"), ("configmaps", "scaled")]) {
+        protect(server, name, resource, &format!("{name}-{suffix}")).await?;
+    }
+    for volume in &volumes {
+        protect(server, name, CLAIMS, &volume.name).await?;
+    }
+    // The record that the members have changed may have been deleted too.
+    if has_data && !has_founders && record(server, name, "scaled", "true").await? {
+        tell(&format!(
+            "warning: the release has volumes, but {name}-founders is missing, so empty pods will not create a new \
+             cluster; if the volumes have no data, see \"Remove a cluster\" in docs/operations/containers.md"
+        ));
+    }
+    Ok(has_data)
 }
 
 /// Creates the ConfigMap `NAME-KEY` with one key. Returns `false` if it exists.
@@ -65,8 +98,9 @@ async fn create_secrets(server: &ApiServer, name: &str, is_installed: bool) -> a
     // An earlier run may have stored another CA.
     let stored = get("ca").await?.with_context(|| {
         format!(
-            "the Secret {name}-client or {name}-issuer is missing, and cannot be created without {name}-ca; nothing was \
-             changed; put {name}-ca back, or set certificates.source=existing"
+            "the Secret {name}-client or {name}-issuer is missing, and cannot be created without {name}-ca; no Secret \
+             was changed; put {name}-ca back, or set certificates.source=existing; to discard the data instead, see \
+             \"Remove a cluster\" in docs/operations/containers.md"
         )
     })?;
     let text = |key: &str| String::from_utf8(STANDARD.decode(stored["data"][key].as_str()?).ok()?).ok();
@@ -84,11 +118,6 @@ fn secret(name: &str, suffix: &str, authority: &Authority, issued: IssuedCertifi
     let data =
         json!({ "ca.crt": authority.certificate_pem(), "tls.crt": issued.certificate_pem, "tls.key": issued.key_pem });
     json!({ "metadata": metadata(name, suffix), "type": "kubernetes.io/tls", "stringData": data })
-}
-
-fn metadata(name: &str, suffix: &str) -> Value {
-    let labels = json!({ "app.kubernetes.io/name": "raftkv", "app.kubernetes.io/instance": name });
-    json!({ "name": format!("{name}-{suffix}"), "labels": labels })
 }
 
 fn report(name: &str, suffix: &str, is_new: bool) {

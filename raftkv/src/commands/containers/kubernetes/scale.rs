@@ -1,9 +1,12 @@
 //! `raftkv kubernetes scale`: makes the members match the pods that an upgrade will leave.
+//! It also makes the other checks and changes that must precede the upgrade.
 //!
 //! It runs before the StatefulSet changes, so a failure leaves the pods as they are.
 
 use super::api_server::ApiServer;
 use super::prepare::record;
+use super::service::{Ports, set_ports};
+use super::volumes::check_unchanged;
 use super::{REPLICAS, StatefulSet, read_count};
 use crate::commands::{Failure, runtime, tell};
 use anyhow::anyhow;
@@ -32,24 +35,51 @@ pub(crate) struct Arguments {
     /// The directory with the file `replicas`, which has the current number of pods
     #[arg(long, value_name = "DIR")]
     sizes: PathBuf,
+    /// The size of the volumes after the upgrade, which must equal the size in the StatefulSet
+    #[arg(long, value_name = "QUANTITY", env = "RAFTKV_CHART_VOLUME_SIZE")]
+    volume_size: Option<String>,
+    /// Their storage class, which must not change either
+    #[arg(long, value_name = "NAME", env = "RAFTKV_CHART_STORAGE_CLASS", requires = "volume_size")]
+    storage_class: Option<String>,
+    /// The new ports of the Service NAME
+    #[arg(long, value_name = "JSON", env = "RAFTKV_CHART_SERVICE_PORTS")]
+    service_ports: Option<Ports>,
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let current = arguments.sizes.join("replicas");
-    // Helm treats the command that follows a failed installation as an upgrade.
-    if !current.try_exists()? {
-        tell("the release has no pods yet, so there are no members to change");
-        return Ok(());
-    }
-    let current = read_count(&current)?;
-    match runtime()?.block_on(change_members(arguments, current)) {
-        // The upgrade may be the one that repairs the cluster.
-        Err(failure) if current == arguments.replicas => {
-            tell(&format!("warning: the members were not checked: {:#}", failure.error));
-            Ok(())
+    runtime()?.block_on(async {
+        let pods = check_stateful_set(arguments).await?;
+        // The ConfigMap takes precedence, because `kubectl scale` changes the StatefulSet but not the members.
+        let recorded = arguments.sizes.join("replicas");
+        let current = recorded.try_exists()?.then(|| read_count(&recorded)).transpose()?.or(pods);
+        match current {
+            // Argo CD also runs this step in the first sync, and Helm after a failed installation.
+            None => tell("the release has no pods yet, so there are no members to change"),
+            Some(current) => match change_members(arguments, current).await {
+                // The upgrade may be the one that repairs the cluster.
+                Err(failure) if current == arguments.replicas => {
+                    tell(&format!("warning: the members were not checked: {:#}", failure.error));
+                }
+                outcome => outcome?,
+            },
         }
-        outcome => outcome,
-    }
+        if let Some(ports) = &arguments.service_ports {
+            set_ports(&ApiServer::of_this_pod()?, &arguments.set.name, ports).await?;
+        }
+        Ok(())
+    })
+}
+
+/// Refuses the changes that Kubernetes would refuse only after the members have changed. Returns the
+/// number of pods, unless there is no StatefulSet or the Job is that of an older chart, which cannot read it.
+async fn check_stateful_set(
+    Arguments { set, volume_size, storage_class, .. }: &Arguments,
+) -> anyhow::Result<Option<u8>> {
+    let Some(size) = volume_size else { return Ok(None) };
+    let Some(object) = ApiServer::of_this_pod()?.get("statefulsets", &set.name).await? else { return Ok(None) };
+    check_unchanged(&object, size, storage_class.as_deref().unwrap_or_default())?;
+    let pods = object["spec"]["replicas"].as_i64().unwrap_or_default();
+    Ok(Some(pods.clamp(*REPLICAS.start(), *REPLICAS.end()).try_into()?))
 }
 
 async fn change_members(
