@@ -4,14 +4,15 @@ import json
 import subprocess
 
 from load import Load
-from release import Release, cluster, step
+from manual import PAGE
+from release import Release, cluster, create_backup_claim, step
 
 
 def life_of_a_cluster(folder):
     with cluster(folder) as kubernetes:
         kv, kubectl = Release(kubernetes, "kv"), kubernetes.kubectl
         step("install")
-        kv.helm()
+        kv.shell(PAGE.block("helm install kv"))
         assert kv.settles(3) == [1, 2, 3]
         assert "kv-ca" not in kubectl("get", "pods", "-o", "json")
         with Load(kv.cli) as load:
@@ -22,14 +23,15 @@ def life_of_a_cluster(folder):
             step("delete a volume")
             kv.delete_volume(0)
             assert kv.settles(3) == [1, 2, 3]
-            for count, ids in [(5, [1, 2, 3, 4, 5]), (3, [1, 2, 3]), (1, [1]), (3, [1, 6, 7])]:
+            step("scale to 5")
+            kv.shell(PAGE.block("replicas=5"))
+            assert kv.settles(5) == [1, 2, 3, 4, 5]
+            for count, ids in [(3, [1, 2, 3]), (1, [1]), (3, [1, 6, 7])]:
                 step(f"scale to {count}")
                 kv.helm(f"replicas={count}")
                 assert kv.settles(count) == ids
             step("upgrade")
-            claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
-            claim = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "backups"}, "spec": claim}
-            kubectl("create", "-f", "-", input=json.dumps(claim))
+            create_backup_claim(kubernetes)
             with Load(kv.etcdctl, "etcd"):
                 kv.helm("settings.RAFTKV_LOGGING_FORMAT=json", "backup.enabled=true", "backup.claimName=backups")
                 kv.settles(3)
@@ -60,20 +62,23 @@ def life_of_a_cluster(folder):
         kv.settles(3)
         assert kv.cli("get", "kept").strip() == "value"
         kubernetes.helm("uninstall", "kv")
+        kv.shell(PAGE.block("kubectl delete"))
+        assert "kv-" not in kubectl("get", "pvc,secret,configmap,job", "-o", "name")
 
         step("restore, grow, and lose the founder's volume")
         new = Release(kubernetes, "new")
-        new.helm("replicas=1", "restore.claimName=backups", f"restore.file={file}")
+        restore, finish, grow = PAGE.block("restore.file").replace("FILE", file).splitlines()
+        new.shell(restore)
         new.settles(1)
         restored = json.loads(new.cli("get", "register", "-o", "json"))
         writes = sorted(operation for operation in load.history if not operation.is_read)
         write = writes[restored["version"] - 1]
         assert write.value == restored["value"] and write.revision >= acknowledged, (restored, write, acknowledged)
         new.cli("put", "later", "value")
-        new.helm("replicas=1")
+        new.shell(finish)
         new.settles(1)
         with Load(new.cli, "restored"):
-            new.helm("replicas=3")
+            new.shell(grow)
             new.settles(3)
             new.delete_volume(0)
             new.settles(3)

@@ -78,15 +78,9 @@ def mistakes(folder):
         kv.cli("put", "kept", "value")
 
         step("a change that Kubernetes would refuse removes no member")
-        refused = kv.helm("replicas=1", "persistence.size=9Gi", check=False)
-        assert "persistence.size cannot change" in refused.stderr, refused
+        assert kv.helm("replicas=1", "persistence.size=9Gi", check=False).returncode != 0
+        kv.logs("job/kv-scale", "persistence.size cannot change")
         kv.settles(3)
-
-        step("without its ConfigMap, the release is not scaled")
-        kubectl("delete", "configmap", "kv-replicas")
-        refused = kv.helm("replicas=1", check=False)
-        assert "kv-replicas is missing" in refused.stderr, refused
-        kv.helm()
 
         step("missing Secrets are created again, but only with the cluster's CA")
         authority = kubectl("get", "secret", "kv-ca", "-o", "json")
@@ -101,6 +95,16 @@ def mistakes(folder):
         shutil.rmtree(kv.files)
         kv.helm()
         assert kv.cli("get", "kept").strip() == "value"
+
+        step("a new installation creates no CA for the volumes of an earlier one")
+        secrets = kubectl("get", "secret", "kv-ca", "kv-client", "kv-issuer", "-o", "json")
+        kubernetes.helm("uninstall", "kv", "--wait")
+        kubectl("delete", "secret", "kv-ca", "kv-client", "kv-issuer")
+        assert kv.helm(check=False).returncode != 0
+        kv.logs("job/kv-prepare", "cannot be created without kv-ca")
+        kubectl("create", "-f", "-", input=secrets)
+        kv.helm()
+        kv.settles(3)
 
         step("a pod that was removed while it was down comes back and reaches no leader at first")
         kubectl("scale", "statefulset/kv", "--replicas=2")
@@ -145,6 +149,17 @@ def swap(first, second):
 
 def create_secrets(kubernetes, folder, cluster_name):
     """Replaces the Secrets of the release kv by certificates from OpenSSL, and restarts its pod."""
+    files = create_certificates(folder, cluster_name)
+    for name in ["issuer", "client"]:
+        keys = {"ca.crt": "ca.crt", "tls.crt": f"{name}.crt", "tls.key": f"{name}.key"}
+        sources = [f"--from-file={key}={files / file}" for key, file in keys.items()]
+        kubernetes.kubectl("delete", "secret", f"kv-{name}", "--ignore-not-found")
+        kubernetes.kubectl("create", "secret", "generic", f"kv-{name}", *sources)
+    kubernetes.kubectl("delete", "pod", "kv-0")
+
+
+def create_certificates(folder, cluster_name):
+    """Returns a directory with a CA, an issuer, a client's certificate and one for the Service kv."""
     files = folder / cluster_name
     signer = ["basicConstraints=critical,CA:true", "keyUsage=critical,keyCertSign,cRLSign"]
     client = ["basicConstraints=critical,CA:false", "extendedKeyUsage=clientAuth"]
@@ -155,15 +170,11 @@ def create_secrets(kubernetes, folder, cluster_name):
             ("ca", f"/O={cluster_name}/CN=raftkv authority", signer),
             ("issuer", f"/O={cluster_name}/CN=raftkv issuer", signer),
             ("client", "/CN=admin", client),
+            ("server", "/CN=etcd", ["basicConstraints=critical,CA:false", "subjectAltName=DNS:kv.default.svc.cluster.local"]),
         ]:
             options = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-noenc", "-days", "365"]
             options += [] if name == "ca" else ["-CA", "ca.crt", "-CAkey", "ca.key"]
             options += [word for extension in extensions for word in ["-addext", extension]]
             options += ["-config", "/dev/null", "-subj", subject, "-keyout", f"{name}.key", "-out", f"{name}.crt"]
             run("openssl", "req", "-x509", *options, cwd=files)
-    for name in ["issuer", "client"]:
-        keys = {"ca.crt": "ca.crt", "tls.crt": f"{name}.crt", "tls.key": f"{name}.key"}
-        sources = [f"--from-file={key}={files / file}" for key, file in keys.items()]
-        kubernetes.kubectl("delete", "secret", f"kv-{name}", "--ignore-not-found")
-        kubernetes.kubectl("create", "secret", "generic", f"kv-{name}", *sources)
-    kubernetes.kubectl("delete", "pod", "kv-0")
+    return files

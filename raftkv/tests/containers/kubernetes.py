@@ -73,9 +73,9 @@ class Kubernetes:
         """Returns the standard output. With `check`, a failure raises OSError."""
         return self.execute("kubectl", arguments, check, input).stdout
 
-    def helm(self, *arguments, check=True):
+    def helm(self, *arguments, check=True, version=4):
         """Returns the completed process. With `check`, a failure raises OSError."""
-        return self.execute("helm", arguments, check)
+        return self.execute(TOOLS / "helm-3/bin/helm" if version == 3 else "helm", arguments, check)
 
     def load_image(self, archive):
         """Imports an archive from `podman save`, under the name with which it was saved."""
@@ -94,7 +94,7 @@ class Kubernetes:
         return json.loads(text) if text.startswith("{") else text
 
     def execute(self, program, arguments, check, input=None):
-        words = [program, *map(str, arguments)]
+        words = [str(word) for word in [program, *arguments]]
         done = subprocess.run(
             words,
             input=input or "",

@@ -2,13 +2,17 @@
 
 import base64
 import json
+import shlex
 from contextlib import contextmanager
 
 from kubernetes import TOOLS, Kubernetes
+from manual import ROOT
 from sandbox import eventually, run
-from with_podman import ARCHIVE, ROOT
+from with_podman import ARCHIVE
 
 CHART = ROOT / "deploy/helm/raftkv"
+# The last chart before the values runAs and extraVolumes, and before the Job read the volumes.
+OLDER_COMMIT = "46cb5d9"
 SMALL = [
     "image.pullPolicy=Never",
     "resources.requests.cpu=10m",
@@ -23,14 +27,34 @@ FIREWALL = f"""table inet outsiders {{ chain out {{ type filter hook output prio
 
 
 class Release:
-    def __init__(self, kubernetes, name):
+    def __init__(self, kubernetes, name, helm_version=4):
+        self.helm_version = helm_version
         self.kubernetes, self.kubectl, self.name = kubernetes, kubernetes.kubectl, name
         self.files, self.service = kubernetes.folder / name, f"{name}.default.svc.cluster.local:7420"
 
-    def helm(self, *values, check=True, flags=()):
+    def helm(self, *values, check=True, flags=(), chart=CHART):
         """Installs or upgrades the release. The values of earlier calls do not apply."""
         options = [f"--set={value}" for value in [*SMALL, *values]]
-        return self.kubernetes.helm("upgrade", "--install", self.name, CHART, *options, *flags, check=check)
+        words = ["upgrade", "--install", self.name, chart, *options, *flags]
+        return self.kubernetes.helm(*words, check=check, version=self.helm_version)
+
+    def render(self, *values):
+        options = [f"--set={value}" for value in [*SMALL, *values]]
+        return self.kubernetes.helm("template", self.name, CHART, "--kube-version=1.34.0", *options).stdout
+
+    def shell(self, commands, values_file=""):
+        """Runs commands of the manual, with the values that this small cluster needs."""
+        folder = self.kubernetes.folder / "checkout"
+        if not folder.exists():
+            folder.mkdir()
+            (folder / "deploy").symlink_to(ROOT / "deploy")
+        (folder / "values.yaml").write_text(values_file)
+        values = [*SMALL, "image.repository=localhost/raftkv", "image.tag=latest", "antiAffinity=preferred"]
+        helm = f'helm() {{ command helm "$@" --set {shlex.quote(",".join(values))}; }}'
+        run("bash", "-ec", f"{helm}\n{commands}", cwd=folder, env=self.kubernetes.environment)
+
+    def get(self, *what):
+        return json.loads(self.kubectl("get", *what, "-o", "json"))
 
     def cli(self, *arguments, endpoint=None):
         if not self.files.exists():
@@ -87,6 +111,18 @@ def cluster(folder):
             raise
         finally:
             run("nft", "delete table inet outsiders")
+
+
+def older_chart(folder):
+    run("git", "archive", "--output", folder / "older.tar", OLDER_COMMIT, "deploy", cwd=ROOT)
+    run("tar", "--extract", "--file", "older.tar", cwd=folder)
+    return folder / "deploy/helm/raftkv"
+
+
+def create_backup_claim(kubernetes):
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    claim = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "backups"}, "spec": claim}
+    kubernetes.kubectl("create", "-f", "-", input=json.dumps(claim))
 
 
 def step(text):

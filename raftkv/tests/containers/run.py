@@ -14,7 +14,10 @@ from pathlib import Path
 
 import chart
 import chart_input
+import chart_values
+import gitops
 import with_podman
+from manual import PAGE
 from sandbox import exit_on_sigterm
 
 SCENARIOS = {
@@ -23,6 +26,10 @@ SCENARIOS = {
     "chart": chart.life_of_a_cluster,
     "chart-input": chart_input.other_input,
     "chart-mistakes": chart_input.mistakes,
+    "chart-pods": chart_values.pods,
+    "chart-ports": chart_values.ports,
+    "argo-cd": gitops.argo_cd,
+    "kubectl": gitops.with_kubectl,
 }
 
 
@@ -37,6 +44,10 @@ def main(programs, *names):
         SCENARIOS[name](folder)
         shutil.rmtree(folder)
         print(f"{name} passed in {time.monotonic() - began:.0f} s", flush=True)
+    if not names:
+        # The Makefile has run this command.
+        PAGE.block("make image")
+        assert not PAGE.left_out(), "no scenario runs:\n" + "\n".join(PAGE.left_out())
 
 
 if __name__ == "__main__":

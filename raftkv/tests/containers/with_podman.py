@@ -1,12 +1,11 @@
 """Runs the image and deploy/compose.yaml with podman, with the commands of the manual."""
 
 import subprocess
-from pathlib import Path
 
 from load import Load
+from manual import PAGE, ROOT
 from sandbox import eventually, run, sandbox
 
-ROOT = Path(__file__).resolve().parents[3]
 ARCHIVE = ROOT / "dist/raftkv-image.tar"
 IMAGE = "localhost/raftkv:latest"
 IMAGE_BYTES_MAX = 60_000_000
@@ -24,22 +23,29 @@ def is_healthy(container):
     return run("podman", "healthcheck", "run", container) is not None
 
 
+def run_block(text, container, folder):
+    """Runs a block of the manual, whose first command starts the container. Returns the last output."""
+    first, *others = PAGE.block(text).splitlines()
+    run("bash", "-ec", first, cwd=ROOT)
+    eventually(f"{container} to be healthy", lambda: is_healthy(container))
+    return [eventually(line, lambda line=line: run("bash", "-ec", line, cwd=folder) or "\n") for line in others][-1]
+
+
 def single_node(folder):
-    def start(*options):
+    def start(*options, volume="raftkv"):
         # Only TCP is published, and the host name differs from run to run.
-        published = ["--publish", "127.0.0.1:7420:7420", "--volume", "raftkv:/data"]
+        published = ["--publish", "127.0.0.1:7420:7420", "--volume", f"{volume}:/data"]
         run("podman", "run", "--detach", "--name", "raftkv", "--read-only", *published, *options, IMAGE)
 
     with sandbox(folder / "sandbox"):
         run("podman", "load", "--input", ARCHIVE)
         size = int(run("podman", "image", "inspect", "--format", "{{.Size}}", IMAGE))
         assert size <= IMAGE_BYTES_MAX, f"the image has {size} bytes"
-        start()
+        assert run_block("podman run", "raftkv", folder).strip() == "hello"
         cli = connect("raftkv", folder)
         log = subprocess.run(["podman", "logs", "raftkv"], capture_output=True, text=True, check=True).stderr
         assert "podman cp CONTAINER:/data/admin" in log, log
         assert run("podman", "top", "raftkv", "user").split()[1] in ("raftkv", "65532")
-        cli("put", "greeting", "hello")
         assert run("podman", "exec", "raftkv", "raftkv-cli", "get", "greeting").strip() == "hello"
 
         run("podman", "stop", "raftkv")
@@ -49,6 +55,8 @@ def single_node(folder):
         eventually("the new container", lambda: is_healthy("raftkv"))
         assert cli("get", "greeting").strip() == "hello"
         cli("health", "--strict")
+        host_name = run("podman", "inspect", "--format", "{{.Config.Hostname}}", "raftkv").strip()
+        assert host_name.isdigit() or f"{host_name}:7420" in cli("member", "list")
 
         misspelled = ["podman", "run", "--rm", "--env", "RAFTKV_LOGING_LEVEL=debug", IMAGE]
         refused = subprocess.run(misspelled, capture_output=True, text=True, check=False)
@@ -61,11 +69,17 @@ def single_node(folder):
         log = subprocess.run(["podman", "logs", "raftkv"], capture_output=True, text=True, check=True).stderr
         assert "is 100 MiB" in log and "did you mean RAFTKV_LOGGING_LEVEL" in log, log
 
+        run("podman", "rm", "--force", "raftkv")
+        start("--hostname", "123456789012", "--user", "1000650000", volume="other")
+        cli = connect("raftkv", folder)
+        address = run("podman", "inspect", "--format", "{{.NetworkSettings.IPAddress}}", "raftkv").strip()
+        assert f"{address}:7420" in cli("member", "list")
+
 
 def three_nodes(folder):
     with sandbox(folder / "sandbox"):
         run("podman", "load", "--input", ARCHIVE)
-        run("podman-compose", "--file", ROOT / "deploy/compose.yaml", "up", "--detach")
+        run_block("podman-compose", "raftkv-n1", folder)
         cli = connect("raftkv-n1", folder)
         eventually("three voters", lambda: cli("health", "--strict"))
         with Load(cli):
