@@ -302,11 +302,18 @@ fn identity_path_exists(path: &Path) -> Result<bool, DirectoryError> {
 }
 
 fn missing_identity(path: &Path) -> DirectoryError {
-    let found = DATA_NAMES.iter().map(|name| path.join(name)).find(|found| found.exists());
+    let found = DATA_NAMES.iter().map(|name| path.join(name)).find(|found| holds_data(found));
     match found {
         Some(found) => DirectoryError::IdentityMissing { identity: path.join(IDENTITY), found },
         None => DirectoryError::NotCreated { path: path.to_path_buf() },
     }
+}
+
+/// A directory `wal` without files is the mount point of a separate disk for the log.
+fn holds_data(path: &Path) -> bool {
+    let is_folder = |entry: io::Result<fs::DirEntry>| entry.and_then(|it| it.file_type()).is_ok_and(|it| it.is_dir());
+    let is_mount_point = path.ends_with("wal") && fs::read_dir(path).is_ok_and(|mut entries| entries.all(is_folder));
+    path.exists() && !is_mount_point
 }
 
 fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DirectoryError {

@@ -98,6 +98,17 @@ fn data_without_an_identity_is_never_given_a_new_one() {
 }
 
 #[test]
+fn an_empty_disk_for_the_log_is_not_data() {
+    let parent = tempfile::tempdir().unwrap();
+    fs::create_dir_all(parent.path().join("wal/lost+found")).unwrap();
+    drop(DataDirectory::open_or_create(parent.path(), &identity()).unwrap());
+    fs::write(parent.path().join("wal/high-water"), "").unwrap();
+    fs::remove_file(parent.path().join("IDENTITY")).unwrap();
+    let error = DataDirectory::open_or_create(parent.path(), &identity()).unwrap_err();
+    assert!(matches!(error, DirectoryError::IdentityMissing { .. }), "{error}");
+}
+
+#[test]
 fn a_directory_can_be_set_up_after_a_crash_during_setup() {
     let parent = tempfile::tempdir().unwrap();
     // Create every file that can exist before the identity is written.

@@ -55,7 +55,9 @@ fn examine(config: &Config, running: Option<RunningNode>, section: &mut Section<
     let is_under_repair = RepairMarker::new(disk).path().exists() || is_damaged && has_peers;
     let is_quarantine_full = (1..=QUARANTINES_MAX).all(|number| path.join(format!("damaged-{number}")).exists());
 
-    if ["IN_USE", "wal", "state"].iter().any(|name| path.join(name).exists()) {
+    // An empty `wal` may be the mount point of a separate disk.
+    let has_log = holds_log(&RealDisk::read_only(&path.join("wal"))).unwrap_or(false);
+    if has_log || ["IN_USE", "state"].iter().any(|name| path.join(name).exists()) {
         match open(config)? {
             Err(error) if Loss::behind(&error).is_none() => return Err(error.into()),
             Err(error) if !has_peers && !is_under_repair => return Err(error.into()),
