@@ -113,6 +113,8 @@ fn cause_of_stall(status: &StatusReply, report: &Report, peer: &Peer, check_link
     }
     let check_log = "check its log, and run raftkv-cli doctor".to_owned();
     broken_link(status, report, peer, check_link).or_else(|| match &report.snapshot_error {
+        // A transfer that stops has a timeout, and then reports an error.
+        _ if report.is_receiving_snapshot => None,
         Some(error) if peer.needs_snapshot => Some((format!("it cannot fetch a snapshot: {error}"), check_log)),
         _ if peer.stalled_ms > STALLED_MS_MAX => {
             let seconds = peer.stalled_ms / 1000;

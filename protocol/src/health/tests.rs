@@ -120,6 +120,17 @@ fn a_repair_without_progress_is_a_problem_with_a_cause() {
 }
 
 #[test]
+fn a_slow_snapshot_transfer_is_not_stalled_by_an_earlier_error() {
+    let verdict = after(3, |all| {
+        status(all, 3).uptime_ms = 60_000;
+        report(all, 1).peers[1].needs_snapshot = true;
+        report(all, 3).snapshot_error = Some("interrupted".into());
+        report(all, 3).is_receiving_snapshot = true;
+    });
+    assert_eq!((verdict.problems[0].kind, &verdict.problems[0].next), (Kind::Behind, &None));
+}
+
+#[test]
 fn a_cluster_that_cannot_commit_has_failed_and_says_why() {
     let forget_leader = |all: &mut [Observation]| all.iter_mut().for_each(|it| it.status.as_mut().unwrap().leader = 0);
     for (verdict, wanted) in [

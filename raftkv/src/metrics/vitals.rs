@@ -29,6 +29,7 @@ pub(crate) struct DiskCondition {
 struct Snapshots {
     attempts: VecDeque<Instant>,
     error: Option<String>,
+    is_receiving: bool,
 }
 
 /// When a thread has last started to use the disk, and whether it is still waiting.
@@ -66,7 +67,17 @@ impl Vitals {
     }
 
     pub(crate) fn end_snapshot(&self, error: Option<String>) {
-        self.snapshots.lock().error = error;
+        let mut snapshots = self.snapshots.lock();
+        (snapshots.error, snapshots.is_receiving) = (error, false);
+    }
+
+    /// Records that data has arrived in the current attempt to fetch a snapshot.
+    pub(crate) fn receive_snapshot(&self) {
+        self.snapshots.lock().is_receiving = true;
+    }
+
+    pub(crate) fn is_receiving_snapshot(&self) -> bool {
+        self.snapshots.lock().is_receiving
     }
 
     /// Returns the number of recent attempts to fetch a snapshot, and the error of the last attempt.

@@ -5,12 +5,14 @@
 //! verification, and only then notifies the driver.
 
 use crate::metrics::Metrics;
+use crate::node::blocking::blocking;
 use crate::node::inbox::Inbox;
 use parking_lot::Mutex;
 use raft::{FetchSnapshot, LogPosition, NodeId};
 use replica::driver::Input;
 use replica::shared_state::SharedState;
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -173,7 +175,11 @@ async fn receive(
         }
     })
     .await??;
-    let fetched = client.fetch(fetch.from, address, fetch.at_least, &directory).await?;
+    let fetched = tokio::select! {
+        fetched = client.fetch(fetch.from, address, fetch.at_least, &directory) => fetched?,
+        never = report_arrival(&directory, metrics) => match never {},
+    };
+    metrics.vitals.receive_snapshot();
     metrics.snapshots_received.inc();
     metrics.snapshot_received_bytes.inc_by(fetched.bytes_received);
     tracing::info!(
@@ -201,4 +207,23 @@ async fn receive(
         fetched.position
     );
     Ok(Input::SnapshotFetched { position: verified.position, membership: verified.membership })
+}
+
+/// Tells the health report once the files in `directory` have changed, which sets a slow transfer
+/// apart from one that keeps failing.
+async fn report_arrival(directory: &Path, metrics: &Metrics) -> Infallible {
+    let size = async || {
+        let directory = directory.to_owned();
+        blocking(move || {
+            let files = std::fs::read_dir(directory).into_iter().flatten().flatten();
+            files.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum::<u64>()
+        })
+        .await
+    };
+    let before = size().await;
+    while size().await == before {
+        tokio::time::sleep(RETRY_AFTER).await;
+    }
+    metrics.vitals.receive_snapshot();
+    std::future::pending().await
 }

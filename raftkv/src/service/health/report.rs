@@ -85,6 +85,7 @@ impl ServerHost {
             apply_wait_ms: commits.lag_ms(driver.applied),
             snapshot_attempts,
             snapshot_error,
+            is_receiving_snapshot: vitals.is_receiving_snapshot(),
             forwarding_error: health.forwarding_error.lock().clone(),
             leader_link_error: health.leader_link_error.lock().clone(),
             restriction: restriction(&self.shared.reader().restrictions()).map(|refused| refused.message),
