@@ -1,6 +1,6 @@
 //! The metrics of gRPC calls, under the names that etcd exports (`api.etcd_metrics`).
 
-use super::grpc::deadline::Deadline;
+use super::call::deadline::Deadline;
 use crate::metrics::{Histogram, Labels};
 use axum::body::Body;
 use axum::extract::Request;

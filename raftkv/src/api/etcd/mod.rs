@@ -8,9 +8,9 @@
 //! | module | contents |
 //! |---|---|
 //! | this module | the state that the services share, and the response header |
-//! | `grpc` | limits and deadlines of calls, and routing to the services |
+//! | `grpc` | limits on calls, and routing to the services |
 //! | `errors` | etcd's error codes and messages |
-//! | `call`, `leader` | executing one request; calls that require a leader |
+//! | `call`, `leader` | executing one request, and the deadline of a call; calls that require a leader |
 //! | `kv` | the `KV` service |
 //! | `watch` | the `Watch` service |
 //! | `lease` | the `Lease` service |
@@ -36,8 +36,8 @@ mod maintenance;
 mod metrics;
 mod watch;
 
+pub(super) use call::deadline::with_deadline;
 pub(super) use errors::{invalid_auth_token, user_empty};
-pub(super) use grpc::deadline::with_deadline;
 pub(super) use grpc::{SMALL_BYTES_MAX, has_request_stream, is_call, is_grpc, may_stay_unread, unknown_service};
 pub(super) use json::{JSON_PREFIX, JsonAnswer, JsonCalls, refused, with_current_prefix};
 pub(crate) use metrics::GrpcMetrics;

@@ -10,8 +10,6 @@
 //!
 //! The limits on connections are those of the HTTPS port.
 
-pub(super) mod deadline;
-
 use super::errors::{request_too_large, timed_out, too_many_requests, try_another_member};
 use super::kv::ranges::RangeAnswer;
 use super::watch::NotAdmitted;
@@ -388,7 +386,7 @@ fn respond(parts: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) ->
 }
 
 /// Returns the frame that ends a response with this status.
-fn trailers_of(status: &Status) -> Frame<Bytes> {
+pub(super) fn trailers_of(status: &Status) -> Frame<Bytes> {
     let mut trailers = HeaderMap::new();
     status.add_header(&mut trailers).expect("the message is percent-encoded, and there is no metadata");
     Frame::trailers(trailers)

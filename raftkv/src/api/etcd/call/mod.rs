@@ -4,6 +4,8 @@
 //! that is not the leader forwards the write to the leader. The member responds once it has applied
 //! the write to its own state, so that the next call to the same member sees the write.
 
+pub(super) mod deadline;
+
 use super::EtcdApi;
 use super::errors::{status_of, timed_out};
 use crate::service::caller::CALL_TIMEOUT;

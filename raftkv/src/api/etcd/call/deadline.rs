@@ -4,7 +4,7 @@
 //! may still be applied, so `DEADLINE_EXCEEDED` says nothing about the outcome. gRPC defines the
 //! code in this way, and clients do not retry after it.
 
-use super::{is_grpc, trailers_of};
+use crate::api::etcd::grpc::{is_grpc, trailers_of};
 use crate::api::etcd::json::{JSON_PREFIX, error_line, refused};
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
