@@ -30,7 +30,6 @@ pub mod provision;
 mod server;
 mod service;
 mod version;
-mod volume;
 
 /// A client for the status page of a node, which is read-only HTTP on a loopback address.
 pub mod http {

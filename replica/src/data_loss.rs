@@ -22,7 +22,7 @@
 //! a directory with `FIRST_START` is copied to a node a second time, the peers detect the
 //! reinstallation (`incarnation.rs`).
 //!
-//! A running node also stops when its files are deleted or replaced (`storage/src/wal/presence.rs`).
+//! A running node also stops when its files are deleted or replaced (`storage/src/wal/log/presence.rs`).
 //!
 //! Caveat: an old copy of a data directory has forgotten recent votes and entries, and nothing in
 //! the copy reveals this loss. Only a leader that remembers the node's acknowledgements can find it

@@ -12,6 +12,7 @@ mod environment;
 mod limits;
 mod resources;
 mod settings;
+pub(crate) mod volume;
 
 pub use access_log::AccessLogConfig;
 pub use api::{ApiConfig, api_name};

@@ -4,7 +4,7 @@ use super::environment::{Environment, host_name};
 use super::resources::{GivenSizes, fit_to_volumes};
 use super::{AccessLogConfig, MemoryPlan, ResourcesConfig};
 use super::{ApiConfig, ClusterConfig, Config, ConfigError, LoggingConfig, NodeConfig, StorageConfig, TlsConfig};
-use crate::volume::DataVolume;
+use crate::config::volume::DataVolume;
 use serde::{Deserialize, Serialize};
 use std::io::ErrorKind;
 use std::path::Path;

@@ -1,9 +1,9 @@
 //! The validation that a node performs when it starts, for `raftkv check`.
 
 use crate::config::Settings;
+use crate::config::volume::DataVolume;
 use crate::node::certificates::Certificates;
 use crate::node::threads::disk::{REWRITE_BYTES_MAX, working_bytes};
-use crate::volume::DataVolume;
 use replica::error::StartError;
 use transport::proto::admin as wire;
 

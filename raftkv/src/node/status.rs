@@ -1,9 +1,9 @@
 //! A node's status, for clients, the status page and the demo.
 
+use crate::config::volume::DataVolume;
 use crate::config::{MemberConfig, Settings};
 use crate::node::inbox::Inbox;
 use crate::node::peers::removal::Removal;
-use crate::volume::DataVolume;
 use flume::Sender;
 use raft::Role;
 use replica::driver::{DriverStatus, Input, ReadWaiter};

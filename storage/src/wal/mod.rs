@@ -85,7 +85,6 @@ mod format;
 mod high_water;
 mod inspect;
 mod log;
-mod presence;
 mod reader;
 mod recover;
 mod scan;

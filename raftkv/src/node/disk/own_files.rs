@@ -1,5 +1,5 @@
 //! Notices that the state of a running node was deleted or replaced, and prepares the directory that
-//! has taken its place. The log checks its own files (`storage/src/wal/presence.rs`).
+//! has taken its place. The log checks its own files (`storage/src/wal/log/presence.rs`).
 
 use crate::config::Config;
 use parking_lot::Mutex;

@@ -5,15 +5,15 @@
 //! restart flushes the replayed log. The thread tells the driver how much *room* there is above the
 //! reserve, and the driver refuses writes that add data when there is none.
 //!
-//! The thread also keeps the ballast at its size (`volume/ballast.rs`).
+//! The thread also keeps the ballast at its size (`config/volume/ballast.rs`).
 
 use super::space::is_stopped;
 use crate::config::log_retained_mib_max;
+use crate::config::volume::ballast::{self, is_out_of_space};
+use crate::config::volume::{DataVolume, Space};
 use crate::metrics::Metrics;
 use crate::metrics::vitals::DiskCondition;
 use crate::node::inbox::Inbox;
-use crate::volume::ballast::{self, is_out_of_space};
-use crate::volume::{DataVolume, Space};
 use flume::Receiver;
 use replica::shared_state::SharedState;
 use rustix::fs::{Mode, OFlags};

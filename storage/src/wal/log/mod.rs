@@ -1,5 +1,7 @@
 //! Opens, writes, compacts and resets the log.
 
+mod presence;
+
 use super::background::Maintenance;
 use super::contents::{RecordItem, hard_state_violation};
 use super::disk::{Disk, RealDisk};
@@ -8,11 +10,11 @@ use super::error::{LogError, OpenError};
 use super::factory::Factory;
 use super::format::{FIRST_RECORD, Head, SegmentEnd};
 use super::high_water::{HighWater, Mark};
-use super::presence::{Presence, Sample};
 use super::reader::{Poison, Shared};
 use super::recover::scan;
 use super::segment::Segment;
 use super::{LogConfig, LogReader, LogStore, LogWrite, RecoveredLog};
+use presence::{Presence, Sample};
 use raft::{Entry, HardState, LogIndex, LogPosition};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};

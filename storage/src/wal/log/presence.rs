@@ -8,10 +8,10 @@
 //! - The write that was the latest at the previous check is missing if an older copy has overwritten
 //!   the file since then.
 
-use super::disk::Disk;
-use super::error::LogError;
-use super::high_water;
-use super::segment::Segment;
+use crate::wal::disk::Disk;
+use crate::wal::error::LogError;
+use crate::wal::high_water;
+use crate::wal::segment::Segment;
 use rustix::io::Errno;
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, IoSlice};
