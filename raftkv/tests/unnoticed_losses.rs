@@ -44,6 +44,43 @@ async fn a_follower_whose_files_are_replaced_is_repaired() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_follower_whose_directories_are_left_empty_is_repaired() {
+    is_repaired_after(&["find data -type f -delete"], false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nodes_whose_directories_are_put_back_at_once_continue() {
+    let mut cluster = Cluster::start(3).await;
+    // The nodes check their files twice a second.
+    cluster.sh("for n in out/n?; do mv $n/data $n/away; done; sleep 0.7; for n in out/n?; do mv $n/away $n/data; done");
+    cluster.sh("raftkv-cli put color green");
+    cluster.settled().await;
+    assert!(!cluster.logs().contains(DISPLACED), "{}", cluster.logs());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_single_node_flushes_its_state_when_its_log_is_deleted() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.sh("raftkv-cli put color green; rm -r out/n1/data/wal");
+    assert_eq!(cluster.nodes[0].wait().code(), Some(9));
+    assert_eq!(
+        cluster.sh("raftkv inspect state --dir out/n1 -o json | grep -o '\"revision\":[0-9]*'"),
+        "\"revision\":2"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_has_read_its_join_token_from_a_pipe_is_repaired() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.sh("raftkv-cli member add n4 --token | cut -d ' ' -f 5 >token");
+    let _node = cluster.spawn("raftkv join --dir n4 - <token", "n4.log");
+    cluster.until_voter("n4").await;
+    cluster.sh("rm -r n4/data/wal");
+    cluster.until("test $(grep -c 'this node is repaired' n4.log) = 2").await;
+    cluster.assert_running();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_files_are_deleted_is_repaired() {
     is_repaired_after(&["mv data gone; rm -r gone"], true).await;
 }
@@ -95,7 +132,7 @@ async fn revert_a_follower(cluster: &mut Cluster) -> (usize, usize) {
 /// A leader knows only the acknowledgements of its own term, so a busy machine must not depose it.
 async fn with_a_steady_leader() -> Cluster {
     let mut cluster = Cluster::provision(3);
-    cluster.nodes.iter_mut().for_each(|node| node.set("cluster", "election_timeout_ms", 3000));
+    cluster.nodes.iter_mut().for_each(|node| node.set("cluster", "election_timeout_ms", 5000));
     cluster.start_all().await;
     cluster
 }

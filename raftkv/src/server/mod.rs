@@ -34,7 +34,7 @@ use crate::maintenance::Maintenance;
 use crate::node::blocking::blocking;
 use crate::node::certificates::Certificates;
 use crate::node::disk::data_directory::{Recovered, open_data_directory};
-use crate::node::disk::own_files::record_displacement;
+use crate::node::disk::own_files::OpenedState;
 use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
 use crate::node::observer::Observer;
@@ -75,6 +75,7 @@ pub struct Server {
     listeners: Listeners,
     host: Arc<ServerHost>,
     disk: Arc<dyn Disk>,
+    opened_state: Arc<OpenedState>,
     credentials: Credentials,
     /// The lock on the data directory. It is released last.
     directory: Arc<DataDirectory>,
@@ -123,6 +124,7 @@ impl Server {
         network::check_ports(&config)?;
         let (config, recovered) = recover(config, bootstrap).await?;
         let (directory, disk) = (recovered.directory.clone(), recovered.disk.clone());
+        let opened_state = recovered.opened_state.clone();
 
         let ((reporter, failures), (role_sender, role)) = (FailureReporter::new(), watch::channel(None));
         let handles = Handles::new(&settings, memory, &recovered, certificates, reporter.clone(), role.clone());
@@ -159,6 +161,7 @@ impl Server {
             listeners,
             host,
             disk,
+            opened_state,
             credentials,
             directory,
             config,
@@ -180,11 +183,18 @@ impl Server {
         if failure.is_reinstalled() {
             return true;
         }
+        // Without the log, the recent writes exist only in the memory of this process.
+        if failure.is_displaced()
+            && self.opened_state.check().is_ok()
+            && let Err(error) = self.host.shared.reader().flush(true)
+        {
+            tracing::warn!(%error, "cannot flush RocksDB");
+        }
         let Some(loss) = Loss::behind_failure(failure).filter(|_| self.host.members.have_other_voters()) else {
             return false;
         };
         let noted = if failure.is_displaced() {
-            record_displacement(&self.config, self.host.shared.published().applied.index, loss)
+            self.opened_state.record_displacement(&self.config, self.host.shared.published().applied.index)
         } else {
             DamageNote::new(self.disk.clone()).write(loss)
         };

@@ -86,7 +86,7 @@ impl ShuttingDown for Stopping {
                 tracing::warn!(%error, "cannot record the graceful shutdown; the next start assumes a crash");
             }
         }
-        drop((server.host, server.directory));
+        drop((server.host, server.opened_state, server.directory));
         outcome
     }
 }

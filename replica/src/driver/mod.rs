@@ -452,7 +452,7 @@ impl<H: Host> Driver<H> {
         }
         let is_refusal = matches!(
             message.body,
-            raft::Body::AppendReply { outcome: raft::AppendOutcome::Mismatch { .. }, repair: None, .. }
+            raft::Body::AppendReply { outcome: raft::AppendOutcome::Mismatch { .. }, repair, .. } if repair.is_none_or(|report| report.done)
         );
         self.record_vote_request(from, &message);
         self.step(now, Event::Receive { from, message });

@@ -60,7 +60,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     } else {
         tell(&format!("To connect with raftkv-cli, etcdctl or curl:\n  . {admin}/env && raftkv-cli status"));
     }
-    run_node(&node, raftkv::Bootstrap::Marker)
+    run_node(&node)
 }
 
 /// The nodes that share a directory start at the same time. One of them gets the directory's lock and

@@ -15,9 +15,9 @@ use raftkv::log_output::{self, LogOutput};
 use raftkv::{Bootstrap, FatalError, NoObserver, Server, StartError};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit};
 use sd_notify::NotifyState;
+use std::ffi::OsString;
 use std::io::Write;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
 use std::pin::{Pin, pin};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
@@ -29,8 +29,6 @@ const CLOCK_INTERVAL: Duration = Duration::from_millis(500);
 /// How much longer systemd is asked to wait each time. Well above the interval, because a booting
 /// machine is busy.
 const CLOCK_EXTENSION: Duration = Duration::from_secs(60);
-/// The time that a command which deletes or replaces the data directory gets to finish its work.
-const SETTLING_TIME: Duration = Duration::from_secs(1);
 /// mimalloc returns free memory only while it is in use, so an idle node has to ask.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(2);
 /// A node with this little memory returns freed memory at once, although that costs CPU time.
@@ -68,18 +66,31 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         BootstrapMode::Marker => Bootstrap::Marker,
         BootstrapMode::Unanimous => Bootstrap::Unanimous,
     };
-    run_node(&arguments.node, bootstrap)
+    run_node_until(&arguments.node, bootstrap, std::future::pending())
 }
 
-/// Runs a node until it is stopped.
-pub(super) fn run_node(node: &NodeArguments, bootstrap: Bootstrap) -> Result<(), Failure> {
-    run_node_until(node, bootstrap, std::future::pending())
+/// Runs a node that this command has just created, until it is stopped. The node restarts as
+/// `raftkv start`, because the command would need its token again, or could create a second cluster.
+pub(super) fn run_node(node: &NodeArguments) -> Result<(), Failure> {
+    let mut again = vec!["start".into(), "--config".into(), node.path().into()];
+    again.extend(node.data_dir.iter().flat_map(|path| ["--data-dir".into(), path.into()]));
+    launch(node, Bootstrap::Marker, &again, std::future::pending())
 }
 
-/// Runs a node until it is stopped, or until `end` completes.
+/// Runs a node until it is stopped, or until `end` completes. The node restarts with the same command.
 pub(super) fn run_node_until(
     node: &NodeArguments,
     bootstrap: Bootstrap,
+    end: impl Future<Output = ()>,
+) -> Result<(), Failure> {
+    launch(node, bootstrap, &std::env::args_os().skip(1).collect::<Vec<_>>(), end)
+}
+
+/// `again` holds the arguments with which the program starts the node again.
+fn launch(
+    node: &NodeArguments,
+    bootstrap: Bootstrap,
+    again: &[OsString],
     end: impl Future<Output = ()>,
 ) -> Result<(), Failure> {
     let settings = node.load_settings()?;
@@ -96,12 +107,12 @@ pub(super) fn run_node_until(
     }
     abort_on_panic();
     raise_open_files_limit();
-    runtime()?.block_on(serve(settings, &node.path(), bootstrap, pin!(end)))
+    runtime()?.block_on(serve(settings, again, bootstrap, pin!(end)))
 }
 
 async fn serve(
     settings: Settings,
-    file: &Path,
+    again: &[OsString],
     bootstrap: Bootstrap,
     mut end: Pin<&mut dyn Future<Output = ()>>,
 ) -> Result<(), Failure> {
@@ -109,7 +120,6 @@ async fn serve(
     let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
     let mut hang_ups = HangUps::listen().context("cannot listen for SIGHUP")?;
     let mut has_warned = false;
-    let has_file = file.exists();
     let mut server = loop {
         let cause = match Server::start_with_settings(settings.clone(), Box::new(NoObserver), bootstrap).await {
             Err(StartError::Credentials(cause @ CredentialsError::NotYetValid { .. })) => cause,
@@ -142,19 +152,11 @@ async fn serve(
         );
         // There is no graceful shutdown. The node has nothing to flush, and while it drained, it would
         // go on voting and look healthy.
-        return Err(restart().into());
+        return Err(restart(again).into());
     }
-    if let Some(failure) = failure.as_ref().filter(|failure| failure.is_displaced()) {
-        // An old copy must be marked at once, but a missing directory may be about to be replaced.
-        let is_repairable = !settings.config.node.data_dir.exists() || server.remember(failure);
-        if is_repairable {
-            tokio::time::sleep(SETTLING_TIME).await;
-        }
-        // Without its configuration, `raftkv run` would create a new cluster.
-        if is_repairable && file.exists() == has_file && server.remember(failure) {
-            tracing::warn!("this node is restarting to be repaired");
-            return Err(restart().into());
-        }
+    if failure.as_ref().is_some_and(|failure| failure.is_displaced() && server.remember(failure)) {
+        tracing::warn!("this node is restarting to be repaired");
+        return Err(restart(again).into());
     }
     notify(&[NotifyState::Stopping]);
     match failure {
@@ -186,12 +188,12 @@ async fn terminal_closed(hang_ups: &mut HangUps) {
     }
 }
 
-/// Replaces the process with a new run of the same command. It keeps its ID, so a supervisor is not
+/// Replaces the process with a new run of the program. It keeps its ID, so a supervisor is not
 /// needed and notices nothing. Returns only after an error.
-fn restart() -> anyhow::Error {
+fn restart(arguments: &[OsString]) -> anyhow::Error {
     let _flushed = LogOutput.flush();
     let error = match std::env::current_exe() {
-        Ok(program) => Command::new(program).args(std::env::args_os().skip(1)).exec(),
+        Ok(program) => Command::new(program).args(arguments).exec(),
         Err(error) => error,
     };
     anyhow!(error).context("cannot restart the node; start the node again to begin the repair")

@@ -40,7 +40,7 @@ pub(crate) struct Recovered {
     /// Where snapshots are received.
     pub(crate) store: Arc<Mutex<StateStore>>,
     /// Notices if the state's files are deleted or replaced.
-    pub(crate) opened_state: OpenedState,
+    pub(crate) opened_state: Arc<OpenedState>,
     /// The core's initial state.
     pub(crate) restored: Restored,
     /// Whether the state may lack entries that this node had applied before.
@@ -88,7 +88,7 @@ pub(crate) fn open_data_directory(config: &Config, bootstrap: incarnation::Boots
     let confirmations = incarnations.confirmations(provisioned.node, &restored);
     let directories = Directories::new(incarnations, confirmations, repair.clone());
     let store = Arc::new(Mutex::new(store));
-    let opened_state = OpenedState::open(node_storage.state_path(), store.clone()).map_err(unusable)?;
+    let opened_state = Arc::new(OpenedState::open(path, store.clone()).map_err(unusable)?);
     let shared = Arc::new(SharedState::of(&machine));
     let state = NodeState::new(machine, store.clone(), shared.clone(), intent.clone());
     let outgoing = path.join("snapshots");

@@ -6,14 +6,17 @@ use parking_lot::Mutex;
 use raft::{LogIndex, NodeId};
 use replica::data_loss::{DamageNote, Loss};
 use replica::failure::FatalError;
+use replica::marker::Marker;
 use replica::peers::PeersNote;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use storage::state::StateStore;
 use storage::wal::disk::RealDisk;
+
+const IDENTITY: &str = "IDENTITY";
 
 /// The directory of the state that the node has opened.
 pub(crate) struct OpenedState {
@@ -21,11 +24,14 @@ pub(crate) struct OpenedState {
     /// While the directory is open, no other directory can get its inode number.
     directory: File,
     store: Arc<Mutex<StateStore>>,
+    /// The contents of the data directory's identity file.
+    identity: String,
 }
 
 impl OpenedState {
-    pub(crate) fn open(path: PathBuf, store: Arc<Mutex<StateStore>>) -> io::Result<OpenedState> {
-        Ok(OpenedState { directory: File::open(&path)?, path, store })
+    pub(crate) fn open(data_dir: &Path, store: Arc<Mutex<StateStore>>) -> io::Result<OpenedState> {
+        let (path, identity) = (data_dir.join("state"), fs::read_to_string(data_dir.join(IDENTITY))?);
+        Ok(OpenedState { directory: File::open(&path)?, path, store, identity })
     }
 
     /// Fails if the next start would not find this state.
@@ -42,17 +48,22 @@ impl OpenedState {
             .is_some_and(|store| store.current().join("CURRENT").try_exists().is_ok_and(|exists| !exists));
         if is_replaced || is_empty { Err(FatalError::displaced(self.path.clone())) } else { Ok(()) }
     }
-}
 
-/// Makes the next start ask for a repair, whatever is in the data directory now. `applied` is an
-/// index at which the node had other voters.
-pub(crate) fn record_displacement(config: &Config, applied: LogIndex, loss: Loss) -> io::Result<()> {
-    let path = &config.node.data_dir;
-    let disk = Arc::new(RealDisk::create(path)?);
-    // An empty directory counts as a loss anyway, and has nothing to set aside.
-    if fs::read_dir(path)?.next().is_some() {
-        DamageNote::new(disk.clone()).write(loss)?;
+    /// Makes the next start ask for a repair, whatever is in the data directory now. `applied` is an
+    /// index at which the node had other voters.
+    pub(crate) fn record_displacement(&self, config: &Config, applied: LogIndex) -> io::Result<()> {
+        let path = &config.node.data_dir;
+        let disk = Arc::new(RealDisk::create(path)?);
+        // An empty directory counts as a loss anyway, and has nothing to set aside.
+        if fs::read_dir(path)?.next().is_some() {
+            let loss = if self.check().is_ok() { Loss::Log } else { Loss::LogAndState };
+            DamageNote::new(disk.clone()).write(loss)?;
+        }
+        // A start refuses the remains of a directory whose owner it does not know.
+        if !path.join(IDENTITY).try_exists()? {
+            Marker::new(disk.clone(), IDENTITY).write(&self.identity)?;
+        }
+        // The configuration of a cluster's first node does not show that the cluster has grown.
+        PeersNote::open(disk, NodeId(config.node.id), config.cluster.joining)?.restore(applied)
     }
-    // The configuration of a cluster's first node does not show that the cluster has grown.
-    PeersNote::open(disk, NodeId(config.node.id), config.cluster.joining)?.restore(applied)
 }

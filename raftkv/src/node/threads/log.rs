@@ -23,6 +23,9 @@ use storage::wal::{LogError, LogStore};
 /// A write stops gathering further jobs once its entries reach this size.
 const GATHER_BYTES_MAX: usize = 4 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the thread waits for files that are missing. A script may put them back, and a command
+/// that deletes or replaces them should finish before the node restarts.
+const SETTLING_TIME: Duration = Duration::from_secs(3);
 
 /// Work for the log thread, in order.
 pub(crate) enum LogJob {
@@ -58,7 +61,7 @@ pub(crate) fn run<L: LogStore>(
         };
         // A deleted directory is the cause of any other error, so it is reported instead.
         if matches!(done, Some(Err(_))) || Instant::now() >= check_at {
-            if let Err(failure) = state.check().and_then(|()| thread.log.check_files())
+            if let Err(failure) = thread.check_files(state)
                 && (failure.is_displaced() || !matches!(done, Some(Err(_))))
             {
                 return failures.report(failure);
@@ -83,6 +86,19 @@ struct LogThread<'a, L> {
 }
 
 impl<L: LogStore> LogThread<'_, L> {
+    /// Nothing is acknowledged while this method waits for missing files.
+    fn check_files(&mut self, state: &OpenedState) -> Result<(), FatalError> {
+        let deadline = Instant::now() + SETTLING_TIME;
+        loop {
+            match state.check().and_then(|()| self.log.check_files()) {
+                Err(failure) if failure.is_displaced() && Instant::now() < deadline => {
+                    std::thread::sleep(CHECK_INTERVAL)
+                }
+                checked => return checked,
+            }
+        }
+    }
+
     fn execute(&mut self, job: LogJob) -> Result<Input, LogError> {
         let LogThread { log, gathered, next, jobs, metrics } = self;
         match job {
