@@ -138,6 +138,8 @@ async fn data_of_format_7_opens_whole() {
         fs::read_to_string(released("format-7.ndjson".to_owned())).unwrap().trim()
     );
     cluster.says("raftkv-cli status", 0, "the leases that were migrated do not expire");
+    // The deletion of this user is only in the log.
+    cluster.sh("raftkv-cli cert clients -o json | grep 'gone.*revoked'");
     let mut changes = cluster.client().watch(client::Watch::key("k/1").from_revision(4)).await.unwrap();
     let first = loop {
         if let Some(event) = changes.next().await.unwrap().events.first() {
