@@ -11,7 +11,7 @@ use crate::environment::network::Delivery;
 use crate::world::node::disks::Disks;
 use crate::world::node::index_of;
 use crate::world::{AtNode, Event, FaultEnd, Phase, World};
-use raft::{Body, Message, NodeId, RepairId, Role, Term};
+use raft::{Body, LogIndex, Message, NodeId, RepairId, Role, Term};
 use replica::failure::FatalError;
 use replica::peers::others_can_repair;
 use std::time::Duration;
@@ -72,6 +72,8 @@ impl World {
         self.kill(node);
         let state = &mut self.nodes[node];
         (state.disks, state.damage.lost, state.damage.reverted_in) = (copy, true, Some(term));
+        // The node cannot know that it has served stale reads from a later state.
+        state.applied_ever = LogIndex::ZERO;
         self.trace_line(format_args!("node {}: its disk is reverted in term {term}", node + 1));
         self.schedule.after(Duration::ZERO, Event::Node { node, what: AtNode::Start });
         self.schedule.after(PATIENCE, Event::FaultEnd(FaultEnd::RemoveRevertedLog(node)));
