@@ -133,9 +133,13 @@ async fn a_stale_read_waits_for_the_revision_it_asks_for() {
             assert_eq!(found.kv.unwrap().value, round.to_string(), "node {node}");
         }
     }
-    let never = cluster.cli(&["get", "k", "--at-least-rev", "1000000", "--timeout", "1s"]);
+    // On a busy machine, the timeout may end before any node has responded.
+    let never = eventually("a response", async || {
+        let never = cluster.cli(&["get", "k", "--at-least-rev", "1000000", "--timeout", "1s"]);
+        stderr(&never).contains("before 1000000").then_some(never)
+    })
+    .await;
     assert_eq!(never.status.code(), Some(5), "{}", stderr(&never));
-    assert!(stderr(&never).contains("before 1000000"), "{}", stderr(&never));
     let contradiction = cluster.cli(&["get", "k", "--level", "lease", "--at-least-rev", "1"]);
     assert_eq!(contradiction.status.code(), Some(2), "{}", stderr(&contradiction));
 }

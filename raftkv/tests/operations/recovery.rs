@@ -170,7 +170,8 @@ async fn a_recovery_is_all_or_nothing_and_can_be_repeated_after_a_fault_at_any_s
 async fn commands_on_a_full_disk_change_nothing() {
     let mut cluster = Cluster::start(3).await;
     cluster.nodes[0].stop();
-    let script = r#"mount -t tmpfs -o size=200m tmpfs full; cp -r out/n1/data/* full; cat /dev/zero >full/zeros 2>&-
+    let script = r#"mount -t tmpfs -o size=200m tmpfs full; cp -r out/n1/data/* full; rm -f full/RESERVE
+        cat /dev/zero >full/zeros 2>&-
         files() { find full out/n1/*.toml -type f ! -name LOCK -exec cksum {} + | sort; }
         before=$(files); raftkv "$@" --dir out/n1 --data-dir full; code=$?
         [ "$before" = "$(files)" ] && exit $code; exit 99"#;
