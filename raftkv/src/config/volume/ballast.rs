@@ -44,7 +44,7 @@ impl DataVolume {
                     return file.set_len(bytes);
                 }
                 // A failed allocation may have taken all that was left.
-                let allocated = fallocate(&file, FallocateFlags::empty(), before, bytes - before);
+                let allocated = extend(&file, before, bytes);
                 allocated.inspect_err(|_| drop(file.set_len(0))).map_err(io::Error::from)
             });
         // Other errors do no harm: some file systems cannot allocate in advance.
@@ -116,6 +116,16 @@ impl DataVolume {
         let _released = file.set_len(0);
         Some(allocated)
     }
+}
+
+/// Allocates in pieces that end at powers of two. btrfs frees only whole pieces when the file shrinks.
+fn extend(file: &File, mut length: u64, target: u64) -> Result<(), Errno> {
+    while length < target {
+        let end = (length + 1).max(STEP_BYTES_MIN).next_power_of_two().min(target);
+        fallocate(file, FallocateFlags::empty(), length, end - length)?;
+        length = end;
+    }
+    Ok(())
 }
 
 pub(crate) fn is_out_of_space(error: &io::Error) -> bool {

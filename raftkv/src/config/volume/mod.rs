@@ -59,6 +59,10 @@ impl DataVolume {
         Some(Space { total_bytes: total_bytes.min(limit), free_bytes: free_bytes.min(left_bytes) })
     }
 
+    pub(crate) fn has_limit(&self) -> bool {
+        self.configured_bytes.is_some() || self.found_limit().is_some()
+    }
+
     /// Returns the limit that an allocation has revealed.
     pub(crate) fn found_limit(&self) -> Option<u64> {
         Marker::new(Arc::new(RealDisk::read_only(&self.data_dir)), FOUND_LIMIT).read().ok()??.trim().parse().ok()

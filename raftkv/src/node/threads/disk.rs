@@ -109,8 +109,9 @@ impl DiskThread {
     /// The ballast gives way when space runs short, so that the reserve is really free. A part of it
     /// remains for the next start, in case another program fills the disk.
     fn fit_ballast(&self, state_bytes: u64, room: u64, working: u64) {
-        let fitting = room.checked_ilog2().map_or(0, |power| (1 << power) / 2);
-        let kept = self.volume.ballast_bytes().min(working / 2);
+        let about_half = |bytes: u64| bytes.checked_ilog2().map_or(0, |power| (1 << power) / 2);
+        let fitting = about_half(room);
+        let kept = self.volume.ballast_bytes().min(about_half(working));
         self.volume.resize_ballast(ballast::wanted_bytes(self.segment_bytes, state_bytes).min(fitting.max(kept)));
     }
 
@@ -136,7 +137,9 @@ impl DiskThread {
                 statistics.memtable_bytes + for_deletes + for_compactions
             }
         };
-        let room = of_state.free_bytes.saturating_sub(working(of_state) + for_data);
+        // A quota also counts metadata, and files whose deletion the file system has not committed yet.
+        let for_quota = if self.volume.has_limit() { working_bytes(of_state.total_bytes) } else { 0 };
+        let room = of_state.free_bytes.saturating_sub(working(of_state) + for_data + for_quota);
         self.fit_ballast(statistics.disk_bytes + statistics.memtable_bytes, room, working(of_state));
         let room = room.min(of_log.free_bytes.saturating_sub(working(of_log)));
         let margin = working(of_state).min(working(of_log));
