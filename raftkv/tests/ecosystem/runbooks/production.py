@@ -35,9 +35,9 @@ def production():
         look_at_cluster(cluster)
         log_in_and_lose_access(cluster)
         regain_root_access(cluster)
-        measure_and_compact(cluster)
         recover_from_full_store(cluster)
-        change_timeouts(cluster)
+        change_settings(cluster)
+        measure_and_compact(cluster)
 
 
 def follow_checklist(cluster):
@@ -142,7 +142,7 @@ def regain_root_access(cluster):
 
 
 def measure_and_compact(cluster):
-    # The runs are shorter than those of the page, and stay below the quota.
+    # The runs are shorter than those of the page.
     printed = cluster.run(
         SIZING.block("bench put").replace("--clients 64", "--clients 64 --seconds 1 --keys 1200")
     )
@@ -163,10 +163,12 @@ def recover_from_full_store(cluster):
     cluster.wait_for(0, "raftkv-cli put new value")
 
 
-def change_timeouts(cluster):
+def change_settings(cluster):
     for machine in cluster.machines:
         machine.run("systemctl stop raftkv")
         configure(machine, f"[cluster]\n{SIZING.code('election_timeout_ms')} = 2000")
+        # A faster machine writes more during the benchmark, and no machine may reach this quota.
+        configure(machine, "[cluster]\nquota_mib = 4096")
     for machine in cluster.machines:
         machine.run("systemctl start raftkv")
     cluster.wait_for_voters(*cluster.machines)
