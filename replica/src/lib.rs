@@ -23,33 +23,21 @@
 
 #![forbid(unsafe_code)]
 
-pub mod access;
-mod access_change;
-pub mod address;
-pub mod apply_worker;
-pub mod data_loss;
-pub mod directory;
-pub mod driver;
-pub mod error;
-pub mod exit;
-pub mod failure;
-pub mod forwarding;
-pub mod incarnation;
-pub mod log_worker;
-pub mod login;
+mod cluster;
+mod consensus;
+mod errors;
 pub mod marker;
-pub mod members;
-#[doc(hidden)]
-pub mod migration;
-pub mod moves;
-pub mod peers;
-pub mod recovery;
-pub mod requests;
-pub mod service;
+mod serving;
 pub mod shared_state;
-pub mod shutdown;
-pub mod shutdown_note;
-pub mod watch;
+mod startup;
+
+#[doc(hidden)]
+pub use cluster::migration;
+pub use cluster::{address, directory, members, moves};
+pub use consensus::{apply_worker, driver, log_worker, shutdown};
+pub use errors::{error, exit, failure};
+pub use serving::{access, forwarding, login, requests, service, watch};
+pub use startup::{data_loss, incarnation, peers, recovery, shutdown_note};
 
 /// The released name of [`data_loss`].
-pub use data_loss as amnesia;
+pub use startup::data_loss as amnesia;

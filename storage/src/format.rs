@@ -20,7 +20,7 @@
 //! | 6 | alarms; migration from etcd |
 //! | 7 | the cut-over of a migration; its notes; copies that advance; deleting a user with its credentials |
 //!
-//! [`Command::RaiseFormat`]: crate::command::Command::RaiseFormat
+//! [`Command::RaiseFormat`]: crate::payload::Command::RaiseFormat
 
 /// The oldest format that this program reads. A new state starts with it.
 pub const STATE_FORMAT_OLDEST: u32 = 2;

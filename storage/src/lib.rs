@@ -3,9 +3,13 @@
 
 #![forbid(unsafe_code)]
 
-pub mod command;
+/// The commands in the payload of a log entry.
+pub mod command {
+    pub use crate::payload::*;
+}
 mod format;
 pub mod identity;
+mod payload;
 mod released;
 pub mod state;
 pub mod wal;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::command::{Command, EncodedCommand, VALUES_IN_MEMORY_MAX, WorkKind};
+use crate::payload::{Command, EncodedCommand, VALUES_IN_MEMORY_MAX, WorkKind};
 use crate::state::{Engine, EngineError, PIN_TIME_MAX, ReadBudget, StateMachine, StateReader};
 
 #[doc(hidden)]

@@ -1,5 +1,5 @@
 //! Carries the notices with which a leader starts the repair of a member that has lost its log
-//! (`replica/src/driver/lost_logs.rs`).
+//! (`replica/src/consensus/driver/lost_logs.rs`).
 
 use super::peers::Peers;
 use crate::node::host::LostLog;

@@ -3,7 +3,7 @@
 use super::engine::{EngineError, Table};
 use super::range::SelectionTooLarge;
 use super::tables::layout::LayoutError;
-use crate::command::UnknownFeature;
+use crate::payload::UnknownFeature;
 use raft::{LogIndex, MembershipError};
 use thiserror::Error;
 

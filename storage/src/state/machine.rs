@@ -162,7 +162,7 @@ impl<E: Engine> StateMachine<E> {
     }
 
     /// The earliest time at which a lease or a session expires, in milliseconds of the cluster's
-    /// time. The leader then proposes [`Command::Expire`](crate::command::Command::Expire). `None`
+    /// time. The leader then proposes [`Command::Expire`](crate::payload::Command::Expire). `None`
     /// if there are no leases and no sessions.
     #[must_use]
     pub fn next_expiry_ms(&self) -> Option<u64> {

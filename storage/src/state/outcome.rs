@@ -2,7 +2,7 @@
 
 use super::tables::access::Denied;
 use super::tables::layout::KeyValue;
-use crate::command::InvalidCommand;
+use crate::payload::InvalidCommand;
 use bytes::Bytes;
 use raft::LogIndex;
 

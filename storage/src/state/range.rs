@@ -23,7 +23,7 @@
 
 use super::outcome::RangeOutcome;
 use super::tables::layout::{KeyValue, RecordHeader};
-use crate::command::{Compare, CompareTarget, RangeRead, SortBy};
+use crate::payload::{Compare, CompareTarget, RangeRead, SortBy};
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -319,7 +319,7 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
     use super::*;
-    use crate::command::KeyRange;
+    use crate::payload::KeyRange;
     use proptest::prelude::*;
     use proptest::test_runner::{Config, RngSeed};
 

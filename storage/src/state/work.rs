@@ -10,7 +10,7 @@
 //! Nothing in the state depends on these measurements, and the sums may differ between nodes: some
 //! rows are read once per run, and nodes group entries into different runs.
 
-use crate::command::WorkKind;
+use crate::payload::WorkKind;
 
 /// The cost of reading a row, expressed as the number of value bytes that take about the same time.
 pub(super) const ROW_BYTES: u64 = 128;

@@ -10,7 +10,7 @@ use super::super::engine::{Batch, Engine, Table};
 use super::super::outcome::CommandOutcome;
 use super::Run;
 use super::change::Stop;
-use crate::command::{AccessChange, Command, EndedCredentials};
+use crate::payload::{AccessChange, Command, EndedCredentials};
 use crate::state::error::StateError;
 use crate::state::tables::access::{Access, Right, named_leases};
 use std::borrow::Cow;

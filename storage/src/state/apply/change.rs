@@ -14,7 +14,7 @@ use super::super::error::{CorruptRow, StateError};
 use super::super::outcome::CommandOutcome;
 use super::Run;
 use super::overlay::{Slot, SlotValue, moved_keys};
-use crate::command::{LeaseBinding, Put};
+use crate::payload::{LeaseBinding, Put};
 use crate::state::tables::layout::{KeyValue, RecordHeader};
 use bytes::Bytes;
 use std::borrow::Cow;

@@ -2,7 +2,7 @@
 
 use super::Run;
 use super::change::Stop;
-use crate::command::{Alarm, ControlCommand};
+use crate::payload::{Alarm, ControlCommand};
 use crate::state::engine::Engine;
 use crate::state::error::StateError;
 use crate::state::outcome::{CommandOutcome, TransactionOutcome};

@@ -6,7 +6,7 @@
 
 use super::Run;
 use super::change::Stop;
-use crate::command::CutOverStep;
+use crate::payload::CutOverStep;
 use crate::state::engine::Engine;
 use crate::state::tables::cut_over::CutOverStage::{Abandoned, Begun, Complete, NotBegun, Opened, Sealed};
 use crate::state::tables::cut_over::{CUT_OVER, CutOver};

@@ -15,7 +15,7 @@ use super::change::Stop;
 use super::large_delete::OVERLAY_KEYS_MAX;
 use super::overlay::{self, RangeSize, Slot};
 use super::range::exceeded;
-use crate::command::{Condition, KeyRange, ORDINARY_KEYS_MAX, Put, RangeLimits};
+use crate::payload::{Condition, KeyRange, ORDINARY_KEYS_MAX, Put, RangeLimits};
 use crate::state::tables::layout::KeyValue;
 use crate::state::tables::meta;
 use bytes::Bytes;

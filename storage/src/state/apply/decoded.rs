@@ -6,7 +6,7 @@
 
 use super::super::audit::AuditRecord;
 use super::super::error::StateError;
-use crate::command::{AnyItem, BatchDecoder, BatchItem, Command, DecodeError, InvalidCommand};
+use crate::payload::{AnyItem, BatchDecoder, BatchItem, Command, DecodeError, InvalidCommand};
 use raft::{Entry, EntryKind, LogPosition, Membership, MembershipError};
 
 /// One decoded entry.

@@ -12,7 +12,7 @@ use super::Run;
 use super::change::Stop;
 use super::overlay::{self, RangeSize};
 use super::range::exceeded;
-use crate::command::{KeyRange, RangeLimits};
+use crate::payload::{KeyRange, RangeLimits};
 use crate::state::engine::Engine;
 use crate::state::error::StateError;
 use crate::state::range::Pair;

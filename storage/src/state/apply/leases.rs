@@ -12,7 +12,7 @@ use super::super::error::StateError;
 use super::super::outcome::CommandOutcome;
 use super::Run;
 use super::change::Stop;
-use crate::command::LeaseLimits;
+use crate::payload::LeaseLimits;
 use std::borrow::Cow;
 
 impl<E: Engine> Run<'_, E> {

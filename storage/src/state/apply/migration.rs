@@ -11,7 +11,7 @@
 use super::Run;
 use super::change::{Change, Stop};
 use super::overlay::{self, Slot, SlotValue};
-use crate::command::{CopiedLeases, CopiedPair, KeyRange, LeaseBinding, MigrationStep, Put};
+use crate::payload::{CopiedLeases, CopiedPair, KeyRange, LeaseBinding, MigrationStep, Put};
 use crate::state::engine::Engine;
 use crate::state::error::StateError;
 use crate::state::range::Pair;

@@ -36,7 +36,7 @@
 //! soft limit on keys found in ranges, and on values that are returned or rewritten. Once that
 //! limit is reached, the run ends, but only after the current entry is complete. So the code that
 //! batches commands into one entry must limit the number of such values
-//! ([`values_in_memory`](crate::command::Command::values_in_memory)).
+//! ([`values_in_memory`](crate::payload::Command::values_in_memory)).
 
 mod access;
 mod change;
@@ -69,7 +69,7 @@ use super::tables::meta::{self, Progress};
 use super::tables::restrictions::Restrictions;
 use super::tables::session::Sessions;
 use super::work::{self, Work, rows_of};
-use crate::command::{AnyItem, BatchItem, Command, EndedCredentials, InvalidCommand, WorkKind};
+use crate::payload::{AnyItem, BatchItem, Command, EndedCredentials, InvalidCommand, WorkKind};
 use change::{Change, Stop};
 use decoded::DecodedEntry;
 use overlay::{CowBytes, Overlay, Superseded};

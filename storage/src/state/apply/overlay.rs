@@ -18,7 +18,7 @@ use super::super::engine::{Cursor, Engine, Snapshot, Table};
 use super::super::error::{CorruptRow, ReadError, StateError};
 use super::super::range::Pair;
 use super::super::work::rows_of;
-use crate::command::{KeyRange, RangeLimits};
+use crate::payload::{KeyRange, RangeLimits};
 use crate::state::read::walk::{self, At};
 use crate::state::tables::layout::{KeyValue, LayoutError, RECORD_HEADER_BYTES, RecordHeader};
 use bytes::Bytes;

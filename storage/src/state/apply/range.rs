@@ -18,7 +18,7 @@ use super::super::range::{Offer, Offered, Pair, RangeSelection};
 use super::Run;
 use super::change::Stop;
 use super::overlay::{self, RangeSize, bounds};
-use crate::command::{KeyRange, RangeLimits, RangeRead, SortBy};
+use crate::payload::{KeyRange, RangeLimits, RangeRead, SortBy};
 use crate::state::read::walk::At;
 use std::ops::ControlFlow;
 

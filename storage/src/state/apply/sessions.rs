@@ -14,7 +14,7 @@ use super::super::error::{CorruptRow, StateError};
 use super::super::outcome::CommandOutcome;
 use super::Run;
 use super::change::Stop;
-use crate::command::{Command, SessionCall};
+use crate::payload::{Command, SessionCall};
 use crate::state::tables::layout::LayoutError;
 use crate::state::tables::session::{CallAction, response_row};
 use crate::state::tables::stored_response;

@@ -23,7 +23,7 @@ use super::Run;
 use super::change::Stop;
 use super::overlay;
 use super::range::{Budget, exceeded};
-use crate::command::{Compare, KeyRange, Operation, Put, RangeLimits, Transaction};
+use crate::payload::{Compare, KeyRange, Operation, Put, RangeLimits, Transaction};
 use std::ops::ControlFlow;
 
 impl<'a, E: Engine> Run<'a, E> {

@@ -4,7 +4,7 @@
 //! record   128 in place of a batch's version, kind u8, number u64, bytes
 //! ```
 
-use crate::command::UnknownFeature;
+use crate::payload::UnknownFeature;
 use bytes::Bytes;
 use raft::{Entry, EntryKind};
 

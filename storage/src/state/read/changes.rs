@@ -290,7 +290,7 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
     use super::*;
-    use crate::command::{BatchEncoder, Command, KeyRange, Put, RangeLimits};
+    use crate::payload::{BatchEncoder, Command, KeyRange, Put, RangeLimits};
     use crate::state::tables::meta::ClusterMeta;
     use crate::state::{Bootstrap, MemoryEngine, STATE_FORMAT, StateMachine};
     use raft::{Entry, EntryKind, LogIndex, Membership, Term};

@@ -13,7 +13,7 @@
 
 use super::reader::StateReader;
 use super::scan::ScanOptions;
-use crate::command::{Compare, CompareTarget, KeyRange, Operation, RangeLimits, RangeRead, SortBy, Transaction};
+use crate::payload::{Compare, CompareTarget, KeyRange, Operation, RangeLimits, RangeRead, SortBy, Transaction};
 use crate::state::engine::Engine;
 use crate::state::error::ReadError;
 use crate::state::outcome::{OperationOutcome, RangeOutcome, TransactionOutcome};

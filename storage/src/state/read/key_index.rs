@@ -15,7 +15,7 @@
 //! lists several ranges in turn would then find none of them. A range is removed when it has not
 //! been used for a long time, or when new keys need its memory.
 
-use crate::command::KeyRange;
+use crate::payload::KeyRange;
 use crate::state::tables::layout::RecordHeader;
 use bytes::Bytes;
 use parking_lot::Mutex;

@@ -38,7 +38,7 @@ use super::budget::ReadBudget;
 use super::key_index::IndexedPart;
 use super::reader::{StateReader, progress};
 use super::walk::{self, At, Visit};
-use crate::command::KeyRange;
+use crate::payload::KeyRange;
 use crate::state::engine::rocks::RocksEngine;
 use crate::state::engine::{Engine, Snapshot, Table};
 use crate::state::error::{CorruptRow, ReadError};

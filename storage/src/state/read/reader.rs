@@ -21,7 +21,7 @@ use super::key_index::KeyIndex;
 use super::pin::Pins;
 use super::scan::{Scan, ScanOptions};
 use super::walk;
-use crate::command::{KeyRange, RangeRead, SessionCall, SortBy};
+use crate::payload::{KeyRange, RangeRead, SessionCall, SortBy};
 use crate::state::engine::rocks::{RocksEngine, RocksOptions, RocksStatistics};
 use crate::state::engine::{Cursor, Engine, EngineError, Snapshot, Table};
 use crate::state::error::{CorruptRow, ReadError, StateError};

@@ -18,7 +18,7 @@
 use super::key_index::{Fill, IndexedPart};
 use super::pin::Pin;
 use super::reader::StateReader;
-use crate::command::KeyRange;
+use crate::payload::KeyRange;
 use crate::state::engine::Engine;
 use crate::state::engine::rocks::RocksEngine;
 use crate::state::error::ReadError;

@@ -10,7 +10,7 @@
 //! revision in `current` tells these two cases apart.
 
 use super::budget::ReadBudget;
-use crate::command::KeyRange;
+use crate::payload::KeyRange;
 use crate::state::engine::{Cursor, Snapshot, Table};
 use crate::state::error::{CorruptRow, ReadError};
 use crate::state::tables::layout::{self, RecordHeader};

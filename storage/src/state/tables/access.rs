@@ -24,7 +24,7 @@
 
 use super::layout::LayoutError;
 use super::meta::{self, take_u64};
-use crate::command::{
+use crate::payload::{
     AccessChange, AccessRow, Command, KeyRange, LeaseBinding, Operation, Permission, Put, Role, Transaction, User,
 };
 use crate::state::engine::{Cursor, Engine, Snapshot, Table};

@@ -9,7 +9,7 @@
 //! The cache uses bounded memory. After a restart, and at revisions older than that list covers,
 //! counting reads every key in the range.
 
-use crate::command::KeyRange;
+use crate::payload::KeyRange;
 use crate::state::error::ReadError;
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};

@@ -33,7 +33,7 @@
 
 use super::layout::LayoutError;
 use super::meta;
-use crate::command::{LeaseBinding, LeaseLimits};
+use crate::payload::{LeaseBinding, LeaseLimits};
 use crate::state::engine::{Batch, Cursor, Engine, Snapshot, Table};
 use crate::state::error::{CorruptRow, StateError};
 use crate::state::outcome::CommandOutcome;

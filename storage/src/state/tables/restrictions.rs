@@ -14,7 +14,7 @@
 use super::cut_over::{CUT_OVER, CutOver, CutOverStage};
 use super::layout::LayoutError;
 use super::meta::{self, take_u64};
-use crate::command::{Alarm, AlarmKind, Command};
+use crate::payload::{Alarm, AlarmKind, Command};
 use crate::state::engine::{Cursor, Engine, Snapshot, Table};
 use crate::state::error::{CorruptRow, StateError};
 use bytes::{BufMut, Bytes};

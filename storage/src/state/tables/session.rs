@@ -36,7 +36,7 @@
 
 use super::layout::LayoutError;
 use super::meta::{self, take_u32, take_u64};
-use crate::command::SessionCall;
+use crate::payload::SessionCall;
 use crate::state::engine::{Batch, Cursor, Engine, Snapshot, Table};
 use crate::state::error::{CorruptRow, ReadError, StateError};
 use crate::state::outcome::CommandOutcome;

@@ -3,7 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use super::*;
-use crate::command::{BatchEncoder, Command, Put, Relation};
+use crate::payload::{BatchEncoder, Command, Put, Relation};
 use crate::state::{Bootstrap, MemoryEngine, ReadBudget, StateMachine};
 use raft::{Entry, EntryKind, LogIndex, Membership, NodeId, Term};
 use std::sync::atomic::{AtomicUsize, Ordering};

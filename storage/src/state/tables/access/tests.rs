@@ -1,7 +1,7 @@
 #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 use super::*;
-use crate::command::{Compare, CompareTarget, Condition, RangeLimits, RangeRead, Relation};
+use crate::payload::{Compare, CompareTarget, Condition, RangeLimits, RangeRead, Relation};
 use crate::state::Batch as _;
 use crate::state::engine::memory::MemoryEngine;
 use proptest::prelude::*;

@@ -1,0 +1,7 @@
+//! What a node knows and decides about the other members, and about the etcd cluster that it replaces.
+
+pub mod address;
+pub mod directory;
+pub mod members;
+pub mod migration;
+pub mod moves;

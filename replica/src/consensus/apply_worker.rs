@@ -1,0 +1,123 @@
+//! Applies committed entries to the state machine. The caller provides the thread.
+//!
+//! A job is a range of committed entries. These entries become one atomic batch in the storage
+//! engine, or several batches if their responses contain a lot of data. Waiting clients receive
+//! their responses after each batch.
+
+use crate::consensus::driver::{ApplyEntries, ApplyJob, EntryWaiters, WriteOutcome, WriteRefusal};
+use crate::errors::failure::FatalError;
+use raft::{Entry, LogIndex, LogRange};
+use std::collections::VecDeque;
+use storage::state::{Applied, Engine, StateMachine};
+use storage::wal::LogReader;
+
+/// The most bytes of entries read from disk at a time.
+const READ_BYTES_MAX: usize = 8 << 20;
+
+/// Applies jobs in order. The state machine is passed in each time, because a snapshot may replace
+/// it.
+#[derive(Debug)]
+pub struct ApplyWorker {
+    /// The log, for entries that are no longer in the core's cache.
+    log: LogReader,
+    outcomes: Vec<Applied>,
+}
+
+impl ApplyWorker {
+    /// Creates a worker that reads uncached entries from `log`.
+    #[must_use]
+    pub fn new(log: LogReader) -> ApplyWorker {
+        ApplyWorker { log, outcomes: Vec::new() }
+    }
+
+    /// Applies the job and calls its waiters. Returns the last applied index.
+    ///
+    /// `publish` is called with the entries of each batch before any of their waiters, so a client
+    /// that has received its response also finds its write in the state.
+    ///
+    /// # Errors
+    /// All errors are fatal: the state of the batch is unknown until the next start.
+    pub fn apply<E: Engine>(
+        &mut self,
+        machine: &mut StateMachine<E>,
+        job: ApplyJob,
+        publish: impl FnMut(&StateMachine<E>, &[Entry]),
+    ) -> Result<LogIndex, FatalError> {
+        self.apply_and_then(machine, job, publish, || {})
+    }
+
+    /// Like [`apply`](ApplyWorker::apply), and calls `answered` after the waiters of each batch.
+    ///
+    /// # Errors
+    /// Like [`apply`](ApplyWorker::apply).
+    #[doc(hidden)]
+    pub fn apply_and_then<E: Engine>(
+        &mut self,
+        machine: &mut StateMachine<E>,
+        job: ApplyJob,
+        mut publish: impl FnMut(&StateMachine<E>, &[Entry]),
+        answered: fn(),
+    ) -> Result<LogIndex, FatalError> {
+        let mut waiters: VecDeque<EntryWaiters> = job.waiters.into();
+        let index = match job.entries {
+            ApplyEntries::Cached(entries) => {
+                self.apply_entries(machine, &entries, &mut waiters, &mut publish, answered)?
+            }
+            ApplyEntries::OnDisk(LogRange { mut first, last }) => {
+                while first <= last {
+                    let range = LogRange { first, last };
+                    let entries = self.log.entries(range, READ_BYTES_MAX).map_err(FatalError::Log)?;
+                    first = self.apply_entries(machine, &entries, &mut waiters, &mut publish, answered)?.next();
+                }
+                last
+            }
+        };
+        assert!(waiters.is_empty(), "{} waiters wait for entries that were not in their job", waiters.len());
+        Ok(index)
+    }
+
+    fn apply_entries<E: Engine>(
+        &mut self,
+        machine: &mut StateMachine<E>,
+        entries: &[Entry],
+        waiters: &mut VecDeque<EntryWaiters>,
+        publish: &mut impl FnMut(&StateMachine<E>, &[Entry]),
+        answered: fn(),
+    ) -> Result<LogIndex, FatalError> {
+        let last = entries
+            .last()
+            .expect("an apply run has entries: the core hands out no empty range, the log reads at least one");
+        let mut rest = entries;
+        while !rest.is_empty() {
+            self.outcomes.clear();
+            machine.apply_run(rest, &mut self.outcomes).map_err(FatalError::State)?;
+            let (run, later) = rest.split_at(self.outcomes.len());
+            rest = later;
+            publish(machine, run);
+            for (entry, applied) in run.iter().zip(self.outcomes.drain(..)) {
+                assert_eq!(entry.index, applied.index, "outcomes come in the order of the entries");
+                if waiters.front().is_some_and(|waiting| waiting.position.index == entry.index) {
+                    let waiting = waiters.pop_front().expect("the front was just looked at");
+                    answer(waiting, entry, applied, machine.revision());
+                }
+            }
+            answered();
+        }
+        Ok(last.index)
+    }
+}
+
+fn answer(waiting: EntryWaiters, entry: &Entry, applied: Applied, revision: u64) {
+    if waiting.position.term != entry.term {
+        // Another leader's entry was committed at this index, so these commands were certainly not
+        // applied.
+        for waiter in waiting.waiters {
+            waiter(Err(WriteRefusal::NotLeader { leader: None }));
+        }
+        return;
+    }
+    assert_eq!(waiting.waiters.len(), applied.results.len(), "each command of entry {} has one waiter", entry.index);
+    for (waiter, outcome) in waiting.waiters.into_iter().zip(applied.results) {
+        waiter(Ok(WriteOutcome { index: entry.index, revision, outcome }));
+    }
+}

@@ -1,0 +1,72 @@
+//! Writes batches to the log. The caller provides the thread.
+//!
+//! When a call to the worker returns, its changes to the log are durable. The return value is the
+//! driver's next input. The server's log thread calls the worker for everything in the thread's
+//! queue. The simulator calls the worker when the write ends in simulated time.
+
+use crate::consensus::driver::{Input, PersistJob};
+use crate::errors::failure::FatalError;
+use raft::{InstallSnapshot, LogPosition};
+use storage::wal::{LogError, LogStore, LogWrite};
+
+/// Owns the log. After an error nothing more may be written, and the node stops: a retried fsync
+/// can report success for data that is lost.
+#[derive(Debug)]
+pub struct LogWorker<L> {
+    log: L,
+}
+
+impl<L: LogStore> LogWorker<L> {
+    /// Creates a worker that owns `log`.
+    pub fn new(log: L) -> LogWorker<L> {
+        LogWorker { log }
+    }
+
+    /// Writes all collected jobs, at least one, with one flush. Leaves the list empty.
+    ///
+    /// # Errors
+    /// All errors are fatal.
+    pub fn write(&mut self, gathered: &mut Vec<PersistJob>) -> Result<Input, LogError> {
+        let mark = gathered.iter().rev().find_map(|job| job.mark);
+        let hard_state_sequence = gathered.last().expect("gathering starts with one write").hard_state_sequence;
+        let writes: Vec<LogWrite> =
+            gathered.drain(..).map(|job| LogWrite { hard_state: job.hard_state, entries: job.entries }).collect();
+        self.log.write(&writes)?;
+        Ok(Input::Durable { mark, hard_state_sequence, log_bytes: self.log.bytes() })
+    }
+
+    /// Checks that the next start would find what this worker has written. The caller repeats this
+    /// check at short intervals, and passes no further results to the driver if it fails.
+    ///
+    /// # Errors
+    /// All errors are fatal.
+    #[doc(hidden)]
+    pub fn check_files(&mut self) -> Result<(), FatalError> {
+        let displaced = self.log.find_displaced().map_err(FatalError::Log)?;
+        displaced.map_or(Ok(()), |file| Err(FatalError::displaced(file)))
+    }
+
+    /// Drops the log up to `position`.
+    ///
+    /// # Errors
+    /// All errors are fatal.
+    pub fn compact(&mut self, position: LogPosition) -> Result<Input, LogError> {
+        self.log.compact(position)?;
+        Ok(Input::Compacted { position, log_bytes: self.log.bytes() })
+    }
+
+    /// Starts the log after an installed snapshot. When this returns, state and log are consistent,
+    /// and the installation's marker may be removed.
+    ///
+    /// # Errors
+    /// All errors are fatal.
+    pub fn start_after(&mut self, install: InstallSnapshot) -> Result<Input, LogError> {
+        let InstallSnapshot { position, keep_suffix } = install;
+        if keep_suffix {
+            self.log.compact(position)?
+        } else {
+            self.log.reset(position)?
+        }
+        Ok(Input::SnapshotInstalled { position, log_bytes: self.log.bytes() })
+    }
+}

@@ -1,0 +1,6 @@
+//! Runs the Raft core: the driver, the workers that write and apply its log, and the graceful shutdown.
+
+pub mod apply_worker;
+pub mod driver;
+pub mod log_worker;
+pub mod shutdown;

@@ -1,0 +1,90 @@
+//! Finds the credentials that a new user would inherit from a deleted user with the same name
+//! (`docs/decisions/0024-revocation.md`).
+
+use crate::consensus::driver::{WriteOutcome, WriteRefusal};
+use crate::serving::access::Permissions;
+use bytes::Bytes;
+use pki::invitation::{self, InvitationRow};
+use pki::revocation::OF_DELETED_USER;
+use pki::token::{self, TokenRow};
+use storage::command::{Command, ControlCommand, EncodedCommand, EndedCredentials, KeyRange, RangeLimits};
+use storage::state::{CommandOutcome, Engine, ReadError, ScanOptions, StateReader};
+
+/// The certificates and tokens of one user.
+pub(super) struct Credentials {
+    /// The subject and the time of the revocation of the certificates.
+    revocation: Option<(String, u64)>,
+    token_keys: Vec<Bytes>,
+}
+
+impl Credentials {
+    /// Lists the bearer tokens and login tokens for `user`, and the invitations that act with its
+    /// permissions. Its certificates are revoked if `revoked_at` is set.
+    pub(super) fn of<E: Engine>(
+        user: &str,
+        revoked_at: Option<u64>,
+        reader: &StateReader<E>,
+    ) -> Result<Credentials, ReadError> {
+        // A client may have written an unrelated key under these prefixes.
+        let mut token_keys = keys_where(reader, invitation::KEYS, |value| {
+            serde_json::from_slice::<InvitationRow>(value)
+                .is_ok_and(|row| row.user == user || (row.member.is_none() && row.token.name == user))
+        })?;
+        token_keys.extend(keys_where(reader, token::KEYS, |value| {
+            serde_json::from_slice::<TokenRow>(value).is_ok_and(|row| row.name == user)
+        })?);
+        Ok(Credentials { revocation: revoked_at.map(|time| (format!("{OF_DELETED_USER}{user}"), time)), token_keys })
+    }
+
+    pub(super) fn ended(&self) -> EndedCredentials<'_> {
+        EndedCredentials {
+            revocation: self.revocation.as_ref().map(|(subject, time)| (subject.as_bytes(), *time)),
+            token_keys: self.token_keys.iter().map(|key| &key[..]).collect(),
+        }
+    }
+
+    /// Returns commands of formats before 7 that end the same credentials.
+    pub(super) fn separate_commands(&self, sender: &Permissions) -> Vec<EncodedCommand> {
+        let EndedCredentials { revocation, token_keys } = self.ended();
+        let delete = |key: &[u8]| {
+            let end = [key, &[0]].concat();
+            let range = KeyRange { start: key, end: Some(&end) };
+            let limits = RangeLimits { keys_max: 1, bytes_max: u64::MAX };
+            sender.sign(EncodedCommand::new(&Command::DeleteRange { range, limits, previous: false }, None))
+        };
+        let revoke = |(subject, time)| EncodedCommand::of_control(&ControlCommand::Revoke { subject, time });
+        token_keys.into_iter().map(delete).chain(revocation.map(revoke)).collect()
+    }
+
+    /// Logs a deletion whose revocation the state had no capacity for.
+    pub(super) fn warn_unless_revoked<E: Engine>(
+        &self,
+        result: &Result<WriteOutcome, WriteRefusal>,
+        reader: &StateReader<E>,
+    ) {
+        if let (Ok(WriteOutcome { outcome: CommandOutcome::AccessChanged { .. }, .. }), Some((subject, _))) =
+            (result, &self.revocation)
+            && !reader.restrictions().revocations.contains_key(subject.as_bytes())
+        {
+            tracing::warn!(
+                subject,
+                "the certificates of a deleted user are not revoked, because there are too many revocations; do not use its name again"
+            );
+        }
+    }
+}
+
+/// Returns the keys below `prefix`, which ends with a slash, whose values match.
+fn keys_where<E: Engine>(
+    reader: &StateReader<E>,
+    prefix: &'static str,
+    matches: impl Fn(&[u8]) -> bool,
+) -> Result<Vec<Bytes>, ReadError> {
+    let end = format!("{}0", prefix.trim_end_matches('/'));
+    let mut keys = Vec::new();
+    for pair in reader.scan(ScanOptions { start: prefix.into(), end: Some(end.into()), ..ScanOptions::default() })? {
+        let pair = pair?;
+        keys.extend(matches(&pair.value).then_some(pair.key));
+    }
+    Ok(keys)
+}

@@ -1,0 +1,9 @@
+//! Handles the requests of clients, whichever API they arrive on.
+
+pub mod access;
+mod access_change;
+pub mod forwarding;
+pub mod login;
+pub mod requests;
+pub mod service;
+pub mod watch;

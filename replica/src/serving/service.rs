@@ -1,0 +1,426 @@
+//! Handles all client requests, whichever protocol they arrive on.
+//!
+//! A node accepts requests over several protocols, such as QUIC and HTTP. An adapter for each
+//! protocol translates between the protocol's messages and the types [`Request`] and [`Response`],
+//! and passes the request to a [`Service`]. So limits, read levels, errors and replies are the same
+//! for every protocol.
+//!
+//! Writes go to the driver with a *waiter*, a callback that responds to the client. Linearizable
+//! reads ask the driver for a read index first; stale reads are served immediately. Nothing here
+//! blocks, reads a clock or starts a task: that is up to the [`ServiceHost`].
+//!
+//! Scans and watches stream many responses, so the protocol adapters run them. An adapter calls
+//! [`Service::when_readable`] to wait until it may begin, and then reads with
+//! [`ScanReplies`](crate::serving::requests::ScanReplies) or the [watch table](crate::serving::watch). The adapters
+//! get their clients' permissions from [`Service::permissions`].
+
+use crate::cluster::members::{Members, Standing};
+use crate::consensus::driver::{Input, ReadRefusal, ReadWaiter, WriteOutcome, WriteRefusal, WriteRequest};
+use crate::serving::access::{Permissions, Requester};
+use crate::serving::requests::{
+    self, Query, ReadLevel, Refused, RequestLimits, Write, change_input, check_asked, check_state, error, first_answer,
+    get_reply, transfer_input, write_reply,
+};
+use crate::serving::{access_change, login};
+use crate::shared_state::SharedState;
+use protocol::proto::client as wire;
+use protocol::{Request, Response};
+use std::sync::Arc;
+use std::time::Duration;
+use storage::state::{Access, CommandOutcome, Engine, ReadError, Right};
+use wire::ErrorCode;
+
+/// Sends the response to one request. If it is dropped without sending, the client learns that the
+/// node has abandoned the request.
+pub trait Answer: Send + Sized + 'static {
+    /// Sends the response. Must not block.
+    fn send(self, response: Response);
+    /// Returns a function that tells whether the client still waits. It is called during long work,
+    /// from other threads.
+    fn interest(&self) -> Interest;
+}
+
+/// See [`Answer::interest`].
+pub type Interest = Arc<dyn Fn() -> bool + Send + Sync>;
+
+/// The node that hosts the service. None of these methods may block.
+pub trait ServiceHost: Send + Sync + 'static {
+    /// The storage engine of the state.
+    type Engine: Engine;
+
+    /// Hands an input to the driver.
+    fn submit(&self, input: Input);
+    /// Calls `read` with `Ok` soon, on a thread that may wait for the disk.
+    fn serve(&self, read: ReadWaiter);
+    /// The state in use.
+    fn state(&self) -> &SharedState<Self::Engine>;
+    /// The maximum possible age of the state. `None` if no leader was heard from since the start.
+    fn age(&self) -> Option<Duration>;
+    /// Whether the state may have been older at the start than what this node had served before.
+    /// See [`ShutdownNote`](crate::startup::shutdown_note::ShutdownNote).
+    fn has_gone_back(&self) -> bool {
+        false
+    }
+
+    /// The members.
+    fn members(&self) -> &Arc<Members>;
+    /// Whether this node knows that it was removed from the cluster. A removed node no longer
+    /// serves reads from its state.
+    fn is_removed(&self) -> bool {
+        self.members().view().standing == Standing::Removed
+    }
+    /// Calls `then` once the node has had time to learn whether it was removed while it was down.
+    /// Only a node that has just started waits for that.
+    fn when_settled(&self, then: impl FnOnce() + Send + 'static) {
+        then();
+    }
+    /// Returns the time by the clock that dates certificates, in milliseconds since 1970.
+    #[doc(hidden)]
+    fn wall_clock_ms(&self) -> u64 {
+        0
+    }
+    /// Calls `then` once the wall clock shows this time, which is at most a second away.
+    #[doc(hidden)]
+    fn at_wall_clock(&self, _time_ms: u64, then: impl FnOnce() + Send + 'static) {
+        then();
+    }
+    /// Reports a failed read. If stored data is damaged, the host must stop the node, because its
+    /// state can no longer be trusted.
+    fn read_failed(&self, cause: ReadError);
+    /// Executes a potentially slow query of this sender. Called when the state may be read.
+    fn answer_query(&self, query: Query, sender: Permissions, answer: impl Answer);
+    /// Responds with the node's status. The request may ask to wait for a new leader first.
+    fn answer_status(&self, request: wire::StatusRequest, answer: impl Answer);
+    /// The files that a new member starts with.
+    fn node_config(&self, request: wire::NodeConfigRequest) -> Response;
+    /// Hashes a password, which takes a while, and calls `then` on some thread.
+    fn hash_password(&self, password: String, then: impl FnOnce(Result<String, Refused>) + Send + 'static);
+    /// Calls `then` with whether the password matches the hash. If there is no hash, the result is
+    /// false after the same delay.
+    fn check_password(
+        &self,
+        password: String,
+        hash: Option<String>,
+        then: impl FnOnce(Result<bool, Refused>) + Send + 'static,
+    );
+}
+
+/// Validates client requests, and passes them to the driver or serves them from the state.
+pub struct Service<H> {
+    limits: RequestLimits,
+    delete_keys_max: u32,
+    host: Arc<H>,
+}
+
+impl<H: ServiceHost> Service<H> {
+    /// Creates a service that enforces `limits` on all requests.
+    pub fn new(limits: RequestLimits, host: Arc<H>) -> Service<H> {
+        Service { limits, delete_keys_max: requests::KEYS_MAX, host }
+    }
+
+    /// Returns a service for the same node, in which one request may delete this many keys.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_delete_keys_max(&self, delete_keys_max: u32) -> Service<H> {
+        Service { limits: self.limits, delete_keys_max, host: self.host.clone() }
+    }
+
+    /// Returns the node that hosts the service.
+    pub fn host(&self) -> &Arc<H> {
+        &self.host
+    }
+
+    /// The limits on requests.
+    #[must_use]
+    pub fn limits(&self) -> &RequestLimits {
+        &self.limits
+    }
+
+    /// The permissions of this requester, for as long as its request lasts.
+    #[must_use]
+    pub fn permissions(&self, requester: Requester<'_>) -> Permissions {
+        Permissions::with_access_control(requester, self.host.state().is_guarded())
+    }
+
+    /// Handles one request. The response goes to `answer`, at once or later, from any thread.
+    pub fn call(&self, requester: Requester<'_>, request: Request, answer: impl Answer) {
+        let (limits, sender) = (&self.limits, self.permissions(requester));
+        match request {
+            Request::Put(request) => self.write(sender, limits.put(&request), answer),
+            Request::Delete(request) => self.write(sender, limits.delete_up_to(self.delete_keys_max, &request), answer),
+            Request::Transaction(request) => match limits.transaction_deleting_up_to(self.delete_keys_max, &request) {
+                Ok(None) => self.run_query(sender, Query::Transaction(request), answer),
+                Ok(Some(write)) => self.write(sender, Ok(write), answer),
+                Err(error) => self.write(sender, Err(error), answer),
+            },
+            Request::LeaseGrant(request) => self.write(sender, limits.lease_grant(&request), answer),
+            Request::LeaseKeepAlive(request) => self.write(sender, limits.lease_keep_alive(request), answer),
+            Request::LeaseRevoke(request) => self.write(sender, limits.lease_revoke(&request), answer),
+            Request::LeaseShow(request) => self.run_query(sender, Query::LeaseShow(request), answer),
+            Request::LeaseList(request) => self.run_query(sender, Query::LeaseList(request), answer),
+            Request::SessionOpen(request) => self.write(sender, limits.session_open(request), answer),
+            Request::SessionClose(request) => self.write(sender, limits.session_close(request), answer),
+            Request::Compact(request) => self.write(sender, limits.compact(request), answer),
+            Request::Get(request) => self.gets(requester, std::iter::once((request, answer))),
+            Request::MemberChange(request) => self.if_admin(sender, answer, move |host, answer| {
+                match change_input(request, host.members().clone(), answer) {
+                    Ok(input) => host.submit(input),
+                    Err(refused) => {
+                        let (error, answer) = *refused;
+                        answer.send(Response::Error(*error));
+                    }
+                }
+            }),
+            Request::LeaderTransfer(request) => self.if_admin(sender, answer, move |host, answer| {
+                host.submit(transfer_input(&request, host.members().clone(), answer));
+            }),
+            Request::NodeConfig(request) => {
+                self.if_admin(sender, answer, move |host, answer| answer.send(host.node_config(request)));
+            }
+            // Status needs no permission, because every client uses it to find the leader.
+            Request::Status(request) => self.host.answer_status(request, answer),
+            // These requests may need the user's name even while access control is disabled.
+            Request::AccessShow(request) => {
+                self.run_query(Permissions::of(requester), Query::AccessShow(request), answer);
+            }
+            Request::AccessChange(request) => {
+                access_change::begin(&self.host, self.limits, Permissions::of(requester), request, answer);
+            }
+        }
+    }
+
+    /// Checks both ends of a range.
+    ///
+    /// # Errors
+    /// When either end is too long.
+    pub fn check_range(&self, range: &wire::KeyRange) -> Result<(), Refused> {
+        self.limits.check_key(&range.start, true)?;
+        range.end.as_ref().map_or(Ok(()), |end| self.limits.check_key(end, true))
+    }
+
+    /// Calls `then` with `Ok` once the state is as fresh as requested, or with the reason why the
+    /// read is refused.
+    pub fn when_readable(
+        &self,
+        level: ReadLevel,
+        revision_min: Option<u64>,
+        then: impl FnOnce(Result<(), Refused>) + Send + 'static,
+    ) {
+        let host = self.host.clone();
+        self.read(
+            level,
+            Box::new(move |allowed| {
+                then(
+                    allowed
+                        .map_err(|refusal| read_refused(&*host, refusal))
+                        .and_then(|()| check_state(level, revision_min, host.state().reader().revision())),
+                );
+            }),
+        );
+    }
+
+    fn write(&self, sender: Permissions, write: Result<Write, Refused>, answer: impl Answer) {
+        let Write { command, asked } = match sender.check_named().and(write) {
+            Ok(write) => write,
+            Err(error) => return answer.send(Response::Error(*error)),
+        };
+        let command = sender.sign(command);
+        let (call, host) = (command.session(), self.host.clone());
+        let waiter = Box::new(move |result: Result<WriteOutcome, WriteRefusal>| {
+            let refusal = match result {
+                Ok(WriteOutcome { outcome: CommandOutcome::AccessOutdated { .. }, .. })
+                    if let Some(refused) = requests::restriction(&host.state().reader().restrictions()) =>
+                {
+                    return answer.send(Response::Error(*refused));
+                }
+                Ok(outcome) => return answer.send(write_reply(outcome, asked)),
+                Err(refusal) => refusal,
+            };
+            let refused = write_refused(&*host, &refusal);
+            let Some(call) = call.filter(|_| matches!(refusal, WriteRefusal::NoSpace { .. })) else {
+                return answer.send(Response::Error(*refused));
+            };
+            // If the write was applied before, this retry needs no space. It gets the original
+            // response.
+            let reader = host.clone();
+            host.serve(Box::new(move |_| {
+                answer.send(match first_answer(&reader.state().reader(), call, &sender, asked) {
+                    Ok(first) => first.unwrap_or_else(|| Response::Error(*refused)),
+                    Err(cause) => Response::Error(*read_failed(&*reader, cause)),
+                });
+            }));
+        });
+        self.host.submit(Input::Write(WriteRequest { command, waiter }));
+    }
+
+    fn run_query(&self, sender: Permissions, query: Query, answer: impl Answer) {
+        let level = match query.level() {
+            Ok(level) => level,
+            Err(error) => return answer.send(Response::Error(*error)),
+        };
+        let host = self.host.clone();
+        self.read(
+            level,
+            Box::new(move |allowed| match allowed {
+                Ok(()) => host.answer_query(query, sender, answer),
+                Err(refusal) => answer.send(Response::Error(*read_refused(&*host, refusal))),
+            }),
+        );
+    }
+
+    /// Like [`call`](Service::call) for each get. Consecutive gets with the same read level share a
+    /// waiter.
+    pub fn gets(&self, requester: Requester<'_>, gets: impl Iterator<Item = (wire::GetRequest, impl Answer)>) {
+        let (mut together, mut their_level) = (Vec::with_capacity(gets.size_hint().0), ReadLevel::Linearizable);
+        for (request, answer) in gets {
+            let level = self
+                .limits
+                .check_key(&request.key, false)
+                .and_then(|()| check_asked(request.revision))
+                .and_then(|()| ReadLevel::of(request.level(), request.age_ms_max));
+            match level {
+                Ok(level) if level == their_level || together.is_empty() => their_level = level,
+                Ok(level) => {
+                    self.get(requester, std::mem::replace(&mut their_level, level), std::mem::take(&mut together))
+                }
+                Err(error) => {
+                    answer.send(Response::Error(*error));
+                    continue;
+                }
+            }
+            together.push((request, answer));
+        }
+        if !together.is_empty() {
+            self.get(requester, their_level, together);
+        }
+    }
+
+    fn get(&self, requester: Requester<'_>, level: ReadLevel, gets: Vec<(wire::GetRequest, impl Answer)>) {
+        let (host, sender) = (self.host.clone(), self.permissions(requester));
+        let serve = move |allowed: Result<(), ReadRefusal>| {
+            let reader = host.state().reader();
+            for (request, answer) in gets {
+                let reply = allowed
+                    .map_err(|refusal| read_refused(&*host, refusal))
+                    .and_then(|()| check_state(level, request.revision_min, reader.revision()))
+                    .and_then(|()| requests::check_complete(&reader))
+                    .and_then(|()| {
+                        let may = |access: &Access, user: &str| access.may_use(user, Right::Read, &request.key);
+                        let read = || get_reply(&reader, &request).map_err(|cause| read_failed(&*host, cause));
+                        sender.read(&reader, may, read)
+                    });
+                answer.send(reply.map_or_else(|refused| Response::Error(*refused), Response::Get));
+            }
+        };
+        self.read(level, Box::new(serve));
+    }
+
+    /// Calls `then` if the sender may administer the cluster.
+    fn if_admin<A: Answer>(&self, sender: Permissions, answer: A, then: impl FnOnce(&H, A) + Send + 'static) {
+        if !self.host.state().is_guarded() {
+            return then(&self.host, answer);
+        }
+        let host = self.host.clone();
+        self.read(
+            ReadLevel::Linearizable,
+            Box::new(move |allowed| {
+                let allowed = allowed
+                    .map_err(|refusal| read_refused(&*host, refusal))
+                    .and_then(|()| sender.check(&host.state().reader(), Access::may_govern));
+                match allowed {
+                    Ok(()) => then(&host, answer),
+                    Err(refused) => answer.send(Response::Error(*refused)),
+                }
+            }),
+        );
+    }
+
+    /// Checks a user's password against a state that includes all acknowledged writes. Calls `then`
+    /// with a token, which [`user_of`](Service::user_of) accepts on every member. `now_ms` is the
+    /// wall clock time.
+    pub fn log_in(
+        &self,
+        user: String,
+        password: String,
+        now_ms: u64,
+        then: impl FnOnce(Result<String, Refused>) + Send + 'static,
+    ) {
+        let host = self.host.clone();
+        self.when_readable(ReadLevel::Linearizable, None, move |allowed| {
+            if let Err(refused) = allowed {
+                return then(Err(refused));
+            }
+            let access = host.state().reader().access();
+            let hash = access.user(&user).and_then(|user| user.password.clone());
+            host.check_password(password, hash, move |is_right| {
+                then(is_right.and_then(|is_right| {
+                    let token = if is_right { login::token(&access, &user, now_ms) } else { None };
+                    token.ok_or_else(|| error(ErrorCode::Permission, "the user or the password is wrong"))
+                }));
+            });
+        });
+    }
+
+    /// Returns the user of this token, if the token was valid at this wall clock time.
+    #[must_use]
+    pub fn user_of(&self, token: &str, at_ms: u64) -> Option<String> {
+        login::user_of(&self.host.state().reader().access(), token, at_ms)
+    }
+
+    /// Calls `waiter` once the state is as fresh as requested, or with a refusal.
+    fn read(&self, level: ReadLevel, waiter: ReadWaiter) {
+        match level {
+            ReadLevel::Linearizable => self.host.submit(Input::Read(waiter)),
+            ReadLevel::Lease => self.host.submit(Input::LeaseRead(waiter)),
+            ReadLevel::Stale { age_max } => {
+                let host = self.host.clone();
+                self.host.when_settled(move || read_stale(&*host, age_max, waiter));
+            }
+        }
+    }
+}
+
+fn read_stale(host: &impl ServiceHost, age_max: Option<Duration>, waiter: ReadWaiter) {
+    if host.is_removed() {
+        return waiter(Err(ReadRefusal::NotLeader { leader: None }));
+    }
+    let age = host.age();
+    if is_replaying(host) || age_max.is_some_and(|age_max| age.is_none_or(|age| age > age_max)) {
+        return waiter(Err(ReadRefusal::TooOld { age }));
+    }
+    host.serve(waiter);
+}
+
+/// Whether the node still waits for a leader to bring its state back to where it was. A known age
+/// proves that it has applied everything that was committed at its start.
+fn is_replaying(host: &impl ServiceHost) -> bool {
+    host.has_gone_back() && host.age().is_none()
+}
+
+/// Returns the error for the client whose read was refused. A removed node knows no leader, so the
+/// error names the removal instead.
+pub(crate) fn read_refused(host: &impl ServiceHost, refusal: ReadRefusal) -> Refused {
+    if refusal == (ReadRefusal::NotLeader { leader: None }) && host.is_removed() {
+        return requests::removed(host.members().own());
+    }
+    if refusal == (ReadRefusal::TooOld { age: None }) && host.has_gone_back() {
+        let message = "this node has not caught up with a leader since it crashed or lost its data, so its state lacks recent writes; if the majority is permanently lost, run `raftkv recover` to keep the writes that are in a surviving node's log";
+        return error(ErrorCode::Unavailable, message);
+    }
+    requests::read_refused(refusal, &host.members().view().members)
+}
+
+/// Returns the error for the client whose write was refused.
+pub(crate) fn write_refused(host: &impl ServiceHost, refusal: &WriteRefusal) -> Refused {
+    if *refusal == (WriteRefusal::NotLeader { leader: None }) && host.is_removed() {
+        return requests::removed(host.members().own());
+    }
+    requests::write_refused(refusal, &host.members().view().members)
+}
+
+/// Reports a failed read to the host, and returns the error for the client.
+pub fn read_failed(host: &impl ServiceHost, cause: ReadError) -> Refused {
+    let refused = requests::read_failed(&cause);
+    host.read_failed(cause);
+    refused
+}
