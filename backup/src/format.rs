@@ -16,6 +16,7 @@ pub(crate) const CHECKSUM_BYTES: usize = 16;
 
 /// Describes the state in a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Contents {
     /// The cluster.
     pub cluster: String,
@@ -45,6 +46,7 @@ pub struct Contents {
 
 /// One file of the state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct StateFile {
     /// The file name, without a directory.
     pub name: String,

@@ -15,8 +15,12 @@ mod source;
 
 pub use encryption::{Encrypted, Recipients};
 pub use error::ReadError;
-#[doc(hidden)]
-pub use etcd_trailer::EtcdTrailer;
 pub use format::{Contents, Header, StateFile};
 pub use reader::Reader;
 pub use source::Source;
+
+/// What the other crates of raftkv need, but users do not. It may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::etcd_trailer::EtcdTrailer;
+}

@@ -12,7 +12,7 @@ use criterion::{BatchSize, Criterion, Throughput, criterion_group};
 use raft::{Entry, EntryKind, LogIndex, Membership, NodeId, Term};
 use std::hint::black_box;
 use std::time::Duration;
-use storage::command::{BatchEncoder, Command, Put};
+use storage::internal::{BatchEncoder, Command, Put};
 use storage::state::{Bootstrap, RocksEngine, RocksOptions, ScanOptions, StateMachine};
 
 const VALUE: [u8; 300] = [b'v'; 300];
@@ -48,7 +48,7 @@ impl Log {
             for number in self.keys..end.min(self.keys + COMMANDS_PER_ENTRY) {
                 let key = key(number);
                 let put = Command::Put(Put::new(&key, &VALUE));
-                self.encoder.append(&put);
+                self.encoder.push(&put);
             }
             self.keys = end.min(self.keys + COMMANDS_PER_ENTRY);
             self.index += 1;
@@ -78,7 +78,7 @@ fn apply(criterion: &mut Criterion) {
                 || log.puts(run),
                 |entries| {
                     let mut outcomes = Vec::new();
-                    machine.apply(&entries, &mut outcomes).unwrap();
+                    machine.apply_all(&entries, &mut outcomes).unwrap();
                     (entries, outcomes)
                 },
                 BatchSize::SmallInput,
@@ -105,7 +105,7 @@ fn overwrite(criterion: &mut Criterion) {
             },
             |entries| {
                 let mut outcomes = Vec::new();
-                machine.apply(&entries, &mut outcomes).unwrap();
+                machine.apply_all(&entries, &mut outcomes).unwrap();
                 (entries, outcomes)
             },
             BatchSize::SmallInput,
@@ -119,7 +119,7 @@ fn read(criterion: &mut Criterion) {
     let mut machine = machine(&directory);
     let mut log = Log::new();
     for _ in 0..KEYS / 1000 {
-        machine.apply(&log.puts(1000), &mut Vec::new()).unwrap();
+        machine.apply_all(&log.puts(1000), &mut Vec::new()).unwrap();
     }
     machine.flush(true).unwrap();
     let reader = machine.reader();

@@ -4,6 +4,9 @@
 //! the other members while it runs, and uses those members when nodes fail. A client is cheap to
 //! clone, and all clones share its connections.
 //!
+//! Everything that is documented here is meant for programs. To run a node inside a program, see the
+//! crate `raftkv`.
+//!
 //! ```no_run
 //! use raftkv_client::{Client, CredentialPaths, Credentials};
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -74,26 +77,19 @@
 //! A watch buffers two batches of events. A node accepts 1,024 watches per connection. For more
 //! watches, use more connections ([`Builder::connections`]).
 
-#[doc(hidden)]
-pub mod admin;
+mod admin;
 mod builder;
 mod client;
 mod coordination;
 mod error;
-#[doc(hidden)]
-pub mod hang_up;
+mod error_cause;
+mod hang_up;
 mod kv;
 mod routing;
 
 pub use admin::access::{AccessChange, AccessError, AccessStatus, Permission, Role, User};
 pub use admin::audit;
-#[doc(hidden)]
-pub use admin::invitation;
 pub use admin::member::{MemberChange, MemberEdit, NewMember, Quorum};
-#[doc(hidden)]
-pub use admin::renewal;
-#[doc(hidden)]
-pub use admin::snapshot;
 pub use admin::status::{Member, MemberStatus, Status};
 pub use builder::{BuildError, Builder, CONNECTIONS_MAX, TIMEOUT_DEFAULT};
 pub use client::Client;
@@ -102,50 +98,49 @@ pub use coordination::lease::{GrantedLease, Lease, LeaseInfo, LeaseList, LeaseLo
 pub use coordination::lock::{LOCK_TTL_DEFAULT, Lock, LockError, LockGuard};
 pub use error::{Error, Part};
 pub use kv::outcome::{DeleteOutcome, Found, PutOutcome};
-#[doc(hidden)]
-pub use kv::position;
 pub use kv::scan::{ScanStream, ScanSummary};
 pub use kv::watch::{WatchBatch, WatchStream};
-#[doc(hidden)]
-pub use pki::atomic_file;
-#[doc(hidden)]
-pub use pki::authority_directory;
-#[doc(hidden)]
-pub use pki::small_file;
-#[doc(hidden)]
-pub use pki::token;
 pub use pki::{CertificateAuthority, NodeConfig, NodeDirectoryError, check_absent, clean_up, describe_holder};
-#[doc(hidden)]
-pub use pki::{may_sign, revocation};
 /// Checks receipts, checkpoints and votes, without a cluster.
 pub use proof;
-/// The released name of [`formats`].
-#[doc(hidden)]
-pub use protocol::formats as notation;
-#[doc(hidden)]
-pub use protocol::health;
 pub use protocol::kv::{
     Compare, Condition, Delete, Get, KeyValue, LEASE_TTL_MAX, LEASE_TTL_MIN, Level, NumberCompare, Operation,
     OperationOutcome, PROGRESS_INTERVAL_DEFAULT, PROGRESS_INTERVAL_MIN, Put, Range, Scan, SortBy, Transaction,
     TransactionOutcome, ValueCompare, Watch, WatchEvent,
 };
-#[doc(hidden)]
-pub use protocol::session;
-#[doc(hidden)]
-pub use protocol::{ErrorReason, formats};
-#[doc(hidden)]
-pub use protocol::{access_limits, migration};
-#[doc(hidden)]
-pub use routing::clock;
-#[doc(hidden)]
-pub use routing::directory;
 pub use routing::directory::ENDPOINTS_MAX;
-#[doc(hidden)]
-pub use routing::policy;
-#[doc(hidden)]
-pub use routing::route;
-#[doc(hidden)]
-pub use transport::NewFolder;
 pub use transport::{CALLS_MAX, CredentialPaths, Credentials, CredentialsError};
+
+/// What the other crates of raftkv need, but users do not. It may change in any release.
 #[doc(hidden)]
-pub use transport::{check_link, end_tunnels, look_up};
+pub mod internal {
+    pub use crate::admin::invitation;
+    pub use crate::admin::renewal;
+    pub use crate::admin::snapshot;
+    pub use crate::error_cause::ConnectionCause;
+    pub use crate::kv::position;
+    pub use crate::routing::clock;
+    pub use crate::routing::directory;
+    pub use crate::routing::policy;
+    pub use crate::routing::route;
+    pub use pki::internal::atomic_file;
+    pub use pki::internal::authority_directory;
+    pub use pki::internal::small_file;
+    pub use pki::internal::{may_sign, revocation};
+    pub use pki::token;
+    pub use protocol::ErrorReason;
+    pub use protocol::internal::formats;
+    pub use protocol::internal::health;
+    pub use protocol::internal::session;
+    pub use protocol::internal::{access_limits, migration};
+    pub use transport::NewFolder;
+    pub use transport::internal::{check_link, end_tunnels, look_up};
+
+    pub mod admin {
+        pub use crate::admin::*;
+    }
+
+    pub mod hang_up {
+        pub use crate::hang_up::*;
+    }
+}

@@ -13,10 +13,10 @@
 //! - the cluster never has to cache more responses for a session than the window allows.
 
 use client::Error;
-use client::directory::{Address, Directory};
-use client::policy::{Failure, Purpose, judge};
-use client::route::Route;
-use client::session::{Number, Sessions, Standing};
+use client::internal::directory::{Address, Directory};
+use client::internal::policy::{Failure, Purpose, judge};
+use client::internal::route::Route;
+use client::internal::session::{Number, Sessions, Standing};
 use proptest::prelude::*;
 use raftkv_client as client;
 use std::collections::{BTreeMap, BTreeSet};

@@ -78,7 +78,7 @@ async fn more_writes_than_the_window_has_room_for_wait_their_turn() {
     let (address, script) = cluster.start(Script::default());
     let client = cluster.client(&[&address], DEADLINE);
     let mut writes = tokio::task::JoinSet::new();
-    let many = client::session::WINDOW as u64 * 2;
+    let many = client::internal::session::WINDOW as u64 * 2;
     for _ in 0..many {
         let client = client.clone();
         writes.spawn(async move { client.put(("k", "v")).await });
@@ -88,7 +88,7 @@ async fn more_writes_than_the_window_has_room_for_wait_their_turn() {
     assert_eq!(numbers.len() as u64, many);
     for (_, sequence, oldest) in numbers {
         assert!(
-            sequence - oldest < client::session::WINDOW as u64,
+            sequence - oldest < client::internal::session::WINDOW as u64,
             "number {sequence} came with {oldest} as the oldest"
         );
     }

@@ -3,7 +3,7 @@
 use crate::frames;
 use crate::state::{State, TIME_MS};
 use bytes::Bytes;
-use storage::command::{
+use storage::internal::{
     AccessChange, AccessRow, BatchDecoder, BatchEncoder, BatchItem, Command, EncodedCommand, EndedCredentials,
     Permission, Role, User,
 };
@@ -24,7 +24,7 @@ pub fn check(input: &[u8]) {
 }
 
 fn encode(item: &BatchItem<'_>) -> EncodedCommand {
-    let command = EncodedCommand::new(&item.command, item.session);
+    let command = EncodedCommand::of(&item.command, item.session);
     match item.user {
         Some(user) => command.as_user(user),
         None => command,
@@ -38,9 +38,12 @@ pub fn samples() -> Vec<Vec<u8>> {
     let mut commands: Vec<EncodedCommand> = of_clients.map(|write| write.command).collect();
     commands.push(commands[0].as_user("ann"));
     let own = [Command::Expire { leases_max: 4, sessions_max: 4, keys_max: 4 }, Command::ChangeAccess(access_change())];
-    commands.extend(own.iter().map(|command| EncodedCommand::new(command, None)));
+    commands.extend(own.iter().map(|command| EncodedCommand::of(command, None)));
     let credentials = EndedCredentials { revocation: Some((b"deleted/ann", 1)), token_keys: vec![b"a"] };
-    commands.push(EncodedCommand::of_user_deletion(access_change(), &credentials, None));
+    commands.push(EncodedCommand::of(
+        &Command::DeleteUser { change: access_change(), credentials: Box::new(credentials) },
+        None,
+    ));
     let batch_of = |commands: &[EncodedCommand]| {
         let mut batch = BatchEncoder::new();
         commands.iter().for_each(|command| batch.append_encoded(command));

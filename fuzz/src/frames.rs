@@ -4,12 +4,11 @@ use crate::state::{State, TIME_MS};
 use bytes::Bytes;
 use prost::Message as _;
 use raft::{Body, Entry, EntryKind, LogIndex, LogPosition, Message, Term};
-use replica::access::{Permissions, Requester};
-use replica::driver::WriteOutcome;
-use replica::requests::{Query, RequestLimits, Write, write_reply};
-use storage::command::BatchEncoder;
-use storage::state::CommandOutcome;
-use transport::fuzzing::{Decoded, decode, encode};
+use replica::internal::access::{Permissions, Requester};
+use replica::internal::driver::WriteOutcome;
+use replica::internal::requests::{Query, RequestLimits, Write, write_reply};
+use storage::internal::{BatchEncoder, Outcome};
+use transport::internal::fuzzing::{Decoded, decode, encode};
 use transport::proto::client as wire;
 use transport::{
     ENVELOPE_BYTES, FRAME_VERSION, Request, Response, count_transaction_parts, decode_message, encode_message,
@@ -70,7 +69,7 @@ fn execute(state: &mut State, request: Request) {
         batch.append_encoded(&command);
         let outcomes = state.apply(batch.take_at(TIME_MS)).expect("no request stops the state machine");
         let outcome = outcomes.into_iter().next().expect("the command has an outcome");
-        assert!(!matches!(outcome, CommandOutcome::Invalid { .. }), "{request:?} was accepted: {outcome:?}");
+        assert!(!matches!(outcome, Outcome::Invalid { .. }), "{request:?} was accepted: {outcome:?}");
         let (index, revision) = (state.machine.applied().index, state.machine.revision());
         let response = write_reply(WriteOutcome { index, revision, outcome }, asked);
         assert!(

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use raft::{Entry, EntryKind, Membership, NodeId, Term};
-use storage::command::{BatchEncoder, Command, LeaseBinding, LeaseLimits, Put};
-use storage::state::{Bootstrap, CommandOutcome, MemoryEngine, STATE_FORMAT, StateMachine};
+use storage::internal::{BatchEncoder, Command, LeaseBinding, LeaseLimits, Outcome, Put};
+use storage::state::{Bootstrap, MemoryEngine, STATE_FORMAT, StateMachine};
 
 /// The cluster time in the prepared state.
 pub(crate) const TIME_MS: u64 = 1_800_000_000_000;
@@ -22,22 +22,24 @@ impl State {
         let mut state = State { machine, engine };
         let mut batch = BatchEncoder::new();
         for to in state.machine.format() + 1..=STATE_FORMAT {
-            batch.append(&Command::RaiseFormat { to });
+            batch.push(&Command::RaiseFormat { to });
             state.apply(batch.take());
         }
-        batch.append(&Command::GrantLease { id: 1, ttl_ms: 5000, limits: LeaseLimits { leases_max: 4, keys_max: 4 } });
-        batch.append(&Command::OpenSession { ttl_ms: 5000, sessions_max: 4, answers_max: 4 });
-        batch.append(&Command::Put(Put::new(b"a", b"1")));
-        batch.append(&Command::Put(Put { lease: LeaseBinding::Lease(1), ..Put::new(b"b", b"2") }));
+        batch.push(&Command::GrantLease { id: 1, ttl_ms: 5000, limits: LeaseLimits { leases_max: 4, keys_max: 4 } });
+        batch.push(&Command::OpenSession { ttl_ms: 5000, sessions_max: 4, answers_max: 4 });
+        batch.push(&Command::Put(Put::new(b"a", b"1")));
+        batch.push(&Command::Put(Put { lease: LeaseBinding::Lease(1), ..Put::new(b"b", b"2") }));
         state.apply(batch.take_at(TIME_MS));
         state
     }
 
     /// Applies a batch of commands. Returns `None` if the batch stops the state machine.
-    pub(crate) fn apply(&mut self, payload: Bytes) -> Option<Vec<CommandOutcome>> {
+    pub(crate) fn apply(&mut self, payload: Bytes) -> Option<Vec<Outcome>> {
         let index = self.machine.applied().index.next();
         let mut applied = Vec::new();
-        self.machine.apply(&[Entry { term: Term(1), index, kind: EntryKind::Command, payload }], &mut applied).ok()?;
+        self.machine
+            .apply_all(&[Entry { term: Term(1), index, kind: EntryKind::Command, payload }], &mut applied)
+            .ok()?;
         applied.pop().map(|entry| entry.results)
     }
 

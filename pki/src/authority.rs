@@ -41,6 +41,7 @@ const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 /// A certificate with its private key, both in PEM. The key is PKCS#8. Write it only to a file that
 /// nobody but its owner can read.
 #[derive(Clone)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct IssuedCertificate {
     /// The certificate.
     pub certificate_pem: String,
@@ -56,6 +57,7 @@ impl std::fmt::Debug for IssuedCertificate {
 
 /// The period in which a certificate is valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Validity {
     /// Not valid before this time.
     pub from: SystemTime,
@@ -74,6 +76,7 @@ impl Validity {
 
 /// The holder of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Holder {
     /// A node, for both ends of a connection.
     Node(NodeId),
@@ -330,6 +333,7 @@ fn authority_cluster(certificate: &Certificate, key: &PrivateKey) -> Result<Clus
 
 /// Why a certificate could not be issued, or an authority could not be loaded.
 #[derive(Debug, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum PkiError {
     /// The authority's key is not a private key in PEM.
     #[error("the authority's key is not a PKCS#8 private key in PEM; if it is encrypted, decrypt it first")]

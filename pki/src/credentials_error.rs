@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 /// Why credentials cannot be used. Each message names the file and the next step.
 #[derive(Debug, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum CredentialsError {
     /// The file does not exist.
     #[error("{}: no such file; check the path", path.display())]
@@ -96,5 +97,5 @@ fn folder_of(path: &Path) -> &Path {
 }
 
 fn next_step(cause: &std::io::Error) -> &'static str {
-    if crate::small_file::is_too_large(cause) { "check the path" } else { "check its owner and mode" }
+    if crate::internal::small_file::is_too_large(cause) { "check the path" } else { "check its owner and mode" }
 }

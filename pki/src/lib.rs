@@ -12,33 +12,39 @@ mod credentials_error;
 mod crypto;
 mod files;
 mod identity;
-#[doc(hidden)]
-pub mod invitation;
+mod invitation;
 mod issue_time;
 mod key;
 mod lifetime;
 mod process_description;
-#[doc(hidden)]
-#[doc(hidden)]
-pub mod revocation;
+mod revocation;
 pub mod token;
 
 pub use authority::{
     AUTHORITY_VALIDITY, Authority, BACKDATED_BY, Holder, IssuedCertificate, LEAF_VALIDITY, PkiError, Validity,
 };
 pub use certificate::Certificate;
-#[doc(hidden)]
-pub use certificate::may_sign;
 pub use credentials_error::CredentialsError;
-#[doc(hidden)]
-pub use crypto::{provider, without_bom};
 pub use files::new_directory::{NewDirectory, UNFINISHED};
 pub use files::new_folder::NewFolder;
 pub use files::node_directory::{CertificateAuthority, NodeConfig, NodeDirectoryError, check_absent, clean_up};
-#[doc(hidden)]
-pub use files::{atomic_file, authority_directory, small_file};
 pub use identity::{ClusterId, Identity, IdentityError, NAME_BYTES_MAX, Role, Subject};
 pub use key::{Algorithm, PrivateKey, PublicKey};
-#[doc(hidden)]
-pub use lifetime::{WARNING_PERIOD, lifetime};
 pub use process_description::describe_holder;
+
+/// What the other crates of raftkv need, but users do not. It may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::certificate::may_sign;
+    pub use crate::crypto::{provider, without_bom};
+    pub use crate::files::{atomic_file, authority_directory, small_file};
+    pub use crate::lifetime::{WARNING_PERIOD, lifetime};
+
+    pub mod invitation {
+        pub use crate::invitation::*;
+    }
+
+    pub mod revocation {
+        pub use crate::revocation::*;
+    }
+}

@@ -14,6 +14,9 @@ use std::time::UNIX_EPOCH;
 use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::time::ASN1Time;
 
+/// The end of the message for a revoked certificate, by which clients recognize it.
+pub const ASK_FOR_CERTIFICATE: &str = "ask an administrator for a new certificate";
+
 /// The prefix of the subject that revokes a key.
 pub const OF_KEY: &str = "key/";
 /// The prefix of the subject that revokes the certificates of a user.
@@ -25,6 +28,7 @@ pub const ID_DIGITS: usize = 16;
 
 /// The parts of a client certificate that a revocation can refer to.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct ClientCertificate {
     /// The beginning of the SHA-256 of the public key. A hash of the whole certificate would not do,
     /// because anybody can turn an ECDSA signature into a second valid signature.
@@ -93,6 +97,6 @@ impl ClientCertificate {
         } else {
             return None;
         };
-        Some(format!("the certificate {id} of user `{user}` {cause}; ask an administrator for a new certificate"))
+        Some(format!("the certificate {id} of user `{user}` {cause}; {ASK_FOR_CERTIFICATE}"))
     }
 }

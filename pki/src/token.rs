@@ -18,6 +18,7 @@ const SECRET_BYTES: usize = 32;
 
 /// A token as the store keeps it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct TokenRow {
     /// A name that describes the token's purpose.
     pub name: String,

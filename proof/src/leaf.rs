@@ -20,6 +20,7 @@ const KIND_ATTESTATION: u8 = 4;
 
 /// The kind of a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum EntryKind {
     /// Commands, or an audit record.
     Command = 1,
@@ -31,6 +32,7 @@ pub enum EntryKind {
 
 /// The statement that a key was given a value.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Attestation {
     /// The key.
     pub key: Bytes,

@@ -5,25 +5,55 @@
 
 #![forbid(unsafe_code)]
 
-#[doc(hidden)]
-pub mod access_limits;
+mod access_limits;
 pub mod audit;
 mod call_error;
 mod error_reason;
-#[doc(hidden)]
-pub mod formats;
-#[doc(hidden)]
-pub mod health;
+mod formats;
+mod health;
 pub mod kv;
-#[doc(hidden)]
-pub mod migration;
+mod maintenance;
+mod migration;
 mod peer;
 pub mod proto;
 mod request;
-#[doc(hidden)]
-pub mod session;
+mod session;
 
 pub use call_error::CallError;
 pub use error_reason::ErrorReason;
 pub use peer::{InboundPermit, PeerSet, Verdict};
 pub use request::{Request, Response};
+
+/// What the other crates of raftkv need, but users do not. It may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::kv::range::successor;
+    pub use crate::kv::request::milliseconds;
+    pub use crate::kv::value::{condition_failed, header};
+    pub use crate::proto::packages::control::v1 as control;
+    pub use crate::proto::packages::operations::v1 as operations;
+
+    pub mod access_limits {
+        pub use crate::access_limits::*;
+    }
+
+    pub mod maintenance {
+        pub use crate::maintenance::*;
+    }
+
+    pub mod formats {
+        pub use crate::formats::*;
+    }
+
+    pub mod health {
+        pub use crate::health::*;
+    }
+
+    pub mod migration {
+        pub use crate::migration::*;
+    }
+
+    pub mod session {
+        pub use crate::session::*;
+    }
+}

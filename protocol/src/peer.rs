@@ -8,6 +8,7 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 
 /// The members, as far as one node knows.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct PeerSet {
     /// The members, each with its `host:port`. Names are resolved at every dial. The node's own
     /// entry is ignored.

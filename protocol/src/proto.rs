@@ -3,42 +3,44 @@
 /// The client protocol: `proto/client.proto`.
 pub mod client {
     #![allow(missing_docs, reason = "generated: the .proto file documents what a field means")]
+    #![allow(clippy::exhaustive_enums, clippy::exhaustive_structs, reason = "generated")]
     include!(concat!(env!("OUT_DIR"), "/raftkv.client.v1.rs"));
 }
 
 /// The peer protocol: `proto/peer.proto`.
 pub mod peer {
     #![allow(missing_docs, reason = "generated: the .proto file documents what a field means")]
+    #![allow(clippy::exhaustive_enums, clippy::exhaustive_structs, reason = "generated")]
     include!(concat!(env!("OUT_DIR"), "/raftkv.peer.v1.rs"));
 }
 
 /// Maintenance requests and enrolment.
 pub mod admin {
     #![allow(missing_docs, reason = "generated: the .proto file documents what a field means")]
+    #![allow(clippy::exhaustive_enums, clippy::exhaustive_structs, reason = "generated")]
     include!(concat!(env!("OUT_DIR"), "/raftkv.admin.v1.rs"));
 }
 
-/// Alarms and the migration from etcd: `proto/control.proto`. These types are not part of the public
-/// API, and may get new fields.
-#[doc(hidden)]
-pub mod control {
-    #![allow(missing_docs, reason = "generated: the .proto file documents what a field means")]
-    include!(concat!(env!("OUT_DIR"), "/raftkv.control.v1.rs"));
-}
-
-#[doc(hidden)]
-pub use packages::operations::v1 as operations;
-
 /// The generated code finds the messages of another package through the path of that package.
-mod packages {
+pub(crate) mod packages {
     mod client {
         pub(super) use crate::proto::client as v1;
     }
 
-    pub(super) mod operations {
+    pub(crate) mod control {
+        /// The messages of `proto/control.proto`.
+        pub mod v1 {
+            #![allow(missing_docs, reason = "generated: the .proto file documents what a field means")]
+            #![allow(clippy::exhaustive_enums, clippy::exhaustive_structs, reason = "generated")]
+            include!(concat!(env!("OUT_DIR"), "/raftkv.control.v1.rs"));
+        }
+    }
+
+    pub(crate) mod operations {
         /// The messages of `proto/operations.proto`.
         pub mod v1 {
             #![allow(missing_docs, reason = "generated: the .proto file documents what a field means")]
+            #![allow(clippy::exhaustive_enums, clippy::exhaustive_structs, reason = "generated")]
             include!(concat!(env!("OUT_DIR"), "/raftkv.operations.v1.rs"));
         }
     }

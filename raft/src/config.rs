@@ -7,6 +7,7 @@ use core::time::Duration;
 /// The settings of one node. See Raft §5.2 and §5.6 for timeouts, and thesis §10.2.2 for the
 /// pipelining limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Config {
     /// This node.
     pub id: NodeId,
@@ -64,6 +65,7 @@ impl Config {
 /// The contents of storage when the node starts (the persistent state of Raft, Figure 2). A new
 /// node passes [`Restored::new`].
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Restored {
     /// The newest durable term and vote.
     pub hard_state: HardState,

@@ -26,6 +26,8 @@ extern crate alloc;
 mod actions;
 mod candidate;
 mod change;
+#[cfg_attr(clippy, deprecated = "only released programs may use this")]
+mod compat;
 mod config;
 mod configuration;
 mod election;
@@ -54,6 +56,9 @@ pub use actions::{
     Actions, ChangeError, Changed, DropReason, FetchSnapshot, InstallSnapshot, Load, Persist, ProposeError, ReadReady,
     Send, TransferError,
 };
+#[doc(hidden)]
+#[allow(deprecated, reason = "the released path")]
+pub use compat::Marks;
 pub use config::{Config, Restored};
 pub use event::Event;
 pub use log::LogView;
@@ -61,9 +66,6 @@ pub use membership::{
     CONTEXT_BYTES_MAX, ChangeInvalid, MEMBERS_MAX, MemberRole, Membership, MembershipChange, MembershipError, Repair,
     RepairId, RepairReport,
 };
-#[doc(hidden)]
-#[allow(deprecated, reason = "a name of the first release")]
-pub use message::Marks;
 pub use message::{AppendOutcome, Body, Message, Timestamps};
 pub use node::Node;
 pub use progress::Replication;
@@ -74,6 +76,7 @@ pub use types::{
 
 /// A node's role in its term (Raft §5.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Role {
     /// Follows a leader, or waits for one.
     Follower,

@@ -2,6 +2,7 @@
 
 use crate::quoting::quoted;
 use client::NodeDirectoryError;
+use client::internal::ConnectionCause;
 use client::{AccessError, Error, LeaseLoss};
 use std::ffi::OsStr;
 use std::fmt;
@@ -129,7 +130,7 @@ impl Failure {
         if cause.kind() == io::ErrorKind::BrokenPipe {
             return Failure::new(Code::BrokenPipe, "the output pipe was closed");
         }
-        if client::small_file::is_too_large(cause) {
+        if client::internal::small_file::is_too_large(cause) {
             return Failure::usage(format!("{what}: {cause}")).with_next("check the path or the redirection");
         }
         Failure::other(format!("{what}: {cause}")).with_next(next_step_for(cause.kind()))
@@ -288,13 +289,13 @@ impl From<Error> for Failure {
                 "raftkv-cli status, to see which nodes respond; --timeout 30s, to wait longer".to_owned()
             }
             Error::OutcomeUnknown { .. } => "raftkv-cli get KEY --meta, to see whether the write happened".to_owned(),
-            Error::Tls { ref cause, .. } if cause.contains("clock") || cause.contains("expired") => {
+            Error::Tls { .. } if ConnectionCause::of(&error) == Some(ConnectionCause::OutsideValidity) => {
                 "check the clocks of both machines; if they are correct, run raftkv-cli cert renew --ca DIR".to_owned()
             }
             Error::Tls { .. } => {
                 ". DIR/env, or --ca, --cert and --key with files issued for this cluster's clients".to_owned()
             }
-            Error::Permission { ref cause, .. } if cause.contains("for a new certificate") => {
+            Error::Permission { .. } if ConnectionCause::of(&error) == Some(ConnectionCause::Revoked) => {
                 "raftkv-cli login TOKEN, with a token from raftkv-cli token create NAME --login".to_owned()
             }
             Error::Permission { .. } => {

@@ -52,7 +52,7 @@ pub fn main() -> ExitCode {
         Err(cause) => return report(&Failure::other(format!("cannot start the async runtime: {cause}"))),
     };
     let outcome = runtime.block_on(run(command, globals));
-    runtime.block_on(client::end_tunnels());
+    runtime.block_on(client::internal::end_tunnels());
     // Does not wait for threads: one of them may be blocked reading standard input.
     runtime.shutdown_background();
     match outcome {

@@ -6,7 +6,7 @@ use crate::quoting::quoted;
 use bytes::Bytes;
 use clap::builder::{OsStringValueParser, PossibleValue, TypedValueParser};
 use clap::{Arg, ArgAction, Args};
-use client::formats::{LEASE_ID_MAX, level};
+use client::internal::formats::{LEASE_ID_MAX, level};
 use client::{LEASE_TTL_MAX, LEASE_TTL_MIN, Level, Range};
 use humantime::format_duration;
 use std::ffi::{OsStr, OsString};

@@ -1,6 +1,6 @@
 //! Standard output, the output formats, and messages on standard error.
 
-pub(crate) use client::formats::human_bytes;
+pub(crate) use client::internal::formats::human_bytes;
 
 use crate::connection::globals::{Format, Globals};
 use crate::failure::Failure;
@@ -11,7 +11,7 @@ use std::fmt::Display;
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
 use terminal_size::Width;
 
-pub(crate) use client::formats::{affects_terminal, columns_of, printable};
+pub(crate) use client::internal::formats::{affects_terminal, columns_of, printable};
 
 /// The size of the output buffer.
 const BUFFER_BYTES: usize = 64 << 10;

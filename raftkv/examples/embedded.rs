@@ -10,7 +10,7 @@
 use raftkv::client::{Client, Put};
 use raftkv::config::FILE_NAME;
 use raftkv::provision::{ClusterSettings, NodeSpec, provision, random_cluster_id};
-use raftkv::{Config, LogIndex, NodeId, Observer, Role, Server, Term};
+use raftkv::{Bootstrap, Configuration, LogIndex, Node, NodeId, Observer, Role, Term};
 use std::error::Error;
 use std::path::Path;
 use std::sync::mpsc::{Sender, channel};
@@ -28,17 +28,17 @@ pub(crate) async fn example(folder: &Path, port: u16) -> Result<(), Box<dyn Erro
     // `raftkv init` writes the same files. A program usually finds them there.
     let nodes = [NodeSpec { name: "n1".to_owned(), host: "127.0.0.1".to_owned(), port }];
     let directories = provision(folder, &random_cluster_id(), &nodes, ClusterSettings::default())?;
-    let config = Config::load(&directories[0].join(FILE_NAME))?;
+    let config = Configuration::load(&directories[0].join(FILE_NAME))?;
 
     let (events, heard) = channel();
-    let server = Server::start(config, Box::new(Listener(events))).await?;
+    let node = Node::start(config, Box::new(Listener(events)), Bootstrap::Marker).await?;
     // The client finds the leader, also when that is another node of the cluster.
-    let client: Client = server.client()?;
+    let client: Client = node.client()?;
     let put = client.put(Put::new("color", "green")).await?;
     println!("written at revision {}, which is entry {} of the log", put.revision, put.index);
     println!("read: {:?}", client.get("color").await?.kv.map(|kv| kv.value));
     drop(client);
-    server.stop().await?;
+    node.stop().await?;
 
     let events: Vec<String> = heard.iter().collect();
     events.iter().for_each(|event| println!("{event}"));

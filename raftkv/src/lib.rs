@@ -2,64 +2,85 @@
 //!
 //! ```no_run
 //! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
-//! use raftkv::{Config, NoObserver, Server};
+//! use raftkv::{Bootstrap, Configuration, NoObserver, Node};
 //!
-//! let config = Config::load("n1/raftkv.toml".as_ref())?;
-//! let server = Server::start(config, Box::new(NoObserver)).await?;
-//! // … serve …
-//! server.stop().await?;
+//! let config = Configuration::load("n1/raftkv.toml".as_ref())?;
+//! let node = Node::start(config, Box::new(NoObserver), Bootstrap::Marker).await?;
+//! node.client()?.put(raftkv::client::Put::new("greeting", "hello")).await?;
+//! node.stop().await?;
 //! # Ok(())
 //! # }
 //! ```
 //!
 //! `examples/embedded.rs` is a complete program.
+//!
+//! # Which parts are meant for programs
+//!
+//! | To | Use |
+//! |---|---|
+//! | talk to a cluster | the crate `raftkv-client`, which is also available as [`client`] |
+//! | embed a node | [`Node`], [`Configuration`] and [`Observer`], and [`provision`] to create its files |
+//! | build another replicated system | the crate `raftkv-raft`, which has no I/O |
+//!
+//! [`Server`], [`Config`], [`Settings`], [`FatalError`] and the modules of the node's parts, such as
+//! [`driver`], are kept for programs that were written against version 0.1.
 
 #![forbid(unsafe_code)]
 
 mod api;
 mod clock;
+#[cfg_attr(clippy, deprecated = "only released programs may use this")]
+mod compat;
 pub mod config;
-#[doc(hidden)]
-pub mod launch;
-#[doc(hidden)]
-pub mod log_output;
+mod launch;
+mod log_output;
 mod maintenance;
 mod metrics;
 mod node;
 pub mod provision;
 mod server;
 mod service;
-mod version;
+
+pub use client;
+#[allow(deprecated, reason = "the released paths")]
+pub use compat::root::*;
+pub use config::{ConfigError, Configuration};
+pub use launch::ports;
+pub use node::observer::{NoObserver, Observer};
+pub use node::status;
+/// The types that appear in the notifications of an [`Observer`].
+pub use raft::{LogIndex, NodeId, Role, Term};
+pub use replica::internal::error::StartError;
+#[doc(inline)]
+pub use replica::internal::failure::{Diverged, InstallError, NodeFailure, StartFailure};
+pub use replica::internal::incarnation::Bootstrap;
+pub use server::Node;
 
 /// A client for the status page of a node, which is read-only HTTP on a loopback address.
 pub mod http {
     pub use crate::api::status_page::fetch_status;
 }
 
-/// Handles lost disks and data. Contains [`replica::data_loss`] and the function with which a server
-/// quarantines damaged files.
-pub mod amnesia {
+/// What the `raftkv` program, the tests and the benchmarks need, but users do not. It may change in
+/// any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::api::fuzzing;
+    pub use crate::config::api::api_name;
+    pub use crate::config::environment::{check_environment, host_name, is_named_after};
+    pub use crate::node::certificates::credentials_of;
     pub use crate::node::disk::quarantine::set_aside;
-    pub use replica::data_loss::*;
-}
 
-#[doc(hidden)]
-pub use api::fuzzing;
-pub use client;
-pub use config::{Config, ConfigError, Settings};
-#[doc(inline)]
-pub use launch::ports;
-pub use node::certificates::node_credentials;
-pub use node::observer::{NoObserver, Observer};
-pub use node::status;
-/// The types that appear in the notifications of an [`Observer`].
-pub use raft::{LogIndex, NodeId, Role, Term};
-pub use replica::error::StartError;
-pub use replica::failure::{Diverged, FatalError, InstallError};
-pub use replica::incarnation::Bootstrap;
-pub use replica::{
-    apply_worker, directory, driver, exit, log_worker, marker, members, peers, recovery, requests, watch,
-};
-pub use server::Server;
-#[doc(hidden)]
-pub use version::VERSION;
+    /// The version of this crate. A development build adds `+dev`, so that benchmarks can warn about
+    /// it.
+    pub const VERSION: &str =
+        if cfg!(debug_assertions) { concat!(env!("CARGO_PKG_VERSION"), "+dev") } else { env!("CARGO_PKG_VERSION") };
+
+    pub mod launch {
+        pub use crate::launch::*;
+    }
+
+    pub mod log_output {
+        pub use crate::log_output::*;
+    }
+}

@@ -10,12 +10,12 @@
 //! files are in `OUT/UNFINISHED.tmp`, so a crash leaves nothing that looks complete.
 
 use crate::config::{
-    ClusterConfig, Config, FILE_NAME, LimitsConfig, LoggingConfig, MemberConfig, NodeConfig, Settings, StorageConfig,
-    TlsConfig, check_address, check_new_address, is_new_node_name,
+    ClusterConfig, Configuration, FILE_NAME, LimitsConfig, MemberConfig, NodeConfig, check_address, check_new_address,
+    is_new_node_name,
 };
 use anyhow::{Context, bail};
 use raft::NodeId;
-use replica::data_loss::FIRST_START;
+use replica::internal::marker::FIRST_START;
 use std::fs;
 use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
@@ -33,6 +33,7 @@ pub const DEFAULT_CLIENT_PORT: u16 = 7420;
 /// A node to provision: `NAME=HOST[:PORT]`. PORT is for clients, PORT+1 for peers, and PORT+2 on
 /// loopback for the status page.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct NodeSpec {
     /// The node's name.
     pub name: String,
@@ -72,9 +73,9 @@ pub fn provision(
     out: &Path,
     cluster: &ClusterId,
     nodes: &[NodeSpec],
-    settings: ClusterSettings,
+    config: ClusterSettings,
 ) -> anyhow::Result<Vec<PathBuf>> {
-    Founding::new(cluster, settings).write(out, nodes)
+    Founding::new(cluster, config).write(out, nodes)
 }
 
 /// The description of a cluster to create.
@@ -96,15 +97,15 @@ pub struct Founding {
 impl Founding {
     /// A cluster with these settings, and defaults for the rest.
     #[must_use]
-    pub fn new(cluster: &ClusterId, settings: ClusterSettings) -> Founding {
+    pub fn new(cluster: &ClusterId, config: ClusterSettings) -> Founding {
         let cluster = ClusterConfig {
             limits: LimitsConfig::default(),
             joining: false,
             id: cluster.to_string(),
-            key_bytes_max: settings.key_bytes_max,
-            value_bytes_max: settings.value_bytes_max,
-            election_timeout_ms: settings.election_timeout_ms,
-            heartbeat_interval_ms: settings.heartbeat_interval_ms,
+            key_bytes_max: config.key_bytes_max,
+            value_bytes_max: config.value_bytes_max,
+            election_timeout_ms: config.election_timeout_ms,
+            heartbeat_interval_ms: config.heartbeat_interval_ms,
             lease_reads: false,
             quota_mib: None,
             compact_revisions: None,
@@ -160,6 +161,7 @@ impl Founding {
 
 /// Settings that go into every node's `[cluster]` section.
 #[derive(Debug, Clone, Copy)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ClusterSettings {
     /// See [`ClusterConfig::key_bytes_max`].
     pub key_bytes_max: u64,
@@ -280,7 +282,7 @@ fn write_all(
         let config = node_config(cluster, node, member);
         config.check().map_err(|(key, problem)| anyhow::anyhow!("{key}: {problem}"))?;
         let text = config_text(&config)? + &api_section(&founding.api_names);
-        Settings::parse(&text, Path::new(FILE_NAME))?;
+        Configuration::parse(&text, Path::new(FILE_NAME))?;
         write_file(&folder.join(FILE_NAME), &text, 0o644)?;
         make_directory(&folder.join("data"))?;
     }
@@ -325,11 +327,11 @@ fn admin_env(endpoints: &[&str]) -> String {
     )
 }
 
-fn node_config(cluster: &ClusterConfig, node: &NodeSpec, member: &MemberConfig) -> Config {
+fn node_config(cluster: &ClusterConfig, node: &NodeSpec, member: &MemberConfig) -> Configuration {
     let listen = listen_ip(&node.host);
-    Config {
-        cluster: cluster.clone(),
-        node: NodeConfig {
+    Configuration::with_defaults(
+        cluster.clone(),
+        NodeConfig {
             id: member.id,
             data_dir: PathBuf::from("data"),
             format_max: STATE_FORMAT,
@@ -341,10 +343,7 @@ fn node_config(cluster: &ClusterConfig, node: &NodeSpec, member: &MemberConfig) 
             etcd_request_bytes_max: None,
             etcd_progress_interval_ms: None,
         },
-        tls: TlsConfig::default(),
-        storage: StorageConfig::default(),
-        logging: LoggingConfig::default(),
-    }
+    )
 }
 
 /// Returns the files, other than certificates, for the first start of a node that was added to a
@@ -381,9 +380,9 @@ pub(crate) fn joining_files_for(
     let mut members: Vec<_> =
         members.iter().filter(|other| other.id != node).take(6).chain([member]).cloned().collect();
     members.sort_by_key(|member| member.id);
-    let config = Config {
-        cluster: ClusterConfig { joining: true, members, ..cluster.clone() },
-        node: NodeConfig {
+    let config = Configuration::with_defaults(
+        ClusterConfig { joining: true, members, ..cluster.clone() },
+        NodeConfig {
             id: member.id,
             data_dir: PathBuf::from("data"),
             format_max: STATE_FORMAT,
@@ -395,10 +394,7 @@ pub(crate) fn joining_files_for(
             etcd_request_bytes_max: None,
             etcd_progress_interval_ms: None,
         },
-        tls: TlsConfig::default(),
-        storage: StorageConfig::default(),
-        logging: LoggingConfig::default(),
-    };
+    );
     config.check().map_err(|(key, problem)| anyhow::anyhow!("{key}: {problem}"))?;
     Ok(vec![(FILE_NAME.to_owned(), config_text(&config)?)])
 }
@@ -425,9 +421,11 @@ fn local_address() -> IpAddr {
     if found.is_empty() || found.contains(&ipv4) { ipv4 } else { found[0] }
 }
 
-fn config_text(config: &Config) -> anyhow::Result<String> {
+fn config_text(config: &Configuration) -> anyhow::Result<String> {
     let mut body: toml_edit::DocumentMut =
         toml::to_string(config).context("cannot write the configuration")?.parse()?;
+    // A member of an older version rejects these sections, which have only defaults here.
+    body.retain(|section, _| !matches!(section, "api" | "resources" | "access_log"));
     // These sizes follow the memory of the node's machine only if the file does not set them.
     if let Some(storage) = body["storage"].as_table_mut() {
         storage.retain(|key, _| !matches!(key, "block_cache_mib" | "write_buffer_mib"));
@@ -491,8 +489,8 @@ mod tests {
         let nodes = [spec("n1=127.0.0.1:7420"), spec("n2=kv2.example:7420")];
         let cluster = random_cluster_id();
         let folders = provision(&out, &cluster, &nodes, ClusterSettings::default()).unwrap();
-        let configs: Vec<Config> =
-            folders.iter().map(|folder| Config::load(&folder.join(FILE_NAME)).unwrap()).collect();
+        let configs: Vec<Configuration> =
+            folders.iter().map(|folder| Configuration::load(&folder.join(FILE_NAME)).unwrap()).collect();
         assert_eq!(configs[0].cluster_digest(), configs[1].cluster_digest());
         assert_eq!(configs[0].listen_client(), "127.0.0.1:7420".parse().unwrap());
         assert_eq!(configs[1].listen_peer(), "[::]:7421".parse().unwrap());
@@ -516,8 +514,8 @@ mod tests {
     fn settings_that_no_node_would_take_are_refused() {
         let folder = tempfile::tempdir().unwrap();
         let out = folder.path().join("out");
-        let settings = ClusterSettings { value_bytes_max: 0, ..ClusterSettings::default() };
-        let error = provision(&out, &random_cluster_id(), &[spec("n1=h:1")], settings).unwrap_err();
+        let config = ClusterSettings { value_bytes_max: 0, ..ClusterSettings::default() };
+        let error = provision(&out, &random_cluster_id(), &[spec("n1=h:1")], config).unwrap_err();
         assert!(error.to_string().contains("cluster.value_bytes_max"), "{error}");
         assert!(!out.exists());
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0, "nothing is left behind");

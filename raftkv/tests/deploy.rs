@@ -3,7 +3,7 @@
 //! `make test-runbooks` installs all of them on real machines.
 
 use crate::common::{Cluster, DEADLINE, RAFTKV};
-use raftkv::config::{Config, LoggingConfig, StorageConfig};
+use raftkv::config::{Configuration, LoggingConfig, StorageConfig};
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::net::UnixDatagram;
@@ -34,7 +34,7 @@ const INSTALLED_SERVER: &str = "/usr/bin/raftkv";
 
 #[test]
 fn sample_configuration_is_taken_by_the_server_and_says_the_defaults() {
-    let sample = Config::load(&deploy("raftkv.toml")).expect("the server takes the sample configuration");
+    let sample = Configuration::load(&deploy("raftkv.toml")).expect("the server takes the sample configuration");
     assert_eq!(sample.storage, StorageConfig::default(), "the sample shows the defaults");
     assert_eq!(sample.logging, LoggingConfig::default(), "the sample shows the defaults");
     let bare: String = fs::read_to_string(deploy("raftkv.toml"))
@@ -43,7 +43,7 @@ fn sample_configuration_is_taken_by_the_server_and_says_the_defaults() {
         .filter(|line| !DEFAULTED_KEYS.iter().any(|key| line.starts_with(&format!("{key} ="))))
         .map(|line| format!("{line}\n"))
         .collect();
-    let bare = Config::parse(&bare, Path::new("bare.toml")).expect("keys with a default can be left out");
+    let bare = Configuration::parse(&bare, Path::new("bare.toml")).expect("keys with a default can be left out");
     assert_eq!(bare.cluster, sample.cluster, "the sample shows the defaults");
     assert_eq!(bare.listen_client(), sample.listen_client(), "the sample shows the defaults");
     assert_eq!(bare.listen_peer(), sample.listen_peer(), "the sample shows the defaults");

@@ -6,7 +6,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The crates whose folders are checked.
-const CRATES: &[&str] = &["client", "pki", "protocol", "raftkv", "raftkv-cli", "sim", "storage", "transport"];
+const CRATES: &[&str] =
+    &["client", "pki", "protocol", "raftkv", "raftkv-cli", "replica", "sim", "storage", "transport"];
 
 const ENTRIES_MAX: usize = 15;
 
@@ -85,7 +86,8 @@ fn imports_between_sibling_folders(root: &Path) -> Imports {
         for target in named_paths(&module, &fs::read_to_string(&file).unwrap()) {
             let Some(fork) = module.iter().zip(&target).position(|(own, other)| own != other) else { continue };
             let (from, to) = (&module[..=fork], &target[..=fork]);
-            if is_folder(from) && is_folder(to) {
+            // A module re-exports the items of `compat` that were released in it.
+            if is_folder(from) && is_folder(to) && to != ["compat"] {
                 imports.entry(from.to_vec()).or_default().insert(to.to_vec(), relative.clone());
             }
         }

@@ -1,7 +1,7 @@
 //! Tests how nodes start, stop and transfer leadership.
 
 use crate::common::{Cluster, DEADLINE, RAFTKV, eventually};
-use raftkv::config::Config;
+use raftkv::config::Configuration;
 use raftkv::ports::free_runs_of_three;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -185,7 +185,7 @@ async fn the_demo_goes_by_the_members_of_its_cluster() {
     let added =
         Command::new(RAFTKV).args(["start", "--dir"]).arg(dir.join("n4")).stderr(Stdio::null()).spawn().unwrap();
     cli("--timeout 30s member promote n4");
-    let first = Config::load(&dir.join("n1/raftkv.toml")).unwrap().own_member().client.clone();
+    let first = Configuration::load(&dir.join("n1/raftkv.toml")).unwrap().own_member().client.clone();
     cli("--timeout 30s member remove n1");
     let endpoints = || async {
         let env = std::fs::read_to_string(dir.join("env")).unwrap();

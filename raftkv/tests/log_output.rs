@@ -44,7 +44,9 @@ async fn a_reader_that_stalls_does_not_stop_the_node() {
 async fn livez_fails_while_the_driver_is_stuck() {
     let cluster = Cluster::provision(1);
     let node = &cluster.nodes[0];
-    let server = raftkv::Server::start(node.config.clone(), Box::new(raftkv::NoObserver)).await.unwrap();
+    let server = raftkv::Node::start(node.config.clone(), Box::new(raftkv::NoObserver), raftkv::Bootstrap::Marker)
+        .await
+        .unwrap();
     let (release, released) = std::sync::mpsc::channel::<()>();
     server.ask_driver(move || assert!(released.recv().is_err()));
     assert_eq!(request_as_nobody(&cluster, node, get("/livez")).await.status, 503);

@@ -49,6 +49,7 @@ mod options;
 mod power_loss;
 mod reinstalling;
 mod released;
+mod released_api;
 mod repair;
 mod requests;
 mod revocation;

@@ -5,7 +5,7 @@
 //! and the output of its last `raftkv-cli export`.
 
 use crate::common::{Cluster, eventually, stderr};
-use raftkv::config::{Config, FILE_NAME};
+use raftkv::config::{Configuration, FILE_NAME};
 use std::fs::{self, File};
 use std::io::Read;
 use std::os::unix::fs::FileExt;
@@ -59,7 +59,7 @@ fn provision(name: &str) -> Cluster {
         text.replace(&format!("127.0.0.1:{}\"", before + next), &format!("127.0.0.1:{}\"", after + next))
     });
     fs::write(node.folder.join(FILE_NAME), text).unwrap();
-    node.config = Config::load(&node.folder.join(FILE_NAME)).unwrap();
+    node.config = Configuration::load(&node.folder.join(FILE_NAME)).unwrap();
     fs::remove_dir_all(node.data()).unwrap();
     fs::rename(unpacked.path().join("data"), node.data()).unwrap();
     cluster

@@ -72,7 +72,18 @@ const EDGES: &[(&str, &[&str])] = &[
             "raftkv-transport",
         ],
     ),
-    ("raftkv-sim", &["raftkv-client", "raftkv-raft", "raftkv-replica", "raftkv-storage", "raftkv-transport"]),
+    (
+        "raftkv-sim",
+        &[
+            "raftkv-client",
+            "raftkv-proof",
+            "raftkv-protocol",
+            "raftkv-raft",
+            "raftkv-replica",
+            "raftkv-storage",
+            "raftkv-transport",
+        ],
+    ),
 ];
 
 /// The external crates that the core may use in its code. Its tests may use more.

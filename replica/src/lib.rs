@@ -5,39 +5,43 @@
 //! implements the traits with threads and sockets, and the simulator implements them with queues in
 //! virtual time. Both run this same code, as `quinn` and its tests both run `quinn-proto`.
 //!
-//! | module | what it does |
+//! Programs do not need this crate: the client is in `raftkv-client`, the embedded node in `raftkv`,
+//! and the Raft core in `raftkv-raft`. The modules that are documented here are kept for programs that
+//! were written against version 0.1.
+//!
+//! Each of these folders imports only the folders above it.
+//!
+//! | folder | what it does |
 //! |---|---|
-//! | [`service`] | handles client requests of all protocols |
-//! | [`forwarding`] | forwards requests to the leader, and retries them when that is safe |
-//! | [`access`], [`login`] | authenticate the sender of a request and check its permissions |
-//! | `access_change` | changes users and roles, and ends the credentials of a deleted user |
-//! | [`requests`] | validates requests, and converts their outcomes to the wire format |
-//! | [`driver`] | owns the protocol state: feeds the Raft core and dispatches its actions |
-//! | [`log_worker`], [`apply_worker`] | write a batch to the log, and apply a range of entries |
-//! | [`recovery`], [`data_loss`], [`marker`], [`peers`] | recover the data directory at startup |
-//! | [`incarnation`] | recognizes a member that was reinstalled |
-//! | [`shutdown`], [`shutdown_note`] | order a graceful shutdown, and record it on disk |
-//! | [`members`], [`directory`], [`address`], `moves` | track the members and their addresses |
-//! | [`shared_state`], [`watch`] | expose the state to readers and watchers |
-//! | [`error`], [`failure`], [`exit`] | define startup errors, fatal errors and exit codes |
+//! | `disk` | reads and writes the small files that record what the next start must know |
+//! | `errors` | defines startup errors, fatal errors and exit codes |
+//! | `cluster` | tracks the members and their addresses, and decides about them |
+//! | `startup` | recovers the data directory, and recognizes that it has lost data |
+//! | `consensus` | owns the protocol state, writes and applies the log, and orders a shutdown |
+//! | `serving` | validates, authorizes, forwards and answers the requests of all APIs |
 
 #![forbid(unsafe_code)]
+#![allow(clippy::exhaustive_enums, clippy::exhaustive_structs, reason = "all items are released or internal")]
 
 mod cluster;
+#[cfg_attr(clippy, deprecated = "only released programs may use this")]
+mod compat;
 mod consensus;
+mod disk;
 mod errors;
-pub mod marker;
 mod serving;
-pub mod shared_state;
 mod startup;
 
-#[doc(hidden)]
-pub use cluster::migration;
-pub use cluster::{address, directory, members, moves};
-pub use consensus::{apply_worker, driver, log_worker, shutdown};
-pub use errors::{error, exit, failure};
-pub use serving::{access, forwarding, login, requests, service, watch};
-pub use startup::{data_loss, incarnation, peers, recovery, shutdown_note};
+#[allow(deprecated, reason = "the released paths")]
+pub use compat::*;
 
-/// The released name of [`data_loss`].
-pub use startup::data_loss as amnesia;
+/// What the other crates of raftkv need, but users do not. It may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::cluster::*;
+    pub use crate::consensus::*;
+    pub use crate::disk::*;
+    pub use crate::errors::*;
+    pub use crate::serving::*;
+    pub use crate::startup::*;
+}

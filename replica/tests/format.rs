@@ -3,9 +3,9 @@
 
 use crate::world::{WALL_CLOCK_MS, World};
 use raft::{EntryKind, NodeId};
-use raftkv_replica::driver::{FormatHolder, FormatPending, Input, MemberEdit, NewMember, WriteRefusal};
+use raftkv_replica::internal::driver::{FormatHolder, FormatPending, Input, MemberEdit, NewMember, WriteRefusal};
 use std::time::Duration;
-use storage::command::{BatchDecoder, Command, EncodedCommand, LeaseLimits};
+use storage::internal::{BatchDecoder, Command, EncodedCommand, LeaseLimits};
 use storage::state::{FORMAT_WITH_TIME, FORMAT_WITH_TRANSACTIONS, STATE_FORMAT_OLDEST};
 
 /// `peer` tells `node` the newest format that it supports.
@@ -106,7 +106,7 @@ fn a_learner_that_does_not_know_it_holds_the_format_back() {
 /// A command that needs the newest format.
 fn grant() -> EncodedCommand {
     let limits = LeaseLimits { leases_max: 10, keys_max: 10 };
-    EncodedCommand::new(&Command::GrantLease { id: 0, ttl_ms: 5_000, limits }, None)
+    EncodedCommand::of(&Command::GrantLease { id: 0, ttl_ms: 5_000, limits }, None)
 }
 
 fn refusal(world: &mut World, node: usize) -> WriteRefusal {

@@ -3,7 +3,7 @@
 
 use crate::world::{World, first_timestamp};
 use raft::{Body, Instant, LogIndex, LogPosition, Message, NodeId, Role, Timestamps};
-use raftkv_replica::driver::Input;
+use raftkv_replica::internal::driver::Input;
 use std::time::Duration;
 use transport::InboundPermit;
 

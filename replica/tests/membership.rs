@@ -2,11 +2,11 @@
 
 use crate::world::World;
 use raft::{Body, LogIndex, LogPosition, Message, NodeId, Role};
-use raftkv_replica::directory::MemberDirectory;
-use raftkv_replica::driver::{
+use raftkv_replica::internal::directory::MemberDirectory;
+use raftkv_replica::internal::driver::{
     ChangeBusy, ChangeRefusal, ChangeReport, Input, MemberEdit, NewMember, Quorum, TransferRefusal,
 };
-use raftkv_replica::members::MemberView;
+use raftkv_replica::internal::members::MemberView;
 use std::time::Duration;
 use transport::InboundPermit;
 

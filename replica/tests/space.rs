@@ -3,9 +3,9 @@
 
 use crate::world::World;
 use raft::EntryKind;
-use raftkv_replica::driver::{Input, SpaceLimits, SpaceSample, WriteRefusal};
+use raftkv_replica::internal::driver::{Input, SpaceLimits, SpaceSample, WriteRefusal};
 use std::time::Duration;
-use storage::command::{BatchDecoder, Command, EncodedCommand, KeyRange, RangeLimits};
+use storage::internal::{BatchDecoder, Command, EncodedCommand, KeyRange, RangeLimits};
 
 fn sample(world: &mut World, node: usize, bytes: u64, revision: u64, compacted: u64) {
     let sample = SpaceSample { bytes, revision, compacted };
@@ -31,14 +31,14 @@ fn a_full_leader_refuses_what_adds_data_and_takes_what_makes_room() {
     let refused = world.write(leader, "more");
     world.settle();
     let refusal = refused.try_recv().unwrap().unwrap_err();
-    assert_eq!(refusal, WriteRefusal::NoSpace { bytes: 1001, bytes_max: 1000 });
+    assert_eq!(refusal, WriteRefusal::OverQuota { bytes: 1001, bytes_max: 1000 });
     assert_eq!(world.nodes[leader].driver.status().log_last, log_before, "it did not enter the log");
 
     let range = KeyRange { start: b"a", end: None };
     let limits = RangeLimits { keys_max: 10, bytes_max: 10 };
     let delete = Command::DeleteRange { range, limits, previous: false };
     for command in [delete, Command::Compact { revision: 2 }] {
-        let taken = world.command(leader, EncodedCommand::new(&command, None));
+        let taken = world.command(leader, EncodedCommand::of(&command, None));
         world.settle();
         assert!(taken.try_recv().unwrap().is_ok(), "{command:?}");
     }
@@ -63,7 +63,7 @@ fn rewritten_values_count_as_soon_as_they_are_applied() {
     }
     let refused = world.write(leader, "more");
     world.settle();
-    assert!(matches!(refused.try_recv().unwrap(), Err(WriteRefusal::NoSpace { bytes: 1101.., bytes_max: 1000 })));
+    assert!(matches!(refused.try_recv().unwrap(), Err(WriteRefusal::OverQuota { bytes: 1101.., bytes_max: 1000 })));
 }
 
 #[test]

@@ -3,9 +3,9 @@
 
 use crate::world::{WALL_CLOCK_MS, World};
 use raft::{EntryKind, NodeId};
-use raftkv_replica::driver::Input;
+use raftkv_replica::internal::driver::Input;
 use std::time::Duration;
-use storage::command::{BatchDecoder, Command};
+use storage::internal::{BatchDecoder, Command};
 use storage::state::FORMAT_WITH_TRANSACTIONS;
 
 const HOUR_MS: u64 = 3_600_000;

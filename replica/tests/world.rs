@@ -6,8 +6,8 @@ use raft::{
     Changed, Config, Entry, EntryKind, Instant, LogIndex, LogPosition, Membership, Message, Node, NodeId, Restored,
     Role,
 };
-use raftkv_replica::directory::{DirectoryMember, MemberDirectory};
-use raftkv_replica::driver::{
+use raftkv_replica::internal::directory::{DirectoryMember, MemberDirectory};
+use raftkv_replica::internal::driver::{
     ApplyEntries, ApplyJob, ChangeRefusal, ChangeReport, ChangeRequest, Driver, DriverConfig, EntryWaiters, Host,
     Input, MemberEdit, PersistJob, ReadRefusal, ReadWaiter, RestoredDisk, SpaceLimits, StateFacts, TransferRefusal,
     WriteOutcome, WriteRefusal, WriteRequest,
@@ -17,8 +17,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
-use storage::command::{BatchDecoder, Command, EncodedCommand, Put};
-use storage::state::{CommandOutcome, FORMAT_WITH_TRANSACTIONS, STATE_FORMAT_OLDEST, Tally, Work};
+use storage::internal::{BatchDecoder, Command, EncodedCommand, Outcome, Put};
+use storage::state::{FORMAT_WITH_TRANSACTIONS, STATE_FORMAT_OLDEST, Tally, Work};
 use transport::InboundPermit;
 
 /// A driver's requests that have not been executed yet, and its latest reports.
@@ -80,6 +80,20 @@ impl Host for SharedHost {
     fn wall_clock_ms(&mut self) -> u64 {
         self.0.borrow().wall_clock_ms
     }
+    fn set_repair_marker(&mut self, _repair: Option<raft::RepairId>) -> bool {
+        true
+    }
+
+    fn sign_vote(&mut self, _vote: proof::Vote) -> Option<proof::SignedVote> {
+        None
+    }
+
+    fn send_signed(&mut self, to: NodeId, message: Message, _signed_vote: bytes::Bytes) {
+        self.send(to, message);
+    }
+
+    fn report_lost_log(&mut self, _peer: NodeId, _timestamp: u64) {}
+
     fn repaired(&mut self) {
         panic!("nobody is under repair here");
     }
@@ -351,7 +365,7 @@ impl World {
     }
 
     pub(crate) fn write(&mut self, node: usize, key: &str) -> Receiver<Result<WriteOutcome, WriteRefusal>> {
-        self.command(node, EncodedCommand::new(&Command::Put(Put::new(key.as_bytes(), b"v")), None))
+        self.command(node, EncodedCommand::of(&Command::Put(Put::new(key.as_bytes(), b"v")), None))
     }
 
     pub(crate) fn command(
@@ -418,7 +432,7 @@ pub(crate) type ChangeOutcome = Result<ChangeReport, ChangeRefusal>;
 fn answer(waiting: EntryWaiters, entry: &Entry) {
     for waiter in waiting.waiters {
         if waiting.position == entry.position() {
-            let outcome = CommandOutcome::Put { revision: entry.index.0, previous: None };
+            let outcome = Outcome::Put { revision: entry.index.0, previous: None };
             waiter(Ok(WriteOutcome { index: entry.index, revision: entry.index.0, outcome }));
         } else {
             waiter(Err(WriteRefusal::NotLeader { leader: None }));

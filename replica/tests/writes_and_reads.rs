@@ -2,10 +2,12 @@
 
 use crate::world::{SharedHost, World};
 use raft::{Config, HardState, Instant, LogIndex, LogPosition, Membership, Node, NodeId, Restored, Role, Term};
-use raftkv_replica::directory::MemberDirectory;
-use raftkv_replica::driver::{Driver, DriverConfig, ReadRefusal, RestoredDisk, SpaceLimits, StateFacts, WriteRefusal};
+use raftkv_replica::internal::directory::MemberDirectory;
+use raftkv_replica::internal::driver::{
+    Driver, DriverConfig, ReadRefusal, RestoredDisk, SpaceLimits, StateFacts, WriteRefusal,
+};
 use std::time::Duration;
-use storage::command::{
+use storage::internal::{
     Command, EncodedCommand, KeyRange, Put, RangeLimits, SessionCall, VALUES_IN_MEMORY_MAX, WorkKind,
 };
 use storage::state::{STATE_FORMAT, STATE_FORMAT_OLDEST, Tally, Work};
@@ -32,7 +34,7 @@ fn an_entry_deletes_one_range_at_most_and_returns_few_values() {
     let limits = RangeLimits { keys_max: 10, bytes_max: 1000 };
     let delete = |end: &'static [u8]| {
         let range = KeyRange { start: b"k", end: Some(end) };
-        EncodedCommand::new(&Command::DeleteRange { range, limits, previous: false }, None)
+        EncodedCommand::of(&Command::DeleteRange { range, limits, previous: false }, None)
     };
     let ends: [&[u8]; 5] = [b"k\0", b"z", b"z", b"k\0", b"k\0"];
     let waiting: Vec<_> = ends.map(|end| world.command(leader, delete(end))).into();
@@ -47,7 +49,7 @@ fn an_entry_deletes_one_range_at_most_and_returns_few_values() {
     world.settle();
     assert!(outcome.try_recv().is_ok());
     let returned = Command::Put(Put { previous: true, ..Put::new(b"k", b"v") });
-    let puts: Vec<_> = (0..=VALUES_IN_MEMORY_MAX).map(|_| EncodedCommand::new(&returned, None)).collect();
+    let puts: Vec<_> = (0..=VALUES_IN_MEMORY_MAX).map(|_| EncodedCommand::of(&returned, None)).collect();
     let waiting: Vec<_> = puts.into_iter().map(|put| world.command(leader, put)).collect();
     world.settle();
     let indices: Vec<u64> = waiting.iter().map(|outcome| outcome.try_recv().unwrap().unwrap().index.0).collect();
@@ -64,7 +66,7 @@ fn commands_of_unknown_cost_let_others_pass() {
     let limits = RangeLimits { keys_max: 10, bytes_max: 1000 };
     let delete = Command::DeleteRange { range: KeyRange::ALL, limits, previous: false };
     let delete_many = |world: &mut World| -> Vec<_> {
-        (0..10).map(|_| world.command(leader, EncodedCommand::new(&delete, None))).collect()
+        (0..10).map(|_| world.command(leader, EncodedCommand::of(&delete, None))).collect()
     };
     let deletes = delete_many(&mut world);
     let put = world.write(leader, "k");
@@ -167,10 +169,10 @@ fn a_leader_that_steps_down_releases_writes_that_may_be_sent_again() {
     world.raise_formats();
     let old = world.elect();
     world.cut_off.insert(old);
-    let put = EncodedCommand::new(&Command::Put(Put::new(b"k", b"v")), None);
+    let put = EncodedCommand::of(&Command::Put(Put::new(b"k", b"v")), None);
     let call = SessionCall { session: 1, sequence: 1, oldest: 1 };
-    let in_session = EncodedCommand::new(&Command::Put(Put::new(b"k", b"v")), Some(call));
-    let keep_alive = EncodedCommand::new(&Command::KeepLeaseAlive { id: 7 }, None);
+    let in_session = EncodedCommand::of(&Command::Put(Put::new(b"k", b"v")), Some(call));
+    let keep_alive = EncodedCommand::of(&Command::KeepLeaseAlive { id: 7 }, None);
     let [put, in_session, keep_alive] = [put, in_session, keep_alive].map(|command| world.command(old, command));
     world.settle();
     assert!(in_session.try_recv().is_err() && keep_alive.try_recv().is_err(), "it may still be committed");

@@ -9,9 +9,9 @@ use crate::environment::network::NetworkSettings;
 use crate::environment::random::Random;
 use crate::faults::{FaultKind, FaultPlan};
 use raft::{Membership, NodeId};
-use replica::directory::{DirectoryMember, MemberDirectory};
-use replica::driver::SpaceLimits;
-use replica::recovery::Provisioned;
+use replica::internal::directory::{DirectoryMember, MemberDirectory};
+use replica::internal::driver::SpaceLimits;
+use replica::internal::recovery::Provisioned;
 use std::time::Duration;
 
 /// The parameters of one run, drawn from its seed.

@@ -3,13 +3,23 @@
 
 #![forbid(unsafe_code)]
 
-/// The commands in the payload of a log entry.
-pub mod command {
-    pub use crate::payload::*;
-}
+#[cfg_attr(clippy, deprecated = "only released programs may use this")]
+mod compat;
 mod format;
 pub mod identity;
 mod payload;
-mod released;
 pub mod state;
 pub mod wal;
+
+#[allow(deprecated, reason = "the released path")]
+pub use compat::command;
+
+/// What the other crates of raftkv need, but users do not. It may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::payload::*;
+    pub use crate::state::engine::disk_reads::DiskReads;
+    pub use crate::state::outcome::{AppliedEntry, Outcome};
+    pub use crate::state::tables::cut_over::{CutOver, CutOverStage};
+    pub use crate::state::tables::restrictions::{Migration, MigrationPhase, Restriction, Restrictions};
+}

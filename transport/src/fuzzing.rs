@@ -11,6 +11,7 @@ const BODY_BYTES_MAX: usize = 1 << 16;
 
 /// A frame and the messages that it decodes to.
 #[derive(Debug, PartialEq)]
+#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct Decoded {
     /// The bytes after the envelope.
     pub body: Bytes,

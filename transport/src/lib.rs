@@ -8,12 +8,10 @@
 //! [`ClientConnection`]. Snapshots are transferred over separate connections ([`SnapshotClient`]).
 
 mod client;
-#[doc(hidden)]
-pub mod fuzzing;
+mod fuzzing;
 mod peer;
 mod quic;
-#[doc(hidden)]
-pub mod wakeups;
+mod wakeups;
 
 pub use client::admin::{AdminError, AdminReply};
 pub use client::connection::{CALLS_MAX, ClientConnection, REPLY_BYTES_MAX, ScanError, ScanStream};
@@ -22,10 +20,6 @@ pub use client::enrolment::{EnrolError, enrol};
 pub use client::listener::{
     AnswerClosed, ClientLimits, ClientListener, ClientService, Interest, Responder, ScanResponder,
 };
-#[doc(hidden)]
-pub use client::renewal::Renewal;
-#[doc(hidden)]
-pub use client::tcp_entrance::TcpEntrance;
 pub use client::watch::{EncodedWatchEvent, WatchFrame, WatchResponder};
 pub use client::watch_stream::{REVISION_BYTES_MAX, WatchError, WatchStream};
 pub use peer::acceptance::Reception;
@@ -47,20 +41,30 @@ pub use pki::{
 pub use protocol::{CallError, InboundPermit, PeerSet, Request, Response, Verdict, proto};
 pub use quic::error::{ConnectError, RefusalCode, StartError};
 pub use quic::frame::{ENVELOPE_BYTES, FRAME_VERSION};
-#[doc(hidden)]
-pub use quic::https::https_config_of;
 pub use quic::https::{
     HttpsOptions, https_client, https_config, https_config_from_pem, https_config_with, is_unnamed_https_client,
 };
-#[doc(hidden)]
-pub use quic::link_check::check_link;
-#[doc(hidden)]
-pub use quic::log_limit::LogLimit;
-#[doc(hidden)]
-pub use quic::lookup::look_up;
-#[doc(hidden)]
-pub use quic::path::end_tunnels;
 pub use quic::tls::{CredentialPaths, Credentials, Negotiated, Protocol};
 pub use quic::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, IDLE_TIMEOUT};
 pub use raft::NodeId;
 pub use rustls::NamedGroup;
+
+/// What the other crates of raftkv need, but users do not. It may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::client::renewal::Renewal;
+    pub use crate::client::tcp_entrance::TcpEntrance;
+    pub use crate::quic::https::https_config_of;
+    pub use crate::quic::link_check::check_link;
+    pub use crate::quic::log_limit::LogLimit;
+    pub use crate::quic::lookup::look_up;
+    pub use crate::quic::path::end_tunnels;
+
+    pub mod fuzzing {
+        pub use crate::fuzzing::*;
+    }
+
+    pub mod wakeups {
+        pub use crate::wakeups::*;
+    }
+}

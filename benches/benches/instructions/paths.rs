@@ -7,7 +7,7 @@ use raft::{
 };
 use std::hint::black_box;
 use std::path::Path;
-use storage::command::{BatchEncoder, Command, KeyRange, Put};
+use storage::internal::{BatchEncoder, Command, KeyRange, Put};
 use storage::state::{Bootstrap, RocksEngine, RocksOptions, StateMachine};
 use storage::wal::{LogConfig, LogStore, LogWrite, SegmentedLog};
 
@@ -88,13 +88,13 @@ fn log(folder: &Path) -> u64 {
 
 fn apply(folder: &Path) -> u64 {
     let (mut machine, entries) = (filled(folder), puts(1));
-    counted(&mut || entries.chunks(1).for_each(|entry| machine.apply(entry, &mut Vec::new()).unwrap()));
+    counted(&mut || entries.chunks(1).for_each(|entry| machine.apply_all(entry, &mut Vec::new()).unwrap()));
     KEYS
 }
 
 fn flush(folder: &Path) -> u64 {
     let mut machine = filled(folder);
-    machine.apply(&puts(1), &mut Vec::new()).unwrap();
+    machine.apply_all(&puts(1), &mut Vec::new()).unwrap();
     counted(&mut || machine.flush(true).unwrap());
     2 * KEYS
 }
@@ -118,7 +118,7 @@ fn filled(folder: &Path) -> StateMachine {
     let engine = RocksEngine::create(&folder.join("db"), &RocksOptions::default()).unwrap();
     let bootstrap = Bootstrap { cluster: "bench".to_owned(), membership: Membership::new([NodeId(1)]) };
     let mut machine = StateMachine::open(engine, &bootstrap).unwrap();
-    machine.apply(&puts(0), &mut Vec::new()).unwrap();
+    machine.apply_all(&puts(0), &mut Vec::new()).unwrap();
     machine
 }
 
@@ -127,7 +127,7 @@ fn puts(round: u64) -> Vec<Entry> {
     let (mut encoder, entries) = (BatchEncoder::new(), KEYS / PUTS_PER_ENTRY);
     let entry = |number| {
         for put in number * PUTS_PER_ENTRY..(number + 1) * PUTS_PER_ENTRY {
-            encoder.append(&Command::Put(Put::new(&key(put), &[b'v'; 256])));
+            encoder.push(&Command::Put(Put::new(&key(put), &[b'v'; 256])));
         }
         Entry { term: Term(1), index: LogIndex(number + 1), kind: EntryKind::Command, payload: encoder.take() }
     };

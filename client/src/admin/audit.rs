@@ -20,6 +20,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The key sets that one node has.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct KeySets {
     /// The cluster's name.
     pub cluster: String,

@@ -5,10 +5,11 @@ use crate::admin::error_of;
 use crate::admin::messages::{EnrolReply, EnrolRequest};
 use crate::client::{Client, Deadline};
 use crate::error::Error;
+use crate::error_cause::NO_NODE_RESPONDS;
 use crate::routing::policy::{Failure, connect_error};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-pub use pki::invitation::{InvitationRow, InvitedMember, KEYS, NO_JOIN_DURING_ROTATION, key_of};
+pub use pki::internal::invitation::{InvitationRow, InvitedMember, KEYS, NO_JOIN_DURING_ROTATION, key_of};
 use pki::token::TokenRow;
 use prost::Message;
 use protocol::kv::Put;
@@ -17,10 +18,6 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 use transport::{AdminError, Algorithm, Certificate, EnrolError, Identity, Subject};
-
-/// The start of the cause of [`Error::Unavailable`] if no address of an invitation leads to a node.
-#[doc(hidden)]
-pub const NO_NODE_RESPONDS: &str = "no node responds";
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 

@@ -10,6 +10,7 @@ use transport::{Request, Response};
 
 /// One part of a membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum MemberEdit {
     /// Adds a member as a learner, which receives the log but does not vote. It gets a new ID,
     /// because IDs are never reused.
@@ -24,6 +25,7 @@ pub enum MemberEdit {
 
 /// A member to add.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct NewMember {
     /// The member's name, which must be unique.
     pub name: String,
@@ -35,6 +37,7 @@ pub struct NewMember {
 
 /// A set of members, and how many of them make a majority.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Quorum {
     /// The IDs of the voters.
     pub voters: Vec<u64>,
@@ -48,6 +51,7 @@ pub struct Quorum {
 
 /// The effect of a membership change that was made or is planned.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct MemberChange {
     /// The quorum before the change.
     pub before: Quorum,

@@ -70,7 +70,7 @@ impl Client {
     pub(crate) async fn wait_for_lookup(&self, endpoint: &Endpoint) {
         if endpoint.open().is_err() {
             // The dial reports a failure.
-            let _ = tokio::time::timeout(self.timeout(), transport::look_up(endpoint.address())).await;
+            let _ = tokio::time::timeout(self.timeout(), transport::internal::look_up(endpoint.address())).await;
         }
     }
 

@@ -4,9 +4,9 @@ use super::status::{Member, MemberStatus, PROBE_TIMEOUT, Status};
 use crate::client::Client;
 use crate::error::Error;
 use prost::Message;
+pub use protocol::internal::operations::*;
 use tokio::task::JoinSet;
 use transport::proto::client as wire;
-pub use transport::proto::operations::*;
 
 impl Client {
     /// Sends a request to the node at this address.

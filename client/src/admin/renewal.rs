@@ -5,11 +5,12 @@ use crate::admin::messages::{Order, OrderReply, SignedOrder, order, request::Kin
 use crate::client::Client;
 use crate::error::Error;
 use bytes::Bytes;
-pub use pki::{WARNING_PERIOD, lifetime};
+pub use pki::internal::{WARNING_PERIOD, lifetime};
 use prost::Message;
 use transport::NodeId;
+pub use transport::internal::Renewal;
 pub use transport::{
-    Algorithm, Authority, Certificate, Holder, LEAF_VALIDITY, PkiError, PrivateKey, PublicKey, Renewal, Validity,
+    Algorithm, Authority, Certificate, Holder, LEAF_VALIDITY, PkiError, PrivateKey, PublicKey, Validity,
 };
 
 impl Client {

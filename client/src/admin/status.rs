@@ -16,6 +16,7 @@ pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Member {
     /// The member's ID.
     pub id: u64,
@@ -34,6 +35,7 @@ pub struct Member {
 
 /// The status that a node reports about itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Status {
     /// The cluster's name.
     pub cluster: String,
@@ -86,6 +88,7 @@ pub struct Status {
 
 /// A member and its status.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct MemberStatus {
     /// The member; `None` for an endpoint that did not respond.
     pub member: Option<Member>,

@@ -27,8 +27,7 @@ use crate::error::{Error, Human};
 use crate::routing::clock::Clock;
 use crate::routing::policy::Purpose;
 use bytes::Bytes;
-use protocol::kv::header;
-use protocol::kv::milliseconds;
+use protocol::internal::{header, milliseconds};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -67,6 +66,7 @@ impl NewLease {
 
 /// A lease that was created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct GrantedLease {
     /// The lease ID.
     pub id: u64,
@@ -76,6 +76,7 @@ pub struct GrantedLease {
 
 /// A lease that was revoked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct RevokedLease {
     /// The store's revision afterwards.
     pub revision: u64,
@@ -85,6 +86,7 @@ pub struct RevokedLease {
 
 /// A lease, as the cluster knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LeaseInfo {
     /// The lease ID.
     pub id: u64,
@@ -100,6 +102,7 @@ pub struct LeaseInfo {
 
 /// One page of a list of leases.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LeaseList {
     /// The leases, ordered by ID.
     pub leases: Vec<LeaseInfo>,
@@ -117,6 +120,7 @@ impl From<wire::Lease> for LeaseInfo {
 
 /// Why a lease was lost.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum LeaseLoss {
     /// The lease was not kept alive in time, and may have expired.
     #[error("the lease was not kept alive within {}: {cause}", Human(*ttl))]

@@ -3,8 +3,8 @@
 //! simulator's watchers use it too.
 
 use crate::kv::watch::WatchBatch;
+use protocol::internal::header;
 use protocol::kv::WatchEvent;
-use protocol::kv::header;
 use transport::proto::client as wire;
 
 /// The position of one watch.

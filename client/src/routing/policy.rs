@@ -6,7 +6,7 @@
 //! a later attempt might avoid.
 //!
 //! Some writes are idempotent: writes with a sequence number in a session
-//! ([`session`](protocol::session)), and writes such as keep-alives, which are harmless to repeat.
+//! ([`session`](protocol::internal::session)), and writes such as keep-alives, which are harmless to repeat.
 //! They are retried even if an attempt may have arrived. Such an attempt still fails with
 //! [`Error::OutcomeUnknown`], and [`route`](crate::routing::route) reports that error unless a
 //! later attempt gets a response.
@@ -49,6 +49,7 @@ const _: () = assert!(DIAL_FIRST.as_nanos() < DIAL_MAX.as_nanos());
 
 /// The kind of a request. It decides where the request may go, and whether it may be sent twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum Purpose {
     /// A write that is sent to the leader, once.
     Write,
@@ -78,6 +79,7 @@ impl Purpose {
 
 /// How an attempt failed.
 #[derive(Debug)]
+#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum Failure {
     /// The connection failed.
     Connect(ConnectError),
@@ -104,6 +106,7 @@ pub enum Failure {
 
 /// How useful an error is to the caller. At the deadline, the most useful one is reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum Weight {
     /// The node was removed from the cluster, so it will not serve a later attempt either.
     Removed,
@@ -119,6 +122,7 @@ pub enum Weight {
 
 /// The next step after a failure.
 #[derive(Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum Verdict {
     /// Try another node, or this one after a pause. [`Error::OutcomeUnknown`] means that this
     /// attempt may have been applied.

@@ -7,7 +7,7 @@
 )]
 
 use client::Client;
-use client::clock::Clock;
+use client::internal::clock::Clock;
 use raft::NodeId;
 use raftkv_client as client;
 use std::collections::VecDeque;

@@ -71,6 +71,7 @@ const QUOTED_MAX: usize = 40;
 
 /// An error in the input, and its position.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct Problem {
     /// The line, starting at 1.
     pub line: usize,
@@ -88,6 +89,7 @@ impl fmt::Display for Problem {
 
 /// The operator of a compare.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum Relation {
     /// `=`
     Equal,

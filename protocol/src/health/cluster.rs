@@ -52,8 +52,10 @@ pub(super) fn too_few_work(working: usize, voters: usize) -> Problem {
 /// Finds the reason why a working cluster refuses writes.
 pub(super) fn refusal(all: &[Observation]) -> Option<Problem> {
     let (leader, status) = leader(all)?;
-    if let Some(restriction) = leader.report.as_ref().and_then(|report| report.restriction.as_ref()) {
-        let (message, next) = restriction.split_once("; ").unwrap_or((restriction, "see the leader's log"));
+    if let Some(report) = &leader.report
+        && let Some(message) = report.restriction_cause.as_ref().or(report.restriction.as_ref())
+    {
+        let next = report.restriction_advice.as_deref().unwrap_or("see the leader's log");
         return Some(Problem::of_cluster(Kind::Restricted, Level::Failed, message, next));
     }
     if !status.full {

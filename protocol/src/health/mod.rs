@@ -10,7 +10,7 @@ mod member;
 #[cfg(test)]
 mod tests;
 
-pub use crate::proto::operations::Observation;
+pub use crate::internal::operations::Observation;
 
 use crate::proto::client::StatusReply;
 use serde::Serialize;

@@ -1,8 +1,8 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use super::*;
+use crate::internal::operations::{Peer, Report};
 use crate::proto::client::Member;
-use crate::proto::operations::{Peer, Report};
 
 /// Returns a healthy cluster that node 1 leads.
 fn cluster(size: u64) -> Vec<Observation> {

@@ -1,26 +1,20 @@
 //! Typed requests and results for keys. `raftkv-client` re-exports them for applications, and the
 //! server builds the same requests for its HTTP API.
 
-mod range;
-mod request;
+pub(crate) mod range;
+pub(crate) mod request;
 mod scan;
 mod transaction;
-mod value;
+pub(crate) mod value;
 mod watch;
 
 pub use range::Range;
-#[doc(hidden)]
-pub use range::successor;
-#[doc(hidden)]
-pub use request::milliseconds;
 pub use request::{Condition, Delete, Get, Level, Put};
 pub use scan::{Scan, SortBy};
 pub use transaction::{
     Compare, NumberCompare, Operation, OperationOutcome, Transaction, TransactionOutcome, ValueCompare,
 };
 pub use value::KeyValue;
-#[doc(hidden)]
-pub use value::{condition_failed, header};
 pub use watch::{PROGRESS_INTERVAL_DEFAULT, PROGRESS_INTERVAL_MIN, Watch, WatchEvent};
 
 use std::time::Duration;

@@ -5,6 +5,7 @@ use bytes::Bytes;
 
 /// A range of keys, in byte order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Range {
     /// The first key, inclusive.
     pub start: Bytes,
@@ -56,7 +57,6 @@ impl Range {
 }
 
 /// The first key after `key`.
-#[doc(hidden)]
 pub fn successor(key: &[u8]) -> Bytes {
     let mut next = Vec::with_capacity(key.len() + 1);
     next.extend_from_slice(key);

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 /// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Level {
     /// The read sees every write that was acknowledged before the read began.
     #[default]
@@ -40,6 +41,7 @@ impl Level {
 
 /// The condition of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Condition {
     /// The key does not exist.
     Absent,
@@ -201,7 +203,6 @@ impl Put {
 }
 
 /// Converts a duration for the wire. A duration that is too long for the field means forever.
-#[doc(hidden)]
 pub fn milliseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -12,7 +12,8 @@
 //! For a key that does not exist, the version, the revisions and the lease are 0, and there is no
 //! value. A compare of such a key's value never holds, even if the operator is "not equal".
 
-use super::{Delete, KeyValue, Level, Put, Range, Scan, header};
+use super::value::header;
+use super::{Delete, KeyValue, Level, Put, Range, Scan};
 use crate::proto::client as wire;
 use bytes::Bytes;
 use wire::compare::Target;
@@ -328,6 +329,7 @@ impl Operation {
 
 /// The outcome of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct TransactionOutcome {
     /// The store's revision afterwards. If the transaction changed anything, this is the revision
     /// of its changes.
@@ -353,6 +355,7 @@ impl TransactionOutcome {
 
 /// The result of one operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum OperationOutcome {
     /// A key was written.
     Put {

@@ -5,6 +5,7 @@ use bytes::Bytes;
 
 /// A key with its value and metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct KeyValue {
     /// The key.
     pub key: Bytes,
@@ -35,7 +36,6 @@ impl From<wire::KeyValue> for KeyValue {
 
 /// Returns the revision and log index of a header. As usual in protobuf, a missing header reads as
 /// zero.
-#[doc(hidden)]
 pub fn header(header: Option<wire::Header>) -> (u64, u64) {
     header.map_or((0, 0), |header| (header.revision, header.index))
 }

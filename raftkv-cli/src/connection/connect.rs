@@ -111,7 +111,8 @@ fn is_encrypted(key: &Path) -> bool {
     let markers = ["BEGIN ENCRYPTED PRIVATE KEY", "Proc-Type: 4,ENCRYPTED"];
     // A pipe cannot be read a second time.
     key.is_file()
-        && client::small_file::read_to_string(key).is_ok_and(|pem| markers.iter().any(|marker| pem.contains(marker)))
+        && client::internal::small_file::read_to_string(key)
+            .is_ok_and(|pem| markers.iter().any(|marker| pem.contains(marker)))
 }
 
 /// Returns a required path. Without a certificate no node can be reached, so a missing path counts

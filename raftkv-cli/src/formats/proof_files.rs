@@ -2,7 +2,7 @@
 
 use crate::failure::{Code, Failure};
 use crate::process::source::{self, encoding_of};
-use client::atomic_file::AtomicFile;
+use client::internal::atomic_file::AtomicFile;
 use client::proof::ProofError;
 use encoding_rs::{UTF_8, WINDOWS_1252};
 use std::fmt::Display;

@@ -24,8 +24,8 @@ use crate::failure::Failure;
 use crate::output::print_stderr;
 use crate::process::sent_signals::SentSignals;
 use crate::process::{input, interrupt};
-use client::clock::Clock;
-use client::hang_up::HangUps;
+use client::internal::clock::Clock;
+use client::internal::hang_up::HangUps;
 use humantime::format_duration;
 use rustix::io::Errno;
 use rustix::process::{

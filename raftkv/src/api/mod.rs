@@ -1,6 +1,6 @@
 //! The APIs through which clients reach a node.
 //!
-//! Each API translates between its protocol and the [service](replica::service), and leaves the
+//! Each API translates between its protocol and the [service](replica::internal::service), and leaves the
 //! meaning of a request to the service. Streaming responses are produced by
 //! [`scans`](crate::service::scans) and [`watches`](crate::node::watches), which write to a sink
 //! that the API provides.

@@ -9,19 +9,19 @@ use axum::http::HeaderMap;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message;
-use replica::requests::{Refused, error};
-use replica::service::Service;
+use protocol::internal::operations::request::Kind;
+use protocol::internal::operations::{self as wire};
+use replica::internal::requests::{Refused, error};
+use replica::internal::service::Service;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
+use transport::Identity;
+use transport::internal::check_link;
 use transport::proto::client::{ErrorCode, Member};
-use transport::proto::operations::{self as wire, request::Kind};
-use transport::{Identity, check_link};
 
 /// The metrics come from the disk in part, and the disk may be the problem.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(3);
-/// The observations of a full cluster fit several times.
-const REQUEST_BYTES_MAX: usize = 128 << 10;
 
 /// Reports on the node's health, tests its links, and lists the certificates of its clients.
 pub(crate) struct Operations {
@@ -33,11 +33,6 @@ pub(crate) struct Operations {
 }
 
 impl Operations {
-    /// Returns the request if it is one of these requests.
-    pub(crate) fn decode(request: &Bytes) -> Option<Kind> {
-        (request.len() <= REQUEST_BYTES_MAX).then(|| wire::Request::decode(request.clone()).ok()?.kind)?
-    }
-
     pub(crate) async fn answer(self: Arc<Self>, client: Identity, request: Kind) -> Result<Bytes, Refused> {
         let host = self.service.host();
         if !matches!(request, Kind::Report(_) | Kind::Share(_) | Kind::Enrol(_) | Kind::LostLog(_)) {

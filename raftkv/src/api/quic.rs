@@ -8,8 +8,9 @@ use crate::service::access_records::{Logged, PendingRecord};
 use crate::service::request_times;
 use crate::service::scans::{ScanSink, run_scan};
 use futures_util::future::BoxFuture;
-use replica::access::Requester;
-use replica::service::{Answer, Interest, Service};
+use protocol::internal::maintenance::MaintenanceRequest;
+use replica::internal::access::Requester;
+use replica::internal::service::{Answer, Interest, Service};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use transport::proto::admin;
@@ -37,7 +38,7 @@ impl ClientService for QuicApi {
             cluster: self.service.host().reporter.cluster().to_owned(),
             node: own.id,
             name: own.name.clone(),
-            version: crate::version::VERSION.to_owned(),
+            version: crate::internal::VERSION.to_owned(),
             key_bytes_max: limits.key_bytes_max,
             value_bytes_max: limits.value_bytes_max,
         }
@@ -92,14 +93,12 @@ impl ClientService for QuicApi {
         request_times::call(&self.api_service, Requester::User(user), request, Logged(QuicAnswer(responder), None));
     }
 
-    fn admin(&self, client: &Identity, request: admin::Request) -> AdminReply {
-        Box::pin(self.maintenance.clone().answer(client.clone(), request))
-    }
-
-    fn control(&self, client: &Identity, request: bytes::Bytes) -> AdminReply {
-        match Operations::decode(&request) {
-            Some(request) => Box::pin(self.operations.clone().answer(client.clone(), request)),
-            None => Box::pin(self.maintenance.clone().control(client.clone(), request)),
+    fn maintain(&self, client: &Identity, request: MaintenanceRequest) -> AdminReply {
+        let client = client.clone();
+        match request {
+            MaintenanceRequest::Admin(request) => Box::pin(self.maintenance.clone().answer(client, request)),
+            MaintenanceRequest::Control(request) => Box::pin(self.maintenance.clone().control(client, request)),
+            MaintenanceRequest::Operation(request) => Box::pin(self.operations.clone().answer(client, request)),
         }
     }
 

@@ -3,8 +3,8 @@
 
 use crate::service::caller::{CALL_TIMEOUT, RETRY_INTERVAL};
 use crate::service::scans::ScanSink;
-use replica::forwarding::is_transient;
-use replica::requests::error;
+use replica::internal::forwarding::is_transient;
+use replica::internal::requests::error;
 use std::fmt;
 use tokio::sync::mpsc;
 use tokio::time::Instant;

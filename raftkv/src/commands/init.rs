@@ -1,9 +1,9 @@
 //! `raftkv init`: creates the files of a new cluster.
 
 use super::{Failure, quoted, tell};
-use raftkv::config::api_name;
-use raftkv::exit::USAGE;
+use raftkv::internal::api_name;
 use raftkv::provision::{ClusterSettings, Founding, NodeSpec, random_cluster_id};
+use replica::internal::exit::USAGE;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -45,7 +45,7 @@ pub(crate) struct BootstrapArguments {
     #[arg(long, default_value_t)]
     algorithm: Algorithm,
     /// The lifetime of the nodes' certificates. The nodes renew them halfway through it
-    #[arg(long, value_name = "DURATION", default_value = "730d", value_parser = pki::lifetime)]
+    #[arg(long, value_name = "DURATION", default_value = "730d", value_parser = pki::internal::lifetime)]
     valid_for: Duration,
     #[command(flatten)]
     entrance: EntranceArguments,
@@ -70,8 +70,8 @@ fn endpoint(text: &str) -> Result<NodeSpec, String> {
 
 impl EntranceArguments {
     /// Returns the description of a new cluster with these options.
-    pub(super) fn founding(&self, cluster: Option<&ClusterId>, settings: ClusterSettings) -> Founding {
-        let mut founding = Founding::new(&cluster.cloned().unwrap_or_else(random_cluster_id), settings);
+    pub(super) fn founding(&self, cluster: Option<&ClusterId>, config: ClusterSettings) -> Founding {
+        let mut founding = Founding::new(&cluster.cloned().unwrap_or_else(random_cluster_id), config);
         founding.endpoints = self.endpoints.iter().map(|it| format!("{}:{}", it.host, it.port)).collect();
         let hosts = self.endpoints.iter().filter_map(|it| api_name(&it.host).ok());
         founding.api_names = self.api_names.iter().cloned().chain(hosts).collect::<BTreeSet<_>>().into_iter().collect();
@@ -80,8 +80,8 @@ impl EntranceArguments {
 }
 
 /// Warns about further names that were given for a node whose files already exist without them.
-pub(super) fn warn_about_missing_api_names(given: &[String], settings: &raftkv::config::Settings) {
-    for name in given.iter().filter(|name| !settings.api.names.contains(name)) {
+pub(super) fn warn_about_missing_api_names(given: &[String], config: &raftkv::config::Configuration) {
+    for name in given.iter().filter(|name| !config.api.names.contains(name)) {
         tell(&format!(
             "warning: {name} is not added to the HTTPS certificate, because the node's files exist; add it to api.names"
         ));
@@ -90,12 +90,12 @@ pub(super) fn warn_about_missing_api_names(given: &[String], settings: &raftkv::
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let Arguments { founding: options, key_bytes_max, value_bytes_max } = arguments;
-    let settings = ClusterSettings {
+    let config = ClusterSettings {
         key_bytes_max: *key_bytes_max,
         value_bytes_max: *value_bytes_max,
         ..ClusterSettings::default()
     };
-    let mut founding = options.founding(settings);
+    let mut founding = options.founding(config);
     founding.cluster.compact_age = Some(HISTORY_KEPT_FOR);
     founding.write(&options.dir, &options.nodes).map_err(|error| Failure::new(USAGE, error))?;
     options.print_next_steps(&founding.cluster.id);
@@ -104,8 +104,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 impl BootstrapArguments {
-    pub(super) fn founding(&self, settings: ClusterSettings) -> Founding {
-        let mut founding = self.entrance.founding(self.cluster.as_ref(), settings);
+    pub(super) fn founding(&self, config: ClusterSettings) -> Founding {
+        let mut founding = self.entrance.founding(self.cluster.as_ref(), config);
         (founding.algorithm, founding.lifetime) = (self.algorithm, self.valid_for);
         founding
     }

@@ -7,8 +7,8 @@ use super::Failure;
 use anyhow::Context;
 use clap::{Subcommand, ValueEnum};
 use raft::GroupId;
-use raftkv::config::{Config, FILE_NAME};
-use raftkv::exit::{CORRUPTION, UNSAFE, USAGE};
+use raftkv::config::{Configuration, FILE_NAME};
+use replica::internal::exit::{CORRUPTION, UNSAFE, USAGE};
 use serde_json::{Value, json};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
@@ -103,7 +103,7 @@ pub(super) fn data_directory(dir: &Path) -> Result<PathBuf, Failure> {
     let config = dir.join(FILE_NAME);
     let usage = |error| Failure::new(USAGE, error);
     let data = if config.exists() {
-        Config::load(&config).map_err(|error| usage(error.into()))?.node.data_dir
+        Configuration::load(&config).map_err(|error| usage(error.into()))?.node.data_dir
     } else {
         dir.to_owned()
     };

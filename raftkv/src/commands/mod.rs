@@ -17,8 +17,8 @@ pub(crate) mod start;
 
 use anyhow::Context;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use raftkv::exit::{CORRUPTION, ExitStatus, OTHER, TLS};
-use raftkv::log_output::LogOutput;
+use raftkv::internal::log_output::LogOutput;
+use replica::internal::exit::{CORRUPTION, ExitStatus, OTHER, TLS};
 use std::io::Write;
 use tokio::runtime::Runtime;
 
@@ -34,7 +34,9 @@ impl<E: Into<anyhow::Error>> From<E> for Failure {
         let error = error.into();
         let status = if let Some(start) = error.downcast_ref::<raftkv::StartError>() {
             start.exit_status()
-        } else if let Some(fatal) = error.downcast_ref::<raftkv::FatalError>() {
+        } else if let Some(start) = error.downcast_ref::<raftkv::StartFailure>() {
+            start.exit_status()
+        } else if let Some(fatal) = error.downcast_ref::<raftkv::NodeFailure>() {
             fatal.exit_status()
         } else if let Some(refused) = error.downcast_ref::<client::Error>() {
             let status = if refused.is_permission() {

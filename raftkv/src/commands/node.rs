@@ -5,9 +5,9 @@ use anyhow::{Context, anyhow};
 use client::Client;
 use raft::NodeId;
 use raftkv::StartError;
-use raftkv::config::{Config, FILE_NAME, Settings};
-use raftkv::exit::USAGE;
-use raftkv::launch::preflight;
+use raftkv::config::{Configuration, FILE_NAME};
+use raftkv::internal::launch::preflight;
+use replica::internal::exit::USAGE;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -35,16 +35,13 @@ impl NodeArguments {
         self.config.clone().unwrap_or_else(|| self.dir.as_deref().unwrap_or(Path::new("")).join(FILE_NAME))
     }
 
-    pub(super) fn load(&self) -> Result<Config, Failure> {
-        self.load_settings().map(|settings| settings.config)
-    }
-
-    pub(super) fn load_settings(&self) -> Result<Settings, Failure> {
-        let mut settings = Settings::load_with_environment(&self.path()).map_err(|error| Failure::new(USAGE, error))?;
+    pub(super) fn load(&self) -> Result<Configuration, Failure> {
+        let mut config =
+            Configuration::load_with_environment(&self.path()).map_err(|error| Failure::new(USAGE, error))?;
         if let Some(data_dir) = &self.data_dir {
-            settings.config.node.data_dir.clone_from(data_dir);
+            config.node.data_dir.clone_from(data_dir);
         }
-        Ok(settings)
+        Ok(config)
     }
 }
 
@@ -55,7 +52,7 @@ pub(super) struct StoppedNode {
 }
 
 impl StoppedNode {
-    pub(super) fn lock(config: &Config) -> Result<StoppedNode, Failure> {
+    pub(super) fn lock(config: &Configuration) -> Result<StoppedNode, Failure> {
         let path = data_dir(config)?;
         let identity = Identity { cluster: config.cluster.id.clone(), node: NodeId(config.node.id) };
         let lock = DataDirectory::open(path, &identity).map_err(StartError::from)?;
@@ -64,7 +61,7 @@ impl StoppedNode {
 }
 
 /// Returns the data directory, which must exist.
-pub(super) fn data_dir(config: &Config) -> Result<&Path, Failure> {
+pub(super) fn data_dir(config: &Configuration) -> Result<&Path, Failure> {
     let path = &config.node.data_dir;
     if path.is_dir() {
         return Ok(path);
@@ -75,14 +72,13 @@ pub(super) fn data_dir(config: &Config) -> Result<&Path, Failure> {
 
 /// Fails unless the disk has space for a new log and a state of `state_bytes`, so that the command
 /// does not stop halfway.
-pub(super) fn require_disk_space(settings: &Settings, state_bytes: u64) -> Result<(), Failure> {
-    let config = &settings.config;
+pub(super) fn require_disk_space(config: &Configuration, state_bytes: u64) -> Result<(), Failure> {
     // A log begins with two segments.
     let bytes = state_bytes + ((2 * config.storage.log_segment_mib) << 20);
     let path = data_dir(config)?;
-    let free = preflight::disk_space(settings, true).map_or(u64::MAX, |(free, _)| free);
+    let free = preflight::disk_space(config, true).map_or(u64::MAX, |(free, _)| free);
     if free >= bytes {
-        preflight::release_ballast(settings);
+        preflight::release_ballast(config);
         return Ok(());
     }
     Err(anyhow!(
@@ -96,7 +92,7 @@ pub(super) fn require_disk_space(settings: &Settings, state_bytes: u64) -> Resul
 
 /// If root runs this command, runs it again as the owner of the data directory. Otherwise the node
 /// could not use the new files.
-pub(super) fn become_owner(config: &Config) -> Result<(), Failure> {
+pub(super) fn become_owner(config: &Configuration) -> Result<(), Failure> {
     let owner = data_dir(config)?.metadata()?;
     if !rustix::process::geteuid().is_root() || owner.uid() == 0 {
         return Ok(());
@@ -107,6 +103,6 @@ pub(super) fn become_owner(config: &Config) -> Result<(), Failure> {
 }
 
 /// Creates a client that authenticates with the node's own certificate.
-pub(super) fn client(config: &Config, endpoints: impl IntoIterator<Item = String>) -> Result<Client, Failure> {
-    Ok(Client::builder().endpoints(endpoints).credentials(raftkv::node_credentials(config)?).build()?)
+pub(super) fn client(config: &Configuration, endpoints: impl IntoIterator<Item = String>) -> Result<Client, Failure> {
+    Ok(Client::builder().endpoints(endpoints).credentials(raftkv::internal::credentials_of(config)?).build()?)
 }

@@ -1,15 +1,15 @@
 //! `raftkv readdress`: writes new member addresses to the configuration, and records them for
-//! [`replica::moves`].
+//! [`replica::internal::moves`].
 
 use super::node::{NodeArguments, data_dir};
 use super::{Failure, tell};
 use anyhow::{Context, anyhow, ensure};
 use raftkv::StartError;
-use raftkv::config::{Config, check_address, check_new_address};
-use raftkv::directory::MemberDirectory;
-use raftkv::exit::USAGE;
+use raftkv::config::{Configuration, check_address, check_new_address};
 use raftkv::provision::{NodeSpec, listen_ip};
-use replica::moves::{self, Addresses, Move, MovesNote};
+use replica::internal::directory::MemberDirectory;
+use replica::internal::exit::USAGE;
+use replica::internal::moves::{self, Addresses, Move, MovesNote};
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -61,16 +61,16 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 /// Writes the moves to the configuration at `path` and to the data directory of a stopped node.
-pub(super) fn write(config: &Config, path: &Path, moves: &[Move]) -> Result<(), Failure> {
+pub(super) fn write(config: &Configuration, path: &Path, moves: &[Move]) -> Result<(), Failure> {
     let data = data_dir(config)?;
-    let text = edited_config(&pki::small_file::read_to_string(path)?, config, moves)?;
-    Config::parse(&text, path).map_err(|cause| Failure::new(USAGE, anyhow!("nothing was changed: {cause}")))?;
+    let text = edited_config(&pki::internal::small_file::read_to_string(path)?, config, moves)?;
+    Configuration::parse(&text, path).map_err(|cause| Failure::new(USAGE, anyhow!("nothing was changed: {cause}")))?;
     let again = |path: &Path| format!("cannot write to {}; fix that and retry", path.display());
     let note = MovesNote::new(Arc::new(RealDisk::create(data)?));
     let earlier = note.read()?;
     let kept = earlier.iter().filter(|old| moves.iter().all(|new| new.name != old.name));
     write_note(&note, data, &kept.chain(moves).cloned().collect::<Vec<_>>()).with_context(|| again(data))?;
-    if let Err(cause) = pki::atomic_file::replace(path, &text) {
+    if let Err(cause) = pki::internal::atomic_file::replace(path, &text) {
         // If this rollback fails too, the next attempt still fixes both files.
         let _undone = write_note(&note, data, &earlier);
         return Err(cause).context(again(path))?;
@@ -107,7 +107,7 @@ fn moves(arguments: &Arguments) -> anyhow::Result<Vec<Move>> {
 
 /// Returns the names that appear in neither the configuration nor the flushed state. They may still
 /// appear in the log.
-fn unknown_names<'m>(config: &Config, moves: &'m [Move]) -> Vec<&'m str> {
+fn unknown_names<'m>(config: &Configuration, moves: &'m [Move]) -> Vec<&'m str> {
     let mut known = MemberDirectory::founding(config);
     if let Ok(state) = StateStore::open_read_only(&config.node.data_dir.join("state"), &RocksOptions::SMALL) {
         known.members.extend(MemberDirectory::of(state.membership(), &known).members);
@@ -116,7 +116,7 @@ fn unknown_names<'m>(config: &Config, moves: &'m [Move]) -> Vec<&'m str> {
 }
 
 /// Returns the configuration with the new addresses, preserving its comments.
-fn edited_config(text: &str, config: &Config, moves: &[Move]) -> anyhow::Result<String> {
+fn edited_config(text: &str, config: &Configuration, moves: &[Move]) -> anyhow::Result<String> {
     let mut document: DocumentMut = text.parse()?;
     for (index, member) in config.cluster.members.iter().enumerate() {
         let Some(Move { to, .. }) = moves.iter().find(|it| it.name == member.name) else { continue };

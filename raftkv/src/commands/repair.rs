@@ -1,17 +1,17 @@
 //! `raftkv repair`: declares a node's data lost, and runs the node until the other members have
-//! repaired it ([`raftkv::amnesia`]).
+//! repaired it ([`replica::internal::data_loss`]).
 
 use super::node::{self, NodeArguments, StoppedNode, become_owner};
 use super::{Failure, runtime, tell};
 use anyhow::anyhow;
 use client::{MemberStatus, Status};
-use raftkv::amnesia::{DamageNote, Loss, RepairMarker};
-use raftkv::config::Config;
-use raftkv::directory::MemberDirectory;
-use raftkv::exit::UNSAFE;
-use raftkv::marker::Marker;
+use raftkv::config::Configuration;
 use raftkv::status::NodeStatus;
-use raftkv::{NoObserver, Server};
+use raftkv::{NoObserver, Node};
+use replica::internal::data_loss::{DamageNote, Loss, RepairMarker};
+use replica::internal::directory::MemberDirectory;
+use replica::internal::exit::UNSAFE;
+use replica::internal::marker::Marker;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use storage::state::{RocksOptions, StateStore};
@@ -42,7 +42,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     // If this condition is false, an interrupted repair is resumed.
     if diverged.read()?.is_some() || !RepairMarker::new(stopped.disk.clone()).path().exists() {
         // The old files are kept, so the new state needs additional disk space.
-        node::require_disk_space(&arguments.node.load_settings()?, state_bytes)?;
+        node::require_disk_space(&arguments.node.load()?, state_bytes)?;
         let noted = DamageNote::new(stopped.disk.clone()).write(Loss::LogAndState).and_then(|()| diverged.remove());
         noted.map_err(|cause| anyhow!("cannot write to {}: {cause}; try again", config.node.data_dir.display()))?;
     }
@@ -60,7 +60,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 
 /// Returns the status of the most advanced other voter, provided that the other voters form a
 /// majority without this node.
-async fn most_advanced_peer(config: &Config, given: Option<String>) -> Result<Status, Failure> {
+async fn most_advanced_peer(config: &Configuration, given: Option<String>) -> Result<Status, Failure> {
     let founding = MemberDirectory::founding(config);
     let state = StateStore::open_read_only(&config.node.data_dir.join("state"), &RocksOptions::SMALL);
     let flushed = state.map(|state| MemberDirectory::of(state.membership(), &founding).members).unwrap_or_default();
@@ -80,8 +80,9 @@ async fn most_advanced_peer(config: &Config, given: Option<String>) -> Result<St
     Err(Failure::new(UNSAFE, anyhow!("{refusal}; nothing was changed")))
 }
 
-async fn run_until_repaired(config: Config, commit: u64) -> Result<NodeStatus, Failure> {
-    let (mut server, mut last_report) = (Server::start(config, Box::new(NoObserver)).await?, Instant::now());
+async fn run_until_repaired(config: Configuration, commit: u64) -> Result<NodeStatus, Failure> {
+    let (mut server, mut last_report) =
+        (Node::start(config, Box::new(NoObserver), raftkv::Bootstrap::Marker).await?, Instant::now());
     loop {
         if let Ok(failure) = tokio::time::timeout(POLL_INTERVAL, server.failed()).await {
             return Err(failure.into());

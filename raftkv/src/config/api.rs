@@ -1,6 +1,6 @@
 //! `[api]`: settings that let the HTTPS port accept what an etcd server accepts.
 
-use super::{Config, within};
+use super::{Configuration, within};
 use rustls::pki_types::DnsName;
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
@@ -20,7 +20,6 @@ const NAMES_MAX: usize = 32;
 ///
 /// # Errors
 /// Fails if it is neither an IP address nor a DNS name, whose first label may be `*`.
-#[doc(hidden)]
 pub fn api_name(text: &str) -> Result<String, String> {
     if let Ok(address) = text.trim_matches(['[', ']']).parse::<IpAddr>() {
         return Ok(address.to_string());
@@ -68,7 +67,7 @@ pub struct ApiConfig {
     pub insecure_allow_plaintext: bool,
 }
 
-impl Config {
+impl Configuration {
     pub(crate) fn etcd_request_bytes_max(&self) -> u64 {
         self.node.etcd_request_bytes_max.unwrap_or(ETCD_REQUEST_BYTES_MAX)
     }
@@ -104,7 +103,7 @@ impl ApiConfig {
         warnings.into_iter().filter(|(is_set, _)| *is_set).map(|(_, warning)| warning.to_owned()).collect()
     }
 
-    pub(super) fn check(&self, config: &Config) -> Result<(), (&'static str, String)> {
+    pub(super) fn check(&self, config: &Configuration) -> Result<(), (&'static str, String)> {
         if *self != ApiConfig::default() && config.node.listen_api.is_none() {
             let problem = "these settings apply to the HTTPS port, which is disabled; set node.listen_api";
             return Err(("api", problem.to_owned()));

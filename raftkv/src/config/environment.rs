@@ -91,7 +91,6 @@ impl Environment {
 ///
 /// # Errors
 /// Fails if a variable is misspelled or has a value of the wrong type.
-#[doc(hidden)]
 pub fn check_environment() -> anyhow::Result<Vec<String>> {
     Environment::read(std::env::vars_os())?;
     Ok(std::env::vars_os().filter_map(|(name, text)| warning(name.to_str()?, &text.to_string_lossy())).collect())
@@ -127,14 +126,12 @@ fn setting_shortened_to(name: &str) -> Option<Setting> {
 }
 
 /// Returns the machine's host name.
-#[doc(hidden)]
 #[must_use]
 pub fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
 /// Returns whether a member with this name is meant to run on this host.
-#[doc(hidden)]
 #[must_use]
 pub fn is_named_after(member: &str, host_name: &str) -> bool {
     host_name.split('.').next().is_some_and(|label| label.eq_ignore_ascii_case(member))
@@ -228,7 +225,7 @@ fn refuse_typo(name: &str) -> anyhow::Result<()> {
     let Some((edits, similar)) = distances.min_by_key(|(edits, _)| *edits) else { return Ok(()) };
     if edits <= TYPO_EDITS_MAX || all_settings().any(|setting| upper.starts_with(&prefix_of(setting.section))) {
         bail!(
-            "the environment variable {name} is not a setting; did you mean {}? See \"Settings from the environment\" in \
+            "the environment variable {name} is not a setting; did you mean {}? See \"Configuration from the environment\" in \
              docs/operations/containers.md",
             similar.variable
         );
@@ -266,13 +263,13 @@ impl<'de> Deserializer<'de> for FieldNames<'_> {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
-    use crate::config::Settings;
+    use crate::config::Configuration;
 
     const SAMPLE: &str = include_str!("../../../deploy/raftkv.toml");
 
-    fn settings(file: &str, variables: &[(&str, &str)], host_name: &str) -> anyhow::Result<Settings> {
+    fn settings(file: &str, variables: &[(&str, &str)], host_name: &str) -> anyhow::Result<Configuration> {
         let environment = Environment::read(variables.iter().map(|(name, text)| (name.into(), text.into())))?;
-        Ok(Settings::parse(&environment.apply(file.parse()?, host_name)?, "file".as_ref())?)
+        Ok(Configuration::parse(&environment.apply(file.parse()?, host_name)?, "file".as_ref())?)
     }
 
     #[test]
@@ -300,7 +297,8 @@ mod tests {
             ("RAFTKV_NODE_DATA_DIR", "a \"b\"\n[c]"),
             ("RAFTKV_LOGGING_LEVEL", ""),
         ];
-        let Settings { config, api, .. } = settings(SAMPLE, &variables, "other").unwrap();
+        let config = settings(SAMPLE, &variables, "other").unwrap();
+        let api = &config.api;
         assert_eq!((config.cluster.id.as_str(), config.cluster.limits.leases_max), ("123", 7));
         assert_eq!((config.node.data_dir.to_str(), config.logging.level.as_str()), (Some("a \"b\"\n[c]"), "info"));
         assert_eq!(api.names, ["a.example", "10.0.0.9"]);
@@ -309,7 +307,7 @@ mod tests {
     #[test]
     fn a_node_needs_no_file_and_finds_itself_by_its_host_name() {
         let variables = [("RAFTKV_CLUSTER_ID", "kv"), ("RAFTKV_CLUSTER_MEMBERS", "kv-0=a,kv-1=b:8000,kv-2=c")];
-        let config = settings("", &variables, "kv-1.kv.default.svc").unwrap().config;
+        let config = settings("", &variables, "kv-1.kv.default.svc").unwrap();
         assert_eq!((config.node.id, config.own_member().peer.as_str()), (2, "b:8001"));
         assert!(settings("", &variables, "kv-3").unwrap_err().to_string().contains("host name `kv-3`"));
     }

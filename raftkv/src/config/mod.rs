@@ -7,27 +7,28 @@
 //! similar known key.
 
 mod access_log;
-mod api;
-mod environment;
+pub(crate) mod api;
+pub(crate) mod environment;
+mod file;
 mod limits;
 mod resources;
-mod settings;
 pub(crate) mod volume;
 
+#[allow(deprecated, reason = "the released paths")]
+pub use crate::compat::config::{Config, Settings};
 pub use access_log::AccessLogConfig;
-pub use api::{ApiConfig, api_name};
-pub use environment::{check_environment, host_name, is_named_after};
+pub use api::ApiConfig;
+pub(crate) use api::api_name;
 pub use limits::LimitsConfig;
-pub use replica::address::{check_address, check_new_address, is_new_node_name, is_node_name};
-pub use replica::error::ConfigError;
+pub use replica::internal::address::{check_address, check_new_address, is_new_node_name, is_node_name};
+pub use replica::internal::error::ConfigError;
 pub use resources::ResourcesConfig;
-pub(crate) use resources::{MemoryPlan, log_retained_mib_max};
-pub use settings::Settings;
+pub(crate) use resources::{GivenSizes, MemoryPlan, log_retained_mib_max};
 
 use raft::{Membership, NodeId};
-use replica::directory::{DirectoryMember, MemberDirectory};
-use replica::driver::SpaceLimits;
-use replica::requests::RequestLimits;
+use replica::internal::directory::{DirectoryMember, MemberDirectory};
+use replica::internal::driver::SpaceLimits;
+use replica::internal::requests::RequestLimits;
 use serde::{Deserialize, Serialize};
 use std::net::{Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -43,27 +44,40 @@ const COMPACT_AGE_MAX: Duration = Duration::from_secs(3660 * 24 * 3600);
 /// The name of the file inside a node's directory.
 pub const FILE_NAME: &str = "raftkv.toml";
 
-/// The configuration of one node, without the newer sections. [`Settings`] has all sections.
+/// A node's configuration, with one field for each section of its file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Config {
+#[non_exhaustive]
+pub struct Configuration {
     /// Settings that all nodes share.
     pub cluster: ClusterConfig,
     /// The node's identity and addresses.
     pub node: NodeConfig,
     /// The node's certificates and keys.
     pub tls: TlsConfig,
+    /// The HTTP and etcd APIs.
+    #[serde(default)]
+    pub api: ApiConfig,
     /// The node's storage settings.
     #[serde(default)]
     pub storage: StorageConfig,
     /// The node's log output.
     #[serde(default)]
     pub logging: LoggingConfig,
+    /// The memory and the disk space that the node may use.
+    #[serde(default)]
+    pub resources: ResourcesConfig,
+    /// The record of who has done what.
+    #[serde(default)]
+    pub access_log: AccessLogConfig,
+    #[serde(skip)]
+    pub(crate) given_sizes: GivenSizes,
 }
 
 /// Settings that must be the same on every node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ClusterConfig {
     /// The cluster's name, also in certificates: 1 to 63 characters of `a-z`, `0-9` and `-`.
     pub id: String,
@@ -156,6 +170,7 @@ mod readable_duration {
 /// A member's identity and advertised addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct MemberConfig {
     /// The member's ID, which also appears in its certificate. It is not zero, and is never reused.
     pub id: u64,
@@ -170,6 +185,7 @@ pub struct MemberConfig {
 /// The node's own identity and addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct NodeConfig {
     /// The node's member ID.
     pub id: u64,
@@ -213,6 +229,7 @@ pub struct NodeConfig {
 /// Paths of the certificates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct TlsConfig {
     /// The cluster's certificate authority. Default `ca.crt`.
     #[serde(default = "default_ca")]
@@ -237,6 +254,7 @@ pub struct TlsConfig {
 /// Sizes on disk and in memory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct StorageConfig {
     /// The size of one log segment, in MiB. 1 to 1,024; default 64.
     pub log_segment_mib: u64,
@@ -271,10 +289,11 @@ impl Default for StorageConfig {
 /// The node's log output, on stderr.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LoggingConfig {
     /// `text` or `json`. Default `text`.
     pub format: LogFormat,
-    /// `error`, `warn`, `info`, `debug`, `trace`, or a filter such as `info,raftkv::driver=debug`.
+    /// `error`, `warn`, `info`, `debug`, `trace`, or a filter such as `info,replica::internal::driver=debug`.
     /// Default `info`.
     pub level: String,
 }
@@ -288,6 +307,7 @@ impl Default for LoggingConfig {
 /// The format of a log line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum LogFormat {
     /// Human-readable text.
     Text,
@@ -335,16 +355,20 @@ fn default_api_key() -> PathBuf {
     PathBuf::from("api.key")
 }
 
-impl Config {
-    /// Reads and validates the file at `path`, and resolves its relative paths against the file's
-    /// directory.
-    pub fn load(path: &Path) -> Result<Config, ConfigError> {
-        Settings::load(path).map(|settings| settings.config)
-    }
-
-    /// Parses and validates `text`. `path` is used only in error messages.
-    pub fn parse(text: &str, path: &Path) -> Result<Config, ConfigError> {
-        Settings::parse(text, path).map(|settings| settings.config)
+impl Configuration {
+    /// Uses the defaults for all other sections.
+    pub(crate) fn with_defaults(cluster: ClusterConfig, node: NodeConfig) -> Configuration {
+        Configuration {
+            cluster,
+            node,
+            tls: TlsConfig::default(),
+            api: ApiConfig::default(),
+            storage: StorageConfig::default(),
+            logging: LoggingConfig::default(),
+            resources: ResourcesConfig::default(),
+            access_log: AccessLogConfig::default(),
+            given_sizes: GivenSizes::default(),
+        }
     }
 
     /// The membership for a new state: the initial members, or no members if the node joins a
@@ -553,10 +577,10 @@ impl Config {
     }
 }
 
-impl From<&Config> for MemberDirectory {
+impl From<&Configuration> for MemberDirectory {
     /// Lists the initial members. On a joining node, these are the members that it was told about,
     /// and they are replaced when the node hears from one of them.
-    fn from(config: &Config) -> MemberDirectory {
+    fn from(config: &Configuration) -> MemberDirectory {
         let member = |member: &MemberConfig| DirectoryMember {
             id: member.id,
             name: member.name.clone(),
@@ -606,8 +630,8 @@ mod tests {
         [tls]
     "#;
 
-    fn parse(text: &str) -> Result<Config, ConfigError> {
-        Config::parse(text, Path::new("raftkv.toml"))
+    fn parse(text: &str) -> Result<Configuration, ConfigError> {
+        Configuration::parse(text, Path::new("raftkv.toml"))
     }
 
     #[test]

@@ -31,7 +31,7 @@ pub struct ResourcesConfig {
 
 /// The sizes in `[storage]` that follow from the node's memory unless they are set.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
-pub(super) struct GivenSizes {
+pub(crate) struct GivenSizes {
     pub(super) block_cache_mib: Option<u64>,
     pub(super) write_buffer_mib: Option<u64>,
 }

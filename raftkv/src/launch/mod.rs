@@ -15,7 +15,6 @@ use std::process::Command;
 
 /// Returns the key that makes the leader promote a learner once it has caught up. Its value is the user
 /// in whose name that happens.
-#[doc(hidden)]
 #[must_use]
 pub fn promotion_key(cluster: &str, learner: u64) -> String {
     format!("{}/{cluster}/{learner}", crate::maintenance::invitations::PROMOTIONS)

@@ -3,9 +3,9 @@
 use super::peers::member_of;
 use crate::service::ServerHost;
 use crate::service::access_records::PendingRecord;
-use replica::access::Requester;
-use replica::requests::Refused;
-use replica::service::Service;
+use replica::internal::access::Requester;
+use replica::internal::requests::Refused;
+use replica::internal::service::Service;
 use storage::state::Access;
 use transport::{Identity, Subject};
 

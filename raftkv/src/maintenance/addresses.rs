@@ -1,12 +1,12 @@
-//! Commits the addresses that `raftkv readdress` has recorded ([`replica::moves`]).
+//! Commits the addresses that `raftkv readdress` has recorded ([`replica::internal::moves`]).
 
 use crate::clock::Freshness;
 use crate::node::blocking::blocking;
 use crate::service::caller::Caller;
 use raft::NodeId;
-use replica::access::Requester;
-use replica::members::Members;
-use replica::moves::MovesNote;
+use replica::internal::access::Requester;
+use replica::internal::members::Members;
+use replica::internal::moves::MovesNote;
 use std::sync::Arc;
 use std::time::Duration;
 use transport::proto::client as wire;

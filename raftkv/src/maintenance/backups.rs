@@ -10,10 +10,10 @@ use crate::node::failure::FailureReporter;
 use backup::{Contents, Source};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use protocol::formats::{date, unix_seconds};
-use replica::failure::FatalError;
-use replica::requests::{Refused, check_complete, error};
-use replica::shared_state::SharedState;
+use protocol::internal::formats::{date, unix_seconds};
+use replica::internal::failure::NodeFailure;
+use replica::internal::requests::{Refused, check_complete, error};
+use replica::internal::shared_state::SharedState;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -119,7 +119,7 @@ impl Downloads {
             if !matches!(&cause, StateError::Engine(engine) if engine.is_corruption()) {
                 return error(ErrorCode::Internal, message);
             }
-            self.failures.report(FatalError::State(cause));
+            self.failures.report(NodeFailure::State(cause));
             error(ErrorCode::Corrupt, message)
         })?;
         let source = Source::new(&checkpoint.folder, contents(&self.cluster, &self.node_name, summary, check));

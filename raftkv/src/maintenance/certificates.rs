@@ -8,16 +8,16 @@ use crate::node::certificates::{Certificates, InUse, NewKeys, NodeProfile, Part,
 use anyhow::{Context, ensure};
 use futures_util::future::join_all;
 use prost::Message;
-use protocol::formats::{expiry, unix_seconds};
+use protocol::internal::formats::{expiry, unix_seconds};
 use raft::NodeId;
-use replica::members::Standing;
-use replica::requests::{Refused, error};
+use replica::internal::members::Standing;
+use replica::internal::requests::{Refused, error};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::time::timeout;
 use transport::BACKDATED_BY;
-use transport::Renewal;
+use transport::internal::Renewal;
 use transport::proto::admin::{self as wire, request::Kind};
 use transport::proto::client::{ErrorCode, Member};
 

@@ -20,10 +20,10 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raft::NodeId;
-use replica::failure::{Diverged, FatalError};
-use replica::marker::Marker;
-use replica::requests::{Refused, error};
-use replica::shared_state::SharedState;
+use replica::internal::failure::{Diverged, NodeFailure};
+use replica::internal::marker::Marker;
+use replica::internal::requests::{Refused, error};
+use replica::internal::shared_state::SharedState;
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -190,7 +190,7 @@ async fn stop(checker: &Checker, revision: u64) {
     }
     // Give the other members time to receive this node's hashes, which their alerts need.
     sleep(10 * POLL_INTERVAL).await;
-    checker.failures.report(FatalError::Marker { path, source: std::io::Error::other(Diverged { finding }) });
+    checker.failures.report(NodeFailure::Diverged { path, cause: Diverged { finding } });
 }
 
 async fn own_hashes(checker: &Checker, revision: u64) -> Option<(Hashes, Duration)> {

@@ -1,14 +1,15 @@
 //! Handles the requests of `protocol/proto/control.proto` that arrive on the client port.
 
 use super::access::{check_root, pending_record};
-use crate::config::Settings;
+use crate::config::Configuration;
 use crate::service::{ServerHost, control, readable};
 use bytes::Bytes;
 use prost::Message;
-use replica::requests::{ReadLevel, Refused, error};
-use replica::service::Service;
+use protocol::internal::control::request::Kind;
+use protocol::internal::control::{self as wire};
+use replica::internal::requests::{ReadLevel, Refused, error};
+use replica::internal::service::Service;
 use transport::proto::client::ErrorCode;
-use transport::proto::control::{self as wire, request::Kind};
 use transport::{Identity, Subject};
 
 pub(super) async fn answer(
@@ -39,7 +40,8 @@ fn name_of(client: &Identity) -> Option<&str> {
 }
 
 /// Returns the settings that a migration compares with etcd, except for the node's capacity.
-pub(super) fn node_settings(Settings { config, api, .. }: &Settings) -> wire::NodeSettings {
+pub(super) fn node_settings(config: &Configuration) -> wire::NodeSettings {
+    let api = &config.api;
     let limits = config.requests();
     wire::NodeSettings {
         key_bytes_max: limits.key_bytes_max,

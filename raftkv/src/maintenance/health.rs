@@ -10,14 +10,16 @@ use crate::service::caller::Caller;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use prost::Message;
-use protocol::health::{Observation, assess};
+use protocol::internal::health::{Observation, assess};
+use protocol::internal::operations::request::Kind;
+use protocol::internal::operations::{self as wire, Empty, Report};
 use raft::NodeId;
-use replica::requests::Refused;
+use replica::internal::driver::Input;
+use replica::internal::requests::Refused;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use transport::proto::client::{Member, StatusReply, StatusRequest};
-use transport::proto::operations::{self as wire, Empty, Report, request::Kind};
 use transport::{Identity, PeerLinks, Request, Response};
 
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -94,7 +96,7 @@ impl Monitor {
         }
         let others = all.iter().filter(|one| one.is_voter() && !one.member.as_ref().is_some_and(|it| self.is_own(it)));
         let room = others.filter_map(|one| one.report.as_ref()?.disk_room_bytes).min();
-        host.inbox.run(move |driver, _| driver.set_others_disk_room(room));
+        host.inbox.push(Input::OthersDiskRoom(room));
         host.health.history.lock().record(verdict, all, now_ms);
     }
 

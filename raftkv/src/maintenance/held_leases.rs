@@ -6,15 +6,15 @@
 use crate::service::caller::Caller;
 use crate::service::control::execute;
 use futures_util::future::join_all;
-use replica::migration::{EtcdLiveness, Liveness, Probe, source};
+use protocol::internal::control::{CutOver, Empty, SourceMember, cut_over, request};
+use replica::internal::migration::{EtcdLiveness, Liveness, Probe, source};
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
-use storage::state::{CutOver as CutOverState, CutOverStage};
+use storage::internal::{CutOver as CutOverState, CutOverStage};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
-use transport::proto::control::{CutOver, Empty, SourceMember, cut_over, request};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long after the release the leases are held again if etcd is restarted, for example by a reboot.

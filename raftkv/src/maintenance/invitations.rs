@@ -1,4 +1,4 @@
-//! The leader's side of [invitations](pki::invitation): it issues certificates in exchange for a
+//! The leader's side of [invitations](pki::internal::invitation): it issues certificates in exchange for a
 //! token, and promotes the nodes that joined with a token.
 //!
 //! The leader first binds a token to the public keys that were presented with the token. Every
@@ -10,21 +10,21 @@ use crate::node::blocking::blocking;
 use crate::node::certificates::Certificates;
 use crate::service::caller::Caller;
 use bytes::Bytes;
-use pki::invitation::{InvitationRow, InvitedMember, NO_JOIN_DURING_ROTATION, key_of};
+use pki::internal::invitation::{InvitationRow, InvitedMember, NO_JOIN_DURING_ROTATION, key_of};
 use prost::Message;
-use protocol::formats::unix_seconds;
+use protocol::internal::formats::unix_seconds;
+use protocol::internal::operations;
 use protocol::kv::{Delete, Get, Put};
 use raft::NodeId;
-use replica::access::Requester;
-use replica::driver::WriteRefusal;
-use replica::requests::{Refused, error, write_refused};
-use replica::shared_state::SharedState;
+use replica::internal::access::Requester;
+use replica::internal::driver::WriteRefusal;
+use replica::internal::requests::{Refused, error, write_refused};
+use replica::internal::shared_state::SharedState;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use storage::state::{KeyValue, ScanOptions};
 use transport::proto::admin::{EnrolReply, EnrolRequest};
 use transport::proto::client::{self as wire, ErrorCode, member_edit::Kind};
-use transport::proto::operations;
 use transport::{AdminError, Holder, LEAF_VALIDITY, PkiError, PublicKey, Request, Response, Validity};
 
 /// The prefix of the keys `PREFIX/CLUSTER/ID`, which name the user who requested the promotion of

@@ -3,14 +3,11 @@
 
 use super::peers::Peers;
 use crate::node::host::LostLog;
-use crate::service::ServerHost;
-use raft::RepairId;
-use replica::data_loss::RepairMarker;
-use replica::failure::FatalError;
+use protocol::internal::operations::Request;
+use protocol::internal::operations::request::Kind;
 use std::time::Duration;
 use tokio::sync::mpsc::Receiver;
 use tokio::time::{sleep, timeout};
-use transport::proto::operations::{Request, request::Kind};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A member of an older version does not act on a notice, and so causes another one.
@@ -27,14 +24,4 @@ pub(super) async fn send_notices(peers: Peers, mut notices: Receiver<LostLog>) {
         }
         sleep(PAUSE).await;
     }
-}
-
-/// Passes a leader's notice to this node's driver.
-pub(super) fn accept_notice(host: &ServerHost, marker: RepairMarker, timestamp: u64) {
-    let failures = host.failures.clone();
-    host.inbox.run(move |driver, now| {
-        if let Err(source) = driver.on_lost_log(now, timestamp, &marker, RepairId(rand::random())) {
-            failures.report(FatalError::Marker { path: marker.path(), source });
-        }
-    });
 }

@@ -2,7 +2,7 @@
 //! (`protocol/proto/admin.proto`).
 //!
 //! Maintenance requests concern one node and its files. They therefore bypass the
-//! [service](replica::service), and most of them work without a majority. This file only creates
+//! [service](replica::internal::service), and most of them work without a majority. This file only creates
 //! the tasks and routes requests to them. Each task holds the handles that it needs.
 
 mod access;
@@ -22,7 +22,7 @@ mod records;
 pub(crate) use access::{check_root, pending_record};
 pub(crate) use backups::Downloads;
 
-use crate::config::Settings;
+use crate::config::Configuration;
 use crate::metrics::Metrics;
 use crate::node::blocking::blocking;
 use crate::node::disk::data_directory::Recovered;
@@ -37,13 +37,15 @@ use consistency::{Checker, Comparisons};
 use invitations::Invitations;
 use peers::Peers;
 use prost::Message;
-use protocol::health::Observation;
-use raft::{LogRange, NodeId};
-use replica::data_loss::RepairMarker;
-use replica::marker::Marker;
-use replica::moves::MovesNote;
-use replica::requests::{ReadLevel, Refused, error};
-use replica::service::Service;
+use protocol::internal::control::NodeSettings;
+use protocol::internal::health::Observation;
+use protocol::internal::maintenance::unsupported;
+use raft::{LogRange, NodeId, RepairId};
+use replica::internal::driver::Input;
+use replica::internal::marker::Marker;
+use replica::internal::moves::MovesNote;
+use replica::internal::requests::{ReadLevel, Refused, error};
+use replica::internal::service::Service;
 use std::sync::Arc;
 use storage::wal::LogReader;
 use storage::wal::LogStore;
@@ -53,7 +55,6 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use transport::proto::admin::{self as wire, request::Kind};
 use transport::proto::client::ErrorCode;
-use transport::proto::control::NodeSettings;
 use transport::{Identity, PeerLinks};
 
 /// Owns the maintenance tasks of a node, and routes maintenance requests to them.
@@ -81,7 +82,7 @@ impl Maintenance {
         caller: Caller,
         recovered: &Recovered,
         metrics: Arc<Metrics>,
-        settings: &Settings,
+        config: &Configuration,
     ) -> Maintenance {
         let caller = Arc::new(caller);
         let (service, host) = (caller.service(), caller.service().host());
@@ -91,7 +92,7 @@ impl Maintenance {
                 certificates: host.certificates.clone(),
                 peers: peers.clone(),
                 configured_address: own.client.clone(),
-                api_names: settings.api.names.iter().filter_map(|name| crate::config::api_name(name).ok()).collect(),
+                api_names: config.api.names.iter().filter_map(|name| crate::config::api_name(name).ok()).collect(),
             }),
             auditor: Arc::new(Auditor {
                 audit: recovered.audit.clone(),
@@ -129,8 +130,8 @@ impl Maintenance {
             monitor: Arc::new(health::Monitor::new(caller.clone(), peers.clone())),
             log: recovered.log.reader(),
             disk: recovered.disk.clone(),
-            warnings: settings.api.warnings(),
-            settings: control::node_settings(settings),
+            warnings: config.api.warnings(),
+            settings: control::node_settings(config),
             has_controlled: Arc::default(),
             peers,
             caller,
@@ -177,7 +178,7 @@ impl Maintenance {
         if !sender.node_id().is_some_and(|id| self.peers.members.view().peers.admits(id)) {
             self.peers.member(sender)?;
         }
-        lost_logs::accept_notice(self.service().host(), RepairMarker::new(self.disk.clone()), timestamp);
+        self.service().host().inbox.push(Input::LostLog { timestamp, repair: RepairId(rand::random()) });
         Ok(())
     }
 
@@ -277,8 +278,4 @@ impl Maintenance {
         };
         Ok(wire::LogEnd { term: term.0, index: last.0 })
     }
-}
-
-fn unsupported() -> Refused {
-    error(ErrorCode::Unsupported, "this node does not support the request, because the client is newer than the node")
 }

@@ -3,8 +3,8 @@
 use crate::service::caller::Caller;
 use prost::Message;
 use raft::NodeId;
-use replica::members::{Members, Standing};
-use replica::requests::{Refused, error};
+use replica::internal::members::{Members, Standing};
+use replica::internal::requests::{Refused, error};
 use std::sync::Arc;
 use std::time::Duration;
 use transport::proto::admin::{self as wire, request::Kind};

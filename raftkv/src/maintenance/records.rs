@@ -1,8 +1,9 @@
 //! Describes maintenance requests for the access log.
 
+use protocol::internal::control::request::Kind as Control;
+use protocol::internal::control::{cut_over, step};
 use serde_json::{Value, json};
 use transport::proto::admin::{audit_request, request::Kind};
-use transport::proto::control::{cut_over, request::Kind as Control, step};
 
 /// Returns the name of the action, and its details if it is logged whatever its outcome is.
 pub(super) fn of_admin(request: Option<&Kind>) -> (&'static str, Option<Value>) {

@@ -3,7 +3,7 @@
 //! Requests never wait for this file. Lines wait in a bounded queue, and lines that do not fit or
 //! cannot be written are dropped and counted.
 
-use crate::config::Settings;
+use crate::config::Configuration;
 use crate::node::blocking::blocking;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 use tokio::sync::Notify;
-use transport::LogLimit;
+use transport::internal::LogLimit;
 
 const QUEUE_BYTES_MAX: usize = 4 << 20;
 /// A file of this size is renamed to `NAME.1`, which replaces the previous such file.
@@ -37,8 +37,8 @@ pub(crate) struct AccessLog {
 
 impl AccessLog {
     /// Begins with a record of the settings, which can change only when a node starts.
-    pub(crate) fn new(settings: &Settings) -> AccessLog {
-        let Settings { config, access_log, .. } = settings;
+    pub(crate) fn new(config: &Configuration) -> AccessLog {
+        let access_log = &config.access_log;
         let log = AccessLog {
             path: access_log.path.clone().unwrap_or_else(|| config.node.data_dir.join("access.log")),
             node: config.own_member().name.clone(),
@@ -49,8 +49,8 @@ impl AccessLog {
             dropped: AtomicU64::new(0),
             error: Mutex::default(),
         };
-        let configuration = toml::from_str::<Value>(&settings.text()).ok();
-        log.record(None, "start", "ok", &json!({ "version": crate::VERSION, "settings": configuration }));
+        let configuration = toml::from_str::<Value>(&config.text()).ok();
+        log.record(None, "start", "ok", &json!({ "version": crate::internal::VERSION, "settings": configuration }));
         log
     }
 

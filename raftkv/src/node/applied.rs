@@ -7,7 +7,7 @@
 
 use parking_lot::{Mutex, MutexGuard};
 use raft::LogIndex;
-use replica::shared_state::SharedState;
+use replica::internal::shared_state::SharedState;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering, fence};
@@ -107,7 +107,7 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use raft::{Entry, EntryKind, Membership, Term};
-    use storage::command::{BatchEncoder, Command, Put};
+    use storage::internal::{BatchEncoder, Command, Put};
     use storage::state::{Bootstrap, RocksEngine, RocksOptions, StateMachine};
 
     #[tokio::test]
@@ -119,10 +119,10 @@ mod tests {
         let applied = Arc::new(AppliedEntries::new(Arc::new(SharedState::of(&machine))));
         let mut apply = |index| {
             let mut encoder = BatchEncoder::new();
-            encoder.append(&Command::Put(Put::new(b"k", b"v")));
+            encoder.push(&Command::Put(Put::new(b"k", b"v")));
             let entry =
                 Entry { term: Term(1), index: LogIndex(index), kind: EntryKind::Command, payload: encoder.take() };
-            machine.apply(&[entry], &mut Vec::new()).unwrap();
+            machine.apply_all(&[entry], &mut Vec::new()).unwrap();
             applied.shared.publish(&machine);
             applied.notify();
         };

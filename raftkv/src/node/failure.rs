@@ -1,25 +1,25 @@
 //! Reports failures of a node's threads.
 //!
-//! The server's owner learns of them from [`Server::failed`](crate::Server::failed) and exits the
+//! The server's owner learns of them from [`Node::failed`](crate::Node::failed) and exits the
 //! process.
 
-use replica::failure::FatalError;
+use replica::internal::failure::NodeFailure;
 use tokio::sync::mpsc;
 
 /// Reports failures that stop the node.
 #[derive(Clone)]
-pub(crate) struct FailureReporter(mpsc::UnboundedSender<FatalError>);
+pub(crate) struct FailureReporter(mpsc::UnboundedSender<NodeFailure>);
 
 impl FailureReporter {
     /// Creates a reporter and its receiver.
-    pub(crate) fn new() -> (FailureReporter, mpsc::UnboundedReceiver<FatalError>) {
+    pub(crate) fn new() -> (FailureReporter, mpsc::UnboundedReceiver<NodeFailure>) {
         let (sender, receiver) = mpsc::unbounded_channel();
         (FailureReporter(sender), receiver)
     }
 
     /// Reports a failure. The first failure that is reported stops the node.
-    pub(crate) fn report(&self, error: FatalError) {
-        if let FatalError::Removed { .. } = error {
+    pub(crate) fn report(&self, error: NodeFailure) {
+        if let NodeFailure::Removed { .. } = error {
             tracing::warn!("{error}");
         } else {
             tracing::error!("{error}");
@@ -55,7 +55,7 @@ pub(crate) struct PanicGuard {
 impl Drop for PanicGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.failures.report(FatalError::Panicked { thread: self.thread });
+            self.failures.report(NodeFailure::Panicked { thread: self.thread });
         }
     }
 }

@@ -16,15 +16,15 @@ use flume::Sender;
 use parking_lot::Mutex;
 use proof::{SignedVote, Vote};
 use raft::{
-    Changed, FetchSnapshot, InstallSnapshot, Instant, Load, LogIndex, LogPosition, Membership, Message, NodeId, Role,
-    Term,
+    Changed, FetchSnapshot, InstallSnapshot, Instant, Load, LogIndex, LogPosition, Membership, Message, NodeId,
+    RepairId, Role, Term,
 };
-use replica::data_loss::RepairMarker;
-use replica::driver::{ApplyJob, Host, Input, PersistJob, ReadWaiter};
-use replica::failure::FatalError;
-use replica::marker::InstallIntent;
-use replica::members::{Members, Standing};
-use replica::shared_state::SharedState;
+use replica::internal::data_loss::RepairMarker;
+use replica::internal::driver::{ApplyJob, Host, Input, PersistJob, ReadWaiter};
+use replica::internal::failure::NodeFailure;
+use replica::internal::marker::InstallIntent;
+use replica::internal::members::{Members, Standing};
+use replica::internal::shared_state::SharedState;
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 use transport::PeerTransport;
@@ -188,9 +188,14 @@ impl Host for ThreadHost {
                 tracing::info!("this node is repaired: it acknowledges entries again");
                 inbox.push(Input::Repaired);
             }
-            Err(source) => failures.report(FatalError::Marker { path: repair.path(), source }),
+            Err(source) => failures.report(NodeFailure::Marker { path: repair.path(), source }),
         });
         send_job(&self.reads, vec![note]);
+    }
+
+    fn set_repair_marker(&mut self, repair: Option<RepairId>) -> bool {
+        let changed = repair.map_or_else(|| self.repair.finish(), |id| self.repair.begin(id));
+        changed.map_err(|source| self.failures.report(NodeFailure::Marker { path: self.repair.path(), source })).is_ok()
     }
 
     fn changed(&mut self, changed: Changed) {

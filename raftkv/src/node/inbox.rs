@@ -5,10 +5,8 @@
 //! core limits the jobs in progress, the client port limits client requests, and permits limit the
 //! messages from peers.
 
-use crate::node::host::ThreadHost;
 use parking_lot::{Mutex, MutexGuard};
-use raft::Instant;
-use replica::driver::{Driver, Input};
+use replica::internal::driver::Input;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -17,34 +15,9 @@ use std::task::{Context, Poll, Waker};
 #[derive(Clone, Default)]
 pub(crate) struct Inbox(Arc<Mutex<Queue>>);
 
-/// Work for the driver.
-pub(crate) enum Work {
-    Input(Input),
-    /// A closure that is called with the driver and the current time. It is dropped if the node
-    /// stops.
-    Call(Call),
-}
-
-type Call = Box<dyn FnOnce(&mut Driver<ThreadHost>, Instant) + Send>;
-
-impl Work {
-    pub(crate) fn run(self, driver: &mut Driver<ThreadHost>, now: Instant) {
-        match self {
-            Work::Input(input) => driver.handle(now, input),
-            Work::Call(call) => call(driver, now),
-        }
-    }
-
-    fn refuse(self) {
-        if let Work::Input(input) = self {
-            input.refuse();
-        }
-    }
-}
-
 #[derive(Default)]
 struct Queue {
-    inputs: VecDeque<Work>,
+    inputs: VecDeque<Input>,
     /// Set while the driver waits.
     waker: Option<Waker>,
     is_closed: bool,
@@ -54,15 +27,6 @@ impl Inbox {
     /// Sends an input to the driver. If the node is stopping, the input is rejected and the waiting
     /// client is notified.
     pub(crate) fn push(&self, input: Input) {
-        self.enqueue(Work::Input(input));
-    }
-
-    /// Runs `call` on the driver's thread, in order with the inputs. It must not block.
-    pub(crate) fn run(&self, call: impl FnOnce(&mut Driver<ThreadHost>, Instant) + Send + 'static) {
-        self.enqueue(Work::Call(Box::new(call)));
-    }
-
-    fn enqueue(&self, input: Work) {
         let mut queue = self.lock();
         if queue.is_closed {
             drop(queue);
@@ -88,11 +52,11 @@ impl Inbox {
     pub(crate) fn abandon(&self) {
         self.close();
         let waiting = std::mem::take(&mut self.lock().inputs);
-        waiting.into_iter().for_each(Work::refuse);
+        waiting.into_iter().for_each(Input::refuse);
     }
 
     /// Moves up to `count` inputs to `taken`. Returns whether more may follow.
-    pub(crate) fn poll_take(&self, context: &Context<'_>, count: usize, taken: &mut VecDeque<Work>) -> Poll<bool> {
+    pub(crate) fn poll_take(&self, context: &Context<'_>, count: usize, taken: &mut VecDeque<Input>) -> Poll<bool> {
         let mut queue = self.lock();
         queue.waker = None;
         if queue.inputs.len() > count {
@@ -113,7 +77,7 @@ impl Inbox {
 }
 
 /// The waker stays in the queue until the driver runs. This wake-up may be deferred
-/// ([`transport::wakeups`]), and that must not delay the inputs from other threads.
+/// ([`transport::internal::wakeups`]), and that must not delay the inputs from other threads.
 fn wake(queue: MutexGuard<'_, Queue>) {
     let waker = queue.waker.clone();
     drop(queue);
@@ -128,7 +92,7 @@ mod tests {
     use std::pin::pin;
     use std::sync::atomic::{AtomicBool, Ordering};
     use std::task::Wake;
-    use transport::wakeups::{batched, deferrable};
+    use transport::internal::wakeups::{batched, deferrable};
 
     #[derive(Default)]
     struct IsWoken(AtomicBool);
@@ -145,9 +109,9 @@ mod tests {
         let mut driver = pin!(deferrable(poll_fn(|context| inbox.poll_take(context, 1, &mut VecDeque::new()))));
         assert!(driver.as_mut().poll(&mut Context::from_waker(&is_woken.clone().into())).is_pending());
         batched(|| {
-            inbox.run(|_, _| {});
+            inbox.push(Input::Repaired);
             assert!(!is_woken.0.load(Ordering::SeqCst));
-            std::thread::scope(|scope| scope.spawn(|| inbox.run(|_, _| {})).join().unwrap());
+            std::thread::scope(|scope| scope.spawn(|| inbox.push(Input::Repaired)).join().unwrap());
             assert!(is_woken.0.load(Ordering::SeqCst));
         });
     }

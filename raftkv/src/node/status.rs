@@ -1,14 +1,14 @@
 //! A node's status, for clients, the status page and the demo.
 
 use crate::config::volume::DataVolume;
-use crate::config::{MemberConfig, Settings};
+use crate::config::{Configuration, MemberConfig};
 use crate::node::inbox::Inbox;
 use crate::node::peers::removal::Removal;
 use flume::Sender;
 use raft::Role;
-use replica::driver::{DriverStatus, Input, ReadWaiter};
-use replica::members::Standing;
-use replica::shared_state::SharedState;
+use replica::internal::driver::{DriverStatus, Input, ReadWaiter};
+use replica::internal::members::Standing;
+use replica::internal::shared_state::SharedState;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use storage::state::RocksStatistics;
@@ -18,6 +18,7 @@ use transport::proto::client as wire;
 
 /// A node's status at one moment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct NodeStatus {
     /// The cluster.
     pub cluster: String,
@@ -120,18 +121,17 @@ pub(crate) struct StatusReporter {
 impl StatusReporter {
     /// A reporter for the node with this configuration.
     pub(crate) fn new(
-        settings: &Settings,
+        config: &Configuration,
         credentials: Credentials,
         removal: Arc<Removal>,
         inbox: Inbox,
         reads: Sender<Vec<ReadWaiter>>,
         shared: Arc<SharedState>,
     ) -> StatusReporter {
-        let config = &settings.config;
         StatusReporter {
             cluster: config.cluster.id.clone(),
             own: config.own_member().clone(),
-            volume: settings.volume(),
+            volume: config.volume(),
             credentials,
             removal,
             inbox,
@@ -203,7 +203,7 @@ impl StatusReporter {
             cluster: self.cluster.clone(),
             node: driver.id.0,
             name: self.own.name.clone(),
-            version: crate::version::VERSION.to_owned(),
+            version: crate::internal::VERSION.to_owned(),
             role: role_name(driver.role).to_owned(),
             standing: self.removal.standing().name().to_owned(),
             term: driver.term.0,

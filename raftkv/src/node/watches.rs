@@ -8,7 +8,7 @@
 //!                                                                         state
 //! ```
 //!
-//! The table of watchers and their filters are in [`replica::watch`].
+//! The table of watchers and their filters are in [`replica::internal::watch`].
 //!
 //! This module shares the table of watchers between threads, and gathers events for the table.
 //!
@@ -29,9 +29,9 @@
 use crate::node::failure::FailureReporter;
 use flume::{Receiver, Sender};
 use parking_lot::{Mutex, MutexGuard};
-use replica::failure::FatalError;
-use replica::shared_state::SharedState;
-use replica::watch::{Gathered, Step, WatchFilter, WatchTable, WatcherId, watch_event};
+use replica::internal::failure::NodeFailure;
+use replica::internal::shared_state::SharedState;
+use replica::internal::watch::{Gathered, Step, WatchFilter, WatchTable, WatcherId, watch_event};
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -170,11 +170,11 @@ impl WatchHub {
                     self.update(|table, wake| table.publish(through, events, wake));
                 }
                 Err(ReadError::Corrupt(row)) => {
-                    failures.report(FatalError::State(row.into()));
+                    failures.report(NodeFailure::State(row.into()));
                     return Err(Stopped);
                 }
                 Err(ReadError::Engine(engine)) if engine.is_corruption() => {
-                    failures.report(FatalError::State(engine.into()));
+                    failures.report(NodeFailure::State(engine.into()));
                     return Err(Stopped);
                 }
                 // Watchers that need these revisions get the same error when they read them, and
@@ -316,10 +316,10 @@ mod tests {
     use super::*;
     use bytes::Bytes;
     use raft::{Entry, EntryKind, LogIndex, Membership, Term};
-    use replica::watch::WatchedRange;
+    use replica::internal::watch::WatchedRange;
     use std::ops::RangeInclusive;
     use std::path::Path;
-    use storage::command::{BatchEncoder, Command, Put};
+    use storage::internal::{BatchEncoder, Command, Put};
     use storage::state::{Bootstrap, RocksEngine, RocksOptions, STATE_FORMAT, StateMachine};
 
     fn machine(directory: &Path) -> StateMachine {
@@ -336,10 +336,10 @@ mod tests {
 
     fn apply_one(machine: &mut StateMachine, index: u64, command: &Command<'_>) {
         let mut encoder = BatchEncoder::new();
-        encoder.append(command);
+        encoder.push(command);
         let payload = encoder.take();
         let entry = Entry { term: Term(1), index: LogIndex(index), kind: EntryKind::Command, payload };
-        machine.apply(&[entry], &mut Vec::new()).unwrap();
+        machine.apply_all(&[entry], &mut Vec::new()).unwrap();
     }
 
     fn hub_of(machine: &StateMachine) -> Arc<WatchHub> {

@@ -1,7 +1,7 @@
 //! Creates the handles that the threads and the APIs of a node share.
 
 use crate::clock::{Clock, Freshness};
-use crate::config::{MemoryPlan, Settings};
+use crate::config::{Configuration, MemoryPlan};
 use crate::metrics::Metrics;
 use crate::node::access_log::AccessLog;
 use crate::node::applied::AppliedEntries;
@@ -24,10 +24,10 @@ use crate::service::request_times::RequestTimes;
 use crate::service::scans::ScanSlots;
 use flume::{Receiver, unbounded};
 use raft::{Changed, NodeId};
-use replica::directory::MemberDirectory;
-use replica::driver::ReadWaiter;
-use replica::members::Members;
-use replica::service::Service;
+use replica::internal::directory::MemberDirectory;
+use replica::internal::driver::ReadWaiter;
+use replica::internal::members::Members;
+use replica::internal::service::Service;
 use std::sync::Arc;
 use tokio::sync::watch;
 use transport::Credentials;
@@ -46,14 +46,14 @@ pub(super) struct Handles {
 
 impl Handles {
     pub(super) fn new(
-        settings: &Settings,
+        config: &Configuration,
         memory: MemoryPlan,
         recovered: &Recovered,
         certificates: Arc<Certificates>,
         failures: FailureReporter,
         role: watch::Receiver<Option<Changed>>,
     ) -> Handles {
-        let (config, access_log) = (&settings.config, Arc::new(AccessLog::new(settings)));
+        let access_log = Arc::new(AccessLog::new(config));
         let (clock, first_timestamp) = (Clock::start(), rand::random());
         let metrics = Arc::new(Metrics::new(clock, first_timestamp));
         let (inbox, leader_wait) = (Inbox::default(), LeaderWait::new(role.clone()));
@@ -69,7 +69,7 @@ impl Handles {
         ));
         let removal = Arc::new(Removal::new(members.clone()));
         let reporter = Arc::new(StatusReporter::new(
-            settings,
+            config,
             certificates.credentials().clone(),
             removal.clone(),
             inbox.clone(),

@@ -29,7 +29,7 @@ mod stopping;
 mod take_over;
 mod threads;
 
-use crate::config::{Config, Settings};
+use crate::config::Configuration;
 use crate::maintenance::Maintenance;
 use crate::node::blocking::blocking;
 use crate::node::certificates::Certificates;
@@ -45,12 +45,12 @@ use crate::service::caller::Caller;
 use handles::Handles;
 use network::Listeners;
 use raft::Changed;
-use replica::data_loss::{DamageNote, Loss};
-use replica::driver::Input;
-use replica::error::StartError;
-use replica::failure::FatalError;
-use replica::incarnation::Bootstrap;
-use replica::shutdown::shut_down;
+use replica::internal::data_loss::{DamageNote, Loss};
+use replica::internal::driver::Input;
+use replica::internal::error::StartError;
+use replica::internal::failure::{NodeFailure, StartFailure};
+use replica::internal::incarnation::Bootstrap;
+use replica::internal::shutdown::shut_down;
 use std::sync::Arc;
 use stopping::Stopping;
 use storage::identity::DataDirectory;
@@ -61,13 +61,13 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use transport::{Credentials, PeerLinks};
 
-/// A running node. [`Server::stop`] shuts it down gracefully. If it is dropped instead, its threads
+/// A running node. [`Node::stop`] shuts it down gracefully. If it is dropped instead, its threads
 /// exit on their own.
-pub struct Server {
-    config: Config,
+pub struct Node {
+    config: Configuration,
     inbox: Inbox,
     role: watch::Receiver<Option<Changed>>,
-    failures: mpsc::UnboundedReceiver<FatalError>,
+    failures: mpsc::UnboundedReceiver<NodeFailure>,
     threads: Threads,
     tasks: JoinSet<()>,
     links: Arc<PeerLinks>,
@@ -81,67 +81,46 @@ pub struct Server {
     directory: Arc<DataDirectory>,
 }
 
-impl Server {
+impl Node {
     /// Recovers the node's storage, binds its ports and joins the cluster. When it returns, clients
     /// and peers can connect; there may be no leader yet.
     ///
-    /// # Errors
-    /// See [`StartError`]. Each error names its cause and the next step, and
-    /// [`StartError::exit_status`] gives the exit code.
-    pub async fn start(config: Config, observer: Box<dyn Observer>) -> Result<Server, StartError> {
-        Server::start_with(config, observer, Bootstrap::Marker).await
-    }
-
-    /// Like [`start`](Server::start), with a choice of how a new cluster is recognized.
+    /// `bootstrap` says how a member with an empty data directory learns that its cluster is new.
     ///
     /// # Errors
-    /// Fails for the same reasons as `start`.
-    pub async fn start_with(
-        config: Config,
+    /// Each error names its cause and the next step, and [`StartFailure::exit_status`] gives the exit
+    /// code.
+    pub async fn start(
+        mut config: Configuration,
         observer: Box<dyn Observer>,
         bootstrap: Bootstrap,
-    ) -> Result<Server, StartError> {
-        Server::start_with_settings(config.into(), observer, bootstrap).await
-    }
-
-    /// Like [`start_with`](Server::start_with), and also applies the sections of the configuration
-    /// file that [`Config`] does not have.
-    ///
-    /// # Errors
-    /// Fails for the same reasons as `start`.
-    pub async fn start_with_settings(
-        mut settings: Settings,
-        observer: Box<dyn Observer>,
-        bootstrap: Bootstrap,
-    ) -> Result<Server, StartError> {
-        prepare_volume(&settings).await;
-        let memory = settings.fit_to_machine();
-        let Settings { config, api, .. } = settings.clone();
-        for warning in api.warnings() {
+    ) -> Result<Node, StartFailure> {
+        prepare_volume(&config).await;
+        let memory = config.fit_to_machine();
+        for warning in config.api.warnings() {
             tracing::warn!("{warning}");
         }
-        let certificates = Arc::new(Certificates::load(&config, api.https())?);
+        let certificates = Arc::new(Certificates::load(&config, config.api.https())?);
         network::check_ports(&config)?;
         let (config, recovered) = recover(config, bootstrap).await?;
         let (directory, disk) = (recovered.directory.clone(), recovered.disk.clone());
         let opened_state = recovered.opened_state.clone();
 
         let ((reporter, failures), (role_sender, role)) = (FailureReporter::new(), watch::channel(None));
-        let handles = Handles::new(&settings, memory, &recovered, certificates, reporter.clone(), role.clone());
+        let handles = Handles::new(&config, memory, &recovered, certificates, reporter.clone(), role.clone());
         let (host, credentials) = (handles.host().clone(), handles.credentials().clone());
         let driver_thread = DriverThread::start(host.inbox.clone(), reporter).map_err(StartError::Thread)?;
 
         let links = network::connect_to_peers(&config, &recovered, &handles, &driver_thread)?;
         let caller = Caller::new(handles.service.clone(), credentials.clone(), role.clone());
-        let maintenance = Arc::new(Maintenance::new(caller, &recovered, handles.metrics.clone(), &settings));
-        let listeners =
-            network::listen(&settings, recovered.log.reader(), &handles, &links, maintenance.clone()).await?;
+        let maintenance = Arc::new(Maintenance::new(caller, &recovered, handles.metrics.clone(), &config));
+        let listeners = network::listen(&config, recovered.log.reader(), &handles, &links, maintenance.clone()).await?;
 
         let (lost_logs, notices) = mpsc::channel(raft::MEMBERS_MAX);
         let (driver_host, jobs) =
             threads::driver_host(&config, &recovered, &handles, &links, observer, role_sender, lost_logs);
         let (driver, threads) =
-            threads::start(&settings, recovered, &handles, driver_host, jobs).map_err(StartError::Thread)?;
+            threads::start(&config, recovered, &handles, driver_host, jobs).map_err(StartError::Thread)?;
         driver_thread.run(driver, handles.clock);
         tracing::info!(
             node = config.node.id,
@@ -150,7 +129,7 @@ impl Server {
             peers = %config.listen_peer(),
             "serving"
         );
-        Ok(Server {
+        Ok(Node {
             inbox: host.inbox.clone(),
             role,
             failures,
@@ -169,7 +148,7 @@ impl Server {
     }
 
     /// Waits until the node cannot continue, and returns the reason. The process should then exit.
-    pub async fn failed(&mut self) -> FatalError {
+    pub async fn failed(&mut self) -> NodeFailure {
         match self.failures.recv().await {
             Some(failure) => failure,
             // All threads have ended without a failure, because the node is stopping.
@@ -179,35 +158,35 @@ impl Server {
 
     /// Records disk damage for the next start, if `failure` indicates damage and other nodes can
     /// repair this node. Returns whether a restart will help.
-    pub fn remember(&self, failure: &FatalError) -> bool {
-        if failure.is_reinstalled() {
-            return true;
+    pub fn remember(&self, failure: &NodeFailure) -> bool {
+        if let NodeFailure::Displaced { .. } = failure {
+            return self.record_displacement();
         }
+        matches!(failure, NodeFailure::Reinstalled { .. })
+            || Loss::of_failure(failure).is_some_and(|loss| self.record_damage(loss))
+    }
+
+    fn record_displacement(&self) -> bool {
         // Without the log, the recent writes exist only in the memory of this process.
-        if failure.is_displaced()
-            && self.opened_state.check().is_ok()
+        if self.opened_state.check().is_ok()
             && let Err(error) = self.host.shared.reader().flush(true)
         {
             tracing::warn!(%error, "cannot flush RocksDB");
         }
-        let Some(loss) = Loss::behind_failure(failure).filter(|_| self.host.members.have_other_voters()) else {
-            return false;
-        };
-        let noted = if failure.is_displaced() {
-            self.opened_state.record_displacement(&self.config, self.host.shared.published().applied.index)
-        } else {
-            DamageNote::new(self.disk.clone()).write(loss)
-        };
-        match noted {
-            Ok(()) if failure.is_displaced() => {}
-            Ok(()) => tracing::error!(
+        let applied = self.host.shared.published().applied.index;
+        self.host.members.have_other_voters()
+            && is_recorded(self.opened_state.record_displacement(&self.config, applied))
+    }
+
+    pub(crate) fn record_damage(&self, loss: Loss) -> bool {
+        let is_repairable =
+            self.host.members.have_other_voters() && is_recorded(DamageNote::new(self.disk.clone()).write(loss));
+        if is_repairable {
+            tracing::error!(
                 "this node's files are damaged; start the node again: the next start sets aside the damaged files, and the other nodes then repair this node"
-            ),
-            Err(ref error) => {
-                tracing::error!(%error, "cannot record the damage; do not remove any files, and start the node again")
-            }
+            );
         }
-        noted.is_ok()
+        is_repairable
     }
 
     /// Returns a cluster client for the program that embeds this node. The client contacts this
@@ -237,7 +216,7 @@ impl Server {
     ///
     /// # Errors
     /// Fails if a thread has failed. All acknowledged writes are on disk even in that case.
-    pub async fn stop(mut self) -> Result<(), FatalError> {
+    pub async fn stop(mut self) -> Result<(), NodeFailure> {
         self.tasks.shutdown().await;
         let access_log = self.host.access_log.clone();
         let outcome = shut_down(Stopping(self)).await;
@@ -246,9 +225,16 @@ impl Server {
     }
 }
 
+fn is_recorded(result: std::io::Result<()>) -> bool {
+    if let Err(error) = &result {
+        tracing::error!(%error, "cannot record the damage; do not remove any files, and start the node again");
+    }
+    result.is_ok()
+}
+
 /// Makes the space of the ballast available, unless another process is using the data directory.
-async fn prepare_volume(settings: &Settings) {
-    let (volume, segment_bytes) = (settings.volume(), settings.config.storage.log_segment_mib << 20);
+async fn prepare_volume(config: &Configuration) {
+    let (volume, segment_bytes) = (config.volume(), config.storage.log_segment_mib << 20);
     blocking(move || {
         if DataDirectory::check_unused(volume.data_dir()).is_ok() {
             volume.prepare_start(segment_bytes);
@@ -257,7 +243,7 @@ async fn prepare_volume(settings: &Settings) {
     .await;
 }
 
-async fn recover(config: Config, bootstrap: Bootstrap) -> Result<(Config, Recovered), StartError> {
+async fn recover(config: Configuration, bootstrap: Bootstrap) -> Result<(Configuration, Recovered), StartFailure> {
     tokio::task::spawn_blocking(move || open_data_directory(&config, bootstrap).map(|recovered| (config, recovered)))
         .await
         .expect("recovery does not panic, and the runtime does not stop meanwhile")

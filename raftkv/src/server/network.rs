@@ -6,7 +6,7 @@ use crate::api::http::{ApiListener, ClientRules, Diagnostics, HttpApi};
 use crate::api::operations::Operations;
 use crate::api::quic::QuicApi;
 use crate::api::status_page::{self, StatusPage};
-use crate::config::{ApiConfig, Config, MemoryPlan, Settings, check_new_address};
+use crate::config::{ApiConfig, Configuration, MemoryPlan, check_new_address};
 use crate::maintenance::{Downloads, Maintenance};
 use crate::node::disk::data_directory::Recovered;
 use crate::node::disk::descriptors::Descriptors;
@@ -17,11 +17,11 @@ use crate::node::threads::driver::DriverThread;
 use crate::service::ServerHost;
 use futures_util::future::{FutureExt, pending};
 use proof::SignedVote;
-use replica::driver::Input;
-use replica::error::StartError;
-use replica::marker::Marker;
-use replica::members::MemberView;
-use replica::service::Service;
+use replica::internal::driver::Input;
+use replica::internal::error::StartError;
+use replica::internal::marker::Marker;
+use replica::internal::members::MemberView;
+use replica::internal::service::Service;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +48,7 @@ pub(super) struct Listeners {
 
 /// Opens the peer port and dials the other members. The links run on the driver's thread.
 pub(super) fn connect_to_peers(
-    config: &Config,
+    config: &Configuration,
     recovered: &Recovered,
     handles: &Handles,
     driver_thread: &DriverThread,
@@ -65,13 +65,13 @@ pub(super) fn connect_to_peers(
 
 /// Opens the client port, the status page and the HTTPS port.
 pub(super) async fn listen(
-    settings: &Settings,
+    config: &Configuration,
     log: LogReader,
     handles: &Handles,
     links: &Arc<PeerLinks>,
     maintenance: Arc<Maintenance>,
 ) -> Result<Listeners, StartError> {
-    let (config, api) = (&settings.config, settings.api.clone());
+    let api = config.api.clone();
     // Native clients keep the lower limit, because they split a large delete into steps.
     let api_service = Arc::new(handles.service.with_delete_keys_max(api.delete_keys_max()));
     let downloads = maintenance.downloads();
@@ -86,7 +86,7 @@ pub(super) async fn listen(
         service: handles.service.clone(),
         maintenance: maintenance.clone(),
         diagnostics: diagnostics.clone(),
-        configuration: settings.text(),
+        configuration: config.text(),
     });
     let quic = QuicApi {
         service: handles.service.clone(),
@@ -124,7 +124,7 @@ fn agent() -> String {
     format!("raftkv {}", env!("CARGO_PKG_VERSION"))
 }
 
-fn peer_limits(config: &Config, memory: &MemoryPlan) -> PeerLimits {
+fn peer_limits(config: &Configuration, memory: &MemoryPlan) -> PeerLimits {
     let defaults = PeerLimits::default();
     // An append must fit at least one entry, and an entry must fit at least one put, which may
     // contain a value twice.
@@ -142,7 +142,7 @@ fn bytes(count: u64) -> usize {
 
 /// Detects a port that is in use before any data is read or written. The ports are bound later,
 /// when the node is ready to serve them.
-pub(super) fn check_ports(config: &Config) -> Result<(), StartError> {
+pub(super) fn check_ports(config: &Configuration) -> Result<(), StartError> {
     let free = |bound: io::Result<()>, address, what| match bound {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
             // If the same node is already running, report that as the cause.
@@ -167,7 +167,7 @@ pub(super) fn check_ports(config: &Config) -> Result<(), StartError> {
 }
 
 fn start_links(
-    config: &Config,
+    config: &Configuration,
     recovered: &Recovered,
     handles: &Handles,
     snapshots: LocalSnapshots,
@@ -183,7 +183,7 @@ fn start_links(
     let votes: VoteHandler = Arc::new(move |from, bytes| {
         let Some(signed) = SignedVote::decode(&bytes).filter(|signed| signed.vote().voter == from.0) else { return };
         audit.votes.keep(signed.clone());
-        to_driver.run(move |driver, _| driver.hear_vote(from, &signed));
+        to_driver.push(Input::SignedVote { from, vote: Box::new(signed) });
     });
     let handler: InboundHandler = Arc::new(move |inbound| match inbound {
         Inbound::Message { from, message, permit } => {
@@ -218,7 +218,11 @@ fn cause_of(error: &transport::StartError) -> String {
     }
 }
 
-fn start_listener(config: &Config, credentials: &Credentials, api: QuicApi) -> Result<ClientListener, StartError> {
+fn start_listener(
+    config: &Configuration,
+    credentials: &Credentials,
+    api: QuicApi,
+) -> Result<ClientListener, StartError> {
     let limits = ClientLimits {
         key_bytes_max: bytes(config.cluster.key_bytes_max),
         value_bytes_max: bytes(config.cluster.value_bytes_max),
@@ -237,7 +241,7 @@ fn start_listener(config: &Config, credentials: &Credentials, api: QuicApi) -> R
     })
 }
 
-async fn start_http(config: &Config, page: StatusPage) -> Result<Option<oneshot::Sender<()>>, StartError> {
+async fn start_http(config: &Configuration, page: StatusPage) -> Result<Option<oneshot::Sender<()>>, StartError> {
     let Some(address) = config.node.listen_http else { return Ok(None) };
     let listener = tokio::net::TcpListener::bind(address).await.map_err(|error| StartError::Listen {
         address,
@@ -254,7 +258,7 @@ async fn start_http(config: &Config, page: StatusPage) -> Result<Option<oneshot:
 
 /// Binds the port of the HTTPS API, if there is one.
 async fn start_api(
-    config: &Config,
+    config: &Configuration,
     api: ApiConfig,
     handles: &Handles,
     service: Arc<Service<ServerHost>>,
@@ -294,7 +298,7 @@ async fn start_api(
     )))
 }
 
-pub(super) fn snapshot_client(config: &Config, credentials: &Credentials) -> SnapshotClient {
+pub(super) fn snapshot_client(config: &Configuration, credentials: &Credentials) -> SnapshotClient {
     SnapshotClient::new(FetchConfig {
         credentials: credentials.clone(),
         settings_digest: config.cluster_digest(),

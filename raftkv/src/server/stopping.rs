@@ -1,22 +1,22 @@
-//! The steps of a graceful shutdown. [`replica::shutdown`] decides their order.
+//! The steps of a graceful shutdown. [`replica::internal::shutdown`] decides their order.
 
-use super::Server;
+use super::Node;
 use crate::api::http::ApiListener;
 use crate::node::blocking::blocking;
 use crate::service::draining::DRAIN_TIME_MAX;
 use futures_util::future::OptionFuture;
 use raft::Role;
-use replica::driver::{Input, TransferRefusal};
-use replica::failure::FatalError;
-use replica::shutdown::ShuttingDown;
-use replica::shutdown_note::ShutdownNote;
+use replica::internal::driver::{Input, TransferRefusal};
+use replica::internal::failure::NodeFailure;
+use replica::internal::shutdown::ShuttingDown;
+use replica::internal::shutdown_note::ShutdownNote;
 use tokio::sync::oneshot;
 
 /// A server that is shutting down.
-pub(super) struct Stopping(pub(super) Server);
+pub(super) struct Stopping(pub(super) Node);
 
 impl ShuttingDown for Stopping {
-    type Outcome = Result<(), FatalError>;
+    type Outcome = Result<(), NodeFailure>;
 
     fn leads(&self) -> bool {
         self.0.role.borrow().is_some_and(|changed| changed.role == Role::Leader)
@@ -59,7 +59,7 @@ impl ShuttingDown for Stopping {
         self.0.listeners.quic.drain(DRAIN_TIME_MAX).await;
     }
 
-    async fn stop(self, is_complete: bool) -> Result<(), FatalError> {
+    async fn stop(self, is_complete: bool) -> Result<(), NodeFailure> {
         let Stopping(mut server) = self;
         if let Some(http) = server.listeners.status_page.take() {
             // The status page may have failed already.

@@ -6,7 +6,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
-use storage::state::{CutOver, CutOverStage, MigrationPhase};
+use storage::internal::{CutOver, CutOverStage, MigrationPhase};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::time::{Instant, sleep};
 

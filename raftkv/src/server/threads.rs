@@ -2,7 +2,7 @@
 
 use super::handles::Handles;
 use super::network::snapshot_client;
-use crate::config::{Config, Settings};
+use crate::config::Configuration;
 use crate::metrics::Proposals;
 use crate::node::disk::data_directory::Recovered;
 use crate::node::host::{LostLog, ThreadHost};
@@ -17,9 +17,9 @@ use crate::node::watches::{WatchNotifier, run_gatherer};
 use flume::{Receiver, Sender, unbounded};
 use parking_lot::Mutex;
 use raft::{Changed, Load, Node};
-use replica::apply_worker::ApplyWorker;
-use replica::directory::MemberDirectory;
-use replica::driver::{Driver, DriverConfig, RestoredDisk};
+use replica::internal::apply_worker::ApplyWorker;
+use replica::internal::directory::MemberDirectory;
+use replica::internal::driver::{Driver, DriverConfig, RestoredDisk};
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ pub(super) struct Jobs {
 
 /// Creates the host through which the driver reaches the rest of the node.
 pub(super) fn driver_host(
-    config: &Config,
+    config: &Configuration,
     recovered: &Recovered,
     handles: &Handles,
     links: &Arc<PeerLinks>,
@@ -91,7 +91,7 @@ pub(super) fn driver_host(
 
 /// Creates the driver, and hands the log and the state to their threads.
 pub(super) fn start(
-    settings @ Settings { config, resources, .. }: &Settings,
+    config: &Configuration,
     recovered: Recovered,
     handles: &Handles,
     host: ThreadHost,
@@ -132,9 +132,9 @@ pub(super) fn start(
     let sample = move || space::run(&state, quota_bytes, key_index_bytes, &stopped, &inbox, &reporter, &metrics);
     threads.push(failures.spawn("space", sample)?);
     let disk = DiskThread {
-        volume: settings.volume(),
+        volume: config.volume(),
         segment_bytes: config.storage.log_segment_mib << 20,
-        reserve_bytes: resources.disk_reserve_mib.map(|mib| mib << 20),
+        reserve_bytes: config.resources.disk_reserve_mib.map(|mib| mib << 20),
         shared: shared.clone(),
         driver: server.inbox.clone(),
         metrics: handles.metrics.clone(),
@@ -149,7 +149,7 @@ pub(super) fn start(
     Ok((driver, Threads { handles: threads, space }))
 }
 
-fn driver_config(config: &Config, first_timestamp: u64) -> DriverConfig {
+fn driver_config(config: &Configuration, first_timestamp: u64) -> DriverConfig {
     DriverConfig {
         log_retained_bytes: config.storage.log_retained_mib << 20,
         election_timeout: config.raft().election_timeout,

@@ -5,9 +5,9 @@
 
 use crate::node::access_log::AccessLog;
 use crate::service::request_times::name_of;
-use protocol::formats::key_field;
-use replica::access::Requester;
-use replica::service::{Answer, Interest};
+use protocol::internal::formats::key_field;
+use replica::internal::access::Requester;
+use replica::internal::service::{Answer, Interest};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use storage::state::OWN_KEYS;
@@ -166,7 +166,7 @@ fn key(key: &[u8]) -> Value {
 }
 
 fn range(range: &wire::KeyRange) -> Value {
-    let bounds = storage::command::KeyRange { start: &range.start, end: range.end.as_deref() };
+    let bounds = storage::internal::KeyRange { start: &range.start, end: range.end.as_deref() };
     bounds.single_key().map_or_else(|| json!({ "from": key(bounds.start), "to": bounds.end.map(key) }), key)
 }
 

@@ -4,15 +4,17 @@
 use crate::service::caller::{CALL_TIMEOUT, Caller, RETRY_INTERVAL};
 use crate::service::{ServerHost, readable};
 use prost::Message;
-use replica::driver::{Input, WriteOutcome, WriteRefusal, WriteRequest};
-use replica::requests::{ReadLevel, Refused, control_reply, error, write_refused};
-use replica::service::{Service, ServiceHost};
-use storage::state::{CommandOutcome, StateReader};
+use protocol::internal::control::request::Kind;
+use protocol::internal::control::{self as wire};
+use replica::internal::driver::{Input, WriteOutcome, WriteRefusal, WriteRequest};
+use replica::internal::requests::{ReadLevel, Refused, control_reply, error, write_refused};
+use replica::internal::service::{Service, ServiceHost};
+use storage::internal::Outcome;
+use storage::state::StateReader;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 use transport::AdminError;
 use transport::proto::client::ErrorCode;
-use transport::proto::control::{self as wire, request::Kind};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Executes a request on this node, which must be the leader unless the request only reads.
@@ -29,7 +31,7 @@ pub(crate) async fn execute(service: &Service<ServerHost>, request: &Kind) -> Re
     host.submit(Input::Write(WriteRequest { command, waiter: Box::new(|result| drop(sender.send(result))) }));
     match result.await.unwrap_or(Err(WriteRefusal::Stopping)) {
         Ok(WriteOutcome { index, outcome, .. }) => {
-            let succeeded = matches!(outcome, CommandOutcome::Transaction { outcome, .. } if outcome.succeeded);
+            let succeeded = matches!(outcome, Outcome::AlarmSet | Outcome::CertificatesRevoked | Outcome::Migrated);
             Ok(control_reply(&host.shared.reader(), succeeded, index.0))
         }
         // The commands are idempotent, so the client can retry in these cases.

@@ -13,10 +13,10 @@
 
 use crate::node::failure::FailureReporter;
 use crate::service::report_damage;
-use replica::access::Permissions;
-use replica::requests::{Query, QueryError, RequestLimits, error, read_failed};
-use replica::service::{Answer, Interest};
-use replica::shared_state::SharedState;
+use replica::internal::access::Permissions;
+use replica::internal::requests::{Query, QueryError, RequestLimits, error, read_failed};
+use replica::internal::service::{Answer, Interest};
+use replica::internal::shared_state::SharedState;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! The server's side of the [service](replica::service): channels, threads, and everything that
+//! The server's side of the [service](replica::internal::service): channels, threads, and everything that
 //! only the process knows.
 
 pub(crate) mod access_records;
@@ -31,13 +31,13 @@ use crate::service::long_reads::LongReads;
 use crate::service::passwords::Passwords;
 use crate::service::request_times::RequestTimes;
 use flume::Sender;
-use replica::access::Permissions;
-use replica::driver::{Input, ReadWaiter};
-use replica::failure::FatalError;
-use replica::members::Members;
-use replica::requests::{Query, ReadLevel, Refused, error};
-use replica::service::{Answer, Service, ServiceHost};
-use replica::shared_state::SharedState;
+use replica::internal::access::Permissions;
+use replica::internal::driver::{Input, ReadWaiter};
+use replica::internal::failure::NodeFailure;
+use replica::internal::members::Members;
+use replica::internal::requests::{Query, ReadLevel, Refused, error};
+use replica::internal::service::{Answer, Service, ServiceHost};
+use replica::internal::shared_state::SharedState;
 use std::sync::Arc;
 use std::time::Duration;
 use storage::state::{ReadError, RocksEngine};
@@ -235,8 +235,8 @@ impl ServiceHost for ServerHost {
 /// Stops the node if a read has found corruption.
 pub(crate) fn report_damage(cause: ReadError, failures: &FailureReporter) {
     match cause {
-        ReadError::Corrupt(row) => failures.report(FatalError::State(row.into())),
-        ReadError::Engine(engine) if engine.is_corruption() => failures.report(FatalError::State(engine.into())),
+        ReadError::Corrupt(row) => failures.report(NodeFailure::State(row.into())),
+        ReadError::Engine(engine) if engine.is_corruption() => failures.report(NodeFailure::State(engine.into())),
         ReadError::Compacted { .. }
         | ReadError::Future { .. }
         | ReadError::TooLarge(_)

@@ -6,7 +6,7 @@
 //! waiting or being hashed.
 
 use argon2::{Argon2, Params, PasswordHasher, PasswordVerifier};
-use replica::requests::{Refused, error};
+use replica::internal::requests::{Refused, error};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 use transport::proto::client::ErrorCode;

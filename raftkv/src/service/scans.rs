@@ -9,9 +9,9 @@
 
 use crate::service::{ServerHost, readable};
 use prost::Message;
-use replica::access::{Permissions, Requester};
-use replica::requests::{QueryError, ReadLevel, ScanReplies, check_asked, error, is_sorted};
-use replica::service::{Service, read_failed};
+use replica::internal::access::{Permissions, Requester};
+use replica::internal::requests::{QueryError, ReadLevel, ScanReplies, check_asked, error, is_sorted};
+use replica::internal::service::{Service, read_failed};
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;

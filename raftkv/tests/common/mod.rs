@@ -13,9 +13,9 @@ pub mod shell;
 
 pub use programs::{RAFTKV, cli_binary, tool, with_mount};
 
-use raftkv::config::{Config, FILE_NAME};
+use raftkv::config::{Configuration, FILE_NAME};
 use raftkv::http::fetch_status;
-use raftkv::launch;
+use raftkv::internal::launch;
 use raftkv::status::NodeStatus;
 use std::fs;
 use std::os::unix::process::ExitStatusExt;
@@ -49,14 +49,14 @@ pub async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, mut condit
 pub struct TestNode {
     pub name: String,
     pub folder: PathBuf,
-    pub config: Config,
+    pub config: Configuration,
     pub child: Option<Child>,
 }
 
 impl TestNode {
     /// Takes over the directory of a node that is not running.
     pub fn at(name: &str, folder: PathBuf) -> TestNode {
-        let config = Config::load(&folder.join(FILE_NAME)).unwrap();
+        let config = Configuration::load(&folder.join(FILE_NAME)).unwrap();
         let mut node = TestNode { name: name.to_owned(), folder, config, child: None };
         // A new node fills two segments with zeros. With the default size, that would be most of
         // the suite's disk traffic. Release builds keep the default, because they are measured.
@@ -77,7 +77,7 @@ impl TestNode {
         let mut document: toml_edit::DocumentMut = fs::read_to_string(&path).unwrap().parse().unwrap();
         document[table][key] = toml_edit::value(value);
         fs::write(&path, document.to_string()).unwrap();
-        self.config = Config::load(&path).unwrap();
+        self.config = Configuration::load(&path).unwrap();
     }
 
     pub fn start(&mut self) {

@@ -9,7 +9,7 @@ use etcd_api::etcdserverpb::cluster_client::ClusterClient;
 use etcd_api::etcdserverpb::kv_client::KvClient;
 use etcd_api::etcdserverpb::{AuthStatusRequest, AuthenticateRequest, MemberListRequest};
 use futures_util::stream::FuturesUnordered;
-use raftkv::config::{Config, FILE_NAME};
+use raftkv::config::{Configuration, FILE_NAME};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use serde_json::{Value, json};
 use std::fs;
@@ -251,7 +251,7 @@ async fn without_tls_a_client_on_loopback_may_do_everything_until_there_are_user
 
     let path = cluster.nodes[0].folder.join(FILE_NAME);
     let open = fs::read_to_string(&path).unwrap().replace("listen_api = \"127.0.0.1", "listen_api = \"0.0.0.0");
-    let refused = Config::parse(&open, &path).unwrap_err().to_string();
+    let refused = Configuration::parse(&open, &path).unwrap_err().to_string();
     assert!(refused.contains("node.api_plaintext") && refused.contains("loopback"), "{refused}");
 }
 

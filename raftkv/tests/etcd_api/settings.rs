@@ -8,7 +8,7 @@ use crate::common::{Cluster, DEADLINE, stderr};
 use etcd_api::etcdserverpb::kv_client::KvClient;
 use etcd_api::etcdserverpb::lease_client::LeaseClient;
 use etcd_api::etcdserverpb::{Compare, LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, TxnRequest};
-use raftkv::config::{FILE_NAME, Settings};
+use raftkv::config::{Configuration, FILE_NAME};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType, IsCa, KeyPair, PublicKeyData,
     SigningKey,
@@ -226,7 +226,7 @@ fn a_setting_that_could_not_take_effect_is_an_error() {
         (&text, "allow_tls_12 = true", "allow_tls12"),
         (&without_port, "allow_tls12 = true", "set node.listen_api"),
     ] {
-        let error = Settings::parse(&format!("{text}\n[api]\n{line}\n"), &path).unwrap_err().to_string();
+        let error = Configuration::parse(&format!("{text}\n[api]\n{line}\n"), &path).unwrap_err().to_string();
         assert!(error.contains(advice), "{error}");
     }
 }

@@ -4,7 +4,7 @@
 use super::{read, root};
 use crate::common::help::{Page, global_options, pages};
 use crate::common::{RAFTKV, cli_binary};
-use raftkv::config::Config;
+use raftkv::config::Configuration;
 use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::path::Path;
@@ -142,7 +142,7 @@ fn the_configuration_reference_has_every_key_that_the_server_accepts() {
     }
     // The error for an unknown key lists the known keys of its table.
     let accepted_keys = |text: &str| {
-        let error = Config::parse(text, Path::new(SAMPLE)).unwrap_err().to_string();
+        let error = Configuration::parse(text, Path::new(SAMPLE)).unwrap_err().to_string();
         let (_, known) = error.split_once(", expected ").unwrap_or_else(|| panic!("no keys are listed in: {error}"));
         known.split('`').skip(1).step_by(2).map(str::to_owned).collect::<Vec<_>>()
     };

@@ -3,8 +3,9 @@
 use crate::common::load::Load;
 use crate::common::shell::node_options;
 use crate::common::{Cluster, RAFTKV, TestNode, eventually};
-use client::admin::messages::{Empty, Order, OrderReply, PublicKeys, SignedOrder, order, request::Kind};
-use client::formats::unix_seconds;
+use client::internal::admin::messages::request::Kind;
+use client::internal::admin::messages::{Empty, Order, OrderReply, PublicKeys, SignedOrder, order};
+use client::internal::formats::unix_seconds;
 use prost::Message;
 use std::fs;
 use std::path::Path;
@@ -30,7 +31,7 @@ fn end_at(cluster: &Cluster, file: &str, until: SystemTime) {
     let path = cluster.out().join(file);
     let (old, validity) = (certificate(&path), Validity { from: until - 730 * DAY, until });
     let new = authority(cluster, "ca/ca").certify(&old.holder().unwrap(), old.key(), validity).unwrap();
-    client::atomic_file::replace(&path, &new).unwrap();
+    client::internal::atomic_file::replace(&path, &new).unwrap();
 }
 
 /// Returns the prefix that runs a command with a shifted clock.

@@ -4,7 +4,7 @@
 use crate::common::load::Load;
 use crate::common::shell::node_options;
 use crate::common::{Cluster, RAFTKV, TestNode, eventually, tool};
-use raftkv::config::{Config, FILE_NAME};
+use raftkv::config::{Configuration, FILE_NAME};
 use std::path::Path;
 use std::process::Command;
 use storage::state::STATE_FORMAT;
@@ -37,8 +37,12 @@ async fn it_is_upgraded_under_load_and_goes_back_before_the_new_format() {
     cluster.sh(&format!("sed -i '/^.node.$/a format_max = {OLD_FORMAT}' out/n1/raftkv.toml"));
     for name in ["n1", "n2", "n3"] {
         let folder = cluster.out().join(name);
-        let mut node =
-            TestNode { name: name.into(), config: Config::load(&folder.join(FILE_NAME)).unwrap(), folder, child: None };
+        let mut node = TestNode {
+            name: name.into(),
+            config: Configuration::load(&folder.join(FILE_NAME)).unwrap(),
+            folder,
+            child: None,
+        };
         node.start_with(Command::new(&old));
         cluster.nodes.push(node);
     }

@@ -20,7 +20,7 @@ impl Cluster {
 
     /// Checks that the first node accepts the certificate of the node in `dir` on neither port.
     async fn assert_refuses(&self, dir: &str) {
-        let credentials = raftkv::node_credentials(&TestNode::at("old", self.path(dir)).config).unwrap();
+        let credentials = raftkv::internal::credentials_of(&TestNode::at("old", self.path(dir)).config).unwrap();
         let member = self.nodes[0].config.own_member();
         let refusal = ClientConnection::connect_as_member(&member.peer, &credentials, DEADLINE).await.err().unwrap();
         assert!(refusal.to_string().contains("not a member"), "{refusal}");

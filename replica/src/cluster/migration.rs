@@ -2,11 +2,12 @@
 //! decision that etcd has stopped.
 
 use prost::Message;
-use protocol::migration::notes;
+use protocol::internal::control::{Source, SourceMember};
+use protocol::internal::migration::notes;
 use protocol::proto::client::Member;
-use protocol::proto::control::{Source, SourceMember};
 use std::time::Duration;
-use storage::state::{Engine, Restrictions, StateReader};
+use storage::internal::Restrictions;
+use storage::state::{Engine, StateReader};
 
 /// How long a member of etcd must refuse connections. A service manager restarts a crashed process
 /// sooner.

@@ -5,7 +5,7 @@
 //! the file `ADDRESSES`, and uses them in place of the replicated addresses until the replicated
 //! addresses match the file.
 
-use crate::marker::Marker;
+use crate::disk::marker::Marker;
 use protocol::proto::client as wire;
 use std::io;
 use std::sync::Arc;

@@ -5,10 +5,11 @@
 //! their responses after each batch.
 
 use crate::consensus::driver::{ApplyEntries, ApplyJob, EntryWaiters, WriteOutcome, WriteRefusal};
-use crate::errors::failure::FatalError;
+use crate::errors::failure::NodeFailure;
 use raft::{Entry, LogIndex, LogRange};
 use std::collections::VecDeque;
-use storage::state::{Applied, Engine, StateMachine};
+use storage::internal::AppliedEntry;
+use storage::state::{Engine, StateMachine};
 use storage::wal::LogReader;
 
 /// The most bytes of entries read from disk at a time.
@@ -20,7 +21,7 @@ const READ_BYTES_MAX: usize = 8 << 20;
 pub struct ApplyWorker {
     /// The log, for entries that are no longer in the core's cache.
     log: LogReader,
-    outcomes: Vec<Applied>,
+    outcomes: Vec<AppliedEntry>,
 }
 
 impl ApplyWorker {
@@ -33,7 +34,8 @@ impl ApplyWorker {
     /// Applies the job and calls its waiters. Returns the last applied index.
     ///
     /// `publish` is called with the entries of each batch before any of their waiters, so a client
-    /// that has received its response also finds its write in the state.
+    /// that has received its response also finds its write in the state. `answered` is called after
+    /// the waiters of each batch.
     ///
     /// # Errors
     /// All errors are fatal: the state of the batch is unknown until the next start.
@@ -41,23 +43,9 @@ impl ApplyWorker {
         &mut self,
         machine: &mut StateMachine<E>,
         job: ApplyJob,
-        publish: impl FnMut(&StateMachine<E>, &[Entry]),
-    ) -> Result<LogIndex, FatalError> {
-        self.apply_and_then(machine, job, publish, || {})
-    }
-
-    /// Like [`apply`](ApplyWorker::apply), and calls `answered` after the waiters of each batch.
-    ///
-    /// # Errors
-    /// Like [`apply`](ApplyWorker::apply).
-    #[doc(hidden)]
-    pub fn apply_and_then<E: Engine>(
-        &mut self,
-        machine: &mut StateMachine<E>,
-        job: ApplyJob,
         mut publish: impl FnMut(&StateMachine<E>, &[Entry]),
         answered: fn(),
-    ) -> Result<LogIndex, FatalError> {
+    ) -> Result<LogIndex, NodeFailure> {
         let mut waiters: VecDeque<EntryWaiters> = job.waiters.into();
         let index = match job.entries {
             ApplyEntries::Cached(entries) => {
@@ -66,7 +54,7 @@ impl ApplyWorker {
             ApplyEntries::OnDisk(LogRange { mut first, last }) => {
                 while first <= last {
                     let range = LogRange { first, last };
-                    let entries = self.log.entries(range, READ_BYTES_MAX).map_err(FatalError::Log)?;
+                    let entries = self.log.entries(range, READ_BYTES_MAX).map_err(NodeFailure::Log)?;
                     first = self.apply_entries(machine, &entries, &mut waiters, &mut publish, answered)?.next();
                 }
                 last
@@ -83,14 +71,14 @@ impl ApplyWorker {
         waiters: &mut VecDeque<EntryWaiters>,
         publish: &mut impl FnMut(&StateMachine<E>, &[Entry]),
         answered: fn(),
-    ) -> Result<LogIndex, FatalError> {
+    ) -> Result<LogIndex, NodeFailure> {
         let last = entries
             .last()
             .expect("an apply run has entries: the core hands out no empty range, the log reads at least one");
         let mut rest = entries;
         while !rest.is_empty() {
             self.outcomes.clear();
-            machine.apply_run(rest, &mut self.outcomes).map_err(FatalError::State)?;
+            machine.apply_prefix(rest, &mut self.outcomes).map_err(NodeFailure::State)?;
             let (run, later) = rest.split_at(self.outcomes.len());
             rest = later;
             publish(machine, run);
@@ -107,7 +95,7 @@ impl ApplyWorker {
     }
 }
 
-fn answer(waiting: EntryWaiters, entry: &Entry, applied: Applied, revision: u64) {
+fn answer(waiting: EntryWaiters, entry: &Entry, applied: AppliedEntry, revision: u64) {
     if waiting.position.term != entry.term {
         // Another leader's entry was committed at this index, so these commands were certainly not
         // applied.

@@ -5,7 +5,7 @@
 //! queue. The simulator calls the worker when the write ends in simulated time.
 
 use crate::consensus::driver::{Input, PersistJob};
-use crate::errors::failure::FatalError;
+use crate::errors::failure::NodeFailure;
 use raft::{InstallSnapshot, LogPosition};
 use storage::wal::{LogError, LogStore, LogWrite};
 
@@ -40,10 +40,9 @@ impl<L: LogStore> LogWorker<L> {
     ///
     /// # Errors
     /// All errors are fatal.
-    #[doc(hidden)]
-    pub fn check_files(&mut self) -> Result<(), FatalError> {
-        let displaced = self.log.find_displaced().map_err(FatalError::Log)?;
-        displaced.map_or(Ok(()), |file| Err(FatalError::displaced(file)))
+    pub fn check_files(&mut self) -> Result<(), NodeFailure> {
+        let displaced = self.log.find_displaced().map_err(NodeFailure::Log)?;
+        displaced.map_or(Ok(()), |file| Err(NodeFailure::Displaced { file }))
     }
 
     /// Drops the log up to `position`.

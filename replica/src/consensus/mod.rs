@@ -3,4 +3,5 @@
 pub mod apply_worker;
 pub mod driver;
 pub mod log_worker;
+pub mod shared_state;
 pub mod shutdown;

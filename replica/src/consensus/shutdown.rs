@@ -20,7 +20,7 @@ pub trait ShuttingDown {
     /// Refuses all new requests, including those of other members, and waits for the open ones.
     fn drain_all(&mut self) -> impl Future<Output = ()>;
     /// Stops applying entries, and flushes the state. If the state `is_complete`, also writes the
-    /// [`ShutdownNote`](crate::startup::shutdown_note::ShutdownNote).
+    /// [`ShutdownNote`](crate::disk::shutdown_note::ShutdownNote).
     fn stop(self, is_complete: bool) -> impl Future<Output = Self::Outcome>;
 }
 

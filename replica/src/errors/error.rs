@@ -1,9 +1,9 @@
 //! Startup errors. One enum covers the errors of both the server and recovery, so that programs
 //! that embed a node match on one type.
 
+use crate::disk::marker::FIRST_START;
 use crate::errors::exit::{CORRUPTION, ExitStatus, OTHER, TLS, UNSAFE, USAGE, log_is_damaged, store_is_damaged};
 use crate::errors::failure::Diverged;
-use crate::startup::data_loss::FIRST_START;
 use pki::CredentialsError;
 use raft::{LogIndex, LogPosition, MembershipError};
 use std::io;
@@ -192,7 +192,10 @@ impl StartError {
                 | DirectoryError::NotCreated { .. }
                 | DirectoryError::ClusterName { .. } => OTHER,
             },
-            StartError::Directory { source, .. } if Diverged::is_cause_of(source) => CORRUPTION,
+            // Only the released `Server::start` reports a divergence in this form.
+            StartError::Directory { source, .. } if source.get_ref().is_some_and(|it| it.is::<Diverged>()) => {
+                CORRUPTION
+            }
             StartError::Log(error) if log_is_damaged(error) => CORRUPTION,
             StartError::Store(error) if store_is_damaged(error) => CORRUPTION,
             StartError::Log(OpenError::UnknownVersion { .. } | OpenError::WrongGroup { .. }) => UNSAFE,

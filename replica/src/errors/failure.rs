@@ -4,18 +4,20 @@
 //! the node cannot acknowledge anything without that thread's events. The server is notified and
 //! exits.
 
-use crate::errors::exit::{CORRUPTION, ExitStatus, OTHER, SUCCESS, UNSAFE, log_failure_is_damage, state_is_damaged};
+use super::error::StartError;
+use super::exit::{CORRUPTION, ExitStatus, OTHER, SUCCESS, UNSAFE, log_failure_is_damage, state_is_damaged};
 use raft::NodeId;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use storage::state::{StateError, StoreError};
 use storage::wal::LogError;
 
 /// Why a node stopped.
 #[derive(Debug, thiserror::Error)]
-pub enum FatalError {
+#[non_exhaustive]
+pub enum NodeFailure {
     /// The log could not be written or read. Everything acknowledged before is on disk.
-    #[error("{}", log_message(.0))]
+    #[error("the log failed, so the node stops: {0}; check the disk, then start the node again")]
     Log(#[source] LogError),
     /// The state machine could not apply a committed entry.
     #[error("the state machine failed, so the node stops: {0}")]
@@ -23,13 +25,38 @@ pub enum FatalError {
     /// A received snapshot could not be installed.
     #[error("a snapshot could not be installed, so the node stops: {0}; check the disk, then start the node again")]
     Install(#[source] InstallError),
-    /// A marker file could not be written or removed, or it says that the node has [`Diverged`].
-    #[error("{}", marker_message(path, source))]
+    /// A marker file could not be written or removed.
+    #[error("cannot change {}, so the node stops: {source}; check the disk, then start the node again", path.display())]
     Marker {
         /// The file.
         path: PathBuf,
         /// The cause.
-        source: std::io::Error,
+        source: io::Error,
+    },
+    /// A majority of the voters agrees on a different state.
+    #[error("the node stops: {cause}")]
+    Diverged {
+        /// The file that keeps the node from starting again.
+        path: PathBuf,
+        /// The result of the comparison.
+        cause: Diverged,
+    },
+    /// A peer knows this node with another data directory. A restart begins the repair.
+    #[error("the node stops: {}", describe_reinstallation(*peer))]
+    Reinstalled {
+        /// The peer.
+        peer: NodeId,
+        /// The file that records this for the next start.
+        path: PathBuf,
+    },
+    /// The node has a file open, but no longer finds it by its name.
+    #[error(
+        "{} was deleted, replaced, moved or hidden by a mount while the node was running, so the node stops; if no other voter can repair it, put its files back or restore a backup",
+        file.display()
+    )]
+    Displaced {
+        /// The file.
+        file: PathBuf,
     },
     /// A committed membership no longer includes this node. This is not a failure: the node shuts
     /// down gracefully.
@@ -48,95 +75,72 @@ pub enum FatalError {
     },
 }
 
-impl FatalError {
-    /// Returns the error of a node that `peer` knows with another data directory. `path` is the
-    /// file that records this.
-    #[must_use]
-    pub fn reinstalled(peer: NodeId, path: PathBuf) -> FatalError {
-        FatalError::Marker { path, source: io::Error::other(Reinstalled { peer }) }
-    }
-
-    /// Returns whether the node was reinstalled, and only has to restart to be repaired.
-    #[must_use]
-    pub fn is_reinstalled(&self) -> bool {
-        matches!(self, FatalError::Marker { source, .. } if is_reinstalled(source))
-    }
-
-    /// Returns the error of a node whose `file` was deleted, replaced or moved while it ran.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn displaced(file: PathBuf) -> FatalError {
-        let source = io::Error::new(io::ErrorKind::NotFound, Displaced);
-        FatalError::Log(LogError::Io { operation: "find", file, source })
-    }
-
-    /// Returns whether the node's files are no longer in its data directory.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_displaced(&self) -> bool {
-        matches!(self, FatalError::Log(error) if displaced_file(error).is_some())
-    }
-
+impl NodeFailure {
     /// Returns the exit code of a process that fails with this error.
     #[must_use]
     pub fn exit_status(&self) -> ExitStatus {
         match self {
-            FatalError::Log(error) if log_failure_is_damage(error) || self.is_displaced() => CORRUPTION,
-            FatalError::State(error) if state_is_damaged(error) => CORRUPTION,
-            FatalError::State(StateError::UnknownFormat { .. } | StateError::UnknownFeature { .. }) => UNSAFE,
-            FatalError::Marker { source, .. } if Diverged::is_cause_of(source) => CORRUPTION,
-            FatalError::Removed { .. } => SUCCESS,
-            FatalError::Log(_)
-            | FatalError::State(_)
-            | FatalError::Install(_)
-            | FatalError::Marker { .. }
-            | FatalError::Panicked { .. } => OTHER,
+            NodeFailure::Log(error) => exit_status_of_log(error),
+            NodeFailure::State(error) => exit_status_of_state(error),
+            NodeFailure::Diverged { .. } | NodeFailure::Displaced { .. } => CORRUPTION,
+            NodeFailure::Removed { .. } => SUCCESS,
+            NodeFailure::Install(_)
+            | NodeFailure::Marker { .. }
+            | NodeFailure::Reinstalled { .. }
+            | NodeFailure::Panicked { .. } => OTHER,
         }
     }
 }
 
-/// The cause of the error for a file that the node has open, but no longer finds by its name.
-#[derive(Debug, thiserror::Error)]
-#[error("the data directory has changed")]
-struct Displaced;
-
-fn displaced_file(error: &LogError) -> Option<&Path> {
-    let LogError::Io { file, source, .. } = error else { return None };
-    source.get_ref()?.is::<Displaced>().then_some(file)
+pub(crate) fn exit_status_of_log(error: &LogError) -> ExitStatus {
+    if log_failure_is_damage(error) { CORRUPTION } else { OTHER }
 }
 
-fn log_message(error: &LogError) -> String {
-    let Some(file) = displaced_file(error) else {
-        return format!("the log failed, so the node stops: {error}; check the disk, then start the node again");
-    };
+pub(crate) fn exit_status_of_state(error: &StateError) -> ExitStatus {
+    if state_is_damaged(error) {
+        CORRUPTION
+    } else if matches!(error, StateError::UnknownFormat { .. } | StateError::UnknownFeature { .. }) {
+        UNSAFE
+    } else {
+        OTHER
+    }
+}
+
+pub(crate) fn describe_reinstallation(peer: NodeId) -> String {
     format!(
-        "{} was deleted, replaced, moved or hidden by a mount while the node was running, so the node stops; if no other voter can repair it, put its files back or restore a backup",
-        file.display()
+        "node {peer} has recorded a different data directory for this node, which means that this node was reinstalled; restart this node to begin the repair"
     )
 }
 
-/// The error of a reinstalled node. It is wrapped in an [`io::Error`], like [`Diverged`].
+/// Why a node did not start.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "node {peer} has recorded a different data directory for this node, which means that this node was reinstalled; restart this node to begin the repair"
-)]
-struct Reinstalled {
-    peer: NodeId,
+#[non_exhaustive]
+pub enum StartFailure {
+    /// The configuration, a certificate, the data directory or a port cannot be used.
+    #[error(transparent)]
+    Unusable(#[from] StartError),
+    /// The node has stopped earlier because its state differs, and has not been repaired since.
+    #[error("cannot use the data directory {}: {cause}", path.display())]
+    Diverged {
+        /// The data directory.
+        path: PathBuf,
+        /// The result of the comparison.
+        cause: Diverged,
+    },
 }
 
-fn is_reinstalled(source: &io::Error) -> bool {
-    source.get_ref().is_some_and(|cause| cause.is::<Reinstalled>())
-}
-
-fn marker_message(path: &Path, source: &io::Error) -> String {
-    if Diverged::is_cause_of(source) || is_reinstalled(source) {
-        return format!("the node stops: {source}");
+impl StartFailure {
+    /// Returns the exit code of a process that fails with this error.
+    #[must_use]
+    pub fn exit_status(&self) -> ExitStatus {
+        match self {
+            StartFailure::Unusable(error) => error.exit_status(),
+            StartFailure::Diverged { .. } => CORRUPTION,
+        }
     }
-    format!("cannot change {}, so the node stops: {source}; check the disk, then start the node again", path.display())
 }
 
-/// A majority of the voters agrees on a different state. This error is wrapped in an [`io::Error`],
-/// because a separate variant would break the matches of programs that embed a node.
+/// A majority of the voters agrees on a different state.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{finding}; see \"Nodes hold different states\" in docs/operations/troubleshooting.md before you run `raftkv repair`, which keeps this node's files and fetches the state from the other nodes"
@@ -144,14 +148,6 @@ fn marker_message(path: &Path, source: &io::Error) -> String {
 pub struct Diverged {
     /// The result of the comparison.
     pub finding: String,
-}
-
-impl Diverged {
-    /// Whether `error` wraps this error.
-    #[must_use]
-    pub fn is_cause_of(error: &io::Error) -> bool {
-        error.get_ref().is_some_and(|cause| cause.is::<Diverged>())
-    }
 }
 
 /// Why a snapshot was not installed.

@@ -15,7 +15,7 @@ use crate::cluster::migration::is_barred;
 use crate::serving::requests::{Refused, error};
 use protocol::proto::client::ErrorCode;
 use std::sync::Arc;
-use storage::command::EncodedCommand;
+use storage::internal::EncodedCommand;
 use storage::state::{Access, Denied, Engine, StateReader};
 
 /// The sender of a request.

@@ -47,7 +47,7 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use raft::{Entry, EntryKind, LogIndex, Membership, Term};
-    use storage::command::{AccessChange, AccessRow, BatchEncoder, Command, User};
+    use storage::internal::{AccessChange, AccessRow, BatchEncoder, Command, User};
     use storage::state::{Bootstrap, MemoryEngine, StateMachine};
 
     /// Users with these hashes of passwords.
@@ -59,9 +59,9 @@ mod tests {
         let bootstrap = Bootstrap { cluster: "test".to_owned(), membership: Membership::default() };
         let mut machine = StateMachine::open(MemoryEngine::new(), &bootstrap).unwrap();
         let mut batch = BatchEncoder::new();
-        batch.append(&Command::ChangeAccess(AccessChange { seen: 0, is_on: true, rows: rows.collect() }));
+        batch.push(&Command::ChangeAccess(AccessChange { seen: 0, is_on: true, rows: rows.collect() }));
         let entry = Entry { term: Term(1), index: LogIndex(1), kind: EntryKind::Command, payload: batch.take() };
-        machine.apply(&[entry], &mut Vec::new()).unwrap();
+        machine.apply_all(&[entry], &mut Vec::new()).unwrap();
         machine.access().clone()
     }
 

@@ -16,18 +16,18 @@
 
 use crate::cluster::members::{Members, Standing};
 use crate::consensus::driver::{Input, ReadRefusal, ReadWaiter, WriteOutcome, WriteRefusal, WriteRequest};
+use crate::consensus::shared_state::SharedState;
 use crate::serving::access::{Permissions, Requester};
 use crate::serving::requests::{
     self, Query, ReadLevel, Refused, RequestLimits, Write, change_input, check_asked, check_state, error, first_answer,
     get_reply, transfer_input, write_reply,
 };
 use crate::serving::{access_change, login};
-use crate::shared_state::SharedState;
 use protocol::proto::client as wire;
 use protocol::{Request, Response};
 use std::sync::Arc;
 use std::time::Duration;
-use storage::state::{Access, CommandOutcome, Engine, ReadError, Right};
+use storage::state::{Access, Engine, ReadError, Right};
 use wire::ErrorCode;
 
 /// Sends the response to one request. If it is dropped without sending, the client learns that the
@@ -57,7 +57,7 @@ pub trait ServiceHost: Send + Sync + 'static {
     /// The maximum possible age of the state. `None` if no leader was heard from since the start.
     fn age(&self) -> Option<Duration>;
     /// Whether the state may have been older at the start than what this node had served before.
-    /// See [`ShutdownNote`](crate::startup::shutdown_note::ShutdownNote).
+    /// See [`ShutdownNote`](crate::disk::shutdown_note::ShutdownNote).
     fn has_gone_back(&self) -> bool {
         false
     }
@@ -75,15 +75,9 @@ pub trait ServiceHost: Send + Sync + 'static {
         then();
     }
     /// Returns the time by the clock that dates certificates, in milliseconds since 1970.
-    #[doc(hidden)]
-    fn wall_clock_ms(&self) -> u64 {
-        0
-    }
+    fn wall_clock_ms(&self) -> u64;
     /// Calls `then` once the wall clock shows this time, which is at most a second away.
-    #[doc(hidden)]
-    fn at_wall_clock(&self, _time_ms: u64, then: impl FnOnce() + Send + 'static) {
-        then();
-    }
+    fn at_wall_clock(&self, time_ms: u64, then: impl FnOnce() + Send + 'static);
     /// Reports a failed read. If stored data is damaged, the host must stop the node, because its
     /// state can no longer be trusted.
     fn read_failed(&self, cause: ReadError);
@@ -119,7 +113,6 @@ impl<H: ServiceHost> Service<H> {
     }
 
     /// Returns a service for the same node, in which one request may delete this many keys.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_delete_keys_max(&self, delete_keys_max: u32) -> Service<H> {
         Service { limits: self.limits, delete_keys_max, host: self.host.clone() }
@@ -228,16 +221,13 @@ impl<H: ServiceHost> Service<H> {
         let (call, host) = (command.session(), self.host.clone());
         let waiter = Box::new(move |result: Result<WriteOutcome, WriteRefusal>| {
             let refusal = match result {
-                Ok(WriteOutcome { outcome: CommandOutcome::AccessOutdated { .. }, .. })
-                    if let Some(refused) = requests::restriction(&host.state().reader().restrictions()) =>
-                {
-                    return answer.send(Response::Error(*refused));
-                }
                 Ok(outcome) => return answer.send(write_reply(outcome, asked)),
                 Err(refusal) => refusal,
             };
             let refused = write_refused(&*host, &refusal);
-            let Some(call) = call.filter(|_| matches!(refusal, WriteRefusal::NoSpace { .. })) else {
+            let Some(call) =
+                call.filter(|_| matches!(refusal, WriteRefusal::OverQuota { .. } | WriteRefusal::DiskFull { .. }))
+            else {
                 return answer.send(Response::Error(*refused));
             };
             // If the write was applied before, this retry needs no space. It gets the original

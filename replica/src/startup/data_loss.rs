@@ -28,19 +28,15 @@
 //! the copy reveals this loss. Only a leader that remembers the node's acknowledgements can find it
 //! (`driver/lost_logs.rs`).
 
+use crate::disk::marker::Marker;
 use crate::errors::error::StartError;
 use crate::errors::exit::{log_failure_is_damage, log_is_damaged, state_is_damaged, store_is_damaged};
-use crate::errors::failure::FatalError;
-use crate::marker::Marker;
+use crate::errors::failure::NodeFailure;
 use raft::RepairId;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use storage::wal::disk::Disk;
-
-/// Marks an empty data directory whose node has never run. Provisioning creates it, and the first
-/// start removes it.
-pub const FIRST_START: &str = "FIRST_START";
 
 /// Marks a node that has lost its log or vote, and stores the ID of that loss.
 #[derive(Clone)]
@@ -179,18 +175,21 @@ impl Loss {
     /// Returns the loss that caused a running node to fail, or `None` if the failure was not caused
     /// by the contents of the disk.
     #[must_use]
-    pub fn behind_failure(failure: &FatalError) -> Option<Loss> {
+    #[doc(hidden)]
+    pub fn of_failure(failure: &NodeFailure) -> Option<Loss> {
         match failure {
             // The directory may now hold an old copy, which would look intact.
-            FatalError::Log(_) if failure.is_displaced() => Some(Loss::LogAndState),
-            FatalError::Log(error) if log_failure_is_damage(error) => Some(Loss::Log),
-            FatalError::State(error) if state_is_damaged(error) => Some(Loss::LogAndState),
-            FatalError::Log(_)
-            | FatalError::State(_)
-            | FatalError::Install(_)
-            | FatalError::Marker { .. }
-            | FatalError::Removed { .. }
-            | FatalError::Panicked { .. } => None,
+            NodeFailure::Displaced { .. } => Some(Loss::LogAndState),
+            NodeFailure::Log(error) if log_failure_is_damage(error) => Some(Loss::Log),
+            NodeFailure::State(error) if state_is_damaged(error) => Some(Loss::LogAndState),
+            NodeFailure::Log(_)
+            | NodeFailure::State(_)
+            | NodeFailure::Install(_)
+            | NodeFailure::Marker { .. }
+            | NodeFailure::Diverged { .. }
+            | NodeFailure::Reinstalled { .. }
+            | NodeFailure::Removed { .. }
+            | NodeFailure::Panicked { .. } => None,
         }
     }
 }

@@ -5,9 +5,7 @@
 //! an empty directory counts as new only if all other initial members are new too.
 //! `docs/decisions/0018-incarnations.md` has the reasons and the limits.
 
-use crate::consensus::driver::{Driver, Host};
-use crate::marker::Marker;
-use crate::startup::data_loss::RepairMarker;
+use crate::disk::marker::Marker;
 use protocol::Verdict;
 use raft::{NodeId, RepairId, Restored, Term};
 use std::collections::{BTreeMap, BTreeSet};
@@ -150,20 +148,11 @@ pub struct Confirmations {
 }
 
 impl Confirmations {
-    /// Records the verdict [`Verdict::AcceptedByNewNode`] of a peer. After the last confirmation,
-    /// ends the repair and returns true. That blocks on the disk, but the node has nothing else to
-    /// do yet.
-    ///
-    /// # Errors
-    /// When the marker cannot be removed.
-    pub fn confirm(&mut self, peer: NodeId, driver: &mut Driver<impl Host>, repair: &RepairMarker) -> io::Result<bool> {
-        // In a later term the others have created the cluster, and their leader repairs this node.
-        let is_last = self.missing.remove(&peer) && self.missing.is_empty() && driver.core().status().term == Term(0);
-        if is_last {
-            repair.finish()?;
-            driver.cancel_repair();
-        }
-        Ok(is_last)
+    /// Records the verdict [`Verdict::AcceptedByNewNode`] of a peer. Returns whether that was the last
+    /// missing confirmation, which the driver must learn of.
+    #[doc(hidden)]
+    pub fn is_completed_by(&mut self, peer: NodeId) -> bool {
+        self.missing.remove(&peer) && self.missing.is_empty()
     }
 }
 

@@ -1,7 +1,7 @@
-//! Recovers the data directory, and records what the next start must know.
+//! Recovers the data directory, and recognizes that it has lost data.
 
 pub mod data_loss;
+pub mod divergence;
 pub mod incarnation;
 pub mod peers;
 pub mod recovery;
-pub mod shutdown_note;

@@ -18,7 +18,7 @@
 //!
 //! Caveat: the file is only a hint for use after a loss. An unreadable file is treated as missing.
 
-use crate::marker::Marker;
+use crate::disk::marker::Marker;
 use raft::{LogIndex, Membership, NodeId};
 use std::io;
 use std::path::PathBuf;

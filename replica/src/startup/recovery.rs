@@ -14,9 +14,9 @@
 
 use crate::cluster::directory::MemberDirectory;
 use crate::cluster::members::Standing;
+use crate::disk::marker::{FIRST_START, InstallIntent};
 use crate::errors::error::StartError;
-use crate::marker::InstallIntent;
-use crate::startup::data_loss::{DamageNote, FIRST_START, Loss, RepairMarker};
+use crate::startup::data_loss::{DamageNote, Loss, RepairMarker};
 use crate::startup::incarnation::{Bootstrap, Incarnations, Origin};
 use crate::startup::peers::{PeersNote, others_can_repair};
 use raft::{HardState, LogIndex, LogPosition, LogRange, Membership, NodeId, RepairId, Restored, Term};
@@ -68,10 +68,6 @@ pub trait NodeStorage {
     fn set_aside(&self, loss: Loss) -> Result<PathBuf, StartError>;
 }
 
-/// The name in the first release.
-#[doc(hidden)]
-pub use self::NodeStorage as Premises;
-
 /// The node's part of its configuration, as provisioned.
 #[derive(Debug, Clone)]
 pub struct Provisioned {
@@ -108,18 +104,6 @@ pub struct Opened<P: NodeStorage> {
 /// # Errors
 /// See [`StartError`]. Acknowledged data stays where it was.
 pub fn recover<P: NodeStorage>(
-    node_storage: &P,
-    provisioned: &Provisioned,
-    number: &mut dyn FnMut() -> RepairId,
-) -> Result<Opened<P>, StartError> {
-    recover_with(node_storage, provisioned, Bootstrap::Marker, number)
-}
-
-/// Like [`recover`], with a choice of how an empty data directory is known to be new.
-///
-/// # Errors
-/// The same errors as `recover`.
-pub fn recover_with<P: NodeStorage>(
     node_storage: &P,
     provisioned: &Provisioned,
     bootstrap: Bootstrap,

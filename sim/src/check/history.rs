@@ -18,12 +18,12 @@ use crate::environment::schedule::Time;
 use crate::workload::LIMITS;
 use crate::workload::{ClientRequest, Freshness};
 use raft::LogIndex;
-use replica::driver::WriteOutcome;
-use replica::requests::{Asked, SESSION_TTL_MS_DEFAULT, write_reply};
+use replica::internal::driver::WriteOutcome;
+use replica::internal::requests::{Asked, SESSION_TTL_MS_DEFAULT, write_reply};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use storage::command::{KeyRange, RangeRead, SortBy};
-use storage::state::{CommandOutcome, KeyValue};
+use storage::internal::{KeyRange, Outcome, RangeRead, SortBy};
+use storage::state::KeyValue;
 use transport::proto::client as wire;
 use transport::{Request, Response};
 
@@ -32,7 +32,7 @@ pub(crate) type OperationId = u64;
 
 /// A client's result.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Outcome {
+pub(crate) enum Ending {
     /// The client received a response.
     Answered(Box<Reply>),
     /// The operation was definitely not applied.
@@ -48,7 +48,7 @@ struct Operation {
     invoked: Time,
     done: Option<Time>,
     ask: ClientRequest,
-    outcome: Outcome,
+    outcome: Ending,
     /// The revision and the number of commands that the operation must come after, because they
     /// were acknowledged before it began.
     after: Order,
@@ -81,7 +81,7 @@ impl History {
             invoked: now,
             done: None,
             ask: ask.clone(),
-            outcome: Outcome::Unknown,
+            outcome: Ending::Unknown,
             after: Order::default(),
         });
         self.operations.len() as u64
@@ -99,7 +99,7 @@ impl History {
     }
 
     /// Records the outcome of an operation.
-    pub(crate) fn done(&mut self, operation: OperationId, now: Time, outcome: Outcome) {
+    pub(crate) fn done(&mut self, operation: OperationId, now: Time, outcome: Ending) {
         let position = usize::try_from(operation).expect("few operations") - 1;
         let operation = &mut self.operations[position];
         assert!(operation.done.is_none(), "{operation:?} completed twice");
@@ -109,7 +109,7 @@ impl History {
     /// Returns the number of operations that got a response. Failed operations are checked too, but
     /// prove less.
     pub(crate) fn answered(&self) -> usize {
-        self.operations.iter().filter(|operation| matches!(operation.outcome, Outcome::Answered(_))).count()
+        self.operations.iter().filter(|operation| matches!(operation.outcome, Ending::Answered(_))).count()
     }
 
     /// Returns the number of compactions that clients requested.
@@ -146,8 +146,7 @@ impl History {
         for (position, done) in model.done.iter().enumerate() {
             // Deletes look alike, and a denied delete must not be mistaken for a delete that was
             // executed.
-            let is_denied =
-                matches!(done.outcome, CommandOutcome::Denied(_)) && !matches!(done.kind, Kind::InSession { .. });
+            let is_denied = matches!(done.outcome, Outcome::Denied(_)) && !matches!(done.kind, Kind::InSession { .. });
             if done.kind != Kind::Other && !done.repeats && !is_denied && was_executed(&done.outcome) {
                 in_log.entry(&done.kind).or_default().push(position);
             }
@@ -163,7 +162,7 @@ impl History {
             if operation.changed_no_users() && !in_log.contains_key(&kind) {
                 continue;
             }
-            if let Outcome::Answered(reply) = &operation.outcome {
+            if let Ending::Answered(reply) = &operation.outcome {
                 assert!(operation.is_answered_as_done(model, &kind, reply), "{}", nearest(model, operation, &kind));
             }
             if kind == Kind::Other {
@@ -171,7 +170,7 @@ impl History {
             }
             let positions = in_log.get_mut(&kind);
             match &operation.outcome {
-                Outcome::Answered(reply) => {
+                Ending::Answered(reply) => {
                     let in_session = matches!(kind, Kind::InSession { .. });
                     let found = positions.and_then(|positions| {
                         let at = positions.iter().position(|position| {
@@ -188,7 +187,7 @@ impl History {
                     commands[number] = found;
                 }
                 // A command that the state machine rejected is in the log too, and changed nothing.
-                Outcome::Refused => {
+                Ending::Refused => {
                     let positions = positions.map(std::mem::take).unwrap_or_default();
                     let harmless = positions.iter().all(|position| !model.done[*position].changes);
                     assert!(
@@ -200,7 +199,7 @@ impl History {
                         in_log.get_mut(&kind).into_iter().for_each(|left| *left = positions.clone());
                     }
                 }
-                Outcome::Unknown => unknown.push((number, kind)),
+                Ending::Unknown => unknown.push((number, kind)),
             }
         }
         // The remaining commands belong to writes with an unknown outcome. Each write may appear at
@@ -245,7 +244,7 @@ impl History {
         for (number, operation) in self.operations.iter().enumerate() {
             // A stale read may ignore recent operations.
             events.push((self.fresh_from(operation), false, number));
-            if let (Some(done), Outcome::Answered(_)) = (operation.done, &operation.outcome) {
+            if let (Some(done), Ending::Answered(_)) = (operation.done, &operation.outcome) {
                 events.push((done, true, number));
             }
         }
@@ -269,7 +268,7 @@ impl History {
 fn order_of(operation: &Operation, command: Option<usize>, model: &Model) -> Option<Order> {
     match (command, &operation.outcome) {
         (Some(command), _) => Some(Order { revision: model.done[command].revision, commands: command + 1 }),
-        (None, Outcome::Answered(reply)) => {
+        (None, Ending::Answered(reply)) => {
             let revision = revision_of(reply);
             // A read comes after the command that created its revision.
             let commands = model
@@ -278,7 +277,7 @@ fn order_of(operation: &Operation, command: Option<usize>, model: &Model) -> Opt
             let made = model.done[..commands].iter().rposition(|done| done.changes).map_or(0, |at| at + 1);
             Some(Order { revision, commands: made })
         }
-        (None, Outcome::Refused | Outcome::Unknown) => None,
+        (None, Ending::Refused | Ending::Unknown) => None,
     }
 }
 
@@ -310,7 +309,7 @@ impl Operation {
     /// Whether a change to users and roles completed without a log entry, because there was nothing
     /// to do or the change was invalid.
     fn changed_no_users(&self) -> bool {
-        let Outcome::Answered(reply) = &self.outcome else { return false };
+        let Ending::Answered(reply) = &self.outcome else { return false };
         matches!(&**reply, Reply::Call(Response::AccessChange(reply)) if reply.header.is_none_or(|header| header.index == 0))
     }
 
@@ -351,7 +350,7 @@ impl Operation {
     }
 
     fn check_read(&self, model: &Model) {
-        let Outcome::Answered(reply) = &self.outcome else { return };
+        let Ending::Answered(reply) = &self.outcome else { return };
         let Some(Freshness { revision_min, .. }) = self.ask.freshness() else { return };
         let revision = revision_of(reply);
         let is_recent = revision_min.is_none_or(|least| revision >= least);
@@ -453,36 +452,44 @@ fn asked(request: &Request) -> Asked {
 
 /// Whether such a request can have this result. Rejections are returned as errors, so they never
 /// match.
-fn fits(request: &Request, outcome: &CommandOutcome) -> bool {
+fn fits(request: &Request, outcome: &Outcome) -> bool {
     match outcome {
-        CommandOutcome::Put { .. } | CommandOutcome::ConditionFailed { .. } => matches!(request, Request::Put(_)),
-        CommandOutcome::Deleted { .. } => matches!(request, Request::Delete(_)),
-        CommandOutcome::Transaction { .. } => matches!(request, Request::Transaction(_)),
-        CommandOutcome::LeaseGranted { .. } => matches!(request, Request::LeaseGrant(_)),
-        CommandOutcome::LeaseKeptAlive { .. } => matches!(request, Request::LeaseKeepAlive(_)),
-        CommandOutcome::LeaseRevoked { .. } => matches!(request, Request::LeaseRevoke(_)),
-        CommandOutcome::Compacted { .. } => matches!(request, Request::Compact(_)),
-        CommandOutcome::SessionOpened { .. } => matches!(request, Request::SessionOpen(_)),
-        CommandOutcome::SessionClosed => matches!(request, Request::SessionClose(_)),
-        CommandOutcome::AccessChanged { .. } => matches!(request, Request::AccessChange(_)),
-        CommandOutcome::AccessOutdated { .. }
-        | CommandOutcome::Denied(_)
-        | CommandOutcome::UserMissing
-        | CommandOutcome::LimitExceeded { .. }
-        | CommandOutcome::FormatRaised { .. }
-        | CommandOutcome::KeyUnknown { .. }
-        | CommandOutcome::RevisionCompacted { .. }
-        | CommandOutcome::RevisionFuture { .. }
-        | CommandOutcome::LeaseExists { .. }
-        | CommandOutcome::LeaseUnknown { .. }
-        | CommandOutcome::LeasesFull { .. }
-        | CommandOutcome::LeaseFull { .. }
-        | CommandOutcome::Expired { .. }
-        | CommandOutcome::SessionUnknown { .. }
-        | CommandOutcome::AnswerForgotten { .. }
-        | CommandOutcome::SessionsFull { .. }
-        | CommandOutcome::AnswersFull { .. }
-        | CommandOutcome::Invalid { .. } => false,
+        Outcome::Put { .. } | Outcome::ConditionFailed { .. } => matches!(request, Request::Put(_)),
+        Outcome::Deleted { .. } => matches!(request, Request::Delete(_)),
+        Outcome::Transaction { .. } => matches!(request, Request::Transaction(_)),
+        Outcome::LeaseGranted { .. } => matches!(request, Request::LeaseGrant(_)),
+        Outcome::LeaseKeptAlive { .. } => matches!(request, Request::LeaseKeepAlive(_)),
+        Outcome::LeaseRevoked { .. } => matches!(request, Request::LeaseRevoke(_)),
+        Outcome::Compacted { .. } => matches!(request, Request::Compact(_)),
+        Outcome::SessionOpened { .. } => matches!(request, Request::SessionOpen(_)),
+        Outcome::SessionClosed => matches!(request, Request::SessionClose(_)),
+        Outcome::AccessChanged { .. } => matches!(request, Request::AccessChange(_)),
+        Outcome::AccessOutdated { .. }
+        | Outcome::Denied(_)
+        | Outcome::UserMissing
+        | Outcome::LimitExceeded { .. }
+        | Outcome::FormatRaised { .. }
+        | Outcome::KeyUnknown { .. }
+        | Outcome::RevisionCompacted { .. }
+        | Outcome::RevisionFuture { .. }
+        | Outcome::LeaseExists { .. }
+        | Outcome::LeaseUnknown { .. }
+        | Outcome::LeasesFull { .. }
+        | Outcome::LeaseFull { .. }
+        | Outcome::Expired { .. }
+        | Outcome::SessionUnknown { .. }
+        | Outcome::AnswerForgotten { .. }
+        | Outcome::SessionsFull { .. }
+        | Outcome::AnswersFull { .. }
+        | Outcome::Restricted(_)
+        | Outcome::AlarmSet
+        | Outcome::AlarmInactive
+        | Outcome::AlarmsFull
+        | Outcome::CertificatesRevoked
+        | Outcome::RevocationsFull
+        | Outcome::Migrated
+        | Outcome::MigrationRefused
+        | Outcome::Invalid { .. } => false,
     }
 }
 
@@ -516,7 +523,7 @@ fn revision_of(reply: &Reply) -> u64 {
 /// Describes similar commands in the log, for failure messages.
 fn nearest(model: &Model, operation: &Operation, kind: &Kind) -> String {
     let found: Vec<&AppliedCommand> = model.done.iter().filter(|done| done.kind == *kind).take(8).collect();
-    let answered = if let Outcome::Answered(reply) = &operation.outcome { index_of(reply) } else { 0 };
+    let answered = if let Ending::Answered(reply) = &operation.outcome { index_of(reply) } else { 0 };
     let there: Vec<&AppliedCommand> = model.done_at(LogIndex(answered)).collect();
     format!(
         "{operation:?}\ncommands of this kind in the log: {found:?}\ncommands in the entry that the response names: {there:?}"

@@ -17,6 +17,6 @@ mod reference;
 mod safety;
 pub(crate) mod watch;
 
-pub(crate) use history::{History, OperationId, Outcome};
+pub(crate) use history::{Ending, History, OperationId};
 pub(crate) use reference::Reference;
 pub(crate) use safety::Safety;

@@ -79,7 +79,7 @@ impl Reference {
             let mut outcomes = Vec::new();
             let access = self.machine.access().clone();
             self.machine
-                .apply(std::slice::from_ref(entry), &mut outcomes)
+                .apply_all(std::slice::from_ref(entry), &mut outcomes)
                 .unwrap_or_else(|error| panic!("committed entry {} cannot be applied: {error}", entry.index));
             self.model.apply(entry);
             let found: Vec<_> = outcomes.iter().flat_map(|applied| &applied.results).collect();

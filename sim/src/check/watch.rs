@@ -4,7 +4,7 @@
 use super::history::pair;
 use super::model::{Change, Model};
 use bytes::Bytes;
-use storage::command::KeyRange;
+use storage::internal::KeyRange;
 use transport::proto::client as wire;
 
 /// Returns the changes that a watch must receive from revision `first` on.

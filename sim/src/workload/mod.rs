@@ -8,8 +8,8 @@ mod access;
 
 use crate::environment::random::Random;
 use bytes::Bytes;
-use client::policy::Purpose;
-use replica::requests::RequestLimits;
+use client::internal::policy::Purpose;
+use replica::internal::requests::RequestLimits;
 use transport::proto::client as wire;
 use transport::{Request, Response};
 

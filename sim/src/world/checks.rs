@@ -1,7 +1,7 @@
 //! The checks of one run. The world (the simulator's event loop) reports all events to these
 //! checks.
 
-use crate::check::{History, OperationId, Outcome, Reference, Safety, watch};
+use crate::check::{Ending, History, OperationId, Reference, Safety, watch};
 use crate::clients::Reply;
 use crate::counters::Counters;
 use crate::environment::schedule::Time;
@@ -9,7 +9,7 @@ use crate::settings::Settings;
 use crate::workload::ClientRequest;
 use client::Error;
 use raft::{Entry, LogIndex, LogPosition, Membership, Term};
-use storage::state::CommandOutcome;
+use storage::internal::Outcome;
 use transport::proto::client as wire;
 
 /// The history, reference and safety checkers of one run.
@@ -38,11 +38,11 @@ impl Checks {
     }
 
     pub(crate) fn answered(&mut self, operation: OperationId, now: Time, reply: &Reply) {
-        self.history.done(operation, now, Outcome::Answered(Box::new(reply.clone())));
+        self.history.done(operation, now, Ending::Answered(Box::new(reply.clone())));
     }
 
     pub(crate) fn failed(&mut self, operation: OperationId, now: Time, error: &Error) {
-        let outcome = if error.is_certainly_not_applied() { Outcome::Refused } else { Outcome::Unknown };
+        let outcome = if error.is_certainly_not_applied() { Ending::Refused } else { Ending::Unknown };
         self.history.done(operation, now, outcome);
     }
 
@@ -84,7 +84,7 @@ impl Checks {
     /// Counts the effects of the log's entries.
     pub(crate) fn count(&self, counters: &mut Counters) {
         let done = &self.reference.model.done;
-        let compacted = done.iter().filter(|done| matches!(done.outcome, CommandOutcome::Compacted { .. })).count();
+        let compacted = done.iter().filter(|done| matches!(done.outcome, Outcome::Compacted { .. })).count();
         // At least this many compactions were proposed by a leader automatically.
         let automatic = compacted.saturating_sub(self.history.compactions_requested());
         counters.add("space: automatic compaction", automatic as u64);
@@ -93,44 +93,52 @@ impl Checks {
                 counters.count("session: a retry got the cached response");
             }
             match done.outcome {
-                CommandOutcome::SessionUnknown { .. } => {
+                Outcome::SessionUnknown { .. } => {
                     counters.count("session: a command of an unknown session was rejected")
                 }
-                CommandOutcome::Expired { leases, sessions, deleted } => {
+                Outcome::Expired { leases, sessions, deleted } => {
                     counters.add("lease: expired", leases);
                     counters.add("lease: a key deleted with its lease", deleted);
                     counters.add("session: expired", sessions);
                 }
-                CommandOutcome::LeaseUnknown { .. } => counters.count("lease: unknown"),
-                CommandOutcome::Compacted { .. } => counters.count("history: compacted"),
-                CommandOutcome::Transaction { ref outcome, .. } if !outcome.succeeded => {
+                Outcome::LeaseUnknown { .. } => counters.count("lease: unknown"),
+                Outcome::Compacted { .. } => counters.count("history: compacted"),
+                Outcome::Transaction { ref outcome, .. } if !outcome.succeeded => {
                     counters.count("transaction: compares failed");
                 }
-                CommandOutcome::Put { .. }
-                | CommandOutcome::ConditionFailed { .. }
-                | CommandOutcome::Deleted { .. }
-                | CommandOutcome::LimitExceeded { .. }
-                | CommandOutcome::FormatRaised { .. }
-                | CommandOutcome::Transaction { .. }
-                | CommandOutcome::KeyUnknown { .. }
-                | CommandOutcome::RevisionCompacted { .. }
-                | CommandOutcome::RevisionFuture { .. }
-                | CommandOutcome::LeaseGranted { .. }
-                | CommandOutcome::LeaseExists { .. }
-                | CommandOutcome::LeaseKeptAlive { .. }
-                | CommandOutcome::LeaseRevoked { .. }
-                | CommandOutcome::LeasesFull { .. }
-                | CommandOutcome::LeaseFull { .. }
-                | CommandOutcome::SessionOpened { .. }
-                | CommandOutcome::SessionClosed
-                | CommandOutcome::AnswerForgotten { .. }
-                | CommandOutcome::SessionsFull { .. }
-                | CommandOutcome::AnswersFull { .. }
-                | CommandOutcome::Invalid { .. } => {}
-                CommandOutcome::AccessChanged { .. } => counters.count("access: changed"),
-                CommandOutcome::AccessOutdated { .. } => counters.count("access: a change was computed again"),
-                CommandOutcome::Denied(_) => counters.count("access: a command was denied"),
-                CommandOutcome::UserMissing => counters.count("access: a command without a user was rejected"),
+                Outcome::Put { .. }
+                | Outcome::ConditionFailed { .. }
+                | Outcome::Deleted { .. }
+                | Outcome::LimitExceeded { .. }
+                | Outcome::FormatRaised { .. }
+                | Outcome::Transaction { .. }
+                | Outcome::KeyUnknown { .. }
+                | Outcome::RevisionCompacted { .. }
+                | Outcome::RevisionFuture { .. }
+                | Outcome::LeaseGranted { .. }
+                | Outcome::LeaseExists { .. }
+                | Outcome::LeaseKeptAlive { .. }
+                | Outcome::LeaseRevoked { .. }
+                | Outcome::LeasesFull { .. }
+                | Outcome::LeaseFull { .. }
+                | Outcome::SessionOpened { .. }
+                | Outcome::SessionClosed
+                | Outcome::AnswerForgotten { .. }
+                | Outcome::SessionsFull { .. }
+                | Outcome::AnswersFull { .. }
+                | Outcome::Restricted(_)
+                | Outcome::AlarmSet
+                | Outcome::AlarmInactive
+                | Outcome::AlarmsFull
+                | Outcome::CertificatesRevoked
+                | Outcome::RevocationsFull
+                | Outcome::Migrated
+                | Outcome::MigrationRefused
+                | Outcome::Invalid { .. } => {}
+                Outcome::AccessChanged { .. } => counters.count("access: changed"),
+                Outcome::AccessOutdated { .. } => counters.count("access: a change was computed again"),
+                Outcome::Denied(_) => counters.count("access: a command was denied"),
+                Outcome::UserMissing => counters.count("access: a command without a user was rejected"),
             }
         }
     }

@@ -6,7 +6,7 @@ use crate::workload::{ClientRequest, is_read_transaction};
 use crate::world::node::Pending;
 use crate::world::{AtClient, AtNode, Event, World};
 use client::Error;
-use client::policy::{FIND_LEADER_AFTER, Failure, Purpose, dial_timeout, silence_timeout};
+use client::internal::policy::{FIND_LEADER_AFTER, Failure, Purpose, dial_timeout, silence_timeout};
 use std::time::Duration;
 use transport::proto::client as wire;
 use transport::{ConnectError, Request, Response};

@@ -6,9 +6,10 @@
 mod stores;
 mod world;
 
-use client::migration::cut_over::{Action, Cause, Outcome};
+use client::internal::migration::cut_over::{Action, Cause, Outcome};
+use protocol::internal::control::CutOver;
+use protocol::internal::control::cut_over::Kind;
 use raftkv_sim::random::Random;
-use transport::proto::control::{CutOver, cut_over::Kind};
 use world::{Command, Fault, Stop, World};
 
 const STOPS_ALL: Stop = Stop::After { members: 3, succeeds: true };

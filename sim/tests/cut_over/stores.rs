@@ -1,12 +1,12 @@
 //! The two stores of a cut-over: a model of etcd, and raftkv's real state machine.
 
 use bytes::Bytes;
+use protocol::internal::control::{Attempt, Claim, Copy, Lease, Migration, Pair, Replay, Step, request, step};
 use raft::{Entry, EntryKind, Membership, NodeId, Term};
-use replica::requests::{RequestLimits, control_reply};
+use replica::internal::requests::{RequestLimits, control_reply};
 use std::collections::BTreeSet;
-use storage::command::{BatchEncoder, Command, EncodedCommand, Put};
-use storage::state::{Bootstrap, CommandOutcome, MemoryEngine, STATE_FORMAT, StateMachine};
-use transport::proto::control::{Attempt, Claim, Copy, Lease, Migration, Pair, Replay, Step, request, step};
+use storage::internal::{BatchEncoder, Command, EncodedCommand, Outcome, Put};
+use storage::state::{Bootstrap, MemoryEngine, STATE_FORMAT, StateMachine};
 
 pub(super) const MEMBERS: usize = 3;
 /// The lease of the program that holds a lock.
@@ -64,7 +64,7 @@ impl Cluster {
         let bootstrap = Bootstrap { cluster: "model".to_owned(), membership: Membership::new([NodeId(1)]) };
         let mut cluster = Cluster { machine: StateMachine::open(MemoryEngine::new(), &bootstrap).unwrap(), now_ms: 1 };
         for to in cluster.machine.format() + 1..=STATE_FORMAT {
-            cluster.apply(&EncodedCommand::new(&Command::RaiseFormat { to }, None));
+            cluster.apply(&EncodedCommand::of(&Command::RaiseFormat { to }, None));
         }
         cluster.control(&claim(0));
         for (number, kind) in (0..).zip([step::Kind::StartCopy(1), step::Kind::Copy(Copy::default())]) {
@@ -73,13 +73,13 @@ impl Cluster {
         cluster
     }
 
-    fn apply(&mut self, command: &EncodedCommand) -> CommandOutcome {
+    fn apply(&mut self, command: &EncodedCommand) -> Outcome {
         let mut batch = BatchEncoder::new();
         batch.append_encoded(command);
         let index = self.machine.applied().index.next();
         let entry = Entry { term: Term(1), index, kind: EntryKind::Command, payload: batch.take_at(self.now_ms) };
         let mut applied = Vec::new();
-        self.machine.apply(&[entry], &mut applied).unwrap();
+        self.machine.apply_all(&[entry], &mut applied).unwrap();
         applied.remove(0).results.remove(0)
     }
 
@@ -116,9 +116,9 @@ impl Cluster {
     /// Lets time pass and a program write. Returns whether the write was accepted.
     pub(super) fn serve(&mut self) -> bool {
         self.now_ms += 1_000;
-        self.apply(&EncodedCommand::new(&Command::Expire { leases_max: 1, sessions_max: 1, keys_max: 1 }, None));
-        let outcome = self.apply(&EncodedCommand::new(&Command::Put(Put::new(b"new", b"")), None));
-        matches!(outcome, CommandOutcome::Put { .. })
+        self.apply(&EncodedCommand::of(&Command::Expire { leases_max: 1, sessions_max: 1, keys_max: 1 }, None));
+        let outcome = self.apply(&EncodedCommand::of(&Command::Put(Put::new(b"new", b"")), None));
+        matches!(outcome, Outcome::Put { .. })
     }
 
     /// Whether another program could take the lock here.

@@ -1,17 +1,12 @@
-//! The commands of formats 6 and 7, with which an administrator raises alarms, revokes certificates and
-//! migrates from etcd (`docs/decisions/0022-migration.md`).
-//!
-//! They are separate from [`Command`](super::Command), because programs may match on all variants
-//! of that type. They have no session and no user: they are idempotent, and the leader checks the
-//! sender's permission before it proposes them.
+//! The parts and the encoding of the commands with which an administrator raises alarms, revokes
+//! certificates and migrates from etcd (`docs/decisions/0022-migration.md`). They share one kind in the
+//! log, which is followed by a subkind and two numbers.
 
 use super::decode::Reader;
 use super::encode::{length_u32, put_bytes};
-use super::{DecodeError, InvalidCommand, UnknownFeature};
+use super::{Command, DecodeError, InvalidCommand, KIND_CONTROL, UnknownFeature};
 use crate::format::{FORMAT_WITH_CONTROL, FORMAT_WITH_CUT_OVER};
 use bytes::{BufMut, BytesMut};
-
-pub(super) const KIND_CONTROL: u8 = 14;
 
 const RAISE_ALARM: u8 = 1;
 const DISARM_ALARM: u8 = 2;
@@ -32,17 +27,10 @@ const OPEN: u8 = 16;
 const RELEASE_LEASES: u8 = 17;
 const HOLD_LEASES: u8 = 18;
 
-/// A command of an administrator.
-///
-/// Its outcome is a [transaction](crate::state::CommandOutcome::Transaction) without operations,
-/// which has succeeded if the command's preconditions held. Otherwise nothing has changed.
+/// A command of a migration from etcd. It changes nothing unless its preconditions hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum ControlCommand<'a> {
-    /// Raises an alarm, unless too many alarms are active.
-    RaiseAlarm(Alarm),
-    /// Disarms an alarm, if it is active.
-    DisarmAlarm(Alarm),
+#[expect(clippy::exhaustive_enums, reason = "internal")]
+pub enum MigrationCommand<'a> {
     /// Starts a migration into an empty state, or takes over the unfinished migration from `source`.
     /// That abandons a cut-over that has begun, and fails if the cut-over is sealed.
     Claim {
@@ -60,13 +48,6 @@ pub enum ControlCommand<'a> {
         /// What to do.
         step: MigrationStep<'a>,
     },
-    /// Records a revocation of client certificates, unless there are too many revocations.
-    Revoke {
-        /// Names the certificates. The state machine does not interpret it.
-        subject: &'a [u8],
-        /// In seconds since 1970. The subject keeps its latest time.
-        time: u64,
-    },
     /// Advances the cut-over of the migration.
     CutOver {
         /// The number of the attempt, starting at one.
@@ -79,9 +60,9 @@ pub enum ControlCommand<'a> {
     ChangeNotes(Vec<(&'a [u8], &'a [u8])>),
 }
 
-/// One step of an attempt to cut over. [`CutOverStage`](crate::state::CutOverStage) shows their order.
+/// One step of an attempt to cut over. [`CutOverStage`](crate::internal::CutOverStage) shows their order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
+#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum CutOverStep {
     /// Begins the next attempt. Its owner may fence etcd afterwards.
     Begin {
@@ -111,6 +92,7 @@ pub enum CutOverStep {
 
 /// An alarm of etcd's API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct Alarm {
     /// The ID of the member for which the alarm was raised. The alarm affects all members.
     pub member: u64,
@@ -120,7 +102,7 @@ pub struct Alarm {
 
 /// The kinds of alarms, with etcd's numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
+#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum AlarmKind {
     /// Refuses puts and new leases.
     NoSpace = 1,
@@ -138,7 +120,7 @@ impl AlarmKind {
 
 /// One step of a migration.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
+#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum MigrationStep<'a> {
     /// Advances to this revision of etcd, compacts all history, and starts to copy at the first key.
     StartCopy {
@@ -196,6 +178,7 @@ pub enum MigrationStep<'a> {
 
 /// A key with the metadata that it has in etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct CopiedPair<'a> {
     /// The key.
     pub key: &'a [u8],
@@ -214,6 +197,7 @@ pub struct CopiedPair<'a> {
 /// Leases that are created with the IDs that they have in etcd. An existing lease gets the new time
 /// to live.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct CopiedLeases {
     /// The ID of each lease, and its time to live in milliseconds. Neither is zero.
     pub leases: Vec<(u64, u64)>,
@@ -221,43 +205,44 @@ pub struct CopiedLeases {
     pub keys_max: u32,
 }
 
-impl ControlCommand<'_> {
+pub(super) fn put_alarm(out: &mut BytesMut, alarm: Alarm, is_active: bool) {
+    put_start(out, if is_active { RAISE_ALARM } else { DISARM_ALARM }, [alarm.member, alarm.kind as u64]);
+}
+
+pub(super) fn put_revocation(out: &mut BytesMut, subject: &[u8], time: u64) {
+    put_start(out, REVOKE, [time, 0]);
+    put_bytes(out, subject);
+}
+
+fn put_start(out: &mut BytesMut, kind: u8, numbers: [u64; 2]) {
+    out.put_u8(kind);
+    numbers.into_iter().for_each(|number| out.put_u64(number));
+}
+
+impl MigrationCommand<'_> {
     /// Whether the command adds data.
     pub(super) fn is_growth(&self) -> bool {
-        matches!(self, ControlCommand::Step { step, .. } if [COPY, REPLAY, REPLAY_IN_COPY].contains(&step.kind()))
+        matches!(self, MigrationCommand::Step { step, .. } if [COPY, REPLAY, REPLAY_IN_COPY].contains(&step.kind()))
     }
 
     /// The first format that has the command.
     pub(super) fn format(&self) -> u32 {
         match self {
-            ControlCommand::CutOver { .. } | ControlCommand::ChangeNotes(_) => FORMAT_WITH_CUT_OVER,
-            ControlCommand::Step { step, .. } if step.kind() > REVOKE => FORMAT_WITH_CUT_OVER,
-            ControlCommand::RaiseAlarm(_)
-            | ControlCommand::DisarmAlarm(_)
-            | ControlCommand::Claim { .. }
-            | ControlCommand::Step { .. }
-            | ControlCommand::Revoke { .. } => FORMAT_WITH_CONTROL,
+            MigrationCommand::CutOver { .. } | MigrationCommand::ChangeNotes(_) => FORMAT_WITH_CUT_OVER,
+            MigrationCommand::Step { step, .. } if step.kind() > REVOKE => FORMAT_WITH_CUT_OVER,
+            MigrationCommand::Claim { .. } | MigrationCommand::Step { .. } => FORMAT_WITH_CONTROL,
         }
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        let mut start = |kind: u8, numbers: [u64; 2]| {
-            out.put_u8(kind);
-            numbers.into_iter().for_each(|number| out.put_u64(number));
-        };
+        let mut start = |kind, numbers| put_start(out, kind, numbers);
         match self {
-            ControlCommand::RaiseAlarm(alarm) => start(RAISE_ALARM, [alarm.member, alarm.kind as u64]),
-            ControlCommand::DisarmAlarm(alarm) => start(DISARM_ALARM, [alarm.member, alarm.kind as u64]),
-            ControlCommand::Claim { source, owner } => start(CLAIM, [*owner, *source]),
-            ControlCommand::Step { owner, number, step } => {
+            MigrationCommand::Claim { source, owner } => start(CLAIM, [*owner, *source]),
+            MigrationCommand::Step { owner, number, step } => {
                 start(step.kind(), [*owner, *number]);
                 step.encode(out);
             }
-            ControlCommand::Revoke { subject, time } => {
-                start(REVOKE, [*time, 0]);
-                put_bytes(out, subject);
-            }
-            ControlCommand::CutOver { attempt, step } => match *step {
+            MigrationCommand::CutOver { attempt, step } => match *step {
                 CutOverStep::Begin { owner } => start(BEGIN, [*attempt, owner]),
                 CutOverStep::Seal { revision } => start(SEAL, [*attempt, revision]),
                 CutOverStep::Abandon { even_if_sealed } => start(ABANDON, [*attempt, even_if_sealed.into()]),
@@ -265,7 +250,7 @@ impl ControlCommand<'_> {
                 CutOverStep::ReleaseLeases => start(RELEASE_LEASES, [*attempt, 0]),
                 CutOverStep::HoldLeases => start(HOLD_LEASES, [*attempt, 0]),
             },
-            ControlCommand::ChangeNotes(notes) => {
+            MigrationCommand::ChangeNotes(notes) => {
                 start(CHANGE_NOTES, [0, 0]);
                 out.put_u32(length_u32(notes.len()));
                 for (name, value) in notes {
@@ -339,19 +324,19 @@ fn put_leases(out: &mut BytesMut, leases: &CopiedLeases) {
     }
 }
 
-pub(super) fn decode_control<'a>(reader: &mut Reader<'a>) -> Result<ControlCommand<'a>, DecodeError> {
+pub(super) fn decode_control<'a>(reader: &mut Reader<'a>) -> Result<Command<'a>, DecodeError> {
     let (kind, first, second) = (reader.u8()?, reader.u64()?, reader.u64()?);
     let unknown = UnknownFeature::Flags { kind: KIND_CONTROL, found: kind };
     let alarm = || {
         let kind = i32::try_from(second).ok().and_then(AlarmKind::from_number);
         kind.map(|kind| Alarm { member: first, kind }).ok_or(unknown)
     };
-    let cut_over = |step| Ok(ControlCommand::CutOver { attempt: first, step });
+    let cut_over = |step| Ok(Command::Migrate(MigrationCommand::CutOver { attempt: first, step }));
     let step = match kind {
-        RAISE_ALARM => return Ok(ControlCommand::RaiseAlarm(alarm()?)),
-        DISARM_ALARM => return Ok(ControlCommand::DisarmAlarm(alarm()?)),
-        CLAIM => return Ok(ControlCommand::Claim { owner: first, source: second }),
-        REVOKE if second == 0 => return Ok(ControlCommand::Revoke { time: first, subject: reader.prefixed()? }),
+        RAISE_ALARM => return Ok(Command::SetAlarm { alarm: alarm()?, is_active: true }),
+        DISARM_ALARM => return Ok(Command::SetAlarm { alarm: alarm()?, is_active: false }),
+        CLAIM => return Ok(Command::Migrate(MigrationCommand::Claim { owner: first, source: second })),
+        REVOKE if second == 0 => return Ok(Command::RevokeCertificates { time: first, subject: reader.prefixed()? }),
         BEGIN => return cut_over(CutOverStep::Begin { owner: second }),
         SEAL => return cut_over(CutOverStep::Seal { revision: second }),
         ABANDON if second <= 1 => return cut_over(CutOverStep::Abandon { even_if_sealed: second == 1 }),
@@ -360,7 +345,7 @@ pub(super) fn decode_control<'a>(reader: &mut Reader<'a>) -> Result<ControlComma
         HOLD_LEASES if second == 0 => return cut_over(CutOverStep::HoldLeases),
         CHANGE_NOTES if (first, second) == (0, 0) => {
             let notes = decode_list(reader, |reader| Ok((reader.prefixed()?, reader.prefixed()?)))?;
-            return Ok(ControlCommand::ChangeNotes(notes));
+            return Ok(Command::Migrate(MigrationCommand::ChangeNotes(notes)));
         }
         START_COPY => MigrationStep::StartCopy { revision: reader.u64()? },
         COPY => MigrationStep::Copy {
@@ -385,7 +370,7 @@ pub(super) fn decode_control<'a>(reader: &mut Reader<'a>) -> Result<ControlComma
         FINISH => MigrationStep::Finish,
         _ => return Err(unknown.into()),
     };
-    Ok(ControlCommand::Step { owner: first, number: second, step })
+    Ok(Command::Migrate(MigrationCommand::Step { owner: first, number: second, step }))
 }
 
 fn decode_list<'a, T>(

@@ -1,43 +1,29 @@
 //! Decodes commands without copying their keys and values.
 
 use super::access::decode_access_change;
-use super::control::{ControlCommand, KIND_CONTROL, decode_control};
+use super::control::decode_control;
 use super::encode::{
     COMPARE_CREATE_REVISION, COMPARE_LEASE, COMPARE_MOD_REVISION, COMPARE_VALUE, COMPARE_VERSION,
     OPERATION_DELETE_RANGE, OPERATION_PUT, OPERATION_RANGE, OPERATION_TRANSACTION, READ_COUNT_ONLY, READ_DESCENDING,
     READ_KEYS_ONLY, READ_NUMBERS, READ_UNCOUNTED,
 };
-use super::user_deletion::{EndedCredentials, KIND_DELETE_USER};
 use super::{
     BATCH_VERSION, BatchItem, CONDITION_ABSENT, CONDITION_MOD_REVISION, CONDITION_NONE, CONDITION_VALUE, Command,
-    Compare, CompareTarget, Condition, DecodeError, FLAG_END, FLAG_KEEP_LEASE, FLAG_KEEP_VALUE, FLAG_PREVIOUS,
-    FLAG_TIME_TO_LIVE, InvalidCommand, KIND_AS_USER, KIND_CHANGE_ACCESS, KIND_CLOSE_SESSION, KIND_COMPACT,
-    KIND_DELETE_RANGE, KIND_EXPIRE, KIND_GRANT_LEASE, KIND_KEEP_LEASE_ALIVE, KIND_OPEN_SESSION, KIND_PUT,
-    KIND_RAISE_FORMAT, KIND_REVOKE_LEASE, KIND_TRANSACTION, KeyRange, LeaseBinding, LeaseLimits, NESTING_MAX,
-    Operation, Put, RangeLimits, RangeRead, Relation, SessionCall, SortBy, Transaction, TransactionError,
-    UnknownFeature, VERSION_WITHOUT_TIME,
+    Compare, CompareTarget, Condition, DecodeError, EndedCredentials, FLAG_END, FLAG_KEEP_LEASE, FLAG_KEEP_VALUE,
+    FLAG_PREVIOUS, FLAG_TIME_TO_LIVE, InvalidCommand, KIND_AS_USER, KIND_CHANGE_ACCESS, KIND_CLOSE_SESSION,
+    KIND_COMPACT, KIND_CONTROL, KIND_DELETE_RANGE, KIND_DELETE_USER, KIND_EXPIRE, KIND_GRANT_LEASE,
+    KIND_KEEP_LEASE_ALIVE, KIND_OPEN_SESSION, KIND_PUT, KIND_RAISE_FORMAT, KIND_REVOKE_LEASE, KIND_TRANSACTION,
+    KeyRange, LeaseBinding, LeaseLimits, NESTING_MAX, Operation, Put, RangeLimits, RangeRead, Relation, SessionCall,
+    SortBy, Transaction, TransactionError, UnknownFeature, VERSION_WITHOUT_TIME,
 };
 
 /// The minimum size of a compare or an operation, used to check whether a declared count is
 /// plausible.
 const PART_BYTES_MIN: usize = 6;
 
-/// A command of any kind.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum AnyItem<'a> {
-    /// A command of a client or of the leader.
-    Command(BatchItem<'a>),
-    /// An alarm, or a step of a migration.
-    Control(ControlCommand<'a>),
-    /// A change of users that deletes a user, and the credentials that end with that user.
-    UserDeletion(BatchItem<'a>, Box<EndedCredentials<'a>>),
-}
-
 /// Decodes the commands of a batch in order, without copying.
 ///
-/// The iteration ends after an error that makes it impossible to find the next command. It reports
-/// the commands of formats 6 and 7 as unknown kinds, because [`Command`] cannot represent them.
+/// The iteration ends after an error that makes it impossible to find the next command.
 #[derive(Debug, Clone)]
 pub struct BatchDecoder<'a> {
     reader: Reader<'a>,
@@ -67,7 +53,7 @@ impl<'a> BatchDecoder<'a> {
         self.time_ms
     }
 
-    fn next_item(&mut self) -> Result<AnyItem<'a>, DecodeError> {
+    fn next_item(&mut self) -> Result<BatchItem<'a>, DecodeError> {
         let length = self.reader.length()?;
         let bytes = match self.reader.take(length) {
             Ok(bytes) => bytes,
@@ -80,10 +66,12 @@ impl<'a> BatchDecoder<'a> {
         self.remaining -= 1;
         decode_item(bytes)
     }
+}
 
-    /// Like [`next`](Iterator::next), for commands of every kind.
-    #[doc(hidden)]
-    pub fn next_any(&mut self) -> Option<Result<AnyItem<'a>, DecodeError>> {
+impl<'a> Iterator for BatchDecoder<'a> {
+    type Item = Result<BatchItem<'a>, DecodeError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
         if let Some(error) = self.failed.take() {
             return Some(Err(error));
         }
@@ -103,18 +91,6 @@ impl<'a> BatchDecoder<'a> {
     }
 }
 
-impl<'a> Iterator for BatchDecoder<'a> {
-    type Item = Result<BatchItem<'a>, DecodeError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        Some(self.next_any()?.and_then(|item| match item {
-            AnyItem::Command(item) => Ok(item),
-            AnyItem::UserDeletion(..) => Err(UnknownFeature::Kind { found: KIND_DELETE_USER }.into()),
-            AnyItem::Control(_) => Err(UnknownFeature::Kind { found: KIND_CONTROL }.into()),
-        }))
-    }
-}
-
 fn batch_header(reader: &mut Reader<'_>) -> Result<(u32, Option<u64>), DecodeError> {
     let time_ms = match reader.u8()? {
         VERSION_WITHOUT_TIME => None,
@@ -127,7 +103,7 @@ fn batch_header(reader: &mut Reader<'_>) -> Result<(u32, Option<u64>), DecodeErr
     }
 }
 
-fn decode_item(bytes: &[u8]) -> Result<AnyItem<'_>, DecodeError> {
+fn decode_item(bytes: &[u8]) -> Result<BatchItem<'_>, DecodeError> {
     let mut reader = Reader { bytes };
     let kind = reader.u8()?;
     let (session, sequence) = (reader.u64()?, reader.u64()?);
@@ -137,26 +113,18 @@ fn decode_item(bytes: &[u8]) -> Result<AnyItem<'_>, DecodeError> {
         _ => Some(SessionCall { session, sequence, oldest: reader.u64()? }),
     };
     let (kind, user) = match kind {
-        KIND_CONTROL if session.is_none() => {
-            let command = decode_control(&mut reader)?;
-            reader.finish()?;
-            return Ok(AnyItem::Control(command));
-        }
         KIND_AS_USER => {
             let user = std::str::from_utf8(reader.prefixed()?).map_err(|_| InvalidCommand::Name)?;
             (reader.u8()?, Some(user))
         }
         _ => (kind, None),
     };
-    if kind == KIND_DELETE_USER {
-        let command = Command::ChangeAccess(decode_access_change(&mut reader)?);
-        let credentials = Box::new(EndedCredentials::decode(&mut reader)?);
-        reader.finish()?;
-        return Ok(AnyItem::UserDeletion(BatchItem { session, user, command }, credentials));
+    if kind == KIND_CONTROL && (session.is_some() || user.is_some()) {
+        return Err(UnknownFeature::Kind { found: kind }.into());
     }
     let command = decode_command(kind, &mut reader)?;
     reader.finish()?;
-    Ok(AnyItem::Command(BatchItem { session, user, command }))
+    Ok(BatchItem { session, user, command })
 }
 
 fn decode_command<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, DecodeError> {
@@ -193,6 +161,11 @@ fn decode_command<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, 
         },
         KIND_CLOSE_SESSION => Command::CloseSession { id: reader.u64()? },
         KIND_CHANGE_ACCESS => Command::ChangeAccess(decode_access_change(reader)?),
+        KIND_CONTROL => decode_control(reader)?,
+        KIND_DELETE_USER => Command::DeleteUser {
+            change: decode_access_change(reader)?,
+            credentials: Box::new(EndedCredentials::decode(reader)?),
+        },
         found => return Err(UnknownFeature::Kind { found }.into()),
     })
 }

@@ -1,15 +1,14 @@
 //! Encodes commands.
 
 use super::access::put_access_change;
-use super::control::{ControlCommand, KIND_CONTROL};
-use super::user_deletion::{EndedCredentials, KIND_DELETE_USER};
+use super::control::{put_alarm, put_revocation};
 use super::{
-    AccessChange, BATCH_HEADER_BYTES, BATCH_VERSION, CONDITION_ABSENT, CONDITION_MOD_REVISION, CONDITION_NONE,
-    CONDITION_VALUE, Command, Compare, CompareTarget, Condition, FLAG_END, FLAG_KEEP_LEASE, FLAG_KEEP_VALUE,
-    FLAG_PREVIOUS, FLAG_TIME_TO_LIVE, KIND_AS_USER, KIND_CHANGE_ACCESS, KIND_CLOSE_SESSION, KIND_COMPACT,
-    KIND_DELETE_RANGE, KIND_EXPIRE, KIND_GRANT_LEASE, KIND_KEEP_LEASE_ALIVE, KIND_OPEN_SESSION, KIND_PUT,
-    KIND_RAISE_FORMAT, KIND_REVOKE_LEASE, KIND_TRANSACTION, KeyRange, LeaseBinding, Operation, Put, RangeRead,
-    SessionCall, TIME_BYTES, Transaction, VERSION_WITHOUT_TIME, WorkKind,
+    BATCH_HEADER_BYTES, BATCH_VERSION, CONDITION_ABSENT, CONDITION_MOD_REVISION, CONDITION_NONE, CONDITION_VALUE,
+    Command, Compare, CompareTarget, Condition, FLAG_END, FLAG_KEEP_LEASE, FLAG_KEEP_VALUE, FLAG_PREVIOUS,
+    FLAG_TIME_TO_LIVE, KIND_AS_USER, KIND_CHANGE_ACCESS, KIND_CLOSE_SESSION, KIND_COMPACT, KIND_CONTROL,
+    KIND_DELETE_RANGE, KIND_DELETE_USER, KIND_EXPIRE, KIND_GRANT_LEASE, KIND_KEEP_LEASE_ALIVE, KIND_OPEN_SESSION,
+    KIND_PUT, KIND_RAISE_FORMAT, KIND_REVOKE_LEASE, KIND_TRANSACTION, KeyRange, LeaseBinding, Operation, Put,
+    RangeRead, SessionCall, TIME_BYTES, Transaction, VERSION_WITHOUT_TIME, WorkKind,
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -36,10 +35,6 @@ pub(super) const READ_UNCOUNTED: u8 = 1 << 3;
 /// order: revision, limit, and the four bounds on revisions.
 pub(super) const READ_NUMBERS: usize = 6;
 
-/// The number of responses that a session may store without counting as growth. A client needs
-/// conditional deletes most when the store is full.
-const FREE_RESPONSES: u64 = 16;
-
 /// An encoded command, with the properties that admission and batching need.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EncodedCommand {
@@ -57,9 +52,11 @@ impl EncodedCommand {
     /// Encodes `command`. The caller must have checked the limits on keys and values.
     ///
     /// # Panics
-    /// If a part is longer than 4 GiB.
+    /// If a part is longer than 4 GiB, or if a [control command](Command::is_control) has a session.
+    #[doc(hidden)]
     #[must_use]
-    pub fn new(command: &Command<'_>, session: Option<SessionCall>) -> EncodedCommand {
+    pub fn of(command: &Command<'_>, session: Option<SessionCall>) -> EncodedCommand {
+        assert!(session.is_none() || !command.is_control(), "{command:?} cannot belong to a session");
         let mut out = BytesMut::with_capacity(COMMAND_HEADER_BYTES + 32 + payload_bytes(command));
         put_command(&mut out, command, session);
         let format = if session.is_some() { crate::format::FORMAT_WITH_TRANSACTIONS } else { 0 };
@@ -69,54 +66,11 @@ impl EncodedCommand {
             format: format.max(command.format()),
             values_in_memory: command.values_in_memory(),
             work_kind: command.work_kind(),
-            is_growth: is_growth(command, session),
-            is_repeatable: session.is_some() || is_repeatable(command),
+            is_growth: command.is_growth(session),
+            is_repeatable: session.is_some() || command.is_repeatable(),
             ends_entry: matches!(command, Command::DeleteRange { range, limits, .. }
                 if limits.keys_max > super::ORDINARY_KEYS_MAX && range.single_key().is_none()),
         }
-    }
-
-    /// Encodes an alarm or a step of a migration.
-    ///
-    /// # Panics
-    /// If a part is longer than 4 GiB.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn of_control(command: &ControlCommand<'_>) -> EncodedCommand {
-        let mut out = BytesMut::zeroed(4);
-        out.put_u8(KIND_CONTROL);
-        out.put_bytes(0, 16);
-        command.encode(&mut out);
-        let length = length_u32(out.len() - 4);
-        out[..4].copy_from_slice(&length.to_be_bytes());
-        EncodedCommand {
-            bytes: out.freeze(),
-            session: None,
-            format: command.format(),
-            // This keeps two such commands out of the same entry.
-            values_in_memory: super::VALUES_IN_MEMORY_MAX,
-            work_kind: WorkKind::KnownCost,
-            is_growth: command.is_growth(),
-            is_repeatable: true,
-            ends_entry: false,
-        }
-    }
-
-    /// Encodes a change that deletes a user, together with the credentials that end with the user.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn of_user_deletion(
-        change: AccessChange,
-        credentials: &EndedCredentials<'_>,
-        session: Option<SessionCall>,
-    ) -> EncodedCommand {
-        let change = EncodedCommand::new(&Command::ChangeAccess(change), session);
-        let mut out = BytesMut::from(&change.bytes[..]);
-        credentials.encode(&mut out);
-        let length = length_u32(out.len() - 4);
-        out[..4].copy_from_slice(&length.to_be_bytes());
-        out[4] = KIND_DELETE_USER;
-        EncodedCommand { bytes: out.freeze(), format: crate::format::FORMAT_WITH_USER_DELETION, ..change }
     }
 
     /// Returns the same command, attributed to this user.
@@ -189,45 +143,6 @@ impl EncodedCommand {
     }
 }
 
-fn is_growth(command: &Command<'_>, session: Option<SessionCall>) -> bool {
-    match command {
-        Command::Put(_) | Command::GrantLease { .. } | Command::OpenSession { .. } => true,
-        // A user may need a new permission in order to free disk space.
-        Command::ChangeAccess(_) => false,
-        // A session stores the response, which is as large as the data that the transaction reads.
-        Command::Transaction { transaction, .. } => {
-            let stores_many = |call: SessionCall| call.sequence.saturating_sub(call.oldest) >= FREE_RESPONSES;
-            transaction.puts() || (session.is_some_and(stores_many) && transaction.reads())
-        }
-        Command::DeleteRange { .. }
-        | Command::RaiseFormat { .. }
-        | Command::KeepLeaseAlive { .. }
-        | Command::RevokeLease { .. }
-        | Command::Expire { .. }
-        | Command::Compact { .. }
-        | Command::CloseSession { .. } => false,
-    }
-}
-
-/// Whether the command may safely be applied twice, even without a session. Opening a session twice
-/// is harmless, because the unused session expires.
-fn is_repeatable(command: &Command<'_>) -> bool {
-    match command {
-        Command::KeepLeaseAlive { .. }
-        | Command::Compact { .. }
-        | Command::OpenSession { .. }
-        | Command::CloseSession { .. } => true,
-        Command::Put(_)
-        | Command::DeleteRange { .. }
-        | Command::RaiseFormat { .. }
-        | Command::Transaction { .. }
-        | Command::GrantLease { .. }
-        | Command::RevokeLease { .. }
-        | Command::Expire { .. }
-        | Command::ChangeAccess(_) => false,
-    }
-}
-
 /// Encodes commands into a batch. An encoder is reused for many batches, and reuses the memory of a
 /// batch that has been dropped.
 #[derive(Debug, Default)]
@@ -245,7 +160,8 @@ impl BatchEncoder {
 
     /// Appends a command without a session. The caller must have checked the limits on keys and
     /// values. Panics if a part is longer than 4 GiB.
-    pub fn append(&mut self, command: &Command<'_>) {
+    #[doc(hidden)]
+    pub fn push(&mut self, command: &Command<'_>) {
         self.begin();
         self.buffer.reserve(COMMAND_HEADER_BYTES + 32 + payload_bytes(command));
         put_command(&mut self.buffer, command, None);
@@ -361,6 +277,8 @@ fn kind(command: &Command<'_>) -> u8 {
         Command::OpenSession { .. } => KIND_OPEN_SESSION,
         Command::CloseSession { .. } => KIND_CLOSE_SESSION,
         Command::ChangeAccess(_) => KIND_CHANGE_ACCESS,
+        Command::DeleteUser { .. } => KIND_DELETE_USER,
+        Command::SetAlarm { .. } | Command::RevokeCertificates { .. } | Command::Migrate(_) => KIND_CONTROL,
     }
 }
 
@@ -398,6 +316,13 @@ fn put_body(out: &mut BytesMut, command: &Command<'_>) {
             out.put_u32(*answers_max);
         }
         Command::ChangeAccess(change) => put_access_change(out, change),
+        Command::DeleteUser { change, credentials } => {
+            put_access_change(out, change);
+            credentials.encode(out);
+        }
+        Command::SetAlarm { alarm, is_active } => put_alarm(out, *alarm, *is_active),
+        Command::RevokeCertificates { subject, time } => put_revocation(out, subject, *time),
+        Command::Migrate(command) => command.encode(out),
     }
 }
 
@@ -528,6 +453,7 @@ pub(super) fn length_u32(length: usize) -> u32 {
 }
 
 /// The approximate size of the body. The buffer grows if a transaction needs more.
+#[expect(clippy::wildcard_enum_match_arm, reason = "this is only a hint")]
 fn payload_bytes(command: &Command<'_>) -> usize {
     match command {
         Command::Put(Put { key, value, condition, .. }) => {
@@ -536,14 +462,6 @@ fn payload_bytes(command: &Command<'_>) -> usize {
         }
         Command::DeleteRange { range, .. } => range.start.len() + range.end.map_or(0, <[u8]>::len),
         Command::Transaction { transaction, .. } => 64 * transaction.operations(),
-        Command::RaiseFormat { .. }
-        | Command::GrantLease { .. }
-        | Command::KeepLeaseAlive { .. }
-        | Command::RevokeLease { .. }
-        | Command::Expire { .. }
-        | Command::Compact { .. }
-        | Command::OpenSession { .. }
-        | Command::CloseSession { .. }
-        | Command::ChangeAccess(_) => 0,
+        _ => 0,
     }
 }

@@ -7,9 +7,10 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `mod` | the commands, and decoding errors |
+//! | `command` | the commands |
+//! | `mod` | puts, ranges, limits, and decoding errors |
 //! | `access` | users and roles |
-//! | `control` | alarms, and the migration from etcd |
+//! | `control` | alarms, revocations, and the migration from etcd |
 //! | `transaction` | compares and operations, and the rules for a valid transaction |
 //! | `user_deletion` | the credentials that end with their user |
 //! | `encode`, `decode` | the encoding |
@@ -19,7 +20,7 @@
 //! the other nodes' states, so the node has to stop ([`DecodeError::Unknown`]). *Invalid* bytes
 //! have no meaning in any version. Examples are a length that points past the end of the input, and
 //! an empty key. On every node, invalid bytes result in
-//! [`CommandOutcome::Invalid`](crate::state::CommandOutcome::Invalid) and change nothing.
+//! [`Outcome::Invalid`](crate::internal::Outcome::Invalid) and change nothing.
 //!
 //! A batch of version 2 carries the cluster's time. Versions, kinds and flags are written only if
 //! the *format in effect* allows them (`format.rs`, [`EncodedCommand::format`]). The format in
@@ -30,6 +31,7 @@
 //! same on every node, regardless of the node's configuration.
 
 mod access;
+mod command;
 mod control;
 mod decode;
 mod encode;
@@ -37,21 +39,14 @@ mod transaction;
 mod user_deletion;
 
 pub use access::{AccessChange, AccessRow, Permission, Role, User};
-#[doc(hidden)]
-pub use control::{Alarm, AlarmKind, ControlCommand, CopiedLeases, CopiedPair, CutOverStep, MigrationStep};
-#[doc(hidden)]
-pub use decode::AnyItem;
+pub use command::{BatchItem, Command};
+pub use control::{Alarm, AlarmKind, CopiedLeases, CopiedPair, CutOverStep, MigrationCommand, MigrationStep};
 pub use decode::BatchDecoder;
 pub use encode::{BatchEncoder, EncodedCommand};
 pub use transaction::{
     Compare, CompareTarget, NESTING_MAX, Operation, RangeRead, Relation, SortBy, Transaction, TransactionError,
 };
-#[doc(hidden)]
 pub use user_deletion::EndedCredentials;
-
-#[doc(hidden)]
-#[allow(deprecated, reason = "a name of the first release")]
-pub use crate::released::VALUES_HELD_MAX;
 
 use thiserror::Error;
 
@@ -79,6 +74,8 @@ const KIND_CLOSE_SESSION: u8 = 11;
 const KIND_CHANGE_ACCESS: u8 = 12;
 /// Wraps another command, and prefixes it with a user's name.
 const KIND_AS_USER: u8 = 13;
+pub(crate) const KIND_CONTROL: u8 = 14;
+pub(crate) const KIND_DELETE_USER: u8 = 15;
 
 const FLAG_PREVIOUS: u8 = 1 << 0;
 const FLAG_END: u8 = 1 << 1;
@@ -94,90 +91,9 @@ const CONDITION_ABSENT: u8 = 1;
 const CONDITION_MOD_REVISION: u8 = 2;
 const CONDITION_VALUE: u8 = 3;
 
-/// A client command. It borrows its bytes: from the request when encoding, from the log entry when
-/// applying.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Command<'a> {
-    /// Writes one key.
-    Put(Put<'a>),
-    /// Deletes every key in a range, or none if the range exceeds the limits.
-    DeleteRange {
-        /// The keys.
-        range: KeyRange<'a>,
-        /// How much may be deleted at once.
-        limits: RangeLimits,
-        /// Whether to return the deleted key-value pairs.
-        previous: bool,
-    },
-    /// Raises the format in effect: see `format.rs`. Proposed by a leader, never by a
-    /// client.
-    RaiseFormat {
-        /// The next format.
-        to: u32,
-    },
-    /// Evaluates compares, and atomically applies one of two lists of operations at one revision.
-    /// Requires format 4.
-    Transaction {
-        /// The compares and operations.
-        transaction: Transaction<'a>,
-        /// How much the whole transaction may read and delete.
-        limits: RangeLimits,
-    },
-    /// Creates a lease. Requires format 4.
-    GrantLease {
-        /// The lease ID, or zero to assign the next free ID.
-        id: u64,
-        /// Its time to live in milliseconds, which each keep-alive restarts.
-        ttl_ms: u64,
-        /// The maximum number of leases, and of keys bound to this lease.
-        limits: LeaseLimits,
-    },
-    /// Restarts the time to live of a lease. Requires format 4.
-    KeepLeaseAlive {
-        /// The lease ID.
-        id: u64,
-    },
-    /// Revokes a lease and deletes its keys at one revision. Requires format 4.
-    RevokeLease {
-        /// The lease ID.
-        id: u64,
-    },
-    /// Expires the leases and sessions that are due at the time of the batch, starting with the
-    /// most overdue. Proposed by a leader, never by a client. Requires format 4.
-    Expire {
-        /// The maximum number of leases to expire.
-        leases_max: u32,
-        /// The maximum number of sessions to expire.
-        sessions_max: u32,
-        /// The maximum number of keys to delete. The first lease expires regardless of how many
-        /// keys it has.
-        keys_max: u32,
-    },
-    /// Compacts history: discards everything that only older revisions need. Requires format 4.
-    Compact {
-        /// The oldest revision that will be readable.
-        revision: u64,
-    },
-    /// Opens a session, in which a retry has no further effect. Requires format 4.
-    OpenSession {
-        /// Its time to live in milliseconds, which each command in the session restarts.
-        ttl_ms: u64,
-        /// The maximum number of sessions.
-        sessions_max: u32,
-        /// The maximum number of responses stored for this session.
-        answers_max: u32,
-    },
-    /// Closes a session and drops its responses. Requires format 4.
-    CloseSession {
-        /// The session ID.
-        id: u64,
-    },
-    /// Changes users and roles, or switches access control on or off. Requires format 5.
-    ChangeAccess(AccessChange),
-}
-
 /// A put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Put<'a> {
     /// The key. Must not be empty.
     pub key: &'a [u8],
@@ -209,6 +125,7 @@ impl<'a> Put<'a> {
 
 /// The lease that a put binds its key to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum LeaseBinding {
     /// No lease: the key stays until it is deleted.
     None,
@@ -229,6 +146,7 @@ pub enum LeaseBinding {
 /// delete of a single key always fits, but in a transaction single keys count like other keys. Both
 /// returned and rewritten values count as kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct RangeLimits {
     /// The maximum number of keys.
     pub keys_max: u32,
@@ -239,6 +157,7 @@ pub struct RangeLimits {
 /// Limits on leases. They bound the memory for all leases, and the work of revoking or expiring a
 /// lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LeaseLimits {
     /// The maximum number of leases, including single-key leases.
     pub leases_max: u32,
@@ -248,6 +167,7 @@ pub struct LeaseLimits {
 
 /// A condition for a put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Condition<'a> {
     /// The key does not exist.
     Absent,
@@ -260,6 +180,7 @@ pub enum Condition<'a> {
 /// The session of a command, and the command's sequence number in it. A command that arrives twice
 /// is applied once. Requires format 4.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct SessionCall {
     /// The session ID. Must not be zero.
     pub session: u64,
@@ -271,20 +192,9 @@ pub struct SessionCall {
     pub oldest: u64,
 }
 
-/// A command in a batch.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BatchItem<'a> {
-    /// Its session, if it has one.
-    pub session: Option<SessionCall>,
-    /// The user who sent the command, if access control was enabled at that time. Requires format
-    /// 5.
-    pub user: Option<&'a str>,
-    /// The command.
-    pub command: Command<'a>,
-}
-
 /// Keys from `start`, inclusive, to `end`, exclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct KeyRange<'a> {
     /// The first possible key.
     pub start: &'a [u8],
@@ -316,70 +226,9 @@ impl<'a> KeyRange<'a> {
     }
 }
 
-impl Command<'_> {
-    /// The oldest format in effect that allows this command in the log.
-    #[must_use]
-    pub fn format(&self) -> u32 {
-        use crate::format::{FORMAT_WITH_ACCESS, FORMAT_WITH_TRANSACTIONS, STATE_FORMAT_OLDEST};
-        let is_old = match self {
-            Command::ChangeAccess(_) => return FORMAT_WITH_ACCESS,
-            Command::Put(put) => put.value.is_some() && matches!(put.lease, LeaseBinding::None),
-            Command::DeleteRange { .. } | Command::RaiseFormat { .. } => true,
-            Command::Transaction { .. }
-            | Command::GrantLease { .. }
-            | Command::KeepLeaseAlive { .. }
-            | Command::RevokeLease { .. }
-            | Command::Expire { .. }
-            | Command::Compact { .. }
-            | Command::OpenSession { .. }
-            | Command::CloseSession { .. } => false,
-        };
-        if is_old { STATE_FORMAT_OLDEST } else { FORMAT_WITH_TRANSACTIONS }
-    }
-
-    /// The cost of applying the command, as far as it is known in advance.
-    #[must_use]
-    pub fn work_kind(&self) -> WorkKind {
-        match (self, self.values_in_memory()) {
-            (Command::RevokeLease { .. } | Command::Expire { .. }, _) => WorkKind::Leases,
-            // The deleted values move to history.
-            (Command::DeleteRange { .. }, 0) => WorkKind::Values,
-            (Command::Transaction { transaction, .. }, 0) if transaction.deletes() || transaction.names_many() => {
-                WorkKind::Values
-            }
-            (_, 0) => WorkKind::KnownCost,
-            (_, 1..VALUES_IN_MEMORY_MAX) => WorkKind::Values,
-            (_, _) => WorkKind::Ranges,
-        }
-    }
-
-    /// How many values the command may have in memory, beyond its own bytes, because it returns,
-    /// keeps or rewrites them. A command that reads ranges or revokes or expires leases counts as
-    /// [`VALUES_IN_MEMORY_MAX`].
-    #[must_use]
-    pub fn values_in_memory(&self) -> u32 {
-        match self {
-            Command::Put(put) => put.values_in_memory(),
-            Command::DeleteRange { range, previous, .. } => match range.single_key() {
-                Some(_) => u32::from(*previous),
-                None => VALUES_IN_MEMORY_MAX,
-            },
-            Command::Transaction { transaction, .. } if transaction.touches_ranges() => VALUES_IN_MEMORY_MAX,
-            Command::Transaction { transaction, .. } => transaction.values_in_memory(),
-            Command::RevokeLease { .. } | Command::Expire { .. } => VALUES_IN_MEMORY_MAX,
-            Command::RaiseFormat { .. }
-            | Command::GrantLease { .. }
-            | Command::KeepLeaseAlive { .. }
-            | Command::Compact { .. }
-            | Command::OpenSession { .. }
-            | Command::CloseSession { .. }
-            | Command::ChangeAccess(_) => 0,
-        }
-    }
-}
-
 /// The cost of applying a command, as far as it is known in advance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum WorkKind {
     /// The cost is about proportional to the command's own size.
     KnownCost,
@@ -413,6 +262,7 @@ pub const VALUES_IN_MEMORY_MAX: u32 = 32;
 
 /// Why a batch or one of its commands cannot be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum DecodeError {
     /// A newer program wrote it. A node that has to apply the entry must stop.
     #[error("{0}")]
@@ -425,6 +275,7 @@ pub enum DecodeError {
 
 /// A feature of a command that this program does not know.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum UnknownFeature {
     /// The version of the batch format.
     #[error("batch format version {found} is unknown; this program supports version {known}")]
@@ -472,6 +323,7 @@ pub enum UnknownFeature {
 
 /// Why a command is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum InvalidCommand {
     /// A length points past the end of the input. The rest of the entry cannot be read.
     #[error("the command is truncated: it declares {needed} more bytes, but only {available} remain")]

@@ -103,7 +103,7 @@ fn examples() -> Vec<Command<'static>> {
 fn encode(commands: &[Command<'_>]) -> Bytes {
     let mut encoder = BatchEncoder::new();
     for command in commands {
-        encoder.append(command);
+        encoder.push(command);
     }
     encoder.take()
 }
@@ -134,7 +134,7 @@ fn every_command_in_a_session_can_be_decoded() {
     ] {
         for command in examples() {
             let mut encoder = BatchEncoder::new();
-            let encoded = EncodedCommand::new(&command, Some(call));
+            let encoded = EncodedCommand::of(&command, Some(call));
             assert_eq!(encoded.format(), crate::state::FORMAT_WITH_TRANSACTIONS);
             encoder.append_encoded(&encoded);
             let payload = encoder.take();
@@ -169,7 +169,7 @@ fn a_command_can_be_sent_by_a_user() {
     let call = SessionCall { session: 1, sequence: 2, oldest: 1 };
     for session in [None, Some(call)] {
         for command in [examples(), vec![Command::ChangeAccess(access_change())]].concat() {
-            let plain = EncodedCommand::new(&command, session);
+            let plain = EncodedCommand::of(&command, session);
             let encoded = plain.as_user("ann");
             assert_eq!((encoded.format(), encoded.session()), (FORMAT_WITH_ACCESS, session));
             assert_eq!(encoded.work_kind(), plain.work_kind());
@@ -185,7 +185,7 @@ fn a_command_can_be_sent_by_a_user() {
 #[test]
 fn the_encoding_of_users_and_roles_is_fixed() {
     let mut encoder = BatchEncoder::new();
-    encoder.append_encoded(&EncodedCommand::new(&Command::ChangeAccess(access_change()), None).as_user("me"));
+    encoder.append_encoded(&EncodedCommand::of(&Command::ChangeAccess(access_change()), None).as_user("me"));
     let expected = [
         &[1, 0, 0, 0, 1, 0, 0, 0, 123, 13][..],       // version, count, length, as user
         &[0; 16][..],                                 // session, sequence
@@ -215,7 +215,7 @@ fn damaged_rows_of_users_and_roles_are_refused() {
     assert_eq!(Role::decode(&[9]), Err(UnknownFeature::AccessRow { found: 9 }.into()));
     let mut encoder = BatchEncoder::new();
     let rows = vec![AccessRow::Role(String::new(), None)];
-    encoder.append(&Command::ChangeAccess(AccessChange { seen: 0, is_on: false, rows }));
+    encoder.push(&Command::ChangeAccess(AccessChange { seen: 0, is_on: false, rows }));
     let payload = encoder.take();
     assert_eq!(BatchDecoder::new(&payload).next(), Some(Err(InvalidCommand::Name.into())));
 }
@@ -236,11 +236,11 @@ fn commands_of_format_4_need_format_4() {
 #[test]
 fn the_encoder_is_empty_after_take() {
     let mut encoder = BatchEncoder::new();
-    encoder.append(&put(b"a", b"1"));
+    encoder.push(&put(b"a", b"1"));
     let first = encoder.take();
     assert!(encoder.is_empty());
     assert_eq!(encoder.bytes_len(), 0);
-    encoder.append(&put(b"a", b"1"));
+    encoder.push(&put(b"a", b"1"));
     assert_eq!(encoder.count(), 1);
     assert_eq!(encoder.take(), first);
 }
@@ -305,7 +305,7 @@ fn the_encoding_of_commands_of_format_4_is_fixed() {
     assert_eq!(kinds, [1, 1, 1, 4, 4, 5, 6, 7, 8, 9, 10, 11]);
 
     let call = SessionCall { session: 1, sequence: 2, oldest: 3 };
-    let encoded = EncodedCommand::new(&Command::CloseSession { id: 4 }, Some(call));
+    let encoded = EncodedCommand::of(&Command::CloseSession { id: 4 }, Some(call));
     let mut encoder = BatchEncoder::new();
     encoder.append_encoded(&encoded);
     let expected = [&small(33)[..], &[11], &number(1), &number(2), &number(3), &number(4)].concat();
@@ -347,7 +347,7 @@ fn a_command_truncated_anywhere_is_invalid() {
     for command in examples() {
         for call in [None, Some(SessionCall { session: 1, sequence: 2, oldest: 0 })] {
             let mut encoder = BatchEncoder::new();
-            encoder.append_encoded(&EncodedCommand::new(&command, call));
+            encoder.append_encoded(&EncodedCommand::of(&command, call));
             let whole = encoder.take();
             for length in 0..whole.len() - 9 {
                 let header = [&[1, 0, 0, 0, 1][..], &u32::try_from(length).unwrap().to_be_bytes()].concat();
@@ -488,7 +488,7 @@ fn returned_and_rewritten_values_count_as_values_in_memory() {
     let plain = Put::new(b"a", b"1");
     let touch = Put { value: None, ..plain };
     let values = |commands: &[Command<'_>]| -> u32 {
-        commands.iter().map(|command| EncodedCommand::new(command, None).values_in_memory()).sum()
+        commands.iter().map(|command| EncodedCommand::of(command, None).values_in_memory()).sum()
     };
     assert_eq!(values(&[Command::Put(plain), delete(single, false), Command::KeepLeaseAlive { id: 1 }]), 0);
     let swap = Put { condition: Some(Condition::Absent), previous: true, ..plain };
@@ -551,11 +551,11 @@ fn unknown_features_are_distinguished_from_invalid_bytes() {
 fn a_batch_with_a_time_has_it_after_the_version() {
     let raise = Command::RaiseFormat { to: 3 };
     let mut encoder = BatchEncoder::new();
-    encoder.append(&raise);
+    encoder.push(&raise);
     let timed = encoder.take_at(0x0102_0304_0506_0708);
     let command = [&[0, 0, 0, 21, KIND_RAISE_FORMAT][..], &[0; 16], &[0, 0, 0, 3]].concat();
     assert_eq!(timed[..], [&[2, 1, 2, 3, 4, 5, 6, 7, 8, 0, 0, 0, 1][..], &command].concat());
-    encoder.append(&raise);
+    encoder.push(&raise);
     let plain = encoder.take();
     assert_eq!(plain[..], [&[1, 0, 0, 0, 1][..], &command].concat());
     for (batch, time_ms) in [(timed, Some(0x0102_0304_0506_0708)), (plain, None)] {
@@ -600,7 +600,7 @@ fn many_kept_answers_count_as_growth() {
     let is_growth = |operations: Vec<Operation<'_>>, session| {
         let transaction = Transaction { compares: Vec::new(), success: operations, failure: Vec::new() };
         let limits = RangeLimits { keys_max: 1, bytes_max: 1 };
-        EncodedCommand::new(&Command::Transaction { transaction, limits }, session).is_growth()
+        EncodedCommand::of(&Command::Transaction { transaction, limits }, session).is_growth()
     };
     let read = Operation::Range(RangeRead::all_of(range));
     assert!(is_growth(vec![delete(false), read.clone()], Some(call)));

@@ -8,10 +8,9 @@ use super::decode::Reader;
 use super::encode::{length_u32, put_bytes};
 use bytes::{BufMut, BytesMut};
 
-pub(super) const KIND_DELETE_USER: u8 = 15;
-
 /// The credentials that end with their user.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct EndedCredentials<'a> {
     /// The subject of a revocation of certificates, and its time in seconds since 1970.
     pub revocation: Option<(&'a [u8], u64)>,

@@ -10,7 +10,7 @@
 //! nothing, that is, if its condition does not hold, it finds nothing to delete, it exceeds its
 //! limits, or it is invalid.
 //!
-//! After an error from [`apply`](StateMachine::apply), nothing more is applied. Part of the batch
+//! After an error, nothing more is applied. Part of the batch
 //! may have been written, and only a restart can determine how much.
 //!
 //! The membership is part of the state, and is stored in the same encoding as in its log entry. So
@@ -28,7 +28,7 @@ use super::audit::Audit;
 use super::engine::rocks::{RocksEngine, RocksStatistics};
 use super::engine::{Batch, Cursor, Engine, EngineError, Snapshot, Table};
 use super::error::{CorruptRow, StateError};
-use super::outcome::Applied;
+use super::outcome::AppliedEntry;
 use super::read::reader::StateReader;
 use super::tables::access::Access;
 use super::tables::layout::LayoutError;
@@ -46,6 +46,7 @@ use std::sync::Arc;
 
 /// The initial contents of a new state.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Bootstrap {
     /// The cluster's name. A state that belongs to another cluster is rejected.
     pub cluster: String,
@@ -162,7 +163,7 @@ impl<E: Engine> StateMachine<E> {
     }
 
     /// The earliest time at which a lease or a session expires, in milliseconds of the cluster's
-    /// time. The leader then proposes [`Command::Expire`](crate::payload::Command::Expire). `None`
+    /// time. The leader then proposes the command that expires them. `None`
     /// if there are no leases and no sessions.
     #[must_use]
     pub fn next_expiry_ms(&self) -> Option<u64> {
@@ -225,7 +226,7 @@ impl<E: Engine> StateMachine<E> {
         self.reader.clone()
     }
 
-    /// Applies committed entries, in as many runs as [`apply_run`](StateMachine::apply_run) needs,
+    /// Applies committed entries, in as many runs as [`apply_prefix`](StateMachine::apply_prefix) needs,
     /// and appends the outcome of each entry to `outcomes`.
     ///
     /// On an error, appends nothing, and nothing more can be applied.
@@ -234,12 +235,13 @@ impl<E: Engine> StateMachine<E> {
     ///
     /// If the entries do not follow the last applied one. A gap in the log is a bug, and no entry
     /// after it may be applied.
-    pub fn apply(&mut self, entries: &[Entry], outcomes: &mut Vec<Applied>) -> Result<(), StateError> {
+    #[doc(hidden)]
+    pub fn apply_all(&mut self, entries: &[Entry], outcomes: &mut Vec<AppliedEntry>) -> Result<(), StateError> {
         let before = outcomes.len();
         while let rest = &entries[outcomes.len() - before..]
             && !rest.is_empty()
         {
-            self.apply_run(rest, outcomes).inspect_err(|_| outcomes.truncate(before))?;
+            self.apply_prefix(rest, outcomes).inspect_err(|_| outcomes.truncate(before))?;
         }
         Ok(())
     }
@@ -254,7 +256,8 @@ impl<E: Engine> StateMachine<E> {
     ///
     /// If `entries` is empty or does not follow the last applied entry. A gap in the log is a bug,
     /// and no entry after it may be applied.
-    pub fn apply_run(&mut self, entries: &[Entry], outcomes: &mut Vec<Applied>) -> Result<(), StateError> {
+    #[doc(hidden)]
+    pub fn apply_prefix(&mut self, entries: &[Entry], outcomes: &mut Vec<AppliedEntry>) -> Result<(), StateError> {
         assert!(!entries.is_empty(), "a run of no entries");
         if self.failed {
             return Err(StateError::FailedBefore);
@@ -305,7 +308,7 @@ impl<E: Engine> StateMachine<E> {
     fn write_run(
         &mut self,
         entries: &[Entry],
-        outcomes: &mut Vec<Applied>,
+        outcomes: &mut Vec<AppliedEntry>,
     ) -> Result<(Progress, Option<Membership>), StateError> {
         let StateMachine {
             reader,
@@ -323,7 +326,7 @@ impl<E: Engine> StateMachine<E> {
         let decoded = DecodedRun::decode(entries, *format_max)?;
         let mut run = Run::start(reader.engine(), *progress, *cluster_meta, in_memory, *bounds, &decoded)?;
         *run.recorded() = reader.handover().begin_run();
-        run.apply(&decoded, |position, results| outcomes.push(Applied { index: position.index, results }))?;
+        run.apply(&decoded, outcomes)?;
         audit.extend(progress, &entries[..outcomes.len() - outcomes_before], attestation, run.batch());
         // Publish before the write: a reader that sees the written rows must be checked against the
         // permissions that apply to them.

@@ -42,10 +42,10 @@
 mod apply;
 mod audit;
 mod durable;
-mod engine;
+pub(crate) mod engine;
 mod error;
 mod machine;
-mod outcome;
+pub(crate) mod outcome;
 mod range;
 pub(crate) mod read;
 mod reclaim;
@@ -61,15 +61,13 @@ pub use crate::format::{
 pub use apply::RunBounds;
 pub use audit::{AuditLog, AuditRecord, AuditSettings, PendingReceipt};
 pub(crate) use durable::{read_sealed, seal, sync_directory, write_durably};
-#[doc(hidden)]
-pub use engine::disk_reads::DiskReads;
 pub use engine::layered::{Base, Layered, LayeredBatch, LayeredCursor, LayeredSnapshot, Row};
 pub use engine::memory::{MemoryBatch, MemoryCursor, MemoryEngine, MemorySnapshot};
 pub use engine::rocks::{RocksBatch, RocksCursor, RocksEngine, RocksOptions, RocksSnapshot, RocksStatistics};
 pub use engine::{Batch, Cursor, Engine, EngineError, Snapshot, Table};
 pub use error::{CorruptRow, ReadError, StateError};
 pub use machine::{Bootstrap, StateMachine};
-pub use outcome::{Applied, CommandOutcome, OperationOutcome, RangeOutcome, TransactionOutcome};
+pub use outcome::{OperationOutcome, RangeOutcome, TransactionOutcome};
 pub use range::{RevisionFilter, SelectionTooLarge};
 pub use read::budget::ReadBudget;
 pub use read::changes::{Change, ChangePosition, Changes, Interest, PartBounds};
@@ -81,14 +79,9 @@ pub use reclaim::{Reclaimed, Reclaimer};
 pub use restore::{NewStart, Summary};
 pub use store::{IncomingState, StateStore, StoreError};
 pub use tables::access::{Access, Denied, OWN_KEYS, ROOT, Right};
-#[doc(hidden)]
-pub use tables::cut_over::{CutOver, CutOverStage};
 pub use tables::layout::{KeyValue, LayoutError};
 pub use tables::lease::LeaseStatus;
-#[doc(hidden)]
-pub use tables::restrictions::{Migration, MigrationPhase, Restrictions};
 pub use work::{Tally, Work};
 
-#[doc(hidden)]
-#[allow(deprecated, reason = "names of the first release")]
-pub use crate::released::{HOLD_TIME_MAX, Patience};
+#[allow(deprecated, reason = "the released paths")]
+pub use crate::compat::state::*;

@@ -2,23 +2,28 @@
 
 use super::tables::access::Denied;
 use super::tables::layout::KeyValue;
+use super::tables::restrictions::Restriction;
 use crate::payload::InvalidCommand;
 use bytes::Bytes;
 use raft::LogIndex;
 
 /// The outcome of one log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Applied {
+#[expect(clippy::exhaustive_structs, reason = "internal")]
+pub struct AppliedEntry {
     /// The entry.
     pub index: LogIndex,
+    /// The newest revision after the entry.
+    pub revision: u64,
     /// One outcome per command, in order. Empty if the entry has no commands, like a membership
     /// entry.
-    pub results: Vec<CommandOutcome>,
+    pub results: Vec<Outcome>,
 }
 
 /// The outcome of one command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum CommandOutcome {
+#[expect(clippy::exhaustive_enums, reason = "internal")]
+pub enum Outcome {
     /// The key was written.
     Put {
         /// The revision of the write.
@@ -168,8 +173,7 @@ pub enum CommandOutcome {
         revision: u64,
     },
     /// Users or roles have changed since the author of the change read them. Nothing was changed,
-    /// and the change has to be computed again. For any other command, this outcome means that an
-    /// alarm or an unfinished migration does not permit the command. Nothing was changed then either.
+    /// and the change has to be computed again.
     AccessOutdated {
         /// The access revision.
         revision: u64,
@@ -184,6 +188,23 @@ pub enum CommandOutcome {
         /// The format that is in effect after the command.
         format: u32,
     },
+    /// An alarm or an unfinished migration does not permit the command. Nothing was changed, and the
+    /// client may send the command again.
+    Restricted(Restriction),
+    /// The alarm is active or inactive, as requested.
+    AlarmSet,
+    /// The alarm to disarm is not active.
+    AlarmInactive,
+    /// The maximum number of alarms is active already.
+    AlarmsFull,
+    /// The revocation was recorded.
+    CertificatesRevoked,
+    /// The maximum number of revocations exists already.
+    RevocationsFull,
+    /// The migration has advanced.
+    Migrated,
+    /// The preconditions of a migration's command do not hold. Nothing was changed.
+    MigrationRefused,
     /// The command is invalid. Nothing was changed.
     Invalid {
         /// The reason. After a truncated command, the rest of the entry could not be read.
@@ -191,40 +212,15 @@ pub enum CommandOutcome {
     },
 }
 
-impl CommandOutcome {
+impl Outcome {
     /// Bytes of the returned keys and values.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "most outcomes have no key-value pairs")]
     pub(crate) fn returned_bytes(&self) -> usize {
         match self {
-            CommandOutcome::Put { previous: pair, .. } | CommandOutcome::ConditionFailed { existing: pair } => {
-                bytes_of(pair)
-            }
-            CommandOutcome::Deleted { previous, .. } => bytes_of(previous),
-            CommandOutcome::Transaction { outcome, .. } => outcome.returned_bytes(),
-            CommandOutcome::LimitExceeded { .. }
-            | CommandOutcome::KeyUnknown { .. }
-            | CommandOutcome::RevisionCompacted { .. }
-            | CommandOutcome::RevisionFuture { .. }
-            | CommandOutcome::LeaseGranted { .. }
-            | CommandOutcome::LeaseExists { .. }
-            | CommandOutcome::LeaseUnknown { .. }
-            | CommandOutcome::LeaseKeptAlive { .. }
-            | CommandOutcome::LeaseRevoked { .. }
-            | CommandOutcome::LeasesFull { .. }
-            | CommandOutcome::LeaseFull { .. }
-            | CommandOutcome::Expired { .. }
-            | CommandOutcome::Compacted { .. }
-            | CommandOutcome::SessionOpened { .. }
-            | CommandOutcome::SessionClosed
-            | CommandOutcome::SessionUnknown { .. }
-            | CommandOutcome::AnswerForgotten { .. }
-            | CommandOutcome::SessionsFull { .. }
-            | CommandOutcome::AnswersFull { .. }
-            | CommandOutcome::AccessChanged { .. }
-            | CommandOutcome::AccessOutdated { .. }
-            | CommandOutcome::Denied(_)
-            | CommandOutcome::UserMissing
-            | CommandOutcome::FormatRaised { .. }
-            | CommandOutcome::Invalid { .. } => 0,
+            Outcome::Put { previous: pair, .. } | Outcome::ConditionFailed { existing: pair } => bytes_of(pair),
+            Outcome::Deleted { previous, .. } => bytes_of(previous),
+            Outcome::Transaction { outcome, .. } => outcome.returned_bytes(),
+            _ => 0,
         }
     }
 }
@@ -247,6 +243,7 @@ fn bytes_of<'a>(pairs: impl IntoIterator<Item = &'a KeyValue>) -> usize {
 
 /// The results of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct TransactionOutcome {
     /// Whether all compares held.
     pub succeeded: bool,
@@ -256,6 +253,7 @@ pub struct TransactionOutcome {
 
 /// The result of one operation in a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum OperationOutcome {
     /// The key was written.
     Put {
@@ -277,6 +275,7 @@ pub enum OperationOutcome {
 
 /// The result of a range read.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct RangeOutcome {
     /// The key-value pairs in the requested order.
     pub pairs: Vec<KeyValue>,

@@ -228,6 +228,7 @@ impl CompactionFilter for DeadRowFilter {
 
 /// The result of one step of a [`Reclaimer`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Reclaimed {
     /// There was nothing to do.
     Nothing,

@@ -18,6 +18,7 @@ use std::path::Path;
 
 /// A summary of a checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Summary {
     /// The newest revision.
     pub revision: u64,
@@ -75,6 +76,7 @@ fn count(engine: &RocksEngine, table: Table, prefix: &[u8]) -> Result<u64, State
 
 /// The parameters with which a state continues after a restore or a recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct NewStart {
     /// The cluster's name.
     pub cluster: String,

@@ -51,6 +51,7 @@ pub struct StateStore {
 /// The contents of a received snapshot, after all its blocks were read and their checksums
 /// verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct IncomingState {
     /// The last applied entry.
     pub position: LogPosition,
@@ -64,6 +65,7 @@ pub struct IncomingState {
 
 /// Why an operation of the store failed. Nothing was deleted.
 #[derive(Debug, Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum StoreError {
     /// An operation on the file system failed.
     #[error("cannot {operation} {}: {source}", path.display())]
@@ -413,7 +415,7 @@ mod tests {
             payload: bytes::Bytes::new(),
         };
         let entries: Vec<Entry> = (first..first + entries).map(entry).collect();
-        machine.apply(&entries, &mut Vec::new()).unwrap();
+        machine.apply_all(&entries, &mut Vec::new()).unwrap();
     }
 
     /// A store at entry 3 with a received snapshot at entry 8.

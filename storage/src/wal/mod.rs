@@ -158,6 +158,7 @@ pub trait LogStore: Send {
 
 /// A hard state, entries, or both.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LogWrite {
     /// The term and vote, if they changed.
     pub hard_state: Option<HardState>,
@@ -208,6 +209,7 @@ impl std::fmt::Debug for LogReader {
 
 /// Settings of a [`SegmentedLog`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LogConfig {
     /// The group of this log.
     pub group: GroupId,
@@ -226,6 +228,7 @@ pub struct LogConfig {
 
 /// How the next segment is prepared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Preparation {
     /// By a background thread, one segment ahead. For production.
     Background,
@@ -263,6 +266,7 @@ impl LogConfig {
 
 /// The contents of a log when it was opened.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct RecoveredLog {
     /// The newest durable term and vote.
     pub hard_state: HardState,
@@ -282,6 +286,7 @@ pub struct RecoveredLog {
 
 /// An incomplete last write.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct TornTail {
     /// The segment of the write.
     pub file: PathBuf,

@@ -3,11 +3,11 @@
 
 use super::support::{apply_at, apply_in_runs, batch_entry, in_session, one_at, open, plain, rocks, small_options};
 use raft::EntryKind;
-use raftkv_storage::command::{
-    AccessChange, AccessRow, Command, EncodedCommand, EndedCredentials, LeaseBinding, LeaseLimits, Permission, Put,
-    Role, SessionCall, User,
+use raftkv_storage::internal::{
+    AccessChange, AccessRow, Command, EncodedCommand, EndedCredentials, LeaseBinding, LeaseLimits, Outcome, Permission,
+    Put, Role, SessionCall, User,
 };
-use raftkv_storage::state::{CommandOutcome, Denied, Engine, MemoryEngine, ROOT, Right, StateMachine};
+use raftkv_storage::state::{Denied, Engine, MemoryEngine, ROOT, Right, StateMachine};
 
 fn user(name: &str, roles: &[&str]) -> AccessRow {
     let roles = roles.iter().map(|role| (*role).to_owned()).collect();
@@ -29,7 +29,7 @@ fn change(seen: u64, is_on: bool, rows: Vec<AccessRow>) -> Command<'static> {
 fn guarded<E: Engine>(engine: E) -> StateMachine<E> {
     let mut machine = open(engine);
     let rows = vec![role("a", b'a'), role("b", b'b'), user("ann", &["a"]), user("bob", &["b"]), user("root", &[ROOT])];
-    assert_eq!(one_at(&mut machine, 0, change(0, true, rows)), CommandOutcome::AccessChanged { revision: 1 });
+    assert_eq!(one_at(&mut machine, 0, change(0, true, rows)), Outcome::AccessChanged { revision: 1 });
     machine
 }
 
@@ -41,12 +41,12 @@ fn bound(key: &'static [u8], lease: u64) -> Command<'static> {
     Command::Put(Put { lease: LeaseBinding::Lease(lease), ..Put::new(key, b"v") })
 }
 
-fn by<E: Engine>(machine: &mut StateMachine<E>, user: &str, command: Command<'_>) -> CommandOutcome {
+fn by<E: Engine>(machine: &mut StateMachine<E>, user: &str, command: Command<'_>) -> Outcome {
     apply_at(machine, 0, &[plain(command).as_user(user)]).remove(0)
 }
 
-fn may_not_write(user: &str, key: &'static str) -> CommandOutcome {
-    CommandOutcome::Denied(Denied::Write { user: user.into(), key: key.into() })
+fn may_not_write(user: &str, key: &'static str) -> Outcome {
+    Outcome::Denied(Denied::Write { user: user.into(), key: key.into() })
 }
 
 #[test]
@@ -55,27 +55,27 @@ fn a_permission_that_was_taken_away_does_not_hold_for_a_write_under_way() {
     let write = plain(put(b"a1")).as_user("ann");
     let revoke = plain(change(1, true, vec![user("ann", &[])])).as_user("root");
     let outcomes = apply_at(&mut machine, 0, &[write.clone(), revoke, write]);
-    let written = CommandOutcome::Put { revision: 2, previous: None };
-    assert_eq!(outcomes, [written, CommandOutcome::AccessChanged { revision: 2 }, may_not_write("ann", "a1")]);
+    let written = Outcome::Put { revision: 2, previous: None };
+    assert_eq!(outcomes, [written, Outcome::AccessChanged { revision: 2 }, may_not_write("ann", "a1")]);
     assert_eq!(machine.revision(), 2);
     assert!(machine.reader().access().may("ann", Right::Read, only(b"a1\0")).is_err());
 }
 
-fn only(key_and_zero: &'static [u8]) -> raftkv_storage::command::KeyRange<'static> {
+fn only(key_and_zero: &'static [u8]) -> raftkv_storage::internal::KeyRange<'static> {
     super::support::only(key_and_zero)
 }
 
 #[test]
 fn a_command_without_a_user_is_refused_once_access_control_is_on_unless_a_leader_proposes_it() {
     let mut machine = guarded(MemoryEngine::new());
-    assert_eq!(one_at(&mut machine, 0, put(b"a1")), CommandOutcome::UserMissing);
-    assert_eq!(one_at(&mut machine, 0, change(1, false, vec![])), CommandOutcome::UserMissing);
+    assert_eq!(one_at(&mut machine, 0, put(b"a1")), Outcome::UserMissing);
+    assert_eq!(one_at(&mut machine, 0, change(1, false, vec![])), Outcome::UserMissing);
     let expire = Command::Expire { leases_max: 1, sessions_max: 1, keys_max: 1 };
-    assert_eq!(one_at(&mut machine, 0, expire), CommandOutcome::Expired { leases: 0, sessions: 0, deleted: 0 });
-    assert_eq!(one_at(&mut machine, 0, Command::Compact { revision: 1 }), CommandOutcome::Compacted { revision: 1 });
+    assert_eq!(one_at(&mut machine, 0, expire), Outcome::Expired { leases: 0, sessions: 0, deleted: 0 });
+    assert_eq!(one_at(&mut machine, 0, Command::Compact { revision: 1 }), Outcome::Compacted { revision: 1 });
     by(&mut machine, "root", change(1, false, vec![]));
-    assert!(matches!(one_at(&mut machine, 0, put(b"a1")), CommandOutcome::Put { .. }));
-    assert!(matches!(by(&mut machine, "eve", put(b"a1")), CommandOutcome::Put { .. }), "nobody is checked any more");
+    assert!(matches!(one_at(&mut machine, 0, put(b"a1")), Outcome::Put { .. }));
+    assert!(matches!(by(&mut machine, "eve", put(b"a1")), Outcome::Put { .. }), "nobody is checked any more");
     assert!(!machine.reader().is_guarded());
 }
 
@@ -84,23 +84,20 @@ fn of_two_changes_that_saw_the_same_users_only_the_first_applies() {
     let mut machine = guarded(MemoryEngine::new());
     let add = |name: &str| plain(change(1, true, vec![user(name, &[])])).as_user("root");
     let outcomes = apply_at(&mut machine, 0, &[add("eve"), add("dan")]);
-    assert_eq!(
-        outcomes,
-        [CommandOutcome::AccessChanged { revision: 2 }, CommandOutcome::AccessOutdated { revision: 2 }]
-    );
+    assert_eq!(outcomes, [Outcome::AccessChanged { revision: 2 }, Outcome::AccessOutdated { revision: 2 }]);
     assert!(machine.access().user("eve").is_some() && machine.access().user("dan").is_none());
     let denied = by(&mut machine, "ann", change(2, false, vec![]));
-    assert_eq!(denied, CommandOutcome::Denied(Denied::NotRoot { user: "ann".into() }));
+    assert_eq!(denied, Outcome::Denied(Denied::NotRoot { user: "ann".into() }));
 }
 
 #[test]
 fn a_change_that_is_computed_again_keeps_its_number() {
     let mut machine = guarded(MemoryEngine::new());
     let opened = by(&mut machine, "root", Command::OpenSession { ttl_ms: 1_000, sessions_max: 9, answers_max: 9 });
-    let CommandOutcome::SessionOpened { id } = opened else { panic!("{opened:?}") };
+    let Outcome::SessionOpened { id } = opened else { panic!("{opened:?}") };
     let add = |seen| in_session(id, 1, 0, change(seen, true, vec![user("eve", &[])])).as_user("root");
-    assert_eq!(apply_at(&mut machine, 0, &[add(0)]), [CommandOutcome::AccessOutdated { revision: 1 }]);
-    let changed = [CommandOutcome::AccessChanged { revision: 2 }];
+    assert_eq!(apply_at(&mut machine, 0, &[add(0)]), [Outcome::AccessOutdated { revision: 1 }]);
+    let changed = [Outcome::AccessChanged { revision: 2 }];
     assert_eq!(apply_at(&mut machine, 0, &[add(1)]), changed);
     assert_eq!(apply_at(&mut machine, 0, &[add(1)]), changed, "a retry");
 }
@@ -111,44 +108,44 @@ fn whoever_can_end_a_lease_can_write_all_its_keys() {
     let limits = LeaseLimits { leases_max: 9, keys_max: 9 };
     assert!(matches!(
         by(&mut machine, "ann", Command::GrantLease { id: 7, ttl_ms: 1_000, limits }),
-        CommandOutcome::LeaseGranted { .. }
+        Outcome::LeaseGranted { .. }
     ));
-    assert!(matches!(by(&mut machine, "ann", bound(b"a1", 7)), CommandOutcome::Put { .. }));
-    assert!(matches!(by(&mut machine, "ann", bound(b"a2", 7)), CommandOutcome::Put { .. }));
+    assert!(matches!(by(&mut machine, "ann", bound(b"a1", 7)), Outcome::Put { .. }));
+    assert!(matches!(by(&mut machine, "ann", bound(b"a2", 7)), Outcome::Put { .. }));
     for command in [bound(b"b1", 7), Command::KeepLeaseAlive { id: 7 }, Command::RevokeLease { id: 7 }] {
         assert_eq!(by(&mut machine, "bob", command), may_not_write("bob", "a1"));
     }
     // Another user attaches a key that Ann may not write, so she can no longer revoke the lease.
-    assert!(matches!(by(&mut machine, "root", bound(b"b1", 7)), CommandOutcome::Put { .. }));
+    assert!(matches!(by(&mut machine, "root", bound(b"b1", 7)), Outcome::Put { .. }));
     for command in [bound(b"a3", 7), Command::KeepLeaseAlive { id: 7 }, Command::RevokeLease { id: 7 }] {
         assert_eq!(by(&mut machine, "ann", command), may_not_write("ann", "b1"));
     }
     let revoked = by(&mut machine, "root", Command::RevokeLease { id: 7 });
-    assert_eq!(revoked, CommandOutcome::LeaseRevoked { deleted: 3, revision: 5 });
+    assert_eq!(revoked, Outcome::LeaseRevoked { deleted: 3, revision: 5 });
 }
 
 #[test]
 fn a_session_and_its_answers_belong_to_the_user_who_opened_it() {
     let mut machine = guarded(MemoryEngine::new());
     let opened = by(&mut machine, "ann", Command::OpenSession { ttl_ms: 1_000, sessions_max: 9, answers_max: 9 });
-    let CommandOutcome::SessionOpened { id } = opened else { panic!("{opened:?}") };
+    let Outcome::SessionOpened { id } = opened else { panic!("{opened:?}") };
     let call = |user: &str, key, sequence| in_session(id, sequence, 0, put(key)).as_user(user);
-    let written = CommandOutcome::Put { revision: 2, previous: None };
+    let written = Outcome::Put { revision: 2, previous: None };
     assert_eq!(
         apply_at(&mut machine, 0, &[call("ann", b"a1", 1), call("ann", b"a1", 1)]),
         [written.clone(), written.clone()]
     );
-    assert_eq!(apply_at(&mut machine, 0, &[call("bob", b"b1", 1)]), [CommandOutcome::SessionUnknown { id }]);
+    assert_eq!(apply_at(&mut machine, 0, &[call("bob", b"b1", 1)]), [Outcome::SessionUnknown { id }]);
     // A denial is cached like any response, so a retry must not succeed because a permission has
     // been granted since.
     assert_eq!(apply_at(&mut machine, 0, &[call("ann", b"b1", 2)]), [may_not_write("ann", "b1")]);
     by(&mut machine, "root", change(1, true, vec![user("ann", &["a", "b"])]));
     assert_eq!(apply_at(&mut machine, 0, &[call("ann", b"b1", 2)]), [may_not_write("ann", "b1")]);
-    assert!(matches!(by(&mut machine, "ann", put(b"b1")), CommandOutcome::Put { .. }));
+    assert!(matches!(by(&mut machine, "ann", put(b"b1")), Outcome::Put { .. }));
     by(&mut machine, "bob", Command::CloseSession { id });
     assert_eq!(apply_at(&mut machine, 0, &[call("ann", b"a1", 1)]), [written]);
     by(&mut machine, "ann", Command::CloseSession { id });
-    assert_eq!(apply_at(&mut machine, 0, &[call("ann", b"a1", 1)]), [CommandOutcome::SessionUnknown { id }]);
+    assert_eq!(apply_at(&mut machine, 0, &[call("ann", b"a1", 1)]), [Outcome::SessionUnknown { id }]);
 }
 
 /// The hash does not depend on how entries are grouped into runs.
@@ -158,7 +155,7 @@ fn users_and_roles_are_the_same_on_every_node_after_a_restart_and_in_a_snapshot(
     let batches: [Vec<EncodedCommand>; 6] = [
         vec![plain(change(0, true, vec![role("a", b'a'), user("ann", &["a"]), user("root", &[ROOT])]))],
         vec![plain(Command::OpenSession { ttl_ms: 1_000, sessions_max: 9, answers_max: 9 }).as_user("ann")],
-        vec![EncodedCommand::new(&put(b"b1"), Some(session)).as_user("ann"), plain(put(b"a1")).as_user("ann")],
+        vec![EncodedCommand::of(&put(b"b1"), Some(session)).as_user("ann"), plain(put(b"a1")).as_user("ann")],
         vec![plain(change(1, true, vec![AccessRow::Role("a".into(), None), user("bob", &[])])).as_user("root")],
         vec![plain(put(b"a2")).as_user("ann")],
         vec![plain(change(2, true, vec![AccessRow::User("bob".into(), None)])).as_user("root")],
@@ -190,9 +187,14 @@ fn a_user_and_its_credentials_end_together_or_not_at_all() {
     let credentials = EndedCredentials { revocation: Some((b"deleted/ann", 7)), token_keys };
     let mut delete = |sender: &str, seen| {
         let change = AccessChange { seen, is_on: true, rows: vec![AccessRow::User("ann".into(), None)] };
-        apply_at(&mut machine, 0, &[EncodedCommand::of_user_deletion(change, &credentials, None).as_user(sender)]);
+        apply_at(
+            &mut machine,
+            0,
+            &[EncodedCommand::of(&Command::DeleteUser { change, credentials: Box::new(credentials.clone()) }, None)
+                .as_user(sender)],
+        );
         let reader = machine.reader();
-        let tokens = reader.count(raftkv_storage::command::KeyRange { start: b"token/", end: None }, None).unwrap();
+        let tokens = reader.count(raftkv_storage::internal::KeyRange { start: b"token/", end: None }, None).unwrap();
         let revoked_at = reader.restrictions().revocations.get(&b"deleted/ann"[..]).copied();
         (reader.access().user("ann").is_some(), revoked_at, tokens, reader.revision())
     };

@@ -7,13 +7,13 @@ use super::support::{
 };
 use bytes::Bytes;
 use raft::{Entry, EntryKind, LogIndex, Membership, MembershipError, NodeId, Term};
-use raftkv_storage::command::{
+use raftkv_storage::internal::{
     Command, Compare, CompareTarget, Condition, EncodedCommand, InvalidCommand, KeyRange, LeaseBinding, LeaseLimits,
-    Operation, Put, RangeLimits, RangeRead, Relation, Transaction, UnknownFeature, WorkKind,
+    Operation, Outcome, Put, RangeLimits, RangeRead, Relation, Transaction, UnknownFeature, WorkKind,
 };
 use raftkv_storage::state::{
-    CommandOutcome, Layered, MemoryEngine, ReadBudget, ReadError, RocksEngine, RocksOptions, RunBounds, ScanOptions,
-    StateError, Tally, Work,
+    Layered, MemoryEngine, ReadBudget, ReadError, RocksEngine, RocksOptions, RunBounds, ScanOptions, StateError, Tally,
+    Work,
 };
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -28,13 +28,13 @@ fn invalid_commands_are_reported_and_change_only_the_position() {
     cut.payload.truncate(cut.payload.len() - 1);
     let empty_key = entries_from(2, &[vec![put(b"", b"1"), put(b"c", b"3")]]).remove(0);
     let mut outcomes = Vec::new();
-    machine.apply(&[cut, empty_key, entry(3, EntryKind::Command, b"")], &mut outcomes).unwrap();
+    machine.apply_all(&[cut, empty_key, entry(3, EntryKind::Command, b"")], &mut outcomes).unwrap();
     assert_eq!(machine.applied().index, LogIndex(3));
     let results: Vec<_> = outcomes.iter().map(|applied| applied.results.clone()).collect();
-    let written = |revision| CommandOutcome::Put { revision, previous: None };
-    let invalid = |reason| CommandOutcome::Invalid { reason };
+    let written = |revision| Outcome::Put { revision, previous: None };
+    let invalid = |reason| Outcome::Invalid { reason };
     assert_eq!(results[0][0], written(2));
-    assert!(matches!(results[0][1], CommandOutcome::Invalid { reason: InvalidCommand::Truncated { .. } }));
+    assert!(matches!(results[0][1], Outcome::Invalid { reason: InvalidCommand::Truncated { .. } }));
     assert_eq!(results[1], [invalid(InvalidCommand::EmptyKey), written(3)]);
     assert_eq!(results[2], [invalid(InvalidCommand::Truncated { needed: 1, available: 0 })]);
     assert_eq!(machine.revision(), 3);
@@ -48,12 +48,12 @@ fn an_unknown_feature_stops_the_state_before_the_run_is_written() {
     let good = entries_from(2, &[vec![put(b"b", b"2")]]).remove(0);
     let mut outcomes = Vec::new();
     let run = [good, entry(3, EntryKind::Command, &[9, 0, 0, 0, 1])];
-    let error = machine.apply(&run, &mut outcomes).unwrap_err();
+    let error = machine.apply_all(&run, &mut outcomes).unwrap_err();
     let feature = UnknownFeature::Version { found: 9, known: 2 };
     assert_eq!(error, StateError::UnknownFeature { index: LogIndex(3), feature });
     assert!(outcomes.is_empty());
     assert_eq!((machine.applied(), machine.state_hash(), machine.reader().content_hash().unwrap()), before);
-    assert_eq!(machine.apply(&run[..1], &mut outcomes), Err(StateError::FailedBefore));
+    assert_eq!(machine.apply_all(&run[..1], &mut outcomes), Err(StateError::FailedBefore));
 
     let nobody = Membership::default().encode();
     let cases: [(&[u8], MembershipError); 3] = [
@@ -63,7 +63,7 @@ fn an_unknown_feature_stops_the_state_before_the_run_is_written() {
     ];
     for (payload, cause) in cases {
         let mut machine = open(MemoryEngine::new());
-        let error = machine.apply(&[entry(1, EntryKind::Membership, payload)], &mut outcomes).unwrap_err();
+        let error = machine.apply_all(&[entry(1, EntryKind::Membership, payload)], &mut outcomes).unwrap_err();
         assert_eq!(error, StateError::MembershipChange { index: LogIndex(1), cause });
         assert_eq!(machine.applied().index, LogIndex::ZERO);
     }
@@ -81,12 +81,12 @@ fn a_range_is_deleted_only_within_its_limits() {
 
         let ranged = |end| Owned::Delete { start: Vec::new(), end, limits, previous };
         let outcomes = apply(&mut machine, &[vec![ranged(None)]]);
-        assert_eq!(outcomes[0].results, [CommandOutcome::LimitExceeded { keys_max, bytes_max }]);
+        assert_eq!(outcomes[0].results, [Outcome::LimitExceeded { keys_max, bytes_max }]);
         assert_eq!(machine.revision(), 5);
         assert_eq!(machine.reader().content_hash().unwrap(), twin.reader().content_hash().unwrap());
 
         let outcomes = apply(&mut machine, &[vec![ranged(Some(b"d".to_vec()))]]);
-        let [CommandOutcome::Deleted { count: 3, revision: 6, previous: returned }] = &outcomes[0].results[..] else {
+        let [Outcome::Deleted { count: 3, revision: 6, previous: returned }] = &outcomes[0].results[..] else {
             panic!("{outcomes:?}");
         };
         assert_eq!(returned.len(), if previous { 3 } else { 0 });
@@ -101,11 +101,9 @@ fn a_long_key_counts_as_several() {
         let limits = RangeLimits { keys_max, ..NO_LIMITS };
         Command::DeleteRange { range: KeyRange { start: b"a", end: None }, limits, previous: false }
     };
-    let refused = CommandOutcome::LimitExceeded { keys_max: 5, bytes_max: NO_LIMITS.bytes_max };
+    let refused = Outcome::LimitExceeded { keys_max: 5, bytes_max: NO_LIMITS.bytes_max };
     assert_eq!(one_at(&mut machine, 0, delete(5)), refused);
-    let CommandOutcome::Deleted { count: 3, .. } = one_at(&mut machine, 0, delete(6)) else {
-        panic!("six are allowed")
-    };
+    let Outcome::Deleted { count: 3, .. } = one_at(&mut machine, 0, delete(6)) else { panic!("six are allowed") };
 }
 
 /// Moving a value to history takes time, whether the key is deleted or overwritten.
@@ -134,7 +132,7 @@ fn a_long_value_that_is_deleted_or_overwritten_counts_as_several_keys() {
     for (case, least) in cases {
         let mut machine = open(MemoryEngine::new());
         apply(&mut machine, &[values()]);
-        let refused = CommandOutcome::LimitExceeded { keys_max: least - 1, bytes_max: NO_LIMITS.bytes_max };
+        let refused = Outcome::LimitExceeded { keys_max: least - 1, bytes_max: NO_LIMITS.bytes_max };
         assert_eq!(one_at(&mut machine, 0, case(least - 1)), refused);
         assert_eq!(machine.revision(), 4);
         one_at(&mut machine, 0, case(least));
@@ -159,9 +157,9 @@ fn a_long_value_that_a_transaction_reads_counts_as_several_keys() {
             let limits = RangeLimits { keys_max, ..NO_LIMITS };
             Command::Transaction { transaction: transaction.clone(), limits }
         };
-        let refused = CommandOutcome::LimitExceeded { keys_max: 3, bytes_max: NO_LIMITS.bytes_max };
+        let refused = Outcome::LimitExceeded { keys_max: 3, bytes_max: NO_LIMITS.bytes_max };
         assert_eq!(one_at(&mut machine, 0, of(3)), refused, "two keys, and two pieces of 4 KiB");
-        assert!(matches!(one_at(&mut machine, 0, of(4)), CommandOutcome::Transaction { .. }));
+        assert!(matches!(one_at(&mut machine, 0, of(4)), Outcome::Transaction { .. }));
         apply(&mut machine, &[vec![delete(b"c")]]);
     }
 }
@@ -184,24 +182,24 @@ fn a_transaction_that_names_many_keys_reads_no_more_than_its_limits_allow() {
         Command::Transaction { transaction: transaction.clone(), limits }
     };
     let refused = one_at(&mut machine, 0, of(50));
-    assert!(matches!(refused, CommandOutcome::LimitExceeded { .. }), "{refused:?}");
+    assert!(matches!(refused, Outcome::LimitExceeded { .. }), "{refused:?}");
     let read = machine.work().of(WorkKind::Values).bytes;
     assert!(read <= 6 * 40 * 128, "each counts as ten keys, and the sixth was one too many: {read}");
     let done = one_at(&mut machine, 0, of(1_000));
-    assert!(matches!(done, CommandOutcome::Transaction { .. }), "{done:?}");
+    assert!(matches!(done, Outcome::Transaction { .. }), "{done:?}");
 }
 
 /// Keys that an earlier command of the same run has changed count like stored keys.
 #[test]
 fn limits_include_changes_by_the_same_run() {
     let limits = RangeLimits { keys_max: 1, bytes_max: 0 };
-    let too_large = CommandOutcome::LimitExceeded { keys_max: 1, bytes_max: 0 };
+    let too_large = Outcome::LimitExceeded { keys_max: 1, bytes_max: 0 };
     let mut machine = open(MemoryEngine::new());
     apply(&mut machine, &[vec![put(b"a", b"1"), put(b"b", b"22")]]);
     let range = || delete_range(b"a", None, limits);
     let outcomes = apply(&mut machine, &[vec![range(), delete(b"b"), put(b"c", b""), range(), delete(b"c"), range()]]);
-    let deleted = |revision| CommandOutcome::Deleted { count: 1, revision, previous: Vec::new() };
-    let put_c = CommandOutcome::Put { revision: 5, previous: None };
+    let deleted = |revision| Outcome::Deleted { count: 1, revision, previous: Vec::new() };
+    let put_c = Outcome::Put { revision: 5, previous: None };
     assert_eq!(outcomes[0].results, [too_large.clone(), deleted(4), put_c, too_large, deleted(6), deleted(7)]);
 }
 
@@ -261,7 +259,7 @@ fn history_written_ahead_hides_no_key_from_reads_of_old_revisions() {
         let run =
             entries_from(2, &[vec![put(b"k", &[7; 500]), put(b"k", &[8; 500])], vec![delete(b"k"), put(b"k", b"new")]]);
         // Whether or not the whole run is written, a read at the old revision finds the old values.
-        let _written_or_lost = machine.apply(&run, &mut Vec::new());
+        let _written_or_lost = machine.apply_all(&run, &mut Vec::new());
         let reader = open(engine.clone()).reader();
         let options = ScanOptions { revision: Some(revision), ..ScanOptions::default() };
         let pairs: Vec<_> = reader.scan(options).unwrap().map(Result::unwrap).collect();
@@ -307,7 +305,7 @@ fn a_run_ends_with_the_entry_that_exceeds_its_memory() {
         let (mut rest, mut runs) = (&entries[..], Vec::new());
         while !rest.is_empty() {
             let mut outcomes = Vec::new();
-            machine.apply_run(rest, &mut outcomes).unwrap();
+            machine.apply_prefix(rest, &mut outcomes).unwrap();
             let (run, later) = rest.split_at(outcomes.len());
             assert_eq!(machine.applied(), run.last().unwrap().position());
             let has_changed = later.len() < entries.len()
@@ -334,7 +332,7 @@ fn rewritten_values_are_counted() {
     let success = vec![Operation::Put(rewrite(b"k")), Operation::Put(rewrite(b"missing"))];
     let transaction = Transaction { success, ..Transaction::default() };
     let refused = one_at(&mut machine, 0, Command::Transaction { transaction, limits: NO_LIMITS });
-    assert!(matches!(refused, CommandOutcome::KeyUnknown { .. }), "{refused:?}");
+    assert!(matches!(refused, Outcome::KeyUnknown { .. }), "{refused:?}");
     one_at(&mut machine, 0, Command::Put(Put::new(b"other", b"v")));
     assert_eq!(machine.rewritten_bytes(), 1_600, "a refused transaction rewrites nothing");
 }
@@ -362,7 +360,7 @@ fn work_beyond_the_size_of_commands_is_counted() {
         previous: false,
     };
     let outcome = one_at(&mut machine, 0, refused);
-    assert!(matches!(outcome, CommandOutcome::LimitExceeded { .. }), "{outcome:?}");
+    assert!(matches!(outcome, Outcome::LimitExceeded { .. }), "{outcome:?}");
     within(machine.work().of(WorkKind::Ranges), 1, 100 * 100..200 * 200);
     // Keys that are newer than the revision are read, too.
     let read = RangeRead { revision: Some(1), count_only: true, ..RangeRead::all_of(KeyRange::ALL) };
@@ -445,7 +443,7 @@ fn a_single_key_is_deleted_however_large_it_is() {
     apply(&mut machine, &[vec![put(b"k", &[7; 4096])]]);
     let none = RangeLimits { keys_max: 0, bytes_max: 0 };
     let outcomes = apply(&mut machine, &[vec![delete_range(b"k", Some(b"k\0"), none)]]);
-    assert_eq!(outcomes[0].results, [CommandOutcome::Deleted { count: 1, revision: 3, previous: Vec::new() }]);
+    assert_eq!(outcomes[0].results, [Outcome::Deleted { count: 1, revision: 3, previous: Vec::new() }]);
 }
 
 #[test]
@@ -454,7 +452,7 @@ fn revisions_start_like_etcd() {
     assert_eq!(machine.revision(), 1);
     let outcomes = apply(&mut machine, &[vec![], vec![put(b"k", b"v")]]);
     assert!(outcomes[0].results.is_empty());
-    assert_eq!(outcomes[1].results, [CommandOutcome::Put { revision: 2, previous: None }]);
+    assert_eq!(outcomes[1].results, [Outcome::Put { revision: 2, previous: None }]);
     assert_eq!((outcomes[0].index, outcomes[1].index), (LogIndex(1), LogIndex(2)));
 }
 
@@ -464,7 +462,7 @@ fn a_gap_in_the_log_is_never_applied() {
     let mut machine = open(MemoryEngine::new());
     let mut log = entries(&[vec![], vec![], vec![]]);
     log.remove(1);
-    let _ = machine.apply(&log, &mut Vec::new());
+    let _ = machine.apply_all(&log, &mut Vec::new());
 }
 
 #[test]
@@ -472,6 +470,6 @@ fn a_gap_in_the_log_is_never_applied() {
 fn an_entry_is_never_applied_twice() {
     let mut machine = open(MemoryEngine::new());
     let log = entries(&[vec![put(b"k", b"v")]]);
-    machine.apply(&log, &mut Vec::new()).unwrap();
-    let _ = machine.apply(&log, &mut Vec::new());
+    machine.apply_all(&log, &mut Vec::new()).unwrap();
+    let _ = machine.apply_all(&log, &mut Vec::new());
 }

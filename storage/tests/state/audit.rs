@@ -5,7 +5,7 @@ use bytes::Bytes;
 use proof::tree::{BLOCK_LEAVES, Subtrees, is_consistent, is_included};
 use proof::{Attestation, Checkpoint, MemberKey};
 use raft::{Entry, EntryKind, LogIndex, LogPosition, MemberRole, Membership, MembershipChange, NodeId, RepairId, Term};
-use raftkv_storage::command::{BatchEncoder, Command, Put};
+use raftkv_storage::internal::{BatchEncoder, Command, Put};
 use raftkv_storage::state::{AuditRecord, AuditSettings, MemoryEngine, NewStart, StateError, StateMachine};
 
 /// A state machine, and the entries that it has applied one by one.
@@ -36,14 +36,14 @@ impl Log {
 
     fn add(&mut self, kind: EntryKind, payload: Bytes) -> LogIndex {
         let entry = Entry { term: self.term, index: self.machine.applied().index.next(), kind, payload };
-        self.machine.apply(std::slice::from_ref(&entry), &mut Vec::new()).unwrap();
+        self.machine.apply_all(std::slice::from_ref(&entry), &mut Vec::new()).unwrap();
         self.entries.push(entry);
         self.machine.applied().index
     }
 
     fn command(&mut self, command: &Command<'_>) -> u64 {
         let mut batch = BatchEncoder::new();
-        batch.append(command);
+        batch.push(command);
         self.add(EntryKind::Command, batch.take());
         self.machine.revision()
     }
@@ -251,5 +251,5 @@ fn an_unknown_record_stops_the_node() {
     let mut log = Log::audited();
     let payload = Bytes::from_static(&[128, 99, 0, 0, 0, 0, 0, 0, 0, 0]);
     let entry = Entry { term: log.term, index: LogIndex(2), kind: EntryKind::Command, payload };
-    assert!(matches!(log.machine.apply(&[entry], &mut Vec::new()), Err(StateError::UnknownFeature { .. })));
+    assert!(matches!(log.machine.apply_all(&[entry], &mut Vec::new()), Err(StateError::UnknownFeature { .. })));
 }

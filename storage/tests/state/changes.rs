@@ -190,7 +190,7 @@ proptest! {
         let (mut next, mut found) = (2, Vec::new());
         // The first changes come from the tables, and later ones from memory, in several runs.
         for entries in entries(&batches).chunks(2) {
-            entries.chunks(1).for_each(|entry| machine.apply(entry, &mut Vec::new()).unwrap());
+            entries.chunks(1).for_each(|entry| machine.apply_all(entry, &mut Vec::new()).unwrap());
             while next <= reader.revision() {
                 let mut interest = |key: &[u8], is_delete: bool| query.interest(key, is_delete);
                 let bounds = PartBounds { revision_bytes: usize::MAX, ..query.bounds };
@@ -214,9 +214,9 @@ proptest! {
         let all = entries(&batches);
         let (first, second) = all.split_at(all.len() / 2);
         // Half of the changes are in files, and half are in memtables.
-        machine.apply(first, &mut Vec::new()).unwrap();
+        machine.apply_all(first, &mut Vec::new()).unwrap();
         machine.flush(true).unwrap();
-        machine.apply(second, &mut Vec::new()).unwrap();
+        machine.apply_all(second, &mut Vec::new()).unwrap();
         check(&machine.reader(), &Model::of(&batches), &queries);
     }
 }
@@ -275,10 +275,10 @@ fn gathered_changes_include_the_revisions_that_were_not_recorded() {
     // Revision 5 is too large for the queue between the state machine and the watches.
     let all = entries(&[1, 1, 1, 9 << 20, 1].map(|bytes| vec![put(b"key", &vec![7; bytes])]));
     let (before, after) = all.split_at(2);
-    machine.apply(before, &mut Vec::new()).unwrap();
+    machine.apply_all(before, &mut Vec::new()).unwrap();
     // The first call starts the recording, which has therefore missed revision 3.
     let mut next = gather(2, 2).next.revision;
-    after.chunks(1).for_each(|entry| machine.apply(entry, &mut Vec::new()).unwrap());
+    after.chunks(1).for_each(|entry| machine.apply_all(entry, &mut Vec::new()).unwrap());
     let mut revisions = Vec::new();
     while next <= reader.revision() {
         let part = gather(next, reader.revision());
@@ -294,7 +294,7 @@ fn a_gathered_key_keeps_no_value_in_memory() {
     let mut machine = open(MemoryEngine::new());
     let all = entries(&[vec![put(b"key", b"old")], vec![put(b"key", b"new")]]);
     for (entry, revision) in all.chunks(1).zip(2..) {
-        machine.apply(entry, &mut Vec::new()).unwrap();
+        machine.apply_all(entry, &mut Vec::new()).unwrap();
         let part = machine.reader().gather_changes(revision, revision, LARGE, &mut |_, _| Interest::WithPrevious);
         let [change] = &part.unwrap().changes[..] else { panic!("revision {revision} has one change") };
         assert!(change.previous.iter().all(|previous| previous.value.is_unique()));

@@ -3,9 +3,9 @@
 
 use super::support::observed::ObservedEngine;
 use super::support::{apply_at, one_at, open, plain};
-use raftkv_storage::command::{Command, KeyRange, Put};
+use raftkv_storage::internal::{Command, KeyRange, Outcome, Put};
 use raftkv_storage::state::{
-    Batch, CommandOutcome, Cursor, Engine, MemoryEngine, ReadError, ScanOptions, Snapshot, StateMachine, Table,
+    Batch, Cursor, Engine, MemoryEngine, ReadError, ScanOptions, Snapshot, StateMachine, Table,
 };
 
 /// One key with values at revisions 2 to 6.
@@ -17,7 +17,7 @@ fn five() -> StateMachine<MemoryEngine> {
     machine
 }
 
-fn compact(machine: &mut StateMachine<MemoryEngine>, revision: u64) -> CommandOutcome {
+fn compact(machine: &mut StateMachine<MemoryEngine>, revision: u64) -> Outcome {
     one_at(machine, 0, Command::Compact { revision })
 }
 
@@ -25,7 +25,7 @@ fn compact(machine: &mut StateMachine<MemoryEngine>, revision: u64) -> CommandOu
 fn revisions_before_the_compacted_one_are_refused() {
     let mut machine = five();
     let reader = machine.reader();
-    assert_eq!(compact(&mut machine, 4), CommandOutcome::Compacted { revision: 4 });
+    assert_eq!(compact(&mut machine, 4), Outcome::Compacted { revision: 4 });
     assert_eq!((machine.revision(), reader.compacted_revision()), (6, 4), "it takes no revision");
     assert_eq!(reader.get(b"k", Some(4)).unwrap().unwrap().value, &b"4"[..]);
     let refused = ReadError::Compacted { requested: 3, compacted: 4 };
@@ -38,11 +38,11 @@ fn revisions_before_the_compacted_one_are_refused() {
 #[test]
 fn a_compaction_to_an_older_or_a_future_revision_changes_nothing() {
     let mut machine = five();
-    assert_eq!(compact(&mut machine, 7), CommandOutcome::RevisionFuture { requested: 7, current: 6 });
-    assert_eq!(compact(&mut machine, 6), CommandOutcome::Compacted { revision: 6 });
+    assert_eq!(compact(&mut machine, 7), Outcome::RevisionFuture { requested: 7, current: 6 });
+    assert_eq!(compact(&mut machine, 6), Outcome::Compacted { revision: 6 });
     for requested in [0, 5, 6] {
         let outcome = compact(&mut machine, requested);
-        assert_eq!(outcome, CommandOutcome::RevisionCompacted { requested, compacted: 6 });
+        assert_eq!(outcome, Outcome::RevisionCompacted { requested, compacted: 6 });
     }
     assert_eq!(machine.reader().compacted_revision(), 6);
 }
@@ -54,7 +54,7 @@ fn a_compaction_applies_to_later_commands_of_its_run_and_after_a_restart() {
     let put = || plain(Command::Put(Put::new(b"k", b"v")));
     let compact = |revision| plain(Command::Compact { revision });
     let results = apply_at(&mut machine, 0, &[put(), put(), compact(3), compact(2), put()]);
-    assert_eq!(results[3], CommandOutcome::RevisionCompacted { requested: 2, compacted: 3 });
+    assert_eq!(results[3], Outcome::RevisionCompacted { requested: 2, compacted: 3 });
     machine.flush(true).unwrap();
     drop(machine);
     let machine = open(engine);

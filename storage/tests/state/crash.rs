@@ -5,7 +5,7 @@ use super::support::{
     wait_until,
 };
 use raft::{Entry, LogPosition, NodeId};
-use raftkv_storage::command::Command;
+use raftkv_storage::internal::Command;
 use raftkv_storage::state::{
     Bootstrap, Engine, MemoryEngine, RocksEngine, STATE_FORMAT, ScanOptions, StateError, StateMachine, StateReader,
     StateStore, StoreError, Table,

@@ -3,14 +3,14 @@
 use super::support::{apply_in_runs, open};
 use bytes::Bytes;
 use raft::{Entry, EntryKind, LogIndex, Term};
-use raftkv_storage::command::{BatchEncoder, Command, LeaseBinding, Put};
+use raftkv_storage::internal::{BatchEncoder, Command, LeaseBinding, Outcome, Put};
 use raftkv_storage::state::{
-    CommandOutcome, FORMAT_WITH_TIME, MemoryEngine, STATE_FORMAT, STATE_FORMAT_OLDEST, StateError, StateMachine,
+    FORMAT_WITH_TIME, MemoryEngine, STATE_FORMAT, STATE_FORMAT_OLDEST, StateError, StateMachine,
 };
 
 fn batch(index: u64, command: &Command<'_>, time_ms: Option<u64>) -> Entry {
     let mut encoder = BatchEncoder::new();
-    encoder.append(command);
+    encoder.push(command);
     let payload: Bytes = match time_ms {
         Some(time_ms) => encoder.take_at(time_ms),
         None => encoder.take(),
@@ -45,7 +45,7 @@ fn format_and_time_do_not_depend_on_the_runs() {
         let mut machine = open(engine.clone());
         assert_eq!((machine.format(), machine.time_ms()), (STATE_FORMAT_OLDEST, 0), "a new state");
         let outcomes = apply_in_runs(&mut machine, &log()[..4], runs);
-        assert_eq!(outcomes[1].results, [CommandOutcome::FormatRaised { format: FORMAT_WITH_TIME }]);
+        assert_eq!(outcomes[1].results, [Outcome::FormatRaised { format: FORMAT_WITH_TIME }]);
         assert_eq!((machine.format(), machine.time_ms()), (FORMAT_WITH_TIME, 5_000), "time does not go back");
         apply_in_runs(&mut machine, &log()[4..], runs);
         assert_eq!((machine.format(), machine.time_ms()), (FORMAT_WITH_TIME, 5_001));
@@ -66,7 +66,7 @@ fn the_format_is_raised_one_step_at_a_time_up_to_the_newest() {
     let log = [raise(1, 4), raise(2, 3), raise(3, 3), raise(4, 4), raise(5, 3), raise(6, 5), raise(7, 6), raise(8, 7)];
     let outcomes = apply_in_runs(&mut machine, &log, &[2]);
     let found: Vec<_> = outcomes.into_iter().flat_map(|applied| applied.results).collect();
-    assert_eq!(found, [2, 3, 3, 4, 4, 5, 6, 7].map(|format| CommandOutcome::FormatRaised { format }));
+    assert_eq!(found, [2, 3, 3, 4, 4, 5, 6, 7].map(|format| Outcome::FormatRaised { format }));
     assert_eq!(machine.format(), STATE_FORMAT);
 }
 
@@ -85,7 +85,7 @@ fn a_raise_to_an_unknown_format_stops_before_anything_is_applied() {
     let mut machine = open(MemoryEngine::new());
     machine.hold_format(STATE_FORMAT_OLDEST).unwrap();
     let mut outcomes = Vec::new();
-    let error = machine.apply(&log()[..3], &mut outcomes).unwrap_err();
+    let error = machine.apply_all(&log()[..3], &mut outcomes).unwrap_err();
     assert_eq!(error, StateError::UnknownFormat { found: FORMAT_WITH_TIME, known: STATE_FORMAT_OLDEST });
     assert!(error.to_string().contains("nothing was changed"), "{error}");
     assert_eq!((machine.applied().index, outcomes.len()), (LogIndex(0), 0));

@@ -1,8 +1,10 @@
 //! A delete of many keys takes a path of its own, which must have the same result as the usual path.
 
 use super::support::{apply_at, open, plain, rocks};
-use raftkv_storage::command::{Command, EncodedCommand, KeyRange, LeaseBinding, LeaseLimits, Put, RangeLimits};
-use raftkv_storage::state::{CommandOutcome, Engine, MemoryEngine, ScanOptions, StateMachine};
+use raftkv_storage::internal::{
+    Command, EncodedCommand, KeyRange, LeaseBinding, LeaseLimits, Outcome, Put, RangeLimits,
+};
+use raftkv_storage::state::{Engine, MemoryEngine, ScanOptions, StateMachine};
 
 const KEYS: u64 = 12_000;
 const RANGE: KeyRange<'static> = KeyRange { start: b"dir/", end: Some(b"dir0") };
@@ -16,7 +18,7 @@ fn delete(keys_max: u32) -> EncodedCommand {
 }
 
 /// Returns the outcomes and both hashes. A lower limit selects the usual path.
-fn run<E: Engine>(mut machine: StateMachine<E>, keys_max: u32) -> (Vec<CommandOutcome>, [u8; 16], [u8; 16]) {
+fn run<E: Engine>(mut machine: StateMachine<E>, keys_max: u32) -> (Vec<Outcome>, [u8; 16], [u8; 16]) {
     let limits = LeaseLimits { leases_max: 9, keys_max: 9 };
     let mut first =
         vec![plain(Command::GrantLease { id: 5, ttl_ms: 9_000, limits }), put("other", LeaseBinding::Lease(5))];
@@ -33,7 +35,7 @@ fn run<E: Engine>(mut machine: StateMachine<E>, keys_max: u32) -> (Vec<CommandOu
     let before = machine.revision();
     let commands = [put("dir/11500", LeaseBinding::None), put("dir/new", LeaseBinding::Lease(5)), delete(keys_max)];
     let mut outcomes = apply_at(&mut machine, 2, &commands);
-    assert_eq!(outcomes[2], CommandOutcome::Deleted { count: KEYS + 1, revision: before + 3, previous: Vec::new() });
+    assert_eq!(outcomes[2], Outcome::Deleted { count: KEYS + 1, revision: before + 3, previous: Vec::new() });
     assert_eq!((list(), reader.count(RANGE, None).unwrap(), reader.count(RANGE, Some(before)).unwrap()), (1, 0, KEYS));
     outcomes.extend(apply_at(
         &mut machine,
@@ -59,6 +61,6 @@ fn a_large_delete_over_its_limit_changes_nothing() {
         apply_at(&mut machine, 1, &[plain(Command::Put(Put::new(format!("dir/{number}").as_bytes(), &value)))]);
     }
     let outcomes = [100_449, 100_450].map(|keys_max| apply_at(&mut machine, 1, &[delete(keys_max)]).remove(0));
-    assert_eq!(outcomes[0], CommandOutcome::LimitExceeded { keys_max: 100_449, bytes_max: 0 });
-    assert_eq!(outcomes[1], CommandOutcome::Deleted { count: 98, revision: 100, previous: Vec::new() });
+    assert_eq!(outcomes[0], Outcome::LimitExceeded { keys_max: 100_449, bytes_max: 0 });
+    assert_eq!(outcomes[1], Outcome::Deleted { count: 98, revision: 100, previous: Vec::new() });
 }

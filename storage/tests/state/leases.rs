@@ -2,8 +2,8 @@
 
 use super::support::{NO_LIMITS, apply_at, one_at, only, open, plain, rocks, small_options};
 use bytes::Bytes;
-use raftkv_storage::command::{Command, KeyRange, LeaseBinding, LeaseLimits, Put};
-use raftkv_storage::state::{CommandOutcome, Engine, LeaseStatus, MemoryEngine, NewStart, RocksEngine, StateMachine};
+use raftkv_storage::internal::{Command, KeyRange, LeaseBinding, LeaseLimits, Outcome, Put};
+use raftkv_storage::state::{Engine, LeaseStatus, MemoryEngine, NewStart, RocksEngine, StateMachine};
 
 const LIMITS: LeaseLimits = LeaseLimits { leases_max: 100, keys_max: 3 };
 const EXPIRE: Command<'static> = Command::Expire { leases_max: 100, sessions_max: 100, keys_max: 100 };
@@ -24,8 +24,8 @@ fn for_ms(key: &'static [u8], ttl_ms: u64) -> Command<'static> {
     put_with(key, LeaseBinding::TimeToLive { ttl_ms })
 }
 
-fn expired(leases: u64, deleted: u64) -> CommandOutcome {
-    CommandOutcome::Expired { leases, sessions: 0, deleted }
+fn expired(leases: u64, deleted: u64) -> Outcome {
+    Outcome::Expired { leases, sessions: 0, deleted }
 }
 
 fn exists<E: Engine>(machine: &StateMachine<E>, key: &[u8]) -> bool {
@@ -41,7 +41,7 @@ fn lease_keys<E: Engine>(machine: &StateMachine<E>, id: u64) -> Vec<Bytes> {
 fn a_lease_ends_after_its_time_to_live_with_its_keys_at_one_revision() {
     let mut machine = open(MemoryEngine::new());
     let granted = one_at(&mut machine, 1_000, grant(7, 500));
-    assert_eq!(granted, CommandOutcome::LeaseGranted { id: 7, ttl_ms: 500 });
+    assert_eq!(granted, Outcome::LeaseGranted { id: 7, ttl_ms: 500 });
     assert_eq!(machine.next_expiry_ms(), Some(1_500));
     apply_at(&mut machine, 1_100, &[plain(bound(b"b", 7)), plain(bound(b"a", 7))]);
     let status = LeaseStatus { id: 7, ttl_ms: 500, ends_at_ms: 1_500, keys: 2, of_one_key: false };
@@ -64,12 +64,12 @@ fn a_keep_alive_that_comes_before_the_end_wins() {
     one_at(&mut machine, 0, bound(b"k", 1));
     // The lease is past its expiry time, but the expiry command has not been applied yet.
     let kept = one_at(&mut machine, 600, Command::KeepLeaseAlive { id: 1 });
-    assert_eq!(kept, CommandOutcome::LeaseKeptAlive { ttl_ms: 500 });
+    assert_eq!(kept, Outcome::LeaseKeptAlive { ttl_ms: 500 });
     assert_eq!(one_at(&mut machine, 601, EXPIRE), expired(0, 0));
     assert!(exists(&machine, b"k"));
     assert_eq!(one_at(&mut machine, 1_100, EXPIRE), expired(1, 1));
     let gone = one_at(&mut machine, 1_100, Command::KeepLeaseAlive { id: 1 });
-    assert_eq!(gone, CommandOutcome::LeaseUnknown { id: 1 });
+    assert_eq!(gone, Outcome::LeaseUnknown { id: 1 });
 }
 
 /// A batch without a time, or with an old time, is applied at the cluster time.
@@ -80,7 +80,7 @@ fn time_never_goes_back_for_a_lease() {
     one_at(&mut machine, 10, Command::KeepLeaseAlive { id: 1 });
     assert_eq!(machine.next_expiry_ms(), Some(1_500));
     let entry = super::support::batch_entry(3, None, &[plain(Command::KeepLeaseAlive { id: 1 })]);
-    machine.apply(&[entry], &mut Vec::new()).unwrap();
+    machine.apply_all(&[entry], &mut Vec::new()).unwrap();
     assert_eq!(machine.next_expiry_ms(), Some(1_500));
 }
 
@@ -100,9 +100,9 @@ fn puts_bind_rebind_keep_and_unbind() {
     one_at(&mut machine, 0, Command::DeleteRange { range: only(b"k\0"), limits: NO_LIMITS, previous: false });
     assert_eq!(lease_keys(&machine, 2).len(), 0);
     let revoked = one_at(&mut machine, 0, Command::RevokeLease { id: 2 });
-    assert_eq!(revoked, CommandOutcome::LeaseRevoked { deleted: 0, revision: machine.revision() });
+    assert_eq!(revoked, Outcome::LeaseRevoked { deleted: 0, revision: machine.revision() });
     let unknown = one_at(&mut machine, 0, bound(b"k", 2));
-    assert_eq!(unknown, CommandOutcome::LeaseUnknown { id: 2 });
+    assert_eq!(unknown, Outcome::LeaseUnknown { id: 2 });
 }
 
 #[test]
@@ -120,8 +120,8 @@ fn a_revoked_lease_deletes_keys_bound_in_the_same_run() {
             plain(Command::RevokeLease { id: 1 }),
         ],
     );
-    assert_eq!(results[2], CommandOutcome::LeaseRevoked { deleted: 2, revision: 6 });
-    assert_eq!(results[3], CommandOutcome::LeaseUnknown { id: 1 });
+    assert_eq!(results[2], Outcome::LeaseRevoked { deleted: 2, revision: 6 });
+    assert_eq!(results[3], Outcome::LeaseUnknown { id: 1 });
     assert!(exists(&machine, b"kept") && !exists(&machine, b"stored") && !exists(&machine, b"new"));
 }
 
@@ -147,7 +147,7 @@ fn a_lease_of_one_key_ends_when_its_key_is_overwritten_or_deleted() {
     let [lease] = machine.reader().leases(0, 10).unwrap()[..] else { panic!("there is one lease") };
     assert_eq!(lease.ends_at_ms, 150, "the second put's");
     let full = one_at(&mut machine, 50, bound(b"other", lease.id));
-    assert_eq!(full, CommandOutcome::LeaseFull { id: lease.id, keys_max: 1 });
+    assert_eq!(full, Outcome::LeaseFull { id: lease.id, keys_max: 1 });
     one_at(&mut machine, 60, put_with(b"k", LeaseBinding::None));
     assert_eq!(machine.next_expiry_ms(), None);
     one_at(&mut machine, 60, for_ms(b"k", 100));
@@ -191,13 +191,13 @@ fn grants_and_keys_are_refused_above_their_limits() {
     let limits = LeaseLimits { leases_max: 2, keys_max: 1 };
     let grant = |id| Command::GrantLease { id, ttl_ms: 100, limits };
     one_at(&mut machine, 0, grant(5));
-    assert_eq!(one_at(&mut machine, 0, grant(5)), CommandOutcome::LeaseExists { id: 5 });
+    assert_eq!(one_at(&mut machine, 0, grant(5)), Outcome::LeaseExists { id: 5 });
     one_at(&mut machine, 0, for_ms(b"own", 100));
-    assert_eq!(one_at(&mut machine, 0, grant(6)), CommandOutcome::LeasesFull { leases_max: 2 });
+    assert_eq!(one_at(&mut machine, 0, grant(6)), Outcome::LeasesFull { leases_max: 2 });
     one_at(&mut machine, 0, bound(b"a", 5));
-    let full = CommandOutcome::LeaseFull { id: 5, keys_max: 1 };
+    let full = Outcome::LeaseFull { id: 5, keys_max: 1 };
     assert_eq!(one_at(&mut machine, 0, bound(b"b", 5)), full);
-    assert!(matches!(one_at(&mut machine, 0, bound(b"a", 5)), CommandOutcome::Put { .. }), "it is in it already");
+    assert!(matches!(one_at(&mut machine, 0, bound(b"a", 5)), Outcome::Put { .. }), "it is in it already");
     assert!(!exists(&machine, b"b"));
 }
 
@@ -205,7 +205,7 @@ fn grants_and_keys_are_refused_above_their_limits() {
 fn lease_numbers_are_assigned_once() {
     let mut machine = open(MemoryEngine::new());
     one_at(&mut machine, 0, grant(2, 100));
-    let granted = |id| CommandOutcome::LeaseGranted { id, ttl_ms: 100 };
+    let granted = |id| Outcome::LeaseGranted { id, ttl_ms: 100 };
     assert_eq!(one_at(&mut machine, 0, grant(0, 100)), granted(1));
     assert_eq!(one_at(&mut machine, 0, grant(0, 100)), granted(3));
     one_at(&mut machine, 0, Command::RevokeLease { id: 3 });
@@ -243,7 +243,7 @@ fn leases_survive_a_restart_and_are_in_snapshots() {
         assert_eq!(leases_of(&machine), before);
         assert_eq!(one_at(&mut machine, 1_020, EXPIRE), expired(2, 3));
         assert!(!exists(&machine, b"a\0") && !exists(&machine, b"c") && exists(&machine, b"d"));
-        assert_eq!(one_at(&mut machine, 1_020, grant(0, 1)), CommandOutcome::LeaseGranted { id: 3, ttl_ms: 1 });
+        assert_eq!(one_at(&mut machine, 1_020, grant(0, 1)), Outcome::LeaseGranted { id: 3, ttl_ms: 1 });
     }
 }
 

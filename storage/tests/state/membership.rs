@@ -75,8 +75,8 @@ fn checkpoint_carries_the_membership_with_its_context() {
     let mut machine = super::support::rocks(&directory.path().join("db"));
     let mut twin = open(MemoryEngine::new());
     for (at, run) in log().chunks(2).enumerate() {
-        machine.apply(run, &mut Vec::new()).unwrap();
-        twin.apply(run, &mut Vec::new()).unwrap();
+        machine.apply_all(run, &mut Vec::new()).unwrap();
+        twin.apply_all(run, &mut Vec::new()).unwrap();
         assert_eq!(hashes(&machine), hashes(&twin));
         let target = directory.path().join(format!("checkpoint-{at}"));
         machine.checkpoint(&target).unwrap();
@@ -95,7 +95,7 @@ fn a_joined_node_has_the_hashes_of_a_founder_at_every_position() {
     assert_eq!(hashes(&founder), hashes(&joined));
     for entry in log() {
         for machine in [&mut founder, &mut joined] {
-            machine.apply(std::slice::from_ref(&entry), &mut Vec::new()).unwrap();
+            machine.apply_all(std::slice::from_ref(&entry), &mut Vec::new()).unwrap();
         }
         assert_eq!(hashes(&founder), hashes(&joined), "after entry {}", entry.index);
     }
@@ -110,7 +110,7 @@ fn different_memberships_have_different_hashes() {
         .iter()
         .map(|membership| {
             let mut machine = open(MemoryEngine::new());
-            machine.apply(&[entry(1, membership)], &mut Vec::new()).unwrap();
+            machine.apply_all(&[entry(1, membership)], &mut Vec::new()).unwrap();
             hashes(&machine)
         })
         .collect();

@@ -2,14 +2,11 @@
 
 use super::support::{NO_LIMITS, apply_in_runs, batch_entry, in_session, open, plain};
 use raft::Entry;
-use raftkv_storage::command::{
-    Alarm, AlarmKind, Command, ControlCommand, CopiedLeases, CopiedPair, CutOverStep, EncodedCommand, KeyRange,
-    LeaseLimits, MigrationStep, Operation, Put, RangeRead, Transaction,
+use raftkv_storage::internal::{
+    Alarm, AlarmKind, Command, CopiedLeases, CopiedPair, CutOverStep, EncodedCommand, KeyRange, LeaseLimits,
+    MigrationCommand, MigrationPhase, MigrationStep, Operation, Outcome, Put, RangeRead, Transaction,
 };
-use raftkv_storage::state::{
-    ChangePosition, CommandOutcome, Interest, MemoryEngine, MigrationPhase, PartBounds, ReadError, ScanOptions,
-    StateMachine,
-};
+use raftkv_storage::state::{ChangePosition, Interest, MemoryEngine, PartBounds, ReadError, ScanOptions, StateMachine};
 
 const OWNER: u64 = 77;
 const LEASE: u64 = 9;
@@ -20,7 +17,7 @@ struct Logged {
     engine: MemoryEngine,
     machine: StateMachine<MemoryEngine>,
     log: Vec<Entry>,
-    outcomes: Vec<CommandOutcome>,
+    outcomes: Vec<Outcome>,
     time_ms: u64,
 }
 
@@ -33,12 +30,12 @@ impl Logged {
     /// Returns a state that is copying the keys of this revision.
     fn copying(revision: u64) -> Logged {
         let mut state = Logged::new();
-        assert!(state.control(&ControlCommand::Claim { source: 1, owner: OWNER }));
+        assert!(state.migrate(MigrationCommand::Claim { source: 1, owner: OWNER }));
         assert!(state.step(MigrationStep::StartCopy { revision }));
         state
     }
 
-    fn apply(&mut self, command: EncodedCommand) -> CommandOutcome {
+    fn apply(&mut self, command: EncodedCommand) -> Outcome {
         self.log.push(batch_entry(self.log.len() as u64 + 1, Some(self.time_ms), &[command]));
         let outcome =
             apply_in_runs(&mut self.machine, &self.log[self.log.len() - 1..], &[1]).remove(0).results.remove(0);
@@ -46,15 +43,17 @@ impl Logged {
         outcome
     }
 
-    fn control(&mut self, command: &ControlCommand<'_>) -> bool {
-        let outcome = self.apply(EncodedCommand::of_control(command));
-        let CommandOutcome::Transaction { outcome, .. } = outcome else { panic!("{outcome:?}") };
-        outcome.succeeded
+    fn migrate(&mut self, command: MigrationCommand<'_>) -> bool {
+        self.control(Command::Migrate(command))
+    }
+
+    fn control(&mut self, command: Command<'_>) -> bool {
+        matches!(self.apply(plain(command)), Outcome::Migrated | Outcome::AlarmSet | Outcome::CertificatesRevoked)
     }
 
     fn step(&mut self, step: MigrationStep<'_>) -> bool {
         let number = self.machine.reader().restrictions().migration.as_ref().unwrap().steps;
-        self.control(&ControlCommand::Step { owner: OWNER, number, step })
+        self.migrate(MigrationCommand::Step { owner: OWNER, number, step })
     }
 
     fn copy(&mut self, end: Option<&str>, pairs: &[CopiedPair<'_>]) -> bool {
@@ -68,11 +67,11 @@ impl Logged {
     }
 
     fn cut_over(&mut self, attempt: u64, step: CutOverStep) -> bool {
-        self.control(&ControlCommand::CutOver { attempt, step })
+        self.migrate(MigrationCommand::CutOver { attempt, step })
     }
 
     fn is_refused(&mut self, command: Command<'_>) -> bool {
-        matches!(self.apply(plain(command)), CommandOutcome::AccessOutdated { .. })
+        matches!(self.apply(plain(command)), Outcome::Restricted(_))
     }
 
     #[track_caller]
@@ -145,7 +144,7 @@ fn copied_and_replayed_keys_keep_their_metadata_across_restarts() {
     assert!(state.is_refused(put()) && state.is_refused(delete()));
     assert!(state.step(MigrationStep::Finish));
     state.assert_holds(&[pair("a", 50, 101, 8), leased(pair("b", 3, 3, 1)), pair("d", 105, 105, 1)]);
-    assert_eq!(state.apply(plain(put())), CommandOutcome::Put { revision: 111, previous: None });
+    assert_eq!(state.apply(plain(put())), Outcome::Put { revision: 111, previous: None });
 
     let (reader, bounds) = (state.machine.reader(), PartBounds { bytes: 1 << 20, revision_bytes: 1 << 20 });
     let changes =
@@ -210,7 +209,7 @@ fn steps_that_are_repeated_foreign_or_invalid_change_nothing() {
     };
     let valid = copy(&[pair("a", 2, 2, 1)]);
     for (owner, number) in [(OWNER, 0), (OWNER, 2), (OWNER + 1, 1)] {
-        assert!(!state.control(&ControlCommand::Step { owner, number, step: valid.clone() }));
+        assert!(!state.migrate(MigrationCommand::Step { owner, number, step: valid.clone() }));
     }
     for step in [
         copy(&[pair("b", 2, 2, 1), pair("a", 2, 2, 1)]),
@@ -224,11 +223,11 @@ fn steps_that_are_repeated_foreign_or_invalid_change_nothing() {
     ] {
         assert!(!state.step(step.clone()), "{step:?}");
     }
-    assert!(!state.control(&ControlCommand::Claim { source: 2, owner: OWNER + 1 }));
+    assert!(!state.migrate(MigrationCommand::Claim { source: 2, owner: OWNER + 1 }));
     state.assert_holds(&[]);
     assert_eq!(state.machine.reader().lease(LEASE).unwrap(), None);
     assert!(state.step(valid) && state.copy(None, &[]) && state.step(MigrationStep::Finish));
-    assert!(!state.control(&ControlCommand::Claim { source: 1, owner: OWNER + 1 }), "the state has a key");
+    assert!(!state.migrate(MigrationCommand::Claim { source: 1, owner: OWNER + 1 }), "the state has a key");
     assert_eq!(state.machine.reader().restrictions().phase(), Some(MigrationPhase::Finished));
     state.assert_is_deterministic();
 }
@@ -294,9 +293,9 @@ fn a_cut_over_and_its_notes_survive_restarts_and_hold_only_the_copied_leases() {
     let mut state = Logged::copying(10);
     assert!(!state.cut_over(1, CutOverStep::Begin { owner: OWNER }), "the copy is incomplete");
     assert!(state.copy(None, &[leased(pair("a", 2, 2, 1))]));
-    assert!(state.control(&ControlCommand::ChangeNotes(vec![(b"kept", b"1"), (b"removed", b"2")])));
-    assert!(state.control(&ControlCommand::ChangeNotes(vec![(b"removed", b"")])));
-    assert!(!state.control(&ControlCommand::ChangeNotes(vec![(b"large", &vec![0; 4 << 20])])));
+    assert!(state.migrate(MigrationCommand::ChangeNotes(vec![(b"kept", b"1"), (b"removed", b"2")])));
+    assert!(state.migrate(MigrationCommand::ChangeNotes(vec![(b"removed", b"")])));
+    assert!(!state.migrate(MigrationCommand::ChangeNotes(vec![(b"large", &vec![0; 4 << 20])])));
     assert!(state.cut_over(1, CutOverStep::Begin { owner: OWNER }));
     state.restart();
     assert!(!state.cut_over(1, CutOverStep::Open { accepts_loss: false }) && !state.step(MigrationStep::Finish));
@@ -305,7 +304,7 @@ fn a_cut_over_and_its_notes_survive_restarts_and_hold_only_the_copied_leases() {
     state.restart();
     assert!(!state.step(MigrationStep::StartCopy { revision: 20 }), "a sealed state does not change");
     assert!(state.cut_over(1, CutOverStep::Open { accepts_loss: false }));
-    assert!(!state.control(&ControlCommand::ChangeNotes(Vec::new())));
+    assert!(!state.migrate(MigrationCommand::ChangeNotes(Vec::new())));
     state.restart();
     assert_eq!(state.machine.reader().restrictions().notes.keys().collect::<Vec<_>>(), [b"kept"]);
 
@@ -316,7 +315,7 @@ fn a_cut_over_and_its_notes_survive_restarts_and_hold_only_the_copied_leases() {
         limits: LeaseLimits { leases_max: 9, keys_max: 9 },
     }));
     state.time_ms = 60_000;
-    assert_eq!(state.apply(plain(EXPIRE)), CommandOutcome::Expired { leases: 1, sessions: 0, deleted: 0 });
+    assert_eq!(state.apply(plain(EXPIRE)), Outcome::Expired { leases: 1, sessions: 0, deleted: 0 });
     assert_eq!(state.machine.next_expiry_ms(), None);
     assert!(state.cut_over(1, CutOverStep::ReleaseLeases));
     assert_eq!(state.machine.next_expiry_ms(), Some(65_000));
@@ -334,23 +333,24 @@ fn alarms_refuse_what_they_refuse_in_etcd_until_they_are_disarmed() {
     let acknowledged = state.apply(in_session(1, 1, 1, put()));
     let [no_space, corrupt] = [AlarmKind::NoSpace, AlarmKind::Corrupt].map(|kind| Alarm { member: 5, kind });
 
-    assert!(state.control(&ControlCommand::RaiseAlarm(no_space)));
+    assert!(state.control(Command::SetAlarm { alarm: no_space, is_active: true }));
     assert!(state.is_refused(put()) && state.is_refused(grant) && !state.is_refused(delete()));
     assert_eq!(state.apply(in_session(1, 1, 1, put())), acknowledged, "a retry gets its first response");
-    assert!(matches!(state.apply(in_session(1, 2, 1, put())), CommandOutcome::AccessOutdated { .. }));
+    assert!(matches!(state.apply(in_session(1, 2, 1, put())), Outcome::Restricted(_)));
 
-    assert!(state.control(&ControlCommand::RaiseAlarm(corrupt)));
+    assert!(state.control(Command::SetAlarm { alarm: corrupt, is_active: true }));
     state.restart();
     state.time_ms = 10_000;
     assert!(state.is_refused(delete()) && state.is_refused(Command::RevokeLease { id: LEASE }));
-    assert_eq!(state.apply(plain(EXPIRE)), CommandOutcome::Expired { leases: 0, sessions: 0, deleted: 0 });
+    assert_eq!(state.apply(plain(EXPIRE)), Outcome::Expired { leases: 0, sessions: 0, deleted: 0 });
 
     assert!(
-        state.control(&ControlCommand::DisarmAlarm(no_space)) && state.control(&ControlCommand::DisarmAlarm(corrupt))
+        state.control(Command::SetAlarm { alarm: no_space, is_active: false })
+            && state.control(Command::SetAlarm { alarm: corrupt, is_active: false })
     );
-    assert!(!state.control(&ControlCommand::DisarmAlarm(corrupt)));
-    assert_eq!(state.apply(in_session(1, 2, 1, put())), CommandOutcome::Put { revision: 3, previous: None });
-    assert_eq!(state.apply(plain(EXPIRE)), CommandOutcome::Expired { leases: 1, sessions: 0, deleted: 0 });
+    assert!(!state.control(Command::SetAlarm { alarm: corrupt, is_active: false }));
+    assert_eq!(state.apply(in_session(1, 2, 1, put())), Outcome::Put { revision: 3, previous: None });
+    assert_eq!(state.apply(plain(EXPIRE)), Outcome::Expired { leases: 1, sessions: 0, deleted: 0 });
     state.assert_is_deterministic();
 }
 
@@ -358,7 +358,7 @@ fn alarms_refuse_what_they_refuse_in_etcd_until_they_are_disarmed() {
 fn a_revocation_keeps_its_latest_time_across_a_restart() {
     let mut state = Logged::new();
     for (subject, time) in [("user/a", 7), ("key/b", 3), ("user/a", 5)] {
-        assert!(state.control(&ControlCommand::Revoke { subject: subject.as_bytes(), time }));
+        assert!(state.control(Command::RevokeCertificates { subject: subject.as_bytes(), time }));
     }
     state.restart();
     let expected = [(b"key/b".to_vec(), 3), (b"user/a".to_vec(), 7)];

@@ -10,10 +10,10 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
 use raft::Entry;
-use raftkv_storage::command::BatchDecoder;
+use raftkv_storage::internal::{BatchDecoder, Outcome};
 use raftkv_storage::state::{
-    CommandOutcome, Cursor, Engine, KeyValue, MemoryEngine, ReadError, RocksEngine, RunBounds, ScanOptions, Snapshot,
-    StateMachine, StateReader, Table,
+    Cursor, Engine, KeyValue, MemoryEngine, ReadError, RocksEngine, RunBounds, ScanOptions, Snapshot, StateMachine,
+    StateReader, Table,
 };
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ fn tight() -> impl Strategy<Value = RunBounds> {
 }
 
 /// The expected outcome of every command in a log.
-fn expected_of(entries: &[Entry], model: &mut Model) -> Vec<Vec<CommandOutcome>> {
+fn expected_of(entries: &[Entry], model: &mut Model) -> Vec<Vec<Outcome>> {
     let of_entry = |entry: &Entry| {
         if entry.payload.is_empty() {
             return Vec::new();
@@ -131,7 +131,7 @@ fn check_scan<E: Engine>(reader: &StateReader<E>, model: &Model, read: &ReadCase
     assert_eq!((scan.revision(), scan.limited()), (at, limited), "{read:?}");
 }
 
-fn outcomes<E: Engine>(machine: &mut StateMachine<E>, entries: &[Entry], runs: &[usize]) -> Vec<Vec<CommandOutcome>> {
+fn outcomes<E: Engine>(machine: &mut StateMachine<E>, entries: &[Entry], runs: &[usize]) -> Vec<Vec<Outcome>> {
     apply_in_runs(machine, entries, runs).into_iter().map(|applied| applied.results).collect()
 }
 
@@ -209,7 +209,7 @@ proptest! {
             let run = (applied + 1 + case.other_runs[applied % case.other_runs.len()]).min(entries.len());
             engine.fail_after(writes.next());
             let mut outcomes = Vec::new();
-            if machine.apply(&entries[applied..run], &mut outcomes).is_ok() {
+            if machine.apply_all(&entries[applied..run], &mut outcomes).is_ok() {
                 let outcomes: Vec<_> = outcomes.into_iter().map(|applied| applied.results).collect();
                 prop_assert_eq!(&outcomes[..], &expected[applied..run]);
                 continue;

@@ -8,10 +8,10 @@ use super::support::{
     small_options, wait_until,
 };
 use raft::{Entry, EntryKind, Term};
-use raftkv_storage::command::{BatchEncoder, Command, KeyRange, Put};
+use raftkv_storage::internal::{BatchEncoder, Command, KeyRange, Outcome, Put};
 use raftkv_storage::state::{
-    Batch, ChangePosition, CommandOutcome, Cursor, Engine, Interest, MemoryEngine, PIN_TIME_MAX, PartBounds, ReadError,
-    Reclaimed, Reclaimer, RocksEngine, RocksOptions, Scan, ScanOptions, Snapshot, StateMachine, StateReader, Table,
+    Batch, ChangePosition, Cursor, Engine, Interest, MemoryEngine, PIN_TIME_MAX, PartBounds, ReadError, Reclaimed,
+    Reclaimer, RocksEngine, RocksOptions, Scan, ScanOptions, Snapshot, StateMachine, StateReader, Table,
 };
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -136,7 +136,7 @@ fn a_compaction_is_made_durable_after_a_delay() {
     };
     let mut compact = |revision| {
         let outcome = one_at(&mut machine, 0, Command::Compact { revision });
-        assert_eq!(outcome, CommandOutcome::Compacted { revision });
+        assert_eq!(outcome, Outcome::Compacted { revision });
     };
     compact(10);
     assert_eq!(durable_at(1), 0, "the delay starts when the compaction is noticed");
@@ -205,7 +205,7 @@ fn overtaken_scan<E: Engine>(machine: &mut StateMachine<E>) -> Scan<E> {
     assert_eq!(scan.next().unwrap().unwrap().value, &b"old"[..]);
     apply(machine, &[many(b"new"), vec![delete_range(&1990u32.to_be_bytes(), None, NO_LIMITS)]]);
     let revision = machine.revision();
-    assert_eq!(one_at(machine, 0, Command::Compact { revision }), CommandOutcome::Compacted { revision });
+    assert_eq!(one_at(machine, 0, Command::Compact { revision }), Outcome::Compacted { revision });
     machine.flush(true).unwrap();
     scan
 }
@@ -431,10 +431,10 @@ fn write_up_to(machine: &mut StateMachine<RocksEngine>, to: u64) {
         let (first, index) = (machine.revision() + 1, machine.applied().index.next());
         let mut encoder = BatchEncoder::new();
         for revision in first..=to.min(first + 499) {
-            encoder.append(&Command::Put(Put::new(key_of(revision).as_bytes(), &value_of(revision))));
+            encoder.push(&Command::Put(Put::new(key_of(revision).as_bytes(), &value_of(revision))));
         }
         let entry = Entry { term: Term(1), index, kind: EntryKind::Command, payload: encoder.take() };
-        machine.apply(&[entry], &mut Vec::new()).unwrap();
+        machine.apply_all(&[entry], &mut Vec::new()).unwrap();
     }
 }
 

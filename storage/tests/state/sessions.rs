@@ -1,14 +1,14 @@
 //! Sessions: a command that arrives twice is applied once, and gets the same response both times.
 
 use super::support::{NO_LIMITS, apply_at, in_session, one_at, open, plain, rocks, small_options};
-use raftkv_storage::command::{Command, Condition, EncodedCommand, KeyRange, Put, SessionCall};
-use raftkv_storage::state::{CommandOutcome, Engine, MemoryEngine, RocksEngine, StateMachine};
+use raftkv_storage::internal::{Command, Condition, EncodedCommand, KeyRange, Outcome, Put, SessionCall};
+use raftkv_storage::state::{Engine, MemoryEngine, RocksEngine, StateMachine};
 
 const EXPIRE: Command<'static> = Command::Expire { leases_max: 100, sessions_max: 100, keys_max: 100 };
 
 fn open_session<E: Engine>(machine: &mut StateMachine<E>, time_ms: u64, ttl_ms: u64, answers_max: u32) -> u64 {
     let opened = one_at(machine, time_ms, Command::OpenSession { ttl_ms, sessions_max: 10, answers_max });
-    let CommandOutcome::SessionOpened { id } = opened else { panic!("no session was opened: {opened:?}") };
+    let Outcome::SessionOpened { id } = opened else { panic!("no session was opened: {opened:?}") };
     id
 }
 
@@ -16,7 +16,7 @@ fn create<'a>(key: &'a [u8], value: &'a [u8]) -> Command<'a> {
     Command::Put(Put { condition: Some(Condition::Absent), ..Put::new(key, value) })
 }
 
-fn call<E: Engine>(machine: &mut StateMachine<E>, time_ms: u64, command: EncodedCommand) -> CommandOutcome {
+fn call<E: Engine>(machine: &mut StateMachine<E>, time_ms: u64, command: EncodedCommand) -> Outcome {
     apply_at(machine, time_ms, &[command]).remove(0)
 }
 
@@ -25,7 +25,7 @@ fn a_retry_returns_the_first_answer_and_changes_nothing() {
     let mut machine = open(MemoryEngine::new());
     let session = open_session(&mut machine, 0, 1_000, 8);
     let once = in_session(session, 1, 0, create(b"k", b"v"));
-    let written = CommandOutcome::Put { revision: 2, previous: None };
+    let written = Outcome::Put { revision: 2, previous: None };
     // Send the command twice in one run, and again later.
     assert_eq!(apply_at(&mut machine, 0, &[once.clone(), once.clone()]), [written.clone(), written.clone()]);
     one_at(&mut machine, 0, Command::Put(Put::new(b"k", b"by somebody else")));
@@ -40,12 +40,12 @@ fn a_refusal_is_kept_as_an_answer() {
     let session = open_session(&mut machine, 0, 1_000, 8);
     one_at(&mut machine, 0, Command::Put(Put::new(b"k", b"there")));
     let refused = call(&mut machine, 0, in_session(session, 1, 0, create(b"k", b"v")));
-    assert!(matches!(refused, CommandOutcome::ConditionFailed { existing: Some(_) }));
+    assert!(matches!(refused, Outcome::ConditionFailed { existing: Some(_) }));
     one_at(&mut machine, 0, Command::DeleteRange { range: KeyRange::ALL, limits: NO_LIMITS, previous: false });
     assert_eq!(call(&mut machine, 0, in_session(session, 1, 0, create(b"k", b"v"))), refused);
     assert_eq!(machine.reader().get(b"k", None).unwrap(), None);
     let unknown = call(&mut machine, 0, in_session(session, 2, 0, Command::RevokeLease { id: 1 }));
-    assert_eq!(unknown, CommandOutcome::LeaseUnknown { id: 1 });
+    assert_eq!(unknown, Outcome::LeaseUnknown { id: 1 });
 }
 
 #[test]
@@ -54,13 +54,13 @@ fn numbers_may_arrive_in_any_order_and_old_answers_are_forgotten() {
     let session = open_session(&mut machine, 0, 1_000, 8);
     let put = |sequence, oldest| in_session(session, sequence, oldest, Command::Put(Put::new(b"k", b"v")));
     for sequence in [3, 1, 2] {
-        assert!(matches!(call(&mut machine, 0, put(sequence, 0)), CommandOutcome::Put { .. }));
+        assert!(matches!(call(&mut machine, 0, put(sequence, 0)), Outcome::Put { .. }));
     }
-    assert_eq!(call(&mut machine, 0, put(4, 3)), CommandOutcome::Put { revision: 5, previous: None });
-    let forgotten = |sequence| CommandOutcome::AnswerForgotten { sequence, oldest: 3 };
+    assert_eq!(call(&mut machine, 0, put(4, 3)), Outcome::Put { revision: 5, previous: None });
+    let forgotten = |sequence| Outcome::AnswerForgotten { sequence, oldest: 3 };
     assert_eq!(call(&mut machine, 0, put(2, 0)), forgotten(2), "the client cannot take its confirmation back");
     assert_eq!(call(&mut machine, 0, put(1, 1)), forgotten(1));
-    assert_eq!(call(&mut machine, 0, put(3, 0)), CommandOutcome::Put { revision: 2, previous: None });
+    assert_eq!(call(&mut machine, 0, put(3, 0)), Outcome::Put { revision: 2, previous: None });
     assert_eq!(machine.revision(), 5);
 }
 
@@ -71,20 +71,20 @@ fn kept_answers_are_bounded_until_the_client_confirms_them() {
     let put = |sequence, oldest| in_session(session, sequence, oldest, Command::Put(Put::new(b"k", b"v")));
     call(&mut machine, 0, put(1, 0));
     call(&mut machine, 0, put(2, 0));
-    assert_eq!(call(&mut machine, 0, put(3, 0)), CommandOutcome::AnswersFull { answers_max: 2 });
+    assert_eq!(call(&mut machine, 0, put(3, 0)), Outcome::AnswersFull { answers_max: 2 });
     assert_eq!(machine.revision(), 3, "it was not carried out");
-    assert_eq!(call(&mut machine, 0, put(3, 2)), CommandOutcome::Put { revision: 4, previous: None });
+    assert_eq!(call(&mut machine, 0, put(3, 2)), Outcome::Put { revision: 4, previous: None });
 }
 
 #[test]
 fn sessions_are_bounded() {
     let mut machine = open(MemoryEngine::new());
     let open_one = Command::OpenSession { ttl_ms: 100, sessions_max: 1, answers_max: 1 };
-    assert_eq!(one_at(&mut machine, 0, open_one.clone()), CommandOutcome::SessionOpened { id: 1 });
-    assert_eq!(one_at(&mut machine, 0, open_one.clone()), CommandOutcome::SessionsFull { sessions_max: 1 });
-    assert_eq!(one_at(&mut machine, 0, Command::CloseSession { id: 1 }), CommandOutcome::SessionClosed);
-    assert_eq!(one_at(&mut machine, 0, Command::CloseSession { id: 1 }), CommandOutcome::SessionClosed, "again");
-    assert_eq!(one_at(&mut machine, 0, open_one), CommandOutcome::SessionOpened { id: 2 }, "no number twice");
+    assert_eq!(one_at(&mut machine, 0, open_one.clone()), Outcome::SessionOpened { id: 1 });
+    assert_eq!(one_at(&mut machine, 0, open_one.clone()), Outcome::SessionsFull { sessions_max: 1 });
+    assert_eq!(one_at(&mut machine, 0, Command::CloseSession { id: 1 }), Outcome::SessionClosed);
+    assert_eq!(one_at(&mut machine, 0, Command::CloseSession { id: 1 }), Outcome::SessionClosed, "again");
+    assert_eq!(one_at(&mut machine, 0, open_one), Outcome::SessionOpened { id: 2 }, "no number twice");
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn an_ended_session_refuses_commands() {
     call(&mut machine, 0, once.clone());
     one_at(&mut machine, 0, Command::CloseSession { id: session });
     one_at(&mut machine, 0, Command::DeleteRange { range: KeyRange::ALL, limits: NO_LIMITS, previous: false });
-    assert_eq!(call(&mut machine, 0, once), CommandOutcome::SessionUnknown { id: session });
+    assert_eq!(call(&mut machine, 0, once), Outcome::SessionUnknown { id: session });
     assert_eq!(machine.reader().get(b"k", None).unwrap(), None);
 }
 
@@ -104,8 +104,8 @@ fn a_session_may_close_itself() {
     let mut machine = open(MemoryEngine::new());
     let session = open_session(&mut machine, 0, 1_000, 8);
     let close = in_session(session, 1, 0, Command::CloseSession { id: session });
-    assert_eq!(call(&mut machine, 0, close.clone()), CommandOutcome::SessionClosed);
-    assert_eq!(call(&mut machine, 0, close), CommandOutcome::SessionUnknown { id: session });
+    assert_eq!(call(&mut machine, 0, close.clone()), Outcome::SessionClosed);
+    assert_eq!(call(&mut machine, 0, close), Outcome::SessionUnknown { id: session });
 }
 
 #[test]
@@ -116,15 +116,15 @@ fn a_session_ends_after_its_time_to_live_without_use() {
     let put = |sequence| in_session(session, sequence, 0, Command::Put(Put::new(b"k", b"v")));
     call(&mut machine, 500, put(1));
     // A rejected command also extends the session.
-    assert_eq!(call(&mut machine, 600, put(2)), CommandOutcome::AnswersFull { answers_max: 1 });
+    assert_eq!(call(&mut machine, 600, put(2)), Outcome::AnswersFull { answers_max: 1 });
     assert_eq!(machine.next_expiry_ms(), Some(1_600));
-    let expired = |sessions| CommandOutcome::Expired { leases: 0, sessions, deleted: 0 };
+    let expired = |sessions| Outcome::Expired { leases: 0, sessions, deleted: 0 };
     assert_eq!(one_at(&mut machine, 1_599, EXPIRE), expired(0));
     let late = call(&mut machine, 1_700, put(1));
-    assert_eq!(late, CommandOutcome::Put { revision: 2, previous: None }, "due, and not over");
+    assert_eq!(late, Outcome::Put { revision: 2, previous: None }, "due, and not over");
     assert_eq!(one_at(&mut machine, 2_700, EXPIRE), expired(1));
     assert_eq!((machine.next_expiry_ms(), machine.revision()), (None, 2));
-    assert_eq!(call(&mut machine, 2_700, put(1)), CommandOutcome::SessionUnknown { id: session });
+    assert_eq!(call(&mut machine, 2_700, put(1)), Outcome::SessionUnknown { id: session });
 }
 
 #[test]
@@ -132,14 +132,14 @@ fn the_longest_overdue_sessions_end_first_within_the_limit() {
     let mut machine = open(MemoryEngine::new());
     let [late, early] = [300, 100].map(|ttl_ms| open_session(&mut machine, 0, ttl_ms, 1));
     let expire = Command::Expire { leases_max: 0, sessions_max: 1, keys_max: 0 };
-    assert_eq!(one_at(&mut machine, 500, expire), CommandOutcome::Expired { leases: 0, sessions: 1, deleted: 0 });
+    assert_eq!(one_at(&mut machine, 500, expire), Outcome::Expired { leases: 0, sessions: 1, deleted: 0 });
     let put = |session| in_session(session, 1, 0, Command::Put(Put::new(b"k", b"v")));
-    assert_eq!(call(&mut machine, 500, put(early)), CommandOutcome::SessionUnknown { id: early });
-    assert!(matches!(call(&mut machine, 500, put(late)), CommandOutcome::Put { .. }));
+    assert_eq!(call(&mut machine, 500, put(early)), Outcome::SessionUnknown { id: early });
+    assert!(matches!(call(&mut machine, 500, put(late)), Outcome::Put { .. }));
 }
 
 /// Caches short responses, and a long response that needs its own row.
-fn with_answers<E: Engine>(mut machine: StateMachine<E>) -> (StateMachine<E>, u64, Vec<(u64, CommandOutcome)>) {
+fn with_answers<E: Engine>(mut machine: StateMachine<E>) -> (StateMachine<E>, u64, Vec<(u64, Outcome)>) {
     let session = open_session(&mut machine, 0, 1_000, 8);
     let large = Command::Put(Put::new(b"large", &[7; 10_000]));
     let previous = Command::Put(Put { previous: true, ..Put::new(b"large", b"") });
@@ -159,7 +159,7 @@ fn answers_survive_a_restart_and_are_in_snapshots() {
     let directory = tempfile::tempdir().unwrap();
     let (live, copy) = (directory.path().join("live"), directory.path().join("copy"));
     let (mut machine, session, answers) = with_answers(rocks(&live));
-    assert!(matches!(&answers[2].1, CommandOutcome::Put { previous: Some(pair), .. } if pair.value.len() == 10_000));
+    assert!(matches!(&answers[2].1, Outcome::Put { previous: Some(pair), .. } if pair.value.len() == 10_000));
     machine.checkpoint(&copy).unwrap();
     machine.flush(true).unwrap();
     drop(machine);
@@ -180,7 +180,7 @@ fn reading_a_kept_answer_changes_nothing() {
     let (mut machine, session, answers) = with_answers(open(MemoryEngine::new()));
     let (reader, hash) = (machine.reader(), machine.state_hash());
     let kept =
-        |session, sequence| reader.kept_answer(SessionCall { session, sequence, oldest: sequence }, None).unwrap();
+        |session, sequence| reader.stored_response(SessionCall { session, sequence, oldest: sequence }, None).unwrap();
     for (sequence, answer) in &answers {
         assert_eq!(kept(session, *sequence), Some((4, answer.clone())), "{sequence}");
     }

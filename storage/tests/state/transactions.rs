@@ -3,12 +3,12 @@
 
 use super::support::{NO_LIMITS, apply_at, one_at, only, open, plain};
 use bytes::Bytes;
-use raftkv_storage::command::{
-    Command, Compare, CompareTarget, KeyRange, LeaseBinding, LeaseLimits, Operation, Put, RangeLimits, RangeRead,
-    Relation, SortBy, Transaction,
+use raftkv_storage::internal::{
+    Command, Compare, CompareTarget, KeyRange, LeaseBinding, LeaseLimits, Operation, Outcome, Put, RangeLimits,
+    RangeRead, Relation, SortBy, Transaction,
 };
 use raftkv_storage::state::{
-    CommandOutcome, KeyValue, MemoryEngine, OperationOutcome, RangeOutcome, RunBounds, StateMachine, TransactionOutcome,
+    KeyValue, MemoryEngine, OperationOutcome, RangeOutcome, RunBounds, StateMachine, TransactionOutcome,
 };
 
 type Machine = StateMachine<MemoryEngine>;
@@ -33,20 +33,20 @@ fn compare<'a>(range: KeyRange<'a>, target: CompareTarget<'a>, relation: Relatio
     Compare { range, target, relation }
 }
 
-fn commit(machine: &mut Machine, transaction: Transaction<'_>) -> CommandOutcome {
+fn commit(machine: &mut Machine, transaction: Transaction<'_>) -> Outcome {
     one_at(machine, 0, Command::Transaction { transaction, limits: NO_LIMITS })
 }
 
 /// The results of a transaction, which must have been applied at this revision.
-fn done(outcome: CommandOutcome, at: u64) -> TransactionOutcome {
-    let CommandOutcome::Transaction { revision, outcome } = outcome else {
+fn done(outcome: Outcome, at: u64) -> TransactionOutcome {
+    let Outcome::Transaction { revision, outcome } = outcome else {
         panic!("the transaction was refused: {outcome:?}")
     };
     assert_eq!(revision, at);
     outcome
 }
 
-fn operations(outcome: CommandOutcome, at: u64) -> Vec<OperationOutcome> {
+fn operations(outcome: Outcome, at: u64) -> Vec<OperationOutcome> {
     done(outcome, at).operations
 }
 
@@ -271,30 +271,30 @@ fn a_read_at_a_revision_sees_only_committed_history() {
 
 #[test]
 fn a_refusal_at_the_last_operation_leaves_no_trace() {
-    let refusals: Vec<(Operation<'_>, CommandOutcome)> = vec![
+    let refusals: Vec<(Operation<'_>, Outcome)> = vec![
         (
             Operation::Put(Put { lease: LeaseBinding::Lease(99), ..Put::new(b"x", b"") }),
-            CommandOutcome::LeaseUnknown { id: 99 },
+            Outcome::LeaseUnknown { id: 99 },
         ),
         (
             Operation::Put(Put { lease: LeaseBinding::Lease(1), ..Put::new(b"y", b"") }),
-            CommandOutcome::LeaseFull { id: 1, keys_max: 1 },
+            Outcome::LeaseFull { id: 1, keys_max: 1 },
         ),
         (
             Operation::Put(Put { value: None, ..Put::new(b"x", b"") }),
-            CommandOutcome::KeyUnknown { key: Bytes::from_static(b"x") },
+            Outcome::KeyUnknown { key: Bytes::from_static(b"x") },
         ),
         (
             Operation::Put(Put { lease: LeaseBinding::Keep, ..Put::new(b"x", b"") }),
-            CommandOutcome::KeyUnknown { key: Bytes::from_static(b"x") },
+            Outcome::KeyUnknown { key: Bytes::from_static(b"x") },
         ),
         (
             Operation::Range(RangeRead { revision: Some(5), ..RangeRead::all_of(KeyRange::ALL) }),
-            CommandOutcome::RevisionFuture { requested: 5, current: 4 },
+            Outcome::RevisionFuture { requested: 5, current: 4 },
         ),
         (
             Operation::Range(RangeRead { revision: Some(2), ..RangeRead::all_of(KeyRange::ALL) }),
-            CommandOutcome::RevisionCompacted { requested: 2, compacted: 3 },
+            Outcome::RevisionCompacted { requested: 2, compacted: 3 },
         ),
     ];
     for (last, expected) in refusals {
@@ -315,7 +315,7 @@ fn a_refusal_at_the_last_operation_leaves_no_trace() {
         // The twin applies a transaction without operations.
         assert_eq!(
             commit(&mut twin, Transaction::default()),
-            CommandOutcome::Transaction {
+            Outcome::Transaction {
                 revision: 4,
                 outcome: TransactionOutcome { succeeded: true, operations: Vec::new() },
             }
@@ -351,7 +351,7 @@ fn limits_cover_compares_reads_and_deletes_together() {
     assert_eq!((operations(outcome, 5).len(), revision), (3, 5));
     for limits in [RangeLimits { keys_max: 5, ..NO_LIMITS }, RangeLimits { bytes_max: 3, ..NO_LIMITS }] {
         let RangeLimits { keys_max, bytes_max } = limits;
-        assert_eq!(limited(limits), (CommandOutcome::LimitExceeded { keys_max, bytes_max }, 4));
+        assert_eq!(limited(limits), (Outcome::LimitExceeded { keys_max, bytes_max }, 4));
     }
 }
 
@@ -361,7 +361,7 @@ fn single_keys_and_returned_values_count_too() {
     let mut machine = open(MemoryEngine::new());
     one_at(&mut machine, 0, Command::Put(Put::new(b"k", &value)));
     let limits = RangeLimits { keys_max: 1, bytes_max: 100 };
-    let exceeded = CommandOutcome::LimitExceeded { keys_max: 1, bytes_max: 100 };
+    let exceeded = Outcome::LimitExceeded { keys_max: 1, bytes_max: 100 };
     for operation in [
         read(only(b"k\0")),
         Operation::DeleteRange { range: only(b"k\0"), previous: true },
@@ -408,7 +408,7 @@ fn a_limit_bounds_the_pairs_read_unless_a_count_is_requested() {
         one_at(&mut machine, 0, Command::Transaction { transaction, limits })
     };
     let first = RangeRead { limit: Some(1), ..RangeRead::all_of(KeyRange::ALL) };
-    assert!(matches!(done(first), CommandOutcome::LimitExceeded { .. }));
+    assert!(matches!(done(first), Outcome::LimitExceeded { .. }));
     for (read, is_taken) in [
         (RangeRead { count: false, ..first }, true),
         (RangeRead { count: false, descending: true, ..first }, false),
@@ -416,10 +416,10 @@ fn a_limit_bounds_the_pairs_read_unless_a_count_is_requested() {
     ] {
         let done = done(read);
         if !is_taken {
-            assert!(matches!(done, CommandOutcome::LimitExceeded { .. }), "{read:?}: {done:?}");
+            assert!(matches!(done, Outcome::LimitExceeded { .. }), "{read:?}: {done:?}");
             continue;
         }
-        let CommandOutcome::Transaction { outcome, .. } = done else { panic!("{read:?}: {done:?}") };
+        let Outcome::Transaction { outcome, .. } = done else { panic!("{read:?}: {done:?}") };
         let outcome = range_of(&outcome.operations[0]);
         assert_eq!((outcome.pairs.len(), outcome.count, outcome.more), (1, 1, true));
     }

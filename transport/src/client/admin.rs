@@ -9,8 +9,6 @@ use protocol::proto::client as wire;
 use quinn::SendStream;
 use std::pin::Pin;
 
-/// The maximum size of a request of `admin.proto`. It fits a few ML-DSA certificates.
-pub(crate) const REQUEST_BYTES_MAX: usize = 128 << 10;
 /// A step of a migration may exceed the largest ordinary request by this much.
 pub(crate) const STEP_EXCESS_BYTES_MAX: usize = 1 << 20;
 /// The maximum size of a reply.
@@ -21,6 +19,7 @@ pub type AdminReply = Pin<Box<dyn Future<Output = Result<Bytes, Box<wire::Error>
 
 /// Why a maintenance request has no reply.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum AdminError {
     /// The node responded with an error.
     #[error("{}", .0.message)]

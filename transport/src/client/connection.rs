@@ -71,6 +71,7 @@ const REQUEST_BYTES_MAX: usize = 64 << 20;
 
 /// Why a scan failed.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ScanError {
     /// The node responded with an error.
     #[error("{}", .0.message)]

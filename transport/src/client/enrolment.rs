@@ -46,6 +46,7 @@ const LINGER: Duration = Duration::from_secs(2);
 
 /// Why an enrolment at one node failed.
 #[derive(Debug, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum EnrolError {
     /// The node cannot be reached. The token was not sent.
     #[error(transparent)]
@@ -77,7 +78,8 @@ pub async fn enrol(
         let (mut send, receive) = connection.open_bi().await.map_err(admin::broken)?;
         write(&mut send, kind::HELLO, &wire::Empty {}).await?;
         let mut reader = FrameReader::new(receive);
-        let authorities: wire::Authorities = read(&mut reader, kind::HELLO_REPLY, admin::REQUEST_BYTES_MAX).await?;
+        let authorities: wire::Authorities =
+            read(&mut reader, kind::HELLO_REPLY, protocol::internal::maintenance::REQUEST_BYTES_MAX).await?;
         check_node(&connection, &authorities.pem, authority_hashes)?;
         let reply = admin::exchange(send, reader, request).await?;
         Ok(wire::EnrolReply::decode(reply).map_err(admin::broken)?)

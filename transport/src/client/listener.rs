@@ -59,6 +59,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 use pki::Certificate;
 use pki::{Identity, Role};
 use prost::Message as _;
+use protocol::internal::maintenance::MaintenanceRequest;
 use protocol::proto::client as wire;
 use protocol::{Request, Response};
 use quinn::{Connection, SendStream, VarInt};
@@ -133,10 +134,14 @@ pub trait ClientService: Send + Sync + 'static {
         admin::unsupported()
     }
 
-    /// Handles one request of `control.proto`, which is not decoded yet. By default, refuses it.
+    /// Handles a maintenance request of any schema. By default, accepts only those for [`admin`](Self::admin).
     #[doc(hidden)]
-    fn control(&self, _client: &Identity, _request: bytes::Bytes) -> AdminReply {
-        admin::unsupported()
+    fn maintain(&self, client: &Identity, request: MaintenanceRequest) -> AdminReply {
+        if let MaintenanceRequest::Admin(request) = request {
+            self.admin(client, request)
+        } else {
+            admin::unsupported()
+        }
     }
 
     /// Handles the request of a program that has a token and no certificate. By default, refuses
@@ -151,6 +156,7 @@ pub(crate) const SHUTTING_DOWN: &str = "the node is shutting down";
 
 /// Limits of the client port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ClientLimits {
     /// The maximum number of concurrent connections. Default 4,096.
     pub connections_max: usize,

@@ -8,6 +8,7 @@ use raft::NodeId;
 use std::time::Duration;
 
 /// One change to a node's certificates, which the node applies atomically.
+#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct Renewal<'a> {
     /// The CA that signs the order and the certificates. The node must already trust it.
     pub authority: &'a Authority,

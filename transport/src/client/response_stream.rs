@@ -21,6 +21,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 /// Why nothing more can be sent for a scan or a watch.
 #[derive(Debug, Clone, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum AnswerClosed {
     /// The client stopped reading, or disconnected.
     #[error("the client stopped reading the response: {0}")]

@@ -23,6 +23,7 @@ use std::sync::Arc;
 
 /// The behaviour of a link, in one direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Link {
     /// Delivers messages.
     #[default]
@@ -38,6 +39,7 @@ pub enum Link {
 
 /// A message in transit.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Pending {
     /// The sender.
     pub from: NodeId,

@@ -99,6 +99,7 @@ pub trait PeerTransport: Send + Sync {
 
 /// Why a message was not queued. The message is dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum SendError {
     /// The queue to the peer is full.
     #[error("the queue to node {to} is full")]
@@ -122,6 +123,7 @@ pub enum SendError {
 
 /// An event on the links.
 #[derive(Debug)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Inbound {
     /// A message arrived.
     Message {
@@ -155,6 +157,7 @@ pub type VoteHandler = Arc<dyn Fn(NodeId, Bytes) + Send + Sync>;
 
 /// Limits of the links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct PeerLimits {
     /// The maximum number of messages queued in one stream to one peer. Default 8,192.
     pub queue_messages_max: usize,
@@ -183,6 +186,7 @@ impl Default for PeerLimits {
 
 /// Configuration of the links. The cluster and this node's ID come from the credentials.
 #[derive(Clone)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct PeerConfig {
     /// The address to listen on.
     pub bind: SocketAddr,
@@ -222,6 +226,7 @@ pub(crate) struct Counters {
 
 /// Counts since the links started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct PeerCounts {
     /// Messages handed to QUIC.
     pub sent: u64,

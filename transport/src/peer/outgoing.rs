@@ -292,7 +292,7 @@ async fn dial_peer(
     config: &quinn::ClientConfig,
 ) -> Result<Dialled, ConnectError> {
     let dial = async |address: String| {
-        let remotes = crate::look_up(&address).await?;
+        let remotes = crate::internal::look_up(&address).await?;
         let attempt = |remote| dial_address(link.peer, &address, shared, endpoint, config, remote);
         let (connection, response) =
             dial::race_addresses(&address, &remotes, TimeLimit::new(DIAL_TIMEOUT), attempt).await?;

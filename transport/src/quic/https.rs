@@ -12,8 +12,9 @@
 
 use crate::quic::etcd_clients::EtcdClientVerifier;
 use crate::quic::tls::{CredentialPaths, certificates, certified_key, read, root_store};
+use pki::CredentialsError;
+use pki::internal::{may_sign, provider};
 use pki::{ClusterId, Identity, IdentityError, Subject};
-use pki::{CredentialsError, may_sign, provider};
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use rustls::server::WebPkiClientVerifier;

@@ -22,8 +22,9 @@ use crate::quic::verifier::{ClientVerifier, OwnCertificate, ServerVerifier};
 use aws_lc_rs::hmac;
 use parking_lot::RwLock;
 use pki::Certificate;
+use pki::CredentialsError;
+use pki::internal::{provider, without_bom};
 use pki::{ClusterId, Identity, IdentityError, Role};
-use pki::{CredentialsError, provider, without_bom};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use raft::NodeId;
 use rustls::client::WantsClientCert;
@@ -42,6 +43,7 @@ pub(crate) const ENROLMENT_ALPN: &[u8] = b"raftkv-enrol/1";
 
 /// A protocol, negotiated by TLS. Each has its own port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Protocol {
     /// Between nodes.
     Peer,
@@ -62,6 +64,7 @@ impl Protocol {
 
 /// Paths of the three PEM files.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct CredentialPaths {
     /// The authority's certificate.
     pub authority: PathBuf,
@@ -314,7 +317,7 @@ fn for_quic(mut config: rustls::ClientConfig, alpn: &[u8]) -> Arc<QuicClientConf
 }
 
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, CredentialsError> {
-    pki::small_file::read(path).map_err(|cause| {
+    pki::internal::small_file::read(path).map_err(|cause| {
         if cause.kind() == io::ErrorKind::NotFound {
             CredentialsError::Missing { path: path.to_owned() }
         } else {
@@ -428,6 +431,7 @@ pub(crate) fn check_peer(
 
 /// The parameters that TLS negotiated for one connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Negotiated {
     /// The TLS version. QUIC and our configuration allow only 1.3.
     pub tls_version: &'static str,

@@ -12,7 +12,7 @@ use crate::target::{Cluster, Endpoints, Target};
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use client::{Client, CredentialPaths, Credentials};
-use raftkv::launch;
+use raftkv::internal::launch;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};

@@ -107,7 +107,7 @@ impl Supervised {
 
     /// Returns the last lines of the log, indented.
     pub(crate) fn log_tail(&self) -> String {
-        raftkv::launch::log_tail(&self.log)
+        raftkv::internal::launch::log_tail(&self.log)
     }
 
     fn terminate(&mut self) {

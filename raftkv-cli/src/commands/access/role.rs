@@ -8,7 +8,7 @@ use crate::options::KeysArguments;
 use crate::output::{Output, print_stderr, printable, table, write_table};
 use crate::quoting::quoted;
 use clap::{Args, Subcommand, ValueEnum};
-use client::formats::key_field;
+use client::internal::formats::key_field;
 use client::{AccessChange, Permission, Range, Role};
 use serde_json::{Value, json};
 use std::ffi::OsStr;

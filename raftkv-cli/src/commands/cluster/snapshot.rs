@@ -8,9 +8,9 @@ use crate::output::{Output, human_bytes, print_stderr, printable, table, write_t
 use crate::process::interrupt;
 use backup::{Header, ReadError, Reader};
 use clap::{Args, Subcommand};
-use client::admin::messages::SnapshotOptions;
-use client::atomic_file::{AtomicFile, directory_of};
-use client::snapshot::{ATTEMPTS_MAX, Download};
+use client::internal::admin::messages::SnapshotOptions;
+use client::internal::atomic_file::{AtomicFile, directory_of};
+use client::internal::snapshot::{ATTEMPTS_MAX, Download};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use rustix::fs::FileType;
 use rustix::io::Errno;

@@ -11,7 +11,7 @@ use crate::process::interrupt;
 use crate::quoting::quoted;
 use bytes::Bytes;
 use clap::Args;
-use client::formats;
+use client::internal::formats;
 use client::{Client, Elected, Election, ElectionError, Error, Leadership, describe_holder};
 use serde_json::{Value, json};
 use std::ffi::OsString;

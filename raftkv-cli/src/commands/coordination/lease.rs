@@ -9,7 +9,7 @@ use crate::output::{Output, print_result, print_stderr, printable, table, write_
 use crate::process::interrupt;
 use bytes::Bytes;
 use clap::Subcommand;
-use client::formats;
+use client::internal::formats;
 use client::{Client, LeaseInfo, NewLease, RevokedLease};
 use serde_json::{Value, json};
 use std::io::{self, Write};

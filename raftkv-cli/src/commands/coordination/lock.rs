@@ -11,7 +11,7 @@ use crate::process::interrupt;
 use crate::process::supervise::{self, Ended};
 use crate::quoting::quoted;
 use clap::Args;
-use client::formats;
+use client::internal::formats;
 use client::{Client, Error, Lock, LockError, LockGuard};
 use serde_json::json;
 use std::ffi::{OsStr, OsString};

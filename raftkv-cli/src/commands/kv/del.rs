@@ -9,7 +9,7 @@ use crate::options::{self, KeysArguments};
 use crate::output::Output;
 use crate::process::{confirmation, interrupt};
 use clap::Args;
-use client::formats::{self, Parts};
+use client::internal::formats::{self, Parts};
 use client::{Client, Delete, DeleteOutcome, Error};
 use serde_json::json;
 use std::io::{self, Write};

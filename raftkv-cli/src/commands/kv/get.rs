@@ -11,7 +11,7 @@ use crate::output::{
 };
 use crate::quoting::quoted;
 use clap::Args;
-use client::formats::{self, Parts};
+use client::internal::formats::{self, Parts};
 use client::{Get, KeyValue};
 use std::ffi::OsString;
 use std::io::{self, Write};

@@ -12,7 +12,7 @@ use crate::process::input::StdinArgument;
 use crate::process::source::Source;
 use bytes::Bytes;
 use clap::Args;
-use client::formats::{self, Parts};
+use client::internal::formats::{self, Parts};
 use client::proof::Attestation;
 use client::{Condition, Put, PutOutcome};
 use serde_json::{Value, json};

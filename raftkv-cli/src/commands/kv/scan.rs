@@ -10,7 +10,7 @@ use crate::output::{Output, columns_of, print_stderr, printable, table, text_col
 use crate::quoting::quoted;
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
-use client::formats::{self, Parts};
+use client::internal::formats::{self, Parts};
 use client::{KeyValue, Range, Scan, SortBy};
 use serde_json::json;
 use std::ffi::{OsStr, OsString};

@@ -11,8 +11,8 @@ use crate::process::input::StdinArgument;
 use crate::process::source::Source;
 use bytes::Bytes;
 use clap::Args;
-use client::ErrorReason;
-use client::formats::{Parts, asked_parts, branch, outcome_json};
+use client::internal::ErrorReason;
+use client::internal::formats::{Parts, asked_parts, branch, outcome_json};
 use client::{Error, KeyValue, Level, OperationOutcome, Transaction, TransactionOutcome};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -229,7 +229,8 @@ fn print_pair(out: &mut dyn Write, kv: &KeyValue, parts: Parts, form: Format, in
 mod tests {
     #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
-    use client::{Compare, Delete, Operation, Put, Range, Scan, formats};
+    use client::internal::formats;
+    use client::{Compare, Delete, Operation, Put, Range, Scan};
 
     fn outcome() -> TransactionOutcome {
         let kv = |key: &'static [u8], value: &'static [u8]| KeyValue {

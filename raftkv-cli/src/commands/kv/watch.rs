@@ -8,7 +8,7 @@ use crate::options::KeysArguments;
 use crate::output::{Output, print_stderr, printable};
 use crate::quoting::quoted;
 use clap::{Args, ValueEnum};
-use client::formats;
+use client::internal::formats;
 use client::{Watch, WatchEvent};
 use serde_json::json;
 use std::ffi::{OsStr, OsString};

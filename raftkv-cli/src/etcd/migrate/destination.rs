@@ -1,10 +1,10 @@
 //! Sends the steps of a migration to this cluster, one at a time, and keeps its notes there.
 
 use crate::failure::{Code, Failure};
-use client::admin::control::{
+use client::internal::admin::control::{
     self as wire, Attempt, Claim, Empty, Lease, Migration, Phase, Reply, Source, Step, request, step,
 };
-use client::migration::notes::SOURCE;
+use client::internal::migration::notes::SOURCE;
 use client::{Client, Error};
 use prost::Message;
 use std::time::Duration;

@@ -15,7 +15,7 @@ use crate::etcd::{Etcd, is_own_key};
 use crate::failure::Failure;
 use crate::output::{print_stderr, printable};
 use client::Range;
-use client::admin::control::Pair;
+use client::internal::admin::control::Pair;
 use etcd_api::etcdserverpb::WatchResponse;
 use futures_util::FutureExt;
 use std::collections::BTreeMap;

@@ -11,7 +11,7 @@ use super::destination::Destination;
 use crate::etcd::Etcd;
 use crate::etcd::leases::{for_each_lease, granted_ttl, list, local_lease_id};
 use crate::failure::{Code, Failure};
-use client::admin::control::{Lease, Pair, UpdateLeases, step};
+use client::internal::admin::control::{Lease, Pair, UpdateLeases, step};
 use client::{Client, LEASE_TTL_MIN, Range};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

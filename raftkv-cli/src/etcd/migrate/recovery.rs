@@ -7,8 +7,8 @@ use crate::etcd::{Etcd, EtcdOptions};
 use crate::failure::{Code, Failure};
 use crate::output::print_stderr;
 use client::Client;
-use client::admin::control::{Phase, Stage};
-use client::migration::cut_over::Coordinator;
+use client::internal::admin::control::{Phase, Stage};
+use client::internal::migration::cut_over::Coordinator;
 
 /// How to reach etcd, as far as the command line says.
 pub(crate) struct Given {

@@ -5,7 +5,7 @@ use crate::etcd::{Etcd, OWN_PREFIX, is_own_key};
 use crate::failure::{Code, Failure};
 use crate::output::printable;
 use client::Range;
-use client::admin::control::Pair;
+use client::internal::admin::control::Pair;
 use etcd_api::mvccpb::KeyValue;
 
 /// Upper bounds on what a step needs for a deletion and for a put with a new lease, in addition to

@@ -6,7 +6,7 @@ use crate::etcd::dial::Target;
 use crate::etcd::{Etcd, EtcdOptions};
 use crate::failure::Failure;
 use bytes::Bytes;
-use client::admin::control::{Source, SourceMember};
+use client::internal::admin::control::{Source, SourceMember};
 use etcd_api::etcdserverpb::{MemberListRequest, MemberListResponse};
 use hyper::Uri;
 use std::ffi::OsStr;

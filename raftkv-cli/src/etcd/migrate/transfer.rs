@@ -10,7 +10,7 @@ use super::scope::{PUT_BYTES, Scope, size};
 use crate::etcd::{Etcd, format_count};
 use crate::failure::Failure;
 use crate::output::print_stderr;
-use client::admin::control::{Pair, Phase, Replay, step};
+use client::internal::admin::control::{Pair, Phase, Replay, step};
 use client::{Error, Range};
 use std::time::Duration;
 use tokio::sync::watch;

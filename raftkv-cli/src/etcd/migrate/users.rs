@@ -6,7 +6,7 @@ use crate::etcd::Etcd;
 use crate::etcd::access::{Access, Definitions, ROOT};
 use crate::failure::{Code, Failure};
 use crate::output::printable;
-use client::migration::notes::{BARRED, COPIED, LOGIN_NEEDS_CERTIFICATE, SET};
+use client::internal::migration::notes::{BARRED, COPIED, LOGIN_NEEDS_CERTIFICATE, SET};
 use client::{AccessChange, AccessStatus, Client, User};
 use std::collections::{BTreeMap, BTreeSet};
 

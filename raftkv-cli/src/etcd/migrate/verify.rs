@@ -6,7 +6,7 @@ use crate::etcd::pairs::{self, Page, Pairs};
 use crate::etcd::{Etcd, count_keys};
 use crate::failure::{Code, Failure};
 use crate::output::{print_stderr, printable};
-use client::admin::control::Pair;
+use client::internal::admin::control::Pair;
 use client::{Client, Error, KeyValue, Range, Scan};
 use tokio::sync::watch;
 

@@ -4,7 +4,7 @@
 use super::*;
 use bytes::Bytes;
 use client::KeyValue;
-use client::formats::{Parts, write_line};
+use client::internal::formats::{Parts, write_line};
 
 type Pairs = Vec<(u64, String, String)>;
 

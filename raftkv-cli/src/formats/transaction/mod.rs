@@ -7,7 +7,7 @@ mod lexer;
 mod text;
 
 use crate::process::source::without_byte_order_mark;
-use client::formats::{NOTHING_TO_DO, Problem, parse_transaction, printable};
+use client::internal::formats::{NOTHING_TO_DO, Problem, parse_transaction, printable};
 use client::{Range, Transaction};
 
 /// Parses a transaction in either form. Ignores the byte order mark that some editors put at the

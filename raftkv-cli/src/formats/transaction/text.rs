@@ -23,7 +23,7 @@
 
 use super::lexer::{Position, Token, tokens};
 use bytes::Bytes;
-use client::formats::{
+use client::internal::formats::{
     DEPTH_MAX, KEY_IS_EMPTY, LEASE_ID_MAX, PARTS_MAX, Problem, Relation, SORTS, compare_number, compare_value,
     not_empty, quoted, sort_by, too_many_parts, ttl,
 };

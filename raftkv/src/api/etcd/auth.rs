@@ -21,8 +21,8 @@ use etcd_api::etcdserverpb::{
     AuthUserGrantRoleResponse, AuthUserListRequest, AuthUserListResponse, AuthUserRevokeRoleRequest,
     AuthUserRevokeRoleResponse, AuthenticateRequest, AuthenticateResponse, ResponseHeader,
 };
-use protocol::formats::printable;
-use replica::access::Requester;
+use protocol::internal::formats::printable;
+use replica::internal::access::Requester;
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 use transport::proto::client as wire;

@@ -9,12 +9,13 @@ use etcd_api::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
 };
-use replica::migration::{inherited_urls, source};
-use replica::requests::ReadLevel;
-use storage::state::{Access, MigrationPhase};
+use protocol::internal::control::Source;
+use replica::internal::migration::{inherited_urls, source};
+use replica::internal::requests::ReadLevel;
+use storage::internal::MigrationPhase;
+use storage::state::Access;
 use tonic::{Request, Response, Status};
 use transport::proto::client as wire;
-use transport::proto::control::Source;
 use wire::ErrorCode;
 use wire::member_edit::Kind;
 

@@ -1,7 +1,7 @@
 //! Errors with etcd's exact codes and messages, because clients match on both.
 
 use protocol::ErrorReason;
-use replica::forwarding::is_from_removed_node;
+use replica::internal::forwarding::is_from_removed_node;
 use std::error::Error as _;
 use std::sync::Arc;
 use tonic::{Code, Status};
@@ -122,8 +122,8 @@ fn status_of_code(error: &wire::Error) -> Status {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use replica::driver::WriteRefusal;
-    use storage::command::TransactionError;
+    use replica::internal::driver::WriteRefusal;
+    use storage::internal::TransactionError;
 
     #[test]
     fn the_errors_that_a_node_sends_have_their_reasons() {

@@ -17,7 +17,7 @@ use prost::Message;
 use prost_reflect::{
     DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions,
 };
-use protocol::formats::count_json_parts;
+use protocol::internal::formats::count_json_parts;
 use serde_json::value::RawValue;
 use serde_json::{Deserializer, json};
 use std::collections::HashMap;

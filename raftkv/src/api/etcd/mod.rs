@@ -2,7 +2,7 @@
 //!
 //! Clients expect exactly the responses that etcd gives, and even match on error messages. This
 //! front end therefore translates between etcd's messages and those of the
-//! [service](replica::service), and performs the same checks as etcd's own front end
+//! [service](replica::internal::service), and performs the same checks as etcd's own front end
 //! (`docs/decisions/0012-etcd-api.md`).
 //!
 //! | module | contents |
@@ -43,7 +43,7 @@ pub(super) use json::{JSON_PREFIX, JsonAnswer, JsonCalls, refused, with_current_
 pub(crate) use metrics::GrpcMetrics;
 pub(super) use watch::priority::WatchPriority;
 
-use crate::config::{ApiConfig, Config};
+use crate::config::{ApiConfig, Configuration};
 use crate::maintenance::Downloads;
 use crate::service::ServerHost;
 use crate::service::caller::{ApiClient, Caller};
@@ -116,7 +116,7 @@ impl Deref for EtcdApi {
 
 impl EtcdApi {
     pub(crate) fn new(
-        config: &Config,
+        config: &Configuration,
         api: ApiConfig,
         caller: Arc<Caller>,
         role: channel::Receiver<Option<Changed>>,

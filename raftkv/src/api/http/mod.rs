@@ -26,7 +26,7 @@ mod stream;
 
 use crate::api::etcd::{EtcdApi, GrpcMetrics, JsonCalls, is_call, unknown_service, with_current_prefix, with_deadline};
 use crate::api::memory_budget::MemoryBudget;
-use crate::config::{ApiConfig, Config};
+use crate::config::{ApiConfig, Configuration};
 use crate::maintenance::Downloads;
 use crate::metrics::Metrics;
 use crate::service::ServerHost;
@@ -45,7 +45,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 use limits::{EVENT_STREAMS_MAX, LOGIN_BYTES_MAX, WATCHES_MAX};
 use problem::Problem;
 use raft::Changed;
-use replica::service::Service;
+use replica::internal::service::Service;
 use routes::cluster;
 use routes::etcd_json;
 use routes::health;
@@ -99,7 +99,7 @@ pub(crate) struct Diagnostics {
 
 impl HttpApi {
     pub(crate) fn new(
-        config: &Config,
+        config: &Configuration,
         settings: ApiConfig,
         service: Arc<Service<ServerHost>>,
         credentials: Credentials,

@@ -4,7 +4,7 @@
 use super::location::Location;
 use super::s3::{Bucket, Multipart};
 use anyhow::Context;
-use pki::atomic_file::AtomicFile;
+use pki::internal::atomic_file::AtomicFile;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::PathBuf;

@@ -7,13 +7,13 @@ use super::RunningNode;
 use super::report::Section;
 use crate::commands::{Failure, runtime};
 use raft::{GroupId, LogPosition, NodeId};
-use raftkv::amnesia::{DamageNote, FIRST_START, Loss, RepairMarker};
-use raftkv::directory::MemberDirectory;
-use raftkv::marker::Marker;
-use raftkv::members::Standing;
-use raftkv::peers::{PeersNote, others_can_repair};
-use raftkv::{Config, Diverged, StartError};
-use std::io;
+use raftkv::{Configuration, StartError};
+use replica::internal::data_loss::{DamageNote, Loss, RepairMarker};
+use replica::internal::directory::MemberDirectory;
+use replica::internal::divergence::check_not_diverged;
+use replica::internal::marker::{FIRST_START, Marker};
+use replica::internal::members::Standing;
+use replica::internal::peers::{PeersNote, others_can_repair};
 use std::sync::Arc;
 use storage::identity::{DataDirectory, DirectoryError};
 use storage::state::{RocksOptions, StateError, StateStore, StoreError};
@@ -24,20 +24,18 @@ const REPAIR: &str = "the node will not vote until the other members have repair
 /// The number of directories in which a node keeps damaged files.
 const QUARANTINES_MAX: u32 = 8;
 
-pub(super) fn check(config: &Config, running: Option<RunningNode>, section: &mut Section<'_>) {
+pub(super) fn check(config: &Configuration, running: Option<RunningNode>, section: &mut Section<'_>) {
     if let Err(failure) = examine(config, running, section) {
         section.error(failure);
     }
 }
 
-fn examine(config: &Config, running: Option<RunningNode>, section: &mut Section<'_>) -> Result<(), Failure> {
+fn examine(config: &Configuration, running: Option<RunningNode>, section: &mut Section<'_>) -> Result<(), Failure> {
     let path = &config.node.data_dir;
     let (disk, shown): (Arc<dyn Disk>, _) = (Arc::new(RealDisk::read_only(path)), path.display());
     let unusable = |source| StartError::Directory { path: path.clone(), source };
     check_identity(config).map_err(StartError::from)?;
-    if let Some(finding) = Marker::diverged(disk.clone()).read().map_err(unusable)? {
-        return Err(unusable(io::Error::other(Diverged { finding })).into());
-    }
+    check_not_diverged(disk.clone(), path)?;
     if let Some(peer) = Marker::refused(disk.clone()).read().map_err(unusable)? {
         let peer = peer.trim();
         section.warning(format!("node {peer} rejects this node as a former member; see `raftkv-cli member list`"));
@@ -84,7 +82,7 @@ fn examine(config: &Config, running: Option<RunningNode>, section: &mut Section<
     Ok(())
 }
 
-fn check_identity(config: &Config) -> Result<(), DirectoryError> {
+fn check_identity(config: &Configuration) -> Result<(), DirectoryError> {
     let (path, expected) = (config.node.data_dir.clone(), NodeId(config.node.id));
     match DataDirectory::identity_of(&path) {
         Ok(found) if found.cluster != config.cluster.id => {
@@ -98,7 +96,7 @@ fn check_identity(config: &Config) -> Result<(), DirectoryError> {
 
 /// Asks the running node for its format, which a lower `node.format_max` or an older program could
 /// not open.
-fn check_format_in_use(config: &Config) -> Result<(), Failure> {
+fn check_format_in_use(config: &Configuration) -> Result<(), Failure> {
     let Some(page) = config.node.listen_http else { return Ok(()) };
     let status = runtime()?.block_on(raftkv::http::fetch_status(page));
     let (known, path) = (config.node.format_max, config.node.data_dir.join("state"));
@@ -112,7 +110,7 @@ fn check_format_in_use(config: &Config) -> Result<(), Failure> {
 }
 
 /// Reads the log and the state. The inner result is the error that a start would run into.
-fn open(config: &Config) -> Result<Result<(), StartError>, Failure> {
+fn open(config: &Configuration) -> Result<Result<(), StartError>, Failure> {
     let wal = config.node.data_dir.join("wal");
     if !wal.is_dir() || !holds_log(&RealDisk::read_only(&wal))? {
         return Ok(Err(StartError::LogMissing { path: wal }));
@@ -123,7 +121,7 @@ fn open(config: &Config) -> Result<Result<(), StartError>, Failure> {
     })
 }
 
-fn open_state(config: &Config, log_start: LogPosition) -> Result<(), StartError> {
+fn open_state(config: &Configuration, log_start: LogPosition) -> Result<(), StartError> {
     let (data, own) = (&config.node.data_dir, NodeId(config.node.id));
     let path = data.join("state");
     // A log that is complete can be replayed into a new state.

@@ -2,8 +2,8 @@
 
 use super::report::Section;
 use anyhow::anyhow;
-use raftkv::Settings;
-use raftkv::launch::preflight;
+use raftkv::Configuration;
+use raftkv::internal::launch::preflight;
 use rustix::fs::{Access, access, statfs, statvfs};
 use rustix::io::Errno;
 use std::fs;
@@ -15,8 +15,8 @@ const TMPFS_MAGIC: u32 = 0x0102_1994;
 const FREE_PERCENT_MIN: u64 = 10;
 
 /// Returns whether the files of the data directory are accessible.
-pub(super) fn check(settings: &Settings, is_stopped: bool, section: &mut Section<'_>) -> bool {
-    let data = &settings.config.node.data_dir;
+pub(super) fn check(config: &Configuration, is_stopped: bool, section: &mut Section<'_>) -> bool {
+    let data = &config.node.data_dir;
     // The node creates its data directory, but not the parents.
     let parent = data.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let folder = if data.exists() { data } else { parent };
@@ -33,8 +33,8 @@ pub(super) fn check(settings: &Settings, is_stopped: bool, section: &mut Section
         section.error(error);
         return false;
     }
-    check_space(settings, is_stopped, folder, section);
-    if let Some(Err(error)) = settings.access_log.path.as_deref().map(require_appendable) {
+    check_space(config, is_stopped, folder, section);
+    if let Some(Err(error)) = config.access_log.path.as_deref().map(require_appendable) {
         section.error(error.context("access_log.path"));
     }
     if statfs(folder).is_ok_and(|disk| i128::from(disk.f_type) == i128::from(TMPFS_MAGIC)) {
@@ -73,14 +73,13 @@ fn require_below(path: &Path, for_files: Access) -> anyhow::Result<()> {
     entries.try_for_each(|entry| require_below(&entry.path(), for_files))
 }
 
-fn check_space(settings: &Settings, is_stopped: bool, folder: &Path, section: &mut Section<'_>) {
-    let config = &settings.config;
+fn check_space(config: &Configuration, is_stopped: bool, folder: &Path, section: &mut Section<'_>) {
     let disk = match statvfs(folder) {
         Ok(disk) => disk,
         Err(cause) => return section.warning(format!("cannot find the free space of {}: {cause}", folder.display())),
     };
     let (free_mib, size_mib) =
-        preflight::disk_space(settings, is_stopped).map_or((0, 0), |(free, size)| (free >> 20, size >> 20));
+        preflight::disk_space(config, is_stopped).map_or((0, 0), |(free, size)| (free >> 20, size >> 20));
     // A new log begins with two segments. An existing log must be able to add a segment. A node
     // uses smaller segments on a small volume.
     let segments = if config.node.data_dir.join("wal").exists() { 1 } else { 2 };
@@ -89,7 +88,7 @@ fn check_space(settings: &Settings, is_stopped: bool, folder: &Path, section: &m
     let files =
         files.filter(|it| it.file_name().to_string_lossy().starts_with("db-")).flat_map(|it| fs::read_dir(it.path()));
     let state_bytes = files.flatten().filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum();
-    let reserve_mib = preflight::disk_reserve_min(settings, size_mib << 20, state_bytes) >> 20;
+    let reserve_mib = preflight::disk_reserve_min(config, size_mib << 20, state_bytes) >> 20;
     let space = format!("{} has {free_mib} of {size_mib} MiB free", folder.display());
     if free_mib < needed_mib {
         section.error(anyhow!("{space}, but the log needs {needed_mib} MiB; free disk space, or enlarge the disk"));

@@ -12,11 +12,11 @@ use super::Failure;
 use super::node::{NodeArguments, become_owner};
 use super::start::log_filter;
 use anyhow::anyhow;
-use protocol::formats::{date, unix_seconds};
-use raftkv::Settings;
-use raftkv::amnesia::FIRST_START;
-use raftkv::exit::{TLS, USAGE};
-use raftkv::launch::preflight;
+use protocol::internal::formats::{date, unix_seconds};
+use raftkv::Configuration;
+use raftkv::internal::launch::preflight;
+use replica::internal::exit::{TLS, USAGE};
+use replica::internal::marker::FIRST_START;
 use report::{Report, Section};
 use std::time::SystemTime;
 use storage::identity::{DataDirectory, DirectoryError};
@@ -41,11 +41,10 @@ struct RunningNode {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let settings = arguments.node.load_settings()?;
-    let config = &settings.config;
+    let config = arguments.node.load()?;
     if config.node.data_dir.is_dir() {
         // Root can read files that the node cannot.
-        become_owner(config)?;
+        become_owner(&config)?;
     }
     let running = match DataDirectory::check_unused(&config.node.data_dir) {
         Err(DirectoryError::InUse { holder, .. }) => Some(RunningNode { process: holder }),
@@ -53,17 +52,17 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         Ok(()) | Err(_) => None,
     };
     let mut report = Report::default();
-    check_configuration(&settings, &arguments.node, &mut report.section("configuration"));
-    check_certificates(&settings, &mut report.section("certificates"));
-    ports::check(config, running, &mut report.section("ports"));
-    if disk::check(&settings, running.is_none(), &mut report.section("disk")) {
-        data::check(config, running, &mut report.section("data"));
+    check_configuration(&config, &arguments.node, &mut report.section("configuration"));
+    check_certificates(&config, &mut report.section("certificates"));
+    ports::check(&config, running, &mut report.section("ports"));
+    if disk::check(&config, running.is_none(), &mut report.section("disk")) {
+        data::check(&config, running, &mut report.section("data"));
     }
     report.finish(&config.own_member().name, if running.is_some() { "restart" } else { "start" })
 }
 
-fn check_configuration(settings: &Settings, node: &NodeArguments, section: &mut Section<'_>) {
-    let (config, path) = (&settings.config, node.path());
+fn check_configuration(config: &Configuration, node: &NodeArguments, section: &mut Section<'_>) {
+    let path = node.path();
     if config.node.data_dir.join(FIRST_START).exists()
         && let Err(error) = config.check_new(&path)
     {
@@ -77,18 +76,18 @@ fn check_configuration(settings: &Settings, node: &NodeArguments, section: &mut 
     if !section.has_errors() {
         section.ok(format!("{} describes node {} of cluster {}", path.display(), config.node.id, config.cluster.id));
     }
-    preflight::warnings(settings).into_iter().for_each(|warning| section.warning(warning));
+    preflight::warnings(config).into_iter().for_each(|warning| section.warning(warning));
 }
 
-fn check_certificates(settings: &Settings, section: &mut Section<'_>) {
-    let certificates = match preflight::certificates(settings) {
+fn check_certificates(config: &Configuration, section: &mut Section<'_>) {
+    let certificates = match preflight::certificates(config) {
         Ok(certificates) => certificates,
         Err(error) => return section.error(error),
     };
     if certificates.is_empty() {
         section.ok("the certificates and keys are usable".to_owned());
     }
-    let issuer = settings.config.tls.cert.with_file_name("issuer.crt");
+    let issuer = config.tls.cert.with_file_name("issuer.crt");
     if issuer.exists() && certificates.iter().all(|certificate| certificate.name != "issuer") {
         let advice = "restore issuer.crt and issuer.key, or remove both so that another voter provides them";
         let cause = anyhow!(

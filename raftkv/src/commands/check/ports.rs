@@ -3,7 +3,7 @@
 use super::RunningNode;
 use super::report::Section;
 use anyhow::anyhow;
-use raftkv::Config;
+use raftkv::Configuration;
 use rustix::io::Errno;
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -27,7 +27,7 @@ struct Socket {
     inode: u64,
 }
 
-pub(super) fn check(config: &Config, running: Option<RunningNode>, section: &mut Section<'_>) {
+pub(super) fn check(config: &Configuration, running: Option<RunningNode>, section: &mut Section<'_>) {
     let ports = [
         ("node.listen_client, UDP", Protocol::Udp, Some(config.listen_client())),
         ("node.listen_peer, UDP", Protocol::Udp, Some(config.listen_peer())),

@@ -7,8 +7,9 @@ use crate::commands::node::NodeArguments;
 use crate::commands::{Failure, readdress, tell};
 use anyhow::Context;
 use raftkv::StartError;
-use raftkv::config::{Config, api_name, check_address, check_new_address, host_name};
-use replica::moves::{Addresses, Move, MovesNote};
+use raftkv::config::{Configuration, check_address, check_new_address};
+use raftkv::internal::{api_name, host_name};
+use replica::internal::moves::{Addresses, Move, MovesNote};
 use std::fs;
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -50,7 +51,7 @@ pub(super) fn default_host() -> String {
 /// Records that these hosts were not chosen by the operator.
 pub(super) fn record(node: &Path, hosts: &[&str]) -> anyhow::Result<()> {
     let path = node.join(RECORD);
-    pki::atomic_file::replace(&path, &(hosts.join("\n") + "\n"))
+    pki::internal::atomic_file::replace(&path, &(hosts.join("\n") + "\n"))
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
@@ -91,7 +92,7 @@ pub(super) fn follow(node: &NodeArguments, dir: &Path) -> Result<(), Failure> {
 }
 
 /// The node would add the new host by itself, but would also keep the host of every earlier container.
-fn rename_in_certificate(config: &Config, old: &str, new: &str) -> anyhow::Result<()> {
+fn rename_in_certificate(config: &Configuration, old: &str, new: &str) -> anyhow::Result<()> {
     let [api, issuer, key] = ["api.crt", "issuer.crt", "issuer.key"].map(|name| config.tls.ca.with_file_name(name));
     let read = |path: &Path| fs::read_to_string(path).unwrap_or_default();
     let (Some(certificate), Ok(issuer)) =
@@ -111,5 +112,5 @@ fn rename_in_certificate(config: &Config, old: &str, new: &str) -> anyhow::Resul
     hosts.retain(|host| host != new && (host != old || host == "127.0.0.1"));
     hosts.insert(0, new.to_owned());
     let renamed = issuer.renew(&Holder::Https(hosts), &certificate, Validity::lasting(certificate.lifetime()))?;
-    Ok(pki::atomic_file::replace(&api, &renamed)?)
+    Ok(pki::internal::atomic_file::replace(&api, &renamed)?)
 }

@@ -7,8 +7,8 @@ use crate::commands::init::{EntranceArguments, warn_about_missing_api_names};
 use crate::commands::node::NodeArguments;
 use crate::commands::{Failure, tell};
 use anyhow::anyhow;
-use raftkv::exit::USAGE;
 use raftkv::provision::{ClusterSettings, NodeSpec};
+use replica::internal::exit::USAGE;
 use std::path::Path;
 use transport::ClusterId;
 
@@ -20,8 +20,8 @@ pub(super) fn check_options(
     cluster: Option<&ClusterId>,
     entrance: &EntranceArguments,
 ) -> Result<(), Failure> {
-    let settings = node.load_settings()?;
-    let existing = &settings.config.cluster;
+    let config = node.load()?;
+    let existing = &config.cluster;
     if cluster.is_some_and(|cluster| cluster.as_str() != existing.id) {
         let cause = anyhow!(
             "the cluster in {} is named {}; omit --cluster, or choose another --dir",
@@ -39,9 +39,11 @@ pub(super) fn check_options(
         }
     }
     let given = entrance.founding(cluster, ClusterSettings::default());
-    warn_about_missing_api_names(&given.api_names, &settings);
+    warn_about_missing_api_names(&given.api_names, &config);
     let environment = dir.join("admin/env");
-    if pki::small_file::read_to_string(&environment).is_ok_and(|text| !text.contains(&given.endpoints.join(","))) {
+    if pki::internal::small_file::read_to_string(&environment)
+        .is_ok_and(|text| !text.contains(&given.endpoints.join(",")))
+    {
         tell(&format!(
             "warning: --endpoints has no effect, because the cluster exists; edit {}",
             environment.display()

@@ -9,11 +9,11 @@ use super::super::Failure;
 use super::{NodeProcess, print_text};
 use anyhow::Context;
 use raft::{LogIndex, Membership, NodeId};
-use raftkv::config::{Config, FILE_NAME, MemberConfig};
-use raftkv::directory::MemberDirectory;
-use raftkv::exit::USAGE;
+use raftkv::config::{Configuration, FILE_NAME, MemberConfig};
 use raftkv::http::fetch_status;
 use raftkv::status::NodeStatus;
+use replica::internal::directory::MemberDirectory;
+use replica::internal::exit::USAGE;
 use std::fs;
 use std::path::{Path, PathBuf};
 use storage::state::{RocksOptions, StateStore};
@@ -22,13 +22,13 @@ use tokio::task::JoinSet;
 /// A node that can be started.
 pub(super) struct NodeDirectory {
     pub(super) path: PathBuf,
-    pub(super) config: Config,
+    pub(super) config: Configuration,
 }
 
 impl NodeDirectory {
     /// Loads the configuration of the node in `path`.
     pub(super) fn load(path: PathBuf) -> Result<NodeDirectory, Failure> {
-        let config = Config::load(&path.join(FILE_NAME)).map_err(|error| Failure::new(USAGE, error))?;
+        let config = Configuration::load(&path.join(FILE_NAME)).map_err(|error| Failure::new(USAGE, error))?;
         Ok(NodeDirectory { path, config })
     }
 

@@ -12,12 +12,12 @@ use self::members::{
 };
 use super::{Failure, quoted};
 use anyhow::{Context, anyhow, bail};
-use client::hang_up::HangUps;
-use raftkv::config::{Config, MemberConfig};
-use raftkv::exit::{UNSAFE, USAGE};
-use raftkv::launch::log_tail;
+use client::internal::hang_up::HangUps;
+use raftkv::config::{Configuration, MemberConfig};
+use raftkv::internal::launch::log_tail;
 use raftkv::ports::{free_runs_of_three, is_free_run_of_three};
 use raftkv::provision::{ClusterSettings, NodeSpec, provision, random_cluster_id};
+use replica::internal::exit::{UNSAFE, USAGE};
 use std::fs;
 use std::io::Write;
 use std::os::unix::process::CommandExt;
@@ -64,7 +64,7 @@ pub(crate) struct Arguments {
 
 struct NodeProcess {
     name: String,
-    config: Config,
+    config: Configuration,
     folder: PathBuf,
     child: Child,
     exit_status: Option<ExitStatus>,
@@ -196,7 +196,7 @@ fn prepare(arguments: &Arguments, folder: &Path) -> Result<Vec<NodeDirectory>, F
 /// Sets `node.api_plaintext` in a configuration that was just provisioned.
 fn allow_plaintext(directory: &Path) -> anyhow::Result<()> {
     let path = directory.join(raftkv::config::FILE_NAME);
-    pki::small_file::read_to_string(&path)
+    pki::internal::small_file::read_to_string(&path)
         .and_then(|text| fs::write(&path, text.replacen("[node]\n", "[node]\napi_plaintext = true\n", 1)))
         .with_context(|| format!("cannot change {}", path.display()))
 }

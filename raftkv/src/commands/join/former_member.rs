@@ -6,10 +6,10 @@
 use super::JOINING;
 use crate::commands::{node, runtime};
 use anyhow::{Context, bail, ensure};
-use client::invitation::Invitation;
-use raftkv::Config;
-use raftkv::amnesia::FIRST_START;
+use client::internal::invitation::Invitation;
+use raftkv::Configuration;
 use raftkv::config::FILE_NAME;
+use replica::internal::marker::FIRST_START;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;
@@ -32,7 +32,7 @@ impl FormerMember {
     /// overrides the data directory of the configuration.
     pub(super) fn find(dir: &Path, data_dir: Option<&Path>, invitation: &Invitation) -> anyhow::Result<FormerMember> {
         let shown = dir.display();
-        let Ok(config) = Config::load(&dir.join(FILE_NAME)) else {
+        let Ok(config) = Configuration::load(&dir.join(FILE_NAME)) else {
             bail!("{shown} exists and is not empty; choose another --dir (nothing was overwritten)");
         };
         let own = config.own_member();
@@ -83,7 +83,7 @@ pub(super) fn check_no_data(data_dir: &Path) -> anyhow::Result<()> {
 }
 
 /// Asks the members with the old node's certificate, which still allows status requests.
-fn is_member(config: &Config, invitation: &Invitation) -> anyhow::Result<bool> {
+fn is_member(config: &Configuration, invitation: &Invitation) -> anyhow::Result<bool> {
     runtime()?.block_on(async {
         let client = node::client(config, invitation.endpoints.clone()).map_err(|failure| failure.error)?;
         let lines = client.cluster_status().await?;

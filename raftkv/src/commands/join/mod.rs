@@ -10,12 +10,14 @@ use super::node::NodeArguments;
 use super::{Failure, runtime, start, tell};
 use addresses::MemberAddresses;
 use anyhow::{Context, anyhow};
-use client::admin::messages::{EnrolReply, EnrolRequest};
-use client::invitation::{Invitation, NO_NODE_RESPONDS};
+use client::internal::ConnectionCause;
+use client::internal::admin::messages::{EnrolReply, EnrolRequest};
+use client::internal::invitation::Invitation;
 use former_member::{FormerMember, check_no_data};
-use raftkv::config::{FILE_NAME, api_name};
-use raftkv::exit::USAGE;
+use raftkv::config::FILE_NAME;
+use raftkv::internal::api_name;
 use raftkv::provision::{NodeSpec, api_section};
+use replica::internal::exit::USAGE;
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
@@ -60,7 +62,7 @@ pub(crate) struct Arguments {
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let (dir, usage) = (&arguments.dir, |cause| Failure::new(USAGE, cause));
     let token = match arguments.token.as_str() {
-        "-" => pki::small_file::read_text(std::io::stdin())
+        "-" => pki::internal::small_file::read_text(std::io::stdin())
             .map_err(|cause| usage(anyhow!("cannot read the token from standard input: {cause}")))?,
         token => token.to_owned(),
     };
@@ -68,8 +70,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     if !invitation.is_for_node {
         return Err(usage(anyhow!("this token is for a user, not a node; run: raftkv-cli login TOKEN")));
     }
-    let has_joined =
-        pki::small_file::read_to_string(dir.join(FILE_NAME)).is_ok_and(|text| text.contains(&comment(&invitation)));
+    let has_joined = pki::internal::small_file::read_to_string(dir.join(FILE_NAME))
+        .is_ok_and(|text| text.contains(&comment(&invitation)));
     if !has_joined {
         enrol(arguments, &invitation)?;
     }
@@ -84,7 +86,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
              member update",
         );
     }
-    super::init::warn_about_missing_api_names(&arguments.api_names, &node.load_settings()?);
+    super::init::warn_about_missing_api_names(&arguments.api_names, &node.load()?);
     if dir == Path::new(PACKAGED) {
         tell("Start it: systemctl enable --now raftkv");
     } else if arguments.no_start {
@@ -122,7 +124,7 @@ fn enrol(arguments: &Arguments, invitation: &Invitation) -> Result<(), Failure> 
         let aside = former.aside.display();
         former.move_aside().with_context(|| format!("cannot move the old files to {aside}; fix that and retry"))?;
         tell(&format!(
-            "The files of the former member were moved to {aside}. Copy the settings that you need from its \
+            "The files of the former member were moved to {aside}. Copy the config that you need from its \
              {FILE_NAME}, and then delete that directory, because it contains private keys."
         ));
     }
@@ -142,9 +144,7 @@ fn enrol(arguments: &Arguments, invitation: &Invitation) -> Result<(), Failure> 
         if error.is_permission() {
             undo();
         }
-        if let client::Error::Unavailable { cause, .. } = &error
-            && cause.starts_with(NO_NODE_RESPONDS)
-        {
+        if ConnectionCause::of(&error) == Some(ConnectionCause::NoNodeResponds) {
             return anyhow!("{error}\n{}", members.advice());
         }
         anyhow::Error::from(error)
@@ -170,7 +170,8 @@ fn examine_directory(dir: &Path, was_begun: bool, invitation: &Invitation) -> an
 
 /// Reuses the key of an earlier attempt or generates a new key, and returns its public key.
 fn public_key(dir: &Path, name: &str, invitation: &Invitation) -> anyhow::Result<Vec<u8>> {
-    let earlier = pki::small_file::read_to_string(dir.join(name)).ok().and_then(|pem| PrivateKey::from_pem(&pem));
+    let earlier =
+        pki::internal::small_file::read_to_string(dir.join(name)).ok().and_then(|pem| PrivateKey::from_pem(&pem));
     let key = earlier.map_or_else(|| PrivateKey::generate(invitation.algorithm()), Ok)?;
     write(dir, name, key.pem())?;
     Ok(key.public().to_der())
@@ -179,7 +180,7 @@ fn public_key(dir: &Path, name: &str, invitation: &Invitation) -> anyhow::Result
 fn write(dir: &Path, name: &str, text: &str) -> anyhow::Result<()> {
     let path = dir.join(name);
     let write = || {
-        pki::atomic_file::replace(&path, text)?;
+        pki::internal::atomic_file::replace(&path, text)?;
         if dir == Path::new(PACKAGED) {
             // The service reads the files as a member of the directory's group.
             chown(&path, None, Some(dir.metadata()?.gid()))?;

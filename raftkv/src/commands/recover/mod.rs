@@ -12,17 +12,17 @@ use super::node::{NodeArguments, StoppedNode, become_owner, require_disk_space};
 use super::restore::new_start::NewStartArguments;
 use super::{Failure, tell};
 use anyhow::{Context, anyhow};
-use protocol::formats::{date, unix_seconds};
+use protocol::internal::formats::{date, unix_seconds};
 use raft::{LogPosition, LogRange, Membership, NodeId, RepairId, Restored};
 use raftkv::StartError;
-use raftkv::amnesia::{DamageNote, RepairMarker};
-use raftkv::apply_worker::ApplyWorker;
-use raftkv::config::Config;
-use raftkv::directory::MemberDirectory;
-use raftkv::driver::{ApplyEntries, ApplyJob};
-use raftkv::exit::{UNSAFE, USAGE};
-use raftkv::marker::{InstallIntent, Marker};
-use raftkv::recovery::reconcile;
+use raftkv::config::Configuration;
+use replica::internal::apply_worker::ApplyWorker;
+use replica::internal::data_loss::{DamageNote, RepairMarker};
+use replica::internal::directory::MemberDirectory;
+use replica::internal::driver::{ApplyEntries, ApplyJob};
+use replica::internal::exit::{UNSAFE, USAGE};
+use replica::internal::marker::{InstallIntent, Marker};
+use replica::internal::recovery::reconcile;
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
 use std::time::SystemTime;
@@ -65,7 +65,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     become_owner(&config)?;
     let stopped = StoppedNode::lock(&config)?;
     if !arguments.dry_run {
-        require_disk_space(&arguments.node.load_settings()?, 0)?;
+        require_disk_space(&arguments.node.load()?, 0)?;
     }
     let storage = Storage::open(&config, &stopped)?;
     let mut survey = storage.survey(&config);
@@ -107,7 +107,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     finish(&stopped, name, directory.epoch())
 }
 
-fn report(config: &Config, survey: &Survey) -> String {
+fn report(config: &Configuration, survey: &Survey) -> String {
     let (name, last) = (&config.own_member().name, survey.survivors[&survey.own].last.index);
     format!(
         "The members of cluster {}:\n{}\n\
@@ -123,7 +123,7 @@ fn report(config: &Config, survey: &Survey) -> String {
 
 fn confirm(name: &str) -> Result<(), Failure> {
     write!(io::stderr(), "This cannot be undone. To continue, type the name of this node ({name}): ")?;
-    let answer = pki::small_file::read_line(io::stdin().lock())
+    let answer = pki::internal::small_file::read_line(io::stdin().lock())
         .map_err(|cause| Failure::new(USAGE, anyhow!("cannot read the answer from standard input: {cause}")))?;
     if !io::stdin().is_terminal() {
         tell("");
@@ -163,7 +163,7 @@ struct Storage {
 }
 
 impl Storage {
-    fn open(config: &Config, StoppedNode { disk, .. }: &StoppedNode) -> Result<Storage, Failure> {
+    fn open(config: &Configuration, StoppedNode { disk, .. }: &StoppedNode) -> Result<Storage, Failure> {
         let (wal, state) = (disk.path("wal"), disk.path("state"));
         let empty = || {
             Failure::new(
@@ -187,7 +187,7 @@ impl Storage {
     }
 
     /// Returns the membership at the end of the log, with this node as the only survivor so far.
-    fn survey(&self, config: &Config) -> Survey {
+    fn survey(&self, config: &Configuration) -> Survey {
         let Restored { membership, memberships, log_start, log_last, term_runs, repair, .. } = &self.restored;
         let membership = memberships.last().map_or(membership, |(_, newest)| newest).clone();
         let last = LogPosition { term: term_runs.last().map_or(log_start.term, |(_, term)| *term), index: *log_last };
@@ -213,7 +213,12 @@ impl Storage {
         let start = options.after(last, machine.cluster(), membership);
         store.rewrite(machine, |mut copy| {
             let entries = ApplyEntries::OnDisk(LogRange { first: copy.applied().index.next(), last: last.index });
-            ApplyWorker::new(log.reader()).apply(&mut copy, ApplyJob { entries, waiters: Vec::new() }, |_, _| {})?;
+            ApplyWorker::new(log.reader()).apply(
+                &mut copy,
+                ApplyJob { entries, waiters: Vec::new() },
+                |_, _| {},
+                || {},
+            )?;
             let (kept, revision) = (copy.revision(), copy.start_anew(&start)?);
             let result = format!("The last revision kept is {kept}. Revisions continue from {revision}.");
             let (when, who) = (date(unix_seconds(SystemTime::now())), pki::describe_holder());

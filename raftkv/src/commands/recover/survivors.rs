@@ -3,14 +3,15 @@
 use crate::commands::inspect::data_directory;
 use crate::commands::{Failure, node, runtime};
 use anyhow::anyhow;
-use client::admin::messages::{Empty, LogEnd, request::Kind};
+use client::internal::admin::messages::request::Kind;
+use client::internal::admin::messages::{Empty, LogEnd};
 use futures_util::future::join_all;
 use raft::{GroupId, LogIndex, LogPosition, Membership, NodeId, Term};
 use raftkv::StartError;
-use raftkv::amnesia::RepairMarker;
-use raftkv::config::Config;
-use raftkv::directory::MemberDirectory;
-use raftkv::exit::USAGE;
+use raftkv::config::Configuration;
+use replica::internal::data_loss::RepairMarker;
+use replica::internal::directory::MemberDirectory;
+use replica::internal::exit::USAGE;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -39,7 +40,7 @@ pub(super) struct Survey {
 
 impl Survey {
     /// Adds the members that respond, and the members whose directories are given.
-    pub(super) fn find_others(&mut self, config: &Config, directories: &[PathBuf]) -> Result<(), Failure> {
+    pub(super) fn find_others(&mut self, config: &Configuration, directories: &[PathBuf]) -> Result<(), Failure> {
         for directory in directories {
             let (id, survivor) = read(directory, config)?;
             self.survivors.entry(id).or_insert(survivor);
@@ -108,7 +109,7 @@ impl Survey {
 }
 
 /// Reads the directory of a stopped member, or a copy of it. Changes nothing.
-fn read(directory: &Path, config: &Config) -> Result<(NodeId, Survivor), Failure> {
+fn read(directory: &Path, config: &Configuration) -> Result<(NodeId, Survivor), Failure> {
     let data = data_directory(directory)?;
     DataDirectory::check_unused(&data).map_err(StartError::from)?;
     let identity = DataDirectory::identity_of(&data)?;

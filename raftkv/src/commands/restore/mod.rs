@@ -15,8 +15,8 @@ use old_ca::OldCa;
 use raft::{HardState, LogPosition, Membership, NodeId};
 use raftkv::StartError;
 use raftkv::config::ClusterConfig;
-use raftkv::exit::{CORRUPTION, OTHER, UNSAFE, USAGE};
 use raftkv::provision::ClusterSettings;
+use replica::internal::exit::{CORRUPTION, OTHER, UNSAFE, USAGE};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -99,7 +99,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     founding.cluster = ClusterConfig { id: cluster.clone(), ..settings };
     let record = record(&contents, arguments);
     if NewDirectory::clean_up(out).with_context(|| format!("cannot use {}", out.display()))?
-        && pki::small_file::read_to_string(out.join(RECORD)).is_ok_and(|found| found == record)
+        && pki::internal::small_file::read_to_string(out.join(RECORD)).is_ok_and(|found| found == record)
     {
         tell(&format!(
             "The interrupted restore had already written all files. The restored cluster is now in {}.",
@@ -129,7 +129,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         )?;
     }
     fs::remove_dir_all(&unpacked)?;
-    let noted = pki::atomic_file::replace(&directory.unfinished().join(RECORD), &record);
+    let noted = pki::internal::atomic_file::replace(&directory.unfinished().join(RECORD), &record);
     noted.and_then(|()| directory.finish()).with_context(|| format!("cannot create {}", out.display()))?;
     drop(bar);
     print_summary(&contents, &cluster, &prepared, arguments);

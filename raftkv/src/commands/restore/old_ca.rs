@@ -7,14 +7,14 @@
 use crate::commands::{Failure, runtime};
 use anyhow::{Context, anyhow};
 use futures_util::future::join_all;
-use pki::atomic_file::replace;
-use pki::authority_directory::AuthorityDirectory;
-use protocol::formats::{date, unix_seconds};
+use pki::internal::atomic_file::replace;
+use pki::internal::authority_directory::AuthorityDirectory;
+use protocol::internal::formats::{date, unix_seconds};
 use raft::{Membership, NodeId};
-use raftkv::config::{Config, FILE_NAME};
-use raftkv::directory::MemberDirectory;
-use raftkv::exit::{TLS, UNSAFE, USAGE};
+use raftkv::config::{Configuration, FILE_NAME};
 use raftkv::provision::{Founding, NodeSpec};
+use replica::internal::directory::MemberDirectory;
+use replica::internal::exit::{TLS, UNSAFE, USAGE};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::path::Path;
@@ -78,7 +78,10 @@ impl OldCa {
         for file in fs::read_dir(self.authorities.path())? {
             let file = file?;
             if ["next.", "retired-"].iter().any(|prefix| file.file_name().to_string_lossy().starts_with(prefix)) {
-                replace(&staging.join("ca").join(file.file_name()), &pki::small_file::read_to_string(file.path())?)?;
+                replace(
+                    &staging.join("ca").join(file.file_name()),
+                    &pki::internal::small_file::read_to_string(file.path())?,
+                )?;
             }
         }
         let reissue = |folder: &Path, name: &str, holder: Holder, lifetime| {
@@ -112,7 +115,7 @@ impl OldCa {
         staging: &Path,
         nodes: &[NodeSpec],
     ) -> Result<Membership, Failure> {
-        let new = MemberDirectory::founding(&Config::load(&staging.join(&nodes[0].name).join(FILE_NAME))?);
+        let new = MemberDirectory::founding(&Configuration::load(&staging.join(&nodes[0].name).join(FILE_NAME))?);
         let former = MemberDirectory::of(old, &MemberDirectory::default());
         let replicated = former.members.iter().chain(&new.members).map(|member| &member.client_address);
         refuse_running_nodes(&staging.join("admin"), replicated.chain(configured).collect())?;

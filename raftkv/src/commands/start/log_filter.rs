@@ -16,7 +16,6 @@ const CRATES: [&str; 8] = ["raftkv", "quinn", "rustls", "h2", "hyper", "tonic", 
 
 /// The modules that write to the log and have moved, with their old and their current paths.
 const MOVED: &[(&str, &str)] = &[
-    ("raftkv", "raftkv_replica"),
     ("raftkv::admin", "raftkv::maintenance"),
     ("raftkv::apply_thread", "raftkv::node::threads::apply"),
     ("raftkv::audit", "raftkv::maintenance::audit"),
@@ -25,16 +24,19 @@ const MOVED: &[(&str, &str)] = &[
     ("raftkv::certificates", "raftkv::node::certificates"),
     ("raftkv::certificates::renewal", "raftkv::maintenance::certificates"),
     ("raftkv::divergence", "raftkv::maintenance::consistency"),
+    ("raftkv::directory", "raftkv_replica::cluster::directory"),
     ("raftkv::doors", "raftkv::api"),
     ("raftkv::doors::caller", "raftkv::service::caller"),
     ("raftkv::doors::http::listener", "raftkv::api::http::connection::listener"),
     ("raftkv::downloads", "raftkv::maintenance"),
+    ("raftkv::driver", "raftkv_replica::consensus::driver"),
     ("raftkv::failure", "raftkv::node::failure"),
     ("raftkv::host", "raftkv::node::host"),
     ("raftkv::http", "raftkv::api::status_page"),
     ("raftkv::joining", "raftkv::maintenance::invitations"),
     ("raftkv::long_reads", "raftkv::service::long_reads"),
     ("raftkv::moves", "raftkv::maintenance::addresses"),
+    ("raftkv::recovery", "raftkv_replica::startup::recovery"),
     ("raftkv::removal", "raftkv::node::peers::removal"),
     ("raftkv::scans", "raftkv::service::scans"),
     ("raftkv::snapshots", "raftkv::node::peers::snapshots"),
@@ -54,6 +56,9 @@ const MOVED: &[(&str, &str)] = &[
     ("raftkv_client::snapshot", "raftkv_client::admin::snapshot"),
     ("raftkv_client::watch_task", "raftkv_client::kv::watch_task"),
     ("raftkv_client::writing", "raftkv_client::routing::writing"),
+    ("raftkv_replica::directory", "raftkv_replica::cluster::directory"),
+    ("raftkv_replica::driver", "raftkv_replica::consensus::driver"),
+    ("raftkv_replica::recovery", "raftkv_replica::startup::recovery"),
     ("raftkv_storage::state::pin", "raftkv_storage::state::read::pin"),
     ("raftkv_storage::state::rocks", "raftkv_storage::state::engine::rocks"),
     ("raftkv_transport::client_server", "raftkv_transport::client::listener"),
@@ -141,7 +146,9 @@ mod tests {
     #[test]
     fn a_filter_for_a_module_selects_it_wherever_it_is() {
         assert_eq!(with_current_paths("info,raftkv=warn"), "info,raftkv=warn");
-        assert_eq!(with_current_paths("raftkv::driver=debug"), "raftkv::driver=debug,raftkv_replica::driver=debug");
+        for old in ["raftkv::driver=debug", "raftkv_replica::driver=debug"] {
+            assert!(with_current_paths(old).ends_with(",raftkv_replica::consensus::driver=debug"), "{old}");
+        }
         let filter =
             with_current_paths("info,raftkv::snapshots=debug,raftkv::audit=trace,raftkv_transport::peer_outgoing");
         let directives: Vec<&str> = filter.split(',').collect();

@@ -7,12 +7,12 @@ use super::node::NodeArguments;
 use super::start::watchdog::Watchdog;
 use super::{Failure, runtime};
 use anyhow::{Context, anyhow, bail};
-use client::hang_up::HangUps;
-use raftkv::amnesia::FIRST_START;
-use raftkv::config::{Config, LogFormat, Settings};
-use raftkv::exit::{OTHER, USAGE};
-use raftkv::log_output::{self, LogOutput};
-use raftkv::{Bootstrap, FatalError, NoObserver, Server, StartError};
+use client::internal::hang_up::HangUps;
+use raftkv::config::{Configuration, LogFormat};
+use raftkv::internal::log_output::{self, LogOutput};
+use raftkv::{Bootstrap, NoObserver, Node, NodeFailure, StartError, StartFailure};
+use replica::internal::exit::{OTHER, USAGE};
+use replica::internal::marker::FIRST_START;
 use rustix::process::{Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit};
 use sd_notify::NotifyState;
 use std::ffi::OsString;
@@ -93,25 +93,24 @@ fn launch(
     again: &[OsString],
     end: impl Future<Output = ()>,
 ) -> Result<(), Failure> {
-    let settings = node.load_settings()?;
-    let config = &settings.config;
+    let config = node.load()?;
     if config.node.data_dir.join(FIRST_START).exists() {
         config.check_new(&node.path()).map_err(|error| Failure::new(USAGE, error))?;
     }
-    if settings.memory_mib() <= SMALL_MEMORY_MIB {
+    if config.memory_mib() <= SMALL_MEMORY_MIB {
         mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
     }
-    start_logging(config)?;
-    for warning in raftkv::config::check_environment()? {
+    start_logging(&config)?;
+    for warning in raftkv::internal::check_environment()? {
         tracing::warn!("{warning}");
     }
     abort_on_panic();
     raise_open_files_limit();
-    runtime()?.block_on(serve(settings, again, bootstrap, pin!(end)))
+    runtime()?.block_on(serve(config, again, bootstrap, pin!(end)))
 }
 
 async fn serve(
-    settings: Settings,
+    config: Configuration,
     again: &[OsString],
     bootstrap: Bootstrap,
     mut end: Pin<&mut dyn Future<Output = ()>>,
@@ -121,8 +120,8 @@ async fn serve(
     let mut hang_ups = HangUps::listen().context("cannot listen for SIGHUP")?;
     let mut has_warned = false;
     let mut server = loop {
-        let cause = match Server::start_with_settings(settings.clone(), Box::new(NoObserver), bootstrap).await {
-            Err(StartError::Credentials(cause @ CredentialsError::NotYetValid { .. })) => cause,
+        let cause = match Node::start(config.clone(), Box::new(NoObserver), bootstrap).await {
+            Err(StartFailure::Unusable(StartError::Credentials(cause @ CredentialsError::NotYetValid { .. }))) => cause,
             started => break started?,
         };
         warn_that_clock_is_behind(&cause, &mut has_warned);
@@ -146,7 +145,7 @@ async fn serve(
             () = watchdog.due() => watchdog.ping(&server),
         }
     };
-    if failure.as_ref().is_some_and(FatalError::is_reinstalled) {
+    if matches!(failure, Some(NodeFailure::Reinstalled { .. })) {
         tracing::warn!(
             "a peer has recorded a different data directory for this node, so this node is restarting to be repaired"
         );
@@ -154,7 +153,8 @@ async fn serve(
         // go on voting and look healthy.
         return Err(restart(again).into());
     }
-    if failure.as_ref().is_some_and(|failure| failure.is_displaced() && server.remember(failure)) {
+    let is_repairable = failure.as_ref().is_some_and(|failure| server.remember(failure));
+    if is_repairable && matches!(failure, Some(NodeFailure::Displaced { .. })) {
         tracing::warn!("this node is restarting to be repaired");
         return Err(restart(again).into());
     }
@@ -162,9 +162,9 @@ async fn serve(
     match failure {
         // The next start repairs this by itself. An ordinary failure makes systemd start the node
         // again.
-        Some(failure) if !failure.is_displaced() && server.remember(&failure) => Err(Failure::new(OTHER, failure)),
+        Some(failure) if is_repairable => Err(Failure::new(OTHER, failure)),
         // The reason is in the log already.
-        Some(FatalError::Removed { .. }) => Ok(server.stop().await?),
+        Some(NodeFailure::Removed { .. }) => Ok(server.stop().await?),
         Some(failure) => Err(failure.into()),
         None => {
             tracing::info!("stopping");
@@ -243,7 +243,7 @@ fn die_with_parent(parent: i32) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn start_logging(config: &Config) -> Result<(), Failure> {
+fn start_logging(config: &Configuration) -> Result<(), Failure> {
     let filter = log_filter::parse(&config.logging.level).map_err(|cause| Failure::new(USAGE, cause))?;
     if let Some(warning) = log_filter::warning(&config.logging.level) {
         super::tell(&format!("warning: {warning}"));

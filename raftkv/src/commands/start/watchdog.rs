@@ -5,7 +5,7 @@
 //! pings, because a restart would not make the disk faster.
 
 use super::notify;
-use raftkv::Server;
+use raftkv::Node;
 use sd_notify::NotifyState;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -44,7 +44,7 @@ impl Watchdog {
 
     /// Pings systemd if the driver has responded to the last probe, and then probes the driver
     /// again.
-    pub(crate) fn ping(&self, server: &Server) {
+    pub(crate) fn ping(&self, server: &Node) {
         if self.answered.swap(false, Ordering::Relaxed) {
             notify(&[NotifyState::Watchdog]);
             let answered = self.answered.clone();

@@ -6,7 +6,7 @@
 
 pub(crate) mod ballast;
 
-use replica::marker::Marker;
+use replica::internal::marker::Marker;
 use std::collections::HashSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;

@@ -15,7 +15,8 @@ use proof::tree::Subtrees;
 use proof::{Checkpoint, Cosignature, Endorsement, MemberKey, MemberSignature, PUBLIC_KEY_BYTES};
 use prost::Message;
 use raft::NodeId;
-use replica::requests::{ReadLevel, Refused};
+use replica::internal::driver::AuditEdit;
+use replica::internal::requests::{ReadLevel, Refused};
 use std::sync::Arc;
 use std::time::Duration;
 use storage::state::AuditRecord;
@@ -140,7 +141,7 @@ async fn commit_keys(auditor: &Arc<Auditor>) {
         let new: Vec<MemberKey> = keys.filter(|it| known.key_of(NodeId(it.node)) != Some(&it.key)).collect();
         if !new.is_empty() {
             let nodes: Vec<u64> = new.iter().map(|member| member.node).collect();
-            match change_settings(auditor, move |settings| settings.set_keys(new)).await {
+            match change_settings(auditor, AuditEdit { keys: new, ..AuditEdit::default() }).await {
                 Ok(()) => tracing::info!(?nodes, "new signing keys were committed"),
                 Err(_) => asked = None,
             }

@@ -21,10 +21,10 @@ use crate::node::inbox::Inbox;
 use crate::node::status::StatusReporter;
 use crate::service::{ServerHost, report_damage};
 use raft::LogIndex;
-use replica::driver::ChangeRefusal;
-use replica::requests::{Refused, change_refused, error, read_failed};
-use replica::service::Service;
-use replica::shared_state::SharedState;
+use replica::internal::driver::{AuditEdit, AuditRefusal, ChangeRefusal, Input};
+use replica::internal::requests::{Refused, change_refused, error, read_failed};
+use replica::internal::service::Service;
+use replica::internal::shared_state::SharedState;
 use std::sync::Arc;
 use std::time::Duration;
 use storage::state::{AuditLog, AuditRecord, AuditSettings, ReadError, RocksEngine, StateReader};
@@ -89,29 +89,27 @@ async fn wait_until_applied(auditor: &Auditor, index: LogIndex) -> Result<(), Re
 /// Proposes a record, and waits until its index is applied. The entry at that index may come from
 /// another leader, so the caller must check the state.
 async fn propose(auditor: &Auditor, record: AuditRecord<'_>) -> Result<LogIndex, Refused> {
-    let ((answer, proposed), payload) = (oneshot::channel(), record.encode());
-    auditor.inbox.run(move |driver, now| {
+    let (answer, proposed) = oneshot::channel();
+    let waiter = Box::new(move |position| {
         // The caller may have stopped waiting.
-        let _ = answer.send(driver.propose_record(now, payload));
+        let _ = answer.send(position);
     });
+    auditor.inbox.push(Input::ProposeRecord { payload: record.encode(), waiter });
     let refused = || error(ErrorCode::Unavailable, "this node is not the leader or is overloaded");
     let index = proposed.await.ok().flatten().ok_or_else(refused)?.index;
     wait_until_applied(auditor, index).await.map(|()| index)
 }
 
 /// Changes the audit settings in the membership, and waits until the change is applied.
-async fn change_settings(
-    auditor: &Auditor,
-    edit: impl FnOnce(&mut AuditSettings) + Send + 'static,
-) -> Result<(), Refused> {
-    let ((answer, changed), (refuse, refused)) = (oneshot::channel(), oneshot::channel());
+async fn change_settings(auditor: &Auditor, edit: AuditEdit) -> Result<(), Refused> {
+    let (answer, changed) = oneshot::channel();
     // The caller may have stopped waiting.
     let waiter = Box::new(move |outcome| drop(answer.send(outcome)));
-    auditor.inbox.run(move |driver, now| drop(refuse.send(driver.change_audit(now, edit, waiter))));
-    if let Ok(Err(pending)) = refused.await {
-        return Err(error(ErrorCode::Unavailable, pending.to_string()));
-    }
-    let report = changed.await.unwrap_or(Err(ChangeRefusal::Stopping));
-    let report = report.map_err(|refusal| change_refused(&refusal, &auditor.peers.members))?;
+    auditor.inbox.push(Input::ChangeAudit { edit: Box::new(edit), waiter });
+    let report = changed.await.unwrap_or(Err(AuditRefusal::Change(ChangeRefusal::Stopping)));
+    let report = report.map_err(|refusal| match refusal {
+        AuditRefusal::FormatPending(pending) => error(ErrorCode::Unavailable, pending.to_string()),
+        AuditRefusal::Change(refusal) => change_refused(&refusal, &auditor.peers.members),
+    })?;
     wait_until_applied(auditor, report.index.unwrap_or_default()).await
 }

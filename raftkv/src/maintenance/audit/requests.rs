@@ -15,10 +15,11 @@ use proof::tree::{BLOCK_LEAVES, Subtrees};
 use proof::{Attestation, Checkpoint, Cosignature, SignedVote, Signer, SigningKey};
 use prost::Message;
 use protocol::audit::{INTERVAL_MAX, INTERVAL_MIN};
-use protocol::formats::unix_seconds;
+use protocol::internal::formats::unix_seconds;
 use raft::LogIndex;
-use replica::access::Requester;
-use replica::requests::{ReadLevel, Refused, check_asked, error};
+use replica::internal::access::Requester;
+use replica::internal::driver::AuditEdit;
+use replica::internal::requests::{ReadLevel, Refused, check_asked, error};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
@@ -188,14 +189,8 @@ async fn set_auditing(auditor: &Arc<Auditor>, client: &Identity, interval_ms: Op
             keys.push(key.map_err(|error| self::error(ErrorCode::Unavailable, cause(error)))?);
         }
     }
-    change_settings(auditor, move |settings| {
-        settings.interval_ms = interval_ms;
-        settings.set_keys(keys);
-        if settings.secret.is_empty() {
-            settings.secret = Bytes::copy_from_slice(&rand::random::<[u8; 32]>());
-        }
-    })
-    .await?;
+    let secret = Bytes::copy_from_slice(&rand::random::<[u8; 32]>());
+    change_settings(auditor, AuditEdit { interval_ms: Some(interval_ms), keys, secret }).await?;
     auditor.audit.checkpoint_requested.notify_one();
     Ok(())
 }

@@ -7,7 +7,7 @@
 
 use parking_lot::Mutex;
 use proof::{SEED_BYTES, SigningKey};
-use replica::marker::Marker;
+use replica::internal::marker::Marker;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -53,7 +53,7 @@ impl OwnKey {
         if let Some(key) = self.key.get() {
             return Ok(key);
         }
-        let (seed, mut file) = (rand::random(), pki::atomic_file::AtomicFile::create(&self.path)?);
+        let (seed, mut file) = (rand::random(), pki::internal::atomic_file::AtomicFile::create(&self.path)?);
         let key = SigningKey::from_seed(&seed);
         file.write_all(&seed).and_then(|()| file.publish())?;
         Ok(self.key.get_or_init(|| key))

@@ -3,15 +3,15 @@
 use crate::node::access_log::AccessLog;
 use futures_util::future::{BoxFuture, FutureExt, pending};
 use parking_lot::Mutex;
-use pki::revocation::ClientCertificate;
-use protocol::formats::unix_seconds;
-use replica::shared_state::SharedState;
+use pki::internal::revocation::ClientCertificate;
+use protocol::internal::formats::unix_seconds;
+use protocol::internal::operations as wire;
+use replica::internal::shared_state::SharedState;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::SystemTime;
-use storage::state::Restrictions;
+use storage::internal::Restrictions;
 use tokio::sync::watch;
-use transport::proto::operations as wire;
 
 /// The number of certificates that a node remembers.
 const SEEN_MAX: usize = 4096;

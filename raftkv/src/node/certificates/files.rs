@@ -6,8 +6,8 @@
 //! between the writes of the two files, as well as files that the node is not allowed to write.
 //! Files that were replaced externally take precedence over the journal.
 
-use crate::config::Config;
-use pki::atomic_file::replace;
+use crate::config::Configuration;
+use pki::internal::atomic_file::replace;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs;
@@ -46,7 +46,7 @@ pub(super) struct CertificateFiles {
 }
 
 impl CertificateFiles {
-    pub(super) fn of(config: &Config) -> CertificateFiles {
+    pub(super) fn of(config: &Configuration) -> CertificateFiles {
         let tls = config.tls.clone();
         let mut paths = BTreeMap::from([
             (Part::Issuer, vec![tls.cert.with_file_name("issuer.crt"), tls.key.with_file_name("issuer.key")]),
@@ -126,11 +126,11 @@ impl CertificateFiles {
 }
 
 fn hash_of(path: &Path) -> u64 {
-    xxh3_64(&pki::small_file::read(path).unwrap_or_default())
+    xxh3_64(&pki::internal::small_file::read(path).unwrap_or_default())
 }
 
 fn read(path: &Path) -> Result<String, CredentialsError> {
-    match pki::small_file::read(path) {
+    match pki::internal::small_file::read(path) {
         Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => Err(CredentialsError::Missing { path: path.into() }),
         Err(cause) => Err(CredentialsError::Unreadable { path: path.into(), cause }),

@@ -1,14 +1,15 @@
 //! A validated set of certificates, and the time at which each certificate needs attention.
 
 use super::files::{CertificateFiles, Part, Texts};
-use pki::WARNING_PERIOD;
-use protocol::formats::unix_seconds;
-use replica::error::StartError;
+use pki::internal::WARNING_PERIOD;
+use protocol::internal::formats::unix_seconds;
+use replica::internal::error::StartError;
 use rustls::ServerConfig;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
+use transport::internal::https_config_of;
 use transport::proto::admin as wire;
-use transport::{Authority, Certificate, Credentials, Holder, HttpsOptions, LEAF_VALIDITY, https_config_of};
+use transport::{Authority, Certificate, Credentials, Holder, HttpsOptions, LEAF_VALIDITY};
 
 /// The validated certificates and keys that a node uses, and the TLS configuration built from them.
 pub(crate) struct InUse {

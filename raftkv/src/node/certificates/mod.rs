@@ -11,13 +11,13 @@ mod in_use;
 pub(crate) use files::{Part, Texts};
 pub(crate) use in_use::InUse;
 
-use crate::config::Config;
+use crate::config::Configuration;
 use anyhow::{Context, ensure};
 use files::CertificateFiles;
 use parking_lot::Mutex;
 use prost::Message;
-use protocol::formats::unix_seconds;
-use replica::error::StartError;
+use protocol::internal::formats::unix_seconds;
+use replica::internal::error::StartError;
 use rustls::ServerConfig;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,7 +33,7 @@ pub(crate) const EXPIRED: &str = "a certificate of this node has expired; renew 
 ///
 /// # Errors
 /// Fails if a certificate or key cannot be used.
-pub fn node_credentials(config: &Config) -> Result<Credentials, StartError> {
+pub fn credentials_of(config: &Configuration) -> Result<Credentials, StartError> {
     Certificates::load(config, HttpsOptions::default()).map(|certificates| certificates.credentials)
 }
 
@@ -70,7 +70,7 @@ pub(crate) struct NodeProfile {
 }
 
 impl Certificates {
-    pub(crate) fn load(config: &Config, https_options: HttpsOptions) -> Result<Certificates, StartError> {
+    pub(crate) fn load(config: &Configuration, https_options: HttpsOptions) -> Result<Certificates, StartError> {
         let files = CertificateFiles::of(config);
         let identity = format!("raftkv://{}/node/{}", config.cluster.id, config.node.id);
         let in_use = InUse::check(files.read()?, &files, &identity, https_options)?;
@@ -196,7 +196,7 @@ impl Certificates {
             port.send_replace(config);
         }
         tracing::info!(
-            expires = protocol::formats::date(self.credentials.expires_unix_seconds()),
+            expires = protocol::internal::formats::date(self.credentials.expires_unix_seconds()),
             authorities = self.credentials.authorities().len(),
             issuer = checked.issuer.is_some(),
             "new certificates are in use"

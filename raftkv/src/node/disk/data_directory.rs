@@ -1,6 +1,6 @@
 //! A server's data directory: the log in `wal`, the state in `state`, and small marker files.
 
-use crate::config::Config;
+use crate::config::Configuration;
 use crate::node::audit::Audit;
 use crate::node::disk::descriptors::Descriptors;
 use crate::node::disk::own_files::OpenedState;
@@ -9,17 +9,18 @@ use crate::node::disk::state::NodeState;
 use crate::node::peers::introductions::Directories;
 use parking_lot::Mutex;
 use raft::{LogIndex, LogPosition, Membership, NodeId, RepairId, Restored};
-use replica::data_loss::{Loss, RepairMarker};
-use replica::directory::MemberDirectory;
-use replica::error::StartError;
-use replica::failure::Diverged;
-use replica::incarnation::{self, Incarnations};
-use replica::marker::{InstallIntent, Marker};
-use replica::moves::{Move, MovesNote};
-use replica::peers::PeersNote;
-use replica::recovery::{NodeStorage, Opened, Provisioned, recover_with};
-use replica::shared_state::SharedState;
-use replica::shutdown_note::ShutdownNote;
+use replica::internal::data_loss::{Loss, RepairMarker};
+use replica::internal::directory::MemberDirectory;
+use replica::internal::divergence::check_not_diverged;
+use replica::internal::error::StartError;
+use replica::internal::failure::StartFailure;
+use replica::internal::incarnation::{self, Incarnations};
+use replica::internal::marker::InstallIntent;
+use replica::internal::moves::{Move, MovesNote};
+use replica::internal::peers::PeersNote;
+use replica::internal::recovery::{NodeStorage, Opened, Provisioned, recover};
+use replica::internal::shared_state::SharedState;
+use replica::internal::shutdown_note::ShutdownNote;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use storage::identity::{DataDirectory, Identity};
@@ -63,16 +64,17 @@ pub(crate) struct Recovered {
     pub(crate) audit: Arc<Audit>,
 }
 
-/// Opens the data directory for `config`, or creates it. See [`recover_with`]. Blocks.
-pub(crate) fn open_data_directory(config: &Config, bootstrap: incarnation::Bootstrap) -> Result<Recovered, StartError> {
+/// Opens the data directory for `config`, or creates it. See [`recover`]. Blocks.
+pub(crate) fn open_data_directory(
+    config: &Configuration,
+    bootstrap: incarnation::Bootstrap,
+) -> Result<Recovered, StartFailure> {
     let path = &config.node.data_dir;
     let identity = Identity { cluster: config.cluster.id.clone(), node: NodeId(config.node.id) };
-    let directory = Arc::new(DataDirectory::open_or_create(path, &identity)?);
+    let directory = Arc::new(DataDirectory::open_or_create(path, &identity).map_err(StartError::from)?);
     let unusable = |source| StartError::Directory { path: path.clone(), source };
     let disk = Arc::new(RealDisk::create(path).map_err(unusable)?);
-    if let Some(finding) = Marker::diverged(disk.clone()).read().map_err(unusable)? {
-        return Err(unusable(std::io::Error::other(Diverged { finding })));
-    }
+    check_not_diverged(disk.clone(), path)?;
     let moves = MovesNote::new(disk.clone()).read().map_err(unusable)?;
     let provisioned = Provisioned {
         node: NodeId(config.node.id),
@@ -82,11 +84,11 @@ pub(crate) fn open_data_directory(config: &Config, bootstrap: incarnation::Boots
     };
     let node_storage = DataDirectoryStorage { config, disk: disk.clone() };
     let Opened { log, state: (store, machine), restored, intent, repair, peers } =
-        recover_with(&node_storage, &provisioned, bootstrap, &mut || RepairId(rand::random()))?;
+        recover(&node_storage, &provisioned, bootstrap, &mut || RepairId(rand::random()))?;
     let has_gone_back = ShutdownNote::new(disk.clone()).take(&restored).map_err(unusable)?;
     let incarnations = Incarnations::open(disk.clone(), &restored).map_err(unusable)?;
     let confirmations = incarnations.confirmations(provisioned.node, &restored);
-    let directories = Directories::new(incarnations, confirmations, repair.clone());
+    let directories = Directories::new(incarnations, confirmations);
     let store = Arc::new(Mutex::new(store));
     let opened_state = Arc::new(OpenedState::open(path, store.clone()).map_err(unusable)?);
     let shared = Arc::new(SharedState::of(&machine));
@@ -114,7 +116,7 @@ pub(crate) fn open_data_directory(config: &Config, bootstrap: incarnation::Boots
 }
 
 struct DataDirectoryStorage<'a> {
-    config: &'a Config,
+    config: &'a Configuration,
     disk: Arc<RealDisk>,
 }
 
@@ -195,7 +197,7 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
     use super::*;
     use raft::{Entry, EntryKind, HardState, LogIndex, Term};
-    use replica::data_loss::FIRST_START;
+    use replica::internal::marker::FIRST_START;
     use std::fs;
     use storage::wal::{LogStore, LogWrite};
 
@@ -214,9 +216,9 @@ mod tests {
     const LOSS: RepairId = RepairId(7);
 
     /// The data directory of a node that has applied three entries, and an earlier copy of its log.
-    fn used_directory() -> (tempfile::TempDir, Config, PathBuf) {
+    fn used_directory() -> (tempfile::TempDir, Configuration, PathBuf) {
         let folder = tempfile::tempdir().unwrap();
-        let mut config = Config::parse(CONFIG, Path::new("raftkv.toml")).unwrap();
+        let mut config = Configuration::parse(CONFIG, Path::new("raftkv.toml")).unwrap();
         config.node.data_dir = folder.path().join("data");
         fs::create_dir(&config.node.data_dir).unwrap();
         fs::write(config.node.data_dir.join(FIRST_START), "").unwrap();
@@ -234,7 +236,7 @@ mod tests {
         let entries: Vec<Entry> = (1..=3).map(entry).collect();
         let hard_state = Some(HardState { term: Term(1), vote: None });
         log.write(&[LogWrite { hard_state, entries: entries.clone() }]).unwrap();
-        state.machine().apply(&entries, &mut Vec::new()).unwrap();
+        state.machine().apply_all(&entries, &mut Vec::new()).unwrap();
         state.machine().flush(true).unwrap();
         (folder, config, former)
     }
@@ -247,13 +249,13 @@ mod tests {
         }
     }
 
-    fn is_under_repair(config: &Config) {
+    fn is_under_repair(config: &Configuration) {
         let disk = RealDisk::create(&config.node.data_dir).unwrap();
         RepairMarker::new(Arc::new(disk)).begin(LOSS).unwrap();
     }
 
     /// Returns the ID of the unfinished repair that the node finds at startup.
-    fn loss_at_start(config: &Config) -> Option<RepairId> {
+    fn loss_at_start(config: &Configuration) -> Option<RepairId> {
         open_data_directory(config, incarnation::Bootstrap::Marker).unwrap().restored.repair
     }
 
@@ -287,7 +289,7 @@ mod tests {
         }
         let refused = open_data_directory(&config, incarnation::Bootstrap::Marker).err().unwrap();
         assert!(
-            matches!(&refused, StartError::NoPeers { cause, .. } if matches!(**cause, StartError::LogMissing { .. })),
+            matches!(&refused, StartFailure::Unusable(StartError::NoPeers { cause, .. }) if matches!(**cause, StartError::LogMissing { .. })),
             "{refused}"
         );
         assert!(refused.to_string().contains("mounted"), "names what it may be: {refused}");

@@ -1,13 +1,13 @@
 //! Notices that the state of a running node was deleted or replaced, and prepares the directory that
 //! has taken its place. The log checks its own files (`storage/src/wal/log/presence.rs`).
 
-use crate::config::Config;
+use crate::config::Configuration;
 use parking_lot::Mutex;
 use raft::{LogIndex, NodeId};
-use replica::data_loss::{DamageNote, Loss};
-use replica::failure::FatalError;
-use replica::marker::Marker;
-use replica::peers::PeersNote;
+use replica::internal::data_loss::{DamageNote, Loss};
+use replica::internal::failure::NodeFailure;
+use replica::internal::marker::Marker;
+use replica::internal::peers::PeersNote;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -35,7 +35,7 @@ impl OpenedState {
     }
 
     /// Fails if the next start would not find this state.
-    pub(crate) fn check(&self) -> Result<(), FatalError> {
+    pub(crate) fn check(&self) -> Result<(), NodeFailure> {
         let inode = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
         let is_replaced = match (self.directory.metadata().map(inode), fs::metadata(&self.path).map(inode)) {
             (Ok(opened), Ok(named)) => opened != named,
@@ -46,12 +46,12 @@ impl OpenedState {
             .store
             .try_lock()
             .is_some_and(|store| store.current().join("CURRENT").try_exists().is_ok_and(|exists| !exists));
-        if is_replaced || is_empty { Err(FatalError::displaced(self.path.clone())) } else { Ok(()) }
+        if is_replaced || is_empty { Err(NodeFailure::Displaced { file: self.path.clone() }) } else { Ok(()) }
     }
 
     /// Makes the next start ask for a repair, whatever is in the data directory now. `applied` is an
     /// index at which the node had other voters.
-    pub(crate) fn record_displacement(&self, config: &Config, applied: LogIndex) -> io::Result<()> {
+    pub(crate) fn record_displacement(&self, config: &Configuration, applied: LogIndex) -> io::Result<()> {
         let path = &config.node.data_dir;
         let disk = Arc::new(RealDisk::create(path)?);
         // An empty directory counts as a loss anyway, and has nothing to set aside.

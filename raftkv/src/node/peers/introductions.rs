@@ -1,4 +1,4 @@
-//! Connects the handshake of the peer links to the rules in [`replica::incarnation`].
+//! Connects the handshake of the peer links to the rules in [`replica::internal::incarnation`].
 
 use crate::node::blocking::blocking;
 use crate::node::failure::FailureReporter;
@@ -6,9 +6,9 @@ use crate::node::inbox::Inbox;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use raft::{Changed, NodeId, Term};
-use replica::data_loss::RepairMarker;
-use replica::failure::FatalError;
-use replica::incarnation::{Confirmations, Incarnations};
+use replica::internal::driver::Input;
+use replica::internal::failure::NodeFailure;
+use replica::internal::incarnation::{Confirmations, Incarnations};
 use std::io;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -21,20 +21,14 @@ pub(crate) struct Directories {
     own: Option<u64>,
     incarnations: Arc<Mutex<Incarnations>>,
     confirmations: Option<Arc<Mutex<Confirmations>>>,
-    repair: RepairMarker,
 }
 
 impl Directories {
-    pub(crate) fn new(
-        incarnations: Incarnations,
-        confirmations: Option<Confirmations>,
-        repair: RepairMarker,
-    ) -> Directories {
+    pub(crate) fn new(incarnations: Incarnations, confirmations: Option<Confirmations>) -> Directories {
         Directories {
             own: incarnations.own(),
             incarnations: Arc::new(Mutex::new(incarnations)),
             confirmations: confirmations.map(Mutex::new).map(Arc::new),
-            repair,
         }
     }
 }
@@ -60,22 +54,20 @@ impl Introductions for IncarnationChecker {
     }
 
     fn judged(&self, by: NodeId, verdict: Verdict) {
-        let (Directories { incarnations, confirmations, repair, .. }, failures) =
-            (self.directories.clone(), self.failures.clone());
+        let Directories { incarnations, confirmations, .. } = self.directories.clone();
+        let failures = self.failures.clone();
         if verdict == Verdict::Replaced {
             tokio::task::spawn_blocking(move || {
                 let mut incarnations = incarnations.lock();
                 failures.report(match incarnations.note_replaced() {
-                    Ok(()) => FatalError::reinstalled(by, incarnations.path()),
-                    Err(source) => FatalError::Marker { path: incarnations.path(), source },
+                    Ok(()) => NodeFailure::Reinstalled { peer: by, path: incarnations.path() },
+                    Err(source) => NodeFailure::Marker { path: incarnations.path(), source },
                 });
             });
-        } else if let Some(confirmations) = confirmations.filter(|_| verdict == Verdict::AcceptedByNewNode) {
-            self.inbox.run(move |driver, _| match confirmations.lock().confirm(by, driver, &repair) {
-                Ok(true) => tracing::info!("all initial members are new, so they create the cluster"),
-                Ok(false) => {}
-                Err(source) => failures.report(FatalError::Marker { path: repair.path(), source }),
-            });
+        } else if verdict == Verdict::AcceptedByNewNode
+            && confirmations.is_some_and(|confirmations| confirmations.lock().is_completed_by(by))
+        {
+            self.inbox.push(Input::AllMembersAreNew);
         }
     }
 }

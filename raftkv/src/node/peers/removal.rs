@@ -12,8 +12,8 @@
 
 use crate::node::blocking::blocking;
 use raft::NodeId;
-use replica::marker::Marker;
-use replica::members::{Members, Standing};
+use replica::internal::marker::Marker;
+use replica::internal::members::{Members, Standing};
 use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};

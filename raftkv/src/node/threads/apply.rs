@@ -1,6 +1,6 @@
 //! The apply thread, which is the only thread that writes to the state machine.
 //!
-//! `replica::apply_worker` does the work, and this thread then notifies the driver. Snapshots are
+//! `replica::internal::apply_worker` does the work, and this thread then notifies the driver. Snapshots are
 //! installed on this thread too, so an installation never happens in the middle of a job.
 
 use crate::metrics::Metrics;
@@ -12,17 +12,17 @@ use crate::node::inbox::Inbox;
 use crate::node::watches::WatchNotifier;
 use flume::Receiver;
 use raft::{Entry, LogIndex, LogPosition};
-use replica::apply_worker::ApplyWorker;
-use replica::driver::{ApplyJob, Input, StateFacts};
-use replica::failure::FatalError;
-use replica::members::Members;
-use replica::peers::PeersNote;
-use replica::shared_state::Published;
+use replica::internal::apply_worker::ApplyWorker;
+use replica::internal::driver::{ApplyJob, Input, StateFacts};
+use replica::internal::failure::NodeFailure;
+use replica::internal::members::Members;
+use replica::internal::peers::PeersNote;
+use replica::internal::shared_state::Published;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use storage::state::StateMachine;
 use storage::wal::{LogError, LogReader};
-use transport::wakeups;
+use transport::internal::wakeups;
 
 /// How often RocksDB is asked for its flushed position.
 const FLUSHED_INTERVAL: Duration = Duration::from_millis(250);
@@ -82,16 +82,16 @@ impl ApplyThread {
             // too.
             if !is_removed && self.members.removes_this_node(self.state.machine().membership()) {
                 is_removed = true;
-                self.failures.report(FatalError::Removed { node: self.members.own() });
+                self.failures.report(NodeFailure::Removed { node: self.members.own() });
             }
         }
         if let Err(error) = self.state.machine().flush(true) {
-            self.failures.report(FatalError::State(error));
+            self.failures.report(NodeFailure::State(error));
         }
     }
 
-    fn install(&mut self, position: LogPosition, done: Box<dyn FnOnce() + Send>) -> Result<(), FatalError> {
-        self.state.switch_to_received(position).map_err(FatalError::Install)?;
+    fn install(&mut self, position: LogPosition, done: Box<dyn FnOnce() + Send>) -> Result<(), NodeFailure> {
+        self.state.switch_to_received(position).map_err(NodeFailure::Install)?;
         self.note_peers()?;
         self.driver.push(Input::StateReplaced { facts: StateFacts::of(self.state.machine()) });
         self.watches.notify();
@@ -102,7 +102,7 @@ impl ApplyThread {
         Ok(())
     }
 
-    fn apply(&mut self, job: ApplyJob, flushed: &mut (LogIndex, Option<Instant>)) -> Result<(), FatalError> {
+    fn apply(&mut self, job: ApplyJob, flushed: &mut (LogIndex, Option<Instant>)) -> Result<(), NodeFailure> {
         let (machine, shared) = self.state.parts();
         let (began, before) = (Instant::now(), machine.applied().index);
         let format = machine.format();
@@ -119,9 +119,9 @@ impl ApplyThread {
                 watches.access_changed();
             }
         };
-        let index = wakeups::batched(|| self.worker.apply_and_then(machine, job, publish, wakeups::flush))?;
+        let index = wakeups::batched(|| self.worker.apply(machine, job, publish, wakeups::flush))?;
         if flushed.1.is_none_or(|asked| asked.elapsed() >= FLUSHED_INTERVAL) {
-            *flushed = (self.state.machine().flushed().map_err(FatalError::State)?.index, Some(Instant::now()));
+            *flushed = (self.state.machine().flushed().map_err(NodeFailure::State)?.index, Some(Instant::now()));
         }
         self.metrics.apply_seconds.observe_since(began);
         self.metrics.apply_entries.observe_count((index.0 - before.0) as usize);
@@ -136,10 +136,10 @@ impl ApplyThread {
 
     /// Records whether other members could repair this node. This must happen before the driver
     /// learns of applied entries, because the driver may then discard that part of the log.
-    fn note_peers(&mut self) -> Result<(), FatalError> {
+    fn note_peers(&mut self) -> Result<(), NodeFailure> {
         let machine = self.state.machine();
         let noted = self.peers.follow(machine.applied().index, machine.membership());
-        noted.map_err(|source| FatalError::Marker { path: self.peers.path(), source })
+        noted.map_err(|source| NodeFailure::Marker { path: self.peers.path(), source })
     }
 }
 
@@ -152,7 +152,7 @@ pub(crate) fn run_loader(log: &LogReader, loads: &Receiver<raft::Load>, driver: 
             // still needs them.
             Err(LogError::Compacted { .. } | LogError::NotWritten { .. }) => Vec::new(),
             Err(error) => {
-                failures.report(FatalError::Log(error));
+                failures.report(NodeFailure::Log(error));
                 return;
             }
         };

@@ -15,7 +15,8 @@ use crate::metrics::Metrics;
 use crate::metrics::vitals::DiskCondition;
 use crate::node::inbox::Inbox;
 use flume::Receiver;
-use replica::shared_state::SharedState;
+use replica::internal::driver::Input;
+use replica::internal::shared_state::SharedState;
 use rustix::fs::{Mode, OFlags};
 use std::convert::Infallible;
 use std::fs::{self, File};
@@ -89,14 +90,14 @@ impl DiskThread {
             (true, true) | (false, false) => {}
         }
         *self.metrics.vitals.disk.lock() = now;
-        self.driver.run(move |driver, _| driver.set_own_disk_room(room_bytes));
+        self.driver.push(Input::OwnDiskRoom(room_bytes));
     }
 
     /// Adapts to a hidden limit, and looks for more space while that limit stops writes. `unchanged`
     /// holds the free space, and the time since which it has been the same.
     fn follow_found_limit(&self, unchanged: &mut (u64, Instant)) {
         let Some(limit) = self.volume.found_limit() else { return };
-        self.driver.run(move |driver, _| driver.retain_log_up_to(log_retained_mib_max(limit) << 20));
+        self.driver.push(Input::RetainLog(log_retained_mib_max(limit) << 20));
         let free_mib = self.volume.space_for("state").map_or(0, |space| space.free_bytes >> 20);
         if free_mib != unchanged.0 || !self.metrics.vitals.disk.lock().is_low {
             *unchanged = (free_mib, Instant::now());

@@ -5,7 +5,7 @@ use crate::clock::Clock;
 use crate::node::failure::FailureReporter;
 use crate::node::host::ThreadHost;
 use crate::node::inbox::Inbox;
-use replica::driver::Driver;
+use replica::internal::driver::Driver;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
@@ -57,7 +57,7 @@ impl DriverThread {
         let guards = (self.failures.panic_guard("driver"), AbandonOnDrop(inbox.clone()), self.in_use.clone());
         self.runtime.spawn(async move {
             let _guards = guards;
-            transport::wakeups::deferrable(drive(driver, &inbox, clock)).await;
+            transport::internal::wakeups::deferrable(drive(driver, &inbox, clock)).await;
         });
     }
 
@@ -89,7 +89,7 @@ async fn drive(mut driver: Driver<ThreadHost>, inbox: &Inbox, clock: Clock) {
         // The clock is read after all these inputs have arrived, so a lease is never checked
         // against an earlier time.
         let now = clock.now();
-        inputs.drain(..).for_each(|work| work.run(&mut driver, now));
+        inputs.drain(..).for_each(|input| driver.handle(now, input));
         let now = clock.now();
         driver.flush(now);
         // Most deadlines are postponed before they are reached, and waking early is harmless.

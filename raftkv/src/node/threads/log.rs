@@ -14,9 +14,9 @@ use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
 use flume::{Receiver, RecvTimeoutError};
 use raft::{InstallSnapshot, LogPosition};
-use replica::driver::{Input, PersistJob};
-use replica::failure::FatalError;
-use replica::log_worker::LogWorker;
+use replica::internal::driver::{Input, PersistJob};
+use replica::internal::failure::NodeFailure;
+use replica::internal::log_worker::LogWorker;
 use std::time::{Duration, Instant};
 use storage::wal::{LogError, LogStore};
 
@@ -62,7 +62,7 @@ pub(crate) fn run<L: LogStore>(
         // A deleted directory is the cause of any other error, so it is reported instead.
         if matches!(done, Some(Err(_))) || Instant::now() >= check_at {
             if let Err(failure) = thread.check_files(state)
-                && (failure.is_displaced() || !matches!(done, Some(Err(_))))
+                && (matches!(failure, NodeFailure::Displaced { .. }) || !matches!(done, Some(Err(_))))
             {
                 return failures.report(failure);
             }
@@ -70,7 +70,7 @@ pub(crate) fn run<L: LogStore>(
         }
         match done {
             Some(Ok(input)) => driver.push(input),
-            Some(Err(error)) => return failures.report(FatalError::Log(error)),
+            Some(Err(error)) => return failures.report(NodeFailure::Log(error)),
             None => {}
         }
     }
@@ -87,13 +87,11 @@ struct LogThread<'a, L> {
 
 impl<L: LogStore> LogThread<'_, L> {
     /// Nothing is acknowledged while this method waits for missing files.
-    fn check_files(&mut self, state: &OpenedState) -> Result<(), FatalError> {
+    fn check_files(&mut self, state: &OpenedState) -> Result<(), NodeFailure> {
         let deadline = Instant::now() + SETTLING_TIME;
         loop {
             match state.check().and_then(|()| self.log.check_files()) {
-                Err(failure) if failure.is_displaced() && Instant::now() < deadline => {
-                    std::thread::sleep(CHECK_INTERVAL)
-                }
+                Err(NodeFailure::Displaced { .. }) if Instant::now() < deadline => std::thread::sleep(CHECK_INTERVAL),
                 checked => return checked,
             }
         }

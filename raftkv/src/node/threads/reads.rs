@@ -5,12 +5,12 @@
 
 use crate::node::failure::FailureReporter;
 use flume::{Receiver, Sender, bounded};
-use replica::driver::ReadWaiter;
+use replica::internal::driver::ReadWaiter;
 use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
-use storage::state::DiskReads;
-use transport::wakeups;
+use storage::internal::DiskReads;
+use transport::internal::wakeups;
 
 const THREADS: usize = 3;
 /// Disks in a cloud need about this many concurrent reads to reach their rate.

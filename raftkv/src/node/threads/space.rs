@@ -16,9 +16,9 @@ use crate::metrics::Metrics;
 use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
 use flume::{Receiver, RecvTimeoutError};
-use replica::driver::{Input, SpaceSample};
-use replica::failure::FatalError;
-use replica::shared_state::SharedState;
+use replica::internal::driver::{Input, SpaceSample};
+use replica::internal::failure::NodeFailure;
+use replica::internal::shared_state::SharedState;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -54,7 +54,7 @@ pub(crate) fn run(
         shared.reader().limit_key_index(key_index_bytes);
         match sample(shared, quota_bytes, &mut background_errors, metrics) {
             Ok(sample) => driver.push(Input::Space(sample)),
-            Err(error) => return failures.report(FatalError::State(error)),
+            Err(error) => return failures.report(NodeFailure::State(error)),
         }
         if is_stopped(stop, SAMPLE_INTERVAL) {
             return shared.reader().hurry_merges();
@@ -82,7 +82,7 @@ pub(crate) fn reclaim(
                 metrics.reclaim_seconds.observe_since(began);
                 rest.min(SAMPLE_INTERVAL)
             }
-            Err(error) => return failures.report(FatalError::State(error)),
+            Err(error) => return failures.report(NodeFailure::State(error)),
         };
         log_pin_change(&mut held, &reader);
         drop(reader);
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
     use crate::clock::Clock;
     use raft::{Membership, NodeId};
-    use replica::exit::CORRUPTION;
+    use replica::internal::exit::CORRUPTION;
     use std::fs;
     use std::os::unix::fs::FileExt;
     use storage::state::{Batch, Bootstrap, Engine, RocksOptions, StateStore, Table};

@@ -1,16 +1,16 @@
-//! The connections and timers that [`replica::forwarding`] uses to execute one request.
+//! The connections and timers that [`replica::internal::forwarding`] uses to execute one request.
 
 use super::sessions::Numbered;
 use super::{CONNECT_TIMEOUT, Caller, RETRY_INTERVAL};
 use raft::{NodeId, Role};
-use replica::access::Requester;
-use replica::forwarding::{Forwarder, outcome_unknown};
-use replica::migration::is_barred;
-use replica::requests::{Refused, error, removed};
+use replica::internal::access::Requester;
+use replica::internal::forwarding::{Forwarder, outcome_unknown};
+use replica::internal::migration::is_barred;
+use replica::internal::requests::{Refused, error, removed};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
-use storage::command::KeyRange;
+use storage::internal::KeyRange;
 use tokio::time::{Instant, sleep, timeout_at};
 use transport::proto::client as wire;
 use transport::{CallError, ClientConnection, Request, Response};

@@ -7,9 +7,9 @@
 
 use super::forwarder::{LeaderLink, OneCall};
 use parking_lot::Mutex;
-use protocol::session::{Number, Sessions, Standing, WINDOW};
-use replica::access::Requester;
-use replica::forwarding::Forwarder;
+use protocol::internal::session::{Number, Sessions, Standing, WINDOW};
+use replica::internal::access::Requester;
+use replica::internal::forwarding::Forwarder;
 use std::collections::HashMap;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;

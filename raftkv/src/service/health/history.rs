@@ -3,7 +3,7 @@
 //! Each node keeps the history of the whole cluster, because it is needed most when a node has failed.
 
 use crate::metrics::Histogram;
-use protocol::health::{Level, Observation, Problem, Verdict};
+use protocol::internal::health::{Level, Observation, Problem, Verdict};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, VecDeque};
@@ -147,8 +147,8 @@ fn growth(before: &[u64], now: &[u64]) -> Option<Vec<u64>> {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
+    use protocol::internal::operations::Report;
     use transport::proto::client::{Member, StatusReply};
-    use transport::proto::operations::Report;
 
     fn record(history: &mut History, second: u64, writes: u64, disk_wait_ms: u64) {
         let all = [Observation {
@@ -157,7 +157,7 @@ mod tests {
             report: Some(Report { write_buckets: vec![0, writes], disk_wait_ms, ..Report::default() }),
             ..Observation::default()
         }];
-        history.record(protocol::health::assess(&all, second), &all, second * 1000);
+        history.record(protocol::internal::health::assess(&all, second), &all, second * 1000);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! What this node knows about its own health and the cluster's (`docs/decisions/0023-health.md`).
 //!
-//! `maintenance::health` collects the observations, and [`protocol::health`] assesses them.
+//! `maintenance::health` collects the observations, and [`protocol::internal::health`] assesses them.
 
 mod history;
 mod report;
@@ -9,8 +9,8 @@ pub(crate) use history::{Assessment, History};
 
 use crate::metrics::Metrics;
 use parking_lot::Mutex;
-use protocol::health::{Kind, Level};
-use replica::marker::Marker;
+use protocol::internal::health::{Kind, Level};
+use replica::internal::marker::Marker;
 use report::Commits;
 use std::sync::Arc;
 use storage::wal::disk::Disk;

@@ -2,12 +2,12 @@
 
 use crate::clock::wall_clock_ms;
 use crate::service::ServerHost;
+use protocol::internal::operations::{Peer, Report};
 use raft::{LogIndex, NodeId, PeerProgress, Replication, Term};
-use replica::driver::DriverStatus;
-use replica::requests::restriction;
+use replica::internal::driver::DriverStatus;
+use replica::internal::requests::{explain, restricted};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
-use transport::proto::operations::{Peer, Report};
 
 /// A peer is silent after this time, or after an election timeout if that is longer.
 const SILENCE_MIN: Duration = Duration::from_secs(3);
@@ -76,6 +76,7 @@ impl ServerHost {
         };
         let (disk, (snapshot_attempts, snapshot_error)) = (vitals.disk.lock().clone(), vitals.snapshots());
         let (write_buckets, read_buckets) = self.request_times.buckets();
+        let restriction = self.shared.reader().restrictions().strictest();
         Some(Report {
             now_ms: wall_clock_ms(),
             disk_wait_ms: milliseconds(vitals.disk_wait()),
@@ -88,7 +89,9 @@ impl ServerHost {
             is_receiving_snapshot: vitals.is_receiving_snapshot(),
             forwarding_error: health.forwarding_error.lock().clone(),
             leader_link_error: health.leader_link_error.lock().clone(),
-            restriction: restriction(&self.shared.reader().restrictions()).map(|refused| refused.message),
+            restriction: restriction.map(|restriction| restricted(restriction).message),
+            restriction_cause: restriction.map(|restriction| explain(restriction).0.to_owned()),
+            restriction_advice: restriction.map(|restriction| explain(restriction).1.to_owned()),
             holds_leases: self.shared.reader().restrictions().holds_leases(),
             access_log_error: self.access_log.error(),
             last_backup: health.last_backup(),

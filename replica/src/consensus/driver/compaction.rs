@@ -19,7 +19,7 @@ use super::{Driver, Host};
 use raft::{Instant, Role, Term};
 use std::collections::VecDeque;
 use std::time::Duration;
-use storage::command::Command;
+use storage::internal::Command;
 use storage::state::FORMAT_WITH_TRANSACTIONS;
 
 /// The number of compactions, and of recorded revisions, per retention period.

@@ -37,7 +37,7 @@ use raft::Instant;
 use std::collections::VecDeque;
 use std::ops::AddAssign;
 use std::time::Duration;
-use storage::command::{EncodedCommand, WorkKind};
+use storage::internal::{EncodedCommand, WorkKind};
 use storage::state::{Tally, Work};
 
 /// The estimated time for all commands of one kind in the log.
@@ -326,10 +326,10 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
     use super::*;
-    use storage::command::{Command, KeyRange, Put, RangeLimits};
+    use storage::internal::{Command, KeyRange, Put, RangeLimits};
 
     fn request(command: &Command<'_>) -> WriteRequest {
-        WriteRequest { command: EncodedCommand::new(command, None), waiter: Box::new(|_| {}) }
+        WriteRequest { command: EncodedCommand::of(command, None), waiter: Box::new(|_| {}) }
     }
 
     fn delete() -> WriteRequest {

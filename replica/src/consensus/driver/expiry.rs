@@ -21,7 +21,7 @@
 use super::{Driver, Host, StateFacts};
 use raft::{Instant, LogPosition, Role, Term};
 use std::time::Duration;
-use storage::command::Command;
+use storage::internal::Command;
 use storage::state::FORMAT_WITH_TRANSACTIONS;
 
 /// The maximum number of leases that one command expires.

@@ -18,7 +18,7 @@ use super::{Driver, Host};
 use raft::{Instant, NodeId, Role, Term};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use storage::command::Command;
+use storage::internal::Command;
 use storage::state::{FORMAT_WITH_TIME, FORMAT_WITH_TRANSACTIONS, STATE_FORMAT_OLDEST};
 
 /// The formats that this node and its peers support.

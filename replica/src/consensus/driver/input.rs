@@ -1,10 +1,12 @@
 //! All events that reach the driver.
 
+use super::{AuditEdit, AuditWaiter, ReadRefusal, RecordWaiter, WriteRefusal};
 use super::{ChangeRequest, DriverStatus, ReadWaiter, SpaceSample, StateFacts, TransferWaiter, WriteWaiter};
-use super::{ReadRefusal, WriteRefusal};
+use bytes::Bytes;
+use proof::SignedVote;
 use protocol::InboundPermit;
-use raft::{Entry, LogIndex, LogMark, LogPosition, Membership, Message, NodeId};
-use storage::command::EncodedCommand;
+use raft::{Entry, LogIndex, LogMark, LogPosition, Membership, Message, NodeId, RepairId};
+use storage::internal::EncodedCommand;
 
 /// An event for the driver.
 pub enum Input {
@@ -115,6 +117,42 @@ pub enum Input {
     /// The node has durably recorded that it is repaired, as
     /// [`Host::repaired`](super::Host::repaired) requested.
     Repaired,
+    /// A leader's notice that this node has lost acknowledged entries (`lost_logs.rs`).
+    LostLog {
+        /// The timestamp that the leader quotes.
+        timestamp: u64,
+        /// A new ID, for the case that a repair begins.
+        repair: RepairId,
+    },
+    /// All other initial members have confirmed that they are new (`startup/incarnation.rs`).
+    AllMembersAreNew,
+    /// A peer's signed vote, which precedes the message that it belongs to.
+    SignedVote {
+        /// The sender, as its certificate says.
+        from: NodeId,
+        /// The vote.
+        vote: Box<SignedVote>,
+    },
+    /// How many bytes may still be written to this node's disk. `None` means no limit.
+    OwnDiskRoom(Option<u64>),
+    /// How many bytes may still be written to the fullest disk of another voter.
+    OthersDiskRoom(Option<u64>),
+    /// The volume is smaller than it seemed, so at most this many bytes of log may be retained.
+    RetainLog(u64),
+    /// Asks to change the audit settings.
+    ChangeAudit {
+        /// The change.
+        edit: Box<AuditEdit>,
+        /// Called exactly once.
+        waiter: AuditWaiter,
+    },
+    /// Asks to propose an encoded [`AuditRecord`](storage::state::AuditRecord) as an entry of its own.
+    ProposeRecord {
+        /// The record.
+        payload: Bytes,
+        /// Called exactly once.
+        waiter: RecordWaiter,
+    },
     /// Asks for the node's status.
     Status(Box<dyn FnOnce(DriverStatus) + Send>),
 }
@@ -122,29 +160,11 @@ pub enum Input {
 impl Input {
     /// Tells a waiting client that the node is stopping and that its request was not started.
     pub fn refuse(self) {
-        match self {
-            Input::Write(request) => (request.waiter)(Err(WriteRefusal::Stopping)),
-            Input::Read(waiter) | Input::LeaseRead(waiter) => waiter(Err(ReadRefusal::Stopping)),
-            // Nobody waits for the other inputs, or the waiting side notices that its channel is
-            // closed.
-            Input::Message { .. }
-            | Input::Unreachable { .. }
-            | Input::Durable { .. }
-            | Input::Applied { .. }
-            | Input::Flushed { .. }
-            | Input::Loaded { .. }
-            | Input::SnapshotSent { .. }
-            | Input::SnapshotFetched { .. }
-            | Input::SnapshotFailed
-            | Input::SnapshotInstalled { .. }
-            | Input::Compacted { .. }
-            | Input::TransferLeadership { .. }
-            | Input::ChangeMembership(_)
-            | Input::PeerFormat { .. }
-            | Input::StateReplaced { .. }
-            | Input::Space(_)
-            | Input::Repaired
-            | Input::Status(_) => {}
+        // Nobody waits for the other inputs, or the waiting side notices that its channel is closed.
+        if let Input::Write(request) = self {
+            (request.waiter)(Err(WriteRefusal::Stopping));
+        } else if let Input::Read(waiter) | Input::LeaseRead(waiter) = self {
+            waiter(Err(ReadRefusal::Stopping));
         }
     }
 }

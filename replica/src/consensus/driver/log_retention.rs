@@ -55,8 +55,7 @@ impl LogRetention {
 
 impl<H: Host> Driver<H> {
     /// Lowers the size above which the log is compacted, for a volume that has turned out to be small.
-    #[doc(hidden)]
-    pub fn retain_log_up_to(&mut self, bytes: u64) {
+    pub(super) fn retain_log_up_to(&mut self, bytes: u64) {
         self.config.log_retained_bytes = self.config.log_retained_bytes.min(bytes);
     }
 

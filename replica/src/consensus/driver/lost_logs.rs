@@ -12,10 +12,8 @@
 //! Caveat: a loss stays unknown if the leader changes before the node has responded to it.
 
 use super::{Driver, Host};
-use crate::startup::data_loss::RepairMarker;
 use crate::startup::peers::others_can_repair;
-use raft::{Event, Instant, NodeId, RepairId};
-use std::io;
+use raft::{Event, Instant, NodeId, RepairId, Term};
 
 impl<H: Host> Driver<H> {
     /// Sends a notice if the refusal with this timestamp came from a peer that has lost its log.
@@ -25,31 +23,30 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// Handles a leader's notice that this node has lost entries. Returns whether a repair has
-    /// begun. This method waits for the disk, because the node must not vote in the meantime.
-    ///
-    /// # Errors
-    /// When the loss cannot be recorded. The node must stop in that case.
-    #[doc(hidden)]
-    pub fn on_lost_log(
-        &mut self,
-        now: Instant,
-        timestamp: u64,
-        marker: &RepairMarker,
-        id: RepairId,
-    ) -> io::Result<bool> {
+    /// Handles a leader's notice that this node has lost entries.
+    pub(super) fn on_lost_log(&mut self, now: Instant, timestamp: u64, id: RepairId) {
         let status = self.node.status();
         let is_new = self.timestamp_echoes.instant_of(now, timestamp) > self.loss_noticed_at;
         if !is_new || status.repair.is_some() || !others_can_repair(status.id, status.membership) {
-            return Ok(false);
+            return;
         }
-        marker.begin(id)?;
+        if !self.host.set_repair_marker(Some(id)) {
+            return;
+        }
         self.node.begin_repair(id);
         self.loss_noticed_at = Some(now);
         tracing::error!(
             "the leader has found that this node lost entries that it had acknowledged, as after a disk is reverted to a snapshot: it neither votes nor acknowledges until its peers have repaired it"
         );
         self.step(now, Event::Wake);
-        Ok(true)
+    }
+
+    /// Ends the repair that an initial member with an empty directory has begun at its start.
+    pub(super) fn on_all_members_new(&mut self) {
+        // In a later term the others have created the cluster, and their leader repairs this node.
+        if self.node.status().term == Term(0) && self.host.set_repair_marker(None) {
+            tracing::info!("all initial members are new, so they create the cluster");
+            self.cancel_repair();
+        }
     }
 }

@@ -38,6 +38,7 @@ mod votes;
 mod waiting;
 mod writes;
 
+pub use audit::{AuditEdit, AuditRefusal, AuditWaiter, RecordWaiter};
 pub use compaction::{SpaceLimits, SpaceSample};
 pub use cost_limits::Cost;
 pub use facts::StateFacts;
@@ -66,7 +67,7 @@ use raft::{
 };
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
-use storage::command::BatchEncoder;
+use storage::internal::BatchEncoder;
 use time::ClusterClock;
 use timestamp_echoes::TimestampEchoes;
 use votes::Votes;
@@ -79,7 +80,7 @@ const ORPHAN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the driver does its housekeeping when nothing else happens.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Performs the I/O that the driver requests. No method may block.
+/// Performs the I/O that the driver requests. Only one method may block.
 pub trait Host {
     /// Writes to the log, and reports with [`Input::Durable`]. Jobs must be written in order.
     fn persist(&mut self, job: PersistJob);
@@ -117,19 +118,17 @@ pub trait Host {
     fn wall_clock_ms(&mut self) -> u64;
     /// Durably records that this node is repaired, and reports with [`Input::Repaired`].
     fn repaired(&mut self);
+    /// Durably writes or removes the repair marker, and waits for the disk, because the node must not
+    /// vote in the meantime. After a failure, the host returns false and stops the node.
+    fn set_repair_marker(&mut self, repair: Option<RepairId>) -> bool;
     /// Fills in the cluster name and signs the vote, if this node has a signing key.
-    fn sign_vote(&mut self, _vote: proof::Vote) -> Option<proof::SignedVote> {
-        None
-    }
-    /// Like [`send`](Host::send), with this node's signed vote. The receiver passes the vote to
-    /// [`Driver::hear_vote`] before it handles the message.
-    fn send_signed(&mut self, to: NodeId, message: Message, _signed_vote: Bytes) {
-        self.send(to, message);
-    }
-    /// Tells a peer that it has lost entries that it had acknowledged. The peer passes the
-    /// timestamp to `Driver::on_lost_log`. The host may drop the notice, because it is repeated.
-    #[doc(hidden)]
-    fn report_lost_log(&mut self, _peer: NodeId, _timestamp: u64) {}
+    fn sign_vote(&mut self, vote: proof::Vote) -> Option<proof::SignedVote>;
+    /// Like [`send`](Host::send), with this node's signed vote, which reaches the peer's driver as
+    /// [`Input::SignedVote`].
+    fn send_signed(&mut self, to: NodeId, message: Message, signed_vote: Bytes);
+    /// Sends [`Input::LostLog`] to a peer that has lost entries that it had acknowledged. The host may
+    /// drop the notice, because it is repeated.
+    fn report_lost_log(&mut self, peer: NodeId, timestamp: u64);
 }
 
 /// Settings of the driver.
@@ -343,6 +342,14 @@ impl<H: Host> Driver<H> {
             Input::StateReplaced { facts } => self.update_facts(now, facts),
             Input::Space(sample) => self.on_space(now, sample),
             Input::Repaired => self.step(now, Event::Repaired),
+            Input::LostLog { timestamp, repair } => self.on_lost_log(now, timestamp, repair),
+            Input::AllMembersAreNew => self.on_all_members_new(),
+            Input::SignedVote { from, vote } => self.hear_vote(from, &vote),
+            Input::OwnDiskRoom(bytes) => self.space.quota.own_room = bytes,
+            Input::OthersDiskRoom(bytes) => self.space.quota.others_room = bytes,
+            Input::RetainLog(bytes) => self.retain_log_up_to(bytes),
+            Input::ChangeAudit { edit, waiter } => self.on_audit_edit(now, *edit, waiter),
+            Input::ProposeRecord { payload, waiter } => waiter(self.propose_record(now, payload)),
             Input::Status(answer) => answer(self.status()),
         }
     }
@@ -399,7 +406,7 @@ impl<H: Host> Driver<H> {
             repair: status.repair,
             format: self.formats.in_effect,
             quota_bytes: self.space.quota.bytes_max(),
-            is_full: self.space.quota.full().is_some(),
+            is_full: self.space.quota.refusal().is_some(),
             peers: self.node.peer_progress().collect(),
         }
     }

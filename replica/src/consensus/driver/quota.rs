@@ -16,7 +16,7 @@
 //! Caveat: a delete alone frees nothing. The deleted data stays readable until it is compacted, and
 //! takes space until RocksDB has rewritten its files.
 
-use super::{Driver, Host};
+use super::WriteRefusal;
 
 /// A write is stored in the log and in the state.
 const COPIES_ON_DISK: u64 = 2;
@@ -32,15 +32,8 @@ pub(super) struct Quota {
     bytes: u64,
     is_full: bool,
     /// How much may still be written to this node's disk, and to the fullest disk of another voter.
-    own_room: Option<u64>,
-    others_room: Option<u64>,
-}
-
-/// The state has reached the quota. If it has filled a disk instead, `bytes_max` is zero.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Full {
-    pub(super) bytes: u64,
-    pub(super) bytes_max: u64,
+    pub(super) own_room: Option<u64>,
+    pub(super) others_room: Option<u64>,
 }
 
 impl Quota {
@@ -88,24 +81,12 @@ impl Quota {
     }
 
     /// The reason to refuse writes that add data, if there is one.
-    pub(super) fn full(&self) -> Option<Full> {
-        let has_no_room = self.own_room == Some(0) || self.others_room == Some(0);
-        let bytes_max = self.bytes_max.filter(|_| self.is_full).or(has_no_room.then_some(0))?;
-        Some(Full { bytes: self.bytes, bytes_max })
-    }
-}
-
-impl<H: Host> Driver<H> {
-    /// Sets how many bytes may still be written to this node's disk. `None` means no limit.
-    #[doc(hidden)]
-    pub fn set_own_disk_room(&mut self, bytes: Option<u64>) {
-        self.space.quota.own_room = bytes;
-    }
-
-    /// Sets how many bytes may still be written to the fullest disk of another voter.
-    #[doc(hidden)]
-    pub fn set_others_disk_room(&mut self, bytes: Option<u64>) {
-        self.space.quota.others_room = bytes;
+    pub(super) fn refusal(&self) -> Option<WriteRefusal> {
+        let bytes = self.bytes;
+        if let Some(bytes_max) = self.bytes_max.filter(|_| self.is_full) {
+            return Some(WriteRefusal::OverQuota { bytes, bytes_max });
+        }
+        (self.own_room == Some(0) || self.others_room == Some(0)).then_some(WriteRefusal::DiskFull { bytes })
     }
 }
 
@@ -118,7 +99,7 @@ mod tests {
         let mut quota = Quota::new(Some(1000));
         let mut full_at = |bytes| {
             quota.sampled(bytes);
-            quota.full().is_some()
+            quota.refusal().is_some()
         };
         assert!(!full_at(1000));
         assert!(full_at(1001));
@@ -132,12 +113,12 @@ mod tests {
         let mut quota = Quota::new(Some(1000));
         quota.sampled(900);
         quota.add_usage(100);
-        assert_eq!(quota.full(), None);
+        assert_eq!(quota.refusal(), None);
         quota.add_usage(1);
-        assert_eq!(quota.full(), Some(Full { bytes: 1001, bytes_max: 1000 }));
+        assert_eq!(quota.refusal(), Some(WriteRefusal::OverQuota { bytes: 1001, bytes_max: 1000 }));
         // Most of it was compressed away.
         quota.sampled(940);
-        assert_eq!(quota.full(), None);
+        assert_eq!(quota.refusal(), None);
     }
 
     #[test]
@@ -145,18 +126,18 @@ mod tests {
         let mut quota = Quota::new(None);
         quota.sampled(u64::MAX);
         quota.add_usage(1);
-        assert_eq!(quota.full(), None);
+        assert_eq!(quota.refusal(), None);
         let mut largest = Quota::new(Some(u64::MAX));
         largest.sampled(u64::MAX);
-        assert_eq!(largest.full(), None);
+        assert_eq!(largest.refusal(), None);
     }
 
     #[test]
     fn accepted_writes_use_up_the_room_on_the_fullest_disk() {
         let mut quota = Quota { own_room: Some(1000), others_room: Some(100), ..Quota::new(None) };
         quota.add_usage(49);
-        assert_eq!(quota.full(), None);
+        assert_eq!(quota.refusal(), None);
         quota.add_usage(1);
-        assert_eq!(quota.full(), Some(Full { bytes: 50, bytes_max: 0 }));
+        assert_eq!(quota.refusal(), Some(WriteRefusal::DiskFull { bytes: 50 }));
     }
 }

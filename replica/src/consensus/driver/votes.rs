@@ -27,7 +27,7 @@ pub(super) struct Votes {
 
 impl<H: Host> Driver<H> {
     /// Records a peer's signed vote. Call this before handling the message that carries the vote.
-    pub fn hear_vote(&mut self, from: NodeId, signed: &SignedVote) {
+    pub(crate) fn hear_vote(&mut self, from: NodeId, signed: &SignedVote) {
         let (status, Vote { term, candidate, voter, .. }) = (self.node.status(), signed.vote());
         let is_for_this_election = (*term, *candidate, *voter) == (status.term.0, status.id.0, from.0);
         if status.role == Role::Candidate && is_for_this_election && status.membership.is_voter(from) {

@@ -3,7 +3,7 @@
 use super::FormatPending;
 use raft::{LogIndex, NodeId};
 use std::time::Duration;
-use storage::state::CommandOutcome;
+use storage::internal::Outcome;
 
 /// The result of an applied write.
 #[derive(Debug)]
@@ -13,7 +13,7 @@ pub struct WriteOutcome {
     /// The state's revision after the batch in which it was applied.
     pub revision: u64,
     /// The command's result.
-    pub outcome: CommandOutcome,
+    pub outcome: Outcome,
 }
 
 /// Called once with the result of a write. Must not block.
@@ -35,14 +35,26 @@ pub enum WriteRefusal {
     /// Too many writes are already pending. The write was not applied.
     #[error("overloaded: more writes wait than the cluster gets done in time")]
     Overloaded,
-    /// The write would add data, and the state has reached its quota or has filled a voter's disk.
-    /// The write was not applied.
-    #[error("{}", describe_space(*bytes, *bytes_max))]
-    NoSpace {
+    /// The write would add data, and the state has reached its quota. The write was not applied.
+    #[error(
+        "the state uses {} MiB, and the quota of the cluster is {} MiB: writes that add data are refused; delete keys and compact, or raise cluster.quota_mib",
+        bytes >> 20,
+        bytes_max >> 20
+    )]
+    OverQuota {
         /// The size of the state, in bytes.
         bytes: u64,
-        /// The quota in bytes, or zero if a disk is the limit.
+        /// The quota in bytes.
         bytes_max: u64,
+    },
+    /// The write would add data, and only the reserve is left on a voter's disk. The write was not
+    /// applied.
+    #[error(
+        "the disk of a voter is nearly full: writes that add data are refused; compact, delete keys, or add disk space on the node that `raftkv-cli status` names"
+    )]
+    DiskFull {
+        /// The size of the state, in bytes.
+        bytes: u64,
     },
     /// The command's format is not in effect yet. The write was not applied.
     #[error("{0}")]
@@ -75,17 +87,6 @@ pub enum ReadRefusal {
         /// since it started.
         age: Option<Duration>,
     },
-}
-
-fn describe_space(bytes: u64, bytes_max: u64) -> String {
-    if bytes_max == 0 {
-        return "the disk of a voter is nearly full: writes that add data are refused; compact, delete keys, or add disk space on the node that `raftkv-cli status` names".to_owned();
-    }
-    format!(
-        "the state uses {} MiB, and the quota of the cluster is {} MiB: writes that add data are refused; delete keys and compact, or raise cluster.quota_mib",
-        bytes >> 20,
-        bytes_max >> 20
-    )
 }
 
 fn describe_age(age: Option<Duration>) -> String {

@@ -7,10 +7,9 @@
 //! either.
 
 use super::cost_limits::{Cost, LIMIT_TIME, Queued};
-use super::quota::Full;
 use super::{Driver, EntryWaiters, Host, ORPHAN_TIMEOUT, WriteRefusal, WriteRequest};
 use raft::{Event, Instant, LogIndex, LogPosition, ProposeError, Role};
-use storage::command::{Command, EncodedCommand, VALUES_IN_MEMORY_MAX};
+use storage::internal::{Command, EncodedCommand, VALUES_IN_MEMORY_MAX};
 
 /// The size of one proposed entry. A single larger command still gets an entry of its own.
 const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -89,10 +88,7 @@ impl<H: Host> Driver<H> {
             return Err(WriteRefusal::NotLeader { leader: status.leader });
         }
         self.check_format(command.format()).map_err(WriteRefusal::FormatPending)?;
-        match self.space.quota.full() {
-            Some(Full { bytes, bytes_max }) if command.is_growth() => Err(WriteRefusal::NoSpace { bytes, bytes_max }),
-            Some(_) | None => Ok(()),
-        }
+        self.space.quota.refusal().filter(|_| command.is_growth()).map_or(Ok(()), Err)
     }
 
     /// Releases the capacity of accepted writes that this node will not report as applied.
@@ -105,7 +101,7 @@ impl<H: Host> Driver<H> {
     /// `None` if the core rejects it.
     pub(super) fn propose_internal(&mut self, now: Instant, command: &Command<'_>) -> Option<LogPosition> {
         self.propose_separately(now, |driver| {
-            driver.batch.append(command);
+            driver.batch.push(command);
             // The next leader decides from the applied state, so nobody waits for this command.
             driver.batch_waiters.push(Box::new(|_| {}));
             driver.propose_batch(now);

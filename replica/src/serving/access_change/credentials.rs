@@ -4,11 +4,11 @@
 use crate::consensus::driver::{WriteOutcome, WriteRefusal};
 use crate::serving::access::Permissions;
 use bytes::Bytes;
-use pki::invitation::{self, InvitationRow};
-use pki::revocation::OF_DELETED_USER;
+use pki::internal::invitation::{self, InvitationRow};
+use pki::internal::revocation::OF_DELETED_USER;
 use pki::token::{self, TokenRow};
-use storage::command::{Command, ControlCommand, EncodedCommand, EndedCredentials, KeyRange, RangeLimits};
-use storage::state::{CommandOutcome, Engine, ReadError, ScanOptions, StateReader};
+use storage::internal::{Command, EncodedCommand, EndedCredentials, KeyRange, Outcome, RangeLimits};
+use storage::state::{Engine, ReadError, ScanOptions, StateReader};
 
 /// The certificates and tokens of one user.
 pub(super) struct Credentials {
@@ -50,9 +50,9 @@ impl Credentials {
             let end = [key, &[0]].concat();
             let range = KeyRange { start: key, end: Some(&end) };
             let limits = RangeLimits { keys_max: 1, bytes_max: u64::MAX };
-            sender.sign(EncodedCommand::new(&Command::DeleteRange { range, limits, previous: false }, None))
+            sender.sign(EncodedCommand::of(&Command::DeleteRange { range, limits, previous: false }, None))
         };
-        let revoke = |(subject, time)| EncodedCommand::of_control(&ControlCommand::Revoke { subject, time });
+        let revoke = |(subject, time)| EncodedCommand::of(&Command::RevokeCertificates { subject, time }, None);
         token_keys.into_iter().map(delete).chain(revocation.map(revoke)).collect()
     }
 
@@ -62,7 +62,7 @@ impl Credentials {
         result: &Result<WriteOutcome, WriteRefusal>,
         reader: &StateReader<E>,
     ) {
-        if let (Ok(WriteOutcome { outcome: CommandOutcome::AccessChanged { .. }, .. }), Some((subject, _))) =
+        if let (Ok(WriteOutcome { outcome: Outcome::AccessChanged { .. }, .. }), Some((subject, _))) =
             (result, &self.revocation)
             && !reader.restrictions().revocations.contains_key(subject.as_bytes())
         {

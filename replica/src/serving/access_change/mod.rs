@@ -15,8 +15,8 @@ use credentials::Credentials;
 use protocol::Response;
 use protocol::proto::client as wire;
 use std::sync::Arc;
-use storage::command::{AccessChange, Command, EncodedCommand, SessionCall};
-use storage::state::{Access, CommandOutcome};
+use storage::internal::{AccessChange, Command, EncodedCommand, Outcome, SessionCall};
+use storage::state::Access;
 use wire::access_change_request::Change;
 
 /// Hashes the password in a request, if there is one, and carries out the request.
@@ -100,8 +100,8 @@ impl<H: ServiceHost, A: Answer> AccessRequest<H, A> {
             Ok(credentials) => credentials,
             Err(cause) => return self.answer.send(Response::Error(*read_failed(&*self.host, cause))),
         };
-        let command = EncodedCommand::of_user_deletion(change.clone(), &credentials.ended(), self.session);
-        let command = self.sender.sign(command);
+        let command = Command::DeleteUser { change: change.clone(), credentials: Box::new(credentials.ended()) };
+        let command = self.sender.sign(EncodedCommand::of(&command, self.session));
         self.submit(command, move |request, result| match result {
             // An older format needs several commands. The user is deleted last, so that no failure
             // leaves a credential behind.
@@ -119,7 +119,7 @@ impl<H: ServiceHost, A: Answer> AccessRequest<H, A> {
     /// Applies these commands one by one, and then the change.
     fn propose_after(self, mut commands: Vec<EncodedCommand>, change: AccessChange) {
         let Some(command) = commands.pop() else {
-            let command = self.sender.sign(EncodedCommand::new(&Command::ChangeAccess(change), self.session));
+            let command = self.sender.sign(EncodedCommand::of(&Command::ChangeAccess(change), self.session));
             return self.submit(command, Self::finish);
         };
         self.submit(command, move |request, result| match result {
@@ -145,7 +145,7 @@ impl<H: ServiceHost, A: Answer> AccessRequest<H, A> {
 
     fn finish(self, result: Result<WriteOutcome, WriteRefusal>) {
         match result {
-            Ok(WriteOutcome { outcome: CommandOutcome::AccessOutdated { .. }, .. }) => self.execute(),
+            Ok(WriteOutcome { outcome: Outcome::AccessOutdated { .. }, .. }) => self.execute(),
             Ok(outcome) => self.respond(write_reply(outcome, Asked::Access)),
             Err(refusal) => self.answer.send(Response::Error(*write_refused(&*self.host, &refusal))),
         }

@@ -2,23 +2,20 @@
 //! restrict.
 
 use super::{Refused, RequestLimits, error, too_large};
+use protocol::internal::control::request::Kind;
+use protocol::internal::control::{self as wire, cut_over, step};
 use protocol::proto::client::ErrorCode;
-use protocol::proto::control::{self as wire, cut_over, request::Kind, step};
-use storage::command::{
-    Alarm, AlarmKind, ControlCommand, CopiedLeases, CopiedPair, CutOverStep, EncodedCommand, MigrationStep,
+use storage::internal::{
+    Alarm, AlarmKind, Command, CopiedLeases, CopiedPair, CutOver, CutOverStep, EncodedCommand, MigrationCommand,
+    MigrationStep, Restriction,
 };
-use storage::state::{CutOver, Engine, OWN_KEYS, Restrictions, StateReader};
+use storage::state::{Engine, OWN_KEYS, StateReader};
 
 /// How much a step may contain in addition to the largest key-value pair.
 const STEP_EXCESS_BYTES_MAX: u64 = 1 << 20;
 
 /// The subject of a revocation contains at most the name of a user.
 const SUBJECT_BYTES_MAX: usize = 300;
-
-const CUTTING_OVER: &str = "a cut-over from etcd has begun, so neither store may be accepting writes; run the same \
-                            `raftkv-cli migrate` again, or return to etcd with `raftkv-cli migrate --abort`";
-const MIGRATING: &str = "a migration from etcd is in progress, and the cluster is closed until it has finished; \
-                         run `raftkv-cli migrate` again to continue it";
 
 impl RequestLimits {
     /// The maximum size of a step of a migration.
@@ -34,25 +31,33 @@ impl RequestLimits {
     /// When the request is invalid or over a limit.
     #[doc(hidden)]
     pub fn control(&self, request: &Kind) -> Result<Option<EncodedCommand>, Refused> {
-        let command = EncodedCommand::of_control(&match request {
+        let command = match request {
             Kind::Settings(_) | Kind::Show(_) | Kind::ShowNotes(_) => return Ok(None),
-            Kind::RaiseAlarm(raised) => ControlCommand::RaiseAlarm(alarm(raised)?),
-            Kind::DisarmAlarm(disarmed) => ControlCommand::DisarmAlarm(alarm(disarmed)?),
-            Kind::Claim(claim) => ControlCommand::Claim { source: claim.source, owner: claim.owner },
-            Kind::Step(step) => ControlCommand::Step { owner: step.owner, number: step.number, step: self.step(step)? },
+            Kind::RaiseAlarm(raised) => Command::SetAlarm { alarm: alarm(raised)?, is_active: true },
+            Kind::DisarmAlarm(disarmed) => Command::SetAlarm { alarm: alarm(disarmed)?, is_active: false },
             Kind::Revoke(revocation) if revocation.subject.len() > SUBJECT_BYTES_MAX => {
                 return Err(too_large("subject of the revocation", revocation.subject.len(), SUBJECT_BYTES_MAX as u64));
             }
             Kind::Revoke(wire::Revocation { subject, time }) => {
-                ControlCommand::Revoke { subject: subject.as_bytes(), time: *time }
+                Command::RevokeCertificates { subject: subject.as_bytes(), time: *time }
             }
+            Kind::Claim(wire::Claim { source, owner }) => {
+                Command::Migrate(MigrationCommand::Claim { source: *source, owner: *owner })
+            }
+            Kind::Step(step) => Command::Migrate(MigrationCommand::Step {
+                owner: step.owner,
+                number: step.number,
+                step: self.step(step)?,
+            }),
             Kind::CutOver(request) => {
-                ControlCommand::CutOver { attempt: request.attempt, step: cut_over_step(request)? }
+                Command::Migrate(MigrationCommand::CutOver { attempt: request.attempt, step: cut_over_step(request)? })
             }
             Kind::ChangeNotes(wire::Notes { notes }) => {
-                ControlCommand::ChangeNotes(notes.iter().map(|(name, value)| (name.as_bytes(), &value[..])).collect())
+                let notes = notes.iter().map(|(name, value)| (name.as_bytes(), &value[..]));
+                Command::Migrate(MigrationCommand::ChangeNotes(notes.collect()))
             }
-        });
+        };
+        let command = EncodedCommand::of(&command, None);
         if command.bytes_len() as u64 > self.step_bytes_max() {
             return Err(too_large("step of the migration", command.bytes_len(), self.step_bytes_max()));
         }
@@ -135,24 +140,34 @@ pub fn control_reply<E: Engine>(reader: &StateReader<E>, succeeded: bool, index:
     wire::Reply { succeeded, index, revision: reader.revision(), migration, ..wire::Reply::default() }
 }
 
-/// Returns the error for the writes that are refused, if any are.
+/// Returns the cause of a restriction, and the next step.
 #[must_use]
-pub fn restriction(restrictions: &Restrictions) -> Option<Refused> {
-    let (code, text) = if restrictions.is_cutting_over() {
-        (ErrorCode::Unavailable, CUTTING_OVER)
-    } else if restrictions.is_migrating() {
-        (ErrorCode::Unavailable, MIGRATING)
-    } else if restrictions.has_alarm(AlarmKind::Corrupt) {
-        (
-            ErrorCode::Corrupt,
-            "the alarm CORRUPT was raised, so all writes are refused; clear it with `etcdctl alarm disarm`",
-        )
-    } else if restrictions.has_alarm(AlarmKind::NoSpace) {
-        (ErrorCode::NoSpace, "the alarm NOSPACE was raised, so puts are refused; clear it with `etcdctl alarm disarm`")
-    } else {
-        return None;
+pub fn explain(restriction: Restriction) -> (&'static str, &'static str) {
+    const DISARM: &str = "clear it with `etcdctl alarm disarm`";
+    match restriction {
+        Restriction::CuttingOver => (
+            "a cut-over from etcd has begun, so neither store may be accepting writes",
+            "run the same `raftkv-cli migrate` again, or return to etcd with `raftkv-cli migrate --abort`",
+        ),
+        Restriction::Migrating => (
+            "a migration from etcd is in progress, and the cluster is closed until it has finished",
+            "run `raftkv-cli migrate` again to continue it",
+        ),
+        Restriction::Alarm(AlarmKind::Corrupt) => ("the alarm CORRUPT was raised, so all writes are refused", DISARM),
+        Restriction::Alarm(AlarmKind::NoSpace) => ("the alarm NOSPACE was raised, so puts are refused", DISARM),
+    }
+}
+
+/// Returns the error for a request that a restriction refuses.
+#[must_use]
+pub fn restricted(restriction: Restriction) -> Refused {
+    let code = match restriction {
+        Restriction::CuttingOver | Restriction::Migrating => ErrorCode::Unavailable,
+        Restriction::Alarm(AlarmKind::Corrupt) => ErrorCode::Corrupt,
+        Restriction::Alarm(AlarmKind::NoSpace) => ErrorCode::NoSpace,
     };
-    Some(error(code, text))
+    let (cause, advice) = explain(restriction);
+    error(code, format!("{cause}; {advice}"))
 }
 
 /// Refuses to read keys while a migration has copied only some of them.
@@ -161,7 +176,7 @@ pub fn restriction(restrictions: &Restrictions) -> Option<Refused> {
 /// When the copy is incomplete.
 pub fn check_complete<E: Engine>(reader: &StateReader<E>) -> Result<(), Refused> {
     if reader.is_migrating() && reader.restrictions().is_incomplete() {
-        return Err(error(ErrorCode::Unavailable, MIGRATING));
+        return Err(restricted(Restriction::Migrating));
     }
     Ok(())
 }

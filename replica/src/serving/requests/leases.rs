@@ -11,7 +11,7 @@ use crate::serving::access::Permissions;
 use bytes::Bytes;
 use protocol::Response;
 use protocol::proto::client as wire;
-use storage::command::{Command, EncodedCommand, LeaseLimits};
+use storage::internal::{Command, EncodedCommand, LeaseLimits};
 use storage::state::{Access, Engine, LeaseStatus, Right, StateReader};
 use wire::ErrorCode;
 
@@ -40,7 +40,7 @@ impl RequestLimits {
         let limits = LeaseLimits { leases_max: self.leases_max, keys_max: self.lease_keys_max };
         let command = Command::GrantLease { id: request.id, ttl_ms: request.ttl_ms, limits };
         let session = session_call(request.session.as_ref())?;
-        Ok(Write { command: EncodedCommand::new(&command, session), asked: Asked::Lease })
+        Ok(Write { command: EncodedCommand::of(&command, session), asked: Asked::Lease })
     }
 
     /// The command for keeping a lease alive.
@@ -49,7 +49,7 @@ impl RequestLimits {
     /// When the request is invalid.
     pub fn lease_keep_alive(&self, request: wire::LeaseKeepAliveRequest) -> Result<Write, Refused> {
         let command = Command::KeepLeaseAlive { id: checked_id(request.id)? };
-        Ok(Write { command: EncodedCommand::new(&command, None), asked: Asked::Lease })
+        Ok(Write { command: EncodedCommand::of(&command, None), asked: Asked::Lease })
     }
 
     /// The command for revoking a lease.
@@ -59,7 +59,7 @@ impl RequestLimits {
     pub fn lease_revoke(&self, request: &wire::LeaseRevokeRequest) -> Result<Write, Refused> {
         let command = Command::RevokeLease { id: checked_id(request.id)? };
         let session = session_call(request.session.as_ref())?;
-        Ok(Write { command: EncodedCommand::new(&command, session), asked: Asked::Lease })
+        Ok(Write { command: EncodedCommand::of(&command, session), asked: Asked::Lease })
     }
 
     /// Checks the time to live of a lease or a key.

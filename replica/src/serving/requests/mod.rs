@@ -24,8 +24,7 @@ mod transactions;
 mod writes;
 
 pub(crate) use access::{Unchanged, unchanged_reply};
-#[doc(hidden)]
-pub use control::{check_complete, control_reply, restriction};
+pub use control::{check_complete, control_reply, explain, restricted};
 pub use leases::{LEASE_TTL_MS_MAX, LEASE_TTL_MS_MIN};
 pub use members::change_refused;
 pub(crate) use members::{change_input, transfer_input};
@@ -33,10 +32,6 @@ pub use ranges::{ScanReplies, check_state, is_filtered, is_sorted};
 pub use sessions::{SESSION_TTL_MS_DEFAULT, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN};
 pub(crate) use writes::session_call;
 pub use writes::{Asked, Write, first_answer, write_reply};
-
-// Names of the first release.
-#[doc(hidden)]
-pub use self::{Query as Question, QueryError as QuestionError};
 
 use crate::cluster::members::Standing;
 use crate::consensus::driver::{ReadRefusal, WriteRefusal};
@@ -47,7 +42,7 @@ use protocol::proto::client as wire;
 use raft::NodeId;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use storage::command::{KeyRange, RangeLimits};
+use storage::internal::{KeyRange, RangeLimits};
 use storage::state::{Engine, KeyValue, ReadError, StateReader};
 use wire::ErrorCode;
 
@@ -377,9 +372,10 @@ pub fn write_refused(refusal: &WriteRefusal, members: &BTreeMap<NodeId, wire::Me
         WriteRefusal::Overloaded | WriteRefusal::FormatPending(_) | WriteRefusal::Stopping => {
             error(ErrorCode::Unavailable, refusal.to_string())
         }
-        WriteRefusal::NoSpace { bytes_max, .. } => {
+        WriteRefusal::OverQuota { bytes_max, .. } => {
             Box::new(wire::Error { limit: *bytes_max, ..*error(ErrorCode::NoSpace, refusal.to_string()) })
         }
+        WriteRefusal::DiskFull { .. } => error(ErrorCode::NoSpace, refusal.to_string()),
         WriteRefusal::OutcomeUnknown => error(ErrorCode::OutcomeUnknown, refusal.to_string()),
     }
 }

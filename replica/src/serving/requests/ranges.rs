@@ -10,7 +10,7 @@ use super::{QueryError, ReadLevel, Refused, error, key_value};
 use crate::serving::access::Permissions;
 use protocol::proto::client as wire;
 use std::iter::FusedIterator;
-use storage::command::{KeyRange, RangeRead, SortBy};
+use storage::internal::{KeyRange, RangeRead, SortBy};
 use storage::state::{
     Access, Engine, KeyValue, RangeOutcome, ReadError, RevisionFilter, Right, RocksEngine, Scan, ScanOptions,
     StateReader,
@@ -242,7 +242,7 @@ mod tests {
     use crate::serving::requests::read_failed;
     use bytes::Bytes;
     use raft::{Entry, EntryKind, LogIndex, Membership, NodeId, Term};
-    use storage::command::{BatchEncoder, Command, Put};
+    use storage::internal::{BatchEncoder, Command, Put};
     use storage::state::{Bootstrap, MemoryEngine, StateMachine};
 
     /// `a` to `e`, written at revisions 2 to 6 with the values 5 to 1; then `b` again at revision
@@ -252,11 +252,11 @@ mod tests {
         let mut machine = StateMachine::open(MemoryEngine::new(), &bootstrap).unwrap();
         let mut encoder = BatchEncoder::new();
         for (key, value) in [("a", "5"), ("b", "4"), ("c", "3"), ("d", "2"), ("e", "1"), ("b", "4")] {
-            encoder.append(&Command::Put(Put::new(key.as_bytes(), value.as_bytes())));
+            encoder.push(&Command::Put(Put::new(key.as_bytes(), value.as_bytes())));
         }
         let payload = encoder.take();
         let entry = Entry { term: Term(1), index: LogIndex(1), kind: EntryKind::Command, payload };
-        machine.apply(&[entry], &mut Vec::new()).unwrap();
+        machine.apply_all(&[entry], &mut Vec::new()).unwrap();
         machine.reader()
     }
 

@@ -8,7 +8,7 @@
 use super::writes::{Asked, Write};
 use super::{Refused, RequestLimits, error};
 use protocol::proto::client as wire;
-use storage::command::{Command, EncodedCommand};
+use storage::internal::{Command, EncodedCommand};
 use wire::ErrorCode;
 
 /// The default time to live of a session without writes: ten minutes.
@@ -34,7 +34,7 @@ impl RequestLimits {
             return Err(error(ErrorCode::Invalid, message));
         }
         let (sessions_max, answers_max) = (self.sessions_max, self.session_answers_max);
-        let command = EncodedCommand::new(&Command::OpenSession { ttl_ms, sessions_max, answers_max }, None);
+        let command = EncodedCommand::of(&Command::OpenSession { ttl_ms, sessions_max, answers_max }, None);
         Ok(Write { command, asked: Asked::Session { ttl_ms } })
     }
 
@@ -47,7 +47,7 @@ impl RequestLimits {
         if id == 0 {
             return Err(error(ErrorCode::Invalid, "session IDs start at 1"));
         }
-        let command = EncodedCommand::new(&Command::CloseSession { id }, None);
+        let command = EncodedCommand::of(&Command::CloseSession { id }, None);
         Ok(Write { command, asked: Asked::Session { ttl_ms: 0 } })
     }
 }

@@ -13,7 +13,7 @@ use super::{
 use crate::serving::access::Permissions;
 use protocol::Response;
 use protocol::proto::client as wire;
-use storage::command::{
+use storage::internal::{
     Command, Compare, CompareTarget, EncodedCommand, NESTING_MAX, Operation, RangeLimits, RangeRead, Relation, SortBy,
     Transaction, TransactionError,
 };
@@ -59,7 +59,7 @@ impl RequestLimits {
         };
         let limits = self.write_limits(keys_max);
         let command = Command::Transaction { transaction, limits };
-        Ok(Some(Write { command: EncodedCommand::new(&command, session), asked: Asked::Transaction }))
+        Ok(Some(Write { command: EncodedCommand::of(&command, session), asked: Asked::Transaction }))
     }
 
     /// Decodes and checks a transaction.

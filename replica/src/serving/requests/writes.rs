@@ -6,6 +6,7 @@
 //! A request in a session may receive the result of an earlier request with the same sequence
 //! number. The kind of reply therefore depends on the result, not on the request.
 
+use super::control::restricted;
 use super::transactions::transaction_outcome;
 use super::{Excess, KEYS_MAX, Refused, RequestLimits, error, key_value, key_value_or_name, range_of};
 use crate::consensus::driver::WriteOutcome;
@@ -13,8 +14,8 @@ use crate::serving::access::{Permissions, refused, unnamed};
 use protocol::Response;
 use protocol::proto::client as wire;
 use raft::LogIndex;
-use storage::command::{Command, Condition, EncodedCommand, LeaseBinding, Put, SessionCall};
-use storage::state::{CommandOutcome, Engine, ReadError, StateReader};
+use storage::internal::{Command, Condition, EncodedCommand, LeaseBinding, Outcome, Put, SessionCall};
+use storage::state::{Engine, ReadError, StateReader};
 use wire::ErrorCode;
 
 /// A request that goes through the log.
@@ -53,7 +54,7 @@ pub enum Asked {
 
 impl Asked {
     /// The name in messages.
-    fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Asked::Put { .. } => "put",
             Asked::Delete => "delete",
@@ -73,7 +74,7 @@ impl RequestLimits {
     /// When it is invalid or over a limit.
     pub fn put(&self, request: &wire::PutRequest) -> Result<Write, Refused> {
         let put = self.checked_put(request)?;
-        let command = EncodedCommand::new(&Command::Put(put), session_call(request.session.as_ref())?);
+        let command = EncodedCommand::of(&Command::Put(put), session_call(request.session.as_ref())?);
         Ok(Write { command, asked: Asked::Put { previous: request.previous } })
     }
 
@@ -92,7 +93,7 @@ impl RequestLimits {
         let keys_max = if request.previous { keys_max.min(KEYS_MAX) } else { keys_max };
         let command = Command::DeleteRange { range, limits: self.write_limits(keys_max), previous: request.previous };
         let session = session_call(request.session.as_ref())?;
-        Ok(Write { command: EncodedCommand::new(&command, session), asked: Asked::Delete })
+        Ok(Write { command: EncodedCommand::of(&command, session), asked: Asked::Delete })
     }
 
     /// The command for a compaction.
@@ -104,7 +105,7 @@ impl RequestLimits {
             return Err(error(ErrorCode::Invalid, "revisions begin at 1"));
         }
         let command = Command::Compact { revision: request.revision };
-        Ok(Write { command: EncodedCommand::new(&command, None), asked: Asked::Compaction })
+        Ok(Write { command: EncodedCommand::of(&command, None), asked: Asked::Compaction })
     }
 
     /// Validates a put, alone or in a transaction. Ignores its session.
@@ -182,7 +183,7 @@ pub fn first_answer<E: Engine>(
     sender: &Permissions,
     asked: Asked,
 ) -> Result<Option<Response>, ReadError> {
-    let kept = reader.kept_answer(call, sender.user())?;
+    let kept = reader.stored_response(call, sender.user())?;
     // This response has no log entry of its own.
     let index = LogIndex::ZERO;
     Ok(kept.map(|(revision, outcome)| write_reply(WriteOutcome { index, revision, outcome }, asked)))
@@ -191,143 +192,135 @@ pub fn first_answer<E: Engine>(
 /// The reply to an applied write.
 ///
 /// # Panics
-/// When the result belongs to a command that only leaders propose.
+/// When the result belongs to a control command, or to a command that only leaders propose.
 #[must_use]
 pub fn write_reply(done: WriteOutcome, asked: Asked) -> Response {
     let WriteOutcome { index, revision: current, outcome } = done;
     let at = |revision| Some(wire::Header { revision, index: index.0 });
     let header = at(current);
     match outcome {
-        CommandOutcome::Put { revision, previous } => {
+        Outcome::Put { revision, previous } => {
             let previous = previous.map(key_value);
             Response::Put(wire::PutReply { header: at(revision), succeeded: true, previous })
         }
-        CommandOutcome::ConditionFailed { existing } => {
+        Outcome::ConditionFailed { existing } => {
             // Large values are sent only to clients that asked for them.
             let wants_values = asked == Asked::Put { previous: true };
             let previous = existing.map(|kv| key_value_or_name(kv, wants_values));
             Response::Put(wire::PutReply { header, succeeded: false, previous })
         }
-        CommandOutcome::Deleted { count, revision, previous } => Response::Delete(wire::DeleteReply {
+        Outcome::Deleted { count, revision, previous } => Response::Delete(wire::DeleteReply {
             header: at(revision),
             deleted: count,
             previous: previous.into_iter().map(key_value).collect(),
         }),
-        CommandOutcome::Transaction { revision, outcome } => Response::Transaction(wire::TransactionReply {
+        Outcome::Transaction { revision, outcome } => Response::Transaction(wire::TransactionReply {
             header: at(revision),
             outcome: Some(transaction_outcome(outcome)),
         }),
-        CommandOutcome::LeaseGranted { id, ttl_ms } => {
-            Response::LeaseGrant(wire::LeaseGrantReply { header, id, ttl_ms })
-        }
-        CommandOutcome::LeaseKeptAlive { ttl_ms } => {
-            Response::LeaseKeepAlive(wire::LeaseKeepAliveReply { header, ttl_ms })
-        }
-        CommandOutcome::LeaseRevoked { deleted, revision } => {
+        Outcome::LeaseGranted { id, ttl_ms } => Response::LeaseGrant(wire::LeaseGrantReply { header, id, ttl_ms }),
+        Outcome::LeaseKeptAlive { ttl_ms } => Response::LeaseKeepAlive(wire::LeaseKeepAliveReply { header, ttl_ms }),
+        Outcome::LeaseRevoked { deleted, revision } => {
             Response::LeaseRevoke(wire::LeaseRevokeReply { header: at(revision), deleted })
         }
-        CommandOutcome::Compacted { revision } => Response::Compact(wire::CompactReply { header, compacted: revision }),
-        CommandOutcome::AccessChanged { revision } => {
+        Outcome::Compacted { revision } => Response::Compact(wire::CompactReply { header, compacted: revision }),
+        Outcome::AccessChanged { revision } => {
             let (refusal, message) = (wire::AccessRefusal::None.into(), String::new());
             Response::AccessChange(wire::AccessChangeReply { header, access_revision: revision, refusal, message })
         }
-        CommandOutcome::SessionOpened { id } => {
+        Outcome::SessionOpened { id } => {
             let Asked::Session { ttl_ms } = asked else { unreachable!("a session was opened by a {}", asked.name()) };
             Response::SessionOpen(wire::SessionOpenReply { header, session: id, ttl_ms })
         }
-        CommandOutcome::SessionClosed => Response::SessionClose(wire::SessionCloseReply { header }),
-        CommandOutcome::LimitExceeded { .. }
-        | CommandOutcome::KeyUnknown { .. }
-        | CommandOutcome::RevisionCompacted { .. }
-        | CommandOutcome::RevisionFuture { .. }
-        | CommandOutcome::LeaseExists { .. }
-        | CommandOutcome::LeaseUnknown { .. }
-        | CommandOutcome::LeasesFull { .. }
-        | CommandOutcome::LeaseFull { .. }
-        | CommandOutcome::SessionUnknown { .. }
-        | CommandOutcome::AnswerForgotten { .. }
-        | CommandOutcome::SessionsFull { .. }
-        | CommandOutcome::AnswersFull { .. }
-        | CommandOutcome::AccessOutdated { .. }
-        | CommandOutcome::Denied(_)
-        | CommandOutcome::UserMissing
-        | CommandOutcome::Invalid { .. } => Response::Error(*outcome_refused(&outcome, asked)),
-        CommandOutcome::FormatRaised { .. } | CommandOutcome::Expired { .. } => {
-            unreachable!("only a leader asks for it, and waits for no answer: {outcome:?}")
+        Outcome::SessionClosed => Response::SessionClose(wire::SessionCloseReply { header }),
+        Outcome::LimitExceeded { .. }
+        | Outcome::KeyUnknown { .. }
+        | Outcome::RevisionCompacted { .. }
+        | Outcome::RevisionFuture { .. }
+        | Outcome::LeaseExists { .. }
+        | Outcome::LeaseUnknown { .. }
+        | Outcome::LeasesFull { .. }
+        | Outcome::LeaseFull { .. }
+        | Outcome::SessionUnknown { .. }
+        | Outcome::AnswerForgotten { .. }
+        | Outcome::SessionsFull { .. }
+        | Outcome::AnswersFull { .. }
+        | Outcome::AccessOutdated { .. }
+        | Outcome::Restricted(_)
+        | Outcome::Denied(_)
+        | Outcome::UserMissing
+        | Outcome::Invalid { .. } => Response::Error(*outcome_refused(&outcome, asked)),
+        Outcome::FormatRaised { .. }
+        | Outcome::Expired { .. }
+        | Outcome::AlarmSet
+        | Outcome::AlarmInactive
+        | Outcome::AlarmsFull
+        | Outcome::CertificatesRevoked
+        | Outcome::RevocationsFull
+        | Outcome::Migrated
+        | Outcome::MigrationRefused => {
+            unreachable!("a {} cannot have the outcome {outcome:?}", asked.name())
         }
     }
 }
 
 /// Converts an outcome that is a rejection to the wire format. Such a command changed nothing.
-fn outcome_refused(outcome: &CommandOutcome, asked: Asked) -> Refused {
+#[expect(clippy::wildcard_enum_match_arm, reason = "`write_reply` lists the rejections")]
+fn outcome_refused(outcome: &Outcome, asked: Asked) -> Refused {
     let what = asked.name();
     match outcome {
-        CommandOutcome::LimitExceeded { keys_max, bytes_max } => {
+        Outcome::LimitExceeded { keys_max, bytes_max } => {
             Excess { keys_max: *keys_max, bytes_max: *bytes_max }.refused(asked == Asked::Transaction)
         }
-        CommandOutcome::KeyUnknown { key } => error(
+        Outcome::KeyUnknown { key } => error(
             ErrorCode::KeyUnknown,
             format!(
                 "the {what} asks to keep the value or lease of the key `{}`, but there is no such key",
                 key.escape_ascii()
             ),
         ),
-        CommandOutcome::RevisionCompacted { requested, compacted } => revision_compacted(*requested, *compacted),
-        CommandOutcome::RevisionFuture { requested, current } => {
+        Outcome::RevisionCompacted { requested, compacted } => revision_compacted(*requested, *compacted),
+        Outcome::RevisionFuture { requested, current } => {
             let message = format!("revision {requested} is in the future; the latest revision is {current}");
             error(ErrorCode::FutureRevision, message)
         }
-        CommandOutcome::LeaseExists { id } => {
+        Outcome::LeaseExists { id } => {
             error(ErrorCode::LeaseExists, format!("lease {id} already exists; choose another ID"))
         }
-        CommandOutcome::LeaseUnknown { id } => lease_unknown(*id),
-        CommandOutcome::LeasesFull { leases_max } => too_many(format!(
+        Outcome::LeaseUnknown { id } => lease_unknown(*id),
+        Outcome::LeasesFull { leases_max } => too_many(format!(
             "there are {leases_max} leases, and no more are allowed; revoke some, or raise `cluster.limits.leases_max`"
         )),
-        CommandOutcome::LeaseFull { id, keys_max } => too_many(format!(
+        Outcome::LeaseFull { id, keys_max } => too_many(format!(
             "lease {id} has {keys_max} keys, which is the limit; grant another lease, or raise `cluster.limits.lease_keys_max`"
         )),
-        CommandOutcome::SessionsFull { sessions_max } => too_many(format!(
+        Outcome::SessionsFull { sessions_max } => too_many(format!(
             "there are {sessions_max} sessions, and no more are allowed; close some, or raise `cluster.limits.sessions_max`"
         )),
-        CommandOutcome::AnswersFull { answers_max } => too_many(format!(
+        Outcome::AnswersFull { answers_max } => too_many(format!(
             "the session has reached its limit of {answers_max} stored responses; wait for responses and acknowledge them before sending more writes"
         )),
-        CommandOutcome::SessionUnknown { id } => error(
+        Outcome::SessionUnknown { id } => error(
             ErrorCode::SessionUnknown,
             format!(
                 "session {id} has expired or does not exist; the {what} was not applied, but an earlier attempt with the same sequence number may have been"
             ),
         ),
-        CommandOutcome::AnswerForgotten { sequence, oldest } => error(
+        Outcome::AnswerForgotten { sequence, oldest } => error(
             ErrorCode::AnswerForgotten,
             format!(
                 "the session no longer stores responses before sequence number {oldest}; write {sequence} has already received a response and was not applied again"
             ),
         ),
-        CommandOutcome::AccessOutdated { .. } if asked != Asked::Access => {
-            error(ErrorCode::Unavailable, format!("an alarm or a migration did not permit the {what}; try again"))
-        }
+        Outcome::Restricted(restriction) => restricted(*restriction),
         // The service computes the change again.
-        CommandOutcome::AccessOutdated { .. } => {
+        Outcome::AccessOutdated { .. } => {
             error(ErrorCode::Unavailable, "another request is changing users and roles; try again")
         }
-        CommandOutcome::Denied(denied) => refused(denied),
-        CommandOutcome::UserMissing => unnamed(),
-        CommandOutcome::Invalid { reason } => error(ErrorCode::Invalid, format!("the {what} is invalid: {reason}")),
-        CommandOutcome::Put { .. }
-        | CommandOutcome::ConditionFailed { .. }
-        | CommandOutcome::Deleted { .. }
-        | CommandOutcome::Transaction { .. }
-        | CommandOutcome::LeaseGranted { .. }
-        | CommandOutcome::LeaseKeptAlive { .. }
-        | CommandOutcome::LeaseRevoked { .. }
-        | CommandOutcome::Expired { .. }
-        | CommandOutcome::Compacted { .. }
-        | CommandOutcome::SessionOpened { .. }
-        | CommandOutcome::SessionClosed
-        | CommandOutcome::AccessChanged { .. }
-        | CommandOutcome::FormatRaised { .. } => unreachable!("it is no refusal: {outcome:?}"),
+        Outcome::Denied(denied) => refused(denied),
+        Outcome::UserMissing => unnamed(),
+        Outcome::Invalid { reason } => error(ErrorCode::Invalid, format!("the {what} is invalid: {reason}")),
+        _ => unreachable!("{outcome:?} is not a rejection"),
     }
 }
 

@@ -21,7 +21,5 @@ mod table;
 
 pub use progress::StreamProgress;
 pub use ranges::WatchedRange;
-#[doc(hidden)]
-pub use request::skip_copied_history;
-pub use request::{first_revision, watch_event, watch_filter};
+pub use request::{first_revision, skip_copied_history, watch_event, watch_filter};
 pub use table::{Gathered, Step, WatchFilter, WatchTable, WatcherId};

@@ -3,10 +3,10 @@
 use super::{Model, Refusal};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
-use storage::command::{
-    AccessChange, AccessRow, Command, KeyRange, LeaseBinding, Operation, Permission, Put, Transaction,
+use storage::internal::{
+    AccessChange, AccessRow, Command, KeyRange, LeaseBinding, Operation, Outcome, Permission, Put, Transaction,
 };
-use storage::state::{CommandOutcome, Denied};
+use storage::state::Denied;
 
 /// The model's users, roles and permissions.
 #[derive(Debug, Default)]
@@ -18,9 +18,9 @@ pub(super) struct Access {
 }
 
 impl Access {
-    pub(super) fn change(&mut self, change: &AccessChange) -> CommandOutcome {
+    pub(super) fn change(&mut self, change: &AccessChange) -> Outcome {
         if change.seen != self.revision {
-            return CommandOutcome::AccessOutdated { revision: self.revision };
+            return Outcome::AccessOutdated { revision: self.revision };
         }
         self.revision += 1;
         self.is_on = change.is_on;
@@ -32,7 +32,7 @@ impl Access {
                 AccessRow::Role(name, None) => drop(self.roles.remove(name)),
             }
         }
-        CommandOutcome::AccessChanged { revision: self.revision }
+        Outcome::AccessChanged { revision: self.revision }
     }
 
     fn is_root(&self, user: &str) -> bool {
@@ -57,7 +57,7 @@ impl Access {
         let own = (!reads && range.contains(own) && own < &b".raftkv0"[..]).then_some(own);
         let Some(key) = forbidden.or(own) else { return Ok(()) };
         let (user, key) = (user.to_owned(), Bytes::copy_from_slice(key));
-        Err(CommandOutcome::Denied(if reads { Denied::Read { user, key } } else { Denied::Write { user, key } }))
+        Err(Outcome::Denied(if reads { Denied::Read { user, key } } else { Denied::Write { user, key } }))
     }
 
     fn check_put(&self, user: &str, put: &Put<'_>) -> Result<(), Refusal> {
@@ -92,7 +92,7 @@ impl Model {
     pub(super) fn permit(&self, user: &str, command: &Command<'_>) -> Result<(), Refusal> {
         let access = &self.access;
         if !access.users.contains_key(user) {
-            return Err(CommandOutcome::Denied(Denied::NoUser { user: user.to_owned() }));
+            return Err(Outcome::Denied(Denied::NoUser { user: user.to_owned() }));
         }
         let mut leases = Vec::new();
         match command {
@@ -109,10 +109,14 @@ impl Model {
             Command::GrantLease { .. } | Command::OpenSession { .. } | Command::CloseSession { .. } => {}
             Command::Compact { .. }
             | Command::ChangeAccess(_)
+            | Command::DeleteUser { .. }
+            | Command::SetAlarm { .. }
+            | Command::RevokeCertificates { .. }
+            | Command::Migrate(_)
             | Command::RaiseFormat { .. }
             | Command::Expire { .. } => {
                 if !access.is_root(user) {
-                    return Err(CommandOutcome::Denied(Denied::NotRoot { user: user.to_owned() }));
+                    return Err(Outcome::Denied(Denied::NotRoot { user: user.to_owned() }));
                 }
             }
         }

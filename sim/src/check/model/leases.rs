@@ -3,8 +3,7 @@
 use super::Refusal;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
-use storage::command::{LeaseBinding, LeaseLimits};
-use storage::state::CommandOutcome;
+use storage::internal::{LeaseBinding, LeaseLimits, Outcome};
 
 /// A lease that a put created holds exactly one key.
 const OWN_KEYS: u32 = 1;
@@ -28,22 +27,16 @@ pub(super) struct Leases {
 }
 
 impl Leases {
-    pub(super) fn grant(
-        &mut self,
-        id: u64,
-        ttl_ms: u64,
-        limits: LeaseLimits,
-        now_ms: u64,
-    ) -> Result<CommandOutcome, Refusal> {
+    pub(super) fn grant(&mut self, id: u64, ttl_ms: u64, limits: LeaseLimits, now_ms: u64) -> Result<Outcome, Refusal> {
         if self.leases.contains_key(&id) {
-            return Err(CommandOutcome::LeaseExists { id });
+            return Err(Outcome::LeaseExists { id });
         }
         if self.leases.len() as u64 >= u64::from(limits.leases_max) {
-            return Err(CommandOutcome::LeasesFull { leases_max: limits.leases_max });
+            return Err(Outcome::LeasesFull { leases_max: limits.leases_max });
         }
         let id = if id == 0 { self.next_free() } else { id };
         self.insert(id, ttl_ms, false, limits.keys_max, now_ms);
-        Ok(CommandOutcome::LeaseGranted { id, ttl_ms })
+        Ok(Outcome::LeaseGranted { id, ttl_ms })
     }
 
     fn insert(&mut self, id: u64, ttl_ms: u64, of_one_key: bool, keys_max: u32, now_ms: u64) {
@@ -61,10 +54,10 @@ impl Leases {
         }
     }
 
-    pub(super) fn keep_alive(&mut self, id: u64, now_ms: u64) -> Result<CommandOutcome, Refusal> {
-        let lease = self.leases.get_mut(&id).ok_or(CommandOutcome::LeaseUnknown { id })?;
+    pub(super) fn keep_alive(&mut self, id: u64, now_ms: u64) -> Result<Outcome, Refusal> {
+        let lease = self.leases.get_mut(&id).ok_or(Outcome::LeaseUnknown { id })?;
         lease.expires_at_ms = lease.expires_at_ms.max(now_ms.saturating_add(lease.ttl_ms));
-        Ok(CommandOutcome::LeaseKeptAlive { ttl_ms: lease.ttl_ms })
+        Ok(Outcome::LeaseKeptAlive { ttl_ms: lease.ttl_ms })
     }
 
     /// Attaches a key to the lease that a put requests. Returns the key's new lease ID, or zero if
@@ -75,9 +68,9 @@ impl Leases {
             LeaseBinding::None => 0,
             LeaseBinding::Lease(id) => {
                 let lease = self.leases.get(&id).filter(|lease| !lease.of_one_key);
-                let lease = lease.ok_or(CommandOutcome::LeaseUnknown { id })?;
+                let lease = lease.ok_or(Outcome::LeaseUnknown { id })?;
                 if !lease.keys.contains(key) && lease.keys.len() as u64 >= u64::from(lease.keys_max) {
-                    return Err(CommandOutcome::LeaseFull { id, keys_max: lease.keys_max });
+                    return Err(Outcome::LeaseFull { id, keys_max: lease.keys_max });
                 }
                 id
             }
@@ -112,7 +105,7 @@ impl Leases {
 
     /// Removes a lease and returns its keys in order.
     pub(super) fn end(&mut self, id: u64) -> Result<BTreeSet<Bytes>, Refusal> {
-        let lease = self.leases.remove(&id).ok_or(CommandOutcome::LeaseUnknown { id })?;
+        let lease = self.leases.remove(&id).ok_or(Outcome::LeaseUnknown { id })?;
         Ok(lease.keys)
     }
 

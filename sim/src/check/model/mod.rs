@@ -23,10 +23,10 @@ use leases::Leases;
 use raft::{Entry, EntryKind, LogIndex};
 use sessions::Sessions;
 use std::collections::BTreeMap;
-use storage::command::{
-    AnyItem, BatchDecoder, BatchItem, Command, Condition, ControlCommand, KeyRange, LeaseBinding, Put, RangeLimits,
+use storage::internal::{
+    BatchDecoder, BatchItem, Command, Condition, KeyRange, LeaseBinding, Outcome, Put, RangeLimits,
 };
-use storage::state::{CommandOutcome, KeyValue, STATE_FORMAT_OLDEST, TransactionOutcome};
+use storage::state::{KeyValue, STATE_FORMAT_OLDEST};
 
 /// A command in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub(crate) struct AppliedCommand {
     /// Whether the command created a revision.
     pub(crate) changes: bool,
     pub(crate) kind: Kind,
-    pub(crate) outcome: CommandOutcome,
+    pub(crate) outcome: Outcome,
     /// Whether the command repeats an earlier command of its session.
     pub(crate) repeats: bool,
 }
@@ -71,14 +71,14 @@ impl Kind {
 }
 
 /// Whether a session's command was executed, rather than rejected beforehand.
-pub(crate) fn was_executed(outcome: &CommandOutcome) -> bool {
+pub(crate) fn was_executed(outcome: &Outcome) -> bool {
     !matches!(
         outcome,
-        CommandOutcome::SessionUnknown { .. }
-            | CommandOutcome::AnswerForgotten { .. }
-            | CommandOutcome::AnswersFull { .. }
-            | CommandOutcome::AccessOutdated { .. }
-            | CommandOutcome::UserMissing
+        Outcome::SessionUnknown { .. }
+            | Outcome::AnswerForgotten { .. }
+            | Outcome::AnswersFull { .. }
+            | Outcome::AccessOutdated { .. }
+            | Outcome::UserMissing
     )
 }
 
@@ -93,7 +93,7 @@ pub(crate) struct Change {
 }
 
 /// The reason why a command changes nothing.
-type Refusal = CommandOutcome;
+type Refusal = Outcome;
 
 /// A simple model of the key-value store, which keeps the full history of every key.
 #[derive(Debug, Default)]
@@ -124,19 +124,12 @@ impl Model {
         if entry.kind != EntryKind::Command {
             return;
         }
-        let mut batch = BatchDecoder::new(&entry.payload);
+        let batch = BatchDecoder::new(&entry.payload);
         self.time_ms = self.time_ms.max(batch.time_ms().unwrap_or(0));
-        while let Some(item) = batch.next_any() {
+        for item in batch {
             let before = self.revision;
-            let ((outcome, repeats), kind) = match item {
-                // Simulated users have no tokens.
-                Ok(AnyItem::Command(item) | AnyItem::UserDeletion(item, _)) => (self.item(&item), kind(&item)),
-                Ok(AnyItem::Control(ControlCommand::Revoke { .. })) => {
-                    let outcome = TransactionOutcome { succeeded: true, operations: Vec::new() };
-                    ((CommandOutcome::Transaction { revision: before, outcome }, false), Kind::Other)
-                }
-                other => panic!("entry {} has an unexpected command: {other:?}", entry.index),
-            };
+            let item = item.unwrap_or_else(|error| panic!("entry {} has an invalid command: {error}", entry.index));
+            let ((outcome, repeats), kind) = (self.item(&item), kind(&item));
             let changes = self.revision > before;
             self.done.push(AppliedCommand {
                 index: entry.index,
@@ -155,12 +148,12 @@ impl Model {
         self.done[first..].iter().take_while(move |done| done.index == index)
     }
 
-    fn item(&mut self, item: &BatchItem<'_>) -> (CommandOutcome, bool) {
+    fn item(&mut self, item: &BatchItem<'_>) -> (Outcome, bool) {
         let user = item.user.filter(|_| self.access.is_on);
         let is_leader_command =
             matches!(item.command, Command::RaiseFormat { .. } | Command::Expire { .. } | Command::Compact { .. });
-        if self.access.is_on && user.is_none() && !is_leader_command {
-            return (CommandOutcome::UserMissing, false);
+        if self.access.is_on && user.is_none() && !is_leader_command && !item.command.is_control() {
+            return (Outcome::UserMissing, false);
         }
         let Some(call) = item.session else { return (self.command(user, &item.command), false) };
         match self.sessions.begin(call, user, self.time_ms) {
@@ -174,7 +167,7 @@ impl Model {
         (outcome, false)
     }
 
-    fn command(&mut self, user: Option<&str>, command: &Command<'_>) -> CommandOutcome {
+    fn command(&mut self, user: Option<&str>, command: &Command<'_>) -> Outcome {
         if let Some(Err(denied)) = user.map(|user| self.permit(user, command)) {
             return denied;
         }
@@ -185,7 +178,7 @@ impl Model {
                 if *to == self.format + 1 {
                     self.format = *to;
                 }
-                Ok(CommandOutcome::FormatRaised { format: self.format })
+                Ok(Outcome::FormatRaised { format: self.format })
             }
             Command::Transaction { transaction, limits } => self.transaction(transaction, *limits),
             Command::GrantLease { id, ttl_ms, limits } => self.leases.grant(*id, *ttl_ms, *limits, self.time_ms),
@@ -199,12 +192,14 @@ impl Model {
                 self.sessions.open(*ttl_ms, *sessions_max, *answers_max, user, self.time_ms)
             }
             Command::CloseSession { id } => Ok(self.sessions.close(*id, user)),
-            Command::ChangeAccess(change) => Ok(self.access.change(change)),
+            Command::ChangeAccess(change) | Command::DeleteUser { change, .. } => Ok(self.access.change(change)),
+            Command::RevokeCertificates { .. } => Ok(Outcome::CertificatesRevoked),
+            Command::SetAlarm { .. } | Command::Migrate(_) => unreachable!("no client sends {command:?}"),
         };
         done.unwrap_or_else(|refusal| refusal)
     }
 
-    fn put(&mut self, put: &Put<'_>) -> Result<CommandOutcome, Refusal> {
+    fn put(&mut self, put: &Put<'_>) -> Result<Outcome, Refusal> {
         let existing = self.latest(put.key).cloned();
         let holds = match put.condition {
             None => true,
@@ -214,12 +209,12 @@ impl Model {
         };
         if !holds {
             let shown = |kv| if put.previous { kv } else { KeyValue { value: Bytes::new(), ..kv } };
-            return Err(CommandOutcome::ConditionFailed { existing: existing.map(shown) });
+            return Err(Outcome::ConditionFailed { existing: existing.map(shown) });
         }
         let revision = self.revision + 1;
         let previous = self.write(put, revision)?;
         self.revision = revision;
-        Ok(CommandOutcome::Put { revision, previous: previous.filter(|_| put.previous) })
+        Ok(Outcome::Put { revision, previous: previous.filter(|_| put.previous) })
     }
 
     /// Writes a key at the next revision. Returns the previous value.
@@ -228,7 +223,7 @@ impl Model {
         let before = self.latest(put.key).cloned();
         let keeps = put.value.is_none() || put.lease == LeaseBinding::Keep;
         if keeps && before.is_none() {
-            return Err(CommandOutcome::KeyUnknown { key });
+            return Err(Outcome::KeyUnknown { key });
         }
         let old_lease = before.as_ref().map_or(0, |kv| kv.lease);
         let lease = self.leases.bind(&key, old_lease, put.lease, self.time_ms)?;
@@ -249,17 +244,12 @@ impl Model {
         Ok(before)
     }
 
-    fn delete_range(
-        &mut self,
-        range: KeyRange<'_>,
-        limits: RangeLimits,
-        previous: bool,
-    ) -> Result<CommandOutcome, Refusal> {
+    fn delete_range(&mut self, range: KeyRange<'_>, limits: RangeLimits, previous: bool) -> Result<Outcome, Refusal> {
         let found = self.pairs(range);
         let is_single = range.single_key().is_some();
         if !is_single && !fits(&found, limits, previous) {
             let RangeLimits { keys_max, bytes_max } = limits;
-            return Err(CommandOutcome::LimitExceeded { keys_max, bytes_max });
+            return Err(Outcome::LimitExceeded { keys_max, bytes_max });
         }
         let revision = self.revision + 1;
         self.delete(&found, revision);
@@ -267,11 +257,7 @@ impl Model {
             self.revision = revision;
         }
         let count = found.len() as u64;
-        Ok(CommandOutcome::Deleted {
-            count,
-            revision: self.revision,
-            previous: if previous { found } else { Vec::new() },
-        })
+        Ok(Outcome::Deleted { count, revision: self.revision, previous: if previous { found } else { Vec::new() } })
     }
 
     fn delete(&mut self, pairs: &[KeyValue], revision: u64) {
@@ -281,7 +267,7 @@ impl Model {
         }
     }
 
-    fn revoke(&mut self, id: u64) -> Result<CommandOutcome, Refusal> {
+    fn revoke(&mut self, id: u64) -> Result<Outcome, Refusal> {
         let keys = self.leases.end(id)?;
         let deleted = keys.len() as u64;
         if deleted > 0 {
@@ -290,10 +276,10 @@ impl Model {
                 self.change(key, self.revision, None);
             }
         }
-        Ok(CommandOutcome::LeaseRevoked { deleted, revision: self.revision })
+        Ok(Outcome::LeaseRevoked { deleted, revision: self.revision })
     }
 
-    fn expire(&mut self, leases_max: u32, sessions_max: u32, keys_max: u32) -> CommandOutcome {
+    fn expire(&mut self, leases_max: u32, sessions_max: u32, keys_max: u32) -> Outcome {
         // The workload stays far below the limit, so values need not be counted.
         let (mut leases, mut deleted) = (0, 0);
         while leases < u64::from(leases_max)
@@ -301,23 +287,23 @@ impl Model {
             && (leases == 0 || deleted + keys <= u64::from(keys_max))
         {
             let ended = self.revoke(id);
-            assert!(matches!(ended, Ok(CommandOutcome::LeaseRevoked { .. })), "lease {id} is due: {ended:?}");
+            assert!(matches!(ended, Ok(Outcome::LeaseRevoked { .. })), "lease {id} is due: {ended:?}");
             leases += 1;
             deleted += keys;
         }
         let sessions = self.sessions.expire(sessions_max, self.time_ms);
-        CommandOutcome::Expired { leases, sessions, deleted }
+        Outcome::Expired { leases, sessions, deleted }
     }
 
-    fn compact(&mut self, revision: u64) -> Result<CommandOutcome, Refusal> {
+    fn compact(&mut self, revision: u64) -> Result<Outcome, Refusal> {
         if revision > self.revision {
-            return Err(CommandOutcome::RevisionFuture { requested: revision, current: self.revision });
+            return Err(Outcome::RevisionFuture { requested: revision, current: self.revision });
         }
         if revision <= self.compacted {
-            return Err(CommandOutcome::RevisionCompacted { requested: revision, compacted: self.compacted });
+            return Err(Outcome::RevisionCompacted { requested: revision, compacted: self.compacted });
         }
         self.compacted = revision;
-        Ok(CommandOutcome::Compacted { revision })
+        Ok(Outcome::Compacted { revision })
     }
 
     fn change(&mut self, key: Bytes, revision: u64, now: Option<KeyValue>) {
@@ -393,6 +379,10 @@ fn kind(item: &BatchItem<'_>) -> Kind {
         | Command::Compact { .. }
         | Command::OpenSession { .. }
         | Command::CloseSession { .. }
-        | Command::ChangeAccess(_) => Kind::Other,
+        | Command::ChangeAccess(_)
+        | Command::DeleteUser { .. }
+        | Command::SetAlarm { .. }
+        | Command::RevokeCertificates { .. }
+        | Command::Migrate(_) => Kind::Other,
     }
 }

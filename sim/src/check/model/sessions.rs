@@ -2,8 +2,7 @@
 
 use super::Refusal;
 use std::collections::BTreeMap;
-use storage::command::SessionCall;
-use storage::state::CommandOutcome;
+use storage::internal::{Outcome, SessionCall};
 
 #[derive(Debug)]
 struct Session {
@@ -12,7 +11,7 @@ struct Session {
     oldest: u64,
     answers_max: u32,
     owner: Option<String>,
-    answers: BTreeMap<u64, CommandOutcome>,
+    answers: BTreeMap<u64, Outcome>,
 }
 
 impl Session {
@@ -31,7 +30,7 @@ pub(super) struct Sessions {
 
 /// A session's command that is not executed.
 pub(super) struct Known {
-    pub(super) outcome: CommandOutcome,
+    pub(super) outcome: Outcome,
     /// Whether the command was executed before, so that `outcome` is its cached response.
     pub(super) is_answer: bool,
 }
@@ -44,29 +43,29 @@ impl Sessions {
         answers_max: u32,
         owner: Option<&str>,
         now_ms: u64,
-    ) -> Result<CommandOutcome, Refusal> {
+    ) -> Result<Outcome, Refusal> {
         if self.sessions.len() as u64 >= u64::from(sessions_max) {
-            return Err(CommandOutcome::SessionsFull { sessions_max });
+            return Err(Outcome::SessionsFull { sessions_max });
         }
         self.id_max += 1;
         let (owner, answers) = (owner.map(str::to_owned), BTreeMap::new());
         let session = Session { ttl_ms, used_ms: now_ms, oldest: 0, answers_max, owner, answers };
         self.sessions.insert(self.id_max, session);
-        Ok(CommandOutcome::SessionOpened { id: self.id_max })
+        Ok(Outcome::SessionOpened { id: self.id_max })
     }
 
-    pub(super) fn close(&mut self, id: u64, user: Option<&str>) -> CommandOutcome {
+    pub(super) fn close(&mut self, id: u64, user: Option<&str>) -> Outcome {
         if self.sessions.get(&id).is_some_and(|session| session.is_open_to(user)) {
             self.sessions.remove(&id);
         }
-        CommandOutcome::SessionClosed
+        Outcome::SessionClosed
     }
 
     /// Decides whether a session's command is executed.
     pub(super) fn begin(&mut self, call: SessionCall, user: Option<&str>, now_ms: u64) -> Result<(), Known> {
         let refuse = |outcome| Err(Known { outcome, is_answer: false });
         let Some(session) = self.sessions.get_mut(&call.session).filter(|session| session.is_open_to(user)) else {
-            return refuse(CommandOutcome::SessionUnknown { id: call.session });
+            return refuse(Outcome::SessionUnknown { id: call.session });
         };
         session.used_ms = session.used_ms.max(now_ms);
         session.oldest = session.oldest.max(call.oldest);
@@ -76,15 +75,15 @@ impl Sessions {
             return Err(Known { outcome: answer.clone(), is_answer: true });
         }
         if call.sequence < oldest {
-            return refuse(CommandOutcome::AnswerForgotten { sequence: call.sequence, oldest });
+            return refuse(Outcome::AnswerForgotten { sequence: call.sequence, oldest });
         }
         if session.answers.len() as u64 >= u64::from(session.answers_max) {
-            return refuse(CommandOutcome::AnswersFull { answers_max: session.answers_max });
+            return refuse(Outcome::AnswersFull { answers_max: session.answers_max });
         }
         Ok(())
     }
 
-    pub(super) fn answer(&mut self, call: SessionCall, outcome: &CommandOutcome) {
+    pub(super) fn answer(&mut self, call: SessionCall, outcome: &Outcome) {
         // A command may close its own session.
         if let Some(session) = self.sessions.get_mut(&call.session) {
             session.answers.insert(call.sequence, outcome.clone());

@@ -4,8 +4,10 @@
 use super::{Model, Refusal};
 use bytes::Bytes;
 use std::cmp::Ordering;
-use storage::command::{Compare, CompareTarget, KeyRange, Operation, RangeLimits, RangeRead, SortBy, Transaction};
-use storage::state::{CommandOutcome, KeyValue, OperationOutcome, RangeOutcome, TransactionOutcome};
+use storage::internal::{
+    Compare, CompareTarget, KeyRange, Operation, Outcome, RangeLimits, RangeRead, SortBy, Transaction,
+};
+use storage::state::{KeyValue, OperationOutcome, RangeOutcome, TransactionOutcome};
 
 /// The limits of a transaction, and how much of them it has used.
 struct Budget {
@@ -24,7 +26,7 @@ impl Budget {
         self.bytes += pairs.iter().map(|kv| (kv.key.len() + kv.value.len()) as u64).sum::<u64>();
         let RangeLimits { keys_max, bytes_max } = self.limits;
         if self.keys > u64::from(keys_max) || self.bytes > bytes_max {
-            return Err(CommandOutcome::LimitExceeded { keys_max, bytes_max });
+            return Err(Outcome::LimitExceeded { keys_max, bytes_max });
         }
         Ok(())
     }
@@ -45,7 +47,7 @@ impl Model {
         &mut self,
         transaction: &Transaction<'_>,
         limits: RangeLimits,
-    ) -> Result<CommandOutcome, Refusal> {
+    ) -> Result<Outcome, Refusal> {
         let revision = self.revision + 1;
         let leases = self.leases.clone();
         let mut budget = Budget { limits, keys: 0, bytes: 0 };
@@ -55,7 +57,7 @@ impl Model {
                 if self.changes.last().is_some_and(|change| change.revision == revision) {
                     self.revision = revision;
                 }
-                Ok(CommandOutcome::Transaction { revision: self.revision, outcome })
+                Ok(Outcome::Transaction { revision: self.revision, outcome })
             }
             Err(refusal) => {
                 self.roll_back(revision);
@@ -66,7 +68,7 @@ impl Model {
     }
 
     /// The result of a read-only transaction at a revision.
-    pub(crate) fn outcome_at(&self, transaction: &Transaction<'_>, revision: u64) -> CommandOutcome {
+    pub(crate) fn outcome_at(&self, transaction: &Transaction<'_>, revision: u64) -> Outcome {
         let limits = RangeLimits { keys_max: u32::MAX, bytes_max: u64::MAX };
         let done = self.as_of(revision).transaction(transaction, limits);
         done.unwrap_or_else(|refusal| panic!("{transaction:?} is read-only, but was rejected: {refusal:?}"))
@@ -152,10 +154,10 @@ impl Model {
         let found = match read.revision {
             None => self.pairs(read.range),
             Some(requested) if requested > self.revision => {
-                return Err(CommandOutcome::RevisionFuture { requested, current: self.revision });
+                return Err(Outcome::RevisionFuture { requested, current: self.revision });
             }
             Some(requested) if requested < self.compacted => {
-                return Err(CommandOutcome::RevisionCompacted { requested, compacted: self.compacted });
+                return Err(Outcome::RevisionCompacted { requested, compacted: self.compacted });
             }
             Some(requested) => self.range(read.range, requested).into_iter().cloned().collect(),
         };

@@ -4,7 +4,7 @@ use crate::environment::schedule::Time;
 use crate::faults::{CutShape, FaultKind, draw_cut};
 use crate::world::node::{OperatorAnswer, Presence};
 use crate::world::{Event, FaultEnd, Phase, World};
-use replica::driver::Input;
+use replica::internal::driver::Input;
 use std::time::Duration;
 
 impl World {

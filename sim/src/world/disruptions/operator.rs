@@ -5,7 +5,7 @@ use crate::settings::member_of;
 use crate::world::node::{OperatorAnswer, Presence, index_of};
 use crate::world::{AtNode, Event, World};
 use raft::{MemberRole, Membership, MembershipChange, NodeId};
-use replica::driver::{ChangeRefusal, ChangeRequest, Input, MemberEdit, NewMember};
+use replica::internal::driver::{ChangeRefusal, ChangeRequest, Input, MemberEdit, NewMember};
 use std::time::Duration;
 
 /// The maximum number of voters that the operator configures.
@@ -172,7 +172,7 @@ impl World {
     pub(crate) fn change_answered(
         &mut self,
         node: usize,
-        answer: Result<replica::driver::ChangeReport, ChangeRefusal>,
+        answer: Result<replica::internal::driver::ChangeReport, ChangeRefusal>,
     ) {
         self.trace_line(format_args!("node {}: result of the membership change: {answer:?}", node + 1));
         if let Some(process) = &mut self.nodes[node].process {

@@ -12,8 +12,9 @@ use crate::world::node::disks::Disks;
 use crate::world::node::index_of;
 use crate::world::{AtNode, Event, FaultEnd, Phase, World};
 use raft::{Body, LogIndex, Message, NodeId, RepairId, Role, Term};
-use replica::failure::FatalError;
-use replica::peers::others_can_repair;
+use replica::internal::driver::Input;
+use replica::internal::failure::NodeFailure;
+use replica::internal::peers::others_can_repair;
 use std::time::Duration;
 use storage::wal::disk::Disk;
 
@@ -107,21 +108,23 @@ impl World {
     }
 
     pub(crate) fn hear_of_lost_log(&mut self, node: usize, timestamp: u64) {
-        let id = RepairId(self.random.next());
+        let repair = RepairId(self.random.next());
+        self.push(node, Input::LostLog { timestamp, repair });
+    }
+
+    /// Called when a driver has begun a repair, or has found that none is needed.
+    pub(crate) fn repair_marked(&mut self, node: usize, has_begun: bool, result: std::io::Result<()>) {
         let state = &mut self.nodes[node];
-        let Some(process) = &mut state.process else { return };
-        match process.driver.on_lost_log(state.clock.read(self.schedule.now()), timestamp, &process.repair, id) {
-            Ok(false) => {}
-            Ok(true) => {
-                assert!(state.damage.lost, "node {}: is repaired, but has lost nothing", node + 1);
-                state.damage.reverted_in = None;
-                self.counters.count("repair: a leader told a node of its loss");
-                self.reschedule_turn(node);
-            }
-            Err(source) => {
-                let path = process.repair.path();
-                self.fail(node, &FatalError::Marker { path, source });
-            }
+        if let Err(source) = result {
+            let path = state.process.as_ref().expect("its driver has just run").repair.path();
+            self.fail(node, &NodeFailure::Marker { path, source });
+        } else if has_begun {
+            assert!(state.damage.lost, "node {}: is repaired, but has lost nothing", node + 1);
+            state.damage.reverted_in = None;
+            self.counters.count("repair: a leader told a node of its loss");
+        } else {
+            state.damage.lost = state.damage.hidden;
+            self.counters.count("repair: all initial members confirmed that they are new");
         }
     }
 }

@@ -7,7 +7,7 @@
 
 use crate::faults::FaultKind;
 use crate::world::{Phase, World};
-use replica::failure::{FatalError, InstallError};
+use replica::internal::failure::{InstallError, NodeFailure};
 use storage::state::{STATE_FORMAT, StateError};
 
 /// The newest format that the old version supports.
@@ -67,17 +67,12 @@ impl World {
 
     /// Whether a node stopped because its version does not support the format in use. If so, the
     /// node is upgraded.
-    pub(crate) fn is_too_old(&mut self, node: usize, error: &FatalError) -> bool {
-        let unknown = match error {
-            FatalError::State(error) | FatalError::Install(InstallError::Format(error)) => {
-                matches!(error, StateError::UnknownFormat { .. })
-            }
-            FatalError::Install(_)
-            | FatalError::Log(_)
-            | FatalError::Marker { .. }
-            | FatalError::Removed { .. }
-            | FatalError::Panicked { .. } => false,
-        };
+    pub(crate) fn is_too_old(&mut self, node: usize, error: &NodeFailure) -> bool {
+        let unknown = matches!(
+            error,
+            NodeFailure::State(StateError::UnknownFormat { .. })
+                | NodeFailure::Install(InstallError::Format(StateError::UnknownFormat { .. }))
+        );
         if unknown {
             assert!(
                 self.nodes[node].format_max < STATE_FORMAT,

@@ -1,6 +1,6 @@
 //! Nodes that forward writes for their clients, as they do for etcd's API.
 //!
-//! [`replica::forwarding`] makes the decisions. This file supplies connections, timers and
+//! [`replica::internal::forwarding`] makes the decisions. This file supplies connections, timers and
 //! sessions. A forwarded request always names its user, and each user has a session of its own.
 
 use crate::check::OperationId;
@@ -11,11 +11,11 @@ use crate::environment::task::{Port, Task};
 use crate::workload::ClientRequest;
 use crate::world::node::{Pending, Process, index_of};
 use crate::world::{AtNode, Event, InProcess, World};
-use client::session::{Number, Sessions, Standing, WINDOW};
+use client::internal::session::{Number, Sessions, Standing, WINDOW};
 use raft::Role;
-use replica::forwarding::{Forwarder, execute};
-use replica::members::{self, Members};
-use replica::requests::{Refused, removed};
+use replica::internal::forwarding::{Forwarder, execute};
+use replica::internal::members::{self, Members};
+use replica::internal::requests::{Refused, removed};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow::{self, Break, Continue};

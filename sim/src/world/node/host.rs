@@ -3,10 +3,13 @@
 
 use raft::{
     Changed, FetchSnapshot, InstallSnapshot, Instant, Load, LogIndex, LogPosition, Membership, Message, NodeId,
+    RepairId,
 };
-use replica::driver::{ApplyJob, Host, PersistJob, ReadWaiter};
+use replica::internal::data_loss::RepairMarker;
+use replica::internal::driver::{ApplyJob, Host, PersistJob, ReadWaiter};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -25,20 +28,26 @@ pub(crate) enum HostRequest {
     Membership { effective: Membership, committed: Membership },
     Repaired,
     ReportLostLog { peer: NodeId, timestamp: u64 },
+    RepairMarked { has_begun: bool, result: io::Result<()> },
 }
 
 /// A queue of requests, shared between the driver and the world.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct SimHost(Rc<Shared>);
 
-#[derive(Default)]
 struct Shared {
+    repair: RepairMarker,
     requests: RefCell<VecDeque<HostRequest>>,
     wall_clock_ms: Cell<u64>,
     fresh_at: Cell<Option<Instant>>,
 }
 
 impl SimHost {
+    pub(crate) fn new(repair: RepairMarker) -> SimHost {
+        let (requests, wall_clock_ms, fresh_at) = Default::default();
+        SimHost(Rc::new(Shared { repair, requests, wall_clock_ms, fresh_at }))
+    }
+
     /// The next request.
     pub(crate) fn next(&self) -> Option<HostRequest> {
         self.0.requests.borrow_mut().pop_front()
@@ -117,6 +126,21 @@ impl Host for SimHost {
 
     fn report_lost_log(&mut self, peer: NodeId, timestamp: u64) {
         self.request(HostRequest::ReportLostLog { peer, timestamp });
+    }
+
+    fn set_repair_marker(&mut self, repair: Option<RepairId>) -> bool {
+        let result = repair.map_or_else(|| self.0.repair.finish(), |id| self.0.repair.begin(id));
+        let is_marked = result.is_ok();
+        self.request(HostRequest::RepairMarked { has_begun: repair.is_some(), result });
+        is_marked
+    }
+
+    fn sign_vote(&mut self, _vote: proof::Vote) -> Option<proof::SignedVote> {
+        None
+    }
+
+    fn send_signed(&mut self, to: NodeId, message: Message, _signed_vote: bytes::Bytes) {
+        self.send(to, message);
     }
 
     fn repaired(&mut self) {

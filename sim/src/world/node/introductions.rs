@@ -7,9 +7,9 @@
 
 use crate::world::World;
 use crate::world::node::Presence;
-use replica::data_loss::FIRST_START;
-use replica::failure::FatalError;
-use replica::incarnation::{Bootstrap, Incarnations};
+use replica::internal::driver::Input;
+use replica::internal::incarnation::{Bootstrap, Incarnations};
+use replica::internal::marker::FIRST_START;
 use storage::wal::disk::Disk;
 use transport::Verdict;
 
@@ -55,17 +55,8 @@ impl World {
     fn confirm(&mut self, node: usize, peer: usize) {
         let peer = self.nodes[peer].id;
         let process = self.nodes[node].process.as_mut().expect("it has connected");
-        let Some(confirmations) = &mut process.confirmations else { return };
-        match confirmations.confirm(peer, &mut process.driver, &process.repair) {
-            Ok(false) => {}
-            Ok(true) => {
-                self.counters.count("repair: all initial members confirmed that they are new");
-                self.nodes[node].damage.lost = self.nodes[node].damage.hidden;
-            }
-            Err(source) => {
-                let path = process.repair.path();
-                self.fail(node, &FatalError::Marker { path, source });
-            }
+        if process.confirmations.as_mut().is_some_and(|confirmations| confirmations.is_completed_by(peer)) {
+            self.push(node, Input::AllMembersAreNew);
         }
     }
 

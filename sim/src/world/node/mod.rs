@@ -34,20 +34,20 @@ use crate::world::node::shutdown::Shutdown;
 use crate::world::node::watching::Watches;
 use parking_lot::Mutex;
 use raft::{Entry, InstallSnapshot, LogIndex, LogPosition, MembershipChange, NodeId, RepairId, Role, Term};
-use replica::apply_worker::ApplyWorker;
-use replica::data_loss::{FIRST_START, Loss, RepairMarker};
-use replica::driver::{
+use replica::internal::apply_worker::ApplyWorker;
+use replica::internal::data_loss::{Loss, RepairMarker};
+use replica::internal::driver::{
     ApplyJob, ChangeRefusal, ChangeReport, Driver, DriverConfig, Input, PersistJob, ReadWaiter, RestoredDisk,
     StateFacts,
 };
-use replica::error::StartError;
-use replica::incarnation::{self, Confirmations, Incarnations};
-use replica::log_worker::LogWorker;
-use replica::marker::InstallIntent;
-use replica::peers::PeersNote;
-use replica::recovery::{Opened, recover_with};
-use replica::service::Service;
-use replica::shutdown_note::ShutdownNote;
+use replica::internal::error::StartError;
+use replica::internal::incarnation::{self, Confirmations, Incarnations};
+use replica::internal::log_worker::LogWorker;
+use replica::internal::marker::{FIRST_START, InstallIntent};
+use replica::internal::peers::PeersNote;
+use replica::internal::recovery::{Opened, recover};
+use replica::internal::service::Service;
+use replica::internal::shutdown_note::ShutdownNote;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -327,7 +327,7 @@ impl Node {
         let intent = InstallIntent::new(Arc::new(node_storage.disks.borrow().data.clone()));
         let unfinished_install = matches!(intent.unfinished(), Ok(Some(_)));
         let mut numbers = Random::new(seed);
-        let opened = recover_with(&node_storage, &provisioned, bootstrap, &mut || RepairId(numbers.next()))?;
+        let opened = recover(&node_storage, &provisioned, bootstrap, &mut || RepairId(numbers.next()))?;
         let (lost, torn_tail) = (node_storage.set_aside.get(), node_storage.torn_tail.get());
         let Opened { log, state: machine, restored, intent, repair, peers } = opened;
         let found = Found {
@@ -348,7 +348,7 @@ impl Node {
             SimServiceHost::open(self.id, &machine, &restored.membership, provisioned.directory.clone(), has_gone_back);
         self.clock = Clock::new(now, self.drift);
         let local = self.clock.read(now);
-        let host = SimHost::default();
+        let host = SimHost::new(repair.clone());
         let config = raft::Config { id: self.id, ..settings.raft };
         let facts = StateFacts::of(&machine);
         let on_disk = RestoredDisk { applied: restored.applied, log_bytes: log.bytes(), facts };

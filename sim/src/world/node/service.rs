@@ -9,13 +9,13 @@ use crate::world::node::{Outbox, Pending, StateJob};
 use crate::world::{AtClient, Event, InProcess, World};
 use parking_lot::Mutex;
 use raft::{Membership, NodeId};
-use replica::access::{Permissions, Requester};
-use replica::directory::MemberDirectory;
-use replica::driver::{Input, ReadWaiter};
-use replica::members::Members;
-use replica::requests::{Query, QueryError, ReadLevel, Refused, ScanReplies, read_failed};
-use replica::service::{Answer, Interest, Service, ServiceHost};
-use replica::shared_state::SharedState;
+use replica::internal::access::{Permissions, Requester};
+use replica::internal::directory::MemberDirectory;
+use replica::internal::driver::{Input, ReadWaiter};
+use replica::internal::members::Members;
+use replica::internal::requests::{Query, QueryError, ReadLevel, Refused, ScanReplies, read_failed};
+use replica::internal::service::{Answer, Interest, Service, ServiceHost};
+use replica::internal::shared_state::SharedState;
 use std::sync::Arc;
 use std::time::Duration;
 use storage::state::{ReadError, StateMachine};
@@ -83,6 +83,14 @@ impl ServiceHost for SimServiceHost {
 
     fn members(&self) -> &Arc<Members> {
         &self.members
+    }
+
+    fn wall_clock_ms(&self) -> u64 {
+        0
+    }
+
+    fn at_wall_clock(&self, _time_ms: u64, then: impl FnOnce() + Send + 'static) {
+        then();
     }
 
     fn read_failed(&self, cause: ReadError) {

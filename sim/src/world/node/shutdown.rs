@@ -1,16 +1,16 @@
 //! Nodes that shut down gracefully, for a restart or after their removal.
 //!
-//! [`replica::shutdown`] decides the order. This module executes the steps.
+//! [`replica::internal::shutdown`] decides the order. This module executes the steps.
 
 use crate::environment::schedule::Time;
 use crate::environment::task::{Port, Task};
 use crate::world::node::{Node, Process};
 use crate::world::{InProcess, World};
 use raft::Role;
-use replica::driver::Input;
-use replica::failure::FatalError;
-use replica::shutdown::{ShuttingDown, shut_down};
-use replica::shutdown_note::ShutdownNote;
+use replica::internal::driver::Input;
+use replica::internal::failure::NodeFailure;
+use replica::internal::shutdown::{ShuttingDown, shut_down};
+use replica::internal::shutdown_note::ShutdownNote;
 use std::cell::Cell;
 use std::ops::ControlFlow::{Break, Continue};
 use std::rc::Rc;
@@ -179,7 +179,7 @@ impl World {
             return self.cut_power(node);
         }
         if let Err(error) = process.machine.flush(true) {
-            return self.fail(node, &FatalError::State(error));
+            return self.fail(node, &NodeFailure::State(error));
         }
         if is_complete {
             // Without the shutdown marker, the next start assumes a crash.

@@ -2,8 +2,8 @@
 //! and dropping compacted rows.
 
 use crate::world::{InProcess, World};
-use replica::driver::{Input, SpaceSample};
-use replica::failure::FatalError;
+use replica::internal::driver::{Input, SpaceSample};
+use replica::internal::failure::NodeFailure;
 use std::time::Duration;
 use storage::state::StateError;
 
@@ -25,7 +25,7 @@ impl World {
             Ok(())
         };
         if let Err(error) = reclaim() {
-            return self.fail(node, &FatalError::State(error));
+            return self.fail(node, &NodeFailure::State(error));
         }
         let sample = SpaceSample {
             bytes: reader.engine().bytes(),

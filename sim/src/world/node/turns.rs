@@ -7,7 +7,7 @@ use crate::world::node::host::HostRequest;
 use crate::world::node::{LogJob, Node, StateJob, index_of};
 use crate::world::{AtNode, Event, InProcess, WireMessage, World};
 use raft::{Changed, FetchSnapshot, Membership, Message, NodeId, Role};
-use replica::driver::Input;
+use replica::internal::driver::Input;
 use std::time::Duration;
 use transport::InboundPermit;
 use transport::{Verdict, decode_message, encode_message};
@@ -89,7 +89,7 @@ impl World {
         self.trace.note(now, 1, node as u64);
         self.checks.stepped(node, *generation, process.driver.core());
         let host = process.host.clone();
-        while let Some(request) = host.next() {
+        while let Some(request) = host.next().filter(|_| self.nodes[node].process.is_some()) {
             self.execute_request(node, request);
         }
         self.forward_answers(node);
@@ -122,6 +122,7 @@ impl World {
             HostRequest::Changed(changed) => self.changed(node, changed),
             HostRequest::Membership { effective, committed } => self.follow_members(node, &effective, &committed),
             HostRequest::ReportLostLog { peer, timestamp } => self.report_lost_log(node, peer, timestamp),
+            HostRequest::RepairMarked { has_begun, result } => self.repair_marked(node, has_begun, result),
             HostRequest::Repaired => {
                 let delay = self.random.latency(Duration::from_micros(100), Duration::from_millis(10));
                 self.later_at_its_speed(node, delay, InProcess::Repaired);

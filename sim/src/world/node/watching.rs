@@ -15,9 +15,9 @@ use crate::settings::Settings;
 use crate::world::node::index_of;
 use crate::world::{AtNode, Event, InProcess, Phase, World};
 use bytes::Bytes;
-use client::position::WatchPosition;
-use replica::requests::{error, read_failed};
-use replica::watch::{
+use client::internal::position::WatchPosition;
+use replica::internal::requests::{error, read_failed};
+use replica::internal::watch::{
     Gathered, Step, StreamProgress, WatchFilter, WatchTable, WatcherId, first_revision, watch_event, watch_filter,
 };
 use std::collections::BTreeMap;

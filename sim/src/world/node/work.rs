@@ -7,9 +7,9 @@ use crate::world::node::engine::SimEngine;
 use crate::world::node::{LogJob, LogWork, Node, OperatorAnswer, Process, StateJob, run_bounds};
 use crate::world::{InProcess, World};
 use raft::{FetchSnapshot, InstallSnapshot, Load};
-use replica::data_loss::{DamageNote, Loss};
-use replica::driver::{ApplyEntries, ApplyJob, Input, StateFacts};
-use replica::failure::FatalError;
+use replica::internal::data_loss::{DamageNote, Loss};
+use replica::internal::driver::{ApplyEntries, ApplyJob, Input, StateFacts};
+use replica::internal::failure::NodeFailure;
 use std::sync::Arc;
 use std::time::Duration;
 use storage::state::StateMachine;
@@ -60,7 +60,7 @@ impl World {
                 self.push(node, input);
                 self.start_log_work(node);
             }
-            Err(error) => self.fail(node, &FatalError::Log(error)),
+            Err(error) => self.fail(node, &NodeFailure::Log(error)),
         }
     }
 
@@ -132,7 +132,7 @@ impl World {
         process.service.host().members.removes_this_node(process.machine.membership())
     }
 
-    fn apply(&mut self, node: usize, job: ApplyJob) -> Result<(), FatalError> {
+    fn apply(&mut self, node: usize, job: ApplyJob) -> Result<(), NodeFailure> {
         let now = self.schedule.now();
         if matches!(job.entries, ApplyEntries::OnDisk(_)) {
             self.counters.count("log: entries to apply read from disk");
@@ -143,19 +143,24 @@ impl World {
         let term = process.driver.core().status().term;
         let shared = &process.service.host().state;
         let format = process.machine.format();
-        let index = process.apply.apply(&mut process.machine, job, |machine, entries| {
-            shared.publish(machine);
-            checks.applied(now, node, term, entries, machine.state_hash());
-        })?;
+        let index = process.apply.apply(
+            &mut process.machine,
+            job,
+            |machine, entries| {
+                shared.publish(machine);
+                checks.applied(now, node, term, entries, machine.state_hash());
+            },
+            || {},
+        )?;
         let process = self.nodes[node].process.as_mut().expect("events of earlier generations are dropped");
         if self.random.chance(300) {
             process.machine.reader().engine().flush_step();
         }
         if self.random.chance(20) {
-            process.machine.flush(false).map_err(FatalError::State)?;
+            process.machine.flush(false).map_err(NodeFailure::State)?;
         }
         if self.random.chance(500) {
-            process.flushed = process.machine.flushed().map_err(FatalError::State)?.index;
+            process.flushed = process.machine.flushed().map_err(NodeFailure::State)?.index;
         }
         note_peers(process)?;
         let (flushed, facts) = (process.flushed, StateFacts::of(&process.machine));
@@ -171,7 +176,7 @@ impl World {
     }
 
     /// Installs the received snapshot in the state; the log comes next.
-    fn switch_state(&mut self, node: usize, install: InstallSnapshot) -> Result<(), FatalError> {
+    fn switch_state(&mut self, node: usize, install: InstallSnapshot) -> Result<(), NodeFailure> {
         if install.keep_suffix {
             self.counters.count("snapshot: installed over a log that holds its last entry");
         }
@@ -179,14 +184,14 @@ impl World {
         let process = process.as_mut().expect("events of earlier generations are dropped");
         if let Err(source) = process.intent.begin(install.position) {
             let path = process.intent.path();
-            return Err(FatalError::Install(replica::failure::InstallError::Intent { path, source }));
+            return Err(NodeFailure::Install(replica::internal::failure::InstallError::Intent { path, source }));
         }
         let received = process.received.take().expect("the core installs only a received snapshot");
-        let mut machine = StateMachine::open_existing(received.clone()).map_err(FatalError::State)?;
+        let mut machine = StateMachine::open_existing(received.clone()).map_err(NodeFailure::State)?;
         machine.bound_runs(run_bounds(*id));
         machine
             .hold_format(*format_max)
-            .map_err(|error| FatalError::Install(replica::failure::InstallError::Format(error)))?;
+            .map_err(|error| NodeFailure::Install(replica::internal::failure::InstallError::Format(error)))?;
         assert_eq!(
             machine.applied(),
             install.position,
@@ -211,15 +216,15 @@ impl World {
         let entries = match process.log_reader.entries(load.entries, load.bytes_max) {
             Ok(entries) => entries,
             Err(LogError::Compacted { .. } | LogError::NotWritten { .. }) => Vec::new(),
-            Err(error) => return self.fail(node, &FatalError::Log(error)),
+            Err(error) => return self.fail(node, &NodeFailure::Log(error)),
         };
         self.push(node, Input::Loaded { peer: load.peer, entries });
     }
 
     pub(crate) fn flush_state(&mut self, node: usize) {
         let process = self.nodes[node].process.as_mut().expect("events of earlier generations are dropped");
-        let flushed = process.machine.flush(self.random.chance(700)).map_err(FatalError::State);
-        match flushed.and_then(|()| process.machine.flushed().map_err(FatalError::State)) {
+        let flushed = process.machine.flush(self.random.chance(700)).map_err(NodeFailure::State);
+        match flushed.and_then(|()| process.machine.flushed().map_err(NodeFailure::State)) {
             Ok(position) => self.push(node, Input::Flushed { index: position.index }),
             Err(error) => self.fail(node, &error),
         }
@@ -298,7 +303,7 @@ impl World {
         let process = self.nodes[node].process.as_ref().expect("events of earlier generations are dropped");
         if let Err(source) = process.repair.finish() {
             let path = process.repair.path();
-            return self.fail(node, &FatalError::Marker { path, source });
+            return self.fail(node, &NodeFailure::Marker { path, source });
         }
         self.counters.count("repair: a node was repaired");
         self.nodes[node].damage.lost = self.nodes[node].damage.hidden;
@@ -320,7 +325,7 @@ impl World {
 
     /// Terminates the process after a fatal error. Records any damage for the next start, as the
     /// server does.
-    pub(crate) fn fail(&mut self, node: usize, error: &FatalError) {
+    pub(crate) fn fail(&mut self, node: usize, error: &NodeFailure) {
         self.trace_line(format_args!("node {}: stops: {error}", node + 1));
         if self.is_too_old(node, error) {
             return self.kill(node);
@@ -330,7 +335,7 @@ impl World {
         self.counters.count("process: stopped by a disk error");
         let process = self.nodes[node].process.as_ref();
         let has_peers = process.is_some_and(|process| process.service.host().members.have_other_voters());
-        if let Some(loss) = Loss::behind_failure(error).filter(|_| has_peers) {
+        if let Some(loss) = Loss::of_failure(error).filter(|_| has_peers) {
             self.counters.count("repair: damage found while running");
             // If writing the damage marker fails too, the next start finds the damage by itself.
             let _ = DamageNote::new(Arc::new(self.nodes[node].disks.data.clone())).write(loss);
@@ -346,7 +351,7 @@ impl World {
 }
 
 /// Records the peers before anyone learns of the applied entries, as the apply thread does.
-fn note_peers(process: &mut Process) -> Result<(), FatalError> {
+fn note_peers(process: &mut Process) -> Result<(), NodeFailure> {
     let noted = process.peers.follow(process.machine.applied().index, process.machine.membership());
-    noted.map_err(|source| FatalError::Marker { path: process.peers.path(), source })
+    noted.map_err(|source| NodeFailure::Marker { path: process.peers.path(), source })
 }

@@ -7,7 +7,7 @@
 //! still write all keys of the lease, unless another user has attached a key in the meantime.
 
 use super::super::engine::{Batch, Engine, Table};
-use super::super::outcome::CommandOutcome;
+use super::super::outcome::Outcome;
 use super::Run;
 use super::change::Stop;
 use crate::payload::{AccessChange, Command, EndedCredentials};
@@ -38,17 +38,14 @@ impl AccessControl {
 impl<'a, E: Engine> Run<'a, E> {
     /// Returns the user whose permissions must be checked for a command. Fails with the command's
     /// outcome if the command needs a user and names none.
-    pub(super) fn user_of(
-        &self,
-        user: Option<&'a str>,
-        command: &Command<'a>,
-    ) -> Result<Option<&'a str>, CommandOutcome> {
+    pub(super) fn user_of(&self, user: Option<&'a str>, command: &Command<'a>) -> Result<Option<&'a str>, Outcome> {
         if !self.access.current.is_on() {
             return Ok(None);
         }
         match command {
             // The leader proposes these commands on its own behalf.
             Command::RaiseFormat { .. } | Command::Expire { .. } | Command::Compact { .. } => Ok(user),
+            Command::SetAlarm { .. } | Command::RevokeCertificates { .. } | Command::Migrate(_) => Ok(None),
             Command::Put(_)
             | Command::DeleteRange { .. }
             | Command::Transaction { .. }
@@ -57,14 +54,15 @@ impl<'a, E: Engine> Run<'a, E> {
             | Command::RevokeLease { .. }
             | Command::OpenSession { .. }
             | Command::CloseSession { .. }
-            | Command::ChangeAccess(_) => user.map(Some).ok_or(CommandOutcome::UserMissing),
+            | Command::ChangeAccess(_)
+            | Command::DeleteUser { .. } => user.map(Some).ok_or(Outcome::UserMissing),
         }
     }
 
     /// Checks whether the user has permission to run the command.
     pub(super) fn permit(&mut self, user: &str, command: &Command<'a>) -> Result<(), Stop> {
         let access = self.access.current.clone();
-        access.may_apply(user, command).map_err(CommandOutcome::Denied)?;
+        access.may_apply(user, command).map_err(Outcome::Denied)?;
         if access.is_root(user) {
             named_leases(command, &mut |lease| drop(self.access.writers.remove(&lease)));
             return Ok(());
@@ -80,7 +78,7 @@ impl<'a, E: Engine> Run<'a, E> {
             let keys = self.leases.keys(self.engine, id)?;
             self.add_rows_read(keys.len() as u64);
             for key in keys {
-                access.may_use(user, Right::Write, &key).map_err(CommandOutcome::Denied)?;
+                access.may_use(user, Right::Write, &key).map_err(Outcome::Denied)?;
             }
         }
         if self.access.writers.len() >= WRITERS_MAX {
@@ -91,13 +89,17 @@ impl<'a, E: Engine> Run<'a, E> {
     }
 
     /// Changes users and roles, unless they have changed since the author of the change read them.
-    pub(super) fn change_access(&mut self, change: &AccessChange) -> Result<CommandOutcome, StateError> {
+    pub(super) fn change_access(
+        &mut self,
+        change: &AccessChange,
+        ended: Option<&EndedCredentials<'a>>,
+    ) -> Result<Outcome, StateError> {
         let revision = self.access.current.revision();
         if change.seen != revision {
-            return Ok(CommandOutcome::AccessOutdated { revision });
+            return Ok(Outcome::AccessOutdated { revision });
         }
-        if let Some(credentials) = self.ended_credentials.take() {
-            self.end_credentials(&credentials)?;
+        if let Some(credentials) = ended {
+            self.end_credentials(credentials)?;
         }
         let (access, writer) = (Arc::make_mut(&mut self.access.current), &mut self.writer);
         access.change(change, |key, row| match row {
@@ -108,12 +110,12 @@ impl<'a, E: Engine> Run<'a, E> {
             }
         });
         self.access.writers.clear();
-        Ok(CommandOutcome::AccessChanged { revision: access.revision() })
+        Ok(Outcome::AccessChanged { revision: access.revision() })
     }
 
     /// Nothing refuses this step, because it must always be possible to lock a user out.
     fn end_credentials(&mut self, credentials: &EndedCredentials<'a>) -> Result<(), StateError> {
-        if let Some((subject, time)) = credentials.revocation.filter(|(subject, _)| self.may_revoke(subject)) {
+        if let Some((subject, time)) = credentials.revocation {
             self.revoke_certificates(subject, time);
         }
         // A migration must keep the revisions of etcd, and no token can be created while it lasts.

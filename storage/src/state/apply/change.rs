@@ -11,7 +11,7 @@
 
 use super::super::engine::Engine;
 use super::super::error::{CorruptRow, StateError};
-use super::super::outcome::CommandOutcome;
+use super::super::outcome::Outcome;
 use super::Run;
 use super::overlay::{Slot, SlotValue, moved_keys};
 use crate::payload::{LeaseBinding, Put};
@@ -37,13 +37,13 @@ impl Change<'_> {
 /// The reason why a command did not complete.
 pub(super) enum Stop {
     /// The command is rejected on every node. The state does not change.
-    Refused(Box<CommandOutcome>),
+    Refused(Box<Outcome>),
     /// This node cannot continue.
     Failed(StateError),
 }
 
-impl From<CommandOutcome> for Stop {
-    fn from(outcome: CommandOutcome) -> Stop {
+impl From<Outcome> for Stop {
+    fn from(outcome: Outcome) -> Stop {
         Stop::Refused(Box::new(outcome))
     }
 }
@@ -76,7 +76,7 @@ impl<'a, E: Engine> Run<'a, E> {
     pub(super) fn stage_put(&mut self, put: &Put<'a>) -> Result<Option<KeyValue>, Stop> {
         let revision = self.progress.revision + 1;
         let slot = self.overlay.slot_mut(put.key);
-        let unknown = || CommandOutcome::KeyUnknown { key: Bytes::copy_from_slice(put.key) };
+        let unknown = || Outcome::KeyUnknown { key: Bytes::copy_from_slice(put.key) };
         let old_lease = slot.as_ref().map_or(0, |old| old.header.lease);
         let lease = match put.lease {
             LeaseBinding::None if old_lease == 0 => 0,

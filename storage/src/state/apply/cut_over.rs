@@ -6,8 +6,10 @@
 
 use super::Run;
 use super::change::Stop;
+use super::migration::require;
 use crate::payload::CutOverStep;
 use crate::state::engine::Engine;
+use crate::state::outcome::Outcome;
 use crate::state::tables::cut_over::CutOverStage::{Abandoned, Begun, Complete, NotBegun, Opened, Sealed};
 use crate::state::tables::cut_over::{CUT_OVER, CutOver};
 use crate::state::tables::restrictions::{Migration, MigrationPhase, NOTE, NOTES_BYTES_MAX};
@@ -16,37 +18,37 @@ use std::sync::Arc;
 
 impl<E: Engine> Run<'_, E> {
     pub(super) fn cut_over(&mut self, attempt: u64, step: CutOverStep) -> Result<(), Stop> {
-        let migration = self.restrictions.migration.clone().ok_or_else(|| self.refusal())?;
+        let migration = self.restrictions.migration.clone().ok_or(Outcome::MigrationRefused)?;
         let old = self.restrictions.cut_over;
         let is_complete = migration.phase == MigrationPhase::Following;
-        self.require(attempt == old.attempt + u64::from(matches!(step, CutOverStep::Begin { .. })))?;
+        require(attempt == old.attempt + u64::from(matches!(step, CutOverStep::Begin { .. })))?;
         let new = match step {
             CutOverStep::Begin { owner } => {
-                self.require(is_complete && owner == migration.owner && matches!(old.stage, NotBegun | Abandoned))?;
+                require(is_complete && owner == migration.owner && matches!(old.stage, NotBegun | Abandoned))?;
                 let seed = if old.stage == NotBegun { owner } else { old.seed };
                 CutOver { stage: Begun, attempt, seed, revision: 0 }
             }
             CutOverStep::Seal { revision } => {
-                self.require(is_complete && old.stage == Begun && revision == self.progress.revision)?;
+                require(is_complete && old.stage == Begun && revision == self.progress.revision)?;
                 CutOver { stage: Sealed, revision, ..old }
             }
             CutOverStep::Abandon { even_if_sealed } => {
-                self.require(old.stage == Begun || (old.stage == Sealed && even_if_sealed))?;
+                require(old.stage == Begun || (old.stage == Sealed && even_if_sealed))?;
                 CutOver { stage: Abandoned, ..old }
             }
             CutOverStep::Open { accepts_loss } => {
-                self.require(is_complete && (old.stage == Sealed || (accepts_loss && old.stage != NotBegun)))?;
+                require(is_complete && (old.stage == Sealed || (accepts_loss && old.stage != NotBegun)))?;
                 self.leases.hold_all();
                 self.write_migration(Migration { phase: MigrationPhase::Finished, ..migration });
                 CutOver { stage: Opened, revision: self.progress.revision, ..old }
             }
             CutOverStep::ReleaseLeases => {
-                self.require(old.stage == Opened)?;
+                require(old.stage == Opened)?;
                 self.leases.release(self.cluster_meta.time_ms);
                 CutOver { stage: Complete, ..old }
             }
             CutOverStep::HoldLeases => {
-                self.require(old.stage == Complete)?;
+                require(old.stage == Complete)?;
                 self.leases.hold_all();
                 CutOver { stage: Opened, ..old }
             }
@@ -62,7 +64,7 @@ impl<E: Engine> Run<'_, E> {
             NotBegun | Abandoned => {}
             // The former owner could otherwise seal keys that the new owner has changed.
             Begun => self.write_cut_over(CutOver { stage: Abandoned, ..old }),
-            Sealed => return Err(self.refusal()),
+            Sealed => return Err(Outcome::MigrationRefused.into()),
             // This is a new migration into a state that has become empty again.
             Opened | Complete => self.write_cut_over(CutOver { attempt: old.attempt, ..CutOver::default() }),
         }
@@ -84,7 +86,7 @@ impl<E: Engine> Run<'_, E> {
             }
         }
         let bytes: usize = notes.iter().map(|(name, value)| name.len() + value.len()).sum();
-        self.require(self.restrictions.is_migrating() && bytes <= NOTES_BYTES_MAX)?;
+        require(self.restrictions.is_migrating() && bytes <= NOTES_BYTES_MAX)?;
         for (name, value) in changes {
             let key = [NOTE, name].concat();
             if value.is_empty() {

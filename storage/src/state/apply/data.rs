@@ -9,7 +9,7 @@
 
 use super::super::engine::Engine;
 use super::super::error::StateError;
-use super::super::outcome::CommandOutcome;
+use super::super::outcome::Outcome;
 use super::Run;
 use super::change::Stop;
 use super::large_delete::OVERLAY_KEYS_MAX;
@@ -22,7 +22,7 @@ use bytes::Bytes;
 use std::borrow::Cow;
 
 impl<'a, E: Engine> Run<'a, E> {
-    pub(super) fn put(&mut self, put: &Put<'a>) -> Result<CommandOutcome, Stop> {
+    pub(super) fn put(&mut self, put: &Put<'a>) -> Result<Outcome, Stop> {
         if let Some(condition) = put.condition {
             let slot = self.overlay.slot(put.key);
             if !self.condition_holds(condition, put.key, slot)? {
@@ -31,19 +31,14 @@ impl<'a, E: Engine> Run<'a, E> {
                     Some(slot) => Some(KeyValue::new(Bytes::copy_from_slice(put.key), slot.header, Bytes::new())),
                     None => None,
                 };
-                return Ok(CommandOutcome::ConditionFailed { existing });
+                return Ok(Outcome::ConditionFailed { existing });
             }
         }
         let previous = self.stage_put(put)?;
-        Ok(CommandOutcome::Put { revision: self.staged_revision(), previous })
+        Ok(Outcome::Put { revision: self.staged_revision(), previous })
     }
 
-    pub(super) fn delete(
-        &mut self,
-        range: KeyRange<'a>,
-        limits: RangeLimits,
-        previous: bool,
-    ) -> Result<CommandOutcome, Stop> {
+    pub(super) fn delete(&mut self, range: KeyRange<'a>, limits: RangeLimits, previous: bool) -> Result<Outcome, Stop> {
         let (count, previous) = if let Some(key) = range.single_key() {
             let deleted = self.stage_delete(Cow::Borrowed(key), previous)?;
             (u64::from(deleted.is_some()), deleted.flatten().into_iter().collect())
@@ -57,14 +52,14 @@ impl<'a, E: Engine> Run<'a, E> {
             self.add_rows_read(load.rows_read);
             if !load.fits && may_be_large {
                 let count = self.delete_large(range, limits)?;
-                return Ok(CommandOutcome::Deleted { count, revision: self.progress.revision, previous: Vec::new() });
+                return Ok(Outcome::Deleted { count, revision: self.progress.revision, previous: Vec::new() });
             }
             if !load.fits {
                 return Err(exceeded(limits));
             }
             self.stage_delete_loaded(range, previous)?
         };
-        Ok(CommandOutcome::Deleted { count, revision: self.staged_revision(), previous })
+        Ok(Outcome::Deleted { count, revision: self.staged_revision(), previous })
     }
 
     /// Stages the deletion of a range that is fully loaded into the overlay. Returns the number of
@@ -86,17 +81,17 @@ impl<'a, E: Engine> Run<'a, E> {
     }
 
     /// Raises the oldest revision that can be read.
-    pub(super) fn compact(&mut self, requested: u64) -> CommandOutcome {
+    pub(super) fn compact(&mut self, requested: u64) -> Outcome {
         let (current, compacted) = (self.progress.revision, self.cluster_meta.compacted);
         if requested > current {
-            return CommandOutcome::RevisionFuture { requested, current };
+            return Outcome::RevisionFuture { requested, current };
         }
         if requested <= compacted {
-            return CommandOutcome::RevisionCompacted { requested, compacted };
+            return Outcome::RevisionCompacted { requested, compacted };
         }
         self.cluster_meta.compacted = requested;
         self.writer.meta(meta::COMPACTED, &requested.to_be_bytes());
-        CommandOutcome::Compacted { revision: requested }
+        Outcome::Compacted { revision: requested }
     }
 
     fn condition_holds(

@@ -6,7 +6,7 @@
 
 use super::super::audit::AuditRecord;
 use super::super::error::StateError;
-use crate::payload::{AnyItem, BatchDecoder, BatchItem, Command, DecodeError, InvalidCommand};
+use crate::payload::{BatchDecoder, BatchItem, Command, DecodeError, InvalidCommand};
 use raft::{Entry, EntryKind, LogPosition, Membership, MembershipError};
 
 /// One decoded entry.
@@ -23,7 +23,7 @@ pub(super) struct DecodedEntry<'a> {
 /// The decoded entries of a run.
 pub(crate) struct DecodedRun<'a> {
     pub(super) entries: Vec<DecodedEntry<'a>>,
-    pub(super) commands: Vec<Result<AnyItem<'a>, InvalidCommand>>,
+    pub(super) commands: Vec<Result<BatchItem<'a>, InvalidCommand>>,
     pub(super) payload_bytes: usize,
 }
 
@@ -40,13 +40,11 @@ impl<'a> DecodedRun<'a> {
                 EntryKind::Command if AuditRecord::of(entry).map_err(unknown)?.is_some() => {}
                 EntryKind::Membership => membership = Some((&entry.payload[..], decode_membership(entry)?)),
                 EntryKind::Command => {
-                    let mut decoder = BatchDecoder::new(&entry.payload);
+                    let decoder = BatchDecoder::new(&entry.payload);
                     time_ms = decoder.time_ms();
-                    while let Some(command) = decoder.next_any() {
+                    for command in decoder {
                         run.commands.push(match command {
-                            Ok(AnyItem::Command(BatchItem { command: Command::RaiseFormat { to }, .. }))
-                                if to > format_max =>
-                            {
+                            Ok(BatchItem { command: Command::RaiseFormat { to }, .. }) if to > format_max => {
                                 return Err(StateError::UnknownFormat { found: to, known: format_max });
                             }
                             Ok(command) => Ok(command),
@@ -62,19 +60,11 @@ impl<'a> DecodedRun<'a> {
         Ok(run)
     }
 
-    /// Returns the valid commands, except for alarms and the steps of a migration.
-    fn items(&self) -> impl Iterator<Item = &BatchItem<'a>> {
-        self.commands.iter().flatten().filter_map(|item| match item {
-            AnyItem::Command(item) | AnyItem::UserDeletion(item, _) => Some(item),
-            AnyItem::Control(_) => None,
-        })
-    }
-
     /// Returns the single keys that the commands name, sorted and without duplicates. Skips
     /// transactions that name many keys.
     pub(super) fn keys(&self) -> Vec<&'a [u8]> {
         let mut keys = Vec::with_capacity(self.commands.len());
-        for item in self.items() {
+        for item in self.commands.iter().flatten() {
             match &item.command {
                 Command::Put(put) => keys.push(put.key),
                 Command::DeleteRange { range, .. } => keys.extend(range.single_key()),
@@ -88,7 +78,11 @@ impl<'a> DecodedRun<'a> {
                 | Command::Compact { .. }
                 | Command::OpenSession { .. }
                 | Command::CloseSession { .. }
-                | Command::ChangeAccess(_) => {}
+                | Command::ChangeAccess(_)
+                | Command::DeleteUser { .. }
+                | Command::SetAlarm { .. }
+                | Command::RevokeCertificates { .. }
+                | Command::Migrate(_) => {}
             }
         }
         keys.sort_unstable();
@@ -98,20 +92,9 @@ impl<'a> DecodedRun<'a> {
 
     /// Whether any transaction reads at an explicit revision.
     pub(super) fn reads_history(&self) -> bool {
-        self.items().any(|item| match &item.command {
-            Command::Transaction { transaction, .. } => transaction.reads_history(),
-            Command::Put(_)
-            | Command::DeleteRange { .. }
-            | Command::RaiseFormat { .. }
-            | Command::GrantLease { .. }
-            | Command::KeepLeaseAlive { .. }
-            | Command::RevokeLease { .. }
-            | Command::Expire { .. }
-            | Command::Compact { .. }
-            | Command::OpenSession { .. }
-            | Command::CloseSession { .. }
-            | Command::ChangeAccess(_) => false,
-        })
+        let mut commands = self.commands.iter().flatten().map(|item| &item.command);
+        commands
+            .any(|command| matches!(command, Command::Transaction { transaction, .. } if transaction.reads_history()))
     }
 }
 

@@ -9,38 +9,33 @@
 
 use super::super::engine::Engine;
 use super::super::error::StateError;
-use super::super::outcome::CommandOutcome;
+use super::super::outcome::Outcome;
 use super::Run;
 use super::change::Stop;
 use crate::payload::LeaseLimits;
 use std::borrow::Cow;
 
 impl<E: Engine> Run<'_, E> {
-    pub(super) fn grant_lease(&mut self, id: u64, ttl_ms: u64, limits: LeaseLimits) -> Result<CommandOutcome, Stop> {
+    pub(super) fn grant_lease(&mut self, id: u64, ttl_ms: u64, limits: LeaseLimits) -> Result<Outcome, Stop> {
         let id = self.leases.grant(id, ttl_ms, limits, self.cluster_meta.time_ms)?;
-        Ok(CommandOutcome::LeaseGranted { id, ttl_ms })
+        Ok(Outcome::LeaseGranted { id, ttl_ms })
     }
 
-    pub(super) fn keep_lease_alive(&mut self, id: u64) -> Result<CommandOutcome, Stop> {
+    pub(super) fn keep_lease_alive(&mut self, id: u64) -> Result<Outcome, Stop> {
         let ttl_ms = self.leases.keep_alive(id, self.cluster_meta.time_ms)?;
-        Ok(CommandOutcome::LeaseKeptAlive { ttl_ms })
+        Ok(Outcome::LeaseKeptAlive { ttl_ms })
     }
 
-    pub(super) fn revoke_lease(&mut self, id: u64) -> Result<CommandOutcome, Stop> {
+    pub(super) fn revoke_lease(&mut self, id: u64) -> Result<Outcome, Stop> {
         if self.leases.lease(id).is_none() {
-            return Err(CommandOutcome::LeaseUnknown { id }.into());
+            return Err(Outcome::LeaseUnknown { id }.into());
         }
         let deleted = self.stage_end(id)?;
-        Ok(CommandOutcome::LeaseRevoked { deleted, revision: self.staged_revision() })
+        Ok(Outcome::LeaseRevoked { deleted, revision: self.staged_revision() })
     }
 
     /// Expires the leases and sessions that are due, starting with the most overdue.
-    pub(super) fn expire(
-        &mut self,
-        leases_max: u32,
-        sessions_max: u32,
-        keys_max: u32,
-    ) -> Result<CommandOutcome, StateError> {
+    pub(super) fn expire(&mut self, leases_max: u32, sessions_max: u32, keys_max: u32) -> Result<Outcome, StateError> {
         let now_ms = self.cluster_meta.time_ms;
         let (mut leases, mut deleted, mut moved) = (0, 0, 0);
         while leases < u64::from(leases_max)
@@ -60,7 +55,7 @@ impl<E: Engine> Run<'_, E> {
             self.end_session(id);
             sessions += 1;
         }
-        Ok(CommandOutcome::Expired { leases, sessions, deleted })
+        Ok(Outcome::Expired { leases, sessions, deleted })
     }
 
     /// Stages the removal of a lease and the deletion of its keys. Returns the number of keys.

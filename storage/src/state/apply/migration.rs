@@ -11,9 +11,10 @@
 use super::Run;
 use super::change::{Change, Stop};
 use super::overlay::{self, Slot, SlotValue};
-use crate::payload::{CopiedLeases, CopiedPair, KeyRange, LeaseBinding, MigrationStep, Put};
+use crate::payload::{CopiedLeases, CopiedPair, KeyRange, LeaseBinding, MigrationCommand, MigrationStep, Put};
 use crate::state::engine::Engine;
 use crate::state::error::StateError;
+use crate::state::outcome::Outcome;
 use crate::state::range::Pair;
 use crate::state::read::walk::At;
 use crate::state::tables::cut_over::CutOverStage;
@@ -42,10 +43,19 @@ struct Differences {
 }
 
 impl<'a, E: Engine> Run<'a, E> {
-    pub(super) fn claim_migration(&mut self, source: u64, owner: u64) -> Result<(), Stop> {
+    pub(super) fn migrate(&mut self, command: &MigrationCommand<'a>) -> Result<(), Stop> {
+        match command {
+            MigrationCommand::Claim { source, owner } => self.claim_migration(*source, *owner),
+            MigrationCommand::Step { owner, number, step } => self.apply_step(*owner, *number, step),
+            MigrationCommand::CutOver { attempt, step } => self.cut_over(*attempt, *step),
+            MigrationCommand::ChangeNotes(changes) => self.change_notes(changes),
+        }
+    }
+
+    fn claim_migration(&mut self, source: u64, owner: u64) -> Result<(), Stop> {
         let migration = match self.restrictions.migration.clone() {
             Some(unfinished) if unfinished.phase != MigrationPhase::Finished => {
-                self.require(unfinished.source == source)?;
+                require(unfinished.source == source)?;
                 Migration { owner, ..unfinished }
             }
             finished => {
@@ -56,7 +66,7 @@ impl<'a, E: Engine> Run<'a, E> {
                 })?;
                 // A delayed copy of the first claim must not close the state again.
                 let is_repeated = finished.as_ref().is_some_and(|finished| finished.owner == owner);
-                self.require(!has_keys && self.leases.is_empty() && !is_repeated)?;
+                require(!has_keys && self.leases.is_empty() && !is_repeated)?;
                 let (steps, copied_revision) = finished.map_or((0, 0), |it| (it.steps, it.copied_revision));
                 Migration {
                     phase: MigrationPhase::Claimed,
@@ -76,16 +86,16 @@ impl<'a, E: Engine> Run<'a, E> {
         Ok(())
     }
 
-    pub(super) fn migrate(&mut self, owner: u64, number: u64, step: &MigrationStep<'a>) -> Result<(), Stop> {
+    fn apply_step(&mut self, owner: u64, number: u64, step: &MigrationStep<'a>) -> Result<(), Stop> {
         let migration = self.restrictions.migration.clone().filter(|it| it.owner == owner && it.steps == number);
-        let mut migration = migration.ok_or_else(|| self.refusal())?;
+        let mut migration = migration.ok_or(Outcome::MigrationRefused)?;
         let phase = migration.phase;
         let stage = self.restrictions.cut_over.stage;
-        self.require(phase != MigrationPhase::Finished && stage != CutOverStage::Sealed)?;
+        require(phase != MigrationPhase::Finished && stage != CutOverStage::Sealed)?;
         match step {
             MigrationStep::StartCopy { revision } => self.start_copy(&mut migration, *revision)?,
             MigrationStep::Copy { end, pairs, leases } => {
-                self.require(phase == MigrationPhase::Copying)?;
+                require(phase == MigrationPhase::Copying)?;
                 self.stage_leases(leases);
                 match self.copy(KeyRange { start: &migration.next_key, end: *end }, pairs)? {
                     Some(next_key) => migration.next_key = next_key,
@@ -93,23 +103,21 @@ impl<'a, E: Engine> Run<'a, E> {
                 }
             }
             MigrationStep::Replay { changes, through, leases } => {
-                self.require(phase == MigrationPhase::Following && i64::try_from(*through).is_ok())?;
+                require(phase == MigrationPhase::Following && i64::try_from(*through).is_ok())?;
                 self.stage_leases(leases);
                 self.commit()?;
                 self.replay(changes, *through)?;
             }
             MigrationStep::ReplayInCopy { changes, through, leases } => {
                 let are_copied = changes.iter().all(|change| change.key < migration.next_key);
-                self.require(phase == MigrationPhase::Copying && are_copied && i64::try_from(*through).is_ok())?;
+                require(phase == MigrationPhase::Copying && are_copied && i64::try_from(*through).is_ok())?;
                 self.stage_leases(leases);
                 self.commit()?;
                 self.replay(changes, *through)?;
                 self.copy_at_latest(&mut migration);
             }
             MigrationStep::CopyChanges { changes } => {
-                self.require(
-                    phase == MigrationPhase::Following && migration.copied_revision == self.progress.revision,
-                )?;
+                require(phase == MigrationPhase::Following && migration.copied_revision == self.progress.revision)?;
                 self.copy_changes(changes)?;
             }
             MigrationStep::UpdateLeases { leases, removed } => {
@@ -121,7 +129,7 @@ impl<'a, E: Engine> Run<'a, E> {
                 }
             }
             MigrationStep::Finish => {
-                self.require(phase == MigrationPhase::Following && stage == CutOverStage::NotBegun)?;
+                require(phase == MigrationPhase::Following && stage == CutOverStage::NotBegun)?;
                 self.leases.keep_all_alive(self.cluster_meta.time_ms);
                 migration.phase = MigrationPhase::Finished;
             }
@@ -139,7 +147,7 @@ impl<'a, E: Engine> Run<'a, E> {
         // A watcher that has seen the current revision would miss keys that are copied at the same
         // revision. No key can be copied at revision 1.
         let is_later = revision > self.progress.revision || (revision, self.progress.revision) == (1, 1);
-        self.require(is_later && i64::try_from(revision).is_ok())?;
+        require(is_later && i64::try_from(revision).is_ok())?;
         self.progress.revision = revision;
         self.copy_at_latest(migration);
         migration.next_key.clear();
@@ -160,13 +168,13 @@ impl<'a, E: Engine> Run<'a, E> {
     /// Lists the changes of the latest revision, whose result the state already has.
     fn copy_changes(&mut self, changes: &[CopiedPair<'a>]) -> Result<(), Stop> {
         let revision = self.progress.revision;
-        self.require(self.restrictions.copied_changes != revision)?;
+        require(self.restrictions.copied_changes != revision)?;
         let mut keys = BTreeSet::new();
         for change in changes {
             self.load_named(change.key)?;
             let stored = self.overlay.slot(change.key).map(|slot| slot.header);
             let is_result = stored == (change.version != 0).then(|| header(change));
-            self.require(change.mod_revision == revision && is_result && keys.insert(change.key))?;
+            require(change.mod_revision == revision && is_result && keys.insert(change.key))?;
         }
         for (number, change) in (0..).zip(changes) {
             let kind = if change.version == 0 { ChangeKind::Delete } else { ChangeKind::Put };
@@ -191,7 +199,7 @@ impl<'a, E: Engine> Run<'a, E> {
                 && pair.mod_revision <= self.progress.revision
                 && (1..=pair.mod_revision).contains(&pair.version)
         };
-        self.require(!range.is_empty() && pairs.iter().all(is_valid) && pairs.is_sorted_by(|a, b| a.key < b.key))?;
+        require(!range.is_empty() && pairs.iter().all(is_valid) && pairs.is_sorted_by(|a, b| a.key < b.key))?;
         let Differences { removed, unchanged, early_end } = self.differences(range, pairs)?;
         for key in removed {
             if !self.overlay.knows(&key) {
@@ -263,18 +271,23 @@ impl<'a, E: Engine> Run<'a, E> {
     fn stage_revision(&mut self, changes: &[CopiedPair<'a>]) -> Result<(), Stop> {
         let mut keys = BTreeSet::new();
         for change in changes {
-            self.require(change.mod_revision == self.progress.revision + 1 && keys.insert(change.key))?;
+            require(change.mod_revision == self.progress.revision + 1 && keys.insert(change.key))?;
             self.load_named(change.key)?;
             if change.version == 0 {
                 let existed = self.stage_delete(Cow::Borrowed(change.key), false)?.is_some();
-                self.require(existed)?;
+                require(existed)?;
             } else {
                 self.stage_put(&Put { lease: binding(change), ..Put::new(change.key, change.value) })?;
-                self.require(self.overlay.slot(change.key).is_some_and(|slot| slot.header == header(change)))?;
+                require(self.overlay.slot(change.key).is_some_and(|slot| slot.header == header(change)))?;
             }
         }
         Ok(())
     }
+}
+
+/// Refuses the current command unless its precondition holds.
+pub(super) fn require(holds: bool) -> Result<(), Stop> {
+    if holds { Ok(()) } else { Err(Outcome::MigrationRefused.into()) }
 }
 
 fn header(pair: &CopiedPair<'_>) -> RecordHeader {

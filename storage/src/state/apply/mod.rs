@@ -15,7 +15,8 @@
 //! | `change` | staging, committing and rolling back changes to keys |
 //! | `rows` | writing rows to the batch and to the hash |
 //! | `access` | permission checks, and changes to users and roles |
-//! | `control`, `migration` | alarms, and the steps of a migration from etcd |
+//! | `control` | alarms, and revocations of certificates |
+//! | `migration`, `cut_over` | the steps of a migration from etcd |
 //! | `large_delete` | deleting a range that is too large for the overlay |
 //! | `data`, `transaction`, `range`, `leases`, `sessions` | the commands |
 //!
@@ -58,7 +59,7 @@ pub(super) use decoded::DecodedRun;
 
 use super::engine::{Batch, Engine, EngineError, Table};
 use super::error::{CorruptRow, StateError};
-use super::outcome::CommandOutcome;
+use super::outcome::{AppliedEntry, Outcome};
 use super::read::handover::RecordedRun;
 use super::read::key_index::KeyIndex;
 use super::tables::access::Access;
@@ -69,11 +70,11 @@ use super::tables::meta::{self, Progress};
 use super::tables::restrictions::Restrictions;
 use super::tables::session::Sessions;
 use super::work::{self, Work, rows_of};
-use crate::payload::{AnyItem, BatchItem, Command, EndedCredentials, InvalidCommand, WorkKind};
+use crate::payload::{BatchItem, Command, InvalidCommand, WorkKind};
 use change::{Change, Stop};
 use decoded::DecodedEntry;
 use overlay::{CowBytes, Overlay, Superseded};
-use raft::{LogPosition, Membership};
+use raft::Membership;
 use rows::Writer;
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -85,6 +86,7 @@ const LOAD_BATCH_KEYS: usize = 16;
 
 /// Limits on a run's memory. They affect neither the rows, nor the outcomes, nor the hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct RunBounds {
     /// The maximum bytes of loaded records that stay in memory. Other records are read again when
     /// needed.
@@ -150,8 +152,6 @@ pub(crate) struct Run<'a, E: Engine> {
     is_last_of_entry: bool,
     /// The user who sent the current command. `None` while access control is off.
     user: Option<&'a str>,
-    /// The credentials that end if the current command deletes its user.
-    ended_credentials: Option<Box<EndedCredentials<'a>>>,
     writer: Writer<'a, E>,
 }
 
@@ -191,7 +191,6 @@ impl<'a, E: Engine> Run<'a, E> {
             has_bypassed_overlay: false,
             is_last_of_entry: false,
             user: None,
-            ended_credentials: None,
             writer: Writer::new(engine, bytes_hint, bounds.history_bytes_max),
         };
         let keys = run.keys();
@@ -233,13 +232,9 @@ impl<'a, E: Engine> Run<'a, E> {
         Ok(())
     }
 
-    /// Applies entries one by one, at least one and as many as the bounds allow, and calls
-    /// `outcome` with the results of each.
-    pub(crate) fn apply(
-        &mut self,
-        run: &DecodedRun<'a>,
-        mut outcome: impl FnMut(LogPosition, Vec<CommandOutcome>),
-    ) -> Result<(), StateError> {
+    /// Applies entries one by one, at least one and as many as the bounds allow, and appends their
+    /// outcomes to `outcomes`.
+    pub(crate) fn apply(&mut self, run: &DecodedRun<'a>, outcomes: &mut Vec<AppliedEntry>) -> Result<(), StateError> {
         let (mut first, mut is_full) = (0, false);
         for DecodedEntry { position, commands_end, membership, time_ms } in &run.entries {
             if is_full {
@@ -258,10 +253,7 @@ impl<'a, E: Engine> Run<'a, E> {
             let mut results = Vec::with_capacity(commands.len());
             for item in commands {
                 self.is_last_of_entry = results.len() + 1 == commands.len();
-                let kind = match item {
-                    Ok(AnyItem::Command(item)) => item.command.work_kind(),
-                    Ok(AnyItem::Control(_) | AnyItem::UserDeletion(..)) | Err(_) => WorkKind::KnownCost,
-                };
+                let kind = item.as_ref().map_or(WorkKind::KnownCost, |item| item.command.work_kind());
                 let before = (kind != WorkKind::KnownCost).then(|| self.work_bytes());
                 let outcome = self.item(item)?;
                 let returned = outcome.returned_bytes();
@@ -277,7 +269,7 @@ impl<'a, E: Engine> Run<'a, E> {
             self.progress.state_hash = self.writer.hash();
             is_full =
                 self.has_bypassed_overlay || self.kept_bytes + self.overlay.learned_bytes() >= self.kept_bytes_max;
-            outcome(*position, results);
+            outcomes.push(AppliedEntry { index: position.index, revision: self.progress.revision, results });
         }
         Ok(())
     }
@@ -357,14 +349,11 @@ impl<'a, E: Engine> Run<'a, E> {
         Ok((progress, membership))
     }
 
-    fn item(&mut self, item: &Result<AnyItem<'a>, InvalidCommand>) -> Result<CommandOutcome, StateError> {
-        let (BatchItem { session, user, command }, ended_credentials) = match item {
-            Ok(AnyItem::Command(item)) => (item, None),
-            Ok(AnyItem::UserDeletion(item, credentials)) => (item, Some(credentials.clone())),
-            Ok(AnyItem::Control(command)) => return self.control(command),
-            Err(reason) => return Ok(CommandOutcome::Invalid { reason: *reason }),
+    fn item(&mut self, item: &Result<BatchItem<'a>, InvalidCommand>) -> Result<Outcome, StateError> {
+        let BatchItem { session, user, command } = match item {
+            Ok(item) => item,
+            Err(reason) => return Ok(Outcome::Invalid { reason: *reason }),
         };
-        self.ended_credentials = ended_credentials;
         self.user = match self.user_of(*user, command) {
             Ok(user) => user,
             Err(missing) => return Ok(missing),
@@ -376,7 +365,7 @@ impl<'a, E: Engine> Run<'a, E> {
     }
 
     /// Applies a command atomically.
-    fn apply_command(&mut self, command: &Command<'a>) -> Result<CommandOutcome, StateError> {
+    fn apply_command(&mut self, command: &Command<'a>) -> Result<Outcome, StateError> {
         match self.stage_command(command) {
             Ok(outcome) => {
                 self.commit()?;
@@ -390,13 +379,12 @@ impl<'a, E: Engine> Run<'a, E> {
         }
     }
 
-    fn stage_command(&mut self, command: &Command<'a>) -> Result<CommandOutcome, Stop> {
+    fn stage_command(&mut self, command: &Command<'a>) -> Result<Outcome, Stop> {
         if let Some(user) = self.user {
             self.permit(user, command)?;
         }
-        if self.restrictions.refuses(command) {
-            // A session does not store this outcome, so the client can retry the command later.
-            return Err(CommandOutcome::AccessOutdated { revision: self.access.current.revision() }.into());
+        if let Some(restriction) = self.restrictions.refusal(command) {
+            return Err(Outcome::Restricted(restriction).into());
         }
         match command {
             Command::Put(put) => self.put(put),
@@ -414,17 +402,21 @@ impl<'a, E: Engine> Run<'a, E> {
                 self.open_session(*ttl_ms, *sessions_max, *answers_max)
             }
             Command::CloseSession { id } => Ok(self.close_session(*id)),
-            Command::ChangeAccess(change) => Ok(self.change_access(change)?),
+            Command::ChangeAccess(change) => Ok(self.change_access(change, None)?),
+            Command::DeleteUser { change, credentials } => Ok(self.change_access(change, Some(credentials))?),
+            Command::SetAlarm { alarm, is_active } => Ok(self.set_alarm(*alarm, *is_active)),
+            Command::RevokeCertificates { subject, time } => Ok(self.revoke_certificates(subject, *time)),
+            Command::Migrate(command) => self.migrate(command).map(|()| Outcome::Migrated),
         }
     }
 
-    fn raise_format(&mut self, to: u32) -> CommandOutcome {
+    fn raise_format(&mut self, to: u32) -> Outcome {
         // The format rises one step at a time. A leader that missed an earlier raise may ask for it
         // again.
         if to == self.cluster_meta.format + 1 {
             self.cluster_meta.format = to;
             self.writer.meta(meta::FORMAT, &to.to_be_bytes());
         }
-        CommandOutcome::FormatRaised { format: self.cluster_meta.format }
+        Outcome::FormatRaised { format: self.cluster_meta.format }
     }
 }

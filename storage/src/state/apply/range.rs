@@ -13,7 +13,7 @@
 
 use super::super::engine::Engine;
 use super::super::error::StateError;
-use super::super::outcome::{CommandOutcome, RangeOutcome};
+use super::super::outcome::{Outcome, RangeOutcome};
 use super::super::range::{Offer, Offered, Pair, RangeSelection};
 use super::Run;
 use super::change::Stop;
@@ -39,7 +39,7 @@ impl Budget {
 }
 
 pub(super) fn exceeded(RangeLimits { keys_max, bytes_max }: RangeLimits) -> Stop {
-    CommandOutcome::LimitExceeded { keys_max, bytes_max }.into()
+    Outcome::LimitExceeded { keys_max, bytes_max }.into()
 }
 
 impl<E: Engine> Run<'_, E> {
@@ -48,10 +48,10 @@ impl<E: Engine> Run<'_, E> {
         if let Some(requested) = read.revision {
             let (current, compacted) = (self.progress.revision, self.cluster_meta.compacted);
             if requested > current {
-                return Err(CommandOutcome::RevisionFuture { requested, current }.into());
+                return Err(Outcome::RevisionFuture { requested, current }.into());
             }
             if requested < compacted {
-                return Err(CommandOutcome::RevisionCompacted { requested, compacted }.into());
+                return Err(Outcome::RevisionCompacted { requested, compacted }.into());
             }
         }
         let is_in_order = read.sort_by == SortBy::Key && !read.descending;

@@ -11,7 +11,7 @@
 
 use super::super::engine::{Engine, Table};
 use super::super::error::{CorruptRow, StateError};
-use super::super::outcome::CommandOutcome;
+use super::super::outcome::Outcome;
 use super::Run;
 use super::change::Stop;
 use crate::payload::{Command, SessionCall};
@@ -21,7 +21,7 @@ use crate::state::tables::stored_response;
 
 impl<'a, E: Engine> Run<'a, E> {
     /// Applies a command, unless it has been applied before.
-    pub(super) fn call(&mut self, call: SessionCall, command: &Command<'a>) -> Result<CommandOutcome, StateError> {
+    pub(super) fn call(&mut self, call: SessionCall, command: &Command<'a>) -> Result<Outcome, StateError> {
         let called = self.sessions.call(call, self.user, self.cluster_meta.time_ms);
         self.hash_session(call.session);
         let row_key = response_row(call.session, call.sequence);
@@ -29,7 +29,7 @@ impl<'a, E: Engine> Run<'a, E> {
             Err(refused) => return Ok(refused),
             Ok(CallAction::Apply) => {
                 let outcome = self.apply_command(command)?;
-                if matches!(outcome, CommandOutcome::AccessOutdated { .. }) {
+                if matches!(outcome, Outcome::AccessOutdated { .. } | Outcome::Restricted(_)) {
                     return Ok(outcome);
                 }
                 let answer = stored_response::encode(&outcome);
@@ -46,23 +46,18 @@ impl<'a, E: Engine> Run<'a, E> {
         Ok(stored_response::decode(&answer).map_err(|cause| CorruptRow::new(Table::Meta, &row_key, cause))?)
     }
 
-    pub(super) fn open_session(
-        &mut self,
-        ttl_ms: u64,
-        sessions_max: u32,
-        answers_max: u32,
-    ) -> Result<CommandOutcome, Stop> {
+    pub(super) fn open_session(&mut self, ttl_ms: u64, sessions_max: u32, answers_max: u32) -> Result<Outcome, Stop> {
         let id = self.sessions.open(ttl_ms, sessions_max, answers_max, self.user, self.cluster_meta.time_ms)?;
         self.hash_session(id);
-        Ok(CommandOutcome::SessionOpened { id })
+        Ok(Outcome::SessionOpened { id })
     }
 
-    pub(super) fn close_session(&mut self, id: u64) -> CommandOutcome {
+    pub(super) fn close_session(&mut self, id: u64) -> Outcome {
         // A session is invisible to users other than its owner.
         if self.user.is_none() || self.sessions.is_visible_to(id, self.user) {
             self.end_session(id);
         }
-        CommandOutcome::SessionClosed
+        Outcome::SessionClosed
     }
 
     pub(super) fn end_session(&mut self, id: u64) {

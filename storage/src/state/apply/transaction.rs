@@ -17,7 +17,7 @@
 
 use super::super::engine::Engine;
 use super::super::error::StateError;
-use super::super::outcome::{CommandOutcome, OperationOutcome, TransactionOutcome};
+use super::super::outcome::{OperationOutcome, Outcome, TransactionOutcome};
 use super::super::range::compare_holds;
 use super::Run;
 use super::change::Stop;
@@ -28,16 +28,12 @@ use std::ops::ControlFlow;
 
 impl<'a, E: Engine> Run<'a, E> {
     /// Stages a transaction.
-    pub(super) fn transaction(
-        &mut self,
-        transaction: &Transaction<'a>,
-        limits: RangeLimits,
-    ) -> Result<CommandOutcome, Stop> {
+    pub(super) fn transaction(&mut self, transaction: &Transaction<'a>, limits: RangeLimits) -> Result<Outcome, Stop> {
         let mut budget = Budget::new(limits);
         let mut branches = Vec::new();
         self.choose_branches(transaction, &mut budget, &mut branches)?;
         let outcome = self.stage_transaction(transaction, &mut branches.into_iter(), &mut budget)?;
-        Ok(CommandOutcome::Transaction { revision: self.staged_revision(), outcome })
+        Ok(Outcome::Transaction { revision: self.staged_revision(), outcome })
     }
 
     /// Evaluates the compares and appends the chosen branch to `branches`, followed by the branches

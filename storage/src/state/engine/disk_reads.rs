@@ -19,7 +19,6 @@ thread_local! {
 }
 
 /// Tells whether many of the recent reads of a group of threads went to the disk.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct DiskReads {
     reads: AtomicU64,

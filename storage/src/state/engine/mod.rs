@@ -26,6 +26,7 @@ pub(super) const SKIPPED_ROWS_MAX: u64 = 10_000;
 /// The tables. [`content_hash`](super::StateReader::content_hash) reads them in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Table {
     /// Metadata about the state as a whole: format, cluster, position and membership.
     Meta = 0,
@@ -176,6 +177,7 @@ pub trait Cursor {
 
 /// An engine operation failed. After a failed write or flush, do not use the engine any more.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum EngineError {
     /// RocksDB reported a failure.
     #[error("RocksDB cannot {operation} in {}: {source}", directory.display())]

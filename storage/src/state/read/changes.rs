@@ -29,6 +29,7 @@ const PART_CHANGES_MAX: usize = 16_384;
 
 /// The change of one key in one revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Change {
     /// The revision.
     pub revision: u64,
@@ -52,6 +53,7 @@ impl Change {
 
 /// How much of a change a caller wants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Interest {
     /// Nothing: the change is left out.
     Nothing,
@@ -63,6 +65,7 @@ pub enum Interest {
 
 /// A position before one change of a revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ChangePosition {
     /// The revision.
     pub revision: u64,
@@ -80,6 +83,7 @@ impl ChangePosition {
 
 /// How much to read at a time, in bytes of keys and values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct PartBounds {
     /// A part ends between two revisions once it has this much.
     pub bytes: usize,
@@ -89,6 +93,7 @@ pub struct PartBounds {
 
 /// Whole revisions, or a piece of one.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Changes {
     /// The wanted changes, in order.
     pub changes: Vec<Change>,
@@ -308,10 +313,13 @@ mod tests {
         let bootstrap = Bootstrap { cluster: "test".to_owned(), membership: Membership::default() };
         let mut machine = StateMachine::open(engine.clone(), &bootstrap).unwrap();
         let mut encoder = BatchEncoder::new();
-        (2..=5).for_each(|revision: u64| encoder.append(&Command::Put(Put::new(b"k", &revision.to_be_bytes()))));
+        (2..=5).for_each(|revision: u64| encoder.push(&Command::Put(Put::new(b"k", &revision.to_be_bytes()))));
         let payload = encoder.take();
         machine
-            .apply(&[Entry { term: Term(1), index: LogIndex(1), kind: EntryKind::Command, payload }], &mut Vec::new())
+            .apply_all(
+                &[Entry { term: Term(1), index: LogIndex(1), kind: EntryKind::Command, payload }],
+                &mut Vec::new(),
+            )
             .unwrap();
         StateReader::new(
             engine,
@@ -356,13 +364,13 @@ mod tests {
         let value_at = |revision: u64| (revision > 1 && !deletions.contains(&revision)).then(|| revision.to_be_bytes());
         for revision in 2..=42 {
             let (mut encoder, value) = (BatchEncoder::new(), value_at(revision));
-            encoder.append(&match &value {
+            encoder.push(&match &value {
                 Some(value) => Command::Put(Put::new(b"k", value)),
                 None => Command::DeleteRange { range, limits, previous: false },
             });
             let (index, payload) = (LogIndex(revision - 1), encoder.take());
             machine
-                .apply(&[Entry { term: Term(1), index, kind: EntryKind::Command, payload }], &mut Vec::new())
+                .apply_all(&[Entry { term: Term(1), index, kind: EntryKind::Command, payload }], &mut Vec::new())
                 .unwrap();
 
             let part = machine.reader().changes(from(2), revision, BOUNDS, &mut |_, _| Interest::WithPrevious).unwrap();

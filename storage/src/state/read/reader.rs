@@ -25,7 +25,7 @@ use crate::payload::{KeyRange, RangeRead, SessionCall, SortBy};
 use crate::state::engine::rocks::{RocksEngine, RocksOptions, RocksStatistics};
 use crate::state::engine::{Cursor, Engine, EngineError, Snapshot, Table};
 use crate::state::error::{CorruptRow, ReadError, StateError};
-use crate::state::outcome::{CommandOutcome, RangeOutcome};
+use crate::state::outcome::{Outcome, RangeOutcome};
 use crate::state::range::{Offered, RangeSelection, RevisionFilter};
 use crate::state::reclaim::is_dead;
 use crate::state::tables::access::Access;
@@ -81,6 +81,7 @@ struct Shared<E> {
 
 /// The result of [`StateReader::lease_with_keys`].
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LeaseWithKeys {
     /// The newest revision at the time of the read.
     pub revision: u64,
@@ -348,11 +349,8 @@ impl<E: Engine> StateReader<E> {
     ///
     /// `None` only means that this state does not have the response yet, has discarded it, or
     /// stores it for another user. Without access control, the user is ignored.
-    pub fn kept_answer(
-        &self,
-        call: SessionCall,
-        user: Option<&str>,
-    ) -> Result<Option<(u64, CommandOutcome)>, ReadError> {
+    #[doc(hidden)]
+    pub fn stored_response(&self, call: SessionCall, user: Option<&str>) -> Result<Option<(u64, Outcome)>, ReadError> {
         // No user has an empty name, so a missing user matches no owner.
         let owner = self.is_guarded().then(|| user.unwrap_or_default());
         let snapshot = self.engine().snapshot();

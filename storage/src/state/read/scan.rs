@@ -46,6 +46,7 @@ const INDEXED_VALUE_BYTES_MIN: usize = 2 << 20;
 
 /// Options of a scan.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ScanOptions {
     /// The first key, inclusive.
     pub start: Bytes,

@@ -64,6 +64,7 @@ struct Granted {
 
 /// A kind of access to keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Right {
     /// Reading keys, comparing them, and getting their previous values.
     Read,
@@ -73,6 +74,7 @@ pub enum Right {
 
 /// The reason why permission was denied.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Denied {
     /// The user does not exist.
     #[error("there is no user `{user}`")]
@@ -242,7 +244,11 @@ impl Access {
             Command::Compact { .. }
             | Command::ChangeAccess(_)
             | Command::RaiseFormat { .. }
-            | Command::Expire { .. } => self.may_govern(user),
+            | Command::Expire { .. }
+            | Command::DeleteUser { .. }
+            | Command::SetAlarm { .. }
+            | Command::RevokeCertificates { .. }
+            | Command::Migrate(_) => self.may_govern(user),
         }
     }
 
@@ -402,7 +408,11 @@ pub(crate) fn named_leases(command: &Command<'_>, visit: &mut impl FnMut(u64)) {
         | Command::Compact { .. }
         | Command::OpenSession { .. }
         | Command::CloseSession { .. }
-        | Command::ChangeAccess(_) => {}
+        | Command::ChangeAccess(_)
+        | Command::DeleteUser { .. }
+        | Command::SetAlarm { .. }
+        | Command::RevokeCertificates { .. }
+        | Command::Migrate(_) => {}
     }
 }
 

@@ -30,7 +30,7 @@ pub struct CutOver {
 ///            Abandoned ←
 /// ```
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
+#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum CutOverStage {
     /// The migration has had no attempt.
     #[default]

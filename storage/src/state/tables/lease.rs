@@ -36,7 +36,7 @@ use super::meta;
 use crate::payload::{LeaseBinding, LeaseLimits};
 use crate::state::engine::{Batch, Cursor, Engine, Snapshot, Table};
 use crate::state::error::{CorruptRow, StateError};
-use crate::state::outcome::CommandOutcome;
+use crate::state::outcome::Outcome;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Puts with a time to live are rejected while there are this many leases. This constant is part of
@@ -56,6 +56,7 @@ const FLAG_SINGLE_KEY: u8 = 1 << 0;
 
 /// A lease, as of the newest published revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LeaseStatus {
     /// The lease ID.
     pub id: u64,
@@ -189,19 +190,13 @@ impl Leases {
     }
 
     /// Creates a lease. If `id` is zero, assigns the next free ID.
-    pub(crate) fn grant(
-        &mut self,
-        id: u64,
-        ttl_ms: u64,
-        limits: LeaseLimits,
-        now_ms: u64,
-    ) -> Result<u64, CommandOutcome> {
+    pub(crate) fn grant(&mut self, id: u64, ttl_ms: u64, limits: LeaseLimits, now_ms: u64) -> Result<u64, Outcome> {
         if self.leases.contains_key(&id) {
-            return Err(CommandOutcome::LeaseExists { id });
+            return Err(Outcome::LeaseExists { id });
         }
         let LeaseLimits { leases_max, keys_max } = limits;
         if self.leases.len() as u64 >= u64::from(leases_max) {
-            return Err(CommandOutcome::LeasesFull { leases_max });
+            return Err(Outcome::LeasesFull { leases_max });
         }
         let id = if id == 0 { self.next_free_id() } else { id };
         let ends_at_ms = now_ms.saturating_add(ttl_ms);
@@ -242,8 +237,8 @@ impl Leases {
     }
 
     /// Renews a lease, and returns its time to live.
-    pub(crate) fn keep_alive(&mut self, id: u64, now_ms: u64) -> Result<u64, CommandOutcome> {
-        let lease = *self.leases.get(&id).ok_or(CommandOutcome::LeaseUnknown { id })?;
+    pub(crate) fn keep_alive(&mut self, id: u64, now_ms: u64) -> Result<u64, Outcome> {
+        let lease = *self.leases.get(&id).ok_or(Outcome::LeaseUnknown { id })?;
         // A holder that has renewed the lease here may send its next keep-alive to etcd again.
         let ends_at_ms = if lease.ends_at_ms == HELD { HELD } else { now_ms.saturating_add(lease.ttl_ms) };
         self.set(id, Some(Lease { ends_at_ms, ..lease }));
@@ -260,20 +255,20 @@ impl Leases {
 
     /// Changes the lease of a key from `old` to the lease that `binding` names, and returns the new
     /// lease ID. Zero stands for no lease.
-    pub(crate) fn rebind(&mut self, old: u64, binding: LeaseBinding, now_ms: u64) -> Result<u64, CommandOutcome> {
+    pub(crate) fn rebind(&mut self, old: u64, binding: LeaseBinding, now_ms: u64) -> Result<u64, Outcome> {
         let new = match binding {
             LeaseBinding::None => 0,
             LeaseBinding::Keep => old,
             LeaseBinding::Lease(id) => {
-                let lease = self.leases.get(&id).ok_or(CommandOutcome::LeaseUnknown { id })?;
+                let lease = self.leases.get(&id).ok_or(Outcome::LeaseUnknown { id })?;
                 if id != old && lease.keys >= lease.keys_max {
-                    return Err(CommandOutcome::LeaseFull { id, keys_max: lease.keys_max });
+                    return Err(Outcome::LeaseFull { id, keys_max: lease.keys_max });
                 }
                 id
             }
             LeaseBinding::TimeToLive { ttl_ms } => {
                 if self.leases.len() as u64 >= u64::from(LEASES_MAX) {
-                    return Err(CommandOutcome::LeasesFull { leases_max: LEASES_MAX });
+                    return Err(Outcome::LeasesFull { leases_max: LEASES_MAX });
                 }
                 let id = self.next_free_id();
                 let ends_at_ms = now_ms.saturating_add(ttl_ms);
@@ -458,10 +453,10 @@ mod tests {
         leases.grant(2, 1, LIMITS, 0).unwrap();
         assert_eq!(leases.grant(0, 1, LIMITS, 0).unwrap(), 1);
         assert_eq!(leases.grant(0, 1, LIMITS, 0).unwrap(), 3);
-        assert_eq!(leases.grant(0, 1, LIMITS, 0), Err(CommandOutcome::LeasesFull { leases_max: 3 }));
+        assert_eq!(leases.grant(0, 1, LIMITS, 0), Err(Outcome::LeasesFull { leases_max: 3 }));
         leases.end(3);
         assert_eq!(leases.grant(0, 1, LIMITS, 0).unwrap(), 4);
-        assert_eq!(leases.grant(4, 1, LIMITS, 0), Err(CommandOutcome::LeaseExists { id: 4 }));
+        assert_eq!(leases.grant(4, 1, LIMITS, 0), Err(Outcome::LeaseExists { id: 4 }));
     }
 
     #[test]
@@ -471,7 +466,7 @@ mod tests {
         for id in 1..=u64::from(LEASES_MAX) {
             leases.grant(id, 1, limits, 0).unwrap();
         }
-        let full = CommandOutcome::LeasesFull { leases_max: LEASES_MAX };
+        let full = Outcome::LeasesFull { leases_max: LEASES_MAX };
         assert_eq!(leases.rebind(0, LeaseBinding::TimeToLive { ttl_ms: 1 }, 0), Err(full));
         leases.end(7);
         // The first free ID, which was never assigned automatically.

@@ -53,6 +53,18 @@ pub struct Restrictions {
     pub revocations: BTreeMap<Vec<u8>, u64>,
 }
 
+/// Why commands are refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "internal")]
+pub enum Restriction {
+    /// A cut-over from etcd has begun.
+    CuttingOver,
+    /// A migration from etcd has not finished.
+    Migrating,
+    /// An alarm is active.
+    Alarm(AlarmKind),
+}
+
 /// The progress of a migration from etcd.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -74,7 +86,7 @@ pub struct Migration {
 
 /// The phases of a migration, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
+#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum MigrationPhase {
     /// The state is reserved for the migration, and is still empty.
     Claimed = 1,
@@ -146,21 +158,36 @@ impl Restrictions {
         self.is_migrating() || self.has_alarm(AlarmKind::Corrupt)
     }
 
-    /// Whether a command is refused. The alarms refuse the same requests as in etcd.
-    pub(crate) fn refuses(&self, command: &Command<'_>) -> bool {
+    /// The restriction that refuses the most commands, if there is any.
+    #[must_use]
+    pub fn strictest(&self) -> Option<Restriction> {
+        let of_migration = if self.is_cutting_over() { Restriction::CuttingOver } else { Restriction::Migrating };
+        let of_alarms = || self.alarms.iter().map(|alarm| alarm.kind).max().map(Restriction::Alarm);
+        self.is_migrating().then_some(of_migration).or_else(of_alarms)
+    }
+
+    /// Why a command is refused, if it is. The alarms refuse the same requests as in etcd.
+    pub(crate) fn refusal(&self, command: &Command<'_>) -> Option<Restriction> {
+        let strictest = self.strictest()?;
         match command {
-            Command::Put(_) | Command::GrantLease { .. } => self.is_migrating() || !self.alarms.is_empty(),
-            Command::Transaction { transaction, .. } => {
-                self.is_frozen() || (!self.alarms.is_empty() && transaction.puts())
+            Command::Put(_) | Command::GrantLease { .. } => Some(strictest),
+            Command::Transaction { transaction, .. } if transaction.puts() => Some(strictest),
+            Command::Transaction { .. } | Command::DeleteRange { .. } | Command::RevokeLease { .. } => {
+                self.is_frozen().then_some(strictest)
             }
-            Command::DeleteRange { .. } | Command::RevokeLease { .. } => self.is_frozen(),
-            Command::Compact { .. } => self.has_alarm(AlarmKind::Corrupt),
+            Command::Compact { .. } => {
+                self.has_alarm(AlarmKind::Corrupt).then_some(Restriction::Alarm(AlarmKind::Corrupt))
+            }
             Command::RaiseFormat { .. }
             | Command::KeepLeaseAlive { .. }
             | Command::Expire { .. }
             | Command::OpenSession { .. }
             | Command::CloseSession { .. }
-            | Command::ChangeAccess(_) => false,
+            | Command::ChangeAccess(_)
+            | Command::DeleteUser { .. }
+            | Command::SetAlarm { .. }
+            | Command::RevokeCertificates { .. }
+            | Command::Migrate(_) => None,
         }
     }
 

@@ -39,7 +39,7 @@ use super::meta::{self, take_u32, take_u64};
 use crate::payload::SessionCall;
 use crate::state::engine::{Batch, Cursor, Engine, Snapshot, Table};
 use crate::state::error::{CorruptRow, ReadError, StateError};
-use crate::state::outcome::CommandOutcome;
+use crate::state::outcome::Outcome;
 use bytes::{BufMut, Bytes};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -272,9 +272,9 @@ impl Sessions {
         answers_max: u32,
         owner: Option<&str>,
         now_ms: u64,
-    ) -> Result<u64, CommandOutcome> {
+    ) -> Result<u64, Outcome> {
         if self.sessions.len() as u64 >= u64::from(sessions_max) {
-            return Err(CommandOutcome::SessionsFull { sessions_max });
+            return Err(Outcome::SessionsFull { sessions_max });
         }
         let id = self.next;
         self.next += 1;
@@ -307,16 +307,11 @@ impl Sessions {
 
     /// Extends the session, drops the responses that the client has acknowledged, and decides how
     /// to handle the command.
-    pub(crate) fn call(
-        &mut self,
-        call: SessionCall,
-        user: Option<&str>,
-        now_ms: u64,
-    ) -> Result<CallAction, CommandOutcome> {
+    pub(crate) fn call(&mut self, call: SessionCall, user: Option<&str>, now_ms: u64) -> Result<CallAction, Outcome> {
         let SessionCall { session: id, sequence, oldest } = call;
         let is_open = self.is_visible_to(id, user);
         let Some(session) = self.sessions.get_mut(&id).filter(|_| is_open) else {
-            return Err(CommandOutcome::SessionUnknown { id });
+            return Err(Outcome::SessionUnknown { id });
         };
         let ends_at_ms = now_ms.saturating_add(session.ttl_ms);
         if ends_at_ms != session.ends_at_ms {
@@ -335,7 +330,7 @@ impl Sessions {
             }
         }
         if sequence < session.oldest {
-            return Err(CommandOutcome::AnswerForgotten { sequence, oldest: session.oldest });
+            return Err(Outcome::AnswerForgotten { sequence, oldest: session.oldest });
         }
         match session.answers.get(&sequence) {
             Some(Answer::Inline(answer)) => Ok(CallAction::Duplicate(answer.clone())),
@@ -347,7 +342,7 @@ impl Sessions {
                 None => Ok(CallAction::DuplicateInRow),
             },
             None if session.answers.len() as u64 >= u64::from(session.answers_max) => {
-                Err(CommandOutcome::AnswersFull { answers_max: session.answers_max })
+                Err(Outcome::AnswersFull { answers_max: session.answers_max })
             }
             None => Ok(CallAction::Apply),
         }
@@ -429,8 +424,8 @@ mod tests {
             (sessions.open(10, 2, 2, Some("ann"), 0).unwrap(), sessions.open(10, 2, 2, None, 0).unwrap());
         let mut call = |session, user| sessions.call(SessionCall { session, sequence: 1, oldest: 0 }, user, 0);
         assert_eq!(call(of_ann, Some("ann")), Ok(CallAction::Apply));
-        assert_eq!(call(of_ann, Some("bob")), Err(CommandOutcome::SessionUnknown { id: of_ann }));
-        assert_eq!(call(of_all, Some("ann")), Err(CommandOutcome::SessionUnknown { id: of_all }));
+        assert_eq!(call(of_ann, Some("bob")), Err(Outcome::SessionUnknown { id: of_ann }));
+        assert_eq!(call(of_all, Some("ann")), Err(Outcome::SessionUnknown { id: of_all }));
         assert_eq!(call(of_ann, None), Ok(CallAction::Apply), "access control is off");
     }
 

@@ -11,7 +11,7 @@
 use super::access::Denied;
 use super::layout::{KeyValue, LayoutError};
 use super::meta::{take_u32, take_u64};
-use crate::state::outcome::{CommandOutcome, OperationOutcome, RangeOutcome, TransactionOutcome};
+use crate::state::outcome::{OperationOutcome, Outcome, RangeOutcome, TransactionOutcome};
 use bytes::Bytes;
 
 const RESPONSE_FORMAT: u8 = 1;
@@ -55,7 +55,7 @@ const OPERATION_TRANSACTION: u8 = 4;
 /// # Panics
 ///
 /// If the outcome is of a kind that sessions never store.
-pub(crate) fn encode(outcome: &CommandOutcome) -> Bytes {
+pub(crate) fn encode(outcome: &Outcome) -> Bytes {
     let mut out = Encoder { bytes: Vec::with_capacity(32) };
     out.bytes.push(RESPONSE_FORMAT);
     out.outcome(outcome);
@@ -63,7 +63,7 @@ pub(crate) fn encode(outcome: &CommandOutcome) -> Bytes {
 }
 
 /// Decodes an outcome.
-pub(crate) fn decode(answer: &Bytes) -> Result<CommandOutcome, LayoutError> {
+pub(crate) fn decode(answer: &Bytes) -> Result<Outcome, LayoutError> {
     let (format, rest) = answer.split_first().ok_or(LayoutError::Short { bytes: 0 })?;
     if *format != RESPONSE_FORMAT {
         return Err(LayoutError::Format { found: *format });
@@ -78,8 +78,8 @@ struct Encoder {
 }
 
 impl Encoder {
-    fn outcome(&mut self, outcome: &CommandOutcome) {
-        use CommandOutcome as Of;
+    fn outcome(&mut self, outcome: &Outcome) {
+        use Outcome as Of;
         match outcome {
             Of::Put { revision, previous } => self.u8(PUT).u64(*revision).optional(previous.as_ref()),
             Of::ConditionFailed { existing } => self.u8(CONDITION_FAILED).optional(existing.as_ref()),
@@ -111,8 +111,16 @@ impl Encoder {
             | Of::AnswersFull { .. }
             | Of::AccessOutdated { .. }
             | Of::UserMissing
+            | Of::Restricted(_)
+            | Of::AlarmSet
+            | Of::AlarmInactive
+            | Of::AlarmsFull
+            | Of::CertificatesRevoked
+            | Of::RevocationsFull
+            | Of::Migrated
+            | Of::MigrationRefused
             | Of::Invalid { .. } => {
-                unreachable!("no session keeps {outcome:?}: the command was not applied")
+                unreachable!("no session keeps {outcome:?}: the command was not applied, or has no session")
             }
         };
     }
@@ -194,31 +202,31 @@ struct Decoder<'a> {
 }
 
 impl Decoder<'_> {
-    fn outcome(&mut self) -> Result<CommandOutcome, LayoutError> {
+    fn outcome(&mut self) -> Result<Outcome, LayoutError> {
         Ok(match self.u8()? {
-            PUT => CommandOutcome::Put { revision: self.u64()?, previous: self.optional()? },
-            CONDITION_FAILED => CommandOutcome::ConditionFailed { existing: self.optional()? },
-            DELETED => CommandOutcome::Deleted { count: self.u64()?, revision: self.u64()?, previous: self.pairs()? },
-            LIMIT_EXCEEDED => CommandOutcome::LimitExceeded { keys_max: self.u32()?, bytes_max: self.u64()? },
-            TRANSACTION => CommandOutcome::Transaction { revision: self.u64()?, outcome: self.transaction()? },
-            KEY_UNKNOWN => CommandOutcome::KeyUnknown { key: self.bytes()? },
-            REVISION_COMPACTED => CommandOutcome::RevisionCompacted { requested: self.u64()?, compacted: self.u64()? },
-            REVISION_FUTURE => CommandOutcome::RevisionFuture { requested: self.u64()?, current: self.u64()? },
-            LEASE_GRANTED => CommandOutcome::LeaseGranted { id: self.u64()?, ttl_ms: self.u64()? },
-            LEASE_EXISTS => CommandOutcome::LeaseExists { id: self.u64()? },
-            LEASE_UNKNOWN => CommandOutcome::LeaseUnknown { id: self.u64()? },
-            LEASE_KEPT_ALIVE => CommandOutcome::LeaseKeptAlive { ttl_ms: self.u64()? },
-            LEASE_REVOKED => CommandOutcome::LeaseRevoked { deleted: self.u64()?, revision: self.u64()? },
-            LEASES_FULL => CommandOutcome::LeasesFull { leases_max: self.u32()? },
-            LEASE_FULL => CommandOutcome::LeaseFull { id: self.u64()?, keys_max: self.u32()? },
-            EXPIRED => CommandOutcome::Expired { leases: self.u64()?, sessions: self.u64()?, deleted: self.u64()? },
-            COMPACTED => CommandOutcome::Compacted { revision: self.u64()? },
-            SESSION_OPENED => CommandOutcome::SessionOpened { id: self.u64()? },
-            SESSION_CLOSED => CommandOutcome::SessionClosed,
-            SESSIONS_FULL => CommandOutcome::SessionsFull { sessions_max: self.u32()? },
-            FORMAT_RAISED => CommandOutcome::FormatRaised { format: self.u32()? },
-            ACCESS_CHANGED => CommandOutcome::AccessChanged { revision: self.u64()? },
-            DENIED => CommandOutcome::Denied(self.denied()?),
+            PUT => Outcome::Put { revision: self.u64()?, previous: self.optional()? },
+            CONDITION_FAILED => Outcome::ConditionFailed { existing: self.optional()? },
+            DELETED => Outcome::Deleted { count: self.u64()?, revision: self.u64()?, previous: self.pairs()? },
+            LIMIT_EXCEEDED => Outcome::LimitExceeded { keys_max: self.u32()?, bytes_max: self.u64()? },
+            TRANSACTION => Outcome::Transaction { revision: self.u64()?, outcome: self.transaction()? },
+            KEY_UNKNOWN => Outcome::KeyUnknown { key: self.bytes()? },
+            REVISION_COMPACTED => Outcome::RevisionCompacted { requested: self.u64()?, compacted: self.u64()? },
+            REVISION_FUTURE => Outcome::RevisionFuture { requested: self.u64()?, current: self.u64()? },
+            LEASE_GRANTED => Outcome::LeaseGranted { id: self.u64()?, ttl_ms: self.u64()? },
+            LEASE_EXISTS => Outcome::LeaseExists { id: self.u64()? },
+            LEASE_UNKNOWN => Outcome::LeaseUnknown { id: self.u64()? },
+            LEASE_KEPT_ALIVE => Outcome::LeaseKeptAlive { ttl_ms: self.u64()? },
+            LEASE_REVOKED => Outcome::LeaseRevoked { deleted: self.u64()?, revision: self.u64()? },
+            LEASES_FULL => Outcome::LeasesFull { leases_max: self.u32()? },
+            LEASE_FULL => Outcome::LeaseFull { id: self.u64()?, keys_max: self.u32()? },
+            EXPIRED => Outcome::Expired { leases: self.u64()?, sessions: self.u64()?, deleted: self.u64()? },
+            COMPACTED => Outcome::Compacted { revision: self.u64()? },
+            SESSION_OPENED => Outcome::SessionOpened { id: self.u64()? },
+            SESSION_CLOSED => Outcome::SessionClosed,
+            SESSIONS_FULL => Outcome::SessionsFull { sessions_max: self.u32()? },
+            FORMAT_RAISED => Outcome::FormatRaised { format: self.u32()? },
+            ACCESS_CHANGED => Outcome::AccessChanged { revision: self.u64()? },
+            DENIED => Outcome::Denied(self.denied()?),
             _ => return Err(LayoutError::Answer),
         })
     }
@@ -311,7 +319,7 @@ mod tests {
         KeyValue { key, value, create_revision: 1, mod_revision: 2, version: 3, lease: 4 }
     }
 
-    fn examples() -> Vec<CommandOutcome> {
+    fn examples() -> Vec<Outcome> {
         let inner = TransactionOutcome { succeeded: false, operations: vec![OperationOutcome::Put { previous: None }] };
         let operations = vec![
             OperationOutcome::Put { previous: Some(pair(b"k", b"")) },
@@ -324,33 +332,33 @@ mod tests {
             OperationOutcome::Transaction(inner),
         ];
         vec![
-            CommandOutcome::Put { revision: 5, previous: Some(pair(b"k", b"v")) },
-            CommandOutcome::Put { revision: 5, previous: None },
-            CommandOutcome::ConditionFailed { existing: Some(pair(b"k", b"v")) },
-            CommandOutcome::Deleted { count: 2, revision: 3, previous: vec![pair(b"k", b"v"), pair(b"l", b"")] },
-            CommandOutcome::LimitExceeded { keys_max: 1, bytes_max: 2 },
-            CommandOutcome::Transaction { revision: 6, outcome: TransactionOutcome { succeeded: true, operations } },
-            CommandOutcome::KeyUnknown { key: Bytes::from_static(b"k") },
-            CommandOutcome::RevisionCompacted { requested: 1, compacted: 2 },
-            CommandOutcome::RevisionFuture { requested: 1, current: 2 },
-            CommandOutcome::LeaseGranted { id: 1, ttl_ms: 2 },
-            CommandOutcome::LeaseExists { id: 1 },
-            CommandOutcome::LeaseUnknown { id: 1 },
-            CommandOutcome::LeaseKeptAlive { ttl_ms: 2 },
-            CommandOutcome::LeaseRevoked { deleted: 1, revision: 2 },
-            CommandOutcome::LeasesFull { leases_max: 1 },
-            CommandOutcome::LeaseFull { id: 1, keys_max: 2 },
-            CommandOutcome::Expired { leases: 1, sessions: 2, deleted: 3 },
-            CommandOutcome::Compacted { revision: 1 },
-            CommandOutcome::SessionOpened { id: 1 },
-            CommandOutcome::SessionClosed,
-            CommandOutcome::SessionsFull { sessions_max: 1 },
-            CommandOutcome::FormatRaised { format: 4 },
-            CommandOutcome::AccessChanged { revision: 3 },
-            CommandOutcome::Denied(Denied::NoUser { user: "ann".into() }),
-            CommandOutcome::Denied(Denied::NotRoot { user: "ann".into() }),
-            CommandOutcome::Denied(Denied::Read { user: "ann".into(), key: Bytes::from_static(b"k") }),
-            CommandOutcome::Denied(Denied::Write { user: "ann".into(), key: Bytes::new() }),
+            Outcome::Put { revision: 5, previous: Some(pair(b"k", b"v")) },
+            Outcome::Put { revision: 5, previous: None },
+            Outcome::ConditionFailed { existing: Some(pair(b"k", b"v")) },
+            Outcome::Deleted { count: 2, revision: 3, previous: vec![pair(b"k", b"v"), pair(b"l", b"")] },
+            Outcome::LimitExceeded { keys_max: 1, bytes_max: 2 },
+            Outcome::Transaction { revision: 6, outcome: TransactionOutcome { succeeded: true, operations } },
+            Outcome::KeyUnknown { key: Bytes::from_static(b"k") },
+            Outcome::RevisionCompacted { requested: 1, compacted: 2 },
+            Outcome::RevisionFuture { requested: 1, current: 2 },
+            Outcome::LeaseGranted { id: 1, ttl_ms: 2 },
+            Outcome::LeaseExists { id: 1 },
+            Outcome::LeaseUnknown { id: 1 },
+            Outcome::LeaseKeptAlive { ttl_ms: 2 },
+            Outcome::LeaseRevoked { deleted: 1, revision: 2 },
+            Outcome::LeasesFull { leases_max: 1 },
+            Outcome::LeaseFull { id: 1, keys_max: 2 },
+            Outcome::Expired { leases: 1, sessions: 2, deleted: 3 },
+            Outcome::Compacted { revision: 1 },
+            Outcome::SessionOpened { id: 1 },
+            Outcome::SessionClosed,
+            Outcome::SessionsFull { sessions_max: 1 },
+            Outcome::FormatRaised { format: 4 },
+            Outcome::AccessChanged { revision: 3 },
+            Outcome::Denied(Denied::NoUser { user: "ann".into() }),
+            Outcome::Denied(Denied::NotRoot { user: "ann".into() }),
+            Outcome::Denied(Denied::Read { user: "ann".into(), key: Bytes::from_static(b"k") }),
+            Outcome::Denied(Denied::Write { user: "ann".into(), key: Bytes::new() }),
         ]
     }
 
@@ -385,11 +393,11 @@ mod tests {
         let number = |number: u8| [0, 0, 0, 0, 0, 0, 0, number];
         let pair_bytes =
             [&number(2)[..], &number(1), &number(3), &number(4), &[0, 0, 0, 1, b'k', 0, 0, 0, 1, b'v']].concat();
-        let put = encode(&CommandOutcome::Put { revision: 5, previous: Some(pair(b"k", b"v")) });
+        let put = encode(&Outcome::Put { revision: 5, previous: Some(pair(b"k", b"v")) });
         assert_eq!(put[..], [&[1, PUT][..], &number(5), &[1], &pair_bytes].concat());
         let range = RangeOutcome { pairs: vec![pair(b"k", b"v")], count: 9, more: true };
         let outcome = TransactionOutcome { succeeded: true, operations: vec![OperationOutcome::Range(range)] };
-        let transaction = encode(&CommandOutcome::Transaction { revision: 6, outcome });
+        let transaction = encode(&Outcome::Transaction { revision: 6, outcome });
         let operation = [&[OPERATION_RANGE][..], &number(9), &[1, 0, 0, 0, 1], &pair_bytes].concat();
         assert_eq!(transaction[..], [&[1, TRANSACTION][..], &number(6), &[1, 0, 0, 0, 1], &operation].concat());
     }

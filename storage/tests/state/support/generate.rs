@@ -4,7 +4,7 @@
 use super::{NO_LIMITS, batch_entry};
 use proptest::prelude::*;
 use raft::Entry;
-use raftkv_storage::command::{
+use raftkv_storage::internal::{
     Command, Compare, CompareTarget, Condition, EncodedCommand, KeyRange, LeaseBinding, LeaseLimits, Operation, Put,
     RangeLimits, RangeRead, Relation, SessionCall, SortBy, Transaction,
 };
@@ -226,15 +226,15 @@ fn transaction_of(
 fn data_commands() -> impl Strategy<Value = EncodedCommand> {
     let put = (puts(), conditions(), calls()).prop_map(|(put, condition, call)| {
         let condition = condition.as_ref().map(OwnedCondition::borrow);
-        EncodedCommand::new(&Command::Put(put.borrow(condition)), call)
+        EncodedCommand::of(&Command::Put(put.borrow(condition)), call)
     });
     let delete = (bounds(), limits(), any::<bool>(), calls()).prop_map(|(keys, limits, previous, call)| {
-        EncodedCommand::new(&Command::DeleteRange { range: range(&keys), limits, previous }, call)
+        EncodedCommand::of(&Command::DeleteRange { range: range(&keys), limits, previous }, call)
     });
     let transaction = (transactions(), limits(), calls())
         .prop_filter("it is valid", |(transaction, _, _)| transaction.borrow().check().is_ok())
         .prop_map(|(transaction, limits, call)| {
-            EncodedCommand::new(&Command::Transaction { transaction: transaction.borrow(), limits }, call)
+            EncodedCommand::of(&Command::Transaction { transaction: transaction.borrow(), limits }, call)
         });
     prop_oneof![6 => put, 3 => delete, 5 => transaction]
 }
@@ -263,7 +263,7 @@ fn commands() -> impl Strategy<Value = EncodedCommand> {
         1 => (1u64..4).prop_map(|id| Command::CloseSession { id }),
         1 => (2u32..5).prop_map(|to| Command::RaiseFormat { to }),
     ];
-    let other = (other, calls()).prop_map(|(command, call)| EncodedCommand::new(&command, call));
+    let other = (other, calls()).prop_map(|(command, call)| EncodedCommand::of(&command, call));
     prop_oneof![5 => data_commands(), 2 => other]
 }
 

@@ -8,10 +8,11 @@ pub(crate) mod observed;
 
 use bytes::Bytes;
 use raft::{Entry, EntryKind, LogIndex, Membership, NodeId, Term};
-use raftkv_storage::command::{
-    BatchEncoder, Command, Condition, EncodedCommand, KeyRange, LeaseBinding, Put, RangeLimits, SessionCall,
+use raftkv_storage::internal::{
+    AppliedEntry, BatchEncoder, Command, Condition, EncodedCommand, KeyRange, LeaseBinding, Outcome, Put, RangeLimits,
+    SessionCall,
 };
-use raftkv_storage::state::{Applied, Bootstrap, CommandOutcome, Engine, RocksEngine, RocksOptions, StateMachine};
+use raftkv_storage::state::{Bootstrap, Engine, RocksEngine, RocksOptions, StateMachine};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -77,7 +78,7 @@ pub(crate) fn entries_from(first: u64, batches: &[Vec<Owned>]) -> Vec<Entry> {
     let mut encoder = BatchEncoder::new();
     let mut entry = |(index, batch): (u64, &Vec<Owned>)| {
         let kind = if batch.is_empty() { EntryKind::Noop } else { EntryKind::Command };
-        batch.iter().for_each(|command| encoder.append(&command.borrow()));
+        batch.iter().for_each(|command| encoder.push(&command.borrow()));
         let payload = if batch.is_empty() { Bytes::new() } else { encoder.take() };
         Entry { term: Term(1 + index / 7), index: LogIndex(index), kind, payload }
     };
@@ -86,11 +87,11 @@ pub(crate) fn entries_from(first: u64, batches: &[Vec<Owned>]) -> Vec<Entry> {
 
 /// A command without a session.
 pub(crate) fn plain(command: Command<'_>) -> EncodedCommand {
-    EncodedCommand::new(&command, None)
+    EncodedCommand::of(&command, None)
 }
 
 pub(crate) fn in_session(session: u64, sequence: u64, oldest: u64, command: Command<'_>) -> EncodedCommand {
-    EncodedCommand::new(&command, Some(SessionCall { session, sequence, oldest }))
+    EncodedCommand::of(&command, Some(SessionCall { session, sequence, oldest }))
 }
 
 /// An entry with these commands, and with the cluster time if it is given.
@@ -111,13 +112,13 @@ pub(crate) fn apply_at<E: Engine>(
     machine: &mut StateMachine<E>,
     time_ms: u64,
     commands: &[EncodedCommand],
-) -> Vec<CommandOutcome> {
+) -> Vec<Outcome> {
     let entry = batch_entry(machine.applied().index.0 + 1, Some(time_ms), commands);
     apply_in_runs(machine, &[entry], &[1]).remove(0).results
 }
 
 /// Applies one command without a session.
-pub(crate) fn one_at<E: Engine>(machine: &mut StateMachine<E>, time_ms: u64, command: Command<'_>) -> CommandOutcome {
+pub(crate) fn one_at<E: Engine>(machine: &mut StateMachine<E>, time_ms: u64, command: Command<'_>) -> Outcome {
     apply_at(machine, time_ms, &[plain(command)]).remove(0)
 }
 
@@ -149,7 +150,7 @@ pub(crate) fn apply_in_runs<E: Engine>(
     machine: &mut StateMachine<E>,
     entries: &[Entry],
     runs: &[usize],
-) -> Vec<Applied> {
+) -> Vec<AppliedEntry> {
     let mut outcomes = Vec::new();
     let mut rest = entries;
     for size in runs.iter().cycle() {
@@ -157,13 +158,13 @@ pub(crate) fn apply_in_runs<E: Engine>(
             break;
         }
         let (run, after) = rest.split_at((*size).clamp(1, rest.len()));
-        machine.apply(run, &mut outcomes).unwrap();
+        machine.apply_all(run, &mut outcomes).unwrap();
         rest = after;
     }
     outcomes
 }
 
-pub(crate) fn apply<E: Engine>(machine: &mut StateMachine<E>, batches: &[Vec<Owned>]) -> Vec<Applied> {
+pub(crate) fn apply<E: Engine>(machine: &mut StateMachine<E>, batches: &[Vec<Owned>]) -> Vec<AppliedEntry> {
     let entries = entries_from(machine.applied().index.0 + 1, batches);
     apply_in_runs(machine, &entries, &[usize::MAX])
 }

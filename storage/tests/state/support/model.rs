@@ -2,13 +2,11 @@
 //! command.
 
 use bytes::Bytes;
-use raftkv_storage::command::{
-    BatchItem, Command, Compare, CompareTarget, Condition, KeyRange, LeaseBinding, LeaseLimits, Operation, Put,
-    RangeLimits, RangeRead, SessionCall, SortBy, Transaction,
+use raftkv_storage::internal::{
+    BatchItem, Command, Compare, CompareTarget, Condition, KeyRange, LeaseBinding, LeaseLimits, Operation, Outcome,
+    Put, RangeLimits, RangeRead, SessionCall, SortBy, Transaction,
 };
-use raftkv_storage::state::{
-    CommandOutcome, KeyValue, LeaseStatus, OperationOutcome, RangeOutcome, TransactionOutcome,
-};
+use raftkv_storage::state::{KeyValue, LeaseStatus, OperationOutcome, RangeOutcome, TransactionOutcome};
 use std::collections::BTreeMap;
 
 #[derive(Clone)]
@@ -41,7 +39,7 @@ struct ModelSession {
     ends_at_ms: u64,
     oldest: u64,
     answers_max: u32,
-    answers: BTreeMap<u64, CommandOutcome>,
+    answers: BTreeMap<u64, Outcome>,
 }
 
 /// How much of its limits a transaction has used.
@@ -52,15 +50,15 @@ struct Used {
 }
 
 impl Used {
-    fn add(&mut self, keys: u64, bytes: usize) -> Result<(), CommandOutcome> {
+    fn add(&mut self, keys: u64, bytes: usize) -> Result<(), Outcome> {
         self.keys += keys;
         self.bytes += bytes as u64;
         let RangeLimits { keys_max, bytes_max } = self.limits;
-        let exceeded = CommandOutcome::LimitExceeded { keys_max, bytes_max };
+        let exceeded = Outcome::LimitExceeded { keys_max, bytes_max };
         if self.keys > u64::from(keys_max) || self.bytes > bytes_max { Err(exceeded) } else { Ok(()) }
     }
 
-    fn add_deleted(&mut self, deleted: &[KeyValue], returned: bool) -> Result<(), CommandOutcome> {
+    fn add_deleted(&mut self, deleted: &[KeyValue], returned: bool) -> Result<(), Outcome> {
         let keys = deleted.iter().map(|pair| 1 + pair.key.len() as u64 / 256 + moved(pair)).sum();
         self.add(keys, if returned { deleted.iter().map(size).sum() } else { 0 })
     }
@@ -126,21 +124,21 @@ impl Model {
         leases.chain(self.sessions.values().map(|session| session.ends_at_ms)).min()
     }
 
-    pub(crate) fn apply(&mut self, item: &BatchItem<'_>) -> CommandOutcome {
+    pub(crate) fn apply(&mut self, item: &BatchItem<'_>) -> Outcome {
         let Some(SessionCall { session: id, sequence, oldest }) = item.session else { return self.apply_command(item) };
         let now = self.time_ms;
-        let Some(session) = self.sessions.get_mut(&id) else { return CommandOutcome::SessionUnknown { id } };
+        let Some(session) = self.sessions.get_mut(&id) else { return Outcome::SessionUnknown { id } };
         session.ends_at_ms = now + session.ttl_ms;
         session.oldest = session.oldest.max(oldest);
         session.answers.retain(|sequence, _| *sequence >= session.oldest);
         if sequence < session.oldest {
-            return CommandOutcome::AnswerForgotten { sequence, oldest: session.oldest };
+            return Outcome::AnswerForgotten { sequence, oldest: session.oldest };
         }
         if let Some(answer) = session.answers.get(&sequence) {
             return answer.clone();
         }
         if session.answers.len() >= session.answers_max as usize {
-            return CommandOutcome::AnswersFull { answers_max: session.answers_max };
+            return Outcome::AnswersFull { answers_max: session.answers_max };
         }
         let outcome = self.apply_command(item);
         if let Some(session) = self.sessions.get_mut(&id) {
@@ -149,7 +147,7 @@ impl Model {
         outcome
     }
 
-    fn apply_command(&mut self, item: &BatchItem<'_>) -> CommandOutcome {
+    fn apply_command(&mut self, item: &BatchItem<'_>) -> Outcome {
         let before = self.clone();
         self.command(&item.command).unwrap_or_else(|refused| {
             *self = before;
@@ -157,7 +155,7 @@ impl Model {
         })
     }
 
-    fn command(&mut self, command: &Command<'_>) -> Result<CommandOutcome, CommandOutcome> {
+    fn command(&mut self, command: &Command<'_>) -> Result<Outcome, Outcome> {
         let changes_before = self.changes.len();
         let outcome = match command {
             Command::Put(put) => self.put_command(put)?,
@@ -170,11 +168,11 @@ impl Model {
                 deleted.iter().for_each(|pair| self.delete(&pair.key));
                 let revision = self.revision + u64::from(!deleted.is_empty());
                 let count = deleted.len() as u64;
-                CommandOutcome::Deleted { count, revision, previous: if *previous { deleted } else { Vec::new() } }
+                Outcome::Deleted { count, revision, previous: if *previous { deleted } else { Vec::new() } }
             }
             Command::RaiseFormat { to } => {
                 self.format += u32::from(*to == self.format + 1);
-                CommandOutcome::FormatRaised { format: self.format }
+                Outcome::FormatRaised { format: self.format }
             }
             Command::Transaction { transaction, limits } => {
                 let mut used = Used { limits: *limits, keys: 0, bytes: 0 };
@@ -182,28 +180,28 @@ impl Model {
                 let outcome =
                     self.transaction(transaction, &unchanged, &unchanged.branches(transaction, &mut used)?, &mut used)?;
                 let revision = self.revision + u64::from(self.changes.len() > changes_before);
-                CommandOutcome::Transaction { revision, outcome: outcome.0 }
+                Outcome::Transaction { revision, outcome: outcome.0 }
             }
             Command::GrantLease { id, ttl_ms, limits: LeaseLimits { leases_max, keys_max } } => {
                 if self.leases.contains_key(id) {
-                    return Err(CommandOutcome::LeaseExists { id: *id });
+                    return Err(Outcome::LeaseExists { id: *id });
                 }
                 if self.leases.len() >= *leases_max as usize {
-                    return Err(CommandOutcome::LeasesFull { leases_max: *leases_max });
+                    return Err(Outcome::LeasesFull { leases_max: *leases_max });
                 }
                 let id = self.add_lease(*id, *ttl_ms, *keys_max, false);
-                CommandOutcome::LeaseGranted { id, ttl_ms: *ttl_ms }
+                Outcome::LeaseGranted { id, ttl_ms: *ttl_ms }
             }
             Command::KeepLeaseAlive { id } => {
                 let now = self.time_ms;
-                let lease = self.leases.get_mut(id).ok_or(CommandOutcome::LeaseUnknown { id: *id })?;
+                let lease = self.leases.get_mut(id).ok_or(Outcome::LeaseUnknown { id: *id })?;
                 lease.ends_at_ms = now + lease.ttl_ms;
-                CommandOutcome::LeaseKeptAlive { ttl_ms: lease.ttl_ms }
+                Outcome::LeaseKeptAlive { ttl_ms: lease.ttl_ms }
             }
             Command::RevokeLease { id } => {
-                self.leases.get(id).ok_or(CommandOutcome::LeaseUnknown { id: *id })?;
+                self.leases.get(id).ok_or(Outcome::LeaseUnknown { id: *id })?;
                 let deleted = self.end_lease(*id);
-                return Ok(CommandOutcome::LeaseRevoked { deleted, revision: self.revision });
+                return Ok(Outcome::LeaseRevoked { deleted, revision: self.revision });
             }
             Command::Expire { leases_max, sessions_max, keys_max } => {
                 return Ok(self.expire(*leases_max, *sessions_max, *keys_max));
@@ -211,35 +209,39 @@ impl Model {
             Command::Compact { revision } => {
                 let (requested, current, compacted) = (*revision, self.revision, self.compacted);
                 if requested > current {
-                    return Err(CommandOutcome::RevisionFuture { requested, current });
+                    return Err(Outcome::RevisionFuture { requested, current });
                 }
                 if requested <= compacted {
-                    return Err(CommandOutcome::RevisionCompacted { requested, compacted });
+                    return Err(Outcome::RevisionCompacted { requested, compacted });
                 }
                 self.compacted = requested;
-                CommandOutcome::Compacted { revision: requested }
+                Outcome::Compacted { revision: requested }
             }
             Command::OpenSession { ttl_ms, sessions_max, answers_max } => {
                 if self.sessions.len() >= *sessions_max as usize {
-                    return Err(CommandOutcome::SessionsFull { sessions_max: *sessions_max });
+                    return Err(Outcome::SessionsFull { sessions_max: *sessions_max });
                 }
                 let (ttl_ms, ends_at_ms, answers_max) = (*ttl_ms, self.time_ms + ttl_ms, *answers_max);
                 let session = ModelSession { ttl_ms, ends_at_ms, oldest: 0, answers_max, answers: BTreeMap::new() };
                 self.sessions.insert(self.next_session, session);
                 self.next_session += 1;
-                CommandOutcome::SessionOpened { id: self.next_session - 1 }
+                Outcome::SessionOpened { id: self.next_session - 1 }
             }
             Command::CloseSession { id } => {
                 self.sessions.remove(id);
-                CommandOutcome::SessionClosed
+                Outcome::SessionClosed
             }
-            Command::ChangeAccess(_) => unreachable!("random logs have no users"),
+            Command::ChangeAccess(_)
+            | Command::DeleteUser { .. }
+            | Command::SetAlarm { .. }
+            | Command::RevokeCertificates { .. }
+            | Command::Migrate(_) => unreachable!("random logs have no users"),
         };
         self.revision += u64::from(self.changes.len() > changes_before);
         Ok(outcome)
     }
 
-    fn put_command(&mut self, put: &Put<'_>) -> Result<CommandOutcome, CommandOutcome> {
+    fn put_command(&mut self, put: &Put<'_>) -> Result<Outcome, Outcome> {
         let existing = self.at(put.key, u64::MAX);
         let holds = match put.condition {
             None => true,
@@ -251,24 +253,24 @@ impl Model {
         };
         if !holds {
             let shown = |pair| if put.previous { pair } else { KeyValue { value: Bytes::new(), ..pair } };
-            return Ok(CommandOutcome::ConditionFailed { existing: existing.map(shown) });
+            return Ok(Outcome::ConditionFailed { existing: existing.map(shown) });
         }
         let previous = self.put(put)?;
-        Ok(CommandOutcome::Put { revision: self.revision + 1, previous })
+        Ok(Outcome::Put { revision: self.revision + 1, previous })
     }
 
-    fn put(&mut self, put: &Put<'_>) -> Result<Option<KeyValue>, CommandOutcome> {
+    fn put(&mut self, put: &Put<'_>) -> Result<Option<KeyValue>, Outcome> {
         let (key, existing) = (Bytes::copy_from_slice(put.key), self.at(put.key, u64::MAX));
         let old_lease = existing.as_ref().map_or(0, |existing| existing.lease);
-        let unknown = CommandOutcome::KeyUnknown { key: key.clone() };
+        let unknown = Outcome::KeyUnknown { key: key.clone() };
         let lease = match put.lease {
             LeaseBinding::None => 0,
             LeaseBinding::Keep if existing.is_none() => return Err(unknown),
             LeaseBinding::Keep => old_lease,
             LeaseBinding::Lease(id) => {
-                let lease = self.leases.get(&id).ok_or(CommandOutcome::LeaseUnknown { id })?;
+                let lease = self.leases.get(&id).ok_or(Outcome::LeaseUnknown { id })?;
                 if id != old_lease && self.lease_keys(id).len() >= lease.keys_max as usize {
-                    return Err(CommandOutcome::LeaseFull { id, keys_max: lease.keys_max });
+                    return Err(Outcome::LeaseFull { id, keys_max: lease.keys_max });
                 }
                 id
             }
@@ -338,7 +340,7 @@ impl Model {
         keys.len() as u64
     }
 
-    fn expire(&mut self, leases_max: u32, sessions_max: u32, keys_max: u32) -> CommandOutcome {
+    fn expire(&mut self, leases_max: u32, sessions_max: u32, keys_max: u32) -> Outcome {
         let mut due: Vec<(u64, u64)> = self.leases.iter().map(|(id, lease)| (lease.ends_at_ms, *id)).collect();
         due.retain(|(ends_at_ms, _)| *ends_at_ms <= self.time_ms);
         due.sort_unstable();
@@ -357,12 +359,12 @@ impl Model {
         due.sort_unstable();
         due.truncate(sessions_max as usize);
         due.iter().for_each(|(_, id)| drop(self.sessions.remove(id)));
-        CommandOutcome::Expired { leases, sessions: due.len() as u64, deleted }
+        Outcome::Expired { leases, sessions: due.len() as u64, deleted }
     }
 
     /// Chooses the branches of a transaction and of its nested transactions, before any operation
     /// runs.
-    fn branches(&self, transaction: &Transaction<'_>, used: &mut Used) -> Result<Vec<bool>, CommandOutcome> {
+    fn branches(&self, transaction: &Transaction<'_>, used: &mut Used) -> Result<Vec<bool>, Outcome> {
         let mut succeeds = true;
         for compare in &transaction.compares {
             if succeeds {
@@ -378,7 +380,7 @@ impl Model {
         Ok(branches)
     }
 
-    fn compare(&self, compare: &Compare<'_>, used: &mut Used) -> Result<bool, CommandOutcome> {
+    fn compare(&self, compare: &Compare<'_>, used: &mut Used) -> Result<bool, Outcome> {
         let pairs = self.range_at(compare.range, u64::MAX);
         let holds = |number: u64, expected: u64| compare.relation.holds(number.cmp(&expected));
         for pair in &pairs {
@@ -411,7 +413,7 @@ impl Model {
         before: &Model,
         branches: &[bool],
         used: &mut Used,
-    ) -> Result<(TransactionOutcome, usize), CommandOutcome> {
+    ) -> Result<(TransactionOutcome, usize), Outcome> {
         let (succeeded, mut branches_used) = (branches[0], 1);
         let mut operations = Vec::new();
         for operation in if succeeded { &transaction.success } else { &transaction.failure } {
@@ -442,15 +444,15 @@ impl Model {
         Ok((TransactionOutcome { succeeded, operations }, branches_used))
     }
 
-    fn read(&self, read: &RangeRead<'_>, before: &Model, used: &mut Used) -> Result<RangeOutcome, CommandOutcome> {
+    fn read(&self, read: &RangeRead<'_>, before: &Model, used: &mut Used) -> Result<RangeOutcome, Outcome> {
         let (current, compacted) = (self.revision, self.compacted);
         let mut pairs = match read.revision {
             None => self.range_at(read.range, u64::MAX),
             Some(requested) if requested > current => {
-                return Err(CommandOutcome::RevisionFuture { requested, current });
+                return Err(Outcome::RevisionFuture { requested, current });
             }
             Some(requested) if requested < compacted => {
-                return Err(CommandOutcome::RevisionCompacted { requested, compacted });
+                return Err(Outcome::RevisionCompacted { requested, compacted });
             }
             Some(requested) => before.range_at(read.range, requested),
         };

@@ -10,6 +10,7 @@ use crate::quic::dial::HELLO_BYTES_MAX;
 use crate::quic::frame::{Envelope, FrameError, FrameReader, put_frame};
 use bytes::BytesMut;
 use prost::Message as _;
+use protocol::internal::maintenance::{MaintenanceRequest, REQUEST_BYTES_MAX};
 use protocol::proto::client as wire;
 use protocol::proto::client::ErrorCode;
 use quinn::{Connection, RecvStream, SendStream};
@@ -59,26 +60,14 @@ async fn serve_admin(shared: Arc<ConnectionShared>, send: SendStream, mut reader
         return refuse_stream(send, envelope.request, stream_error(ErrorCode::TooLarge, text)).await;
     }
     let slot = shared.admin.clone().acquire_owned().await.expect("the semaphore is never closed");
-    let is_large = length > admin::REQUEST_BYTES_MAX;
+    let is_large = length > REQUEST_BYTES_MAX;
     let charged = u32::try_from(if is_large { length.min(listener.limits.frame_bytes_max()) } else { 0 });
     let charged = charged.expect("the length of a frame has 32 bits");
     let _memory =
         (shared.request_bytes.acquire_many(charged).await, listener.request_bytes.acquire_many(charged).await);
     let Ok(Ok(frame)) = tokio::time::timeout(BODY_TIMEOUT, reader.body(envelope)).await else { return };
     let mut stream = ResponseStream::new(send, envelope.request, listener.unread.clone(), vec![slot]);
-    let reply = async {
-        // A large request is not decoded here, because lists take far more memory than their encoding.
-        if is_large {
-            return listener.service.control(&shared.client, frame.body).await;
-        }
-        match protocol::proto::admin::Request::decode(frame.body.clone()) {
-            Ok(request) if request.kind.is_some() => listener.service.admin(&shared.client, request).await,
-            Ok(_) => listener.service.control(&shared.client, frame.body).await,
-            Err(cause) => {
-                Err(Box::new(stream_error(ErrorCode::Invalid, format!("the request cannot be decoded: {cause}"))))
-            }
-        }
-    };
+    let reply = async { listener.service.maintain(&shared.client, MaintenanceRequest::decode(frame.body)?).await };
     let reply = tokio::select! {
         reply = reply => reply,
         () = stream.stopped() => return,

@@ -31,6 +31,7 @@ use std::time::{Duration, Instant};
 
 /// Configuration of a fetch.
 #[derive(Debug, Clone)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct FetchConfig {
     /// This node's certificate and key.
     pub credentials: Credentials,
@@ -50,6 +51,7 @@ pub struct FetchConfig {
 
 /// A snapshot that is complete, verified and durable in the directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct FetchedSnapshot {
     /// The last log entry that it includes.
     pub position: LogPosition,
@@ -63,6 +65,7 @@ pub struct FetchedSnapshot {
 
 /// Why a snapshot could not be fetched. Received data stays in the directory.
 #[derive(Debug, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum FetchError {
     /// No connection could be established.
     #[error(transparent)]
@@ -185,7 +188,7 @@ impl SnapshotClient {
             address: String::new(),
             agent: self.config.agent.clone(),
         };
-        let remotes = crate::look_up(address).await?;
+        let remotes = crate::internal::look_up(address).await?;
         let attempt = |remote| self.dial_address(peer, address, remote, &hello);
         Ok(dial::race_addresses(address, &remotes, TimeLimit::new(self.config.timeout), attempt).await?)
     }

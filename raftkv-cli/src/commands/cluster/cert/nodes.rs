@@ -4,7 +4,7 @@ use crate::connection::connect;
 use crate::connection::globals::Globals;
 use crate::failure::{Code, Failure};
 use crate::output::print_stderr;
-use client::renewal::{Authority, Certificate, LEAF_VALIDITY, Renewal, Validity};
+use client::internal::renewal::{Authority, Certificate, LEAF_VALIDITY, Renewal, Validity};
 use client::{Client, Credentials, Error, MemberStatus};
 use std::time::Duration;
 

@@ -11,8 +11,8 @@ use crate::failure::{Code, Failure};
 use crate::output::print_stderr;
 use crate::quoting::quoted;
 use clap::Args;
-use client::authority_directory::AuthorityDirectory;
-use client::renewal::{Algorithm, Certificate, Renewal};
+use client::internal::authority_directory::AuthorityDirectory;
+use client::internal::renewal::{Algorithm, Certificate, Renewal};
 
 /// Replace the CA while the cluster keeps serving requests
 ///

@@ -3,7 +3,7 @@
 use crate::commands::access::token::invite;
 use crate::connection::globals::Globals;
 use crate::failure::{Code, Failure};
-use client::invitation::{Invitation, InvitedMember, NO_JOIN_DURING_ROTATION};
+use client::internal::invitation::{Invitation, InvitedMember, NO_JOIN_DURING_ROTATION};
 use client::{Client, MemberEdit, NewMember};
 use std::time::Duration;
 

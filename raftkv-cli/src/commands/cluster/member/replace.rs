@@ -16,7 +16,7 @@ use crate::options::{self};
 use crate::output::print_stderr;
 use crate::quoting::quoted;
 use clap::Args;
-use client::invitation::InvitedMember;
+use client::internal::invitation::InvitedMember;
 use client::{Client, Member, MemberChange, MemberEdit, NewMember, Quorum, check_absent};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -219,7 +219,7 @@ async fn settled_members(client: &Client) -> Result<Vec<Member>, Failure> {
         return Err(error.into());
     }
     // A linearizable read brings the node that serves the next request up to date.
-    client.get(client::invitation::KEYS).await?;
+    client.get(client::internal::invitation::KEYS).await?;
     Ok(client.member_list().await?)
 }
 

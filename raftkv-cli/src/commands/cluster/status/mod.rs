@@ -10,7 +10,7 @@ use crate::failure::Failure;
 use crate::output::{Output, PADDING, columns_of, human_bytes, print_stderr, printable, table, write_table};
 use certificates::Expiry;
 use clap::Args;
-use client::health::{Level, Verdict};
+use client::internal::health::{Level, Verdict};
 use client::{MemberStatus, Status};
 use serde_json::json;
 use std::io::{self, Write};
@@ -325,7 +325,8 @@ mod tests {
 
     fn rendered(lines: &[MemberStatus], width: Option<usize>) -> String {
         let mut out = Vec::new();
-        print(&mut out, lines, &Expiry::default(), &client::health::assess(&[], 0), Format::Table, width).unwrap();
+        print(&mut out, lines, &Expiry::default(), &client::internal::health::assess(&[], 0), Format::Table, width)
+            .unwrap();
         String::from_utf8(out).unwrap()
     }
 

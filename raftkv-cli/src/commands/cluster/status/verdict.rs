@@ -1,9 +1,9 @@
-//! Presents the verdict on a cluster's health, which [`client::health`] computes.
+//! Presents the verdict on a cluster's health, which [`client::internal::health`] computes.
 
 use crate::failure::{Code, Failure};
 use crate::output::printable;
-use client::formats::{date, unix_seconds};
-use client::health::{Kind, Level, Problem, Verdict, assess};
+use client::internal::formats::{date, unix_seconds};
+use client::internal::health::{Kind, Level, Problem, Verdict, assess};
 use client::{Client, MemberStatus};
 use std::time::{Duration, SystemTime};
 

@@ -4,8 +4,8 @@ use super::CutOver;
 use crate::etcd::migrate::destination::replaced;
 use crate::failure::{Code, Failure};
 use crate::output::print_stderr;
-use client::admin::control::{Attempt, Stage};
-use client::migration::cut_over::{Cause, Outcome};
+use client::internal::admin::control::{Attempt, Stage};
+use client::internal::migration::cut_over::{Cause, Outcome};
 
 const RUN_AGAIN: &str = "run the command again";
 const ABORT: &str =

@@ -8,8 +8,8 @@ use crate::etcd::migrate::destination::Notes;
 use crate::etcd::migrate::{Goal, Plan, passwords, users};
 use crate::etcd::{Etcd, format_count, format_names};
 use crate::failure::Failure;
-use client::access_limits::{BYTES_MAX, NAME_BYTES_MAX, ROLE_PERMISSIONS_MAX, ROW_BYTES, USER_ROLES_MAX};
-use client::migration::notes::COPIED;
+use client::internal::access_limits::{BYTES_MAX, NAME_BYTES_MAX, ROLE_PERMISSIONS_MAX, ROW_BYTES, USER_ROLES_MAX};
+use client::internal::migration::notes::COPIED;
 use client::{Client, Permission};
 
 /// An upper bound on the size of a stored password.

@@ -18,7 +18,7 @@ use etcd_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use etcd_api::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt, iter, unfold};
 use prost::Message;
-use replica::requests::is_filtered;
+use replica::internal::requests::is_filtered;
 use tonic::Status;
 use transport::proto::client as wire;
 

@@ -10,12 +10,13 @@ use crate::service::access_records::PendingRecord;
 use crate::service::control::execute_on_leader;
 use etcd_api::etcdserverpb::alarm_request::AlarmAction;
 use etcd_api::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
+use protocol::internal::control;
+use protocol::internal::control::request::Kind;
 use raft::NodeId;
 use std::time::Duration;
 use storage::state::Access;
 use tonic::Status;
 use transport::proto::client::{Header, StatusRequest};
-use transport::proto::control::{self, request::Kind};
 use transport::{Request, Response};
 
 /// The status is needed most when the leader hangs, so it does not wait long.

@@ -36,8 +36,9 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_io_timeout::TimeoutStream;
 use tokio_rustls::TlsAcceptor;
-use transport::wakeups::deferrable;
-use transport::{ClusterId, Identity, TcpEntrance, https_client, is_unnamed_https_client};
+use transport::internal::TcpEntrance;
+use transport::internal::wakeups::deferrable;
+use transport::{ClusterId, Identity, https_client, is_unnamed_https_client};
 
 /// The pause after a failed `accept`. The usual cause is that no file descriptor is free.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

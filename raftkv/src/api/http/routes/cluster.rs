@@ -9,11 +9,11 @@ use axum::extract::State;
 use axum::http::Uri;
 use futures_util::future::join_all;
 use raft::{Entry, EntryKind, LogIndex, LogRange};
-use replica::access::Requester;
+use replica::internal::access::Requester;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use storage::command::{AnyItem, BatchDecoder, Command, ControlCommand};
+use storage::internal::{BatchDecoder, Command};
 use storage::state::AuditRecord;
 use storage::wal::{LogError, LogReader};
 use transport::proto::client as wire;
@@ -162,14 +162,8 @@ fn row(entry: &Entry) -> EntryRow {
     if matches!(AuditRecord::of(entry), Ok(Some(_))) {
         commands.insert("audit", 1);
     } else if entry.kind == EntryKind::Command {
-        let mut batch = BatchDecoder::new(&entry.payload);
-        while let Some(item) = batch.next_any() {
-            let name = match item {
-                Ok(AnyItem::Command(item) | AnyItem::UserDeletion(item, _)) => name(&item.command),
-                Ok(AnyItem::Control(ControlCommand::RaiseAlarm(_) | ControlCommand::DisarmAlarm(_))) => "alarm",
-                Ok(AnyItem::Control(_)) => "migrate",
-                Ok(_) | Err(_) => "unknown",
-            };
+        for item in BatchDecoder::new(&entry.payload) {
+            let name = item.map_or("unknown", |item| name(&item.command));
             *commands.entry(name).or_default() += 1;
         }
     }
@@ -189,7 +183,10 @@ fn name(command: &Command<'_>) -> &'static str {
         Command::Compact { .. } => "compact",
         Command::OpenSession { .. } => "open session",
         Command::CloseSession { .. } => "close session",
-        Command::ChangeAccess(_) => "change access",
+        Command::ChangeAccess(_) | Command::DeleteUser { .. } => "change access",
+        Command::SetAlarm { .. } => "alarm",
+        Command::RevokeCertificates { .. } => "revoke certificates",
+        Command::Migrate(_) => "migrate",
     }
 }
 
@@ -198,7 +195,7 @@ mod tests {
     use super::*;
     use bytes::Bytes;
     use raft::Term;
-    use storage::command::{BatchEncoder, Put};
+    use storage::internal::{BatchEncoder, Put};
     use storage::wal::ReadEntries;
 
     /// A log whose entries 4 to 9 are on disk.
@@ -226,9 +223,9 @@ mod tests {
     #[test]
     fn an_entry_tells_its_commands() {
         let mut batch = BatchEncoder::new();
-        batch.append(&Command::Put(Put::new(b"a", b"1")));
-        batch.append(&Command::Put(Put::new(b"b", b"2")));
-        batch.append(&Command::Compact { revision: 1 });
+        batch.push(&Command::Put(Put::new(b"a", b"1")));
+        batch.push(&Command::Put(Put::new(b"b", b"2")));
+        batch.push(&Command::Compact { revision: 1 });
         let entry = Entry { term: Term(2), index: LogIndex(9), kind: EntryKind::Command, payload: batch.take() };
         let row = row(&entry);
         assert_eq!((row.index, row.term, row.kind), (9, 2, "commands"));

@@ -7,7 +7,7 @@ use crate::node::status::NodeStatus;
 use crate::service::ServerHost;
 use prometheus_client::registry::Registry;
 use raft::Role;
-use replica::driver::DriverStatus;
+use replica::internal::driver::DriverStatus;
 use rustix::process::{Resource, getrlimit};
 
 pub(super) fn collect(

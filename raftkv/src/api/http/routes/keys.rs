@@ -14,10 +14,10 @@ use axum::body::{Body, Bytes};
 use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-use protocol::formats::{quoted, ttl};
+use protocol::internal::condition_failed;
+use protocol::internal::formats::{quoted, ttl};
 use protocol::kv::{
     Compare, Condition, Delete, Get, KeyValue, Operation, OperationOutcome, Put, Range, Scan, Transaction,
-    condition_failed,
 };
 use serde::Serialize;
 use std::sync::Arc;

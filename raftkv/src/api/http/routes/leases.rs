@@ -8,7 +8,7 @@ use axum::Json;
 use axum::extract::{Extension, State};
 use axum::http::Uri;
 use futures_util::{StreamExt, stream};
-use protocol::formats::key_field;
+use protocol::internal::formats::key_field;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use transport::proto::client::{self as wire, ErrorCode};

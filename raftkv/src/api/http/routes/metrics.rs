@@ -17,7 +17,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 use raft::Role;
-use replica::driver::DriverStatus;
+use replica::internal::driver::DriverStatus;
 use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

@@ -11,7 +11,7 @@ use axum::extract::{Extension, State};
 use axum::http::{Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use protocol::formats::{self, SORTS, sort_by, write_line};
+use protocol::internal::formats::{self, SORTS, sort_by, write_line};
 use protocol::kv::{KeyValue, Scan};
 use std::fmt::Write as _;
 use std::sync::Arc;

@@ -34,7 +34,7 @@ pub(crate) async fn open(
     uri: Uri,
 ) -> Result<(StatusCode, Json<Session>), Problem> {
     let mut parameters = Parameters::of(&uri)?;
-    let ttl = parameters.parsed("ttl", protocol::formats::ttl)?.unwrap_or_default();
+    let ttl = parameters.parsed("ttl", protocol::internal::formats::ttl)?.unwrap_or_default();
     parameters.finish()?;
     let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
     let request = Request::SessionOpen(wire::SessionOpenRequest { ttl_ms });

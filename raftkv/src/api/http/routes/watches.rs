@@ -19,7 +19,7 @@ use axum::http::{HeaderMap, HeaderName, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use protocol::formats::{event_json, event_of};
+use protocol::internal::formats::{event_json, event_of};
 use protocol::kv::Watch;
 use std::fmt::Write as _;
 use std::sync::Arc;

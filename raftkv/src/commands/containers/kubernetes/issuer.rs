@@ -2,7 +2,8 @@
 
 use anyhow::{Context, ensure};
 use raft::NodeId;
-use raftkv::config::{Settings, api_name, check_address};
+use raftkv::config::{Configuration, check_address};
+use raftkv::internal::api_name;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::time::SystemTime;
@@ -18,7 +19,7 @@ impl Issuer {
     /// Reads the files of a mounted Secret.
     pub(super) fn load(secret: &Path) -> anyhow::Result<Issuer> {
         let advice = "see \"Certificates\" in docs/operations/containers.md";
-        let read = |name| match pki::small_file::read_to_string(secret.join(name)) {
+        let read = |name| match pki::internal::small_file::read_to_string(secret.join(name)) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 anyhow::bail!("the Secret with the issuer does not exist, or has no key {name}; {advice}")
             }
@@ -50,15 +51,16 @@ impl Issuer {
 
     /// Gives a node new certificates. Returns `false`, and changes nothing, if the node trusts other CAs,
     /// as it does during and after a rotation.
-    pub(super) fn equip(&self, Settings { config, api, .. }: &Settings) -> anyhow::Result<bool> {
+    pub(super) fn equip(&self, config: &Configuration) -> anyhow::Result<bool> {
         let keys = |pem: &str| Certificate::all(pem).iter().map(|it| it.key().sha256()).collect::<Vec<_>>();
         let tls = &config.tls;
-        if pki::small_file::read_to_string(&tls.ca).is_ok_and(|trusted| keys(&trusted) != keys(&self.trusted)) {
+        if pki::internal::small_file::read_to_string(&tls.ca).is_ok_and(|trusted| keys(&trusted) != keys(&self.trusted))
+        {
             return Ok(false);
         }
         let mut https = Holder::https(check_address(&config.own_member().client).map_err(anyhow::Error::msg)?.0);
         if let Holder::Https(hosts) = &mut https {
-            hosts.extend(api.names.iter().filter_map(|name| api_name(name).ok()));
+            hosts.extend(config.api.names.iter().filter_map(|name| api_name(name).ok()));
         }
         let issue = |holder| self.authority.issue(&holder, Validity::lasting(LEAF_VALIDITY));
         let (node, https) = (issue(Holder::Node(NodeId(config.node.id)))?, issue(https)?);
@@ -73,7 +75,8 @@ impl Issuer {
             ("ca.crt", self.trusted.clone()),
         ] {
             let path = tls.ca.with_file_name(name);
-            pki::atomic_file::replace(&path, &text).with_context(|| format!("cannot write {}", path.display()))?;
+            pki::internal::atomic_file::replace(&path, &text)
+                .with_context(|| format!("cannot write {}", path.display()))?;
         }
         Ok(true)
     }

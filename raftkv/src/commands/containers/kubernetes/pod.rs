@@ -9,11 +9,12 @@ use crate::commands::{Failure, runtime, tell};
 use anyhow::{Context, anyhow, ensure};
 use client::{Client, Member};
 use futures_util::future::select_ok;
-use pki::atomic_file::AtomicFile;
+use pki::internal::atomic_file::AtomicFile;
 use raft::NodeId;
-use raftkv::amnesia::FIRST_START;
-use raftkv::config::{Config, FILE_NAME, MemberConfig, host_name};
-use raftkv::exit::{UNSAFE, USAGE};
+use raftkv::config::{Configuration, FILE_NAME, MemberConfig};
+use raftkv::internal::host_name;
+use replica::internal::exit::{UNSAFE, USAGE};
+use replica::internal::marker::FIRST_START;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::MetadataExt;
@@ -114,8 +115,12 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let usage = |error| Failure::new(USAGE, error);
     let issuer = Issuer::load(&arguments.issuer).map_err(usage)?;
     let node = NodeArguments { dir: Some(arguments.volume.join(NODE)), config: None, data_dir: None };
-    let stored =
-        node.path().try_exists()?.then(|| Config::load(&node.path())).transpose().map_err(|it| usage(it.into()))?;
+    let stored = node
+        .path()
+        .try_exists()?
+        .then(|| Configuration::load(&node.path()))
+        .transpose()
+        .map_err(|it| usage(it.into()))?;
     if let Some(config) = &stored {
         check_owner(config, &issuer).map_err(|cause| Failure::new(UNSAFE, cause))?;
     }
@@ -138,9 +143,9 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         ));
     }
     take_over_files(&arguments.volume.join(NODE)).context("cannot take over the files of an earlier user ID")?;
-    let settings = node.load_settings()?;
+    let config = node.load()?;
     // After a replacement of the CA, the node is right and the Secret is out of date, so the node must start.
-    let has_same_ca = issuer.equip(&settings)?;
+    let has_same_ca = issuer.equip(&config)?;
     if !has_same_ca {
         tell(
             "warning: the volume has another CA than the Secrets, so new pods and clients that use the Secrets cannot \
@@ -151,7 +156,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     // The other nodes refuse a certificate from another CA.
     let should_ask = situation.members.is_none() && has_same_ca;
     run_node_until(&node, raftkv::Bootstrap::Unanimous, async {
-        if !should_ask || is_still_a_member(arguments, &issuer, settings.config.node.id).await {
+        if !should_ask || is_still_a_member(arguments, &issuer, config.node.id).await {
             std::future::pending::<()>().await;
         }
         tracing::warn!("the node in this volume was removed from the cluster, so the pod restarts");
@@ -159,7 +164,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 /// Fails if the volume belongs to another cluster or to another pod.
-fn check_owner(stored: &Config, issuer: &Issuer) -> anyhow::Result<()> {
+fn check_owner(stored: &Configuration, issuer: &Issuer) -> anyhow::Result<()> {
     let (cluster, owner, pod) = (&stored.cluster.id, &stored.own_member().name, pod_name());
     ensure!(
         cluster == issuer.cluster(),
@@ -271,7 +276,8 @@ fn create_node(arguments: &Arguments, issuer: &Issuer, id: u64, situation: &Situ
         listen_http = "127.0.0.1:7422"
         [tls]
     };
-    pki::atomic_file::replace(&unfinished.join(FILE_NAME), &configuration.to_string()).with_context(cannot_write)?;
+    pki::internal::atomic_file::replace(&unfinished.join(FILE_NAME), &configuration.to_string())
+        .with_context(cannot_write)?;
     match &arguments.restore {
         _ if joining => tell(&format!("joining cluster {cluster} as member {id}")),
         Some(_) if !is_alone => {
@@ -288,7 +294,7 @@ fn create_node(arguments: &Arguments, issuer: &Issuer, id: u64, situation: &Situ
             );
             let data = unfinished.join("data");
             fs::create_dir(&data)
-                .and_then(|()| pki::atomic_file::replace(&data.join(FIRST_START), ""))
+                .and_then(|()| pki::internal::atomic_file::replace(&data.join(FIRST_START), ""))
                 .with_context(cannot_write)?;
         }
         None => {}

@@ -13,8 +13,8 @@ use anyhow::anyhow;
 use client::{Client, CredentialPaths, Credentials, MemberEdit, NewMember, Put};
 use raftkv::StartError;
 use raftkv::config::MemberConfig;
-use raftkv::exit::UNSAFE;
-use raftkv::launch::promotion_key;
+use raftkv::internal::launch::promotion_key;
+use replica::internal::exit::UNSAFE;
 use std::path::PathBuf;
 use std::time::Duration;
 

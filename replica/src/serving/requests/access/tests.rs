@@ -5,8 +5,8 @@
 use super::*;
 use crate::serving::access::Requester;
 use raft::{Entry, EntryKind, LogIndex, Membership, Term};
-use storage::command::{BatchEncoder, Command, EncodedCommand, Put};
-use storage::state::{Bootstrap, CommandOutcome, Denied, MemoryEngine, Right, StateMachine};
+use storage::internal::{BatchEncoder, Command, EncodedCommand, Outcome, Put};
+use storage::state::{Bootstrap, Denied, MemoryEngine, Right, StateMachine};
 
 const LIMITS: RequestLimits = RequestLimits {
     key_bytes_max: 64,
@@ -27,13 +27,13 @@ impl Rig {
         Rig(StateMachine::open(MemoryEngine::new(), &bootstrap).unwrap())
     }
 
-    fn apply(&mut self, command: &EncodedCommand) -> CommandOutcome {
+    fn apply(&mut self, command: &EncodedCommand) -> Outcome {
         let mut batch = BatchEncoder::new();
         batch.append_encoded(command);
         let index = LogIndex(self.0.applied().index.0 + 1);
         let entry = Entry { term: Term(1), index, kind: EntryKind::Command, payload: batch.take() };
         let mut outcomes = Vec::new();
-        self.0.apply(&[entry], &mut outcomes).unwrap();
+        self.0.apply_all(&[entry], &mut outcomes).unwrap();
         outcomes.remove(0).results.remove(0)
     }
 
@@ -43,9 +43,9 @@ impl Rig {
         let request = wire::AccessChangeRequest { change: Some(change), session: None };
         match LIMITS.access_change(self.0.access(), &sender, &request) {
             Ok(change) => {
-                let command = EncodedCommand::new(&Command::ChangeAccess(change), None).as_user("admin");
+                let command = EncodedCommand::of(&Command::ChangeAccess(change), None).as_user("admin");
                 let outcome = self.apply(&command);
-                assert!(matches!(outcome, CommandOutcome::AccessChanged { .. }), "{outcome:?}");
+                assert!(matches!(outcome, Outcome::AccessChanged { .. }), "{outcome:?}");
                 AccessRefusal::None
             }
             Err(Unchanged::AlreadyDone) => AccessRefusal::None,
@@ -226,7 +226,7 @@ fn a_read_is_checked_against_the_state_that_it_reads() {
     // read.
     let found = ann.read(&reader, may, || {
         rig.change(Change::RevokeRole(of("ann", ROOT)));
-        rig.apply(&EncodedCommand::new(&Command::Put(Put::new(b"k", b"secret")), None).as_user("admin"));
+        rig.apply(&EncodedCommand::of(&Command::Put(Put::new(b"k", b"secret")), None).as_user("admin"));
         Ok::<_, Refused>(())
     });
     assert_eq!(found.unwrap_err().code(), ErrorCode::Permission);

@@ -8,7 +8,7 @@ use super::super::{LEASE_TTL_MS_MAX, LEASE_TTL_MS_MIN, SESSION_TTL_MS_DEFAULT};
 use super::*;
 use bytes::Bytes;
 use prost::Message as _;
-use storage::command::{InvalidCommand, KeyRange, LeaseLimits, Operation, RangeLimits, Transaction};
+use storage::internal::{InvalidCommand, KeyRange, LeaseLimits, Operation, RangeLimits, Transaction};
 use storage::state::{KeyValue, OperationOutcome, RangeOutcome, TransactionOutcome};
 use transport::{ClientLimits, REPLY_BYTES_MAX};
 use wire::put_request::Lease;
@@ -35,11 +35,11 @@ fn call() -> wire::SessionCall {
 }
 
 /// The reply to an outcome at index 9, in a state at revision 40.
-fn reply(outcome: CommandOutcome, asked: Asked) -> Response {
+fn reply(outcome: Outcome, asked: Asked) -> Response {
     write_reply(WriteOutcome { index: raft::LogIndex(9), revision: 40, outcome }, asked)
 }
 
-fn refusal(outcome: CommandOutcome, asked: Asked) -> wire::Error {
+fn refusal(outcome: Outcome, asked: Asked) -> wire::Error {
     let Response::Error(error) = reply(outcome, asked) else { panic!("it is an error") };
     error
 }
@@ -60,7 +60,7 @@ fn a_put_says_what_its_key_lives_by() {
     for (sent, lease) in cases {
         let write = LIMITS.put(&wire::PutRequest { lease: sent, ..put() }).unwrap();
         let expected = Command::Put(Put { lease, ..Put::new(b"k", b"v") });
-        assert_eq!(write.command, EncodedCommand::new(&expected, None), "{sent:?}");
+        assert_eq!(write.command, EncodedCommand::of(&expected, None), "{sent:?}");
         assert_eq!(write.asked, Asked::Put { previous: false });
     }
 }
@@ -70,20 +70,20 @@ fn a_put_may_keep_the_value_and_come_in_a_session() {
     let sent = wire::PutRequest { value: Bytes::new(), keep_value: true, session: Some(call()), ..put() };
     let expected = Command::Put(Put { value: None, ..Put::new(b"k", b"") });
     let session = SessionCall { session: 7, sequence: 3, oldest: 2 };
-    assert_eq!(LIMITS.put(&sent).unwrap().command, EncodedCommand::new(&expected, Some(session)));
+    assert_eq!(LIMITS.put(&sent).unwrap().command, EncodedCommand::of(&expected, Some(session)));
 }
 
 #[test]
 fn requests_about_leases_and_sessions_take_the_clusters_limits_with_them() {
     let grant = wire::LeaseGrantRequest { id: 4, ttl_ms: 9_000, session: None };
     let limits = LeaseLimits { leases_max: 100, keys_max: 10 };
-    let expected = EncodedCommand::new(&Command::GrantLease { id: 4, ttl_ms: 9_000, limits }, None);
+    let expected = EncodedCommand::of(&Command::GrantLease { id: 4, ttl_ms: 9_000, limits }, None);
     assert_eq!(LIMITS.lease_grant(&grant).unwrap().command, expected);
 
     let open = LIMITS.session_open(wire::SessionOpenRequest { ttl_ms: 0 }).unwrap();
     let ttl_ms = SESSION_TTL_MS_DEFAULT;
     let expected = Command::OpenSession { ttl_ms, sessions_max: 50, answers_max: 20 };
-    assert_eq!(open.command, EncodedCommand::new(&expected, None));
+    assert_eq!(open.command, EncodedCommand::of(&expected, None));
     assert_eq!(open.asked, Asked::Session { ttl_ms });
 }
 
@@ -146,19 +146,19 @@ fn what_is_too_long_is_refused_with_the_limit() {
 fn every_refusal_of_the_state_has_its_code() {
     let asked = Asked::Transaction;
     let cases = [
-        (CommandOutcome::LimitExceeded { keys_max: 1, bytes_max: 2 }, ErrorCode::TooLarge),
-        (CommandOutcome::KeyUnknown { key: "k".into() }, ErrorCode::KeyUnknown),
-        (CommandOutcome::RevisionCompacted { requested: 1, compacted: 2 }, ErrorCode::Compacted),
-        (CommandOutcome::RevisionFuture { requested: 9, current: 2 }, ErrorCode::FutureRevision),
-        (CommandOutcome::LeaseExists { id: 1 }, ErrorCode::LeaseExists),
-        (CommandOutcome::LeaseUnknown { id: 1 }, ErrorCode::LeaseUnknown),
-        (CommandOutcome::LeasesFull { leases_max: 1 }, ErrorCode::TooMany),
-        (CommandOutcome::LeaseFull { id: 1, keys_max: 1 }, ErrorCode::TooMany),
-        (CommandOutcome::SessionsFull { sessions_max: 1 }, ErrorCode::TooMany),
-        (CommandOutcome::AnswersFull { answers_max: 1 }, ErrorCode::TooMany),
-        (CommandOutcome::SessionUnknown { id: 1 }, ErrorCode::SessionUnknown),
-        (CommandOutcome::AnswerForgotten { sequence: 1, oldest: 2 }, ErrorCode::AnswerForgotten),
-        (CommandOutcome::Invalid { reason: InvalidCommand::EmptyKey }, ErrorCode::Invalid),
+        (Outcome::LimitExceeded { keys_max: 1, bytes_max: 2 }, ErrorCode::TooLarge),
+        (Outcome::KeyUnknown { key: "k".into() }, ErrorCode::KeyUnknown),
+        (Outcome::RevisionCompacted { requested: 1, compacted: 2 }, ErrorCode::Compacted),
+        (Outcome::RevisionFuture { requested: 9, current: 2 }, ErrorCode::FutureRevision),
+        (Outcome::LeaseExists { id: 1 }, ErrorCode::LeaseExists),
+        (Outcome::LeaseUnknown { id: 1 }, ErrorCode::LeaseUnknown),
+        (Outcome::LeasesFull { leases_max: 1 }, ErrorCode::TooMany),
+        (Outcome::LeaseFull { id: 1, keys_max: 1 }, ErrorCode::TooMany),
+        (Outcome::SessionsFull { sessions_max: 1 }, ErrorCode::TooMany),
+        (Outcome::AnswersFull { answers_max: 1 }, ErrorCode::TooMany),
+        (Outcome::SessionUnknown { id: 1 }, ErrorCode::SessionUnknown),
+        (Outcome::AnswerForgotten { sequence: 1, oldest: 2 }, ErrorCode::AnswerForgotten),
+        (Outcome::Invalid { reason: InvalidCommand::EmptyKey }, ErrorCode::Invalid),
     ];
     for (outcome, code) in cases {
         let error = refusal(outcome.clone(), asked);
@@ -176,38 +176,38 @@ fn every_success_of_the_state_has_its_reply() {
     let session = Asked::Session { ttl_ms: 77 };
     let cases = [
         (
-            CommandOutcome::LeaseGranted { id: 5, ttl_ms: 6 },
+            Outcome::LeaseGranted { id: 5, ttl_ms: 6 },
             Asked::Lease,
             Response::LeaseGrant(wire::LeaseGrantReply { header, id: 5, ttl_ms: 6 }),
         ),
         (
-            CommandOutcome::LeaseKeptAlive { ttl_ms: 6 },
+            Outcome::LeaseKeptAlive { ttl_ms: 6 },
             Asked::Lease,
             Response::LeaseKeepAlive(wire::LeaseKeepAliveReply { header, ttl_ms: 6 }),
         ),
         (
-            CommandOutcome::LeaseRevoked { deleted: 2, revision: 30 },
+            Outcome::LeaseRevoked { deleted: 2, revision: 30 },
             Asked::Lease,
             Response::LeaseRevoke(wire::LeaseRevokeReply { header: at(30), deleted: 2 }),
         ),
         (
-            CommandOutcome::SessionOpened { id: 3 },
+            Outcome::SessionOpened { id: 3 },
             session,
             Response::SessionOpen(wire::SessionOpenReply { header, session: 3, ttl_ms: 77 }),
         ),
-        (CommandOutcome::SessionClosed, session, Response::SessionClose(wire::SessionCloseReply { header })),
+        (Outcome::SessionClosed, session, Response::SessionClose(wire::SessionCloseReply { header })),
         (
-            CommandOutcome::Compacted { revision: 12 },
+            Outcome::Compacted { revision: 12 },
             Asked::Compaction,
             Response::Compact(wire::CompactReply { header, compacted: 12 }),
         ),
         (
-            CommandOutcome::Put { revision: 30, previous: None },
+            Outcome::Put { revision: 30, previous: None },
             Asked::Put { previous: false },
             Response::Put(wire::PutReply { header: at(30), succeeded: true, previous: None }),
         ),
         (
-            CommandOutcome::ConditionFailed { existing: None },
+            Outcome::ConditionFailed { existing: None },
             Asked::Put { previous: false },
             Response::Put(wire::PutReply { header, succeeded: false, previous: None }),
         ),
@@ -220,7 +220,7 @@ fn every_success_of_the_state_has_its_reply() {
 #[test]
 fn a_condition_that_failed_sends_the_value_only_to_who_asked_for_it() {
     for previous in [false, true] {
-        let outcome = CommandOutcome::ConditionFailed { existing: Some(key_value_of(1, 4)) };
+        let outcome = Outcome::ConditionFailed { existing: Some(key_value_of(1, 4)) };
         let Response::Put(reply) = reply(outcome, Asked::Put { previous }) else { panic!("a put is answered as one") };
         let existing = reply.previous.unwrap();
         assert_eq!((existing.value.is_empty(), existing.mod_revision), (!previous, u64::MAX));
@@ -251,7 +251,7 @@ fn assert_fits(length: usize, bytes_max: u64) {
 fn the_answer_to_the_largest_delete_fits_a_reply() {
     let limits = LARGE_VALUES.write_limits(KEYS_MAX);
     let previous = most_pairs(limits);
-    let outcome = CommandOutcome::Deleted { count: previous.len() as u64, revision: u64::MAX, previous };
+    let outcome = Outcome::Deleted { count: previous.len() as u64, revision: u64::MAX, previous };
     let Response::Delete(reply) = reply(outcome, Asked::Delete) else { panic!("a delete is answered as one") };
     assert_fits(reply.encoded_len(), limits.bytes_max);
 }
@@ -271,7 +271,7 @@ fn largest_answer_fits(limits: RangeLimits) {
     let nothing = OperationOutcome::Deleted { count: u64::MAX, previous: Vec::new() };
     let operations = std::iter::once(most).chain(std::iter::repeat_n(nothing, 16_384)).collect();
     let outcome = TransactionOutcome { succeeded: true, operations };
-    let outcome = CommandOutcome::Transaction { revision: u64::MAX, outcome };
+    let outcome = Outcome::Transaction { revision: u64::MAX, outcome };
     let Response::Transaction(reply) = reply(outcome, Asked::Transaction) else { panic!("it is answered as one") };
     assert_fits(reply.encoded_len(), limits.bytes_max);
 }
@@ -282,7 +282,7 @@ fn a_range_too_large_is_refused_with_both_limits_and_the_next_step() {
         (Asked::Delete, ["5 keys", "77 bytes", "nothing was deleted", "smaller ranges"]),
         (Asked::Transaction, ["5 keys", "77 bytes", "nothing was done", "smaller ranges"]),
     ] {
-        let error = refusal(CommandOutcome::LimitExceeded { keys_max: 5, bytes_max: 77 }, asked);
+        let error = refusal(Outcome::LimitExceeded { keys_max: 5, bytes_max: 77 }, asked);
         assert_eq!((error.code(), error.limit, error.keys_limit), (ErrorCode::TooLarge, 77, Some(5)));
         for part in parts {
             assert!(error.message.contains(part), "{part} is not in: {}", error.message);
@@ -312,7 +312,7 @@ fn a_transaction_that_can_write_is_one_command() {
     let expected = Command::Transaction { transaction, limits: LIMITS.write_limits(KEYS_MAX) };
     let session = SessionCall { session: 7, sequence: 3, oldest: 2 };
     let write = LIMITS.transaction_write(&request).unwrap().unwrap();
-    assert_eq!(write.command, EncodedCommand::new(&expected, Some(session)));
+    assert_eq!(write.command, EncodedCommand::of(&expected, Some(session)));
 }
 
 #[test]
@@ -384,6 +384,6 @@ fn a_range_of_one_key_counts_as_one_value() {
     let write = LIMITS.delete(&wire::DeleteRequest { range, previous: true, session: None }).unwrap();
     let range = KeyRange { start: b"k", end: Some(b"k\0") };
     let expected = Command::DeleteRange { range, limits: LIMITS.write_limits(KEYS_MAX), previous: true };
-    assert_eq!(write.command, EncodedCommand::new(&expected, None));
+    assert_eq!(write.command, EncodedCommand::of(&expected, None));
     assert_eq!(write.command.values_in_memory(), 1);
 }

@@ -20,6 +20,7 @@ use std::thread::{self, JoinHandle};
 
 /// A node's RocksDB settings. They do not affect the stored data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct RocksOptions {
     /// Memory for cached blocks, indexes and filters. At least 8 MiB. Default 256 MiB.
     pub block_cache_bytes: usize,
@@ -56,6 +57,7 @@ impl Default for RocksOptions {
 
 /// Statistics of the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct RocksStatistics {
     /// Bytes of all table files.
     pub disk_bytes: u64,

@@ -17,10 +17,10 @@ fn state(puts: &[(&str, &str)]) -> StateMachine<MemoryEngine> {
     let mut machine = StateMachine::open(MemoryEngine::default(), &bootstrap).unwrap();
     let mut encoder = BatchEncoder::new();
     for (key, value) in puts {
-        encoder.append(&Command::Put(Put::new(key.as_bytes(), value.as_bytes())));
+        encoder.push(&Command::Put(Put::new(key.as_bytes(), value.as_bytes())));
     }
     let entry = Entry { term: Term(1), index: LogIndex(1), kind: EntryKind::Command, payload: encoder.take() };
-    machine.apply(&[entry], &mut Vec::new()).unwrap();
+    machine.apply_all(&[entry], &mut Vec::new()).unwrap();
     machine
 }
 

@@ -5,7 +5,7 @@
 //! of the log is committed. A graceful shutdown flushes the state, and records the state's applied
 //! index in the file `STOPPED`.
 
-use crate::marker::Marker;
+use crate::disk::marker::Marker;
 use raft::{LogIndex, Restored};
 use std::io;
 use std::sync::Arc;

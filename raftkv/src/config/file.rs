@@ -2,49 +2,11 @@
 
 use super::environment::{Environment, host_name};
 use super::resources::{GivenSizes, fit_to_volumes};
-use super::{AccessLogConfig, MemoryPlan, ResourcesConfig};
-use super::{ApiConfig, ClusterConfig, Config, ConfigError, LoggingConfig, NodeConfig, StorageConfig, TlsConfig};
+use super::{ConfigError, Configuration, MemoryPlan, StorageConfig, TlsConfig};
 use crate::config::volume::DataVolume;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use std::io::ErrorKind;
 use std::path::Path;
-
-/// All sections of a node's configuration file.
-///
-/// Programs can construct a [`Config`] field by field, so it cannot get further fields. Newer
-/// sections are therefore stored next to it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Settings {
-    /// The sections `[cluster]`, `[node]`, `[tls]`, `[storage]` and `[logging]`.
-    pub config: Config,
-    /// The section `[api]`.
-    pub api: ApiConfig,
-    /// The section `[resources]`.
-    pub resources: ResourcesConfig,
-    /// The section `[access_log]`.
-    pub access_log: AccessLogConfig,
-    given_sizes: GivenSizes,
-}
-
-/// The layout of the file. With `#[serde(flatten)]`, errors would lose their line numbers.
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Sections {
-    cluster: ClusterConfig,
-    node: NodeConfig,
-    tls: TlsConfig,
-    #[serde(default)]
-    api: ApiConfig,
-    #[serde(default)]
-    storage: StorageConfig,
-    #[serde(default)]
-    logging: LoggingConfig,
-    #[serde(default)]
-    resources: ResourcesConfig,
-    #[serde(default)]
-    access_log: AccessLogConfig,
-}
 
 /// A second reading of the file, which tells a size that is set from a default.
 #[derive(Default, Deserialize)]
@@ -53,27 +15,27 @@ struct OnlySizes {
     storage: GivenSizes,
 }
 
-impl Settings {
+impl Configuration {
     /// Reads and validates the file at `path`, and resolves its relative paths against the file's
     /// directory.
     ///
     /// # Errors
-    /// Fails if the file cannot be read, or for the same reasons as [`Settings::parse`].
-    pub fn load(path: &Path) -> Result<Settings, ConfigError> {
-        let text =
-            pki::small_file::read_to_string(path).map_err(|source| ConfigError::Read { path: path.into(), source })?;
-        Ok(Settings::parse(&text, path)?.relative_to(path))
+    /// Fails if the file cannot be read, or for the same reasons as [`Configuration::parse`].
+    pub fn load(path: &Path) -> Result<Configuration, ConfigError> {
+        let text = pki::internal::small_file::read_to_string(path)
+            .map_err(|source| ConfigError::Read { path: path.into(), source })?;
+        Ok(Configuration::parse(&text, path)?.relative_to(path))
     }
 
-    /// Like [`load`](Settings::load), and also applies the environment variables of this process. The
+    /// Like [`load`](Configuration::load), and also applies the environment variables of this process. The
     /// file may be missing if they name the cluster.
     ///
     /// # Errors
     /// Fails for the same reasons as `load`, or if a variable is misspelled or has an invalid value.
     #[doc(hidden)]
-    pub fn load_with_environment(path: &Path) -> anyhow::Result<Settings> {
+    pub fn load_with_environment(path: &Path) -> anyhow::Result<Configuration> {
         let environment = Environment::read(std::env::vars_os())?;
-        let text = match pki::small_file::read_to_string(path) {
+        let text = match pki::internal::small_file::read_to_string(path) {
             Err(error) if error.kind() == ErrorKind::NotFound && environment.variable_of("cluster.id").is_some() => {
                 String::new()
             }
@@ -81,11 +43,11 @@ impl Settings {
         };
         let applied = text.parse().map_err(anyhow::Error::from).and_then(|file| environment.apply(file, &host_name()));
         // A mistake in the file explains more than its consequences.
-        let applied = applied.map_err(|consequence| match Settings::parse(&text, path) {
+        let applied = applied.map_err(|consequence| match Configuration::parse(&text, path) {
             Err(ConfigError::Parse { message, .. }) if message.contains("missing field") => consequence,
             parsed => parsed.err().map_or(consequence, Into::into),
         })?;
-        match Settings::parse(&applied, path) {
+        match Configuration::parse(&applied, path) {
             Ok(settings) => Ok(settings.relative_to(path)),
             Err(error) => {
                 if let ConfigError::Value { key, problem, .. } = &error
@@ -106,11 +68,11 @@ impl Settings {
     }
 
     /// Resolves relative paths against the directory of the file at `path`.
-    fn relative_to(mut self, path: &Path) -> Settings {
-        let (config, folder) = (&mut self.config, path.parent().unwrap_or(Path::new("")));
-        let TlsConfig { ca, cert, key, api_cert, api_key, api_client_ca } = &mut config.tls;
+    fn relative_to(mut self, path: &Path) -> Configuration {
+        let folder = path.parent().unwrap_or(Path::new(""));
+        let TlsConfig { ca, cert, key, api_cert, api_key, api_client_ca } = &mut self.tls;
         let optional = api_client_ca.iter_mut().chain(&mut self.access_log.path);
-        for relative in [&mut config.node.data_dir, ca, cert, key, api_cert, api_key].into_iter().chain(optional) {
+        for relative in [&mut self.node.data_dir, ca, cert, key, api_cert, api_key].into_iter().chain(optional) {
             *relative = folder.join(&*relative);
         }
         self
@@ -120,28 +82,27 @@ impl Settings {
     ///
     /// # Errors
     /// Fails if the text is not TOML, or if it has an unknown key or an invalid value.
-    pub fn parse(text: &str, path: &Path) -> Result<Settings, ConfigError> {
-        let Sections { cluster, node, tls, api, storage, logging, resources, access_log } = toml::from_str(text)
-            .map_err(|error| ConfigError::Parse {
-                path: path.into(),
-                suggestion: suggestion(error.message()),
-                message: error.to_string(),
-            })?;
-        let config = Config { cluster, node, tls, storage, logging };
-        let checked = config.check().and_then(|()| api.check(&config)).and_then(|()| resources.check());
+    pub fn parse(text: &str, path: &Path) -> Result<Configuration, ConfigError> {
+        let mut config: Configuration = toml::from_str(text).map_err(|error| ConfigError::Parse {
+            path: path.into(),
+            suggestion: suggestion(error.message()),
+            message: error.to_string(),
+        })?;
+        let checked = config.check().and_then(|()| config.api.check(&config)).and_then(|()| config.resources.check());
         checked.map_err(|(key, problem)| ConfigError::Value { path: path.into(), key, problem })?;
-        let given_sizes = toml::from_str::<OnlySizes>(text).unwrap_or_default().storage;
-        Ok(Settings { config, api, resources, access_log, given_sizes })
+        config.given_sizes = toml::from_str::<OnlySizes>(text).unwrap_or_default().storage;
+        Ok(config)
     }
 
     pub(crate) fn volume(&self) -> DataVolume {
-        DataVolume::new(&self.config.node.data_dir, self.resources.volume_mib)
+        DataVolume::new(&self.node.data_dir, self.resources.volume_mib)
     }
 
     /// Fits the sizes in `[storage]` to the node's memory and volumes, and divides the memory.
     pub(crate) fn fit_to_machine(&mut self) -> MemoryPlan {
         let volume = self.volume();
-        let (memory_mib, Config { storage, .. }) = (self.resources.memory_mib(), &mut self.config);
+        let memory_mib = self.resources.memory_mib();
+        let storage = &mut self.storage;
         super::resources::warn_about_memory_limit(memory_mib);
         // A program may have changed a size after the file was read.
         let (defaults, given) = (StorageConfig::default(), self.given_sizes);
@@ -172,23 +133,7 @@ impl Settings {
 
     /// Returns all settings as TOML.
     pub(crate) fn text(&self) -> String {
-        let Settings { config, api, resources, access_log, .. } = self.clone();
-        let Config { cluster, node, tls, storage, logging } = config;
-        let sections = Sections { cluster, node, tls, api, storage, logging, resources, access_log };
-        toml::to_string(&sections).unwrap_or_else(|error| format!("# {error}\n"))
-    }
-}
-
-impl From<Config> for Settings {
-    /// Uses the defaults for the other sections.
-    fn from(config: Config) -> Settings {
-        Settings {
-            config,
-            api: ApiConfig::default(),
-            resources: ResourcesConfig::default(),
-            access_log: AccessLogConfig::default(),
-            given_sizes: GivenSizes::default(),
-        }
+        toml::to_string(self).unwrap_or_else(|error| format!("# {error}\n"))
     }
 }
 

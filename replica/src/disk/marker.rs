@@ -9,6 +9,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use storage::wal::disk::Disk;
 
+/// Marks an empty data directory whose node has never run. Provisioning creates it, and the first
+/// start removes it.
+pub const FIRST_START: &str = "FIRST_START";
+
 /// A marker. Clones refer to the same file.
 #[derive(Clone)]
 pub struct Marker {
