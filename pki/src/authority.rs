@@ -356,7 +356,6 @@ pub enum PkiError {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use rcgen::KeyPair;
     use x509_parser::prelude::{FromDer, X509Certificate};

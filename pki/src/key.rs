@@ -193,7 +193,6 @@ impl SigningKey for PrivateKey {
 }
 
 #[cfg(test)]
-#[expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 mod tests {
     use super::*;
 

@@ -224,7 +224,6 @@ impl Open {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
 
     const TTL: Duration = Duration::from_secs(60);

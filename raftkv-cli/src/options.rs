@@ -168,8 +168,6 @@ pub(crate) fn bytes_of(argument: OsString) -> Bytes {
 }
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
     use super::*;
 
     #[test]

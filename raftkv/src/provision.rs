@@ -463,7 +463,6 @@ fn write_file(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
     use super::*;
     use std::os::unix::fs::PermissionsExt;
 

@@ -217,7 +217,6 @@ fn rest_of(scan: &Scan, revision: u64, received: u64, last_key: Option<&Bytes>) 
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use protocol::kv::Range;
 

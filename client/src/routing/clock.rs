@@ -77,7 +77,6 @@ fn since_boot() -> Duration {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -211,7 +211,6 @@ impl Route {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
 
     fn unavailable(endpoint: &str, cause: &str) -> Error {

@@ -188,7 +188,6 @@ pub(crate) fn unusable(folder: &Path, cause: &PkiError) -> NodeDirectoryError {
 }
 
 #[cfg(test)]
-#[expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 mod tests {
     use super::*;
 

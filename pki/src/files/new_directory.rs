@@ -141,7 +141,6 @@ impl Drop for NewDirectory {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
 
     fn names(path: &Path) -> Vec<String> {

@@ -218,7 +218,6 @@ fn write_file(path: &Path, text: &str, mode: u32) -> Result<(), NodeDirectoryErr
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use crate::Authority;
 

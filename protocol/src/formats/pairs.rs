@@ -140,7 +140,6 @@ pub fn value_field(value: &[u8]) -> (&'static str, String) {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use bytes::Bytes;
 

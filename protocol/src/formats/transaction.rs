@@ -480,7 +480,6 @@ fn either(name: &str, text: Option<String>, encoded: Option<String>) -> Result<O
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use std::time::Duration;
 

@@ -424,7 +424,6 @@ fn operations(outcomes: Vec<wire::OperationOutcome>) -> Option<Vec<OperationOutc
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
 
     #[test]

@@ -206,7 +206,6 @@ pub(crate) enum Command {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use clap::error::ErrorKind;
     use std::time::Duration;

@@ -144,7 +144,6 @@ fn tip(error: &clap::Error, line: &[OsString]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use clap::Parser;
 

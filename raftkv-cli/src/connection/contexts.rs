@@ -218,7 +218,6 @@ pub(crate) fn create_private_directory(path: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use crate::failure::Code;
     use std::fs;

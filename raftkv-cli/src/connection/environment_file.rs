@@ -91,7 +91,6 @@ fn value(name: &str, raw: &str, folder: &Path) -> Result<String, String> {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use std::fs;
 

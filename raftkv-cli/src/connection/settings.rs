@@ -204,7 +204,6 @@ pub(crate) fn is_path(given: Option<&Path>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use crate::connection::contexts::Context;
     use crate::failure::Code;

@@ -244,7 +244,6 @@ impl ServerCertVerifier for Verifier {
 }
 
 #[cfg(test)]
-#[expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 mod tests {
     use super::*;
 

@@ -136,7 +136,6 @@ pub(crate) fn warn_if_shared(input: &File, argument: StdinArgument, bytes: u64) 
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use crate::failure::Code;
     use std::io::{Read, Seek, Write};

@@ -115,7 +115,6 @@ pub(crate) fn is_handled() -> bool {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use rustix::process::{Signal, getpid, kill_process};
     use std::time::Duration;

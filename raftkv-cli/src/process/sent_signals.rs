@@ -50,7 +50,6 @@ impl Drop for SentSignals {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use rustix::process::{getpid, kill_process};
     use std::time::Duration;

@@ -137,7 +137,6 @@ fn read_at_most(input: impl Read, what: &str, bytes_max: u64) -> Result<Bytes, F
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use crate::failure::Code;
     use crate::options::bytes_of;

@@ -305,7 +305,6 @@ pub(crate) static CHILDREN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_n
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use crate::failure::Code;
     use std::ffi::OsStr;

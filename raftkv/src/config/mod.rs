@@ -612,7 +612,6 @@ fn within(key: &'static str, value: u64, least: u64, most: u64) -> Result<(), (&
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
     use super::*;
 
     const MINIMAL: &str = r#"

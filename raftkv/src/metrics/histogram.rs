@@ -123,7 +123,6 @@ impl EncodeMetric for Histogram {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use prometheus_client::encoding::text::encode_registry;
     use prometheus_client::registry::Registry;

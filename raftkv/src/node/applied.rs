@@ -104,7 +104,6 @@ impl Drop for Registration<'_> {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use raft::{Entry, EntryKind, Membership, Term};
     use storage::internal::{BatchEncoder, Command, Put};

@@ -86,7 +86,6 @@ fn wake(queue: MutexGuard<'_, Queue>) {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use std::future::poll_fn;
     use std::pin::pin;

@@ -311,8 +311,6 @@ pub(crate) fn run_gatherer(hub: &WatchHub, notifications: &Receiver<()>, failure
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
     use super::*;
     use bytes::Bytes;
     use raft::{Entry, EntryKind, LogIndex, Membership, Term};

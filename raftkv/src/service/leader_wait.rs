@@ -55,7 +55,6 @@ impl LeaderWait {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use raft::{NodeId, Role, Term};
 

@@ -92,7 +92,6 @@ fn hasher() -> Argon2<'static> {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use tokio::sync::oneshot;
 

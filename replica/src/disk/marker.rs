@@ -137,7 +137,6 @@ fn parse(text: &str) -> Option<LogPosition> {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
     use super::*;
     use storage::wal::disk::RealDisk;
 

@@ -44,7 +44,6 @@ fn key(access: &Access, user: &str) -> Option<hmac::Key> {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use raft::{Entry, EntryKind, LogIndex, Membership, Term};
     use storage::internal::{AccessChange, AccessRow, BatchEncoder, Command, User};

@@ -196,7 +196,6 @@ impl Loss {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
     use super::*;
     use std::fs;
     use std::path::Path;

@@ -134,7 +134,6 @@ fn unseal(text: &str) -> Option<Peers> {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
     use super::*;
     use raft::{MemberRole, MembershipChange};
     use std::fs;

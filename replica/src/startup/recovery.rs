@@ -456,8 +456,6 @@ fn continues_from(found: &RecoveredLog, applied: LogPosition) -> bool {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
     use super::*;
     use raft::Term;
     use storage::wal::disk::RealDisk;

@@ -318,8 +318,6 @@ impl Eq for Ranked {}
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
     use super::*;
     use crate::payload::KeyRange;
     use proptest::prelude::*;

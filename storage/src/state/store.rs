@@ -389,8 +389,6 @@ impl From<EngineError> for StoreError {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
     use super::*;
     use raft::{Entry, EntryKind, LogIndex, NodeId, Term};
 

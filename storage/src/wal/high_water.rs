@@ -165,7 +165,6 @@ impl HighWater {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
     use super::super::disk::RealDisk;
     use super::*;
 

@@ -195,7 +195,6 @@ fn frame<'a>(
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
 
     fn event(value_bytes: usize, previous_bytes: Option<usize>) -> wire::WatchEvent {

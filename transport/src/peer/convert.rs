@@ -193,7 +193,6 @@ pub(crate) fn weight(message: &Message) -> usize {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use bytes::Bytes;
 

@@ -242,7 +242,6 @@ impl PeerTransport for MemoryTransport {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use raft::{Body, Term};
 

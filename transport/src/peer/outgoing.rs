@@ -482,7 +482,6 @@ impl Backoff {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use bytes::Bytes;
     use raft::{EntryKind, LogIndex, Term};

@@ -173,7 +173,6 @@ pub(crate) fn hello_write_error(address: &str, error: &WriteError) -> ConnectErr
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use crate::quic;
     use crate::quic::tls::{Credentials, Protocol};

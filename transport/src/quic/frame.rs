@@ -236,7 +236,6 @@ pub(crate) fn put_envelope(out: &mut BytesMut, length: usize, kind: u8, request:
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use protocol::proto::peer::{Position, SnapshotRefused};
     use std::collections::VecDeque;

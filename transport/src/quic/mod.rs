@@ -389,7 +389,6 @@ async fn greet_in_time<Greeted, Greeting: Future<Output = Result<Greeted, String
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
 
     #[test]

@@ -225,7 +225,6 @@ mod errors {
 }
 
 #[cfg(all(test, target_os = "linux"))]
-#[expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 mod tests {
     use super::*;
     use crate::{Authority, Credentials, LEAF_VALIDITY, Validity};

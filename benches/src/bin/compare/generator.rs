@@ -141,7 +141,6 @@ pub(crate) async fn preload<T: Target>(connection: &T, workload: &Arc<Workload>)
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use bytes::Bytes;
     use std::collections::BTreeMap;

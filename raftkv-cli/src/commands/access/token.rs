@@ -219,7 +219,6 @@ fn print(out: &mut dyn Write, tokens: &[(String, TokenRow, &str)], format: Forma
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
 
     #[test]

@@ -182,7 +182,6 @@ fn print(out: &mut dyn Write, users: &[User], format: Format) -> io::Result<()> 
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
 
     #[test]

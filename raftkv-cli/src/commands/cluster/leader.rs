@@ -80,7 +80,6 @@ fn print(out: &mut dyn Write, leader: u64, member: Option<&Member>, format: Form
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
 
     #[test]

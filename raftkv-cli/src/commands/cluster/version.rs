@@ -60,7 +60,6 @@ fn print(out: &mut dyn Write, line: &MemberStatus, is_json: bool) -> io::Result<
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use client::Error;
 

@@ -209,7 +209,6 @@ fn print_list(out: &mut dyn Write, leases: &[LeaseInfo], format: Format, headed:
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
 
     fn lease() -> LeaseInfo {

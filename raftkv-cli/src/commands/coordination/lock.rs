@@ -220,7 +220,6 @@ fn print(out: &mut dyn Write, key: &[u8], token: u64, format: Option<Format>) ->
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
 
     #[test]

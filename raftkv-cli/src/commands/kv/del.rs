@@ -120,7 +120,6 @@ fn print(out: &mut dyn Write, outcome: &DeleteOutcome, prev: bool, format: Optio
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use bytes::Bytes;
     use client::KeyValue;

@@ -160,7 +160,6 @@ fn print(
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use client::KeyValue;
 

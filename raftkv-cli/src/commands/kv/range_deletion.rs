@@ -100,7 +100,6 @@ fn step_failure(error: Error, deleted: u64) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use crate::failure::Code;
     use std::cell::RefCell;

@@ -367,7 +367,6 @@ fn shortened(mut kv: KeyValue) -> KeyValue {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use crate::failure::Code;
     use client::Level;

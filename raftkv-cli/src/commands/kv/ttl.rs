@@ -72,7 +72,6 @@ fn print(out: &mut dyn Write, key: &[u8], lease: Option<LeaseInfo>, format: Form
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
 
     #[test]

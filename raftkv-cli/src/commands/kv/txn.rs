@@ -227,7 +227,6 @@ fn print_pair(out: &mut dyn Write, kv: &KeyValue, parts: Parts, form: Format, in
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use client::internal::formats;
     use client::{Compare, Delete, Operation, Put, Range, Scan};

@@ -243,7 +243,6 @@ async fn execute(command: &OsStr, event: &WatchEvent, left: usize) -> Result<(),
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use bytes::Bytes;
     use client::KeyValue;

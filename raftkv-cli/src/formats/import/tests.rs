@@ -1,6 +1,5 @@
 //! Reads whole files in every format.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 use super::*;
 use bytes::Bytes;
 use client::KeyValue;

@@ -144,7 +144,6 @@ fn lines_in(text: &str) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
 
     const GREEN: &str = "gr\u{fc}n \u{1f7e2}\n";

@@ -234,7 +234,6 @@ impl Lexer<'_> {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
 
     fn kinds(input: &str) -> Vec<Token> {

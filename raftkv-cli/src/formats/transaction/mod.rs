@@ -76,7 +76,6 @@ fn invalid_utf8(before: &[u8]) -> Problem {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use client::{Compare, Operation};
 

@@ -413,7 +413,6 @@ fn unknown(position: Position, flag: &str, wanted: &str) -> Problem {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use std::time::Duration;
 

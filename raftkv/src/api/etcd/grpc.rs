@@ -404,7 +404,6 @@ fn hold_slot(slot: OwnedSemaphorePermit, answer: Response) -> Response {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use flate2::Compression;
     use flate2::read::GzEncoder;

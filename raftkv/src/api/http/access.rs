@@ -294,7 +294,6 @@ impl HttpApi {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
 
     fn head(uri: &str, headers: &[(&str, &str)]) -> Parts {

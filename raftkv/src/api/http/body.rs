@@ -84,7 +84,6 @@ impl MemoryBudget {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use axum::response::IntoResponse;
     use futures_util::{FutureExt, stream};

@@ -108,7 +108,6 @@ pub(super) fn unescaped(escaped: &str) -> Result<Bytes, Problem> {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
 
     #[test]

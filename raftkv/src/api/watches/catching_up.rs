@@ -77,7 +77,6 @@ impl CatchingUp {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use bytes::Bytes;
     use futures_util::FutureExt;

@@ -131,7 +131,6 @@ fn parse_socket(row: &str, protocol: Protocol) -> Option<Socket> {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
     use super::*;
 
     #[test]

@@ -72,8 +72,6 @@ impl ReceivedVotes {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
     use super::*;
     use proof::{SigningKey, Vote};
     use storage::wal::disk::RealDisk;

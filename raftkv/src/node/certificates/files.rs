@@ -138,7 +138,6 @@ fn read(path: &Path) -> Result<String, CredentialsError> {
 }
 
 #[cfg(test)]
-#[expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 mod tests {
     use super::*;
 

@@ -194,7 +194,6 @@ fn mib(count: u64) -> usize {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
     use super::*;
     use raft::{Entry, EntryKind, HardState, LogIndex, Term};
     use replica::internal::marker::FIRST_START;

@@ -72,7 +72,6 @@ fn folders(loss: Loss) -> &'static [&'static str] {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
     use super::*;
 
     #[test]

@@ -88,7 +88,6 @@ impl CommitNotifications {
 }
 
 #[cfg(test)]
-#[expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 mod tests {
     use super::*;
     use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};

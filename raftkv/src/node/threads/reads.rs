@@ -81,7 +81,6 @@ fn serve(job: impl IntoIterator<Item = ReadWaiter>, disk_reads: &DiskReads) {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use std::convert::Infallible;
 

@@ -159,7 +159,6 @@ fn is_low_on_space(bytes: u64, quota_bytes: Option<u64>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
     use super::*;
     use crate::clock::Clock;
     use raft::{Membership, NodeId};

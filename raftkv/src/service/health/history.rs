@@ -145,7 +145,6 @@ fn growth(before: &[u64], now: &[u64]) -> Option<Vec<u64>> {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use protocol::internal::operations::Report;
     use transport::proto::client::{Member, StatusReply};

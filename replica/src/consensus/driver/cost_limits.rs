@@ -323,8 +323,6 @@ impl Expected {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
     use super::*;
     use storage::internal::{Command, KeyRange, Put, RangeLimits};
 

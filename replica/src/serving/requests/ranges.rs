@@ -236,8 +236,6 @@ fn sort_by(wire: wire::SortBy) -> SortBy {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
     use super::*;
     use crate::serving::requests::read_failed;
     use bytes::Bytes;

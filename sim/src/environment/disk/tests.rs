@@ -1,7 +1,5 @@
 //! Tests of the simulated disk.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
 use super::{DiskFault, SimDisk};
 use crate::environment::random::Random;
 use std::io::{self, IoSlice};

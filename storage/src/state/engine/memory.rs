@@ -265,8 +265,6 @@ impl Cursor for MemoryCursor<'_> {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
     use super::*;
 
     fn write(engine: &MemoryEngine, key: &[u8], value: &[u8]) {

@@ -292,8 +292,6 @@ impl<E: Engine> StateReader<E> {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
     use super::*;
     use crate::payload::{BatchEncoder, Command, KeyRange, Put, RangeLimits};
     use crate::state::tables::meta::ClusterMeta;

@@ -213,7 +213,6 @@ fn grown(keys: u64, growth: i64) -> u64 {
 }
 
 #[cfg(test)]
-#[expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 mod tests {
     use super::*;
     use proptest::collection::vec;

@@ -223,8 +223,6 @@ impl KeyValue {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
     use super::*;
     use proptest::prelude::*;
     use proptest::test_runner::{Config, RngSeed};

@@ -420,8 +420,6 @@ impl Leases {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
     use super::*;
 
     const LIMITS: LeaseLimits = LeaseLimits { leases_max: 3, keys_max: 2 };

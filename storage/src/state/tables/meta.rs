@@ -148,8 +148,6 @@ pub(crate) fn take_u32(rest: &mut &[u8]) -> Result<u32, LayoutError> {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
     use super::*;
     use raft::NodeId;
 

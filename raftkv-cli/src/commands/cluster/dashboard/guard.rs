@@ -123,7 +123,6 @@ fn is_same_origin(headers: &HeaderMap) -> bool {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
 
     fn authorize(guard: &Guard, method: Method, uri: &str, headers: &[(&str, &str)]) -> Option<u16> {

@@ -258,7 +258,6 @@ fn authority_of(api: &str) -> Result<Authority, Failure> {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
 
     #[test]

@@ -116,7 +116,6 @@ fn row(when: &str, quorum: &Quorum, names: &Names) -> [String; 5] {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
 
     #[test]

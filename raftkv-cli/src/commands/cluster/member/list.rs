@@ -46,7 +46,6 @@ fn print(out: &mut dyn Write, members: &[Member], format: Format) -> io::Result<
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
 
     #[test]

@@ -260,7 +260,6 @@ pub(super) fn object(line: &MemberStatus) -> serde_json::Value {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use client::{Error, Member};
     use std::time::Duration;

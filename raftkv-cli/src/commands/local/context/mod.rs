@@ -127,7 +127,6 @@ pub(crate) fn warn_if_environment_overrides() {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use crate::connection::contexts::Context;
     use std::collections::BTreeMap;

@@ -74,7 +74,6 @@ pub(super) fn object(name: &str, context: &Context) -> Value {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
 
     #[test]

@@ -50,7 +50,6 @@ fn has_whole_events(response: &WatchResponse) -> bool {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use etcd_api::etcdserverpb::ResponseHeader;
     use etcd_api::mvccpb::{Event, KeyValue};

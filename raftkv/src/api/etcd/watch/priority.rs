@@ -111,7 +111,6 @@ impl Drop for Behind {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use futures_util::FutureExt;
     use std::pin::pin;

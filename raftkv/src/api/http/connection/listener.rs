@@ -355,7 +355,6 @@ fn http(is_http2: bool, header_timeout: Duration, streams: Streams) -> Builder<S
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use axum::Router;
     use axum::body::Bytes;

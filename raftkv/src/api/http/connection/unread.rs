@@ -71,7 +71,6 @@ async fn read_to_end(mut body: Body) {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use std::convert::Infallible;
     use tokio::sync::mpsc;

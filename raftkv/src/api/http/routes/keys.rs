@@ -175,7 +175,6 @@ fn precondition_failed(existing: Option<KeyValue>) -> Problem {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
 
     #[test]

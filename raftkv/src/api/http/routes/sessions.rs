@@ -63,7 +63,6 @@ pub(crate) fn session_call(headers: &HeaderMap) -> Result<Option<wire::SessionCa
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use axum::http::HeaderValue;
 

@@ -160,7 +160,6 @@ impl WatchSink for Events {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
 
     fn put(key: &'static str, revision: u64) -> EncodedWatchEvent {

@@ -72,7 +72,6 @@ fn is_own(port: &Value) -> bool {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
 
     fn port(name: &str, protocol: &str) -> Value {

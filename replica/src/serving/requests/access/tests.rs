@@ -1,7 +1,5 @@
 //! Tests which changes of users and roles are accepted, and their results.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
 use super::*;
 use crate::serving::access::Requester;
 use raft::{Entry, EntryKind, LogIndex, Membership, Term};

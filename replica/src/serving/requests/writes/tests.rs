@@ -1,8 +1,6 @@
 //! Tests that each request becomes a command or is rejected, and that each outcome becomes a reply
 //! or an error code.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
 use super::super::transactions::QUERY_LIMITS;
 use super::super::{LEASE_TTL_MS_MAX, LEASE_TTL_MS_MIN, SESSION_TTL_MS_DEFAULT};
 use super::*;

@@ -616,7 +616,6 @@ impl Cursor for DatabaseCursor<'_> {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
 
     #[test]

@@ -109,7 +109,6 @@ impl Drop for Prefetcher {
 
 #[cfg(test)]
 mod tests {
-    #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
     use super::*;
     use std::sync::mpsc::channel;
     use std::time::Duration;

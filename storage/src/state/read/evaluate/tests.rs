@@ -1,7 +1,5 @@
 //! Read-only transactions over a state in memory.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
 use super::*;
 use crate::payload::{BatchEncoder, Command, Put, Relation};
 use crate::state::{Bootstrap, MemoryEngine, ReadBudget, StateMachine};

@@ -1,5 +1,3 @@
-#![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
 use super::*;
 use crate::payload::{Compare, CompareTarget, Condition, RangeLimits, RangeRead, Relation};
 use crate::state::Batch as _;
