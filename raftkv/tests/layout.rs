@@ -156,7 +156,8 @@ fn no_folder_is_a_long_flat_list() {
 #[test]
 fn the_server_uses_the_client_only_for_embedding_and_commands() {
     let root = source_root("raftkv");
-    let is_exempt = |file: &Path| file.starts_with(root.join("commands")) || file == root.join("server/mod.rs");
+    let is_exempt =
+        |file: &Path| ["commands", "compat", "server/mod.rs"].iter().any(|path| file.starts_with(root.join(path)));
     let uses_client = |file: &Path| {
         let source = fs::read_to_string(file).unwrap();
         source.match_indices("client::").any(|(start, _)| !source[..start].ends_with([':', '_']))

@@ -70,8 +70,8 @@ fn endpoint(text: &str) -> Result<NodeSpec, String> {
 
 impl EntranceArguments {
     /// Returns the description of a new cluster with these options.
-    pub(super) fn founding(&self, cluster: Option<&ClusterId>, config: ClusterSettings) -> Founding {
-        let mut founding = Founding::new(&cluster.cloned().unwrap_or_else(random_cluster_id), config);
+    pub(super) fn founding(&self, cluster: Option<&ClusterId>, settings: ClusterSettings) -> Founding {
+        let mut founding = Founding::new(&cluster.cloned().unwrap_or_else(random_cluster_id), settings);
         founding.endpoints = self.endpoints.iter().map(|it| format!("{}:{}", it.host, it.port)).collect();
         let hosts = self.endpoints.iter().filter_map(|it| api_name(&it.host).ok());
         founding.api_names = self.api_names.iter().cloned().chain(hosts).collect::<BTreeSet<_>>().into_iter().collect();
@@ -90,12 +90,12 @@ pub(super) fn warn_about_missing_api_names(given: &[String], config: &raftkv::co
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let Arguments { founding: options, key_bytes_max, value_bytes_max } = arguments;
-    let config = ClusterSettings {
+    let settings = ClusterSettings {
         key_bytes_max: *key_bytes_max,
         value_bytes_max: *value_bytes_max,
         ..ClusterSettings::default()
     };
-    let mut founding = options.founding(config);
+    let mut founding = options.founding(settings);
     founding.cluster.compact_age = Some(HISTORY_KEPT_FOR);
     founding.write(&options.dir, &options.nodes).map_err(|error| Failure::new(USAGE, error))?;
     options.print_next_steps(&founding.cluster.id);
@@ -104,8 +104,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 impl BootstrapArguments {
-    pub(super) fn founding(&self, config: ClusterSettings) -> Founding {
-        let mut founding = self.entrance.founding(self.cluster.as_ref(), config);
+    pub(super) fn founding(&self, settings: ClusterSettings) -> Founding {
+        let mut founding = self.entrance.founding(self.cluster.as_ref(), settings);
         (founding.algorithm, founding.lifetime) = (self.algorithm, self.valid_for);
         founding
     }

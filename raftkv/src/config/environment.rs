@@ -225,7 +225,7 @@ fn refuse_typo(name: &str) -> anyhow::Result<()> {
     let Some((edits, similar)) = distances.min_by_key(|(edits, _)| *edits) else { return Ok(()) };
     if edits <= TYPO_EDITS_MAX || all_settings().any(|setting| upper.starts_with(&prefix_of(setting.section))) {
         bail!(
-            "the environment variable {name} is not a setting; did you mean {}? See \"Configuration from the environment\" in \
+            "the environment variable {name} is not a setting; did you mean {}? See \"Settings from the environment\" in \
              docs/operations/containers.md",
             similar.variable
         );

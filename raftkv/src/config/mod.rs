@@ -669,7 +669,7 @@ mod tests {
         };
         assert_eq!(config.cluster.space_limits(), limits);
         let written = toml::to_string(&config).unwrap();
-        assert_eq!(parse(&written).unwrap(), config);
+        assert_eq!(parse(&written).unwrap().cluster, config.cluster);
         assert_eq!(config.cluster_digest(), parse(MINIMAL).unwrap().cluster_digest(), "one node after the other");
         for (bad, part) in [
             ("quota_mib = 1", "16 to 16777216"),

@@ -124,7 +124,7 @@ fn enrol(arguments: &Arguments, invitation: &Invitation) -> Result<(), Failure> 
         let aside = former.aside.display();
         former.move_aside().with_context(|| format!("cannot move the old files to {aside}; fix that and retry"))?;
         tell(&format!(
-            "The files of the former member were moved to {aside}. Copy the config that you need from its \
+            "The files of the former member were moved to {aside}. Copy the settings that you need from its \
              {FILE_NAME}, and then delete that directory, because it contains private keys."
         ));
     }
