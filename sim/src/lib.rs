@@ -38,6 +38,7 @@ mod clients;
 pub mod counters;
 mod environment;
 pub mod faults;
+pub mod model;
 pub mod settings;
 pub mod trace;
 pub mod workload;

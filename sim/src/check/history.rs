@@ -11,10 +11,10 @@
 //!   read.
 //! - Real time: an operation that began after another operation completed comes later in the order.
 
-use super::model::{AppliedCommand, Kind, Model, select, was_executed};
 use super::reference::Reference;
 use crate::clients::Reply;
 use crate::environment::schedule::Time;
+use crate::model::{AppliedCommand, Kind, Model, select, was_executed};
 use crate::workload::LIMITS;
 use crate::workload::{ClientRequest, Freshness};
 use raft::LogIndex;

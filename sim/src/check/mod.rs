@@ -5,14 +5,11 @@
 //! - `reference`: the expected log and state. The first node that applies an entry at an index
 //!   defines the expected entry. All other nodes must apply the same entry at that index and have
 //!   the same state hash.
-//! - `model`: a second, simple implementation of the commands. It shares no code with the state
-//!   machine.
 //! - `watch`: each watch reply is compared with the model's changes.
 //! - `history`: at the end, all requests and responses are compared with the log and the model.
 //!   Nothing acknowledged is lost, nothing is applied twice, and the history is linearizable.
 
 mod history;
-mod model;
 mod reference;
 mod safety;
 pub(crate) mod watch;

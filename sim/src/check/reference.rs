@@ -6,8 +6,8 @@
 //! applies one entry at a time, so that every node's state hash can be compared with the reference
 //! after the node has applied a batch of any size.
 
-use super::model::Model;
 use crate::environment::schedule::Time;
+use crate::model::Model;
 use raft::{Entry, LogIndex, LogPosition, Membership, Term};
 use std::time::Duration;
 use storage::state::{Access, Bootstrap, FORMAT_WITH_TRANSACTIONS, MemoryEngine, STATE_FORMAT, StateMachine};

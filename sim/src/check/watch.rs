@@ -2,7 +2,7 @@
 //! order, and nothing else may arrive.
 
 use super::history::pair;
-use super::model::{Change, Model};
+use crate::model::{Change, Model};
 use bytes::Bytes;
 use storage::internal::KeyRange;
 use transport::proto::client as wire;

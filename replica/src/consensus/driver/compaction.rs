@@ -14,7 +14,7 @@
 //!
 //! Ages are measured by the driver's monotonic clock, so setting the wall clock discards nothing.
 
-use super::quota::Quota;
+use super::limits::quota::Quota;
 use super::{Driver, Host};
 use raft::{Instant, Role, Term};
 use std::collections::VecDeque;

@@ -1,7 +1,7 @@
 //! The driver's jobs for the log thread and the apply thread.
 
 use super::WriteWaiter;
-use super::cost_limits::Cost;
+use super::limits::cost_limits::Cost;
 use raft::{Entry, HardState, Instant, LogMark, LogPosition, LogRange};
 
 /// One write to the log.

@@ -18,20 +18,17 @@
 //! - At most one apply job is in progress, and each job starts where the previous job ended.
 //! - A read is served only after its read index is applied.
 
-mod admission;
 mod audit;
 mod compaction;
-mod cost_limits;
 mod expiry;
 mod facts;
 mod format;
 mod freshness;
 mod input;
 mod jobs;
-mod log_retention;
+mod limits;
 mod lost_logs;
 mod membership;
-mod quota;
 mod time;
 mod timestamp_echoes;
 mod votes;
@@ -40,11 +37,11 @@ mod writes;
 
 pub use audit::{AuditEdit, AuditRefusal, AuditWaiter, RecordWaiter};
 pub use compaction::{SpaceLimits, SpaceSample};
-pub use cost_limits::Cost;
 pub use facts::StateFacts;
 pub use format::{FormatHolder, FormatPending};
 pub use input::{Input, WriteRequest};
 pub use jobs::{ApplyEntries, ApplyJob, EntryWaiters, PersistJob};
+pub use limits::cost_limits::Cost;
 pub use membership::{
     ChangeBusy, ChangeRefusal, ChangeReport, ChangeRequest, ChangeWaiter, MemberEdit, NewMember, Quorum,
     TransferRefusal, TransferWaiter,
@@ -52,14 +49,14 @@ pub use membership::{
 pub use waiting::{ReadRefusal, ReadWaiter, WriteOutcome, WriteRefusal, WriteWaiter};
 
 use crate::cluster::directory::MemberDirectory;
-use admission::Admission;
 use bytes::Bytes;
 use compaction::Space;
-use cost_limits::CostLimits;
 use expiry::LeaseExpiry;
 use format::Formats;
 use freshness::{FreshnessTracker, LeaderCommit};
-use log_retention::LogRetention;
+use limits::admission::Admission;
+use limits::cost_limits::CostLimits;
+use limits::log_retention::LogRetention;
 use membership::MembershipChanges;
 use raft::{
     Actions, Changed, DropReason, Event, Instant, LogIndex, LogPosition, LogRange, Membership, Message, Node, NodeId,

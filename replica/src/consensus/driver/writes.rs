@@ -6,7 +6,7 @@
 //! `cost_limits.rs`). The Raft core decides last; a write that it rejects never enters the log
 //! either.
 
-use super::cost_limits::{Cost, LIMIT_TIME, Queued};
+use super::limits::cost_limits::{Cost, LIMIT_TIME, Queued};
 use super::{Driver, EntryWaiters, Host, ORPHAN_TIMEOUT, WriteRefusal, WriteRequest};
 use raft::{Event, Instant, LogIndex, LogPosition, ProposeError, Role};
 use storage::internal::{Command, EncodedCommand, VALUES_IN_MEMORY_MAX};

@@ -16,7 +16,7 @@
 //! Caveat: a delete alone frees nothing. The deleted data stays readable until it is compacted, and
 //! takes space until RocksDB has rewritten its files.
 
-use super::WriteRefusal;
+use crate::consensus::driver::WriteRefusal;
 
 /// A write is stored in the log and in the state.
 const COPIES_ON_DISK: u64 = 2;
@@ -25,24 +25,24 @@ const RESUME_PERCENT: u64 = 95;
 
 /// Tracks the estimated size of the state, and whether it has exceeded the quota.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Quota {
+pub(crate) struct Quota {
     /// `None`: no limit.
     bytes_max: Option<u64>,
     /// The last sample, and all bytes accepted since.
     bytes: u64,
     is_full: bool,
     /// How much may still be written to this node's disk, and to the fullest disk of another voter.
-    pub(super) own_room: Option<u64>,
-    pub(super) others_room: Option<u64>,
+    pub(crate) own_room: Option<u64>,
+    pub(crate) others_room: Option<u64>,
 }
 
 impl Quota {
-    pub(super) fn new(bytes_max: Option<u64>) -> Quota {
+    pub(crate) fn new(bytes_max: Option<u64>) -> Quota {
         Quota { bytes_max, bytes: 0, is_full: false, own_room: None, others_room: None }
     }
 
     /// Takes a new sample of the state's size.
-    pub(super) fn sampled(&mut self, bytes: u64) {
+    pub(crate) fn sampled(&mut self, bytes: u64) {
         self.bytes = bytes;
         let Some(bytes_max) = self.bytes_max else { return };
         // Divides first, so that a quota of many exabytes does not overflow.
@@ -67,7 +67,7 @@ impl Quota {
     }
 
     /// Adds the size of a command that enters the log, or of values that were rewritten.
-    pub(super) fn add_usage(&mut self, bytes: u64) {
+    pub(crate) fn add_usage(&mut self, bytes: u64) {
         self.bytes = self.bytes.saturating_add(bytes);
         self.is_full |= self.bytes_max.is_some_and(|bytes_max| self.bytes > bytes_max);
         for room in [&mut self.own_room, &mut self.others_room].into_iter().flatten() {
@@ -76,12 +76,12 @@ impl Quota {
     }
 
     /// The limit, if there is one.
-    pub(super) fn bytes_max(&self) -> Option<u64> {
+    pub(crate) fn bytes_max(&self) -> Option<u64> {
         self.bytes_max
     }
 
     /// The reason to refuse writes that add data, if there is one.
-    pub(super) fn refusal(&self) -> Option<WriteRefusal> {
+    pub(crate) fn refusal(&self) -> Option<WriteRefusal> {
         let bytes = self.bytes;
         if let Some(bytes_max) = self.bytes_max.filter(|_| self.is_full) {
             return Some(WriteRefusal::OverQuota { bytes, bytes_max });

@@ -40,7 +40,7 @@ const SMOOTHING: u64 = 4;
 
 /// Measures the leader's write throughput, and limits the bytes of pending writes accordingly.
 #[derive(Debug, Clone)]
-pub(super) struct Admission {
+pub(crate) struct Admission {
     /// Bytes that are accepted and not processed yet.
     waiting_bytes: u64,
     /// Bytes processed in this window.
@@ -55,7 +55,7 @@ pub(super) struct Admission {
 
 impl Admission {
     /// Starts with no pending writes and no measurement of the disk.
-    pub(super) fn new(now: Instant) -> Admission {
+    pub(crate) fn new(now: Instant) -> Admission {
         Admission {
             waiting_bytes: 0,
             done_bytes: 0,
@@ -67,20 +67,20 @@ impl Admission {
     }
 
     /// Whether a write of this size may be accepted.
-    pub(super) fn admits(&mut self, now: Instant, bytes: u64) -> bool {
+    pub(crate) fn admits(&mut self, now: Instant, bytes: u64) -> bool {
         self.update_rate(now);
         self.waiting_bytes == 0 || self.waiting_bytes.saturating_add(bytes) <= self.limit()
     }
 
     /// Records an accepted write.
-    pub(super) fn on_accepted(&mut self, now: Instant, bytes: u64) {
+    pub(crate) fn on_accepted(&mut self, now: Instant, bytes: u64) {
         self.update_rate(now);
         self.waiting_bytes = self.waiting_bytes.saturating_add(bytes);
     }
 
     /// Records that writes of `bytes` have completed, and that they took `done_bytes` of work. On a
     /// follower this is not a measurement: no client waits there, so there is no busy time.
-    pub(super) fn on_completed(&mut self, now: Instant, bytes: u64, done_bytes: u64) {
+    pub(crate) fn on_completed(&mut self, now: Instant, bytes: u64, done_bytes: u64) {
         self.update_rate(now);
         if self.waiting_bytes > 0 {
             self.done_bytes = self.done_bytes.saturating_add(done_bytes);
@@ -89,13 +89,13 @@ impl Admission {
     }
 
     /// Records that writes of `bytes` are no longer pending, although they were not processed.
-    pub(super) fn release_capacity(&mut self, now: Instant, bytes: u64) {
+    pub(crate) fn release_capacity(&mut self, now: Instant, bytes: u64) {
         self.update_rate(now);
         self.drop_waiting(bytes);
     }
 
     /// Returns the bytes of work that can be processed in `time`.
-    pub(super) fn capacity_in(&self, time: Duration) -> u64 {
+    pub(crate) fn capacity_in(&self, time: Duration) -> u64 {
         let bytes = u128::from(self.bytes_per_second) * time.as_millis() / 1_000;
         u64::try_from(bytes).unwrap_or(u64::MAX)
     }

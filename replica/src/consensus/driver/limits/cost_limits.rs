@@ -32,7 +32,7 @@
 //! Invariants: the cost of a command that entered the log is subtracted from the totals exactly
 //! once. Commands in one queue stay in order.
 
-use super::WriteRequest;
+use crate::consensus::driver::WriteRequest;
 use raft::Instant;
 use std::collections::VecDeque;
 use std::ops::AddAssign;
@@ -41,7 +41,7 @@ use storage::internal::{EncodedCommand, WorkKind};
 use storage::state::{Tally, Work};
 
 /// The estimated time for all commands of one kind in the log.
-pub(super) const LIMIT_TIME: Duration = Duration::from_millis(500);
+pub(crate) const LIMIT_TIME: Duration = Duration::from_millis(500);
 
 /// A command that waits longer is refused. This is shorter than a client's first retry, so the
 /// client learns for certain that it was not applied.
@@ -85,12 +85,12 @@ pub struct Cost {
 
 impl Cost {
     /// Returns the estimated total, for admission control.
-    pub(super) fn total(self) -> u64 {
+    pub(crate) fn total(self) -> u64 {
         self.bytes.saturating_add(self.expected)
     }
 
     /// Returns the actual total, given the work that applying the commands took.
-    pub(super) fn actual_total(self, work: Work) -> u64 {
+    pub(crate) fn actual_total(self, work: Work) -> u64 {
         self.bytes.saturating_add(work.bytes())
     }
 }
@@ -110,7 +110,7 @@ const KINDS: usize = WorkKind::UNKNOWN_COST.len();
 
 /// Counts the expensive commands in the log, and queues further commands until they are within the
 /// limits.
-pub(super) struct CostLimits {
+pub(crate) struct CostLimits {
     /// In the order of [`WorkKind::UNKNOWN_COST`].
     kinds: [KindLimit; KINDS],
     /// Bytes of large commands in the log.
@@ -131,7 +131,7 @@ struct Queue {
 }
 
 /// The result of trying to queue a command.
-pub(super) enum Queued {
+pub(crate) enum Queued {
     Waiting,
     /// It has no limit.
     Unlimited(WriteRequest),
@@ -154,7 +154,7 @@ struct KindLimit {
 
 impl CostLimits {
     /// Starts with no commands in the log or waiting.
-    pub(super) fn new() -> CostLimits {
+    pub(crate) fn new() -> CostLimits {
         let kinds = [
             KindLimit::new(VALUES_IN_LOG_MAX, VALUES_EXPECTED),
             KindLimit::new(RANGES_IN_LOG_MAX, RANGES_EXPECTED),
@@ -168,7 +168,7 @@ impl CostLimits {
     }
 
     /// The estimated cost of a command.
-    pub(super) fn cost(&self, now: Instant, command: &EncodedCommand) -> Cost {
+    pub(crate) fn cost(&self, now: Instant, command: &EncodedCommand) -> Cost {
         let mut cost = Cost { bytes: command.bytes_len() as u64, ..Cost::default() };
         if let Some(kind) = command.work_kind().index() {
             cost.expected = self.kinds[kind].expected.at(now);
@@ -181,7 +181,7 @@ impl CostLimits {
     }
 
     /// Queues a command if its kind has a limit.
-    pub(super) fn enqueue(&mut self, now: Instant, request: WriteRequest) -> Queued {
+    pub(crate) fn enqueue(&mut self, now: Instant, request: WriteRequest) -> Queued {
         let bytes = request.command.bytes_len() as u64;
         let (kind, is_large) = (request.command.work_kind().index(), bytes > LARGE_BYTES);
         let Some(queue) = self.queues.iter_mut().find(|queue| (queue.kind, queue.is_large) == (kind, is_large)) else {
@@ -199,7 +199,7 @@ impl CostLimits {
 
     /// Dequeues a command that may enter the log: its kind is below its limit, given the work that
     /// can be processed in [`LIMIT_TIME`], and `admits` accepts it.
-    pub(super) fn next(
+    pub(crate) fn next(
         &mut self,
         now: Instant,
         limit_bytes: u64,
@@ -237,7 +237,7 @@ impl CostLimits {
     }
 
     /// Records that a command has entered the log.
-    pub(super) fn on_appended(&mut self, cost: Cost) {
+    pub(crate) fn on_appended(&mut self, cost: Cost) {
         for (kind, count) in self.kinds.iter_mut().zip(cost.commands) {
             kind.in_log += count;
         }
@@ -245,7 +245,7 @@ impl CostLimits {
     }
 
     /// Records that commands were applied, or never will be.
-    pub(super) fn on_finished(&mut self, cost: Cost) {
+    pub(crate) fn on_finished(&mut self, cost: Cost) {
         for (kind, count) in self.kinds.iter_mut().zip(cost.commands) {
             assert!(count <= kind.in_log, "{count} commands are counted off, and {} are in the log", kind.in_log);
             kind.in_log -= count;
@@ -256,19 +256,19 @@ impl CostLimits {
     }
 
     /// Updates the estimates with the work of applied entries.
-    pub(super) fn observe(&mut self, now: Instant, work: Work) {
+    pub(crate) fn observe(&mut self, now: Instant, work: Work) {
         for (kind, tally) in self.kinds.iter_mut().zip(work.0) {
             kind.expected.observe(now, tally);
         }
     }
 
     /// Dequeues a command that has waited too long.
-    pub(super) fn overdue(&mut self, now: Instant) -> Option<WriteRequest> {
+    pub(crate) fn overdue(&mut self, now: Instant) -> Option<WriteRequest> {
         self.pop_if(|since| now.since(since) > WAIT_TIME_MAX)
     }
 
     /// Dequeues any waiting command.
-    pub(super) fn pop(&mut self) -> Option<WriteRequest> {
+    pub(crate) fn pop(&mut self) -> Option<WriteRequest> {
         self.pop_if(|_| true)
     }
 

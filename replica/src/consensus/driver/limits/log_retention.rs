@@ -10,7 +10,7 @@
 //! written during the transfer is smaller than the state. The factor of two allows for the
 //! compression of the state.
 
-use super::{Driver, Host};
+use crate::consensus::driver::{Driver, Host};
 use raft::{LogIndex, LogPosition, NodeId, PeerProgress, Replication};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,11 +24,11 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// The followers for which the log is kept.
 #[derive(Debug, Default)]
-pub(super) struct LogRetention {
+pub(crate) struct LogRetention {
     /// The followers that needed a snapshot and have not caught up since.
     catching_up: BTreeSet<NodeId>,
     /// The size of the state at the last sample.
-    pub(super) state_bytes: u64,
+    pub(crate) state_bytes: u64,
 }
 
 impl LogRetention {
@@ -55,12 +55,12 @@ impl LogRetention {
 
 impl<H: Host> Driver<H> {
     /// Lowers the size above which the log is compacted, for a volume that has turned out to be small.
-    pub(super) fn retain_log_up_to(&mut self, bytes: u64) {
+    pub(crate) fn retain_log_up_to(&mut self, bytes: u64) {
         self.config.log_retained_bytes = self.config.log_retained_bytes.min(bytes);
     }
 
     /// Drops the beginning of the log, if the log is too large.
-    pub(super) fn compact_log(&mut self) {
+    pub(crate) fn compact_log(&mut self) {
         let (status, bytes_max) = (self.node.status(), self.config.log_retained_bytes);
         // With large entries fewer are kept, so that they take at most half of the configured log
         // size.

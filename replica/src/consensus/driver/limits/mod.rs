@@ -1,0 +1,6 @@
+//! The limits on what a leader accepts, and on the log that a node keeps.
+
+pub(super) mod admission;
+pub(super) mod cost_limits;
+pub(super) mod log_retention;
+pub(super) mod quota;
