@@ -19,6 +19,7 @@
 //! | `startup` | recovers the data directory, and recognizes that it has lost data |
 //! | `consensus` | owns the protocol state, writes and applies the log, and orders a shutdown |
 //! | `serving` | validates, authorizes, forwards and answers the requests of all APIs |
+//! | `maintenance` | compares states, signs checkpoints, and promotes learners |
 
 #![forbid(unsafe_code)]
 #![allow(clippy::exhaustive_enums, clippy::exhaustive_structs, reason = "all items are released or internal")]
@@ -29,6 +30,7 @@ mod compat;
 mod consensus;
 mod disk;
 mod errors;
+mod maintenance;
 mod serving;
 mod startup;
 
@@ -42,6 +44,7 @@ pub mod internal {
     pub use crate::consensus::*;
     pub use crate::disk::*;
     pub use crate::errors::*;
+    pub use crate::maintenance::*;
     pub use crate::serving::*;
     pub use crate::startup::*;
 }

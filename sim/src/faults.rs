@@ -55,6 +55,10 @@ pub enum FaultKind {
     DiskErrors,
     /// A disk is full.
     FullDisk,
+    /// Another program leaves little more than the reserve free on a disk.
+    LowSpace,
+    /// The state of a node differs from that of the others.
+    Divergence,
     /// Members are added and removed.
     MembershipChanges,
     /// Nodes are upgraded one at a time, and sometimes downgraded.
@@ -63,7 +67,7 @@ pub enum FaultKind {
 
 impl FaultKind {
     /// All kinds.
-    pub const ALL: [FaultKind; 24] = [
+    pub const ALL: [FaultKind; 26] = [
         FaultKind::Loss,
         FaultKind::Duplicates,
         FaultKind::Reordering,
@@ -86,6 +90,8 @@ impl FaultKind {
         FaultKind::BitRot,
         FaultKind::DiskErrors,
         FaultKind::FullDisk,
+        FaultKind::LowSpace,
+        FaultKind::Divergence,
         FaultKind::MembershipChanges,
         FaultKind::Upgrades,
     ];
@@ -116,6 +122,8 @@ impl FaultKind {
             FaultKind::BitRot => "runs with bit rot",
             FaultKind::DiskErrors => "runs with disk errors",
             FaultKind::FullDisk => "runs with full disks",
+            FaultKind::LowSpace => "runs with low disk space",
+            FaultKind::Divergence => "runs with diverging states",
             FaultKind::MembershipChanges => "runs with membership changes",
             FaultKind::Upgrades => "runs with upgrades",
         }
@@ -141,8 +149,8 @@ impl FaultKind {
             | FaultKind::MembershipChanges => 6,
             FaultKind::Upgrades => 8,
             FaultKind::BitRot => 12,
-            FaultKind::DiskLoss | FaultKind::FullDisk => 15,
-            FaultKind::Blackout => 25,
+            FaultKind::DiskLoss | FaultKind::FullDisk | FaultKind::LowSpace => 15,
+            FaultKind::Blackout | FaultKind::Divergence => 25,
         };
         Some(Duration::from_secs(seconds))
     }

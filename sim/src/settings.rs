@@ -8,11 +8,27 @@
 use crate::environment::network::NetworkSettings;
 use crate::environment::random::Random;
 use crate::faults::{FaultKind, FaultPlan};
+use crate::workload::LIMITS;
 use raft::{Membership, NodeId};
 use replica::internal::directory::{DirectoryMember, MemberDirectory};
-use replica::internal::driver::SpaceLimits;
+use replica::internal::driver::{DriverSizes, SpaceLimits};
 use replica::internal::recovery::Provisioned;
+use replica::internal::requests::RequestLimits;
+use replica::internal::watch::WatchSizes;
 use std::time::Duration;
+use storage::internal::Thresholds;
+
+/// Limits that the workload reaches.
+const SMALL_LIMITS: RequestLimits =
+    RequestLimits { leases_max: 4, lease_keys_max: 2, sessions_max: 4, session_answers_max: 2, ..LIMITS };
+const SMALL_THRESHOLDS: Thresholds = Thresholds {
+    overlay_keys_max: 1,
+    delete_part_bytes: 20,
+    removed_keys_max: 1,
+    alarms_max: 2,
+    revocations_max: 5,
+    notes_bytes_max: 40,
+};
 
 /// The parameters of one run, drawn from its seed.
 #[derive(Debug, Clone)]
@@ -49,10 +65,20 @@ pub struct Settings {
     pub access: bool,
     /// The number of watching clients.
     pub watchers: usize,
-    /// The size of a node's ring of recent events.
-    pub watch_ring_bytes: usize,
-    /// The maximum number of bytes of events gathered, read or sent at a time.
-    pub watch_part_bytes: usize,
+    /// Whether an administrator raises alarms and revokes certificates.
+    pub administers: bool,
+    /// Whether the cluster begins with a migration from etcd.
+    pub migrates: bool,
+    /// The limits on requests.
+    pub limits: RequestLimits,
+    /// The most keys that one request may delete.
+    pub delete_keys_max: u32,
+    /// The sizes at which the state machine takes another path.
+    pub thresholds: Thresholds,
+    /// The amounts that a driver handles at a time.
+    pub driver_sizes: DriverSizes,
+    /// The amounts that watches handle at a time.
+    pub watch_sizes: WatchSizes,
     /// The maximum number of inputs that a driver accepts before it starts the collected writes and
     /// reads.
     pub drain_max: usize,
@@ -70,6 +96,8 @@ impl Settings {
         let faults = FaultPlan::draw(random, founders);
         let spares = if faults.is_on(FaultKind::MembershipChanges) { random.index(5) + 1 } else { 0 };
         let election_timeout = Duration::from_millis(*random.pick(&[300, 500, 1000]));
+        // A migration needs the newest format.
+        let migrates = !faults.is_on(FaultKind::Upgrades) && random.chance(200);
         Settings {
             founders,
             spares,
@@ -96,14 +124,35 @@ impl Settings {
             recycled_segments_max: random.index(3),
             log_retained_bytes: *random.pick(&[48 << 10, 96 << 10, 1 << 20]),
             space: SpaceLimits {
-                quota_bytes: if random.chance(200) { Some(*random.pick(&[40 << 10, 100 << 10])) } else { None },
+                quota_bytes: if !migrates && random.chance(200) {
+                    Some(*random.pick(&[40 << 10, 100 << 10]))
+                } else {
+                    None
+                },
                 keep_revisions: if random.chance(200) { Some(*random.pick(&[20, 200])) } else { None },
                 keep_age: if random.chance(200) { Some(Duration::from_secs(*random.pick(&[3, 20]))) } else { None },
             },
             access: random.chance(250),
             watchers: random.index(5),
-            watch_ring_bytes: *random.pick(&[0, 500, 5_000, 16 << 20]),
-            watch_part_bytes: *random.pick(&[1, 300, 32 << 10]),
+            administers: migrates || random.chance(250),
+            migrates,
+            // A migration is refused if the data does not fit the limits.
+            limits: if !migrates && random.chance(200) { SMALL_LIMITS } else { LIMITS },
+            delete_keys_max: *random.pick(&[3, 100_000, 200_000, 200_000]),
+            thresholds: if random.chance(800) { SMALL_THRESHOLDS } else { Thresholds::default() },
+            driver_sizes: DriverSizes {
+                entry_bytes_max: *random.pick(&[200, 1 << 20]),
+                apply_entries_max: *random.pick(&[2, 4096]),
+            },
+            watch_sizes: WatchSizes {
+                ring_bytes: *random.pick(&[0, 500, 5_000, 16 << 20]),
+                gathered_bytes: *random.pick(&[1, 300, 1 << 20]),
+                batch_bytes: *random.pick(&[1, 300, 32 << 10]),
+                revision_bytes: *random.pick(&[1, 300, 1 << 20]),
+                catch_up_bytes: *random.pick(&[100, 2_000, 512 << 10]),
+                catch_up_revisions: *random.pick(&[1, 4, 64]),
+                catch_up_slots: random.index(3),
+            },
             drain_max: *random.pick(&[1, 16, 4096]),
             network: Settings::draw_network(random, &faults),
             faults,

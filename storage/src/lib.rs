@@ -22,4 +22,5 @@ pub mod internal {
     pub use crate::state::outcome::{AppliedEntry, Outcome};
     pub use crate::state::tables::cut_over::{CutOver, CutOverStage};
     pub use crate::state::tables::restrictions::{Migration, MigrationPhase, Restriction, Restrictions};
+    pub use crate::state::tables::thresholds::Thresholds;
 }

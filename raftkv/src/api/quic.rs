@@ -1,7 +1,7 @@
 //! The QUIC API: raftkv's native protocol, which uses the service's own messages.
 
 use crate::api::operations::Operations;
-use crate::api::watches::{WatchSink, run_watch};
+use crate::api::watches::run_watch;
 use crate::maintenance::Maintenance;
 use crate::service::ServerHost;
 use crate::service::access_records::{Logged, PendingRecord};
@@ -11,6 +11,7 @@ use futures_util::future::BoxFuture;
 use protocol::internal::maintenance::MaintenanceRequest;
 use replica::internal::access::Requester;
 use replica::internal::service::{Answer, Interest, Service};
+use replica::internal::watch::WatchSink;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use transport::proto::admin;
@@ -111,7 +112,7 @@ impl ClientService for QuicApi {
     }
 
     fn watch(&self, client: &Identity, request: wire::WatchRequest, responder: WatchResponder) {
-        run_watch(&self.service, requester(client), request, responder);
+        run_watch(&self.service, requester(client), request, QuicWatch(responder));
     }
 }
 
@@ -149,7 +150,9 @@ impl ScanSink for ScanResponder {
     }
 }
 
-impl WatchSink for WatchResponder {
+struct QuicWatch(WatchResponder);
+
+impl WatchSink<EncodedWatchEvent> for QuicWatch {
     type Frame = WatchFrame;
     type Closed = AnswerClosed;
 
@@ -159,7 +162,7 @@ impl WatchSink for WatchResponder {
         events: impl Iterator<Item = &'e EncodedWatchEvent> + Clone,
         with_previous: bool,
     ) -> WatchFrame {
-        WatchResponder::reply(self, through, events, with_previous)
+        self.0.reply(through, events, with_previous)
     }
 
     fn part<'e>(
@@ -168,19 +171,19 @@ impl WatchSink for WatchResponder {
         events: impl Iterator<Item = &'e EncodedWatchEvent> + Clone,
         with_previous: bool,
     ) -> WatchFrame {
-        WatchResponder::part(self, through, events, with_previous)
+        self.0.part(through, events, with_previous)
     }
 
     fn send(&mut self, frame: WatchFrame) -> impl Future<Output = Result<(), AnswerClosed>> + Send {
-        WatchResponder::send(self, frame)
+        self.0.send(frame)
     }
 
     fn closed(&self) -> impl Future<Output = ()> + Send {
-        WatchResponder::closed(self)
+        self.0.closed()
     }
 
     async fn refuse(self, error: wire::Error) {
         // A client that is gone does not need the error.
-        let _ = self.send_error(error).await;
+        let _ = self.0.send_error(error).await;
     }
 }

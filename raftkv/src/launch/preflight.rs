@@ -3,8 +3,8 @@
 use crate::config::Configuration;
 use crate::config::volume::DataVolume;
 use crate::node::certificates::Certificates;
-use crate::node::threads::disk::{REWRITE_BYTES_MAX, working_bytes};
 use replica::internal::error::StartError;
+use replica::internal::reserve::{REWRITE_BYTES_MAX, working_bytes};
 use transport::proto::admin as wire;
 
 /// Loads the certificates and keys that the node would use, and describes the certificates.

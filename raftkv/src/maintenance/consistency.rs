@@ -1,39 +1,30 @@
-//! Stops this node if its state differs from that of a majority
-//! (`docs/decisions/0015-backup-and-recovery.md`).
-//!
-//! Two hashes are compared. The *chained* hash covers everything that was applied and costs nothing
-//! to obtain, but it does not detect a stored value that was corrupted later. The *content* hash
-//! detects such corruption: it reads all keys and values at one revision, which also makes RocksDB
-//! verify their checksums.
+//! Schedules the comparisons of this node's state with the other members' states
+//! (`replica/src/maintenance/consistency.rs`).
 //!
 //! Any node can start a round of comparisons, and does so when its check interval has elapsed. A
 //! node that is asked for its hashes joins the round, asks the other nodes for their hashes, and
 //! decides whether its own state has diverged. Each node therefore reads its state once per round.
 
-use super::peers::{Peers, is_voter};
+use super::peers::Peers;
 use crate::metrics::Metrics;
-use crate::node::blocking::blocking;
 use crate::node::failure::FailureReporter;
 use crate::node::status::StatusReporter;
-use crate::service::report_damage;
-use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raft::NodeId;
-use replica::internal::failure::{Diverged, NodeFailure};
+use replica::internal::Maintainer;
+use replica::internal::consistency::{self, own_hashes, record_divergence};
 use replica::internal::marker::Marker;
 use replica::internal::requests::{Refused, error};
 use replica::internal::shared_state::SharedState;
 use std::collections::VecDeque;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
-use storage::state::{ReadError, ScanOptions, StateReader};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
-use transport::proto::admin::{HashRound, Hashes, request::Kind};
+use tokio::time::sleep;
+use transport::proto::admin::{HashRound, Hashes};
 use transport::proto::client::ErrorCode;
-use xxhash_rust::xxh3::Xxh3;
 
 /// The minimum time from startup, or from the previous round, to the next round.
 const INTERVAL_MIN: Duration = Duration::from_secs(15);
@@ -43,9 +34,8 @@ const PAUSE_FACTOR: u32 = 200;
 const BYTES_PER_SECOND: f64 = 50e6;
 /// How often the leader compares only the chained hashes.
 const CHAINED_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a node may take to respond, or to reach a round's revision.
+/// How long a node may take to respond.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(2);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The maximum number of concurrent rounds, and of rounds whose hashes are kept.
 const ROUNDS_MAX: usize = 8;
 
@@ -148,21 +138,16 @@ pub(super) async fn watch_chained_hashes(checker: Arc<Checker>) {
 
 /// Runs one round. Returns how long this node took to read its state.
 async fn compare(checker: Arc<Checker>, round: HashRound, sender: watch::Sender<Option<Hashes>>) -> Duration {
-    let (others, voters) =
-        (checker.peers.others(), checker.peers.members.view().members.values().filter(|it| is_voter(it)).count());
+    let (host, mut took) = (checker.peers.host(), Duration::ZERO);
     let own = async {
-        let (sender, (hashes, took)) = (sender, own_hashes(&checker, round.revision).await?);
+        let sender = sender;
+        let hashes;
+        (hashes, took) = own_hashes(host, round.revision, || checker.metrics.state_hashes.remembered().into()).await?;
         sender.send_replace(Some(hashes.clone()));
-        Some((hashes, took))
+        Some(hashes)
     };
-    let asked =
-        others.iter().map(|member| timeout(storage::state::PIN_TIME_MAX, checker.peers.ask(member, Kind::Hash(round))));
-    let (own, answers) = tokio::join!(own, join_all(asked));
-    let Some((own, took)) = own else { return Duration::ZERO };
-    let mut of_voters = Vec::new();
-    for (member, hashes) in others.iter().zip(answers) {
-        let Ok(Ok(hashes)) = hashes else { continue };
-        let differs = is_outvoted(&own, std::slice::from_ref(&hashes), 1);
+    let Some(comparison) = consistency::compare(&checker.peers, round, own).await else { return Duration::ZERO };
+    for (member, differs) in comparison.differs {
         checker.metrics.state_hashes.note_round(NodeId(member.id), differs);
         if differs {
             tracing::error!(
@@ -172,104 +157,9 @@ async fn compare(checker: Arc<Checker>, round: HashRound, sender: watch::Sender<
                 "a member's state differs from this node's state; see \"Nodes hold different states\" in docs/operations/troubleshooting.md"
             );
         }
-        of_voters.extend(is_voter(member).then_some(hashes));
     }
-    if is_outvoted(&own, &of_voters, voters / 2 + 1) {
-        stop(&checker, round.revision).await;
+    if comparison.has_diverged {
+        checker.failures.report(record_divergence(host, checker.diverged.clone(), round.revision).await);
     }
     took
-}
-
-async fn stop(checker: &Checker, revision: u64) {
-    let finding =
-        format!("the state of this node differs from that of a majority of the voters at revision {revision}");
-    let (marker, text) = (checker.diverged.clone(), finding.clone());
-    let path = marker.path();
-    if let Err(error) = blocking(move || marker.write(&text)).await {
-        tracing::error!(%error, "cannot record that the state differs; do not start this node before it is repaired");
-    }
-    // Give the other members time to receive this node's hashes, which their alerts need.
-    sleep(10 * POLL_INTERVAL).await;
-    checker.failures.report(NodeFailure::Diverged { path, cause: Diverged { finding } });
-}
-
-async fn own_hashes(checker: &Checker, revision: u64) -> Option<(Hashes, Duration)> {
-    let (shared, asked) = (&checker.state, Instant::now());
-    while shared.published().revision < revision && asked.elapsed() < WAIT_TIMEOUT {
-        sleep(POLL_INTERVAL).await;
-    }
-    let remembered = checker.metrics.state_hashes.remembered().into_iter().chain([shared.published()]);
-    let chained = remembered.map(|state| (state.applied.index.0, state.state_hash.to_vec().into())).collect();
-    let (reader, began, waiting) = (shared.reader(), Instant::now(), Arc::new(()));
-    let is_wanted = Arc::downgrade(&waiting);
-    // While a migration copies keys, members hold different keys at the same revision.
-    if reader.revision() < revision || reader.restrictions().is_incomplete() {
-        return None;
-    }
-    let hashed = reader.clone();
-    let content = blocking(move || hash_content(&hashed, revision, &is_wanted)).await;
-    let content = content.map_err(|cause| report_damage(cause, &checker.failures)).ok()?;
-    // A copy may have started meanwhile, at this revision or at a later one.
-    let is_valid = !reader.restrictions().is_incomplete() && reader.copied_revision() <= revision;
-    is_valid.then(|| (Hashes { content, chained }, began.elapsed()))
-}
-
-/// Hashes all keys and values at `revision`. The hash is part of the protocol, so all versions must
-/// compute the same result.
-fn hash_content(reader: &StateReader, revision: u64, is_wanted: &Weak<()>) -> Result<Bytes, ReadError> {
-    let mut hasher = Xxh3::new();
-    for pair in reader.scan(ScanOptions { revision: Some(revision), ..ScanOptions::default() })? {
-        if is_wanted.strong_count() == 0 {
-            return Err(ReadError::GivenUp);
-        }
-        let pair = pair?;
-        let (key_bytes, value_bytes) = (pair.key.len() as u64, pair.value.len() as u64);
-        let numbers = [key_bytes, value_bytes, pair.create_revision, pair.mod_revision, pair.version, pair.lease];
-        hasher.update(numbers.map(u64::to_be_bytes).as_flattened());
-        hasher.update(&pair.key);
-        hasher.update(&pair.value);
-    }
-    Ok(hasher.digest128().to_be_bytes().to_vec().into())
-}
-
-/// Whether `needed` of the other nodes agree on a hash that differs from this node's hash. Among
-/// the chained hashes, only the newest agreed hash counts, because a snapshot may have replaced a
-/// state since an older hash was computed.
-fn is_outvoted(own: &Hashes, others: &[Hashes], needed: usize) -> bool {
-    let agreed = |hashes: Vec<&Bytes>| {
-        hashes.iter().find(|hash| hashes.iter().filter(|it| it == hash).count() >= needed).map(|hash| (*hash).clone())
-    };
-    let chained = own.chained.iter().filter_map(|(index, hash)| {
-        Some((index, agreed(others.iter().filter_map(|it| it.chained.get(index)).collect())? != hash))
-    });
-    chained.max().is_some_and(|(_, differs)| differs)
-        || agreed(others.iter().map(|it| &it.content).collect()).is_some_and(|hash| hash != own.content)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn hashes(content: &'static str, chained: &[(u64, &'static str)]) -> Hashes {
-        Hashes {
-            content: content.into(),
-            chained: chained.iter().map(|(index, hash)| (*index, (*hash).into())).collect(),
-        }
-    }
-
-    #[test]
-    fn only_a_majority_that_agrees_outvotes_a_node() {
-        let own = hashes("a", &[(1, "x"), (2, "y")]);
-        for (others, expected) in [
-            (vec![hashes("b", &[]), hashes("b", &[])], true),
-            (vec![hashes("b", &[]), hashes("c", &[])], false),
-            (vec![hashes("b", &[]), hashes("a", &[])], false),
-            (vec![hashes("b", &[])], false),
-            (vec![hashes("a", &[(2, "z")]); 2], true),
-            (vec![hashes("a", &[(3, "z")]); 2], false),
-            (vec![hashes("a", &[(1, "z"), (2, "y")]); 2], false),
-        ] {
-            assert_eq!(is_outvoted(&own, &others, 2), expected, "{others:?}");
-        }
-    }
 }

@@ -2,11 +2,12 @@
 
 use super::access::{check_root, pending_record};
 use crate::config::Configuration;
-use crate::service::{ServerHost, control, readable};
+use crate::service::{ServerHost, readable};
 use bytes::Bytes;
 use prost::Message;
 use protocol::internal::control::request::Kind;
 use protocol::internal::control::{self as wire};
+use replica::internal::control;
 use replica::internal::requests::{ReadLevel, Refused, error};
 use replica::internal::service::Service;
 use transport::proto::client::ErrorCode;

@@ -4,9 +4,9 @@
 //! probes, so that a new leader also knows which ports were open.
 
 use crate::service::caller::Caller;
-use crate::service::control::execute;
 use futures_util::future::join_all;
 use protocol::internal::control::{CutOver, Empty, SourceMember, cut_over, request};
+use replica::internal::control::execute;
 use replica::internal::migration::{EtcdLiveness, Liveness, Probe, source};
 use std::io::ErrorKind;
 use std::sync::Arc;

@@ -1,10 +1,14 @@
 //! Maintenance requests between the members of a cluster.
 
+use crate::service::ServerHost;
 use crate::service::caller::Caller;
+use bytes::Bytes;
 use prost::Message;
 use raft::NodeId;
+use replica::internal::Maintainer;
 use replica::internal::members::{Members, Standing};
 use replica::internal::requests::{Refused, error};
+use replica::internal::service::Service;
 use std::sync::Arc;
 use std::time::Duration;
 use transport::proto::admin::{self as wire, request::Kind};
@@ -64,6 +68,19 @@ impl Peers {
         let response = self.caller.call_member(member, Request::Status(StatusRequest::default()), timeout).await;
         let Ok(Response::Status(status)) = response else { return None };
         Some(status)
+    }
+}
+
+impl Maintainer for Peers {
+    type Host = ServerHost;
+
+    fn service(&self) -> &Service<ServerHost> {
+        self.caller.service()
+    }
+
+    async fn request(&self, member: &Member, kind: Kind) -> Result<Bytes, String> {
+        let connection = self.connect(member).await.map_err(|error| format!("{error:#}"))?;
+        connection.admin(&wire::Request { kind: Some(kind) }).await.map_err(|error| error.to_string())
     }
 }
 

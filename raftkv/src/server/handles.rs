@@ -13,7 +13,7 @@ use crate::node::inbox::Inbox;
 use crate::node::peers::commit_notifications::CommitNotifications;
 use crate::node::peers::removal::Removal;
 use crate::node::status::StatusReporter;
-use crate::node::watches::WatchHub;
+use crate::node::watches::new_hub;
 use crate::service::ServerHost;
 use crate::service::draining::Draining;
 use crate::service::health::Health;
@@ -21,6 +21,7 @@ use crate::service::leader_wait::LeaderWait;
 use crate::service::long_reads::LongReads;
 use crate::service::passwords::Passwords;
 use crate::service::request_times::RequestTimes;
+use crate::service::runtime::WATCH_READS_MAX;
 use crate::service::scans::ScanSlots;
 use flume::{Receiver, unbounded};
 use raft::{Changed, NodeId};
@@ -76,7 +77,7 @@ impl Handles {
             reads.clone(),
             recovered.shared.clone(),
         ));
-        let watches = Arc::new(WatchHub::new(recovered.shared.clone()));
+        let watches = Arc::new(new_hub(&recovered.shared));
         let runtime = tokio::runtime::Handle::current();
         let long_reads = LongReads::new(config.requests(), recovered.shared.clone(), failures.clone(), runtime.clone());
         let host = ServerHost {
@@ -87,6 +88,7 @@ impl Handles {
             has_gone_back: recovered.has_gone_back,
             scans: ScanSlots::default(),
             watches: watches.clone(),
+            watch_reads: Arc::new(tokio::sync::Semaphore::new(WATCH_READS_MAX)),
             applied: Arc::new(AppliedEntries::new(recovered.shared.clone())),
             members: members.clone(),
             removal: removal.clone(),

@@ -106,9 +106,10 @@ pub(super) fn start(
     let failures = &server.failures;
     let reporting = || (server.inbox.clone(), failures.clone(), handles.metrics.clone());
     let mut threads = Vec::new();
-    let (watches, notifications) = WatchNotifier::new(server.watches.clone());
+    let (watches, notifications) = WatchNotifier::new(server.watches.clone(), server.shared.clone());
+    let watched = server.shared.clone();
     let (hub, reporter) = (server.watches.clone(), failures.clone());
-    threads.push(failures.spawn("watches", move || run_gatherer(&hub, &notifications, &reporter))?);
+    threads.push(failures.spawn("watches", move || run_gatherer(&hub, &watched, &notifications, &reporter))?);
     let reader = log.reader();
     let apply = ApplyThread {
         state,

@@ -10,6 +10,7 @@ pub(crate) mod leader_wait;
 pub(crate) mod long_reads;
 pub(crate) mod passwords;
 pub(crate) mod request_times;
+pub(crate) mod runtime;
 pub(crate) mod scans;
 
 use crate::clock::Freshness;
@@ -61,6 +62,8 @@ pub(crate) struct ServerHost {
     pub(crate) scans: crate::service::scans::ScanSlots,
     /// The watchers.
     pub(crate) watches: Arc<WatchHub>,
+    /// Limits the concurrent reads from disk of all watchers.
+    pub(crate) watch_reads: Arc<tokio::sync::Semaphore>,
     /// Requests that wait for an entry.
     pub(crate) applied: Arc<AppliedEntries>,
     /// The members.

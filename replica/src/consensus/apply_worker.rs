@@ -21,6 +21,7 @@ const READ_BYTES_MAX: usize = 8 << 20;
 pub struct ApplyWorker {
     /// The log, for entries that are no longer in the core's cache.
     log: LogReader,
+    read_bytes_max: usize,
     outcomes: Vec<AppliedEntry>,
 }
 
@@ -28,7 +29,13 @@ impl ApplyWorker {
     /// Creates a worker that reads uncached entries from `log`.
     #[must_use]
     pub fn new(log: LogReader) -> ApplyWorker {
-        ApplyWorker { log, outcomes: Vec::new() }
+        ApplyWorker { log, read_bytes_max: READ_BYTES_MAX, outcomes: Vec::new() }
+    }
+
+    /// Limits the bytes of entries that are read from disk at a time.
+    #[must_use]
+    pub fn reading_up_to(self, read_bytes_max: usize) -> ApplyWorker {
+        ApplyWorker { read_bytes_max, ..self }
     }
 
     /// Applies the job and calls its waiters. Returns the last applied index.
@@ -54,7 +61,7 @@ impl ApplyWorker {
             ApplyEntries::OnDisk(LogRange { mut first, last }) => {
                 while first <= last {
                     let range = LogRange { first, last };
-                    let entries = self.log.entries(range, READ_BYTES_MAX).map_err(NodeFailure::Log)?;
+                    let entries = self.log.entries(range, self.read_bytes_max).map_err(NodeFailure::Log)?;
                     first = self.apply_entries(machine, &entries, &mut waiters, &mut publish, answered)?.next();
                 }
                 last

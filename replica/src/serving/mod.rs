@@ -2,8 +2,10 @@
 
 pub mod access;
 mod access_change;
+pub mod control;
 pub mod forwarding;
 pub mod login;
 pub mod requests;
+pub mod runtime;
 pub mod service;
 pub mod watch;

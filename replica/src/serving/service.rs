@@ -23,6 +23,7 @@ use crate::serving::requests::{
     get_reply, transfer_input, write_reply,
 };
 use crate::serving::{access_change, login};
+use futures_channel::oneshot;
 use protocol::proto::client as wire;
 use protocol::{Request, Response};
 use std::sync::Arc;
@@ -210,6 +211,18 @@ impl<H: ServiceHost> Service<H> {
                 );
             }),
         );
+    }
+
+    /// Like [`when_readable`](Service::when_readable), as a future. The wait begins with this call.
+    pub fn readable(
+        &self,
+        level: ReadLevel,
+        revision_min: Option<u64>,
+    ) -> impl Future<Output = Result<(), Refused>> + Send + use<H> {
+        let (sender, allowed) = oneshot::channel();
+        // The caller may have stopped waiting.
+        self.when_readable(level, revision_min, move |allowed| drop(sender.send(allowed)));
+        async { allowed.await.unwrap_or_else(|_| Err(requests::stopping())) }
     }
 
     fn write(&self, sender: Permissions, write: Result<Write, Refused>, answer: impl Answer) {

@@ -410,7 +410,7 @@ impl Operation {
             count_only: scan.count_only,
             ..RangeRead::all_of(range)
         };
-        let expected = select(&read, model.range(range, revision).into_iter().cloned().collect());
+        let expected = select(&read, model.range(range, revision));
         let answered: Vec<KeyValue> = replies.iter().flat_map(|reply| &reply.kvs).map(pair).collect();
         assert!(
             answered == expected.pairs,

@@ -8,9 +8,12 @@
 
 use crate::environment::schedule::Time;
 use crate::model::Model;
-use raft::{Entry, LogIndex, LogPosition, Membership, Term};
+use raft::{Entry, EntryKind, LogIndex, LogPosition, Membership, Term};
 use std::time::Duration;
-use storage::state::{Access, Bootstrap, FORMAT_WITH_TRANSACTIONS, MemoryEngine, STATE_FORMAT, StateMachine};
+use storage::internal::{BatchDecoder, Thresholds};
+use storage::state::{
+    Access, Bootstrap, FORMAT_WITH_ACCESS, FORMAT_WITH_TRANSACTIONS, MemoryEngine, STATE_FORMAT, StateMachine,
+};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// An entry of the reference log.
@@ -29,6 +32,7 @@ pub(crate) struct Reference {
     known: Vec<Known>,
     machine: StateMachine<MemoryEngine>,
     pub(crate) model: Model,
+    revocations_max: usize,
     /// The term in which the cluster was upgraded to format 4.
     raised_in: Option<Term>,
     /// When the first entry of a later term was applied, and the cluster time at that moment.
@@ -42,13 +46,15 @@ pub(crate) struct Reference {
 const TIME_SLACK: Duration = Duration::from_secs(180);
 
 impl Reference {
-    pub(crate) fn new(cluster: &str, membership: Membership) -> Reference {
+    pub(crate) fn new(cluster: &str, membership: Membership, thresholds: Thresholds) -> Reference {
         let bootstrap = Bootstrap { cluster: cluster.to_owned(), membership };
-        let machine = StateMachine::open(MemoryEngine::new(), &bootstrap).expect("a new state can be set up");
+        let mut machine = StateMachine::open(MemoryEngine::new(), &bootstrap).expect("a new state can be set up");
+        machine.set_thresholds(thresholds);
         Reference {
             known: Vec::new(),
             machine,
-            model: Model::new(),
+            model: Model::new(thresholds),
+            revocations_max: thresholds.revocations_max,
             raised_in: None,
             time_origin: None,
             old_format_term: Term::ZERO,
@@ -76,20 +82,21 @@ impl Reference {
                 "node {}: entries are applied without a gap",
                 node + 1
             );
+            self.check_format(entry);
             let mut outcomes = Vec::new();
             let access = self.machine.access().clone();
             self.machine
                 .apply_all(std::slice::from_ref(entry), &mut outcomes)
                 .unwrap_or_else(|error| panic!("committed entry {} cannot be applied: {error}", entry.index));
-            self.model.apply(entry);
-            let found: Vec<_> = outcomes.iter().flat_map(|applied| &applied.results).collect();
-            let expected: Vec<_> = self.model.done_at(entry.index).map(|done| &done.outcome).collect();
+            let expected = self.model.apply(entry);
+            let found: Vec<_> = outcomes.into_iter().flat_map(|applied| applied.results).collect();
             assert!(
                 found == expected,
                 "entry {} resulted in {found:?}, but the model expects {expected:?}",
                 entry.index
             );
             assert_eq!(self.machine.revision(), self.model.revision(), "revisions after entry {}", entry.index);
+            self.check_restrictions(entry);
             self.check_time(now, entry.term);
             self.check_deleted_users(&access, entry);
             let state_hash = self.machine.state_hash();
@@ -98,6 +105,33 @@ impl Reference {
         if let Some(last) = entries.last() {
             self.check_state(node, last.position(), state_hash);
         }
+    }
+
+    /// Every member must be able to read an entry, so the entry may use only the format in effect.
+    fn check_format(&self, entry: &Entry) {
+        let format = self.model.format();
+        let items = BatchDecoder::new(&entry.payload).flatten().filter(|_| entry.kind == EntryKind::Command);
+        for item in items {
+            let of_sender = if item.user.is_some() { FORMAT_WITH_ACCESS } else { 0 };
+            let needed = item.command.format().max(of_sender);
+            assert!(
+                needed <= format,
+                "entry {} needs format {needed}, but {format} is in effect: {item:?}",
+                entry.index
+            );
+        }
+    }
+
+    fn check_restrictions(&self, entry: &Entry) {
+        let (found, expected) = (self.machine.reader().restrictions(), &self.model.restrictions);
+        let migration = found.migration.as_ref().map(|it| (it.phase, it.steps, &it.next_key, found.cut_over.stage));
+        let expected_migration = expected.migration.as_ref().map(|it| (it.phase, it.steps, &it.next_key, it.stage));
+        assert_eq!(
+            (&found.alarms, &found.revocations, &*found.notes, migration, self.machine.next_expiry_ms()),
+            (&expected.alarms, &expected.revocations, &expected.notes, expected_migration, self.model.next_expiry_ms()),
+            "the state differs from the model after entry {}",
+            entry.index
+        );
     }
 
     /// A user never disappears without the revocation of its certificates. The check starts
@@ -110,10 +144,11 @@ impl Reference {
             return;
         }
         let deleted = before.users().filter(|(name, _)| self.machine.access().user(name).is_none());
+        let revocations = &self.model.restrictions.revocations;
         for (name, _) in deleted.filter(|_| before.is_on()) {
             let subject = format!("deleted/{name}");
             assert!(
-                self.machine.reader().restrictions().revocations.contains_key(subject.as_bytes()),
+                revocations.contains_key(subject.as_bytes()) || revocations.len() == self.revocations_max,
                 "entry {} deletes user {name}, whose certificates are not revoked",
                 entry.index
             );

@@ -10,12 +10,13 @@ use transport::proto::client as wire;
 /// Returns the changes that a watch must receive from revision `first` on.
 fn wanted<'a>(model: &'a Model, request: &'a wire::WatchRequest, first: u64) -> impl Iterator<Item = &'a Change> {
     let from = model.changes.partition_point(|change| change.revision < first);
+    model.changes[from..].iter().filter(move |change| is_wanted(request, change))
+}
+
+fn is_wanted(request: &wire::WatchRequest, change: &Change) -> bool {
     let range = request.range.as_ref().expect("every watch of the simulator has a range");
-    let range = KeyRange { start: &range.start, end: range.end.as_deref() };
-    model.changes[from..].iter().filter(move |change| {
-        let is_wanted_kind = if change.now.is_some() { !request.no_puts } else { !request.no_deletes };
-        is_wanted_kind && range.contains(&change.key)
-    })
+    let is_wanted_kind = if change.now.is_some() { !request.no_puts } else { !request.no_deletes };
+    is_wanted_kind && KeyRange { start: &range.start, end: range.end.as_deref() }.contains(&change.key)
 }
 
 /// Whether a watch that has received all events before revision `next` is still missing events.
@@ -32,6 +33,9 @@ pub(crate) fn check_reply(model: &Model, request: &wire::WatchRequest, first: u6
         reply.events.is_empty() || through <= model.revision(),
         "a watch received revision {through}, which is not committed: {reply:?}"
     );
+    let mut hidden = model.hidden_changes.iter().filter(|change| (first..=through).contains(&change.revision));
+    let skipped = hidden.find(|change| is_wanted(request, change));
+    assert!(skipped.is_none(), "a watch from revision {first} has skipped a copied change: {skipped:?}\n{reply:?}");
     let expected: Vec<&Change> =
         wanted(model, request, first).take_while(|change| change.revision <= through).collect();
     let is_same = expected.len() == reply.events.len()

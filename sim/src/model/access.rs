@@ -12,15 +12,15 @@ use storage::state::Denied;
 #[derive(Debug, Default)]
 pub(super) struct Access {
     pub(super) is_on: bool,
-    revision: u64,
+    pub(super) revision: u64,
     users: BTreeMap<String, BTreeSet<String>>,
     roles: BTreeMap<String, Vec<Permission>>,
 }
 
 impl Access {
-    pub(super) fn change(&mut self, change: &AccessChange) -> Outcome {
+    pub(super) fn change(&mut self, change: &AccessChange) -> Result<Outcome, Refusal> {
         if change.seen != self.revision {
-            return Outcome::AccessOutdated { revision: self.revision };
+            return Err(Outcome::AccessOutdated { revision: self.revision });
         }
         self.revision += 1;
         self.is_on = change.is_on;
@@ -32,7 +32,7 @@ impl Access {
                 AccessRow::Role(name, None) => drop(self.roles.remove(name)),
             }
         }
-        Outcome::AccessChanged { revision: self.revision }
+        Ok(Outcome::AccessChanged { revision: self.revision })
     }
 
     fn is_root(&self, user: &str) -> bool {

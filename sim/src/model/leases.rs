@@ -4,7 +4,10 @@ use super::Refusal;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use storage::internal::{LeaseBinding, LeaseLimits, Outcome};
+use storage::state::LeaseStatus;
 
+/// The expiry of a lease that etcd may still renew.
+const HELD: u64 = u64::MAX;
 /// A lease that a put created holds exactly one key.
 const OWN_KEYS: u32 = 1;
 
@@ -67,8 +70,7 @@ impl Leases {
             LeaseBinding::Keep => return Ok(old),
             LeaseBinding::None => 0,
             LeaseBinding::Lease(id) => {
-                let lease = self.leases.get(&id).filter(|lease| !lease.of_one_key);
-                let lease = lease.ok_or(Outcome::LeaseUnknown { id })?;
+                let lease = self.leases.get(&id).ok_or(Outcome::LeaseUnknown { id })?;
                 if !lease.keys.contains(key) && lease.keys.len() as u64 >= u64::from(lease.keys_max) {
                     return Err(Outcome::LeaseFull { id, keys_max: lease.keys_max });
                 }
@@ -107,6 +109,40 @@ impl Leases {
     pub(super) fn end(&mut self, id: u64) -> Result<BTreeSet<Bytes>, Refusal> {
         let lease = self.leases.remove(&id).ok_or(Outcome::LeaseUnknown { id })?;
         Ok(lease.keys)
+    }
+
+    /// Creates a lease of etcd, or gives it a new time to live.
+    pub(super) fn copy(&mut self, id: u64, ttl_ms: u64, keys_max: u32, now_ms: u64) {
+        let keys = self.keys(id);
+        self.leases.insert(id, Lease { ttl_ms, expires_at_ms: now_ms + ttl_ms, of_one_key: false, keys_max, keys });
+    }
+
+    pub(super) fn hold_all(&mut self) {
+        self.leases.values_mut().for_each(|lease| lease.expires_at_ms = HELD);
+    }
+
+    /// Restarts the leases that are held at their full time to live.
+    pub(super) fn release(&mut self, now_ms: u64) {
+        for lease in self.leases.values_mut().filter(|lease| lease.expires_at_ms == HELD) {
+            lease.expires_at_ms = now_ms + lease.ttl_ms;
+        }
+    }
+
+    pub(super) fn next_expiry_ms(&self) -> Option<u64> {
+        self.leases.values().map(|lease| lease.expires_at_ms).filter(|at_ms| *at_ms != HELD).min()
+    }
+
+    pub(super) fn all(&self) -> Vec<(LeaseStatus, Vec<Bytes>)> {
+        let describe = |(&id, lease): (&u64, &Lease)| {
+            let Lease { ttl_ms, expires_at_ms: ends_at_ms, of_one_key, .. } = *lease;
+            let keys = u32::try_from(lease.keys.len()).expect("a lease has few keys");
+            (LeaseStatus { id, ttl_ms, ends_at_ms, keys, of_one_key }, lease.keys.iter().cloned().collect())
+        };
+        self.leases.iter().map(describe).collect()
+    }
+
+    pub(super) fn all_keys(&self) -> BTreeMap<u64, Vec<Bytes>> {
+        self.leases.iter().map(|(id, lease)| (*id, lease.keys.iter().cloned().collect())).collect()
     }
 
     /// The lease that expired first, and its number of keys.

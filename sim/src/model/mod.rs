@@ -1,5 +1,5 @@
 //! A second implementation of the log's commands: etcd's revisions, transactions and leases,
-//! sessions, and users.
+//! sessions, users, alarms and migrations. The simulator and the tests of `storage` share it.
 //!
 //! This model keeps every value of every key, so that reads can be checked at any revision. It also
 //! keeps every change in order, so that watches can be checked. The model is slow and simple:
@@ -11,9 +11,12 @@
 
 mod access;
 mod leases;
+mod migration;
+mod restrictions;
 mod sessions;
 mod transactions;
 
+pub(crate) use migration::Migration;
 pub(crate) use transactions::select;
 
 use crate::workload::MARK;
@@ -21,12 +24,16 @@ use access::Access;
 use bytes::Bytes;
 use leases::Leases;
 use raft::{Entry, EntryKind, LogIndex};
+use restrictions::Restrictions;
 use sessions::Sessions;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use storage::internal::{
-    BatchDecoder, BatchItem, Command, Condition, KeyRange, LeaseBinding, Outcome, Put, RangeLimits,
+    BatchDecoder, BatchItem, Command, Condition, EndedCredentials, KeyRange, LeaseBinding, Outcome, Put, RangeLimits,
+    Thresholds,
 };
-use storage::state::{KeyValue, STATE_FORMAT_OLDEST};
+use storage::state::{KeyValue, LeaseStatus, STATE_FORMAT_OLDEST};
+use transactions::{Budget, moved};
 
 /// A command in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,6 +48,10 @@ pub(crate) struct AppliedCommand {
     pub(crate) outcome: Outcome,
     /// Whether the command repeats an earlier command of its session.
     pub(crate) repeats: bool,
+    /// The keys of each lease after the command.
+    pub(crate) leases: Arc<BTreeMap<u64, Vec<Bytes>>>,
+    /// The access revision after the command.
+    pub(crate) access_revision: u64,
 }
 
 /// Identifies the command of a request.
@@ -78,18 +89,22 @@ pub(crate) fn was_executed(outcome: &Outcome) -> bool {
             | Outcome::AnswerForgotten { .. }
             | Outcome::AnswersFull { .. }
             | Outcome::AccessOutdated { .. }
+            | Outcome::Restricted(_)
             | Outcome::UserMissing
     )
 }
 
 /// A change of one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Change {
-    pub(crate) revision: u64,
-    pub(crate) key: Bytes,
+pub struct Change {
+    /// The revision of the change.
+    pub revision: u64,
+    /// The key.
+    pub key: Bytes,
     /// The new value, or `None` if the key was deleted.
-    pub(crate) now: Option<KeyValue>,
-    pub(crate) before: Option<KeyValue>,
+    pub now: Option<KeyValue>,
+    /// The previous value, if the key existed.
+    pub before: Option<KeyValue>,
 }
 
 /// The reason why a command changes nothing.
@@ -97,7 +112,8 @@ type Refusal = Outcome;
 
 /// A simple model of the key-value store, which keeps the full history of every key.
 #[derive(Debug, Default)]
-pub(crate) struct Model {
+pub struct Model {
+    thresholds: Thresholds,
     revision: u64,
     compacted: u64,
     time_ms: u64,
@@ -108,38 +124,51 @@ pub(crate) struct Model {
     sessions: Sessions,
     access: Access,
     /// All changes, in order.
-    pub(crate) changes: Vec<Change>,
+    pub changes: Vec<Change>,
+    /// The changes whose result a migration has copied. No watch may skip one of them silently.
+    pub(crate) hidden_changes: Vec<Change>,
+    pub(crate) restrictions: Restrictions,
     /// The log's commands, in order.
     pub(crate) done: Vec<AppliedCommand>,
 }
 
 impl Model {
-    /// An empty state has revision 1.
-    pub(crate) fn new() -> Model {
-        Model { revision: 1, format: STATE_FORMAT_OLDEST, ..Model::default() }
+    /// Returns the model of an empty state, which has revision 1.
+    #[must_use]
+    pub fn new(thresholds: Thresholds) -> Model {
+        Model { thresholds, revision: 1, format: STATE_FORMAT_OLDEST, ..Model::default() }
     }
 
-    /// Applies the next entry.
-    pub(crate) fn apply(&mut self, entry: &Entry) {
-        if entry.kind != EntryKind::Command {
-            return;
+    /// Applies the next entry, and returns the outcomes of its commands.
+    ///
+    /// # Panics
+    /// If a command cannot be decoded.
+    pub fn apply(&mut self, entry: &Entry) -> Vec<Outcome> {
+        if entry.kind != EntryKind::Command || matches!(storage::state::AuditRecord::of(entry), Ok(Some(_))) {
+            return Vec::new();
         }
         let batch = BatchDecoder::new(&entry.payload);
         self.time_ms = self.time_ms.max(batch.time_ms().unwrap_or(0));
+        let mut outcomes = Vec::new();
         for item in batch {
             let before = self.revision;
             let item = item.unwrap_or_else(|error| panic!("entry {} has an invalid command: {error}", entry.index));
-            let ((outcome, repeats), kind) = (self.item(&item), kind(&item));
-            let changes = self.revision > before;
+            let (outcome, repeats) = self.item(&item);
+            outcomes.push(outcome.clone());
+            let leases = self.leases.all_keys();
+            let unchanged = self.done.last().map(|done| &done.leases).filter(|known| ***known == leases);
             self.done.push(AppliedCommand {
                 index: entry.index,
                 revision: self.revision,
-                changes,
-                kind,
+                changes: self.revision > before,
+                kind: kind(&item),
                 outcome,
                 repeats,
+                leases: unchanged.cloned().unwrap_or_else(|| Arc::new(leases)),
+                access_revision: self.access.revision,
             });
         }
+        outcomes
     }
 
     /// An entry's commands, in order.
@@ -171,6 +200,10 @@ impl Model {
         if let Some(Err(denied)) = user.map(|user| self.permit(user, command)) {
             return denied;
         }
+        if let Some(restriction) = self.restrictions.refusal(command) {
+            return Outcome::Restricted(restriction);
+        }
+        let leases = self.leases.clone();
         let done = match command {
             Command::Put(put) => self.put(put),
             Command::DeleteRange { range, limits, previous } => self.delete_range(*range, *limits, *previous),
@@ -192,11 +225,31 @@ impl Model {
                 self.sessions.open(*ttl_ms, *sessions_max, *answers_max, user, self.time_ms)
             }
             Command::CloseSession { id } => Ok(self.sessions.close(*id, user)),
-            Command::ChangeAccess(change) | Command::DeleteUser { change, .. } => Ok(self.access.change(change)),
-            Command::RevokeCertificates { .. } => Ok(Outcome::CertificatesRevoked),
-            Command::SetAlarm { .. } | Command::Migrate(_) => unreachable!("no client sends {command:?}"),
+            Command::ChangeAccess(change) => self.access.change(change),
+            Command::DeleteUser { change, credentials } => {
+                self.access.change(change).inspect(|_| self.end_credentials(credentials))
+            }
+            Command::SetAlarm { alarm, is_active } => self.restrictions.set_alarm(*alarm, *is_active, &self.thresholds),
+            Command::RevokeCertificates { subject, time } => self.restrictions.revoke(subject, *time, &self.thresholds),
+            Command::Migrate(command) => self.migrate(command),
         };
-        done.unwrap_or_else(|refusal| refusal)
+        done.unwrap_or_else(|refusal| {
+            self.roll_back(self.revision + 1);
+            self.leases = leases;
+            refusal
+        })
+    }
+
+    fn end_credentials(&mut self, credentials: &EndedCredentials<'_>) {
+        if let Some((subject, time)) = credentials.revocation {
+            // The user is deleted even if there is no capacity for the revocation.
+            let _recorded = self.restrictions.revoke(subject, time, &self.thresholds);
+        }
+        let tokens: Vec<KeyValue> = credentials.token_keys.iter().filter_map(|key| self.latest(key).cloned()).collect();
+        if !tokens.is_empty() && !self.restrictions.is_migrating() {
+            self.revision += 1;
+            self.delete(&tokens, self.revision);
+        }
     }
 
     fn put(&mut self, put: &Put<'_>) -> Result<Outcome, Refusal> {
@@ -221,8 +274,7 @@ impl Model {
     fn write(&mut self, put: &Put<'_>, revision: u64) -> Result<Option<KeyValue>, Refusal> {
         let key = Bytes::copy_from_slice(put.key);
         let before = self.latest(put.key).cloned();
-        let keeps = put.value.is_none() || put.lease == LeaseBinding::Keep;
-        if keeps && before.is_none() {
+        if put.lease == LeaseBinding::Keep && before.is_none() {
             return Err(Outcome::KeyUnknown { key });
         }
         let old_lease = before.as_ref().map_or(0, |kv| kv.lease);
@@ -230,7 +282,7 @@ impl Model {
         let value = match (put.value, &before) {
             (Some(value), _) => Bytes::copy_from_slice(value),
             (None, Some(kv)) => kv.value.clone(),
-            (None, None) => unreachable!("only an existing key can keep its value"),
+            (None, None) => return Err(Outcome::KeyUnknown { key }),
         };
         let now = KeyValue {
             key: key.clone(),
@@ -246,10 +298,8 @@ impl Model {
 
     fn delete_range(&mut self, range: KeyRange<'_>, limits: RangeLimits, previous: bool) -> Result<Outcome, Refusal> {
         let found = self.pairs(range);
-        let is_single = range.single_key().is_some();
-        if !is_single && !fits(&found, limits, previous) {
-            let RangeLimits { keys_max, bytes_max } = limits;
-            return Err(Outcome::LimitExceeded { keys_max, bytes_max });
+        if range.single_key().is_none() {
+            Budget::new(limits).add_deleted(&found, previous)?;
         }
         let revision = self.revision + 1;
         self.delete(&found, revision);
@@ -280,12 +330,13 @@ impl Model {
     }
 
     fn expire(&mut self, leases_max: u32, sessions_max: u32, keys_max: u32) -> Outcome {
-        // The workload stays far below the limit, so values need not be counted.
-        let (mut leases, mut deleted) = (0, 0);
+        let (mut leases, mut deleted, mut moves) = (0, 0, 0);
         while leases < u64::from(leases_max)
+            && !self.restrictions.is_frozen()
             && let Some((id, keys)) = self.leases.due(self.time_ms)
-            && (leases == 0 || deleted + keys <= u64::from(keys_max))
+            && (leases == 0 || deleted + moves + keys <= u64::from(keys_max))
         {
+            moves += self.leases.keys(id).iter().filter_map(|key| self.latest(key)).map(moved).sum::<u64>();
             let ended = self.revoke(id);
             assert!(matches!(ended, Ok(Outcome::LeaseRevoked { .. })), "lease {id} is due: {ended:?}");
             leases += 1;
@@ -331,31 +382,60 @@ impl Model {
     }
 
     /// The oldest readable revision; zero if all are readable.
-    pub(crate) fn compacted(&self) -> u64 {
+    #[must_use]
+    pub fn compacted(&self) -> u64 {
         self.compacted
     }
 
     /// The newest revision.
-    pub(crate) fn revision(&self) -> u64 {
+    #[must_use]
+    pub fn revision(&self) -> u64 {
         self.revision
     }
 
+    /// The format in effect.
+    #[must_use]
+    pub fn format(&self) -> u32 {
+        self.format
+    }
+
+    /// The cluster's time.
+    #[must_use]
+    pub fn time_ms(&self) -> u64 {
+        self.time_ms
+    }
+
+    /// When the next lease or session is due.
+    #[must_use]
+    pub fn next_expiry_ms(&self) -> Option<u64> {
+        let of_leases = self.leases.next_expiry_ms().filter(|_| !self.restrictions.is_frozen());
+        of_leases.into_iter().chain(self.sessions.next_expiry_ms()).min()
+    }
+
+    /// All leases, each with its keys.
+    #[must_use]
+    pub fn leases(&self) -> Vec<(LeaseStatus, Vec<Bytes>)> {
+        self.leases.all()
+    }
+
+    /// All keys that have ever existed.
+    pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.keys.keys()
+    }
+
     /// A key's value at a revision.
-    pub(crate) fn at(&self, key: &[u8], revision: u64) -> Option<&KeyValue> {
+    #[must_use]
+    pub fn at(&self, key: &[u8], revision: u64) -> Option<&KeyValue> {
         let values = self.keys.get(key)?;
         let after = values.partition_point(|(since, _)| *since <= revision);
         values[..after].last()?.1.as_ref()
     }
 
     /// Returns the key-value pairs of a range at a revision, in key order.
-    pub(crate) fn range(&self, range: KeyRange<'_>, revision: u64) -> Vec<&KeyValue> {
-        self.keys.keys().filter(|key| range.contains(key)).filter_map(|key| self.at(key, revision)).collect()
+    #[must_use]
+    pub fn range(&self, range: KeyRange<'_>, revision: u64) -> Vec<KeyValue> {
+        self.keys.keys().filter(|key| range.contains(key)).filter_map(|key| self.at(key, revision).cloned()).collect()
     }
-}
-
-fn fits(pairs: &[KeyValue], limits: RangeLimits, returned: bool) -> bool {
-    let bytes: usize = if returned { pairs.iter().map(|kv| kv.key.len() + kv.value.len()).sum() } else { 0 };
-    pairs.len() as u64 <= u64::from(limits.keys_max) && bytes as u64 <= limits.bytes_max
 }
 
 fn kind(item: &BatchItem<'_>) -> Kind {
@@ -363,6 +443,12 @@ fn kind(item: &BatchItem<'_>) -> Kind {
         return Kind::InSession { session: call.session, sequence: call.sequence };
     }
     match &item.command {
+        // A node writes its own keys, and no client has requested that.
+        Command::Put(Put { key: start, .. }) | Command::DeleteRange { range: KeyRange { start, .. }, .. }
+            if start.starts_with(b".raftkv/") =>
+        {
+            Kind::Other
+        }
         Command::Put(put) => Kind::Put {
             key: Bytes::copy_from_slice(put.key),
             value: Bytes::copy_from_slice(put.value.unwrap_or_default()),

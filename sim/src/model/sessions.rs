@@ -90,6 +90,10 @@ impl Sessions {
         }
     }
 
+    pub(super) fn next_expiry_ms(&self) -> Option<u64> {
+        self.sessions.values().map(|session| session.used_ms.saturating_add(session.ttl_ms)).min()
+    }
+
     /// Removes expired sessions, oldest first, and returns how many were removed.
     pub(super) fn expire(&mut self, sessions_max: u32, now_ms: u64) -> u64 {
         let ends = |session: &Session| session.used_ms.saturating_add(session.ttl_ms);

@@ -4,32 +4,47 @@
 use super::{Model, Refusal};
 use bytes::Bytes;
 use std::cmp::Ordering;
-use storage::internal::{
-    Compare, CompareTarget, KeyRange, Operation, Outcome, RangeLimits, RangeRead, SortBy, Transaction,
-};
+use storage::internal::{Compare, CompareTarget, Operation, Outcome, RangeLimits, RangeRead, SortBy, Transaction};
 use storage::state::{KeyValue, OperationOutcome, RangeOutcome, TransactionOutcome};
 
-/// The limits of a transaction, and how much of them it has used.
-struct Budget {
+/// The limits of a command, and how much of them it has used.
+pub(super) struct Budget {
     limits: RangeLimits,
     keys: u64,
     bytes: u64,
 }
 
 impl Budget {
-    /// The workload stays far below the limits, so this may count more than the state machine does.
-    fn take(&mut self, range: KeyRange<'_>, pairs: &[KeyValue]) -> Result<(), Refusal> {
-        if range.single_key().is_some() {
-            return Ok(());
-        }
-        self.keys += pairs.len() as u64;
-        self.bytes += pairs.iter().map(|kv| (kv.key.len() + kv.value.len()) as u64).sum::<u64>();
-        let RangeLimits { keys_max, bytes_max } = self.limits;
-        if self.keys > u64::from(keys_max) || self.bytes > bytes_max {
-            return Err(Outcome::LimitExceeded { keys_max, bytes_max });
-        }
-        Ok(())
+    pub(super) fn new(limits: RangeLimits) -> Budget {
+        Budget { limits, keys: 0, bytes: 0 }
     }
+
+    fn add(&mut self, keys: u64, bytes: usize) -> Result<(), Refusal> {
+        self.keys += keys;
+        self.bytes += bytes as u64;
+        let RangeLimits { keys_max, bytes_max } = self.limits;
+        let exceeded = Outcome::LimitExceeded { keys_max, bytes_max };
+        if self.keys > u64::from(keys_max) || self.bytes > bytes_max { Err(exceeded) } else { Ok(()) }
+    }
+
+    pub(super) fn add_deleted(&mut self, deleted: &[KeyValue], returned: bool) -> Result<(), Refusal> {
+        let keys = deleted.iter().map(|pair| 1 + pair.key.len() as u64 / 256 + moved(pair)).sum();
+        self.add(keys, if returned { deleted.iter().map(size).sum() } else { 0 })
+    }
+}
+
+/// The number of keys that a key-value pair counts as when it is read.
+fn keys_read(pair: &KeyValue) -> u64 {
+    1 + pair.value.len() as u64 / 4096
+}
+
+/// The number of keys that a key-value pair counts as when it moves to history.
+pub(super) fn moved(pair: &KeyValue) -> u64 {
+    pair.value.len() as u64 / 1024
+}
+
+fn size(pair: &KeyValue) -> usize {
+    pair.key.len() + pair.value.len()
 }
 
 /// The branch that a transaction takes, and the branches of its nested transactions.
@@ -49,22 +64,13 @@ impl Model {
         limits: RangeLimits,
     ) -> Result<Outcome, Refusal> {
         let revision = self.revision + 1;
-        let leases = self.leases.clone();
-        let mut budget = Budget { limits, keys: 0, bytes: 0 };
-        let done = self.choose(transaction, &mut budget);
-        match done.and_then(|branch| self.execute(transaction, &branch, revision, &mut budget)) {
-            Ok(outcome) => {
-                if self.changes.last().is_some_and(|change| change.revision == revision) {
-                    self.revision = revision;
-                }
-                Ok(Outcome::Transaction { revision: self.revision, outcome })
-            }
-            Err(refusal) => {
-                self.roll_back(revision);
-                self.leases = leases;
-                Err(refusal)
-            }
+        let mut budget = Budget::new(limits);
+        let branch = self.choose(transaction, &mut budget)?;
+        let outcome = self.execute(transaction, &branch, revision, &mut budget)?;
+        if self.changes.last().is_some_and(|change| change.revision == revision) {
+            self.revision = revision;
         }
+        Ok(Outcome::Transaction { revision: self.revision, outcome })
     }
 
     /// The result of a read-only transaction at a revision.
@@ -89,8 +95,7 @@ impl Model {
     fn choose(&self, transaction: &Transaction<'_>, budget: &mut Budget) -> Result<Branch, Refusal> {
         let mut succeeded = true;
         for compare in &transaction.compares {
-            // All compares are evaluated, so that the budget does not depend on their order.
-            succeeded &= self.holds(compare, budget)?;
+            succeeded = succeeded && self.holds(compare, budget)?;
         }
         let mut inner = Vec::new();
         for operation in chosen(transaction, succeeded) {
@@ -113,12 +118,16 @@ impl Model {
         for operation in chosen(transaction, branch.succeeded) {
             operations.push(match operation {
                 Operation::Put(put) => {
+                    if let Some(existing) = self.latest(put.key) {
+                        let is_kept = put.previous || put.value.is_none();
+                        budget.add(moved(existing), if is_kept { size(existing) } else { 0 })?;
+                    }
                     let previous = self.write(put, revision)?;
                     OperationOutcome::Put { previous: previous.filter(|_| put.previous) }
                 }
                 Operation::DeleteRange { range, previous } => {
                     let found = self.pairs(*range);
-                    budget.take(*range, &found)?;
+                    budget.add_deleted(&found, *previous)?;
                     self.delete(&found, revision);
                     let count = found.len() as u64;
                     OperationOutcome::Deleted { count, previous: if *previous { found } else { Vec::new() } }
@@ -135,7 +144,6 @@ impl Model {
 
     fn holds(&self, compare: &Compare<'_>, budget: &mut Budget) -> Result<bool, Refusal> {
         let found = self.pairs(compare.range);
-        budget.take(compare.range, &found)?;
         let holds = |kv: Option<&KeyValue>| {
             let number = |of: fn(&KeyValue) -> u64, with: u64| Some(kv.map_or(0, of).cmp(&with));
             let ordering = match compare.target {
@@ -147,7 +155,13 @@ impl Model {
             };
             ordering.is_some_and(|ordering| compare.relation.holds(ordering))
         };
-        Ok(if found.is_empty() { holds(None) } else { found.iter().all(|kv| holds(Some(kv))) })
+        for kv in &found {
+            budget.add(keys_read(kv), 0)?;
+            if !holds(Some(kv)) {
+                return Ok(false);
+            }
+        }
+        Ok(!found.is_empty() || holds(None))
     }
 
     fn read(&self, read: &RangeRead<'_>, budget: &mut Budget) -> Result<RangeOutcome, Refusal> {
@@ -159,9 +173,18 @@ impl Model {
             Some(requested) if requested < self.compacted => {
                 return Err(Outcome::RevisionCompacted { requested, compacted: self.compacted });
             }
-            Some(requested) => self.range(read.range, requested).into_iter().cloned().collect(),
+            Some(requested) => self.range(read.range, requested),
         };
-        budget.take(read.range, &found)?;
+        let matching = matching(read, found.clone());
+        let limit = read.limit.map_or(usize::MAX, |limit| usize::try_from(limit).expect("a limit is small"));
+        let is_in_order = read.sort_by == SortBy::Key && !read.descending;
+        // Without a count, a read in key order stops at the first key beyond the limit.
+        let last = matching.get(limit).filter(|_| is_in_order && !read.count);
+        let examined = found.iter().filter(|kv| last.is_none_or(|last| kv.key <= last.key));
+        let kept = matching.iter().take(if is_in_order { limit } else { usize::MAX });
+        let bytes =
+            |kv: &KeyValue| if read.keys_only && read.sort_by != SortBy::Value { kv.key.len() } else { size(kv) };
+        budget.add(examined.map(keys_read).sum(), kept.map(bytes).sum())?;
         Ok(select(read, found))
     }
 }
@@ -172,14 +195,7 @@ pub(crate) fn select(read: &RangeRead<'_>, found: Vec<KeyValue>) -> RangeOutcome
     if read.count_only {
         return RangeOutcome { pairs: Vec::new(), count, more: false };
     }
-    let within = |number: u64, min: Option<u64>, max: Option<u64>| {
-        min.is_none_or(|min| number >= min) && max.is_none_or(|max| number <= max)
-    };
-    let mut pairs: Vec<KeyValue> = found
-        .into_iter()
-        .filter(|kv| within(kv.mod_revision, read.mod_revision_min, read.mod_revision_max))
-        .filter(|kv| within(kv.create_revision, read.create_revision_min, read.create_revision_max))
-        .collect();
+    let mut pairs = matching(read, found);
     pairs.sort_by(|a, b| {
         let ordering = match read.sort_by {
             SortBy::Key => a.key.cmp(&b.key),
@@ -191,7 +207,7 @@ pub(crate) fn select(read: &RangeRead<'_>, found: Vec<KeyValue>) -> RangeOutcome
         let ordering = if read.descending { ordering.reverse() } else { ordering };
         if ordering == Ordering::Equal { a.key.cmp(&b.key) } else { ordering }
     });
-    let limit = read.limit.filter(|limit| *limit > 0).unwrap_or(u64::MAX);
+    let limit = read.limit.unwrap_or(u64::MAX);
     let more = pairs.len() as u64 > limit;
     pairs.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
     if read.keys_only {
@@ -199,6 +215,19 @@ pub(crate) fn select(read: &RangeRead<'_>, found: Vec<KeyValue>) -> RangeOutcome
     }
     let count = if read.count { count } else { pairs.len() as u64 };
     RangeOutcome { pairs, count, more }
+}
+
+/// Applies the filters of a read.
+fn matching(read: &RangeRead<'_>, mut pairs: Vec<KeyValue>) -> Vec<KeyValue> {
+    let within = |number: u64, min: Option<u64>, max: Option<u64>| {
+        min.is_none_or(|min| number >= min) && max.is_none_or(|max| number <= max)
+    };
+    pairs.retain(|kv| {
+        !read.count_only
+            && within(kv.mod_revision, read.mod_revision_min, read.mod_revision_max)
+            && within(kv.create_revision, read.create_revision_min, read.create_revision_max)
+    });
+    pairs
 }
 
 /// Returns the keys and values that a transaction may put, in order.

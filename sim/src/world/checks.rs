@@ -5,6 +5,7 @@ use crate::check::{Ending, History, OperationId, Reference, Safety, watch};
 use crate::clients::Reply;
 use crate::counters::Counters;
 use crate::environment::schedule::Time;
+use crate::model::Model;
 use crate::settings::Settings;
 use crate::workload::ClientRequest;
 use client::Error;
@@ -23,7 +24,7 @@ impl Checks {
     pub(crate) fn new(settings: &Settings) -> Checks {
         Checks {
             history: History::new(settings.ages_hold()),
-            reference: Reference::new(crate::world::node::CLUSTER, settings.founding_membership()),
+            reference: Reference::new(crate::world::node::CLUSTER, settings.founding_membership(), settings.thresholds),
             safety: Safety::default(),
         }
     }
@@ -53,6 +54,11 @@ impl Checks {
     /// Checks a node's state after a start or a received snapshot.
     pub(crate) fn state(&self, node: usize, position: LogPosition, state_hash: [u8; 16]) {
         self.reference.check_state(node, position, state_hash);
+    }
+
+    /// The state after the newest entry that any node has applied.
+    pub(crate) fn model(&self) -> &Model {
+        &self.reference.model
     }
 
     /// The newest membership that any node has applied.
@@ -152,7 +158,9 @@ impl Checks {
     /// Checks a compaction error. The watcher needs revision `first`, and the error says that the
     /// revisions before `compacted` are compacted.
     pub(crate) fn check_compacted(&self, first: u64, compacted: u64) {
-        let known = self.reference.model.compacted();
+        // The changes of a copied revision may be missing, although its keys can be read.
+        let copied = self.model().restrictions.migration.as_ref().map_or(0, |migration| migration.copied_revision);
+        let known = self.model().compacted().max(copied + 1);
         assert!(
             first < compacted && compacted <= known,
             "a watch from revision {first} got a compaction error for {compacted}; the compacted revision is {known}"

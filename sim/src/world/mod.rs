@@ -3,6 +3,8 @@
 //! ```text
 //!   checks.rs           reports events to the checkers
 //!   serving.rs          runs the clients' attempts and handles the responses
+//!   watchers.rs         clients that watch
+//!   administrator/      alarms, revocations, and migrations from a model of etcd
 //!   node/
 //!     turns.rs          runs a driver and executes its requests
 //!     host.rs           records the driver's requests
@@ -14,11 +16,13 @@
 //!     service.rs        the service for client requests
 //!     forwarding.rs     forwards writes to the leader
 //!     space.rs          samples the size of the state and drops old revisions
-//!     watching.rs       watchers, and the nodes that send them changes
+//!     watching.rs       the streams of watches
+//!     tasks.rs          runs the `async` functions of the production code
 //!     introductions.rs  incarnations and reinstalled nodes
 //!   disruptions/
 //!     injection.rs      injects faults
 //!     damage.rs         disks that lose data
+//!     divergence.rs     states that differ, and their comparison
 //!     operator.rs       membership changes
 //!     upgrade.rs        rolling upgrades and downgrades
 //! ```
@@ -33,10 +37,12 @@
 //! - *Agreement*: everything is healed, and the clients finish their operations. All nodes must
 //!   reach the same state within a time limit.
 
+pub(crate) mod administrator;
 pub(crate) mod checks;
 pub(crate) mod disruptions;
 pub(crate) mod node;
 pub(crate) mod serving;
+pub(crate) mod watchers;
 
 use crate::check::OperationId;
 use crate::clients::{Client, Reply};
@@ -47,20 +53,20 @@ use crate::environment::schedule::{Schedule, Time};
 use crate::faults::FaultKind;
 use crate::settings::Settings;
 use crate::trace::{Sink, Trace};
+use crate::world::administrator::Administrator;
 use crate::world::checks::Checks;
 use crate::world::node::engine::SimEngine;
 use crate::world::node::forwarding::{Attempted, Waiter};
-use crate::world::node::watching::{AtWatcher, Part, Watcher};
+use crate::world::node::tasks::Effect;
 use crate::world::node::{Node, Pending, index_of};
+use crate::world::watchers::{AtWatcher, Watcher};
 use bytes::Bytes;
 use client::internal::policy::Failure;
 use raft::{FetchSnapshot, Load, Message};
 use replica::internal::driver::{Input, ReadWaiter};
 use replica::internal::incarnation::Bootstrap;
-use replica::internal::watch::WatcherId;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use storage::state::ChangePosition;
 use transport::proto::client as wire;
 
 /// Faults end after this time, even if the clients have not done enough operations. Under some
@@ -102,6 +108,8 @@ pub(crate) enum Event {
     Client { client: usize, what: AtClient },
     /// An event at a watcher.
     Watcher { watcher: usize, what: AtWatcher },
+    /// The administrator sends the next request.
+    Administer,
     /// A fault of this kind begins.
     Fault(FaultKind),
     /// A fault ends.
@@ -114,6 +122,8 @@ pub(crate) enum Event {
 pub(crate) enum AtNode {
     Start,
     Resume,
+    /// A request or a reply of another node's task arrives.
+    Run(Effect),
     /// A peer's message arrives. `from_generation` and `to_generation` identify the two processes
     /// at the time when it was sent.
     Deliver {
@@ -170,11 +180,7 @@ pub(crate) enum InProcess {
     Flush,
     Repaired,
     Space,
-    GatherWatched,
-    PublishWatched(Part),
-    WatchStep(WatcherId),
-    WatchRead(WatcherId, ChangePosition, u64),
-    WatchProgress(WatcherId),
+    Run(Effect),
     Input(Input),
     Attempted(Waiter, Box<Attempted>),
     Shutdown,
@@ -212,6 +218,7 @@ pub(crate) enum FaultEnd {
     ClientLinks(Vec<(usize, usize)>),
     Slow(usize),
     Full(usize),
+    Crowded(usize),
     /// The process is killed, so that its next start checks the disk.
     Restart(usize),
     /// The disks are replaced by a copy that was made in this generation of the process.
@@ -252,6 +259,7 @@ pub(crate) struct World {
     pub(crate) nodes: Vec<Node>,
     pub(crate) clients: Vec<Client>,
     pub(crate) watchers: Vec<Watcher>,
+    pub(crate) administrator: Administrator,
     /// Each client's current operation, by its ID in the checks.
     pub(crate) operations: BTreeMap<usize, u64>,
     /// The number of answered operations.
@@ -322,6 +330,7 @@ impl World {
         let watchers = (0..settings.watchers).map(|_| Watcher::new(&settings, &mut random)).collect();
         World {
             watchers,
+            administrator: Administrator::new(&settings, random.fork()),
             bootstrap,
             random,
             schedule: Schedule::new(),
@@ -361,6 +370,9 @@ impl World {
             self.schedule.after(delay, Event::Client { client, what: AtClient::Begin });
         }
         self.begin_watches();
+        if self.settings.administers {
+            self.schedule.after(Duration::ZERO, Event::Administer);
+        }
         for kind in self.settings.faults.kinds().to_vec() {
             self.counters.count(kind.counted_as());
             self.schedule_fault(kind);
@@ -374,6 +386,7 @@ impl World {
             Event::Process { node, generation, what } => self.in_process(node, generation, what),
             Event::Client { client, what } => self.at_client(client, what),
             Event::Watcher { watcher, what } => self.at_watcher(watcher, what),
+            Event::Administer => self.administer(),
             Event::Fault(kind) => self.inject(kind),
             Event::FaultEnd(end) => self.end_fault(end),
             Event::Phase => self.check_phase(),
@@ -391,7 +404,8 @@ impl World {
         match self.phase {
             Phase::Faulty | Phase::Calm => {
                 let enough = self.operations_done >= self.settings.operations;
-                if enough && now >= Time::START + self.settings.duration && !self.is_change_queued() {
+                let is_busy = self.is_change_queued() || self.checks.model().restrictions.is_migrating();
+                if enough && now >= Time::START + self.settings.duration && !is_busy {
                     self.heal_majority();
                     self.phase = Phase::Progress(now);
                 } else if self.phase == Phase::Faulty && now >= Time::START + FAULTY_BOUND {
@@ -415,7 +429,7 @@ impl World {
                 }
             }
             Phase::Agreement(since) => {
-                if self.agrees() && self.watchers_have_all() {
+                if self.agrees() && self.watchers_have_all() && self.has_space() && !self.must_find_divergence() {
                     self.trace_line(format_args!("all nodes agree"));
                     self.phase = Phase::Over;
                 } else {

@@ -43,6 +43,9 @@ impl World {
 
     fn begin_operation(&mut self, client: usize) {
         let now = self.schedule.now();
+        if self.awaits_migration() {
+            return self.operation_over(client);
+        }
         let state = &mut self.clients[client];
         if state.stopped {
             return;
@@ -146,7 +149,12 @@ impl World {
         if let Failure::Node(error) = &failure
             && error.code() == wire::ErrorCode::NoSpace
         {
-            self.counters.count("space: write rejected, quota exceeded");
+            let is_quota = error.limit > 0;
+            self.counters.count(if is_quota {
+                "space: write rejected, quota exceeded"
+            } else {
+                "space: write rejected for a disk or an alarm"
+            });
             self.is_over_quota = true;
         }
         if let Failure::Node(error) = &failure

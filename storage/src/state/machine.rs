@@ -36,6 +36,7 @@ use super::tables::lease::Leases;
 use super::tables::meta::{self, Progress};
 use super::tables::restrictions::Restrictions;
 use super::tables::session::Sessions;
+use super::tables::thresholds::Thresholds;
 use super::work::Work;
 use crate::format::{STATE_FORMAT, STATE_FORMAT_OLDEST};
 use crate::state::tables::meta::ClusterMeta;
@@ -68,6 +69,7 @@ pub struct StateMachine<E: Engine = RocksEngine> {
     /// The newest format that this node may use.
     format_max: u32,
     bounds: RunBounds,
+    thresholds: Thresholds,
     rewritten_bytes: u64,
     work: Work,
     failed: bool,
@@ -106,6 +108,7 @@ impl<E: Engine> StateMachine<E> {
                     audit: Audit::default(),
                     format_max: STATE_FORMAT,
                     bounds: RunBounds::default(),
+                    thresholds: Thresholds::default(),
                     rewritten_bytes: 0,
                     work: Work::default(),
                     failed: false,
@@ -214,6 +217,12 @@ impl<E: Engine> StateMachine<E> {
         self.bounds = bounds;
     }
 
+    /// Replaces the thresholds. All members must use the same thresholds for the same entries.
+    #[doc(hidden)]
+    pub fn set_thresholds(&mut self, thresholds: Thresholds) {
+        self.thresholds = thresholds;
+    }
+
     /// The cluster's name.
     #[must_use]
     pub fn cluster(&self) -> &str {
@@ -318,13 +327,14 @@ impl<E: Engine> StateMachine<E> {
             audit,
             format_max,
             bounds,
+            thresholds,
             rewritten_bytes,
             work,
             ..
         } = self;
         let ((entries, attestation), outcomes_before) = (Audit::begin_run(reader, entries)?, outcomes.len());
         let decoded = DecodedRun::decode(entries, *format_max)?;
-        let mut run = Run::start(reader.engine(), *progress, *cluster_meta, in_memory, *bounds, &decoded)?;
+        let mut run = Run::start(reader.engine(), *progress, *cluster_meta, in_memory, *bounds, *thresholds, &decoded)?;
         *run.recorded() = reader.handover().begin_run();
         run.apply(&decoded, outcomes)?;
         audit.extend(progress, &entries[..outcomes.len() - outcomes_before], attestation, run.batch());
@@ -408,6 +418,7 @@ impl<E: Engine> StateMachine<E> {
             in_memory,
             format_max: STATE_FORMAT,
             bounds: RunBounds::default(),
+            thresholds: Thresholds::default(),
             rewritten_bytes: 0,
             work: Work::default(),
             failed: false,

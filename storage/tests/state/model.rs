@@ -2,7 +2,6 @@
 //! different runs, on both engines, with restarts and crashes.
 
 use super::support::generate::{ReadCase, cases, range};
-use super::support::model::Model;
 use super::support::observed::ObservedEngine;
 use super::support::{apply_in_runs, entries, open, rocks, small_options};
 use bytes::Bytes;
@@ -10,11 +9,12 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
 use raft::Entry;
-use raftkv_storage::internal::{BatchDecoder, Outcome};
+use raftkv_storage::internal::{Outcome, Thresholds};
 use raftkv_storage::state::{
     Cursor, Engine, KeyValue, MemoryEngine, ReadError, RocksEngine, RunBounds, ScanOptions, Snapshot, StateMachine,
     StateReader, Table,
 };
+use sim::model::Model;
 use std::collections::BTreeMap;
 
 /// No loaded record stays in memory, and history is written in small pieces, or row by row.
@@ -26,40 +26,35 @@ fn tight() -> impl Strategy<Value = RunBounds> {
 
 /// The expected outcome of every command in a log.
 fn expected_of(entries: &[Entry], model: &mut Model) -> Vec<Vec<Outcome>> {
-    let of_entry = |entry: &Entry| {
-        if entry.payload.is_empty() {
-            return Vec::new();
-        }
-        let batch = BatchDecoder::new(&entry.payload);
-        model.time_ms = model.time_ms.max(batch.time_ms().unwrap_or(0));
-        batch.map(|item| model.apply(&item.unwrap())).collect()
-    };
-    entries.iter().map(of_entry).collect()
+    entries.iter().map(|entry| model.apply(entry)).collect()
 }
 
 fn check_state<E: Engine>(machine: &StateMachine<E>, model: &Model, scans: &[ReadCase]) {
     let reader = machine.reader();
-    assert_eq!((machine.format(), machine.time_ms(), reader.time_ms()), (model.format, model.time_ms, model.time_ms));
-    assert_eq!((reader.revision(), reader.compacted_revision()), (model.revision, model.compacted));
+    assert_eq!(
+        (machine.format(), machine.time_ms(), reader.time_ms()),
+        (model.format(), model.time_ms(), model.time_ms())
+    );
+    assert_eq!((reader.revision(), reader.compacted_revision()), (model.revision(), model.compacted()));
     assert_eq!(machine.next_expiry_ms(), model.next_expiry_ms());
     check_leases(&reader, model);
     check_changes(&reader, model);
-    for revision in 0..=model.revision {
-        for key in model.keys.keys() {
+    for revision in 0..=model.revision() {
+        for key in model.keys() {
             let found = reader.get(key, Some(revision));
-            if revision < model.compacted {
-                let compacted = model.compacted;
+            if revision < model.compacted() {
+                let compacted = model.compacted();
                 assert_eq!(found, Err(ReadError::Compacted { requested: revision, compacted }));
             } else {
-                assert_eq!(found.unwrap(), model.at(key, revision), "{key:?} at {revision}");
+                assert_eq!(found.unwrap(), model.at(key, revision).cloned(), "{key:?} at {revision}");
             }
         }
     }
-    for key in model.keys.keys() {
-        assert_eq!(reader.get(key, None).unwrap(), model.at(key, model.revision), "{key:?}");
+    for key in model.keys() {
+        assert_eq!(reader.get(key, None).unwrap(), model.at(key, model.revision()).cloned(), "{key:?}");
     }
     assert_eq!(reader.get(b"never", None).unwrap(), None);
-    let (requested, current) = (model.revision + 1, model.revision);
+    let (requested, current) = (model.revision() + 1, model.revision());
     assert_eq!(reader.get(b"a", Some(requested)), Err(ReadError::Future { requested, current }));
     for scan in scans {
         check_scan(&reader, model, scan);
@@ -67,16 +62,13 @@ fn check_state<E: Engine>(machine: &StateMachine<E>, model: &Model, scans: &[Rea
 }
 
 fn check_leases<E: Engine>(reader: &StateReader<E>, model: &Model) {
-    let leases = model.leases();
+    let (leases, keys): (Vec<_>, Vec<_>) = model.leases().into_iter().unzip();
     assert_eq!(reader.leases(0, usize::MAX).unwrap(), leases);
     assert_eq!(reader.leases(0, 1).unwrap()[..], leases[..leases.len().min(1)]);
-    for lease in &leases {
+    for (lease, keys) in leases.iter().zip(keys) {
         assert_eq!(reader.lease(lease.id).unwrap(), Some(*lease));
         let shown = reader.lease_with_keys(lease.id, usize::MAX).unwrap().unwrap();
-        assert_eq!(
-            (shown.revision, shown.status, shown.keys),
-            (model.revision, *lease, Some(model.lease_keys(lease.id)))
-        );
+        assert_eq!((shown.revision, shown.status, shown.keys), (model.revision(), *lease, Some(keys)));
     }
     assert_eq!(reader.lease(u64::MAX).unwrap(), None);
 }
@@ -92,20 +84,26 @@ fn check_changes<E: Engine>(reader: &StateReader<E>, model: &Model) {
         found.push((revision, number, value[0], value[1..].to_vec()));
         cursor.next();
     }
+    let mut expected = Vec::new();
+    for changes in model.changes.chunk_by(|a, b| a.revision == b.revision) {
+        let rows = (0..).zip(changes);
+        expected
+            .extend(rows.map(|(number, it)| (it.revision, number, 1 + u8::from(it.now.is_none()), it.key.to_vec())));
+    }
     // Compacted rows may have been dropped already.
     let living = |changes: &[(u64, u32, u8, Vec<u8>)]| -> Vec<(u64, u32, u8, Vec<u8>)> {
-        changes.iter().filter(|(revision, ..)| *revision >= model.compacted).cloned().collect()
+        changes.iter().filter(|(revision, ..)| *revision >= model.compacted()).cloned().collect()
     };
-    assert_eq!(living(&found), living(&model.changes));
-    assert!(found.iter().all(|change| model.changes.contains(change)), "{found:?} of {:?}", model.changes);
+    assert_eq!(living(&found), living(&expected));
+    assert!(found.iter().all(|change| expected.contains(change)), "{found:?} of {expected:?}");
 }
 
 fn check_scan<E: Engine>(reader: &StateReader<E>, model: &Model, read: &ReadCase) {
-    let oldest = model.compacted.max(1);
+    let oldest = model.compacted().max(1);
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a share of a small number")]
-    let revision = read.revision.map(|share| oldest + (share * (model.revision - oldest) as f64) as u64);
-    let at = revision.unwrap_or(model.revision);
-    let mut expected = model.range_at(range(&read.bounds), at);
+    let revision = read.revision.map(|share| oldest + (share * (model.revision() - oldest) as f64) as u64);
+    let at = revision.unwrap_or(model.revision());
+    let mut expected = model.range(range(&read.bounds), at);
     assert_eq!(reader.count(range(&read.bounds), revision).unwrap(), expected.len() as u64, "{read:?}");
     if read.reverse {
         expected.reverse();
@@ -144,7 +142,7 @@ proptest! {
 
     #[test]
     fn memory_state_behaves_like_the_model_whatever_the_runs(case in cases(), bounds in tight()) {
-        let mut model = Model::new();
+        let mut model = Model::new(Thresholds::default());
         let entries = case.entries();
         let expected = expected_of(&entries, &mut model);
         let mut machine = open(MemoryEngine::new());
@@ -216,7 +214,7 @@ proptest! {
             }
             // Everything that was written is durable here.
             machine = open(engine.clone());
-            let (mut model, applied) = (Model::new(), usize::try_from(machine.applied().index.0).unwrap());
+            let (mut model, applied) = (Model::new(Thresholds::default()), usize::try_from(machine.applied().index.0).unwrap());
             expected_of(&entries[..applied], &mut model);
             check_state(&machine, &model, &case.scans);
         }
@@ -232,7 +230,7 @@ proptest! {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("db");
         let mut machine = rocks(&path);
-        let mut model = Model::new();
+        let mut model = Model::new(Thresholds::default());
         let entries = case.entries();
         let expected = expected_of(&entries, &mut model);
         let mut twin = open(MemoryEngine::new());
@@ -264,7 +262,7 @@ fn random_commands_cover_every_outcome() {
     let mut met: BTreeMap<String, usize> = BTreeMap::new();
     for _ in 0..CASES {
         let case = cases().new_tree(&mut runner).unwrap().current();
-        for outcome in expected_of(&case.entries(), &mut Model::new()).into_iter().flatten() {
+        for outcome in expected_of(&case.entries(), &mut Model::new(Thresholds::default())).into_iter().flatten() {
             let name = format!("{outcome:?}");
             let name = name.split([' ', '{']).next().unwrap();
             *met.entry(name.to_owned()).or_default() += 1;

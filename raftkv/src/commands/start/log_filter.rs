@@ -17,6 +17,7 @@ const CRATES: [&str; 8] = ["raftkv", "quinn", "rustls", "h2", "hyper", "tonic", 
 /// The modules that write to the log and have moved, with their old and their current paths.
 const MOVED: &[(&str, &str)] = &[
     ("raftkv::admin", "raftkv::maintenance"),
+    ("raftkv::api::watches", "raftkv_replica::serving::watch::task"),
     ("raftkv::apply_thread", "raftkv::node::threads::apply"),
     ("raftkv::audit", "raftkv::maintenance::audit"),
     ("raftkv::audit::key", "raftkv::node::audit::key"),
@@ -44,8 +45,8 @@ const MOVED: &[(&str, &str)] = &[
     ("raftkv::state", "raftkv::node::disk::state"),
     ("raftkv::status", "raftkv::node::status"),
     ("raftkv::watches", "raftkv::node::watches"),
-    ("raftkv::watches::hub", "raftkv::node::watches"),
-    ("raftkv::watches::serve", "raftkv::api::watches"),
+    ("raftkv::watches::hub", "raftkv_replica::serving::watch::hub"),
+    ("raftkv::watches::serve", "raftkv_replica::serving::watch::task"),
     ("raftkv_client::election", "raftkv_client::coordination::election"),
     ("raftkv_client::endpoint", "raftkv_client::routing::endpoint"),
     ("raftkv_client::find_leader", "raftkv_client::routing::find_leader"),

@@ -7,6 +7,7 @@
 pub(crate) mod ballast;
 
 use replica::internal::marker::Marker;
+use replica::internal::reserve::Space;
 use std::collections::HashSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -18,13 +19,6 @@ use storage::wal::disk::RealDisk;
 const BLOCK_BYTES: u64 = 512;
 /// Stores the limit that was found, in bytes.
 const FOUND_LIMIT: &str = "VOLUME_SIZE";
-
-/// The size of a volume, and the free space that is available to this process.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Space {
-    pub(crate) total_bytes: u64,
-    pub(crate) free_bytes: u64,
-}
 
 /// The volume of a node's data directory.
 #[derive(Debug, Clone)]

@@ -1,21 +1,18 @@
 //! The disk thread, which watches the free space and checks that the disk still accepts writes.
 //!
-//! A part of the free space is a *reserve*. It is needed to get out of a full disk: deleting keys
-//! copies their values to the history, RocksDB writes new files before it removes old files, and a
-//! restart flushes the replayed log. The thread tells the driver how much *room* there is above the
-//! reserve, and the driver refuses writes that add data when there is none.
-//!
+//! It tells the driver how much room there is above the reserve (`replica/src/disk/reserve.rs`).
 //! The thread also keeps the ballast at its size (`config/volume/ballast.rs`).
 
 use super::space::is_stopped;
 use crate::config::log_retained_mib_max;
+use crate::config::volume::DataVolume;
 use crate::config::volume::ballast::{self, is_out_of_space};
-use crate::config::volume::{DataVolume, Space};
 use crate::metrics::Metrics;
 use crate::metrics::vitals::DiskCondition;
 use crate::node::inbox::Inbox;
 use flume::Receiver;
 use replica::internal::driver::Input;
+use replica::internal::reserve::{DiskUsage, FileSizes, working_bytes};
 use replica::internal::shared_state::SharedState;
 use rustix::fs::{Mode, OFlags};
 use std::convert::Infallible;
@@ -30,17 +27,6 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a full store must not change before the node tests whether its quota was raised. The test
 /// may take all remaining space for a moment.
 const QUIET_TIME: Duration = Duration::from_secs(5);
-/// The part of the reserve for the log and for flushes is an eighth of the volume, up to this size.
-const WORKING_BYTES_MAX: u64 = 512 << 20;
-/// RocksDB's compactions may rewrite all of a small state at once, but only a part of a large state.
-pub(crate) const REWRITE_BYTES_MAX: u64 = 1 << 30;
-/// The part of the reserve for deletes is the size of the current values, up to the size of the
-/// largest delete that one request may make by default.
-const DELETE_BYTES_MAX: u64 = 2560 << 20;
-
-pub(crate) fn working_bytes(volume_bytes: u64) -> u64 {
-    (volume_bytes / 8).min(WORKING_BYTES_MAX)
-}
 
 /// The data that the disk thread owns.
 pub(crate) struct DiskThread {
@@ -122,31 +108,24 @@ impl DiskThread {
             return None;
         }
         let (of_state, of_log) = (self.volume.space_for("state")?, self.volume.space_for("wal")?);
-        let working = |space: Space| self.reserve_bytes.unwrap_or(working_bytes(space.total_bytes));
         let reader = self.shared.reader();
         // The space thread reports a database that fails.
         let statistics = reader.statistics().unwrap_or_default();
-        let for_data = match self.reserve_bytes {
-            Some(_) => 0,
-            // Listing the files of a large state is expensive, and does not matter on a roomy disk.
-            None if of_state.free_bytes > 8 * DELETE_BYTES_MAX => DELETE_BYTES_MAX + REWRITE_BYTES_MAX,
-            None => {
-                let for_deletes = reader.current_bytes().unwrap_or(0).min(DELETE_BYTES_MAX);
-                // A running compaction has already taken a part of its share from the free space.
-                let taken = reader.directory_bytes().unwrap_or(0).saturating_sub(statistics.disk_bytes);
-                let for_compactions = statistics.disk_bytes.min(REWRITE_BYTES_MAX).saturating_sub(taken);
-                statistics.memtable_bytes + for_deletes + for_compactions
-            }
+        let usage = DiskUsage {
+            of_state,
+            of_log,
+            has_limit: self.volume.has_limit(),
+            reserve_bytes: self.reserve_bytes,
+            stored_bytes: statistics.disk_bytes,
+            unflushed_bytes: statistics.memtable_bytes,
         };
-        // A quota also counts metadata, and files whose deletion the file system has not committed yet.
-        let for_quota = if self.volume.has_limit() { working_bytes(of_state.total_bytes) } else { 0 };
-        let room = of_state.free_bytes.saturating_sub(working(of_state) + for_data + for_quota);
-        self.fit_ballast(statistics.disk_bytes + statistics.memtable_bytes, room, working(of_state));
-        let room = room.min(of_log.free_bytes.saturating_sub(working(of_log)));
-        let margin = working(of_state).min(working(of_log));
-        // Without this gap, the cluster would alternate between accepting and refusing writes.
-        let room = if was_full && room < margin / 2 { 0 } else { room };
-        Some((room, room < (2 * margin).max(statistics.disk_bytes / 4)))
+        let room = usage.room(was_full, || FileSizes {
+            current_bytes: reader.current_bytes().unwrap_or(0),
+            directory_bytes: reader.directory_bytes().unwrap_or(0),
+        });
+        let state_bytes = usage.stored_bytes + usage.unflushed_bytes;
+        self.fit_ballast(state_bytes, room.of_state_bytes, usage.working_bytes(of_state));
+        Some((room.bytes, room.is_low))
     }
 
     /// Writes durably to a file without a name, next to the log if the file system allows that.

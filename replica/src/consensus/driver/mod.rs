@@ -69,8 +69,6 @@ use time::ClusterClock;
 use timestamp_echoes::TimestampEchoes;
 use votes::Votes;
 
-/// The most entries in one apply job.
-const APPLY_ENTRIES_MAX: u64 = 4096;
 /// How long a write may wait on a node that lost leadership before its outcome is reported as
 /// unknown.
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -145,6 +143,21 @@ pub struct DriverConfig {
     pub first_timestamp: u64,
 }
 
+/// The amounts that the driver handles at a time.
+#[derive(Debug, Clone, Copy)]
+pub struct DriverSizes {
+    /// The size of one proposed entry. A single larger command still gets an entry of its own.
+    pub entry_bytes_max: usize,
+    /// The most entries in one apply job.
+    pub apply_entries_max: u64,
+}
+
+impl Default for DriverSizes {
+    fn default() -> DriverSizes {
+        DriverSizes { entry_bytes_max: 1 << 20, apply_entries_max: 4096 }
+    }
+}
+
 /// The state of the disk at startup, apart from the values that the core restores.
 #[derive(Debug, Clone, Copy)]
 pub struct RestoredDisk {
@@ -162,6 +175,7 @@ pub struct Driver<H> {
     node: Node,
     host: H,
     config: DriverConfig,
+    sizes: DriverSizes,
     actions: Actions,
     batch: BatchEncoder,
     batch_waiters: Vec<WriteWaiter>,
@@ -256,6 +270,7 @@ impl<H: Host> Driver<H> {
             node,
             host,
             config,
+            sizes: DriverSizes::default(),
             actions: Actions::default(),
             batch: BatchEncoder::new(),
             batch_waiters: Vec::new(),
@@ -294,6 +309,12 @@ impl<H: Host> Driver<H> {
         };
         driver.publish_membership(true);
         driver
+    }
+
+    /// Replaces the default sizes, which the simulator would never reach.
+    #[must_use]
+    pub fn with_sizes(self, sizes: DriverSizes) -> Driver<H> {
+        Driver { sizes, ..self }
     }
 
     /// When [`Driver::flush`] must be called even if nothing arrives.
@@ -690,7 +711,7 @@ impl<H: Host> Driver<H> {
             return;
         }
         let first = self.apply_waiting.first;
-        let last = self.apply_waiting.last.min(LogIndex(first.0 + APPLY_ENTRIES_MAX - 1));
+        let last = self.apply_waiting.last.min(LogIndex(first.0 + self.sizes.apply_entries_max - 1));
         let range = LogRange { first, last };
         let entries = self.cached(range).map_or(ApplyEntries::OnDisk(range), ApplyEntries::Cached);
         let mut waiters = Vec::new();

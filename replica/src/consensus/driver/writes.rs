@@ -11,9 +11,6 @@ use super::{Driver, EntryWaiters, Host, ORPHAN_TIMEOUT, WriteRefusal, WriteReque
 use raft::{Event, Instant, LogIndex, LogPosition, ProposeError, Role};
 use storage::internal::{Command, EncodedCommand, VALUES_IN_MEMORY_MAX};
 
-/// The size of one proposed entry. A single larger command still gets an entry of its own.
-const BATCH_BYTES_MAX: usize = 1 << 20;
-
 impl<H: Host> Driver<H> {
     /// Accepts or rejects a write.
     pub(super) fn on_write(&mut self, now: Instant, request: WriteRequest) {
@@ -59,7 +56,8 @@ impl<H: Host> Driver<H> {
         let bytes = command.bytes_len();
         // An entry is applied as a whole, so the values of all its commands are in memory together.
         let values_in_memory = self.batch_values_in_memory.saturating_add(command.values_in_memory());
-        let is_full = self.batch.bytes_len() + bytes > BATCH_BYTES_MAX || values_in_memory > VALUES_IN_MEMORY_MAX;
+        let is_full =
+            self.batch.bytes_len() + bytes > self.sizes.entry_bytes_max || values_in_memory > VALUES_IN_MEMORY_MAX;
         if is_full && !self.batch.is_empty() {
             self.propose_batch(now);
         }

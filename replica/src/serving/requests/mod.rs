@@ -364,6 +364,12 @@ pub fn removed(own: NodeId) -> Refused {
     Box::new(wire::Error { leader: Some(itself), ..*error(ErrorCode::NotLeader, message) })
 }
 
+/// Returns the error of a node that is shutting down.
+#[must_use]
+pub fn stopping() -> Refused {
+    error(ErrorCode::Unavailable, WriteRefusal::Stopping.to_string())
+}
+
 /// Converts the rejection of a write to the wire format.
 #[must_use]
 pub fn write_refused(refusal: &WriteRefusal, members: &BTreeMap<NodeId, wire::Member>) -> Refused {

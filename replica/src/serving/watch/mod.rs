@@ -13,13 +13,18 @@
 //! changes of its own state, so a node that is behind sends them late. A node reports no progress
 //! while it has no contact with a leader.
 
+mod catching_up;
+mod hub;
 mod interests;
 mod progress;
 mod ranges;
 mod request;
 mod table;
+mod task;
 
+pub use hub::{GatheredPart, Progress, WatchHub, WatchSizes, Watching};
 pub use progress::StreamProgress;
 pub use ranges::WatchedRange;
 pub use request::{first_revision, skip_copied_history, watch_event, watch_filter};
 pub use table::{Gathered, Step, WatchFilter, WatchTable, WatcherId};
+pub use task::{Watch, WatchHost, WatchSink};

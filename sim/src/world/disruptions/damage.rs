@@ -157,6 +157,7 @@ impl World {
 
     /// Makes the disk work again. Lost data stays lost.
     pub(crate) fn restore_disk(&mut self, node: usize) {
+        self.nodes[node].free_bytes = None;
         self.free_disk_space(node);
         self.remove_reverted_log(node);
         if self.nodes[node].damage.hidden {
@@ -181,7 +182,10 @@ impl World {
         state.damage.reinstalled &= !found.under_repair;
         state.damage.is_deleted = false;
         state.damage.reverted_in = state.damage.reverted_in.filter(|_| !found.under_repair);
-        state.damage.lost = found.under_repair || state.damage.reinstalled || state.damage.reverted_in.is_some();
+        state.damage.lost = found.under_repair
+            || state.damage.is_diverged
+            || state.damage.reinstalled
+            || state.damage.reverted_in.is_some();
         if found.lost.is_some() {
             self.counters.count("repair: a damaged log was moved aside");
         }

@@ -55,6 +55,8 @@ impl World {
             FaultKind::BitRot => self.rot(node),
             FaultKind::DiskErrors => self.fail_disk(node),
             FaultKind::FullDisk => self.fill_disk(node),
+            FaultKind::LowSpace => self.crowd_disk(node),
+            FaultKind::Divergence => self.diverge(node),
             FaultKind::MembershipChanges => self.change_members(),
             FaultKind::Upgrades => self.upgrade(),
             FaultKind::Loss
@@ -171,6 +173,7 @@ impl World {
             FaultEnd::ClientLinks(links) => self.network.restore_clients(&links),
             FaultEnd::Slow(node) => self.nodes[node].slowness = 1,
             FaultEnd::Full(node) => self.free_disk_space(node),
+            FaultEnd::Crowded(node) => self.nodes[node].free_bytes = None,
             FaultEnd::Restart(node) => self.kill_if_up(node, false),
             FaultEnd::Revert { node, generation, copy } => self.revert(node, generation, *copy),
             FaultEnd::RemoveRevertedLog(node) => self.remove_reverted_log(node),

@@ -1,6 +1,7 @@
 //! Everything that disturbs a running cluster: faults, lost disks, membership changes and upgrades.
 
 pub(crate) mod damage;
+pub(crate) mod divergence;
 pub(crate) mod injection;
 pub(crate) mod operator;
 mod unnoticed_losses;

@@ -123,7 +123,7 @@ impl World {
             state.damage.reverted_in = None;
             self.counters.count("repair: a leader told a node of its loss");
         } else {
-            state.damage.lost = state.damage.hidden;
+            state.damage.lost = state.damage.hidden || state.damage.is_diverged;
             self.counters.count("repair: all initial members confirmed that they are new");
         }
     }

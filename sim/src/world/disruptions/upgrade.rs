@@ -1,6 +1,7 @@
-//! Rolling upgrades from a version that supports only the previous data format, and downgrades.
+//! Rolling upgrades from the released versions, each of which supports only an older format, and
+//! downgrades.
 //!
-//! In a run with upgrades, the nodes begin with the old version. Some restarts change the version,
+//! In a run with upgrades, each node begins with one of them. Some restarts change the version,
 //! usually to the new version. Until the cluster switches to the new format, every mix of versions
 //! must work, and nodes must be able to upgrade and to downgrade. After the switch, the old version
 //! must refuse to run and must change nothing, and the new version must keep working.
@@ -10,8 +11,8 @@ use crate::world::{Phase, World};
 use replica::internal::failure::{InstallError, NodeFailure};
 use storage::state::{STATE_FORMAT, StateError};
 
-/// The newest format that the old version supports.
-pub(crate) const OLDER: u32 = STATE_FORMAT - 1;
+/// The newest format of each released version.
+const RELEASED: [u32; 3] = [4, 5, 6];
 
 impl World {
     fn upgrades_are_on(&self) -> bool {
@@ -22,7 +23,11 @@ impl World {
     pub(crate) fn install_old_version(&mut self) {
         if self.upgrades_are_on() {
             for node in &mut self.nodes {
-                node.format_max = OLDER;
+                node.old_format = *self.random.pick(&RELEASED);
+                node.format_max = node.old_format;
+            }
+            if self.nodes.iter().any(|node| node.old_format != self.nodes[0].old_format) {
+                self.counters.count("upgrade: the members began with different formats");
             }
         }
     }
@@ -37,10 +42,10 @@ impl World {
         }
         match self.random.below(10) {
             0..=3 => self.install_newest(node),
-            4 if self.nodes[node].format_max > OLDER => {
+            4 if self.nodes[node].format_max > self.nodes[node].old_format => {
                 self.counters.count("upgrade: a node was downgraded");
                 self.trace_line(format_args!("node {}: is downgraded", node + 1));
-                self.nodes[node].format_max = OLDER;
+                self.nodes[node].format_max = self.nodes[node].old_format;
             }
             _ => {}
         }

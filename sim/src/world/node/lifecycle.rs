@@ -24,6 +24,10 @@ impl World {
         match what {
             AtNode::Start => self.start(node),
             AtNode::Resume => self.resume(node),
+            AtNode::Run(effect) => {
+                effect(self, node);
+                self.forward_answers(node);
+            }
             AtNode::Deliver { from, from_generation, to_generation, message, late } => {
                 self.deliver(node, from, (from_generation, to_generation), message, late);
             }
@@ -57,12 +61,13 @@ impl World {
                 self.sample_space(node);
                 self.introduce(node);
                 self.check_files(node);
+                self.request_progress(node);
+                self.compare_states(node);
             }
-            InProcess::GatherWatched => self.gather_watched(node),
-            InProcess::PublishWatched(part) => self.publish_watched(node, part),
-            InProcess::WatchStep(id) => self.watch_step(node, id),
-            InProcess::WatchRead(id, from, last) => self.watch_read(node, id, from, last),
-            InProcess::WatchProgress(id) => self.watch_progress(node, id),
+            InProcess::Run(effect) => {
+                effect(self, node);
+                self.forward_answers(node);
+            }
             InProcess::Input(input) => self.push(node, input),
             InProcess::Attempted(waiter, result) => self.attempted(waiter, *result),
             InProcess::Shutdown => self.continue_shutdown(node),
@@ -77,6 +82,7 @@ impl World {
         if self.nodes[node].process.is_some() || self.nodes[node].presence != Presence::Active {
             return;
         }
+        self.repair_if_diverged(node);
         let now = self.schedule.now();
         // The start is interrupted. The next start must still succeed.
         let hidden = self.nodes[node].damage.hidden && !self.nodes[node].damage.forgotten;

@@ -13,6 +13,7 @@ pub(crate) mod lifecycle;
 pub(crate) mod service;
 pub(crate) mod shutdown;
 pub(crate) mod space;
+pub(crate) mod tasks;
 pub(crate) mod turns;
 pub(crate) mod watching;
 pub(crate) mod work;
@@ -31,6 +32,7 @@ use crate::world::node::forwarding::{Forwarding, Waiter};
 use crate::world::node::host::SimHost;
 use crate::world::node::service::SimServiceHost;
 use crate::world::node::shutdown::Shutdown;
+use crate::world::node::tasks::Tasks;
 use crate::world::node::watching::Watches;
 use parking_lot::Mutex;
 use raft::{Entry, InstallSnapshot, LogIndex, LogPosition, MembershipChange, NodeId, RepairId, Role, Term};
@@ -55,6 +57,8 @@ use storage::state::{Bootstrap, RunBounds, STATE_FORMAT, StateMachine};
 use storage::wal::disk::Disk;
 use storage::wal::{LogConfig, LogError, LogReader, LogStore, Preparation, SegmentedLog};
 
+/// The wall clocks' reading at the start of a run, in milliseconds since 1970.
+const EPOCH_MS: u64 = 1_800_000_000_000;
 /// The cluster's name.
 pub(crate) const CLUSTER: &str = "simulated";
 
@@ -69,6 +73,10 @@ pub(crate) struct Node {
     pub(crate) configured_to_join: bool,
     /// The newest format that the node's version supports.
     pub(crate) format_max: u32,
+    /// The newest format of the version from which it is upgraded.
+    pub(crate) old_format: u32,
+    /// The free space, while another program has filled most of its volume.
+    pub(crate) free_bytes: Option<u64>,
     /// The damage to its disk.
     pub(crate) damage: Damage,
     /// The generation of the node's process, which is the number of starts so far.
@@ -119,6 +127,8 @@ pub(crate) struct Damage {
     pub(crate) reinstalled: bool,
     /// The disk is full.
     pub(crate) full: bool,
+    /// A scan of its whole state reads other bytes than on the other nodes.
+    pub(crate) is_diverged: bool,
     /// The log was deleted while the node was running.
     pub(crate) is_deleted: bool,
     /// The term in which the disk was reverted to an earlier copy, until the node knows that.
@@ -157,7 +167,10 @@ pub(crate) struct Process {
     /// Reads in progress on a read thread. They may see the state between writing a batch and
     /// publishing it.
     pub(crate) reading: Vec<ReadWaiter>,
-    pub(crate) service: Service<SimServiceHost>,
+    pub(crate) service: Arc<Service<SimServiceHost>>,
+    pub(crate) tasks: Tasks,
+    /// The room on its own disk and on the disks of the other voters, as the driver knows them.
+    pub(crate) disk_rooms: [Option<u64>; 2],
     pub(crate) forwarding: Forwarding,
     pub(crate) shutdown: Option<Shutdown>,
     pub(crate) role: Role,
@@ -283,6 +296,8 @@ impl Node {
             presence: if index < founders { Presence::Active } else { Presence::Spare },
             configured_to_join: false,
             format_max: STATE_FORMAT,
+            old_format: STATE_FORMAT,
+            free_bytes: None,
             // An empty directory without the marker of a new node counts as lost.
             damage: Damage { lost: index >= founders, ..Damage::default() },
             generation: 0,
@@ -329,7 +344,8 @@ impl Node {
         let mut numbers = Random::new(seed);
         let opened = recover(&node_storage, &provisioned, bootstrap, &mut || RepairId(numbers.next()))?;
         let (lost, torn_tail) = (node_storage.set_aside.get(), node_storage.torn_tail.get());
-        let Opened { log, state: machine, restored, intent, repair, peers } = opened;
+        let Opened { log, state: mut machine, restored, intent, repair, peers } = opened;
+        machine.set_thresholds(settings.thresholds);
         let found = Found {
             torn_tail,
             unfinished_install,
@@ -344,8 +360,14 @@ impl Node {
         let incarnations = Incarnations::open(data, &restored).map_err(unusable)?;
         let confirmations = incarnations.confirmations(self.id, &restored);
         self.incarnations.insert(self.generation, incarnations.own());
-        let service =
-            SimServiceHost::open(self.id, &machine, &restored.membership, provisioned.directory.clone(), has_gone_back);
+        let service = SimServiceHost::open(
+            self.id,
+            &machine,
+            &restored.membership,
+            provisioned.directory.clone(),
+            has_gone_back,
+            settings,
+        );
         self.clock = Clock::new(now, self.drift);
         let local = self.clock.read(now);
         let host = SimHost::new(repair.clone());
@@ -364,15 +386,14 @@ impl Node {
             first_timestamp: seed.rotate_left(32),
         };
         let log_reader = log.reader();
-        let watches = Watches::new(machine.revision(), settings);
         self.process = Some(Process {
-            driver: Driver::new(core, host.clone(), driver_config, on_disk, local),
+            driver: Driver::new(core, host.clone(), driver_config, on_disk, local).with_sizes(settings.driver_sizes),
             host,
             inbox: VecDeque::new(),
             turn: None,
             turn_number: 0,
             log: LogWorker::new(log),
-            apply: ApplyWorker::new(log_reader.clone()),
+            apply: ApplyWorker::new(log_reader.clone()).reading_up_to(settings.driver_sizes.entry_bytes_max),
             log_reader,
             log_jobs: VecDeque::new(),
             log_work: None,
@@ -400,10 +421,16 @@ impl Node {
             change_asked: None,
             connected: BTreeMap::new(),
             service,
-            watches,
+            tasks: Tasks::default(),
+            disk_rooms: [None; 2],
+            watches: Watches::default(),
             leaving: BTreeMap::new(),
         });
         Ok(found)
+    }
+
+    pub(crate) fn wall_clock_ms(&mut self, now: Time) -> u64 {
+        (EPOCH_MS + self.clock.read(now).as_nanos() / 1_000_000).saturating_add_signed(self.wall_offset_ms)
     }
 
     pub(crate) fn leads(&self) -> bool {

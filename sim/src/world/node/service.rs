@@ -2,9 +2,12 @@
 
 use crate::check::OperationId;
 use crate::clients::Reply;
+use crate::environment::schedule::Time;
+use crate::settings::Settings;
 use crate::workload::ClientRequest;
 use crate::workload::{LIMITS, user_name};
 use crate::world::node::engine::SimEngine;
+use crate::world::node::tasks::Effect;
 use crate::world::node::{Outbox, Pending, StateJob};
 use crate::world::{AtClient, Event, InProcess, World};
 use parking_lot::Mutex;
@@ -16,11 +19,13 @@ use replica::internal::members::Members;
 use replica::internal::requests::{Query, QueryError, ReadLevel, Refused, ScanReplies, read_failed};
 use replica::internal::service::{Answer, Interest, Service, ServiceHost};
 use replica::internal::shared_state::SharedState;
+use replica::internal::watch::WatchHub;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use storage::state::{ReadError, StateMachine};
-use transport::Response;
 use transport::proto::client as wire;
+use transport::{Request, Response};
 use wire::ErrorCode;
 
 /// How long a read waits for its thread.
@@ -32,9 +37,20 @@ pub(crate) struct SimServiceHost {
     reads: Outbox<ReadWaiter>,
     pub(crate) state: SharedState<SimEngine>,
     pub(crate) members: Arc<Members>,
-    /// An upper bound on the state's age at the time of the request.
-    age: Mutex<Option<Duration>>,
+    pub(crate) effects: Outbox<Effect>,
+    pub(crate) clocks: Mutex<Clocks>,
+    pub(crate) watches: Arc<WatchHub<wire::WatchEvent>>,
+    pub(crate) is_draining: AtomicBool,
     pub(crate) has_gone_back: bool,
+}
+
+/// The readings of a node's clocks when its service last ran.
+#[derive(Default)]
+pub(crate) struct Clocks {
+    pub(crate) monotonic: Duration,
+    wall_ms: u64,
+    /// An upper bound on the state's age.
+    age: Option<Duration>,
 }
 
 impl SimServiceHost {
@@ -45,16 +61,23 @@ impl SimServiceHost {
         membership: &Membership,
         founding: MemberDirectory,
         has_gone_back: bool,
-    ) -> Service<SimServiceHost> {
+        settings: &Settings,
+    ) -> Arc<Service<SimServiceHost>> {
         let service_host = SimServiceHost {
             inputs: Outbox::default(),
             reads: Outbox::default(),
             state: SharedState::of(machine),
             members: Arc::new(Members::new(node, founding, membership)),
-            age: Mutex::default(),
+            effects: Outbox::default(),
+            clocks: Mutex::default(),
+            watches: Arc::new(WatchHub::new(machine.revision(), settings.watch_sizes, |event| {
+                let bytes = prost::Message::encoded_len(&event);
+                (event, bytes)
+            })),
+            is_draining: AtomicBool::new(false),
             has_gone_back,
         };
-        Service::new(LIMITS, Arc::new(service_host))
+        Arc::new(Service::new(settings.limits, Arc::new(service_host)).with_delete_keys_max(settings.delete_keys_max))
     }
 }
 
@@ -74,7 +97,7 @@ impl ServiceHost for SimServiceHost {
     }
 
     fn age(&self) -> Option<Duration> {
-        *self.age.lock()
+        self.clocks.lock().age
     }
 
     fn has_gone_back(&self) -> bool {
@@ -86,7 +109,7 @@ impl ServiceHost for SimServiceHost {
     }
 
     fn wall_clock_ms(&self) -> u64 {
-        0
+        self.clocks.lock().wall_ms
     }
 
     fn at_wall_clock(&self, _time_ms: u64, then: impl FnOnce() + Send + 'static) {
@@ -177,9 +200,18 @@ impl World {
         }
     }
 
+    /// Lets the node's service see the current time.
+    pub(crate) fn read_clocks(&mut self, node: usize) {
+        let (now, state) = (self.schedule.now(), &mut self.nodes[node]);
+        let wall_ms = state.wall_clock_ms(now);
+        let Some(process) = &state.process else { return };
+        *process.service.host().clocks.lock() =
+            Clocks { monotonic: now.since(Time::START), wall_ms, age: process.host.age(state.clock.read(now)) };
+    }
+
     /// Hands a request to the node's service.
     pub(crate) fn accept(&mut self, node: usize, pending: Pending) {
-        let local = self.nodes[node].clock.read(self.schedule.now());
+        self.read_clocks(node);
         let process = self.nodes[node].process.as_mut().expect("the request has just arrived");
         let (client, ask) = (pending.client, pending.ask.clone());
         let number = process.register(pending);
@@ -189,7 +221,6 @@ impl World {
         }
         let answers = process.answers.clone();
         let service_host = process.service.host().clone();
-        *service_host.age.lock() = process.host.age(local);
         let user = user_name(client);
         let requester = Requester::User(&user);
         match ask {
@@ -250,6 +281,7 @@ impl World {
 
     /// Sends waiting responses, and schedules the reads and inputs that the service has submitted.
     pub(crate) fn forward_answers(&mut self, node: usize) {
+        self.run_tasks(node);
         let Some(process) = &self.nodes[node].process else { return };
         let (answers, reads) = (process.answers.take(), process.service.host().reads.take());
         // A change of users submits its write only after its read.
@@ -284,6 +316,9 @@ impl World {
         if let Reply::Call(Response::Error(error)) = &reply {
             let is_good = !matches!(error.code(), ErrorCode::Invalid | ErrorCode::Internal | ErrorCode::Unsupported);
             assert!(is_good, "node {}: a valid request was rejected: {ask:?}: {error:?}", node + 1);
+            let frees_space =
+                matches!(ask, ClientRequest::Call(Request::Delete(_) | Request::Compact(_) | Request::LeaseRevoke(_)));
+            assert!(!frees_space || error.code() != ErrorCode::NoSpace, "node {}: needs space for {ask:?}", node + 1);
         }
         if let Some(waiter) = forwarder {
             let Reply::Call(response) = reply else { unreachable!("scans are not forwarded") };

@@ -16,8 +16,6 @@ use transport::{Verdict, decode_message, encode_message};
 const TURN_DELAY: (Duration, Duration) = (Duration::from_micros(2), Duration::from_micros(100));
 /// How long a link takes to report a lost message.
 pub(crate) const UNREACHABLE_DELAY: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(500));
-/// The wall clocks' reading at the start of a run, in milliseconds since 1970.
-const EPOCH_MS: u64 = 1_800_000_000_000;
 /// The timeout for fetching a snapshot.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a removed member keeps its links, so that it learns of its removal.
@@ -69,17 +67,22 @@ impl World {
     pub(crate) fn turn(&mut self, node: usize, number: u64) {
         let now = self.schedule.now();
         let drain_max = self.settings.drain_max;
-        let Node { clock, process, generation, wall_offset_ms, .. } = &mut self.nodes[node];
+        let wall_ms = self.nodes[node].wall_clock_ms(now);
+        let Node { clock, process, generation, .. } = &mut self.nodes[node];
         let process = process.as_mut().expect("events of earlier generations are dropped");
         if process.turn_number != number {
             return;
         }
         process.turn = None;
         let local = clock.read(now);
-        process.host.set_wall_clock((EPOCH_MS + local.as_nanos() / 1_000_000).saturating_add_signed(*wall_offset_ms));
+        process.host.set_wall_clock(wall_ms);
+        let mut full_in = process.leads_with_full_disk();
         let mut taken = 0;
         while taken < drain_max {
             let Some(input) = process.inbox.pop_front() else { break };
+            if process.note_disk_room(&input) {
+                full_in = full_in.filter(|_| process.leads_with_full_disk().is_some());
+            }
             process.driver.handle(local, input);
             taken += 1;
         }
@@ -90,6 +93,9 @@ impl World {
         self.checks.stepped(node, *generation, process.driver.core());
         let host = process.host.clone();
         while let Some(request) = host.next().filter(|_| self.nodes[node].process.is_some()) {
+            if let (HostRequest::Persist(job), Some(term)) = (&request, full_in) {
+                self.check_no_growth(node, term, &job.entries);
+            }
             self.execute_request(node, request);
         }
         self.forward_answers(node);

@@ -142,7 +142,7 @@ impl World {
         let process = self.nodes[node].process.as_mut().expect("events of earlier generations are dropped");
         let term = process.driver.core().status().term;
         let shared = &process.service.host().state;
-        let format = process.machine.format();
+        let (format, access) = (process.machine.format(), process.machine.access().revision());
         let index = process.apply.apply(
             &mut process.machine,
             job,
@@ -163,6 +163,9 @@ impl World {
             process.flushed = process.machine.flushed().map_err(NodeFailure::State)?.index;
         }
         note_peers(process)?;
+        if process.machine.access().revision() != access {
+            process.service.host().watches.wake_all();
+        }
         let (flushed, facts) = (process.flushed, StateFacts::of(&process.machine));
         let applied_ever = &mut self.nodes[node].applied_ever;
         *applied_ever = (*applied_ever).max(index);
@@ -189,6 +192,7 @@ impl World {
         let received = process.received.take().expect("the core installs only a received snapshot");
         let mut machine = StateMachine::open_existing(received.clone()).map_err(NodeFailure::State)?;
         machine.bound_runs(run_bounds(*id));
+        machine.set_thresholds(self.settings.thresholds);
         machine
             .hold_format(*format_max)
             .map_err(|error| NodeFailure::Install(replica::internal::failure::InstallError::Format(error)))?;
@@ -201,6 +205,7 @@ impl World {
         disks.engine = received;
         process.machine = machine;
         process.service.host().state.replace(&process.machine);
+        process.service.host().watches.wake_all();
         process.flushed = install.position.index;
         note_peers(process)?;
         let facts = StateFacts::of(&process.machine);
@@ -306,7 +311,7 @@ impl World {
             return self.fail(node, &NodeFailure::Marker { path, source });
         }
         self.counters.count("repair: a node was repaired");
-        self.nodes[node].damage.lost = self.nodes[node].damage.hidden;
+        self.nodes[node].damage.lost = self.nodes[node].damage.hidden || self.nodes[node].damage.is_diverged;
         self.trace_line(format_args!("node {}: is repaired", node + 1));
         self.push(node, Input::Repaired);
     }

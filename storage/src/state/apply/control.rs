@@ -4,13 +4,13 @@ use super::Run;
 use crate::payload::Alarm;
 use crate::state::engine::Engine;
 use crate::state::outcome::Outcome;
-use crate::state::tables::restrictions::{ALARMS, ALARMS_MAX, REVOCATIONS_MAX, REVOKED};
+use crate::state::tables::restrictions::{ALARMS, REVOKED};
 use std::sync::Arc;
 
 impl<E: Engine> Run<'_, E> {
     pub(super) fn revoke_certificates(&mut self, subject: &[u8], time: u64) -> Outcome {
         let revocations = &self.restrictions.revocations;
-        if revocations.len() >= REVOCATIONS_MAX && !revocations.contains_key(subject) {
+        if revocations.len() >= self.thresholds.revocations_max && !revocations.contains_key(subject) {
             return Outcome::RevocationsFull;
         }
         let latest = Arc::make_mut(self.restrictions).revocations.entry(subject.to_vec()).or_default();
@@ -25,7 +25,7 @@ impl<E: Engine> Run<'_, E> {
         if !is_active && !alarms.remove(&alarm) {
             return Outcome::AlarmInactive;
         }
-        if is_active && alarms.len() >= ALARMS_MAX && !alarms.contains(&alarm) {
+        if is_active && alarms.len() >= self.thresholds.alarms_max && !alarms.contains(&alarm) {
             return Outcome::AlarmsFull;
         }
         alarms.extend(is_active.then_some(alarm));

@@ -12,7 +12,7 @@ use crate::state::engine::Engine;
 use crate::state::outcome::Outcome;
 use crate::state::tables::cut_over::CutOverStage::{Abandoned, Begun, Complete, NotBegun, Opened, Sealed};
 use crate::state::tables::cut_over::{CUT_OVER, CutOver};
-use crate::state::tables::restrictions::{Migration, MigrationPhase, NOTE, NOTES_BYTES_MAX};
+use crate::state::tables::restrictions::{Migration, MigrationPhase, NOTE};
 use bytes::Bytes;
 use std::sync::Arc;
 
@@ -86,7 +86,7 @@ impl<E: Engine> Run<'_, E> {
             }
         }
         let bytes: usize = notes.iter().map(|(name, value)| name.len() + value.len()).sum();
-        require(self.restrictions.is_migrating() && bytes <= NOTES_BYTES_MAX)?;
+        require(self.restrictions.is_migrating() && bytes <= self.thresholds.notes_bytes_max)?;
         for (name, value) in changes {
             let key = [NOTE, name].concat();
             if value.is_empty() {

@@ -12,7 +12,6 @@ use super::super::error::StateError;
 use super::super::outcome::Outcome;
 use super::Run;
 use super::change::Stop;
-use super::large_delete::OVERLAY_KEYS_MAX;
 use super::overlay::{self, RangeSize, Slot};
 use super::range::exceeded;
 use crate::payload::{Condition, KeyRange, ORDINARY_KEYS_MAX, Put, RangeLimits};
@@ -47,7 +46,11 @@ impl<'a, E: Engine> Run<'a, E> {
         } else {
             let mut size = RangeSize::default();
             let may_be_large = self.is_last_of_entry && !previous && limits.keys_max > ORDINARY_KEYS_MAX;
-            let loaded = if may_be_large { RangeLimits { keys_max: OVERLAY_KEYS_MAX, ..limits } } else { limits };
+            let loaded = if may_be_large {
+                RangeLimits { keys_max: self.thresholds.overlay_keys_max, ..limits }
+            } else {
+                limits
+            };
             let load = overlay::load_range(self.engine, &mut self.overlay, range, previous, loaded, &mut size)?;
             self.add_rows_read(load.rows_read);
             if !load.fits && may_be_large {

@@ -20,11 +20,6 @@ use crate::state::read::walk::At;
 use crate::state::work::rows_of;
 use std::ops::ControlFlow;
 
-/// A delete of more keys than this does not use the overlay, if that is possible.
-pub(super) const OVERLAY_KEYS_MAX: u32 = 10_000;
-/// The size of the keys and values that are written ahead at a time.
-const PART_BYTES: usize = 1 << 20;
-
 impl<E: Engine> Run<'_, E> {
     /// Deletes a range that is not empty, and commits the revision. Returns the number of keys.
     pub(super) fn delete_large(&mut self, range: KeyRange<'_>, limits: RangeLimits) -> Result<u64, Stop> {
@@ -50,11 +45,11 @@ impl<E: Engine> Run<'_, E> {
 
     /// Deletes the first keys of the range. Returns the next key, if there is one.
     fn delete_part(&mut self, range: KeyRange<'_>, count: &mut u32) -> Result<Option<Vec<u8>>, StateError> {
-        let Run { engine, overlay, writer, leases, progress, .. } = self;
+        let Run { engine, overlay, writer, leases, progress, thresholds, .. } = self;
         let (mut ahead, mut bytes, mut next) = (writer.begin_ahead()?, 0, None);
         let known = overlay.range(range).map(|(key, slot)| (&key[..], slot));
         overlay::merge(*engine, range, At::Latest, known, &mut |pair: Pair<'_>| {
-            if bytes >= PART_BYTES {
+            if bytes >= thresholds.delete_part_bytes {
                 next = Some(pair.key.to_vec());
                 return ControlFlow::Break(());
             }

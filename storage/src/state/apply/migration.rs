@@ -27,10 +27,6 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-/// A step of a copy ends early after it has found this many keys that etcd does not have. This
-/// constant is part of format 6, because it affects outcomes.
-const REMOVED_KEYS_MAX: usize = 10_000;
-
 /// How the state differs from the keys in a step of a copy.
 #[derive(Default)]
 struct Differences {
@@ -229,7 +225,9 @@ impl<'a, E: Engine> Run<'a, E> {
                     found.unchanged.insert(position);
                 }
                 Ok(_) => {}
-                Err(_) if found.removed.len() < REMOVED_KEYS_MAX => found.removed.push(stored.key.to_vec()),
+                Err(_) if found.removed.len() < self.thresholds.removed_keys_max => {
+                    found.removed.push(stored.key.to_vec())
+                }
                 Err(_) => {
                     found.early_end = Some(Bytes::copy_from_slice(stored.key));
                     return ControlFlow::Break(());

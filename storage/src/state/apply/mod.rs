@@ -69,6 +69,7 @@ use super::tables::meta::ClusterMeta;
 use super::tables::meta::{self, Progress};
 use super::tables::restrictions::Restrictions;
 use super::tables::session::Sessions;
+use super::tables::thresholds::Thresholds;
 use super::work::{self, Work, rows_of};
 use crate::payload::{BatchItem, Command, InvalidCommand, WorkKind};
 use change::{Change, Stop};
@@ -133,6 +134,7 @@ pub(crate) struct Run<'a, E: Engine> {
     /// Bytes of values that the run has returned or rewritten.
     kept_bytes: usize,
     kept_bytes_max: usize,
+    thresholds: Thresholds,
     /// Bytes of values that the current command rewrites, and that earlier commands have rewritten.
     staged_rewritten_bytes: usize,
     rewritten_bytes: usize,
@@ -164,6 +166,7 @@ impl<'a, E: Engine> Run<'a, E> {
         cluster_meta: ClusterMeta,
         in_memory: &'a mut InMemory,
         bounds: RunBounds,
+        thresholds: Thresholds,
         run: &DecodedRun<'a>,
     ) -> Result<Run<'a, E>, StateError> {
         let InMemory { leases, sessions, access, restrictions } = in_memory;
@@ -178,6 +181,7 @@ impl<'a, E: Engine> Run<'a, E> {
             changes: Vec::new(),
             kept_bytes: 0,
             kept_bytes_max: bounds.kept_bytes_max,
+            thresholds,
             staged_rewritten_bytes: 0,
             rewritten_bytes: 0,
             work: Work::default(),

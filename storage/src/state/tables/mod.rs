@@ -9,3 +9,4 @@ pub(crate) mod meta;
 pub(crate) mod restrictions;
 pub(crate) mod session;
 pub(crate) mod stored_response;
+pub(crate) mod thresholds;

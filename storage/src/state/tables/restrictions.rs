@@ -27,14 +27,6 @@ pub(crate) const REVOKED: &[u8] = b"revoked/";
 pub(crate) const COPIED_CHANGES: &[u8] = b"copied-changes";
 pub(crate) const NOTE: &[u8] = b"note/";
 
-/// The maximum number of active alarms. This constant is part of format 6, because it affects
-/// outcomes.
-pub(crate) const ALARMS_MAX: usize = 256;
-/// The maximum number of revocations, which is also part of format 6.
-pub(crate) const REVOCATIONS_MAX: usize = 65_536;
-/// The maximum size of the names and values of all notes, which is part of format 7.
-pub(crate) const NOTES_BYTES_MAX: usize = 4 << 20;
-
 /// The alarms, the migration and the revocations of a state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]

@@ -3,7 +3,6 @@
 #![allow(dead_code, reason = "every test binary uses its own part of this")]
 
 pub(crate) mod generate;
-pub(crate) mod model;
 pub(crate) mod observed;
 
 use bytes::Bytes;

@@ -5,7 +5,7 @@
 use crate::api::etcd::errors::{lease_not_found, status_of, stopped};
 use crate::api::etcd::kv::ranges::range_of;
 use crate::api::etcd::{EtcdApi, signed};
-use crate::api::watches::{WatchSink, run_watch};
+use crate::api::watches::run_watch;
 use bytes::Bytes;
 use etcd_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use etcd_api::etcdserverpb::kv_server::Kv;
@@ -18,6 +18,7 @@ use etcd_api::etcdserverpb::{
     TxnRequest, TxnResponse,
 };
 use etcd_api::mvccpb::KeyValue;
+use replica::internal::watch::WatchSink;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tonic::{Request, Status};
@@ -200,7 +201,7 @@ pub(crate) enum EventFilter {
 /// A watch sink that reports the revision of the first event.
 struct FirstEvent(Option<oneshot::Sender<Result<u64, wire::Error>>>);
 
-impl WatchSink for FirstEvent {
+impl WatchSink<EncodedWatchEvent> for FirstEvent {
     /// The revision of the first event.
     type Frame = Option<u64>;
     type Closed = &'static str;

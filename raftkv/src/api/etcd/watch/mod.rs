@@ -20,7 +20,7 @@ use super::errors::{permission_denied, status_of, stopped, too_many_requests};
 use super::kv::key_value;
 use super::kv::ranges::range_of;
 use super::{EtcdApi, signed};
-use crate::api::watches::{WatchSink, run_watch};
+use crate::api::watches::run_watch;
 use crate::node::watches::Progress;
 use bytes::Bytes;
 use etcd_api::etcdserverpb::watch_create_request::FilterType;
@@ -32,7 +32,7 @@ use futures_util::stream::{BoxStream, StreamExt};
 use joining::joined;
 use priority::Behind;
 use prost::Message;
-use replica::internal::watch::StreamProgress;
+use replica::internal::watch::{StreamProgress, WatchSink};
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -466,7 +466,7 @@ fn reason(error: &Status) -> String {
     format!("rpc error: code = {:?} desc = {}", error.code(), error.message())
 }
 
-impl WatchSink for Sink {
+impl WatchSink<EncodedWatchEvent> for Sink {
     type Frame = Reply;
     type Closed = &'static str;
 

@@ -262,7 +262,7 @@ impl Scrape {
         self.gauge(
             "watch_backlog_revisions",
             "Number of revisions by which the slowest watch is behind",
-            host.watches.backlog(),
+            host.watches.backlog(host.shared.reader().revision()),
         );
     }
 

@@ -12,7 +12,7 @@ use crate::api::http::problem::Problem;
 use crate::api::http::stream::{Aborted, body_of};
 use crate::api::leaderless::leaderless;
 use crate::api::streaming::{ClientDisconnected, Part, Parts, StartedResponse, begin};
-use crate::api::watches::{WatchSink, run_watch};
+use crate::api::watches::run_watch;
 use crate::service::caller::ApiClient;
 use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, HeaderName, Uri, header};
@@ -21,6 +21,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use protocol::internal::formats::{event_json, event_of};
 use protocol::kv::Watch;
+use replica::internal::watch::WatchSink;
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -123,7 +124,7 @@ fn text<'e>(through: Option<u64>, events: impl Iterator<Item = &'e EncodedWatchE
     text.into()
 }
 
-impl WatchSink for Events {
+impl WatchSink<EncodedWatchEvent> for Events {
     type Frame = Bytes;
     type Closed = ClientDisconnected;
 

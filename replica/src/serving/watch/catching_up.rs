@@ -4,30 +4,27 @@
 //! therefore never catch up with the apply thread. The size of a revision is not known in advance,
 //! so the number of revisions for each thread is estimated from the previous reads.
 
+use super::WatchSizes;
 use futures_util::future::join_all;
 use storage::state::{Change, ChangePosition, Changes, PartBounds};
 
 /// The number of reads that run at the same time.
 const READS: usize = 4;
-/// The size that a read aims for. It stops at twice this size.
-const READ_BYTES: usize = 512 << 10;
-/// The number of revisions in each of the first reads.
-const REVISIONS_AT_FIRST: u64 = 64;
 /// A read of more revisions would stop early even if the watch wants none of their changes.
 const REVISIONS_MAX: u64 = 8192;
 
 /// Divides the revisions that a watch has to read between concurrent reads.
 pub(super) struct CatchingUp {
+    /// The size that a read aims for. It stops at twice this size.
+    read_bytes: usize,
     revisions_per_read: u64,
 }
 
-impl Default for CatchingUp {
-    fn default() -> CatchingUp {
-        CatchingUp { revisions_per_read: REVISIONS_AT_FIRST }
-    }
-}
-
 impl CatchingUp {
+    pub(super) fn new(sizes: &WatchSizes) -> CatchingUp {
+        CatchingUp { read_bytes: sizes.catch_up_bytes, revisions_per_read: sizes.catch_up_revisions }
+    }
+
     /// Returns the next changes from `from` up to at most `last`, as if they came from one call of
     /// `read`. Only the limit on the size of a revision is taken from `bounds`.
     pub(super) async fn read<E, F: Future<Output = Result<Changes, E>>>(
@@ -37,7 +34,7 @@ impl CatchingUp {
         bounds: PartBounds,
         read: impl Fn(ChangePosition, u64, PartBounds) -> F,
     ) -> Result<Changes, E> {
-        let bounds = PartBounds { bytes: 2 * READ_BYTES, ..bounds };
+        let bounds = PartBounds { bytes: 2 * self.read_bytes, ..bounds };
         // The rest of a large revision may need many parts, and later reads would be wasted.
         if from.number > 0 {
             return read(from, last, bounds).await;
@@ -69,7 +66,7 @@ impl CatchingUp {
         let bytes: usize = whole.changes.iter().map(Change::bytes).sum();
         if whole.through() < planned_last {
             self.revisions_per_read = self.revisions_per_read.div_ceil(2);
-        } else if planned_last < last && bytes < READS * READ_BYTES / 2 {
+        } else if planned_last < last && bytes < READS * self.read_bytes / 2 {
             self.revisions_per_read = REVISIONS_MAX.min(2 * self.revisions_per_read);
         }
     }
@@ -107,7 +104,8 @@ mod tests {
 
     #[test]
     fn every_change_is_returned_once_and_in_order_while_their_sizes_vary() {
-        let (last, mut catching_up, mut from) = (50_000, CatchingUp::default(), ChangePosition::start_of(1));
+        let (last, mut catching_up, mut from) =
+            (50_000, CatchingUp::new(&WatchSizes::default()), ChangePosition::start_of(1));
         let (mut revisions, calls) = (Vec::new(), Cell::new(0));
         while from.revision <= last {
             let counted = |from, last, bounds| {
@@ -133,9 +131,9 @@ mod tests {
     fn the_changes_before_a_failed_read_are_returned_first() {
         let failing =
             |from: ChangePosition, last, bounds| ready((last < 100).then(|| read(from, last, bounds)).ok_or(()));
-        let mut catching_up = CatchingUp::default();
+        let mut catching_up = CatchingUp::new(&WatchSizes::default());
         let part = catching_up.read(ChangePosition::start_of(1), 999, BOUNDS, failing).now_or_never().unwrap().unwrap();
-        assert_eq!(part.through(), REVISIONS_AT_FIRST);
+        assert_eq!(part.through(), WatchSizes::default().catch_up_revisions);
         let part = catching_up.read(part.next, 999, BOUNDS, failing).now_or_never().unwrap().unwrap();
         assert_eq!(catching_up.read(part.next, 999, BOUNDS, failing).now_or_never().unwrap(), Err(()));
     }

@@ -1,0 +1,33 @@
+//! The steps of the background tasks that affect a guarantee. The host decides when to run them.
+
+pub mod consistency;
+
+use crate::serving::runtime::Runtime;
+use crate::serving::service::{Service, ServiceHost};
+use bytes::Bytes;
+use protocol::proto::admin::request::Kind;
+use protocol::proto::client::Member;
+
+/// A node that can send maintenance requests to the other members.
+pub trait Maintainer: Send + Sync {
+    /// The node itself.
+    type Host: ServiceHost + Runtime;
+
+    /// The node's service.
+    fn service(&self) -> &Service<Self::Host>;
+    /// Sends a request to another member. Returns the encoded reply, or the reason why there is none.
+    fn request(&self, member: &Member, kind: Kind) -> impl Future<Output = Result<Bytes, String>> + Send;
+
+    /// The node itself.
+    fn host(&self) -> &Self::Host {
+        self.service().host()
+    }
+}
+
+async fn ask<Reply: prost::Message + Default>(
+    node: &impl Maintainer,
+    member: &Member,
+    kind: Kind,
+) -> Result<Reply, String> {
+    Reply::decode(node.request(member, kind).await?).map_err(|error| error.to_string())
+}

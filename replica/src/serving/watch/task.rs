@@ -1,0 +1,391 @@
+//! The task that serves one watch. It takes events from the watch table, or reads older events from
+//! disk, and sends them.
+//!
+//! While the task waits for its client, it holds one batch of events, or one larger part if it has
+//! one of the few slots for catching up. So a client that does not read blocks only its own task.
+//! When the client reads again, the task finds the later events in the watch table's ring buffer or
+//! on disk.
+
+use super::catching_up::CatchingUp;
+use super::{
+    Progress, Step, WatchFilter, WatchHub, Watching, first_revision, skip_copied_history, watch_event, watch_filter,
+};
+use crate::serving::access::{Permissions, Requester};
+use crate::serving::requests::{ReadLevel, Refused, check_complete, removed, stopping};
+use crate::serving::runtime::{Runtime, timeout};
+use crate::serving::service::{Service, ServiceHost, read_failed};
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Either, select};
+use parking_lot::Mutex;
+use protocol::proto::client as wire;
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::fmt::Display;
+use std::ops::RangeInclusive;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use storage::internal::KeyRange;
+use storage::state::{Change, ChangePosition, Changes, PartBounds, ReadError, Right};
+
+/// A watch that has just sent this many events in a row pauses for [`BURST_PAUSE`]. Each response
+/// has a fixed cost in the node and in the client, so a busy watch is cheaper with larger responses.
+const BURST_EVENTS_MIN: usize = 4;
+const BURST_PAUSE: Duration = Duration::from_millis(4);
+/// A client that takes longer to read a large part gives up its slot, and the rest is read again.
+const LARGE_PART_TIME_MAX: Duration = Duration::from_secs(1);
+/// A node reports progress only if its state is no older than this, or than the requested interval.
+const PROGRESS_AGE_MAX: Duration = Duration::from_secs(1);
+
+/// The node that serves watches.
+pub trait WatchHost: ServiceHost + Runtime {
+    /// An encoded event, which all watchers share.
+    type Event: Send + Sync + 'static;
+
+    /// The table of watchers.
+    fn watches(&self) -> &Arc<WatchHub<Self::Event>>;
+    /// Whether the node has begun to shut down. It wakes all watchers when that begins.
+    fn is_draining(&self) -> bool;
+    /// Waits until the node has had time to learn whether it was removed while it was down.
+    fn settled(&self) -> impl Future<Output = ()> + Send;
+    /// Waits until a peer rejects this node because it was removed.
+    fn rejected_by_peer(&self) -> impl Future<Output = ()> + Send;
+    /// Like [`Runtime::blocking`], within a limit on the concurrent reads of all watchers. Returns `None`
+    /// if the node stops first.
+    fn read_changes<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = Option<T>> + Send;
+}
+
+/// Receives the replies to one watch. Dropping it aborts the stream, because a watch has no regular
+/// end.
+pub trait WatchSink<P: 'static>: Send + Sync + Sized + 'static {
+    /// An encoded reply.
+    type Frame: Send;
+    /// Why nothing more can be sent.
+    type Closed: Display + Send;
+
+    /// Encodes a reply with these events, which also states that everything up to `through` has
+    /// been sent.
+    fn reply<'e>(&self, through: u64, events: impl Iterator<Item = &'e P> + Clone, with_previous: bool) -> Self::Frame;
+    /// Encodes the next events of a revision that is too large for one reply.
+    fn part<'e>(&self, through: u64, events: impl Iterator<Item = &'e P> + Clone, with_previous: bool) -> Self::Frame;
+    /// Called when the watch has started. `progress` tracks its position until it ends.
+    fn begun(&mut self, _progress: Progress<P>) {}
+    /// Sends a reply, and waits while the client is not ready for it.
+    fn send(&mut self, frame: Self::Frame) -> impl Future<Output = Result<(), Self::Closed>> + Send;
+    /// Waits until the client has stopped reading.
+    fn closed(&self) -> impl Future<Output = ()> + Send;
+    /// Ends the watch with an error.
+    fn refuse(self, error: wire::Error) -> impl Future<Output = ()> + Send;
+}
+
+/// One watch of a client.
+pub struct Watch<H> {
+    host: Arc<H>,
+    sender: Permissions,
+    /// The wanted events.
+    filter: WatchFilter,
+    /// The first revision, or `None` to start after the latest revision.
+    from: Option<u64>,
+    /// Completes when the state has the latest revision. The mutex only makes the type `Sync`.
+    allowed: Option<Mutex<BoxFuture<'static, Result<(), Refused>>>>,
+    /// The interval for progress reports, or `None` to send no reports.
+    progress_interval: Option<Duration>,
+}
+
+/// Why a watch ends.
+enum End {
+    /// The client has closed the stream, or has stalled.
+    Closed,
+    /// The state cannot provide the changes.
+    Failed(ReadError),
+    /// The node is stopping.
+    Stopping,
+    /// The node was removed from the cluster, so its state does not change any more.
+    Removed,
+    /// The client is not allowed to read these keys, or has lost that permission.
+    Refused(Refused),
+}
+
+impl End {
+    fn closed(closed: impl Display) -> End {
+        tracing::debug!(%closed, "a watch was closed");
+        End::Closed
+    }
+}
+
+impl<H: WatchHost> Watch<H> {
+    /// Validates a request. A watch without a start revision begins after every write that was
+    /// acknowledged before this call, and needs a leader for that.
+    ///
+    /// # Errors
+    /// When the request is invalid.
+    pub fn new(
+        service: &Service<H>,
+        requester: Requester<'_>,
+        request: &wire::WatchRequest,
+    ) -> Result<Watch<H>, Refused> {
+        service.check_range(request.range.as_ref().unwrap_or(&wire::KeyRange::default()))?;
+        let (filter, progress_interval) = watch_filter(request)?;
+        let host = service.host().clone();
+        // Keep the requester's identity, because access control may be enabled later.
+        let sender = Permissions::lasting(requester, host.state().is_guarded());
+        let from = request.from_revision;
+        let allowed = from.is_none().then(|| Mutex::new(service.readable(ReadLevel::Linearizable, None).boxed()));
+        Ok(Watch { host, sender, filter, from, allowed, progress_interval })
+    }
+
+    /// The user who watches.
+    pub fn user(&self) -> Option<&str> {
+        self.sender.user()
+    }
+
+    /// Serves the watch until it ends. Returns the error for the client, unless the client is gone.
+    pub async fn serve(&mut self, sink: &mut impl WatchSink<H::Event>) -> Option<Refused> {
+        if let Some(allowed) = self.allowed.take()
+            && let Err(refused) = allowed.into_inner().await
+        {
+            return Some(refused);
+        }
+        let Err(end) = self.run(sink).await;
+        match end {
+            End::Failed(cause) => Some(read_failed(&*self.host, cause)),
+            End::Removed => Some(removed(self.host.members().own())),
+            End::Refused(refused) => Some(refused),
+            End::Stopping => Some(stopping()),
+            End::Closed => None,
+        }
+    }
+
+    async fn run(&self, sink: &mut impl WatchSink<H::Event>) -> Result<Infallible, End> {
+        self.host.settled().await;
+        if self.host.is_removed() {
+            return Err(End::Removed);
+        }
+        let from = self.first_revision().await?;
+        self.permit().map_err(End::Refused)?;
+        let watching = self.host.watches().add(self.filter.clone(), from, || self.host.state().reader().revision());
+        sink.begun(watching.progress());
+        let mut sender = Sender::begin(self, sink, from - 1).await?;
+        loop {
+            self.advance(&watching, &mut sender).await?;
+        }
+    }
+
+    async fn first_revision(&self) -> Result<u64, End> {
+        let reader = self.host.state().reader();
+        check_complete(&reader).map_err(End::Refused)?;
+        let Some(from) = self.from.filter(|from| reader.check_not_copied(*from).is_err()) else {
+            return first_revision(self.from, &reader).map_err(End::Failed);
+        };
+        // The outcome depends on the key, so only a client that may read the key may learn it.
+        self.permit().map_err(End::Refused)?;
+        let filter = self.filter.clone();
+        let first =
+            self.host.blocking(move || first_revision(Some(skip_copied_history(&filter, from, &reader)?), &reader));
+        first.await.map_err(End::Failed)
+    }
+
+    /// Checks that the client may read the keys. This is called after events are fetched and before
+    /// they are sent, so that nothing written after a permission was revoked is sent.
+    fn permit(&self) -> Result<(), Refused> {
+        if !self.host.state().is_guarded() {
+            return Ok(());
+        }
+        let range = KeyRange { start: &self.filter.range.start, end: self.filter.range.end.as_deref() };
+        self.sender.check(&self.host.state().reader(), |access, user| access.may(user, Right::Read, range))
+    }
+
+    /// Takes one step.
+    async fn advance(
+        &self,
+        watching: &Watching<H::Event>,
+        sender: &mut Sender<'_, H, impl WatchSink<H::Event>>,
+    ) -> Result<(), End> {
+        if self.host.is_removed() {
+            return Err(End::Removed);
+        }
+        if self.host.is_draining() {
+            return Err(End::Stopping);
+        }
+        let step = watching.step(self.host.watches().sizes.batch_bytes);
+        self.permit().map_err(End::Refused)?;
+        match step {
+            Step::Batch { events, through } => {
+                if !events.is_empty() {
+                    let reply = sender.reply(through, events.iter().map(|event| &event.payload));
+                    sender.burst_events += events.len();
+                    // The events may be evicted from the ring during the wait, so do not hold them.
+                    drop(events);
+                    sender.send(reply).await?;
+                }
+            }
+            // Boxed, like the refusal, so that an idle watch does not hold memory for it.
+            Step::Disk(revisions) => Box::pin(self.send_from_disk(watching, sender, revisions)).await?,
+            Step::Wait { through } if sender.is_progress_due() => {
+                sender.send_progress(through).await?;
+            }
+            Step::Wait { .. } if sender.burst_events >= BURST_EVENTS_MIN => {
+                sender.burst_events = 0;
+                self.host.sleep(BURST_PAUSE).await;
+            }
+            Step::Wait { .. } => {
+                sender.burst_events = 0;
+                // Changes to other keys do not wake this watch, so only the next step knows the progress.
+                let (woken, due) = (pin!(watching.woken()), pin!(sender.progress_due()));
+                let closed = pin!(sender.sink.closed().map(|()| End::Closed));
+                let removed = pin!(self.host.rejected_by_peer().map(|()| End::Removed));
+                if let Either::Right((end, _)) = select(select(woken, due), select(closed, removed)).await {
+                    return Err(end.factor_first().0);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends the next batch of these revisions.
+    async fn send_from_disk(
+        &self,
+        watching: &Watching<H::Event>,
+        sender: &mut Sender<'_, H, impl WatchSink<H::Event>>,
+        revisions: RangeInclusive<u64>,
+    ) -> Result<(), End> {
+        let (mut from, last) = (ChangePosition::start_of(*revisions.start()), *revisions.end());
+        // A revision that was sent in parts needs a final reply, even if no matching event is left.
+        let mut has_parts = false;
+        // The slot is held as long as the part is in memory.
+        let hub = self.host.watches();
+        let slot = hub.catch_up_slot();
+        let bounds = PartBounds { bytes: hub.sizes.batch_bytes, revision_bytes: hub.sizes.revision_bytes };
+        loop {
+            let read = |from, last, bounds| self.read(from, last, bounds);
+            let part = match slot {
+                Some(_) => sender.catching_up.read(from, last, bounds, read).await?,
+                None => read(from, last, bounds).await?,
+            };
+            self.permit().map_err(End::Refused)?;
+            let (through, is_within_revision) = (part.through(), part.is_within_revision());
+            from = part.next;
+            let mut changes = VecDeque::from(part.changes);
+            let mut events = take_batch(hub, &mut changes);
+            let deadline = self.host.now() + LARGE_PART_TIME_MAX;
+            // A part within a revision is a single batch.
+            while let Some(next) = changes.front().map(|change| change.revision) {
+                let reply = sender.reply(next - 1, events.iter());
+                drop(events);
+                let mut sending = pin!(sender.send(reply));
+                let Some(sent) = timeout(&*self.host, deadline.saturating_sub(self.host.now()), &mut sending).await
+                else {
+                    drop((changes, slot));
+                    watching.have_read(next - 1);
+                    return sending.await;
+                };
+                sent?;
+                events = take_batch(hub, &mut changes);
+            }
+            if is_within_revision {
+                let reply = sender.part(through, events.iter());
+                drop(events);
+                sender.send(reply).await?;
+                has_parts = true;
+                continue;
+            }
+            watching.have_read(through);
+            if !events.is_empty() || has_parts || sender.is_progress_due() {
+                let reply = sender.reply(through, events.iter());
+                drop(events);
+                sender.send(reply).await?;
+            }
+            return Ok(());
+        }
+    }
+
+    /// Reads changes from disk, on a blocking thread and within the limit on such reads.
+    async fn read(&self, from: ChangePosition, last: u64, bounds: PartBounds) -> Result<Changes, End> {
+        let (reader, filter) = (self.host.state().reader(), self.filter.clone());
+        // The watcher kept up, or was allowed to start here. A compaction alone does not end the watch; only
+        // missing data does.
+        let read =
+            move || reader.recent_changes(from, last, bounds, &mut |key, is_delete| filter.interest(key, is_delete));
+        self.host.read_changes(read).await.ok_or(End::Stopping)?.map_err(End::Failed)
+    }
+}
+
+/// Removes and encodes whole revisions until they fill a batch.
+fn take_batch<P>(hub: &WatchHub<P>, changes: &mut VecDeque<Change>) -> Vec<P> {
+    let (mut events, mut bytes, mut revision) = (Vec::new(), 0, 0);
+    while let Some(change) = changes.pop_front_if(|change| bytes < hub.sizes.batch_bytes || change.revision == revision)
+    {
+        (bytes, revision) = (bytes + change.bytes(), change.revision);
+        events.push((hub.encode)(watch_event(change)).0);
+    }
+    events
+}
+
+/// The client's stream, and when the next progress report is due.
+struct Sender<'a, H, S> {
+    host: &'a H,
+    sink: &'a mut S,
+    with_previous: bool,
+    interval: Option<Duration>,
+    next_progress: Option<Duration>,
+    /// The number of events that were sent since the watch last had to wait for an event.
+    burst_events: usize,
+    catching_up: CatchingUp,
+}
+
+impl<'a, H: WatchHost, S: WatchSink<H::Event>> Sender<'a, H, S> {
+    /// Tells the client after which revision the watch begins.
+    async fn begin(watch: &'a Watch<H>, sink: &'a mut S, revision: u64) -> Result<Sender<'a, H, S>, End> {
+        let with_previous = watch.filter.previous;
+        let mut sender = Sender {
+            host: &*watch.host,
+            sink,
+            with_previous,
+            interval: watch.progress_interval,
+            next_progress: None,
+            burst_events: 0,
+            catching_up: CatchingUp::new(&watch.host.watches().sizes),
+        };
+        sender.send(sender.reply(revision, std::iter::empty())).await?;
+        Ok(sender)
+    }
+
+    fn reply<'e>(&self, through: u64, events: impl Iterator<Item = &'e H::Event> + Clone) -> S::Frame {
+        self.sink.reply(through, events, self.with_previous)
+    }
+
+    fn part<'e>(&self, through: u64, events: impl Iterator<Item = &'e H::Event> + Clone) -> S::Frame {
+        self.sink.part(through, events, self.with_previous)
+    }
+
+    async fn send(&mut self, reply: S::Frame) -> Result<(), End> {
+        self.sink.send(reply).await.map_err(End::closed)?;
+        self.next_progress = self.interval.map(|interval| self.host.now() + interval);
+        Ok(())
+    }
+
+    fn is_progress_due(&self) -> bool {
+        self.next_progress.is_some_and(|due| due <= self.host.now())
+    }
+
+    async fn progress_due(&self) {
+        match self.next_progress {
+            Some(due) => self.host.sleep(due.saturating_sub(self.host.now())).await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Sends a progress report, except while the node hears from no leader, so that the client then
+    /// tries another node.
+    async fn send_progress(&mut self, through: u64) -> Result<(), End> {
+        let Some(interval) = self.interval else { return Ok(()) };
+        if self.host.age().is_some_and(|age| age <= interval.max(PROGRESS_AGE_MAX)) {
+            return self.send(self.reply(through, std::iter::empty())).await;
+        }
+        self.next_progress = Some(self.host.now() + interval);
+        Ok(())
+    }
+}

@@ -1,0 +1,98 @@
+//! An administrator who migrates from etcd, raises and disarms alarms, and revokes certificates.
+
+mod etcd;
+mod migration;
+
+use crate::environment::random::Random;
+use crate::model::Model;
+use crate::settings::Settings;
+use crate::world::{Event, Phase, World};
+use etcd::Etcd;
+use protocol::internal::control::{self as wire, request::Kind};
+use raft::LogIndex;
+use replica::internal::{Maintainer, control};
+use std::time::Duration;
+use storage::internal::{MigrationPhase, Outcome};
+use transport::proto::client::ErrorCode;
+
+/// The pause between two requests during a migration, and at other times.
+const MIGRATION_PAUSE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(500));
+const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
+
+/// Draws the administrator's requests.
+pub(crate) struct Administrator {
+    random: Random,
+    etcd: Etcd,
+}
+
+impl Administrator {
+    pub(crate) fn new(settings: &Settings, mut random: Random) -> Administrator {
+        Administrator { etcd: Etcd::new(settings.keys, random.fork()), random }
+    }
+
+    fn draw(&mut self, model: &Model, may_raise: bool) -> Kind {
+        let restrictions = &model.restrictions;
+        if let Some(migration) = &restrictions.migration
+            && self.random.chance(if restrictions.is_migrating() { 950 } else { 200 })
+        {
+            if migration.phase == MigrationPhase::Following {
+                self.check_copy(model);
+            }
+            return self.continue_migration(model, migration);
+        }
+        let alarm = wire::Alarm { member: self.random.between(1, 2), kind: *self.random.pick(&[1, 2]) };
+        match (restrictions.alarms.first(), self.random.below(100)) {
+            (Some(active), choice) if choice < 60 || !may_raise => {
+                Kind::DisarmAlarm(wire::Alarm { member: active.member, kind: active.kind as i32 })
+            }
+            (Some(_), _) | (None, 0..=14) if may_raise => Kind::RaiseAlarm(alarm),
+            (_, 15..=24) => Kind::DisarmAlarm(alarm),
+            _ => {
+                let subject = format!("user/client-{}", self.random.below(8));
+                Kind::Revoke(wire::Revocation { subject, time: self.random.below(100) })
+            }
+        }
+    }
+}
+
+impl World {
+    /// Whether the clients must wait, because a migration can claim only an empty state.
+    pub(crate) fn awaits_migration(&self) -> bool {
+        self.settings.migrates && self.checks.model().restrictions.migration.is_none()
+    }
+
+    /// Sends one request, usually to the leader, without waiting for the response.
+    pub(crate) fn administer(&mut self) {
+        if matches!(self.phase, Phase::Agreement(_)) {
+            return;
+        }
+        let model = self.checks.model();
+        let is_migrating = self.awaits_migration() || model.restrictions.is_migrating();
+        let request = if self.awaits_migration() {
+            self.administrator.claim()
+        } else {
+            self.administrator.draw(model, self.phase == Phase::Faulty)
+        };
+        let any = self.random.index(self.nodes.len());
+        let node = self.leader().filter(|_| self.random.chance(900)).unwrap_or(any);
+        self.trace_line(format_args!("administrator: asks node {}: {request:?}", node + 1));
+        self.spawn(node, |this| async move {
+            match control::execute(this.service(), &request).await {
+                Ok(reply) => this.host().in_world(move |world, _| check_reply(world.checks.model(), &reply)),
+                Err(error) => assert!(
+                    matches!(error.code(), ErrorCode::Unavailable | ErrorCode::NoSpace),
+                    "a valid request was rejected: {request:?}: {error:?}"
+                ),
+            }
+        });
+        let (least, most) = if is_migrating { MIGRATION_PAUSE } else { PAUSE };
+        self.schedule.after(self.random.duration(least, most), Event::Administer);
+    }
+}
+
+fn check_reply(model: &Model, reply: &wire::Reply) {
+    let has_succeeded =
+        |outcome| matches!(outcome, &Outcome::AlarmSet | &Outcome::CertificatesRevoked | &Outcome::Migrated);
+    let succeeded = model.done_at(LogIndex(reply.index)).any(|done| has_succeeded(&done.outcome));
+    assert_eq!(reply.succeeded, succeeded, "the administrator's response differs from the log: {reply:?}");
+}

@@ -1,0 +1,33 @@
+//! The sizes at which applying a command takes another path.
+
+/// The simulator shrinks these thresholds, because it has only a few keys. A server uses the defaults.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "internal")]
+pub struct Thresholds {
+    /// A delete of more keys than this does not use the overlay, if that is possible.
+    pub overlay_keys_max: u32,
+    /// The size of the keys and values that such a delete writes ahead at a time.
+    pub delete_part_bytes: usize,
+    /// A step of a copy ends early after it has found this many keys that etcd does not have. This
+    /// and the following thresholds affect outcomes, so their defaults are part of the format.
+    pub removed_keys_max: usize,
+    /// The maximum number of active alarms.
+    pub alarms_max: usize,
+    /// The maximum number of revocations.
+    pub revocations_max: usize,
+    /// The maximum size of the names and values of all notes.
+    pub notes_bytes_max: usize,
+}
+
+impl Default for Thresholds {
+    fn default() -> Thresholds {
+        Thresholds {
+            overlay_keys_max: 10_000,
+            delete_part_bytes: 1 << 20,
+            removed_keys_max: 10_000,
+            alarms_max: 256,
+            revocations_max: 65_536,
+            notes_bytes_max: 4 << 20,
+        }
+    }
+}
