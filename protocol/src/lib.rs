@@ -16,12 +16,14 @@ mod maintenance;
 mod migration;
 mod peer;
 pub mod proto;
+mod reception;
 mod request;
 mod session;
 
 pub use call_error::CallError;
 pub use error_reason::ErrorReason;
 pub use peer::{InboundPermit, PeerSet, Verdict};
+pub use reception::Reception;
 pub use request::{Request, Response};
 
 /// What the other crates of raftkv need, but users do not. It may change in any release.
@@ -32,6 +34,7 @@ pub mod internal {
     pub use crate::kv::value::{condition_failed, header};
     pub use crate::proto::packages::control::v1 as control;
     pub use crate::proto::packages::operations::v1 as operations;
+    pub use crate::reception::PeerResponse;
 
     pub mod access_limits {
         pub use crate::access_limits::*;

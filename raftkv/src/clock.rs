@@ -29,6 +29,12 @@ fn since_boot() -> Duration {
     Duration::try_from(clock_gettime(ClockId::Boottime)).expect("a machine has been up for some time")
 }
 
+/// Returns the monotonic time since the first call.
+pub(crate) fn uptime() -> Duration {
+    static ORIGIN: std::sync::LazyLock<std::time::Instant> = std::sync::LazyLock::new(std::time::Instant::now);
+    ORIGIN.elapsed()
+}
+
 /// The wall clock, in milliseconds since 1970.
 pub(crate) fn wall_clock_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

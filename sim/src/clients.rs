@@ -10,8 +10,8 @@ use client::internal::policy::{Failure, judge};
 use client::internal::route::Route;
 use client::internal::session::{Number, Sessions, Standing, WINDOW};
 use std::time::Duration;
+use transport::Response;
 use transport::proto::client as wire;
-use transport::{Request, Response};
 
 /// A node's response.
 #[derive(Debug, Clone, PartialEq)]
@@ -128,8 +128,7 @@ impl Client {
             Standing::Without => {}
             Standing::ToOpen => {
                 self.opens_session = true;
-                let ttl_ms = *self.random.pick(&[0, 10_000]);
-                ask = ClientRequest::Call(Request::SessionOpen(wire::SessionOpenRequest { ttl_ms }));
+                ask = self.workload.open_session(&mut self.random).map_or(ask, ClientRequest::Call);
             }
             Standing::Ready => {
                 let number = sessions.take(std_now);
@@ -144,7 +143,8 @@ impl Client {
     /// Records that a session was opened.
     pub(crate) fn session_opened(&mut self, reply: &wire::SessionOpenReply, invoked: Time) {
         let invoked = self.std_time(invoked);
-        if let Some(sessions) = &mut self.sessions {
+        self.workload.has_session(reply.session);
+        if let Some(sessions) = self.sessions.as_mut().filter(|_| self.opens_session) {
             sessions.opened(reply.session, Duration::from_millis(reply.ttl_ms), invoked);
         }
     }

@@ -2,7 +2,7 @@
 //! occurs.
 //!
 //! [`SOMETIMES`] lists the events that must occur at least once in a large enough set of seeds.
-//! Each kind of fault must also occur at least once. `sim/tests/seeds.rs` and the simulator program
+//! So must each kind of fault, and each command and outcome (`commands`). `sim/tests/seeds.rs` and the simulator program
 //! enforce this.
 
 use crate::faults::FaultKind;
@@ -150,16 +150,33 @@ pub const SOMETIMES: &[&str] = &[
     "watch: changes were compacted before they were gathered",
     "transaction: compares failed",
     "session: a retry got the cached response",
-    "session: a command of an unknown session was rejected",
     "session: expired",
     "lease: expired",
     "lease: a key deleted with its lease",
-    "lease: unknown",
-    "history: compacted",
-    "access: changed",
-    "access: a change was computed again",
-    "access: a command was denied",
-    "access: a command without a user was rejected",
+    "delete: large, without the overlay",
+    "client: scan in several chunks",
+    "client: lease shown",
+    "client: leases listed",
+    "client: access shown",
+    "access: a token ended with its user",
+    "audit: enabled",
+    "audit: disabled",
+    "audit: a vote was signed",
+    "audit: an election was proven",
+    "audit: a checkpoint was verified",
+    "audit: a key set was endorsed",
+    "audit: a member's key was replaced",
+    "audit: a receipt was verified",
+    "promotion: a learner was promoted",
+    "promotion: a request was completed",
+    "removal: a peer refused a node",
+    "removal: a peer reported a recent removal",
+    "removal: a refusal was recalled after a restart",
+    "removal: a stale read was rejected",
+    "pod: created the cluster",
+    "pod: joined",
+    "pod: resumed",
+    "pod: waited",
 ];
 
 /// The number of times that each event happened.
@@ -199,6 +216,12 @@ impl Counters {
     #[must_use]
     pub fn missing(&self) -> Vec<&'static str> {
         let kinds = FaultKind::ALL.map(FaultKind::counted_as);
-        SOMETIMES.iter().copied().chain(kinds).filter(|what| self.of(what) == 0).collect()
+        SOMETIMES
+            .iter()
+            .copied()
+            .chain(kinds)
+            .chain(crate::commands::counters())
+            .filter(|what| self.of(what) == 0)
+            .collect()
     }
 }

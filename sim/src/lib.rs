@@ -35,6 +35,7 @@
 pub mod campaign;
 mod check;
 mod clients;
+mod commands;
 pub mod counters;
 mod environment;
 pub mod faults;

@@ -18,9 +18,11 @@ use replica::internal::watch::WatchSizes;
 use std::time::Duration;
 use storage::internal::Thresholds;
 
+/// A limit above that of native clients, which permits deletes without the overlay, as etcd's API does.
+pub(crate) const LARGE_DELETE_KEYS_MAX: u32 = 200_000;
 /// Limits that the workload reaches.
 const SMALL_LIMITS: RequestLimits =
-    RequestLimits { leases_max: 4, lease_keys_max: 2, sessions_max: 4, session_answers_max: 2, ..LIMITS };
+    RequestLimits { leases_max: 4, lease_keys_max: 2, sessions_max: 4, session_answers_max: 1, ..LIMITS };
 const SMALL_THRESHOLDS: Thresholds = Thresholds {
     overlay_keys_max: 1,
     delete_part_bytes: 20,
@@ -69,6 +71,10 @@ pub struct Settings {
     pub administers: bool,
     /// Whether the cluster begins with a migration from etcd.
     pub migrates: bool,
+    /// Whether the administrator switches auditing on, and requests receipts.
+    pub audits: bool,
+    /// The most key-value pairs in one chunk of a scan.
+    pub chunk_pairs_max: usize,
     /// The limits on requests.
     pub limits: RequestLimits,
     /// The most keys that one request may delete.
@@ -136,9 +142,11 @@ impl Settings {
             watchers: random.index(5),
             administers: migrates || random.chance(250),
             migrates,
+            audits: random.chance(150),
+            chunk_pairs_max: *random.pick(&[1, 3, 512]),
             // A migration is refused if the data does not fit the limits.
             limits: if !migrates && random.chance(200) { SMALL_LIMITS } else { LIMITS },
-            delete_keys_max: *random.pick(&[3, 100_000, 200_000, 200_000]),
+            delete_keys_max: *random.pick(&[3, 100_000, LARGE_DELETE_KEYS_MAX, LARGE_DELETE_KEYS_MAX]),
             thresholds: if random.chance(800) { SMALL_THRESHOLDS } else { Thresholds::default() },
             driver_sizes: DriverSizes {
                 entry_bytes_max: *random.pick(&[200, 1 << 20]),

@@ -22,7 +22,6 @@ pub use client::listener::{
 };
 pub use client::watch::{EncodedWatchEvent, WatchFrame, WatchResponder};
 pub use client::watch_stream::{REVISION_BYTES_MAX, WatchError, WatchStream};
-pub use peer::acceptance::Reception;
 pub use peer::convert::{MalformedMessage, decode_message, encode_message};
 pub use peer::introduction::Introductions;
 pub use peer::memory::{Link, MemoryHub, MemoryTransport, Pending};
@@ -38,7 +37,7 @@ pub use pki::{
     IdentityError, IssuedCertificate, LEAF_VALIDITY, NAME_BYTES_MAX, NewDirectory, NewFolder, PkiError, PrivateKey,
     PublicKey, Role, Subject, UNFINISHED, Validity,
 };
-pub use protocol::{CallError, InboundPermit, PeerSet, Request, Response, Verdict, proto};
+pub use protocol::{CallError, InboundPermit, PeerSet, Reception, Request, Response, Verdict, proto};
 pub use quic::error::{ConnectError, RefusalCode, StartError};
 pub use quic::frame::{ENVELOPE_BYTES, FRAME_VERSION};
 pub use quic::https::{

@@ -13,12 +13,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
-/// Returns the key that makes the leader promote a learner once it has caught up. Its value is the user
-/// in whose name that happens.
-#[must_use]
-pub fn promotion_key(cluster: &str, learner: u64) -> String {
-    format!("{}/{cluster}/{learner}", crate::maintenance::invitations::PROMOTIONS)
-}
+pub use replica::internal::promotion::promotion_key;
 
 /// The number of lines that [`log_tail`] returns.
 const LOG_LINES: usize = 15;

@@ -2,7 +2,7 @@
 
 use super::access::{check_root, pending_record};
 use crate::config::Configuration;
-use crate::service::{ServerHost, readable};
+use crate::service::ServerHost;
 use bytes::Bytes;
 use prost::Message;
 use protocol::internal::control::request::Kind;
@@ -19,7 +19,7 @@ pub(super) async fn answer(
     client: &Identity,
     request: Bytes,
 ) -> Result<Vec<u8>, Refused> {
-    readable(service, ReadLevel::Linearizable, None).await?;
+    service.readable(ReadLevel::Linearizable, None).await?;
     let allowed = check_root(service, client);
     allowed.inspect_err(|error| service.host().log_if_denied(name_of(client), "maintain", error))?;
     let invalid = |cause| error(ErrorCode::Invalid, format!("the request cannot be decoded: {cause}"));

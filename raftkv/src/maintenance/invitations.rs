@@ -6,7 +6,6 @@
 
 use super::certificates::{host_of, no_issuer};
 use super::peers::{Peers, is_voter};
-use crate::node::blocking::blocking;
 use crate::node::certificates::Certificates;
 use crate::service::caller::Caller;
 use bytes::Bytes;
@@ -14,23 +13,18 @@ use pki::internal::invitation::{InvitationRow, InvitedMember, NO_JOIN_DURING_ROT
 use prost::Message;
 use protocol::internal::formats::unix_seconds;
 use protocol::internal::operations;
-use protocol::kv::{Delete, Get, Put};
+use protocol::kv::{Get, Put};
 use raft::NodeId;
 use replica::internal::access::Requester;
 use replica::internal::driver::WriteRefusal;
+use replica::internal::promotion;
 use replica::internal::requests::{Refused, error, write_refused};
-use replica::internal::shared_state::SharedState;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
-use storage::state::{KeyValue, ScanOptions};
 use transport::proto::admin::{EnrolReply, EnrolRequest};
 use transport::proto::client::{self as wire, ErrorCode, member_edit::Kind};
 use transport::{AdminError, Holder, LEAF_VALIDITY, PkiError, PublicKey, Request, Response, Validity};
 
-/// The prefix of the keys `PREFIX/CLUSTER/ID`, which name the user who requested the promotion of
-/// that learner. The keys have no lease, because catching up may take longer than the token's
-/// lifetime.
-pub(crate) const PROMOTIONS: &str = ".raftkv/promotions";
 const PROMOTION_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Redeems invitation tokens, and promotes the members that joined with a token.
@@ -38,7 +32,6 @@ pub(super) struct Invitations {
     pub(super) caller: Arc<Caller>,
     pub(super) peers: Peers,
     pub(super) certificates: Arc<Certificates>,
-    pub(super) state: Arc<SharedState>,
     /// The name of the cluster.
     pub(super) cluster: String,
 }
@@ -185,7 +178,7 @@ impl<'a> Invitation<'a> {
             None => change(invitations, &user, Kind::Add(new.clone()), false).await?[0],
         };
         if member.promote {
-            let key = format!("{PROMOTIONS}/{}/{id}", self.row.cluster);
+            let key = promotion::promotion_key(&self.row.cluster, id);
             call!(invitations, Requester::User(&user), Put(Put::new(key, user.clone()).into_wire()))?;
         }
         self.row.member = Some(InvitedMember { id: Some(id), ..member });
@@ -203,31 +196,10 @@ async fn change(invitations: &Invitations, user: &str, edit: Kind, dry_run: bool
 
 /// Promotes invited learners once they have caught up. Runs until the future is dropped.
 pub(super) async fn promote_learners(invitations: Arc<Invitations>) {
-    let prefix = format!("{PROMOTIONS}/{}", invitations.cluster);
-    let (start, end) = (format!("{prefix}/").into(), Some(format!("{prefix}0").into()));
-    let wanted = ScanOptions { start, end, limit: Some(raft::MEMBERS_MAX as u64), ..ScanOptions::default() };
     loop {
         tokio::time::sleep(PROMOTION_INTERVAL).await;
-        if !invitations.caller.leads() {
-            continue;
-        }
-        let (reader, options) = (invitations.state.reader(), wanted.clone());
-        let rows = blocking(move || reader.scan(options).and_then(Iterator::collect::<Result<Vec<_>, _>>)).await;
-        for row in rows.unwrap_or_default() {
-            if let Err(refused) = promote(&invitations, &row, &row.key[wanted.start.len()..]).await {
-                tracing::debug!(cause = refused.message, "a new member is not promoted yet");
-            }
+        if invitations.caller.leads() {
+            promotion::promote_learners(&invitations.peers, &invitations.cluster).await;
         }
     }
-}
-
-async fn promote(invitations: &Invitations, row: &KeyValue, id: &[u8]) -> Result<(), Refused> {
-    let user = String::from_utf8_lossy(&row.value);
-    let learner = invitations.peers.others().into_iter().find(|it| !is_voter(it) && it.id.to_string().as_bytes() == id);
-    if let Some(learner) = learner {
-        // The promotion is rejected until the learner has caught up.
-        change(invitations, &user, Kind::Promote(learner.id), false).await?;
-        tracing::info!(node = learner.id, name = learner.name, "a new member has caught up and was promoted to voter");
-    }
-    call!(invitations, Requester::User(&user), Delete(Delete::key(row.key.clone()).into_wire())).map(drop)
 }

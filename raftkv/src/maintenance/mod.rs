@@ -14,7 +14,7 @@ mod consistency;
 mod control;
 mod health;
 mod held_leases;
-pub(crate) mod invitations;
+mod invitations;
 mod lost_logs;
 mod peers;
 mod records;
@@ -28,8 +28,8 @@ use crate::node::blocking::blocking;
 use crate::node::disk::data_directory::Recovered;
 use crate::node::host::LostLog;
 use crate::node::peers::removal::record_refusals;
+use crate::service::ServerHost;
 use crate::service::caller::Caller;
-use crate::service::{ServerHost, readable};
 use audit::Auditor;
 use bytes::Bytes;
 use certificates::Renewer;
@@ -44,6 +44,7 @@ use raft::{LogRange, NodeId, RepairId};
 use replica::internal::driver::Input;
 use replica::internal::marker::Marker;
 use replica::internal::moves::MovesNote;
+use replica::internal::removal::RefusalNote;
 use replica::internal::requests::{ReadLevel, Refused, error};
 use replica::internal::service::Service;
 use std::sync::Arc;
@@ -70,6 +71,7 @@ pub(crate) struct Maintenance {
     log: LogReader,
     /// The data directory, for marker files.
     disk: Arc<dyn Disk>,
+    refusal: RefusalNote,
     /// A warning for each insecure setting.
     warnings: Vec<String>,
     settings: NodeSettings,
@@ -85,7 +87,7 @@ impl Maintenance {
         config: &Configuration,
     ) -> Maintenance {
         let caller = Arc::new(caller);
-        let (service, host) = (caller.service(), caller.service().host());
+        let host = caller.service().host();
         let (peers, own) = (Peers::new(host.members.clone(), caller.clone()), host.reporter.own());
         Maintenance {
             renewer: Arc::new(Renewer {
@@ -94,16 +96,7 @@ impl Maintenance {
                 configured_address: own.client.clone(),
                 api_names: config.api.names.iter().filter_map(|name| crate::config::api_name(name).ok()).collect(),
             }),
-            auditor: Arc::new(Auditor {
-                audit: recovered.audit.clone(),
-                service: service.clone(),
-                peers: peers.clone(),
-                state: host.shared.clone(),
-                applied: host.applied.clone(),
-                inbox: host.inbox.clone(),
-                reporter: host.reporter.clone(),
-                failures: host.failures.clone(),
-            }),
+            auditor: Arc::new(Auditor { audit: recovered.audit.clone(), peers: peers.clone() }),
             checker: Arc::new(Checker {
                 comparisons: Comparisons::default(),
                 peers: peers.clone(),
@@ -124,12 +117,12 @@ impl Maintenance {
                 caller: caller.clone(),
                 peers: peers.clone(),
                 certificates: host.certificates.clone(),
-                state: host.shared.clone(),
                 cluster: host.cluster.id.clone(),
             }),
             monitor: Arc::new(health::Monitor::new(caller.clone(), peers.clone())),
             log: recovered.log.reader(),
             disk: recovered.disk.clone(),
+            refusal: recovered.refusal.clone(),
             warnings: config.api.warnings(),
             settings: control::node_settings(config),
             has_controlled: Arc::default(),
@@ -152,7 +145,7 @@ impl Maintenance {
         tasks.spawn(backups::remove_abandoned(self.downloads.clone()));
         tasks.spawn(invitations::promote_learners(self.invitations.clone()));
         tasks.spawn(held_leases::release_when_etcd_stops(self.caller.clone(), self.has_controlled.clone()));
-        tasks.spawn(record_refusals(Marker::refused(self.disk.clone()), links.reception()));
+        tasks.spawn(record_refusals(self.refusal.clone(), links.reception()));
         let (members, freshness) = (self.peers.members.clone(), self.service().host().freshness.clone());
         let note = MovesNote::new(self.disk.clone());
         tasks.spawn(addresses::commit_moves(self.caller.clone(), members, freshness, note, links));
@@ -258,7 +251,7 @@ impl Maintenance {
         options: wire::SnapshotOptions,
     ) -> Result<wire::Snapshot, Refused> {
         let level = if options.stale { ReadLevel::Stale { age_max: None } } else { ReadLevel::Linearizable };
-        readable(self.service(), level, None).await?;
+        self.service().readable(level, None).await?;
         check_root(self.service(), client)?;
         let downloads = self.downloads.clone();
         let snapshot = blocking(move || downloads.open(options.check)).await?;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 use raft::NodeId;
 use replica::internal::Maintainer;
+use replica::internal::access::Requester;
 use replica::internal::members::{Members, Standing};
 use replica::internal::requests::{Refused, error};
 use replica::internal::service::Service;
@@ -76,6 +77,10 @@ impl Maintainer for Peers {
 
     fn service(&self) -> &Service<ServerHost> {
         self.caller.service()
+    }
+
+    fn call_here(&self, requester: Requester<'_>, request: Request) -> impl Future<Output = Response> + Send {
+        self.caller.call_here(requester, request)
     }
 
     async fn request(&self, member: &Member, kind: Kind) -> Result<Bytes, String> {

@@ -7,7 +7,6 @@ use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
 use crate::node::observer::Observer;
 use crate::node::peers::commit_notifications::CommitNotifications;
-use crate::node::peers::linked_members::{LinkedMembers, REMOVED_LINK_GRACE};
 use crate::node::peers::snapshots::SnapshotFetcher;
 use crate::node::threads::apply::StateJob;
 use crate::node::threads::log::LogJob;
@@ -22,6 +21,7 @@ use raft::{
 use replica::internal::data_loss::RepairMarker;
 use replica::internal::driver::{ApplyJob, Host, Input, PersistJob, ReadWaiter};
 use replica::internal::failure::NodeFailure;
+use replica::internal::linked_members::{LinkedMembers, REMOVED_LINK_GRACE};
 use replica::internal::marker::InstallIntent;
 use replica::internal::members::{Members, Standing};
 use replica::internal::shared_state::SharedState;
@@ -118,8 +118,7 @@ impl Host for ThreadHost {
     }
 
     fn sign_vote(&mut self, vote: Vote) -> Option<SignedVote> {
-        let key = self.audit.key.existing()?;
-        Some(SignedVote::new(Vote { cluster: self.audit.cluster.clone(), ..vote }, key))
+        self.audit.key.sign_vote(vote)
     }
 
     fn apply(&mut self, job: ApplyJob) {
@@ -243,13 +242,12 @@ impl Host for ThreadHost {
             standing = view.standing.name(),
             "current membership"
         );
-        let now = std::time::Instant::now();
-        let has_removals = self.linked.lock().follow(view.peers.clone(), now);
+        let has_removals = self.linked.lock().follow(view.peers.clone(), crate::clock::uptime());
         set_links(&self.linked, &*self.links);
         if has_removals {
             let (links, linked) = (self.links.clone(), self.linked.clone());
             self.snapshots.runtime.spawn(async move {
-                tokio::time::sleep_until((now + REMOVED_LINK_GRACE).into()).await;
+                tokio::time::sleep(REMOVED_LINK_GRACE).await;
                 set_links(&linked, &*links);
             });
         }
@@ -259,5 +257,5 @@ impl Host for ThreadHost {
 /// Holds the lock while it updates the links, so that the newest membership wins.
 fn set_links(linked: &Mutex<LinkedMembers>, links: &dyn PeerTransport) {
     let mut linked = linked.lock();
-    links.set_peers(linked.links(std::time::Instant::now()));
+    links.set_peers(linked.links(crate::clock::uptime()));
 }

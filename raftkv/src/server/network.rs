@@ -11,7 +11,6 @@ use crate::maintenance::{Downloads, Maintenance};
 use crate::node::disk::data_directory::Recovered;
 use crate::node::disk::descriptors::Descriptors;
 use crate::node::peers::introductions::IncarnationChecker;
-use crate::node::peers::removal::recall_refusal;
 use crate::node::peers::snapshots::LocalSnapshots;
 use crate::node::threads::driver::DriverThread;
 use crate::service::ServerHost;
@@ -19,7 +18,6 @@ use futures_util::future::{FutureExt, pending};
 use proof::SignedVote;
 use replica::internal::driver::Input;
 use replica::internal::error::StartError;
-use replica::internal::marker::Marker;
 use replica::internal::members::MemberView;
 use replica::internal::service::Service;
 use std::io;
@@ -57,8 +55,9 @@ pub(super) fn connect_to_peers(
     let snapshots = LocalSnapshots::new(recovered.shared.clone(), &recovered.outgoing, handles.metrics.clone())
         .map_err(|source| StartError::Directory { path: recovered.outgoing.clone(), source })?;
     let links = Arc::new(driver_thread.adopt(|| start_links(config, recovered, handles, snapshots))?);
-    let refusal = Marker::refused(recovered.disk.clone());
-    recall_refusal(&refusal, &links).map_err(|source| StartError::Directory { path: refusal.path(), source })?;
+    if let Some(peer) = recovered.refusal.refuser() {
+        links.recall_refusal(peer);
+    }
     handles.host().removal.listen(links.reception());
     Ok(links)
 }

@@ -36,8 +36,8 @@ use replica::internal::access::Permissions;
 use replica::internal::driver::{Input, ReadWaiter};
 use replica::internal::failure::NodeFailure;
 use replica::internal::members::Members;
-use replica::internal::requests::{Query, ReadLevel, Refused, error};
-use replica::internal::service::{Answer, Service, ServiceHost};
+use replica::internal::requests::{Query, Refused};
+use replica::internal::service::{Answer, ServiceHost};
 use replica::internal::shared_state::SharedState;
 use std::sync::Arc;
 use std::time::Duration;
@@ -245,22 +245,5 @@ pub(crate) fn report_damage(cause: ReadError, failures: &FailureReporter) {
         | ReadError::TooLarge(_)
         | ReadError::GivenUp
         | ReadError::Engine(_) => {}
-    }
-}
-
-/// Waits until the state is as fresh as the request requires.
-pub(crate) fn readable(
-    service: &Service<ServerHost>,
-    level: ReadLevel,
-    revision_min: Option<u64>,
-) -> impl Future<Output = Result<(), Refused>> + Send + use<> {
-    let (ready, wait) = tokio::sync::oneshot::channel();
-    service.when_readable(level, revision_min, move |allowed| {
-        // The waiting task may have ended because its client disconnected.
-        let _ = ready.send(allowed);
-    });
-    async move {
-        let stopping = |_| Err(error(ErrorCode::Unavailable, "the node is stopping; try another node"));
-        wait.await.unwrap_or_else(stopping)
     }
 }

@@ -5,8 +5,8 @@ use crate::node::blocking::blocking;
 use crate::node::watches::WatchHub;
 use replica::internal::runtime::Runtime;
 use replica::internal::watch::WatchHost;
-use std::sync::{Arc, LazyLock};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 use transport::EncodedWatchEvent;
 
 /// The maximum number of concurrent reads from disk, for all watchers together.
@@ -14,8 +14,7 @@ pub(crate) const WATCH_READS_MAX: usize = 8;
 
 impl Runtime for ServerHost {
     fn now(&self) -> Duration {
-        static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
-        ORIGIN.elapsed()
+        crate::clock::uptime()
     }
 
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send {

@@ -7,7 +7,7 @@
 //! scans that are not in key order. A scan is also canceled if its client reads nothing for a long
 //! time.
 
-use crate::service::{ServerHost, readable};
+use crate::service::ServerHost;
 use prost::Message;
 use replica::internal::access::{Permissions, Requester};
 use replica::internal::requests::{QueryError, ReadLevel, ScanReplies, check_asked, error, is_sorted};
@@ -69,7 +69,7 @@ pub(crate) fn run_scan(
     let range = request.range.clone().unwrap_or_default();
     let checked = service.check_range(&range).and_then(|()| check_asked(request.revision));
     let level = ReadLevel::of(request.level(), request.age_ms_max);
-    let allowed = checked.and(level).map(|level| readable(service, level, request.revision_min));
+    let allowed = checked.and(level).map(|level| service.readable(level, request.revision_min));
     let host = service.host().clone();
     service.host().runtime.spawn(async move {
         let allowed = match allowed {

@@ -2,6 +2,8 @@
 
 pub mod address;
 pub mod directory;
+pub mod linked_members;
 pub mod members;
 pub mod migration;
 pub mod moves;
+pub mod removal;

@@ -60,6 +60,10 @@ impl Marker {
     /// # Errors
     /// When reading fails.
     pub fn read(&self) -> io::Result<Option<String>> {
+        Ok(self.read_bytes()?.map(|bytes| String::from_utf8(bytes).unwrap_or_default()))
+    }
+
+    pub(crate) fn read_bytes(&self) -> io::Result<Option<Vec<u8>>> {
         let file = match self.disk.open(self.name) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -68,7 +72,7 @@ impl Marker {
         let length = file.length()?;
         let mut bytes = vec![0; usize::try_from(length).map_err(io::Error::other)?];
         file.read_at(&mut bytes, 0)?;
-        Ok(Some(String::from_utf8(bytes).unwrap_or_default()))
+        Ok(Some(bytes))
     }
 
     /// Removes the marker if it is set. Durable when it returns.

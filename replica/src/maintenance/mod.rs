@@ -1,12 +1,16 @@
 //! The steps of the background tasks that affect a guarantee. The host decides when to run them.
 
+pub mod audit;
 pub mod consistency;
+pub mod promotion;
 
+use crate::serving::access::Requester;
 use crate::serving::runtime::Runtime;
 use crate::serving::service::{Service, ServiceHost};
 use bytes::Bytes;
 use protocol::proto::admin::request::Kind;
 use protocol::proto::client::Member;
+use protocol::{Request, Response};
 
 /// A node that can send maintenance requests to the other members.
 pub trait Maintainer: Send + Sync {
@@ -15,6 +19,8 @@ pub trait Maintainer: Send + Sync {
 
     /// The node's service.
     fn service(&self) -> &Service<Self::Host>;
+    /// Executes a client's request on this node, without forwarding it.
+    fn call_here(&self, requester: Requester<'_>, request: Request) -> impl Future<Output = Response> + Send;
     /// Sends a request to another member. Returns the encoded reply, or the reason why there is none.
     fn request(&self, member: &Member, kind: Kind) -> impl Future<Output = Result<Bytes, String>> + Send;
 

@@ -4,4 +4,5 @@ pub mod data_loss;
 pub mod divergence;
 pub mod incarnation;
 pub mod peers;
+pub mod pod;
 pub mod recovery;

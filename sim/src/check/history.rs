@@ -11,6 +11,7 @@
 //!   read.
 //! - Real time: an operation that began after another operation completed comes later in the order.
 
+use super::queries;
 use super::reference::Reference;
 use crate::clients::Reply;
 use crate::environment::schedule::Time;
@@ -133,6 +134,7 @@ impl History {
             .collect();
         self.record_predecessors(&orders);
         for (operation, command) in self.operations.iter().zip(&commands) {
+            operation.check_leases_and_users(model);
             match command {
                 Some(command) => operation.check_order_of_write(*command, &model.done[*command]),
                 None => operation.check_read(model),
@@ -286,7 +288,7 @@ impl Operation {
     /// log.
     fn kind(&self) -> Option<Kind> {
         let ClientRequest::Call(request) = &self.ask else { return None };
-        if self.ask.freshness().is_some() {
+        if self.ask.freshness().is_some() || queries::is_query(request) {
             return None;
         }
         let session = request.session();
@@ -383,6 +385,16 @@ impl Operation {
             }
             (ask, reply) => panic!("the response does not match the kind of request: {ask:?}: {reply:?}"),
         }
+    }
+
+    fn check_leases_and_users(&self, model: &Model) {
+        let (ClientRequest::Call(request), Ending::Answered(reply)) = (&self.ask, &self.outcome) else { return };
+        let Reply::Call(response) = &**reply else { return };
+        let is_wrong =
+            queries::is_query(request) && !queries::is_current(model, self.after.commands, request, response);
+        assert!(!is_wrong, "a stale or wrong response: {self:?}");
+        let token = queries::surviving_token(model, self.after.revision, request, response);
+        assert!(token.is_none(), "the token {token:?} outlives its user: {self:?}");
     }
 
     fn check_not_stale(&self, revision: u64) {

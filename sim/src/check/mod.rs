@@ -6,10 +6,13 @@
 //!   defines the expected entry. All other nodes must apply the same entry at that index and have
 //!   the same state hash.
 //! - `watch`: each watch reply is compared with the model's changes.
-//! - `history`: at the end, all requests and responses are compared with the log and the model.
+//! - `audit`: everything that nodes sign must convince an auditor, and agree with the reference.
+//! - `history` and `queries`: at the end, all requests and responses are compared with the log and the model.
 //!   Nothing acknowledged is lost, nothing is applied twice, and the history is linearizable.
 
+pub(crate) mod audit;
 mod history;
+pub(crate) mod queries;
 mod reference;
 mod safety;
 pub(crate) mod watch;

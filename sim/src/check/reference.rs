@@ -6,13 +6,20 @@
 //! applies one entry at a time, so that every node's state hash can be compared with the reference
 //! after the node has applied a batch of any size.
 
+use super::audit;
+use crate::commands::{counter_of_command, counter_of_migration, counter_of_outcome};
+use crate::counters::Counters;
 use crate::environment::schedule::Time;
 use crate::model::Model;
-use raft::{Entry, EntryKind, LogIndex, LogPosition, Membership, Term};
+use crate::settings::LARGE_DELETE_KEYS_MAX;
+use crate::world::maintenance::promotion::learner_named_by;
+use raft::{Entry, EntryKind, LogIndex, LogPosition, Membership, NodeId, Term};
+use std::collections::BTreeSet;
 use std::time::Duration;
-use storage::internal::{BatchDecoder, Thresholds};
+use storage::internal::{BatchDecoder, Command, Outcome, Thresholds};
 use storage::state::{
-    Access, Bootstrap, FORMAT_WITH_ACCESS, FORMAT_WITH_TRANSACTIONS, MemoryEngine, STATE_FORMAT, StateMachine,
+    Access, AuditSettings, Bootstrap, FORMAT_WITH_ACCESS, FORMAT_WITH_TRANSACTIONS, MemoryEngine, STATE_FORMAT,
+    StateMachine, StateReader,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -32,7 +39,11 @@ pub(crate) struct Reference {
     known: Vec<Known>,
     machine: StateMachine<MemoryEngine>,
     pub(crate) model: Model,
-    revocations_max: usize,
+    /// What the entries have done.
+    pub(crate) counters: Counters,
+    thresholds: Thresholds,
+    /// The nodes that have been voters.
+    voters_ever: BTreeSet<NodeId>,
     /// The term in which the cluster was upgraded to format 4.
     raised_in: Option<Term>,
     /// When the first entry of a later term was applied, and the cluster time at that moment.
@@ -54,7 +65,9 @@ impl Reference {
             known: Vec::new(),
             machine,
             model: Model::new(thresholds),
-            revocations_max: thresholds.revocations_max,
+            counters: Counters::default(),
+            thresholds,
+            voters_ever: BTreeSet::new(),
             raised_in: None,
             time_origin: None,
             old_format_term: Term::ZERO,
@@ -85,6 +98,7 @@ impl Reference {
             self.check_format(entry);
             let mut outcomes = Vec::new();
             let access = self.machine.access().clone();
+            let auditing = AuditSettings::of(self.machine.membership()).unwrap_or_default();
             self.machine
                 .apply_all(std::slice::from_ref(entry), &mut outcomes)
                 .unwrap_or_else(|error| panic!("committed entry {} cannot be applied: {error}", entry.index));
@@ -96,6 +110,9 @@ impl Reference {
                 entry.index
             );
             assert_eq!(self.machine.revision(), self.model.revision(), "revisions after entry {}", entry.index);
+            self.voters_ever.extend(self.machine.membership().voters());
+            self.follow_commands(entry, &found);
+            audit::check_entry(&self.reader(), &auditing, entry, &mut self.counters);
             self.check_restrictions(entry);
             self.check_time(now, entry.term);
             self.check_deleted_users(&access, entry);
@@ -120,6 +137,55 @@ impl Reference {
                 entry.index
             );
         }
+    }
+
+    /// Counts the paths that an entry's commands have taken, and checks the completed promotions.
+    fn follow_commands(&mut self, entry: &Entry, outcomes: &[Outcome]) {
+        // An entry without commands has no outcomes.
+        for (position, (outcome, item)) in outcomes.iter().zip(BatchDecoder::new(&entry.payload).flatten()).enumerate()
+        {
+            let names = [counter_of_command(&item.command), counter_of_outcome(outcome)];
+            names.into_iter().flatten().for_each(|name| self.counters.count(name));
+            match (&item.command, outcome) {
+                (Command::Migrate(command), Outcome::Migrated) => {
+                    counter_of_migration(command).into_iter().for_each(|name| self.counters.count(name));
+                }
+                (Command::DeleteRange { range, limits, previous }, Outcome::Deleted { count, .. }) => {
+                    let may_be_large = position + 1 == outcomes.len() && !previous && limits.keys_max == LARGE_DELETE_KEYS_MAX;
+                    if may_be_large && *count > self.thresholds.overlay_keys_max.into() {
+                        self.counters.count("delete: large, without the overlay");
+                    }
+                    self.check_promotion(range.start, entry);
+                }
+                (Command::DeleteUser { credentials, .. }, Outcome::AccessChanged { .. }) => {
+                    self.counters.add("access: a token ended with its user", credentials.token_keys.len() as u64);
+                }
+                (_, Outcome::Expired { leases, sessions, deleted }) => {
+                    self.counters.add("lease: expired", *leases);
+                    self.counters.add("lease: a key deleted with its lease", *deleted);
+                    self.counters.add("session: expired", *sessions);
+                }
+                (_, Outcome::Transaction { outcome, .. }) if !outcome.succeeded => {
+                    self.counters.count("transaction: compares failed");
+                }
+                (_, _) => {}
+            }
+        }
+    }
+
+    /// The request for a promotion is deleted only after the learner was promoted or removed.
+    fn check_promotion(&mut self, deleted: &[u8], entry: &Entry) {
+        let Some(id) = learner_named_by(deleted) else { return };
+        assert!(
+            self.voters_ever.contains(&id) || !self.membership().contains(id),
+            "entry {} drops the promotion of learner {id}",
+            entry.index
+        );
+        self.counters.count("promotion: a request was completed");
+    }
+
+    pub(crate) fn reader(&self) -> StateReader<MemoryEngine> {
+        self.machine.reader()
     }
 
     fn check_restrictions(&self, entry: &Entry) {
@@ -148,7 +214,7 @@ impl Reference {
         for (name, _) in deleted.filter(|_| before.is_on()) {
             let subject = format!("deleted/{name}");
             assert!(
-                revocations.contains_key(subject.as_bytes()) || revocations.len() == self.revocations_max,
+                revocations.contains_key(subject.as_bytes()) || revocations.len() == self.thresholds.revocations_max,
                 "entry {} deletes user {name}, whose certificates are not revoked",
                 entry.index
             );

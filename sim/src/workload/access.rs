@@ -2,15 +2,30 @@
 //! keeps making progress.
 
 use crate::environment::random::Random;
-use crate::workload::user_name;
+use crate::workload::{Workload, user_name};
+use transport::Request;
 use transport::proto::client as wire;
 use wire::access_change_request::Change;
 
 /// One role covers all keys, and the other role covers some keys. Both may lose their permissions.
 const ROLES: [&str; 2] = ["all", "some"];
 
+impl Workload {
+    pub(crate) fn change_access(&mut self, random: &mut Random) -> Option<Request> {
+        Some(request(draw(self.users?, random)))
+    }
+
+    pub(crate) fn delete_user(&mut self, random: &mut Random) -> Option<Request> {
+        Some(request(Change::DeleteUser(user_name(random.index(self.users?)))))
+    }
+}
+
+fn request(change: Change) -> Request {
+    Request::AccessChange(wire::AccessChangeRequest { change: Some(change), session: None })
+}
+
 /// Draws the next change, for one of `users` clients. The first two of them make the changes.
-pub(super) fn draw(users: usize, random: &mut Random) -> Change {
+fn draw(users: usize, random: &mut Random) -> Change {
     let role = (*random.pick(&ROLES)).to_owned();
     let user = user_name(random.index(users));
     let of_user = wire::UserRole { user: user.clone(), role: role.clone() };
@@ -19,8 +34,7 @@ pub(super) fn draw(users: usize, random: &mut Random) -> Change {
         5..=39 => Change::AddUser(wire::NewUser { name: user, password: None, roles: vec!["all".to_owned()] }),
         40..=49 => Change::GrantRole(of_user),
         50..=55 => Change::RevokeRole(of_user),
-        56..=58 => Change::DeleteUser(user),
-        59..=66 => Change::AddRole(role),
+        56..=66 => Change::AddRole(role),
         67..=81 => Change::GrantPermission(permission(role, random)),
         82 => Change::RevokePermission(permission(role, random)),
         83 => Change::DeleteRole(role),

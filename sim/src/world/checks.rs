@@ -1,6 +1,7 @@
 //! The checks of one run. The world (the simulator's event loop) reports all events to these
 //! checks.
 
+use crate::check::audit::Votes;
 use crate::check::{Ending, History, OperationId, Reference, Safety, watch};
 use crate::clients::Reply;
 use crate::counters::Counters;
@@ -11,6 +12,7 @@ use crate::workload::ClientRequest;
 use client::Error;
 use raft::{Entry, LogIndex, LogPosition, Membership, Term};
 use storage::internal::Outcome;
+use storage::state::{MemoryEngine, StateReader};
 use transport::proto::client as wire;
 
 /// The history, reference and safety checkers of one run.
@@ -18,6 +20,7 @@ pub(crate) struct Checks {
     history: History,
     reference: Reference,
     safety: Safety,
+    pub(crate) votes: Votes,
 }
 
 impl Checks {
@@ -26,6 +29,7 @@ impl Checks {
             history: History::new(settings.ages_hold()),
             reference: Reference::new(crate::world::node::CLUSTER, settings.founding_membership(), settings.thresholds),
             safety: Safety::default(),
+            votes: Votes::default(),
         }
     }
 
@@ -61,6 +65,11 @@ impl Checks {
         &self.reference.model
     }
 
+    /// The reference state after the same entry.
+    pub(crate) fn reader(&self) -> StateReader<MemoryEngine> {
+        self.reference.reader()
+    }
+
     /// The newest membership that any node has applied.
     pub(crate) fn membership(&self) -> &Membership {
         self.reference.membership()
@@ -94,59 +103,9 @@ impl Checks {
         // At least this many compactions were proposed by a leader automatically.
         let automatic = compacted.saturating_sub(self.history.compactions_requested());
         counters.add("space: automatic compaction", automatic as u64);
-        for done in &self.reference.model.done {
-            if done.repeats {
-                counters.count("session: a retry got the cached response");
-            }
-            match done.outcome {
-                Outcome::SessionUnknown { .. } => {
-                    counters.count("session: a command of an unknown session was rejected")
-                }
-                Outcome::Expired { leases, sessions, deleted } => {
-                    counters.add("lease: expired", leases);
-                    counters.add("lease: a key deleted with its lease", deleted);
-                    counters.add("session: expired", sessions);
-                }
-                Outcome::LeaseUnknown { .. } => counters.count("lease: unknown"),
-                Outcome::Compacted { .. } => counters.count("history: compacted"),
-                Outcome::Transaction { ref outcome, .. } if !outcome.succeeded => {
-                    counters.count("transaction: compares failed");
-                }
-                Outcome::Put { .. }
-                | Outcome::ConditionFailed { .. }
-                | Outcome::Deleted { .. }
-                | Outcome::LimitExceeded { .. }
-                | Outcome::FormatRaised { .. }
-                | Outcome::Transaction { .. }
-                | Outcome::KeyUnknown { .. }
-                | Outcome::RevisionCompacted { .. }
-                | Outcome::RevisionFuture { .. }
-                | Outcome::LeaseGranted { .. }
-                | Outcome::LeaseExists { .. }
-                | Outcome::LeaseKeptAlive { .. }
-                | Outcome::LeaseRevoked { .. }
-                | Outcome::LeasesFull { .. }
-                | Outcome::LeaseFull { .. }
-                | Outcome::SessionOpened { .. }
-                | Outcome::SessionClosed
-                | Outcome::AnswerForgotten { .. }
-                | Outcome::SessionsFull { .. }
-                | Outcome::AnswersFull { .. }
-                | Outcome::Restricted(_)
-                | Outcome::AlarmSet
-                | Outcome::AlarmInactive
-                | Outcome::AlarmsFull
-                | Outcome::CertificatesRevoked
-                | Outcome::RevocationsFull
-                | Outcome::Migrated
-                | Outcome::MigrationRefused
-                | Outcome::Invalid { .. } => {}
-                Outcome::AccessChanged { .. } => counters.count("access: changed"),
-                Outcome::AccessOutdated { .. } => counters.count("access: a change was computed again"),
-                Outcome::Denied(_) => counters.count("access: a command was denied"),
-                Outcome::UserMissing => counters.count("access: a command without a user was rejected"),
-            }
-        }
+        counters
+            .add("session: a retry got the cached response", done.iter().filter(|done| done.repeats).count() as u64);
+        counters.merge(&self.reference.counters);
     }
 
     /// Checks a reply to a watcher that has all events before revision `first`. Returns how many

@@ -5,6 +5,8 @@
 //!   serving.rs          runs the clients' attempts and handles the responses
 //!   watchers.rs         clients that watch
 //!   administrator/      alarms, revocations, and migrations from a model of etcd
+//!   maintenance/        auditing, and the promotion of learners
+//!   pods.rs             nodes that decide whether to create or join the cluster
 //!   node/
 //!     turns.rs          runs a driver and executes its requests
 //!     host.rs           records the driver's requests
@@ -19,6 +21,7 @@
 //!     watching.rs       the streams of watches
 //!     tasks.rs          runs the `async` functions of the production code
 //!     introductions.rs  incarnations and reinstalled nodes
+//!     links.rs          links to peers, and their reports of a removal
 //!   disruptions/
 //!     injection.rs      injects faults
 //!     damage.rs         disks that lose data
@@ -40,7 +43,9 @@
 pub(crate) mod administrator;
 pub(crate) mod checks;
 pub(crate) mod disruptions;
+pub(crate) mod maintenance;
 pub(crate) mod node;
+mod pods;
 pub(crate) mod serving;
 pub(crate) mod watchers;
 
@@ -131,6 +136,7 @@ pub(crate) enum AtNode {
         from_generation: u64,
         to_generation: u64,
         message: WireMessage,
+        vote: Option<Box<proof::SignedVote>>,
         late: bool,
     },
     /// A leader's notice arrives that the node has lost its log.
@@ -253,6 +259,10 @@ pub(crate) enum Phase {
 pub(crate) struct World {
     pub(crate) settings: Settings,
     pub(crate) bootstrap: Bootstrap,
+    /// Whether the nodes are the pods of a StatefulSet.
+    pub(crate) has_pods: bool,
+    /// Whether a leader has been asked to change the members.
+    pub(crate) was_scaled: bool,
     pub(crate) random: Random,
     pub(crate) schedule: Schedule<Event>,
     pub(crate) network: Network,
@@ -332,6 +342,8 @@ impl World {
             watchers,
             administrator: Administrator::new(&settings, random.fork()),
             bootstrap,
+            has_pods: is_unanimous && random.chance(600),
+            was_scaled: false,
             random,
             schedule: Schedule::new(),
             network,
@@ -429,13 +441,15 @@ impl World {
                 }
             }
             Phase::Agreement(since) => {
-                if self.agrees() && self.watchers_have_all() && self.has_space() && !self.must_find_divergence() {
+                let unfinished = self.unfinished();
+                if unfinished.is_none() {
                     self.trace_line(format_args!("all nodes agree"));
                     self.phase = Phase::Over;
                 } else {
                     assert!(
                         now.since(since) <= AGREEMENT_BOUND,
-                        "no agreement: everything has been healed since {since}, but at {now} the nodes still have different states\n{}",
+                        "no agreement: everything has been healed since {since}, but at {now} {}\n{}",
+                        unfinished.unwrap_or_default(),
                         self.describe()
                     );
                 }
@@ -443,6 +457,25 @@ impl World {
             Phase::Over => {}
         }
         self.schedule.after(PHASE_INTERVAL, Event::Phase);
+    }
+
+    /// Whether the clients still begin operations.
+    pub(crate) fn has_clients(&self) -> bool {
+        !matches!(self.phase, Phase::Agreement(_))
+    }
+
+    /// Returns what a healed cluster has not achieved yet.
+    fn unfinished(&self) -> Option<&'static str> {
+        let goals: [(&dyn Fn() -> bool, _); 7] = [
+            (&|| self.agrees(), "the nodes still have different states"),
+            (&|| self.watchers_have_all(), "a watcher still misses events"),
+            (&|| self.has_space(), "writes are still refused for disk space"),
+            (&|| !self.must_find_divergence(), "a diverged node still runs"),
+            (&|| self.is_audit_complete(), "a key or a checkpoint is still missing"),
+            (&|| !self.awaits_promotion(), "a learner is still not promoted"),
+            (&|| self.knows_removals(), "a node is still wrong about its removal"),
+        ];
+        goals.into_iter().find(|(is_reached, _)| !is_reached()).map(|(_, failure)| failure)
     }
 
     /// Whether clients have finished, all members have the same state, and no repair or membership
@@ -475,7 +508,7 @@ impl World {
             };
             let status = process.driver.core().status();
             lines.push(format!(
-                "  node {}: {:?}, generation {}, {:?} in term {}, leader {:?}, vote {:?}, log {}..={}, durable {}, commit {}, applied {}, hash {:02x?}, paused until {:?}, log jobs {}, state jobs {}, installing {}, membership {:?}, repair {:?}, next turn {:?}, its deadline {:?} by its clock {:?}, leaving {:?}, peers {:?}",
+                "  node {}: {:?}, generation {}, {:?} in term {}, leader {:?}, vote {:?}, log {}..={}, durable {}, commit {}, applied {}, hash {:02x?}, paused until {:?}, log jobs {}, state jobs {}, installing {}, membership {:?}, repair {:?}, next turn {:?}, its deadline {:?} by its clock {:?}, links {:?}, {:?}",
                 node.id,
                 node.damage,
                 node.generation,
@@ -498,8 +531,8 @@ impl World {
                 process.turn,
                 process.driver.next_deadline(),
                 node.clock,
-                process.leaving,
-                process.service.host().members.view().peers,
+                process.links,
+                process.service.host().reception.lock(),
             ));
         }
         lines.push(format!("  watchers: {}", self.describe_watchers()));

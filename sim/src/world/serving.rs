@@ -228,9 +228,12 @@ impl World {
             }
             (_, Reply::Call(Response::Transaction(_))) => self.counters.count("client: transaction"),
             (_, Reply::Call(Response::Compact(_))) => self.counters.count("client: compaction"),
+            (_, Reply::Call(Response::LeaseShow(_))) => self.counters.count("client: lease shown"),
+            (_, Reply::Call(Response::LeaseList(_))) => self.counters.count("client: leases listed"),
+            (_, Reply::Call(Response::AccessShow(_))) => self.counters.count("client: access shown"),
             (_, Reply::Scan(replies)) => {
                 replies.iter().flat_map(|reply| &reply.kvs).for_each(&mut see);
-                self.counters.count("client: scan");
+                self.counters.count(if replies.len() > 1 { "client: scan in several chunks" } else { "client: scan" });
             }
             (_, Reply::Call(Response::Delete(reply))) if reply.deleted > 1 => {
                 self.counters.count("client: range deleted");

@@ -24,7 +24,6 @@
 //! Messages from one peer on one stream of one connection arrive in order, each at most once. There
 //! is no other guarantee: any message may be lost.
 
-pub(crate) mod acceptance;
 pub(crate) mod convert;
 pub(crate) mod incoming;
 pub(crate) mod introduction;
@@ -34,7 +33,6 @@ pub(crate) mod roster;
 pub(crate) mod snapshot;
 
 use crate::client::listener::{ClientListener, ClientPort};
-use crate::peer::acceptance::Reception;
 use crate::peer::introduction::Introductions;
 use crate::peer::roster::Roster;
 use crate::peer::snapshot::SnapshotSource;
@@ -48,6 +46,7 @@ use parking_lot::Mutex;
 use pki::ClusterId;
 use protocol::InboundPermit;
 use protocol::PeerSet;
+use protocol::Reception;
 use quinn::VarInt;
 use raft::{Message, NodeId};
 use std::io;

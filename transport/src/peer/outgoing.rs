@@ -6,7 +6,6 @@
 //! next batch accumulates during that write. So batches grow with load, and no timer delays a
 //! single message.
 
-use crate::peer::acceptance::PeerResponse;
 use crate::peer::convert;
 use crate::peer::introduction::{Introduction, IntroductionReply};
 use crate::peer::{Inbound, PeerLimits, SendError, Shared, kind};
@@ -22,6 +21,7 @@ use futures_util::future::{Either, select};
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use protocol::Verdict;
+use protocol::internal::PeerResponse;
 use protocol::proto::peer as wire;
 use quinn::{Connection, SendStream};
 use raft::{Body, Entry, LogPosition, Message, NodeId};
@@ -249,8 +249,13 @@ async fn run_until_stopped(link: &Outgoing, shared: &Shared, endpoint: &Endpoint
                 continue;
             }
         };
-        let response = dialled.as_ref().map(|dialled| dialled.response);
-        shared.reception.send_if_modified(|reception| reception.dialled(link.peer, response));
+        let response = match &dialled {
+            Ok(dialled) => Some(dialled.response),
+            Err(ConnectError::Refused { code: RefusalCode::WrongNode, .. }) => Some(PeerResponse::Refused),
+            // Other errors say nothing about membership.
+            Err(_) => None,
+        };
+        shared.reception.send_if_modified(|reception| response.is_some_and(|it| reception.record(link.peer, it)));
         match dialled {
             Ok(Dialled { connection, address, .. }) => {
                 info!(node = %shared.id, peer = %link.peer, address, "connected to peer");

@@ -3,7 +3,6 @@
 use super::EtcdApi;
 use super::call::{is_error, reply};
 use super::errors::{learner_not_ready, member_not_found, not_a_learner, not_enough_started_members, status_of};
-use crate::service::readable;
 use etcd_api::etcdserverpb::cluster_server::Cluster;
 use etcd_api::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
@@ -65,7 +64,7 @@ impl Cluster for EtcdApi {
 
     async fn member_list(&self, request: Request<MemberListRequest>) -> Result<Response<MemberListResponse>, Status> {
         if request.into_inner().linearizable {
-            readable(self.caller.service(), ReadLevel::Linearizable, None).await.map_err(|error| status_of(&error))?;
+            self.caller.service().readable(ReadLevel::Linearizable, None).await.map_err(|error| status_of(&error))?;
         }
         Ok(Response::new(MemberListResponse { header: Some(self.header(0)), members: self.members() }))
     }

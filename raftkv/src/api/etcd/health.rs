@@ -3,7 +3,6 @@
 
 use super::{API_VERSION, EtcdApi, STORAGE_VERSION};
 use crate::service::caller::CALL_TIMEOUT;
-use crate::service::readable;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use axum::routing::get;
@@ -69,7 +68,7 @@ impl EtcdApi {
         if let Some(obstacle) = self.host().health.obstacle(status.node) {
             return Some(format!("RANGE ERROR:{obstacle}"));
         }
-        let read = readable(self.caller.service(), ReadLevel::Linearizable, None);
+        let read = self.caller.service().readable(ReadLevel::Linearizable, None);
         match timeout(CALL_TIMEOUT, read).await {
             Ok(Ok(())) => None,
             Ok(Err(error)) => Some(format!("RANGE ERROR:{}", error.message)),

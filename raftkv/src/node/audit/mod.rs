@@ -1,13 +1,13 @@
 //! The audit state of a node (`docs/decisions/0017-audit.md`). The driver uses this state to sign
 //! votes, and the maintenance tasks use it to sign checkpoints.
 
-mod key;
 mod votes;
 
-use key::OwnKey;
-use std::io;
+use pki::internal::atomic_file::AtomicFile;
+use proof::SEED_BYTES;
+use replica::internal::audit::{KEY_FILE, OwnKey};
+use std::io::{self, Write};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use storage::wal::disk::Disk;
 use tokio::sync::{Notify, Semaphore, watch};
 use votes::ReceivedVotes;
@@ -19,8 +19,7 @@ const RECEIPTS_MAX: usize = 1024;
 
 /// This node's signing key, the votes that it has received, and the state of its audit tasks.
 pub(crate) struct Audit {
-    pub(crate) cluster: String,
-    pub(crate) key: OwnKey,
+    pub(crate) key: Arc<OwnKey>,
     pub(crate) votes: ReceivedVotes,
     /// Tells the leader's task not to wait for its interval.
     pub(crate) checkpoint_requested: Notify,
@@ -28,22 +27,24 @@ pub(crate) struct Audit {
     pub(crate) changes: watch::Sender<()>,
     pub(crate) attesting: Semaphore,
     pub(crate) receipts: Semaphore,
-    /// The size of the largest tree that this process has signed.
-    pub(crate) signed_max: AtomicU64,
 }
 
 impl Audit {
     /// Reads the node's files. Blocks.
     pub(crate) fn open(cluster: &str, data_dir: Arc<dyn Disk>, is_under_repair: bool) -> io::Result<Audit> {
+        let path = data_dir.path(KEY_FILE);
+        let create_seed = Box::new(move || {
+            let seed: [u8; SEED_BYTES] = rand::random();
+            let mut file = AtomicFile::create(&path)?;
+            file.write_all(&seed).and_then(|()| file.publish()).map(|()| seed)
+        });
         Ok(Audit {
-            cluster: cluster.to_owned(),
-            key: OwnKey::open(&data_dir, is_under_repair)?,
+            key: Arc::new(OwnKey::open(cluster, data_dir.clone(), is_under_repair, create_seed)?),
             votes: ReceivedVotes::open(data_dir),
             checkpoint_requested: Notify::new(),
             changes: watch::Sender::new(()),
             attesting: Semaphore::new(ATTESTING_MAX),
             receipts: Semaphore::new(RECEIPTS_MAX),
-            signed_max: AtomicU64::new(0),
         })
     }
 }

@@ -19,6 +19,7 @@ use replica::internal::marker::InstallIntent;
 use replica::internal::moves::{Move, MovesNote};
 use replica::internal::peers::PeersNote;
 use replica::internal::recovery::{NodeStorage, Opened, Provisioned, recover};
+use replica::internal::removal::RefusalNote;
 use replica::internal::shared_state::SharedState;
 use replica::internal::shutdown_note::ShutdownNote;
 use std::path::{Path, PathBuf};
@@ -62,6 +63,8 @@ pub(crate) struct Recovered {
     pub(crate) moves: Vec<Move>,
     /// The signing key, and the votes that this node has received.
     pub(crate) audit: Arc<Audit>,
+    /// The peer that has rejected this node as not being a member.
+    pub(crate) refusal: RefusalNote,
 }
 
 /// Opens the data directory for `config`, or creates it. See [`recover`]. Blocks.
@@ -95,6 +98,7 @@ pub(crate) fn open_data_directory(
     let state = NodeState::new(machine, store.clone(), shared.clone(), intent.clone());
     let outgoing = path.join("snapshots");
     let audit = Arc::new(Audit::open(&config.cluster.id, disk.clone(), restored.repair.is_some()).map_err(unusable)?);
+    let refusal = RefusalNote::open(disk.clone()).map_err(unusable)?;
     Ok(Recovered {
         directory,
         log,
@@ -112,6 +116,7 @@ pub(crate) fn open_data_directory(
         disk,
         moves,
         audit,
+        refusal,
     })
 }
 

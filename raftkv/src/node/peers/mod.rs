@@ -2,6 +2,5 @@
 
 pub(crate) mod commit_notifications;
 pub(crate) mod introductions;
-pub(crate) mod linked_members;
 pub(crate) mod removal;
 pub(crate) mod snapshots;

@@ -1,28 +1,13 @@
-//! Finds out whether this node was removed from its cluster while it was down.
-//!
-//! A running node finds its removal in its log, and stops. A node that was down cannot find its
-//! removal there, because its former peers no longer send it entries. However, those peers reject
-//! the node's connections ([`Reception`]). From then on, the node does not serve requests from its
-//! state, which no longer receives changes.
-//!
-//! The node stores a rejection on disk, so that the rejection persists across restarts. This
-//! matters after `raftkv recover`, which makes one surviving node the only member. The nodes that
-//! the survivor rejects may form a majority of the old members. If they forgot the rejection, they
-//! would elect their own leader while the survivor is down.
+//! Follows the peers' responses, which tell a node that it was removed while it was down
+//! (`replica/src/cluster/removal.rs`).
 
 use crate::node::blocking::blocking;
-use raft::NodeId;
-use replica::internal::marker::Marker;
 use replica::internal::members::{Members, Standing};
-use std::io;
+use replica::internal::removal::{self, PEER_RESPONSE_TIMEOUT, RefusalNote};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use tokio::sync::watch;
-use transport::{PeerLinks, Reception};
-
-/// How long a node waits after startup for the first response from a peer. This is long enough for
-/// a handshake on a busy machine.
-const PEER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+use transport::Reception;
 
 /// Determines from the log and from the peers' responses whether this node has been removed.
 pub(crate) struct Removal {
@@ -50,8 +35,11 @@ impl Removal {
 
     /// The standing of this node, according to its log and its peers' responses.
     pub(crate) fn standing(&self) -> Standing {
-        let is_rejected = |reception: &watch::Receiver<Reception>| reception.borrow().turned_away_by().is_some();
-        if self.reception.get().is_some_and(is_rejected) { Standing::Removed } else { self.members.view().standing }
+        self.with_reception(|reception| removal::standing(&self.members, reception))
+    }
+
+    fn with_reception<T>(&self, look: impl Fn(&Reception) -> T) -> T {
+        self.reception.get().map_or_else(|| look(&Reception::default()), |reception| look(&reception.borrow()))
     }
 
     /// Whether this node was removed, as far as it knows.
@@ -71,49 +59,28 @@ impl Removal {
 
     /// Whether any peer that knows of a removal would have reported it by now.
     pub(crate) fn is_settled(&self) -> bool {
-        self.reception.get().is_some_and(|reception| reception.borrow().is_known())
-            || self.started.elapsed() >= PEER_RESPONSE_TIMEOUT
-            || !self.members.view().has_other_peers(self.members.own())
+        self.with_reception(|reception| removal::is_settled(&self.members, reception, self.started.elapsed()))
     }
 
     /// Waits until [`Removal::is_settled`].
     pub(crate) async fn settled(&self) {
         let Some(mut reception) = self.reception.get().cloned().filter(|_| !self.is_settled()) else { return };
         let left = PEER_RESPONSE_TIMEOUT.saturating_sub(self.started.elapsed());
-        // If no peer responds in time, the log decides.
         let _answered = tokio::time::timeout(left, reception.wait_for(Reception::is_known)).await;
     }
 }
 
-/// Informs the links of a rejection that was recorded before this start.
-pub(crate) fn recall_refusal(marker: &Marker, links: &PeerLinks) -> io::Result<()> {
-    if let Some(peer) = recorded_refuser(marker)? {
-        links.recall_refusal(peer);
-    }
-    Ok(())
-}
-
-fn recorded_refuser(marker: &Marker) -> io::Result<Option<NodeId>> {
-    Ok(marker.read()?.and_then(|text| text.trim().parse().ok()).map(NodeId))
-}
-
-/// Keeps a peer's rejection in the marker file until that peer accepts this node.
-pub(crate) async fn record_refusals(marker: Marker, mut reception: watch::Receiver<Reception>) {
-    let reading = marker.clone();
-    let mut recorded = blocking(move || recorded_refuser(&reading)).await.unwrap_or_default();
+/// Keeps the note up to date. Runs until the links are dropped.
+pub(crate) async fn record_refusals(mut note: RefusalNote, mut reception: watch::Receiver<Reception>) {
     loop {
-        let answers = reception.borrow_and_update().clone();
-        // Links that close at shutdown forget the peers' responses, which must not clear a
-        // rejection.
-        let refuser = answers.refused_by().or(recorded.filter(|peer| !answers.is_accepted_by(*peer)));
-        if refuser != recorded {
-            let marker = marker.clone();
-            let update = move || refuser.map_or_else(|| marker.remove(), |peer| marker.write(&format!("{peer}\n")));
-            match blocking(update).await {
-                Ok(()) => recorded = refuser,
-                Err(cause) => tracing::warn!("cannot record whether the peers refuse this node: {cause}"),
+        let responses = reception.borrow_and_update().clone();
+        note = blocking(move || {
+            if let Err(cause) = note.follow(&responses) {
+                tracing::warn!("cannot record whether the peers refuse this node: {cause}");
             }
-        }
+            note
+        })
+        .await;
         if reception.changed().await.is_err() {
             return;
         }

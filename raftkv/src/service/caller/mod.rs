@@ -3,9 +3,9 @@
 mod forwarder;
 mod sessions;
 
+use crate::service::ServerHost;
 use crate::service::access_records::PendingRecord;
 use crate::service::request_times;
-use crate::service::{ServerHost, readable};
 use forwarder::{LeaderLink, OneCall};
 use parking_lot::Mutex;
 use raft::{Changed, NodeId, Role};
@@ -111,7 +111,7 @@ impl Caller {
     /// to confirm that.
     pub(crate) async fn catch_up(&self) {
         // Without a leader, the caller uses the current local state.
-        let _ = tokio::time::timeout(CONNECT_TIMEOUT, readable(&self.service, ReadLevel::Linearizable, None)).await;
+        let _ = tokio::time::timeout(CONNECT_TIMEOUT, self.service.readable(ReadLevel::Linearizable, None)).await;
     }
 
     /// Executes a request. Errors are returned as responses.

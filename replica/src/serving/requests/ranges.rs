@@ -73,6 +73,7 @@ pub struct ScanReplies<E: Engine = RocksEngine> {
     count_total: bool,
     /// Whether a filter on revisions may exclude keys.
     is_filtered: bool,
+    chunk_pairs_max: usize,
     ended: bool,
 }
 
@@ -126,13 +127,29 @@ impl<E: Engine> ScanReplies<E> {
         // Read after the scan has begun, so a readable revision cannot be newer than this.
         let newest = if request.revision.is_some() { reader.revision() } else { revision };
         let (range, count_total) = (range.clone(), request.count_total);
-        Ok(ScanReplies { range, newest, pairs, count, count_total, is_filtered: is_filtered(request), ended: false })
+        Ok(ScanReplies {
+            range,
+            newest,
+            pairs,
+            count,
+            count_total,
+            is_filtered: is_filtered(request),
+            chunk_pairs_max: CHUNK_PAIRS_MAX,
+            ended: false,
+        })
+    }
+
+    /// Limits the key-value pairs in one chunk. The simulator has too few keys for the default.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_chunk_pairs_max(self, chunk_pairs_max: usize) -> ScanReplies<E> {
+        ScanReplies { chunk_pairs_max, ..self }
     }
 
     /// Returns the next chunk, which may be the last.
     fn chunk(&mut self) -> Result<wire::ScanReply, ReadError> {
         let (mut kvs, mut bytes) = (Vec::new(), 0);
-        while bytes < CHUNK_BYTES && kvs.len() < CHUNK_PAIRS_MAX {
+        while bytes < CHUNK_BYTES && kvs.len() < self.chunk_pairs_max {
             let Some(kv) = self.pairs.next()? else { return self.last(kvs) };
             bytes += kv.key.len() + kv.value.len() + PAIR_OVERHEAD_BYTES;
             kvs.push(key_value(kv));

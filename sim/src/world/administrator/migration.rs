@@ -18,7 +18,16 @@ impl Administrator {
         Kind::Claim(wire::Claim { source: SOURCE, owner: self.random.between(1, 3) })
     }
 
-    pub(super) fn continue_migration(&mut self, model: &Model, migration: &Migration) -> Kind {
+    pub(crate) fn migration(&mut self, model: &Model) -> Option<Kind> {
+        let migration = model.restrictions.migration.as_ref()?;
+        if migration.phase == MigrationPhase::Following {
+            self.check_copy(model);
+        }
+        let is_due = self.random.chance(if model.restrictions.is_migrating() { 950 } else { 200 });
+        is_due.then(|| self.continue_migration(model, migration))
+    }
+
+    fn continue_migration(&mut self, model: &Model, migration: &Migration) -> Kind {
         use cut_over::Kind as CutOver;
         let revision = model.revision();
         let Migration { attempt, owner, .. } = *migration;
@@ -77,7 +86,7 @@ impl Administrator {
     }
 
     /// Checks that a complete copy equals etcd at the same revision.
-    pub(super) fn check_copy(&mut self, model: &Model) {
+    fn check_copy(&mut self, model: &Model) {
         let revision = model.revision();
         let as_pair = |kv: storage::state::KeyValue| wire::Pair {
             key: kv.key,

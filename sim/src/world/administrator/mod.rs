@@ -3,6 +3,7 @@
 mod etcd;
 mod migration;
 
+use crate::commands::{GENERATORS, Generator};
 use crate::environment::random::Random;
 use crate::model::Model;
 use crate::settings::Settings;
@@ -12,7 +13,7 @@ use protocol::internal::control::{self as wire, request::Kind};
 use raft::LogIndex;
 use replica::internal::{Maintainer, control};
 use std::time::Duration;
-use storage::internal::{MigrationPhase, Outcome};
+use storage::internal::Outcome;
 use transport::proto::client::ErrorCode;
 
 /// The pause between two requests during a migration, and at other times.
@@ -23,35 +24,37 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_s
 pub(crate) struct Administrator {
     random: Random,
     etcd: Etcd,
+    /// Whether new alarms may be raised, which ends with the faults.
+    may_raise: bool,
 }
 
 impl Administrator {
     pub(crate) fn new(settings: &Settings, mut random: Random) -> Administrator {
-        Administrator { etcd: Etcd::new(settings.keys, random.fork()), random }
+        Administrator { etcd: Etcd::new(settings.keys, random.fork()), random, may_raise: true }
     }
 
-    fn draw(&mut self, model: &Model, may_raise: bool) -> Kind {
-        let restrictions = &model.restrictions;
-        if let Some(migration) = &restrictions.migration
-            && self.random.chance(if restrictions.is_migrating() { 950 } else { 200 })
-        {
-            if migration.phase == MigrationPhase::Following {
-                self.check_copy(model);
-            }
-            return self.continue_migration(model, migration);
-        }
+    fn draw(&mut self, model: &Model) -> Option<Kind> {
+        GENERATORS.iter().find_map(|generator| match generator {
+            Generator::Administrator(draw) => draw(self, model),
+            Generator::Client(..) | Generator::Leader => None,
+        })
+    }
+
+    pub(crate) fn alarm(&mut self, model: &Model) -> Option<Kind> {
         let alarm = wire::Alarm { member: self.random.between(1, 2), kind: *self.random.pick(&[1, 2]) };
-        match (restrictions.alarms.first(), self.random.below(100)) {
-            (Some(active), choice) if choice < 60 || !may_raise => {
-                Kind::DisarmAlarm(wire::Alarm { member: active.member, kind: active.kind as i32 })
+        match (model.restrictions.alarms.first(), self.random.below(100)) {
+            (Some(active), choice) if choice < 60 || !self.may_raise => {
+                Some(Kind::DisarmAlarm(wire::Alarm { member: active.member, kind: active.kind as i32 }))
             }
-            (Some(_), _) | (None, 0..=14) if may_raise => Kind::RaiseAlarm(alarm),
-            (_, 15..=24) => Kind::DisarmAlarm(alarm),
-            _ => {
-                let subject = format!("user/client-{}", self.random.below(8));
-                Kind::Revoke(wire::Revocation { subject, time: self.random.below(100) })
-            }
+            (Some(_), _) | (None, 0..=14) if self.may_raise => Some(Kind::RaiseAlarm(alarm)),
+            (_, 15..=24) => Some(Kind::DisarmAlarm(alarm)),
+            _ => None,
         }
+    }
+
+    pub(crate) fn revocation(&mut self, _: &Model) -> Option<Kind> {
+        let subject = format!("user/client-{}", self.random.below(8));
+        Some(Kind::Revoke(wire::Revocation { subject, time: self.random.below(100) }))
     }
 }
 
@@ -63,15 +66,16 @@ impl World {
 
     /// Sends one request, usually to the leader, without waiting for the response.
     pub(crate) fn administer(&mut self) {
-        if matches!(self.phase, Phase::Agreement(_)) {
+        if !self.has_clients() {
             return;
         }
         let model = self.checks.model();
         let is_migrating = self.awaits_migration() || model.restrictions.is_migrating();
+        self.administrator.may_raise = self.phase == Phase::Faulty;
         let request = if self.awaits_migration() {
             self.administrator.claim()
         } else {
-            self.administrator.draw(model, self.phase == Phase::Faulty)
+            self.administrator.draw(model).expect("a revocation is always possible")
         };
         let any = self.random.index(self.nodes.len());
         let node = self.leader().filter(|_| self.random.chance(900)).unwrap_or(any);

@@ -176,6 +176,9 @@ impl World {
     pub(crate) fn settle_damage(&mut self, node: usize, found: Found) {
         let state = &mut self.nodes[node];
         let suspected = state.damage.lost;
+        if suspected {
+            state.refused_by.clear();
+        }
         state.damage.hidden = false;
         state.damage.forgotten = false;
         state.damage.lost_power = false;

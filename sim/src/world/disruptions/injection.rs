@@ -2,10 +2,12 @@
 
 use crate::environment::schedule::Time;
 use crate::faults::{CutShape, FaultKind, draw_cut};
-use crate::world::node::{OperatorAnswer, Presence};
+use crate::world::node::Presence;
 use crate::world::{Event, FaultEnd, Phase, World};
-use replica::internal::driver::Input;
+use replica::internal::Maintainer;
 use std::time::Duration;
+use transport::proto::client::LeaderTransferRequest;
+use transport::{Request, Response};
 
 impl World {
     /// Schedules the next fault of this kind, if they happen one at a time.
@@ -157,11 +159,11 @@ impl World {
             None
         };
         self.trace_line(format_args!("node {}: asked to transfer leadership to {target:?}", leader + 1));
-        let Some(process) = &mut self.nodes[leader].process else { return };
-        let operator_answers = process.operator_answers.clone();
-        let waiter =
-            Box::new(move |result: Result<_, _>| operator_answers.put(OperatorAnswer::Transfer(result.is_ok())));
-        self.push(leader, Input::TransferLeadership { target, waiter });
+        let request = Request::LeaderTransfer(LeaderTransferRequest { target: target.map_or(0, |id| id.0) });
+        self.spawn(leader, |this| async move {
+            let is_done = matches!(this.call_as_operator(request).await, Response::LeaderTransfer(_));
+            this.host().count(if is_done { "leadership: transfer completed" } else { "leadership: transfer aborted" });
+        });
     }
 
     pub(crate) fn end_fault(&mut self, end: FaultEnd) {

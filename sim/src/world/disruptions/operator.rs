@@ -2,7 +2,7 @@
 
 use crate::faults::{CutShape, FaultKind};
 use crate::settings::member_of;
-use crate::world::node::{OperatorAnswer, Presence, index_of};
+use crate::world::node::{Presence, index_of};
 use crate::world::{AtNode, Event, World};
 use raft::{MemberRole, Membership, MembershipChange, NodeId};
 use replica::internal::driver::{ChangeRefusal, ChangeRequest, Input, MemberEdit, NewMember};
@@ -64,7 +64,7 @@ impl World {
         let process = self.nodes[node].process.as_ref().expect("the node is running");
         let membership = process.driver.core().status().membership.clone();
         let changes = self.draw_change(&membership, node);
-        if changes.is_empty() || !self.leaves_an_intact_quorum(&membership, &changes) {
+        if changes.is_empty() || !self.begin_change(node, &changes) {
             return;
         }
         let dry_run = self.random.chance(50);
@@ -76,13 +76,30 @@ impl World {
             self.count_change(node, &changes);
         }
         let process = self.nodes[node].process.as_mut().expect("the node is running");
-        process.change_asked = Some(asked_for(&changes));
-        let operator_answers = process.operator_answers.clone();
-        let waiter = Box::new(move |result| operator_answers.put(OperatorAnswer::Change(result)));
+        let host = process.service.host().clone();
+        let waiter = Box::new(move |result| host.in_world(|world, node| world.change_answered(node, result)));
         let several = changes.len() > 1;
         self.push(node, Input::ChangeMembership(ChangeRequest { changes, dry_run, waiter }));
         if several && self.settings.faults.is_on(FaultKind::Partition) && self.random.chance(500) {
             self.cut_off_voters(node, &membership);
+        }
+    }
+
+    /// Records that a node is asked for a change, unless that change must wait.
+    pub(crate) fn begin_change(&mut self, node: usize, changes: &[MemberEdit]) -> bool {
+        let Some(process) = &self.nodes[node].process else { return false };
+        let membership = process.driver.core().status().membership;
+        if self.is_changing_members() || !self.leaves_an_intact_quorum(membership, changes) {
+            return false;
+        }
+        self.was_scaled |= self.nodes[node].leads();
+        self.nodes[node].process.as_mut().expect("checked above").change_asked = Some(asked_for(changes));
+        true
+    }
+
+    pub(crate) fn end_change(&mut self, node: usize) {
+        if let Some(process) = &mut self.nodes[node].process {
+            process.change_asked = None;
         }
     }
 
@@ -143,7 +160,7 @@ impl World {
 
     /// Whether the remaining members keep an intact quorum. An operator does not remove the nodes
     /// that still have the data.
-    fn leaves_an_intact_quorum(&self, membership: &Membership, changes: &[MemberEdit]) -> bool {
+    pub(crate) fn leaves_an_intact_quorum(&self, membership: &Membership, changes: &[MemberEdit]) -> bool {
         if membership.is_joint() {
             return true;
         }
@@ -169,14 +186,11 @@ impl World {
     }
 
     /// Handles the response to the operator's membership change.
-    pub(crate) fn change_answered(
-        &mut self,
-        node: usize,
-        answer: Result<replica::internal::driver::ChangeReport, ChangeRefusal>,
-    ) {
+    fn change_answered(&mut self, node: usize, answer: Result<replica::internal::driver::ChangeReport, ChangeRefusal>) {
         self.trace_line(format_args!("node {}: result of the membership change: {answer:?}", node + 1));
-        if let Some(process) = &mut self.nodes[node].process {
-            process.change_asked = None;
+        self.end_change(node);
+        for learner in answer.iter().filter(|report| report.index.is_some()).flat_map(|report| &report.added) {
+            self.invite(node, *learner);
         }
         self.counters.count(match answer {
             Ok(report) if report.index.is_some() => "membership: change done",

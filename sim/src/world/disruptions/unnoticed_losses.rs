@@ -52,7 +52,7 @@ impl World {
     pub(crate) fn copy_disks(&mut self, node: usize) {
         let Disks { log, data, engine, .. } = &self.nodes[node].disks;
         let [log, data] = [log, data].map(|disk| SimDisk::with_files(self.random.next(), &disk.files()));
-        let copy = Box::new(Disks { log, data, engine: engine.fork(), has_log_directory: true, has_state: true });
+        let copy = Box::new(Disks { log, data, engine: engine.fork(), ..self.nodes[node].disks });
         let end = FaultEnd::Revert { node, generation: self.nodes[node].generation, copy };
         let age = self.random.duration(COPY_AGE.0, COPY_AGE.1);
         if self.can_be_reverted(node).is_some() {

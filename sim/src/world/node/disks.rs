@@ -27,11 +27,14 @@ pub(crate) struct Disks {
     pub(crate) has_log_directory: bool,
     /// Whether the state directory exists.
     pub(crate) has_state: bool,
+    /// Whether a pod has written its node's configuration to the volume.
+    pub(crate) has_configuration: bool,
 }
 
 impl Disks {
     /// Loses everything, as if the machine had been replaced.
     pub(crate) fn wipe(&mut self) {
+        self.has_configuration = false;
         self.data.wipe();
         self.lose_log();
         self.lose_state();

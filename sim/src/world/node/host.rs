@@ -1,22 +1,26 @@
 //! The simulator's host for the Raft driver, that is, the driver's interface to its environment.
 //! The host records the driver's requests, and the world executes them in simulated time.
 
+use bytes::Bytes;
 use raft::{
     Changed, FetchSnapshot, InstallSnapshot, Instant, Load, LogIndex, LogPosition, Membership, Message, NodeId,
     RepairId,
 };
+use replica::internal::audit::OwnKey;
 use replica::internal::data_loss::RepairMarker;
 use replica::internal::driver::{ApplyJob, Host, PersistJob, ReadWaiter};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// One request of a driver.
 pub(crate) enum HostRequest {
     Persist(PersistJob),
-    Send(NodeId, Message),
+    /// A message, and the signed vote that travels with it, if that is not empty.
+    Send(NodeId, Message, Bytes),
     Apply(ApplyJob),
     Load(Load),
     Serve(Vec<ReadWaiter>),
@@ -25,10 +29,19 @@ pub(crate) enum HostRequest {
     Compact(LogPosition),
     Flush,
     Changed(Changed),
-    Membership { effective: Membership, committed: Membership },
+    Membership {
+        effective: Membership,
+        committed: Membership,
+    },
     Repaired,
-    ReportLostLog { peer: NodeId, timestamp: u64 },
-    RepairMarked { has_begun: bool, result: io::Result<()> },
+    ReportLostLog {
+        peer: NodeId,
+        timestamp: u64,
+    },
+    RepairMarked {
+        has_begun: bool,
+        result: io::Result<()>,
+    },
 }
 
 /// A queue of requests, shared between the driver and the world.
@@ -37,15 +50,16 @@ pub(crate) struct SimHost(Rc<Shared>);
 
 struct Shared {
     repair: RepairMarker,
+    key: Arc<OwnKey>,
     requests: RefCell<VecDeque<HostRequest>>,
     wall_clock_ms: Cell<u64>,
     fresh_at: Cell<Option<Instant>>,
 }
 
 impl SimHost {
-    pub(crate) fn new(repair: RepairMarker) -> SimHost {
+    pub(crate) fn new(repair: RepairMarker, key: Arc<OwnKey>) -> SimHost {
         let (requests, wall_clock_ms, fresh_at) = Default::default();
-        SimHost(Rc::new(Shared { repair, requests, wall_clock_ms, fresh_at }))
+        SimHost(Rc::new(Shared { repair, key, requests, wall_clock_ms, fresh_at }))
     }
 
     /// The next request.
@@ -75,7 +89,7 @@ impl Host for SimHost {
     }
 
     fn send(&mut self, to: NodeId, message: Message) {
-        self.request(HostRequest::Send(to, message));
+        self.send_signed(to, message, Bytes::new());
     }
 
     fn apply(&mut self, job: ApplyJob) {
@@ -135,12 +149,12 @@ impl Host for SimHost {
         is_marked
     }
 
-    fn sign_vote(&mut self, _vote: proof::Vote) -> Option<proof::SignedVote> {
-        None
+    fn sign_vote(&mut self, vote: proof::Vote) -> Option<proof::SignedVote> {
+        self.0.key.sign_vote(vote)
     }
 
-    fn send_signed(&mut self, to: NodeId, message: Message, _signed_vote: bytes::Bytes) {
-        self.send(to, message);
+    fn send_signed(&mut self, to: NodeId, message: Message, signed_vote: Bytes) {
+        self.request(HostRequest::Send(to, message, signed_vote));
     }
 
     fn repaired(&mut self) {

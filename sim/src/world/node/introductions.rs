@@ -28,11 +28,11 @@ impl World {
         for peer in (0..self.nodes.len()).filter(|peer| *peer != node) {
             let is_cut = self.network.is_cut(node, peer) || self.network.is_cut(peer, node);
             let responds = self.nodes[peer].process.is_some() && self.nodes[peer].paused_until.is_none();
-            if self.nodes[node].process.is_none()
-                || is_cut
-                || !responds
-                || !self.accepts_peer(peer, self.nodes[node].id)
-            {
+            if self.nodes[node].process.is_none() || is_cut || !responds {
+                continue;
+            }
+            self.dial(node, peer);
+            if !self.accepts_peer(peer, self.nodes[node].id) {
                 continue;
             }
             let verdict = self.judge(peer, node, self.nodes[node].generation);

@@ -28,8 +28,8 @@ impl World {
                 effect(self, node);
                 self.forward_answers(node);
             }
-            AtNode::Deliver { from, from_generation, to_generation, message, late } => {
-                self.deliver(node, from, (from_generation, to_generation), message, late);
+            AtNode::Deliver { from, from_generation, to_generation, message, vote, late } => {
+                self.deliver(node, from, (from_generation, to_generation), message, vote, late);
             }
             AtNode::LostLog { timestamp } => self.hear_of_lost_log(node, timestamp),
             AtNode::ClientRequest { operation, pending } => self.asked(node, operation, pending),
@@ -63,6 +63,7 @@ impl World {
                 self.check_files(node);
                 self.request_progress(node);
                 self.compare_states(node);
+                self.maintain(node);
             }
             InProcess::Run(effect) => {
                 effect(self, node);
@@ -83,6 +84,9 @@ impl World {
             return;
         }
         self.repair_if_diverged(node);
+        if !self.prepare_pod(node) {
+            return;
+        }
         let now = self.schedule.now();
         // The start is interrupted. The next start must still succeed.
         let hidden = self.nodes[node].damage.hidden && !self.nodes[node].damage.forgotten;
@@ -141,7 +145,10 @@ impl World {
         if let Some(process) = &self.nodes[node].process {
             self.checks.state(node, process.machine.applied(), process.machine.state_hash());
         }
+        self.recall_refusal(node);
         self.schedule_turn(node, now);
+        let delay = self.random.latency(Duration::from_millis(1), Duration::from_millis(200));
+        self.later(node, delay, InProcess::Run(Box::new(World::introduce)));
         let delay = self.random.duration(Duration::ZERO, Duration::from_secs(1));
         self.later(node, delay, InProcess::Space);
     }

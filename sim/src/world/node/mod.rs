@@ -10,6 +10,7 @@ pub(crate) mod forwarding;
 pub(crate) mod host;
 pub(crate) mod introductions;
 pub(crate) mod lifecycle;
+pub(crate) mod links;
 pub(crate) mod service;
 pub(crate) mod shutdown;
 pub(crate) mod space;
@@ -35,23 +36,27 @@ use crate::world::node::shutdown::Shutdown;
 use crate::world::node::tasks::Tasks;
 use crate::world::node::watching::Watches;
 use parking_lot::Mutex;
+use protocol::PeerSet;
 use raft::{Entry, InstallSnapshot, LogIndex, LogPosition, MembershipChange, NodeId, RepairId, Role, Term};
 use replica::internal::apply_worker::ApplyWorker;
+use replica::internal::audit::{KEY_FILE, OwnKey};
 use replica::internal::data_loss::{Loss, RepairMarker};
 use replica::internal::driver::{
-    ApplyJob, ChangeRefusal, ChangeReport, Driver, DriverConfig, Input, PersistJob, ReadWaiter, RestoredDisk,
-    StateFacts,
+    ApplyJob, Driver, DriverConfig, Input, PersistJob, ReadWaiter, RestoredDisk, StateFacts,
 };
 use replica::internal::error::StartError;
 use replica::internal::incarnation::{self, Confirmations, Incarnations};
+use replica::internal::linked_members::LinkedMembers;
 use replica::internal::log_worker::LogWorker;
-use replica::internal::marker::{FIRST_START, InstallIntent};
+use replica::internal::marker::{FIRST_START, InstallIntent, Marker};
+use replica::internal::members::Members;
 use replica::internal::peers::PeersNote;
 use replica::internal::recovery::{Opened, recover};
+use replica::internal::removal::RefusalNote;
 use replica::internal::service::Service;
 use replica::internal::shutdown_note::ShutdownNote;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use storage::state::{Bootstrap, RunBounds, STATE_FORMAT, StateMachine};
 use storage::wal::disk::Disk;
@@ -98,6 +103,8 @@ pub(crate) struct Node {
     pub(crate) stalled_until: Time,
     /// The greatest index that any of its processes applied.
     pub(crate) applied_ever: LogIndex,
+    /// The peers whose refusals the node must remember.
+    pub(crate) refused_by: BTreeSet<NodeId>,
 }
 
 /// Whether a machine runs the node.
@@ -178,15 +185,16 @@ pub(crate) struct Process {
     pub(crate) peers: PeersNote,
     pub(crate) incarnations: Incarnations,
     pub(crate) confirmations: Option<Confirmations>,
-    pub(crate) operator_answers: Outbox<OperatorAnswer>,
     /// A membership change that an operator waits for.
     pub(crate) change_asked: Option<MembershipChange>,
     /// For each peer, the generation of its process that last connected.
     pub(crate) connected: BTreeMap<NodeId, u64>,
     /// The watchers.
     pub(crate) watches: Watches,
-    /// Removed members keep their links until these times.
-    pub(crate) leaving: BTreeMap<NodeId, Time>,
+    pub(crate) linked: LinkedMembers,
+    /// The latest result of `linked`.
+    pub(crate) links: PeerSet,
+    pub(crate) refusal: RefusalNote,
 }
 
 /// A client's request at a node.
@@ -196,14 +204,6 @@ pub(crate) struct Pending {
     pub(crate) ask: ClientRequest,
     /// Set if the response goes to a member that forwards the request, which may be this node.
     pub(crate) forwarder: Option<Waiter>,
-}
-
-/// The result of an operator's request.
-pub(crate) enum OperatorAnswer {
-    /// Whether another node became the leader.
-    Transfer(bool),
-    /// The result of a membership change.
-    Change(Result<ChangeReport, ChangeRefusal>),
 }
 
 /// A queue for callbacks' results.
@@ -292,7 +292,14 @@ impl Node {
         }
         Node {
             id: NodeId(index as u64 + 1),
-            disks: Disks { log, data, engine: SimEngine::new(), has_log_directory: false, has_state: false },
+            disks: Disks {
+                log,
+                data,
+                engine: SimEngine::new(),
+                has_log_directory: false,
+                has_state: false,
+                has_configuration: false,
+            },
             presence: if index < founders { Presence::Active } else { Presence::Spare },
             configured_to_join: false,
             format_max: STATE_FORMAT,
@@ -311,6 +318,7 @@ impl Node {
             slowness: 1,
             stalled_until: Time::START,
             applied_ever: LogIndex::ZERO,
+            refused_by: BTreeSet::new(),
         }
     }
 
@@ -357,20 +365,17 @@ impl Node {
         let data: Arc<dyn Disk> = Arc::new(self.disks.data.clone());
         let unusable = |source| StartError::Directory { path: "/simulated".into(), source };
         let has_gone_back = ShutdownNote::new(data.clone()).take(&restored).map_err(unusable)?;
-        let incarnations = Incarnations::open(data, &restored).map_err(unusable)?;
+        let incarnations = Incarnations::open(data.clone(), &restored).map_err(unusable)?;
         let confirmations = incarnations.confirmations(self.id, &restored);
         self.incarnations.insert(self.generation, incarnations.own());
-        let service = SimServiceHost::open(
-            self.id,
-            &machine,
-            &restored.membership,
-            provisioned.directory.clone(),
-            has_gone_back,
-            settings,
-        );
+        let key = Arc::new(open_key(data.clone(), found.under_repair, numbers).map_err(unusable)?);
+        let refusal = RefusalNote::open(data).map_err(unusable)?;
+        let members = Members::new(self.id, provisioned.directory.clone(), &restored.membership);
+        let links = members.view().peers.clone();
+        let service = SimServiceHost::open(now, members, &machine, key.clone(), has_gone_back, settings);
         self.clock = Clock::new(now, self.drift);
         let local = self.clock.read(now);
-        let host = SimHost::new(repair.clone());
+        let host = SimHost::new(repair.clone(), key);
         let config = raft::Config { id: self.id, ..settings.raft };
         let facts = StateFacts::of(&machine);
         let on_disk = RestoredDisk { applied: restored.applied, log_bytes: log.bytes(), facts };
@@ -417,14 +422,15 @@ impl Node {
             peers,
             incarnations,
             confirmations,
-            operator_answers: Outbox::default(),
             change_asked: None,
             connected: BTreeMap::new(),
             service,
             tasks: Tasks::default(),
             disk_rooms: [None; 2],
             watches: Watches::default(),
-            leaving: BTreeMap::new(),
+            linked: LinkedMembers::new(links.clone()),
+            links,
+            refusal,
         });
         Ok(found)
     }
@@ -436,6 +442,16 @@ impl Node {
     pub(crate) fn leads(&self) -> bool {
         self.process.as_ref().is_some_and(|process| process.driver.core().status().role == Role::Leader)
     }
+}
+
+/// Opens the signing key. Its seed is a text, so that a marker can store it.
+fn open_key(data: Arc<dyn Disk>, is_under_repair: bool, mut random: Random) -> std::io::Result<OwnKey> {
+    let file = Marker::new(data.clone(), KEY_FILE);
+    let create_seed = Box::new(move || {
+        let seed = format!("{:032x}", random.next());
+        file.write(&seed).map(|()| seed.as_bytes().try_into().expect("a seed has 32 bytes"))
+    });
+    OwnKey::open(CLUSTER, data, is_under_repair, create_seed)
 }
 
 /// The terms of the entries in a node's log at its start.

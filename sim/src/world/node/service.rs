@@ -11,11 +11,12 @@ use crate::world::node::tasks::Effect;
 use crate::world::node::{Outbox, Pending, StateJob};
 use crate::world::{AtClient, Event, InProcess, World};
 use parking_lot::Mutex;
-use raft::{Membership, NodeId};
+use protocol::Reception;
 use replica::internal::access::{Permissions, Requester};
-use replica::internal::directory::MemberDirectory;
+use replica::internal::audit::OwnKey;
 use replica::internal::driver::{Input, ReadWaiter};
-use replica::internal::members::Members;
+use replica::internal::members::{Members, Standing};
+use replica::internal::removal;
 use replica::internal::requests::{Query, QueryError, ReadLevel, Refused, ScanReplies, read_failed};
 use replica::internal::service::{Answer, Interest, Service, ServiceHost};
 use replica::internal::shared_state::SharedState;
@@ -42,6 +43,10 @@ pub(crate) struct SimServiceHost {
     pub(crate) watches: Arc<WatchHub<wire::WatchEvent>>,
     pub(crate) is_draining: AtomicBool,
     pub(crate) has_gone_back: bool,
+    pub(crate) key: Arc<OwnKey>,
+    pub(crate) reception: Mutex<Reception>,
+    /// The reading of the monotonic clock at the start.
+    pub(crate) started: Duration,
 }
 
 /// The readings of a node's clocks when its service last ran.
@@ -56,10 +61,10 @@ pub(crate) struct Clocks {
 impl SimServiceHost {
     /// Creates the service of a process that has just started.
     pub(crate) fn open(
-        node: NodeId,
+        now: Time,
+        members: Members,
         machine: &StateMachine<SimEngine>,
-        membership: &Membership,
-        founding: MemberDirectory,
+        key: Arc<OwnKey>,
         has_gone_back: bool,
         settings: &Settings,
     ) -> Arc<Service<SimServiceHost>> {
@@ -67,7 +72,7 @@ impl SimServiceHost {
             inputs: Outbox::default(),
             reads: Outbox::default(),
             state: SharedState::of(machine),
-            members: Arc::new(Members::new(node, founding, membership)),
+            members: Arc::new(members),
             effects: Outbox::default(),
             clocks: Mutex::default(),
             watches: Arc::new(WatchHub::new(machine.revision(), settings.watch_sizes, |event| {
@@ -76,6 +81,9 @@ impl SimServiceHost {
             })),
             is_draining: AtomicBool::new(false),
             has_gone_back,
+            key,
+            reception: Mutex::default(),
+            started: now.since(Time::START),
         };
         Arc::new(Service::new(settings.limits, Arc::new(service_host)).with_delete_keys_max(settings.delete_keys_max))
     }
@@ -106,6 +114,22 @@ impl ServiceHost for SimServiceHost {
 
     fn members(&self) -> &Arc<Members> {
         &self.members
+    }
+
+    fn is_removed(&self) -> bool {
+        removal::standing(&self.members, &self.reception.lock()) == Standing::Removed
+    }
+
+    fn when_settled(&self, then: impl FnOnce() + Send + 'static) {
+        if self.is_settled() {
+            return then();
+        }
+        self.in_world(|world, node| {
+            world.spawn(node, |this| async move {
+                this.0.host().wait_until_settled().await;
+                then();
+            });
+        });
     }
 
     fn wall_clock_ms(&self) -> u64 {
@@ -229,11 +253,12 @@ impl World {
             }
             ClientRequest::Scan(scan) => {
                 let (service_host, sender) = (service_host.clone(), process.service.permissions(requester));
+                let chunk_pairs_max = self.settings.chunk_pairs_max;
                 process.service.when_readable(level, scan.revision_min, move |allowed| {
                     let range = scan.range.clone().unwrap_or_default();
                     let read = || {
                         let replies = ScanReplies::of_sender(&service_host.state.reader(), &sender, &range, &scan)?;
-                        Ok(replies.collect::<Result<Vec<_>, _>>()?)
+                        Ok(replies.with_chunk_pairs_max(chunk_pairs_max).collect::<Result<Vec<_>, _>>()?)
                     };
                     answers.put((
                         number,
@@ -253,6 +278,7 @@ impl World {
                 "node {}: a stale read goes back to entry {applied}, after the node had applied {before}",
                 node + 1
             );
+            self.check_refused_node(node, is_served);
             self.counters.count(if is_served {
                 "client: stale read"
             } else {

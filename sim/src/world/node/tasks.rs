@@ -5,12 +5,13 @@
 
 use crate::environment::network::Delivery;
 use crate::world::node::service::SimServiceHost;
-use crate::world::node::{Outbox, index_of};
+use crate::world::node::{Outbox, Process, index_of};
 use crate::world::{AtNode, Event, InProcess, World};
 use bytes::Bytes;
 use futures_channel::oneshot;
 use raft::NodeId;
 use replica::internal::Maintainer;
+use replica::internal::access::Requester;
 use replica::internal::runtime::Runtime;
 use replica::internal::service::Service;
 use std::collections::BTreeMap;
@@ -20,6 +21,7 @@ use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 use transport::proto::admin::request::Kind;
 use transport::proto::client::Member;
+use transport::{Request, Response};
 
 /// How long work on another thread takes.
 const WORK_TIME: (Duration, Duration) = (Duration::from_micros(5), Duration::from_millis(20));
@@ -64,6 +66,16 @@ impl SimServiceHost {
     /// Acts on the world as soon as the current task waits.
     pub(crate) fn in_world(&self, effect: impl FnOnce(&mut World, usize) + Send + 'static) {
         self.effects.put(Box::new(effect));
+    }
+
+    /// Acts on the world, and returns the result.
+    pub(crate) async fn ask_world<T: Send + 'static>(
+        &self,
+        ask: impl FnOnce(&mut World, usize) -> T + Send + 'static,
+    ) -> T {
+        let (sender, answer) = oneshot::channel();
+        self.in_world(|world, node| drop(sender.send(ask(world, node))));
+        answer.await.expect("a task ends with its process")
     }
 
     pub(crate) fn count(&self, what: &'static str) {
@@ -114,6 +126,10 @@ impl Maintainer for TaskNode {
         &self.0
     }
 
+    fn call_here(&self, requester: Requester<'_>, request: Request) -> impl Future<Output = Response> + Send {
+        self.call_for_promotion(requester, request)
+    }
+
     async fn request(&self, member: &Member, kind: Kind) -> Result<Bytes, String> {
         let (sender, reply) = oneshot::channel();
         let peer = index_of(NodeId(member.id));
@@ -141,7 +157,9 @@ impl World {
 
     /// Polls the tasks that were woken, and carries out their effects.
     pub(crate) fn run_tasks(&mut self, node: usize) {
-        while self.nodes[node].process.as_ref().is_some_and(|process| !process.tasks.woken.is_empty()) {
+        let has_work =
+            |process: &Process| !process.tasks.woken.is_empty() || !process.service.host().effects.is_empty();
+        while self.nodes[node].process.as_ref().is_some_and(has_work) {
             self.read_clocks(node);
             let process = self.nodes[node].process.as_mut().expect("the node is running");
             process.tasks.poll_woken();
@@ -178,13 +196,5 @@ impl World {
             Delivery::Sent(copy) | Delivery::Twice(copy, _) if !copy.late => Some(copy.delay),
             Delivery::Cut | Delivery::Lost | Delivery::Sent(_) | Delivery::Twice(..) => None,
         }
-    }
-}
-
-impl TaskNode {
-    async fn answer(&self, kind: Kind, is_diverged: bool) -> Result<Bytes, String> {
-        let Kind::Hash(round) = kind else { unreachable!("no task sends {kind:?}") };
-        let hashes = self.hashes(round.revision, is_diverged).await.ok_or("it cannot read that revision")?;
-        Ok(prost::Message::encode_to_vec(&hashes).into())
     }
 }

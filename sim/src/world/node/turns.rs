@@ -6,7 +6,8 @@ use crate::environment::schedule::Time;
 use crate::world::node::host::HostRequest;
 use crate::world::node::{LogJob, Node, StateJob, index_of};
 use crate::world::{AtNode, Event, InProcess, WireMessage, World};
-use raft::{Changed, FetchSnapshot, Membership, Message, NodeId, Role};
+use proof::SignedVote;
+use raft::{Changed, FetchSnapshot, Message, NodeId, Role};
 use replica::internal::driver::Input;
 use std::time::Duration;
 use transport::InboundPermit;
@@ -18,8 +19,6 @@ const TURN_DELAY: (Duration, Duration) = (Duration::from_micros(2), Duration::fr
 pub(crate) const UNREACHABLE_DELAY: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(500));
 /// The timeout for fetching a snapshot.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a removed member keeps its links, so that it learns of its removal.
-const REMOVED_LINK_TIME: Duration = Duration::from_secs(5);
 
 impl World {
     /// Schedules an event for a node's current process.
@@ -99,7 +98,6 @@ impl World {
             self.execute_request(node, request);
         }
         self.forward_answers(node);
-        self.take_operator_answers(node);
         // If the clock has stopped, the driver must not run in a tight loop.
         let soonest = now + Duration::from_micros(1);
         self.schedule_turn(node, if more { soonest } else { due.max(soonest) });
@@ -111,7 +109,7 @@ impl World {
             HostRequest::Compact(position) => self.add_log_job(node, LogJob::Compact(position)),
             HostRequest::Apply(job) => self.add_state_job(node, StateJob::Apply(job)),
             HostRequest::InstallSnapshot(install) => self.add_state_job(node, StateJob::Install(install)),
-            HostRequest::Send(to, message) => self.send(node, to, message),
+            HostRequest::Send(to, message, signed_vote) => self.send(node, to, message, &signed_vote),
             HostRequest::Load(load) => {
                 let delay = self.random.latency(Duration::from_micros(20), Duration::from_millis(5));
                 self.later_at_its_speed(node, delay, InProcess::Loaded(load));
@@ -151,27 +149,7 @@ impl World {
         }
     }
 
-    /// Sets the node's links to the members.
-    fn follow_members(&mut self, node: usize, effective: &Membership, committed: &Membership) {
-        let now = self.schedule.now();
-        let Some(process) = &mut self.nodes[node].process else { return };
-        let members = &process.service.host().members;
-        let (before, view) = (members.view(), members.follow(effective, committed));
-        let gone = before.peers.members.keys().filter(|id| !view.peers.members.contains_key(id));
-        let gone: Vec<(NodeId, Time)> = gone.map(|id| (*id, now + REMOVED_LINK_TIME)).collect();
-        process.leaving.extend(gone);
-        self.trace_line(format_args!("node {}: the members are {effective:?}, committed {committed:?}", node + 1));
-    }
-
-    /// Whether a node accepts connections with another: members, unknown newer nodes, and recently
-    /// removed members.
-    pub(crate) fn accepts_peer(&self, node: usize, other: NodeId) -> bool {
-        let Some(process) = &self.nodes[node].process else { return false };
-        process.service.host().members.view().peers.admits(other)
-            || process.leaving.get(&other).is_some_and(|until| *until > self.schedule.now())
-    }
-
-    fn send(&mut self, from: usize, to: NodeId, message: Message) {
+    fn send(&mut self, from: usize, to: NodeId, message: Message, signed_vote: &[u8]) {
         if !self.accepts_peer(from, to) {
             return self.push(from, Input::Unreachable { peer: to });
         }
@@ -180,6 +158,7 @@ impl World {
             return;
         }
         self.trace_line(format_args!("{} → {}: {message:?}", from + 1, to + 1));
+        let vote = (!signed_vote.is_empty()).then(|| self.check_vote(from, signed_vote));
         match self.network.delivery(from, to) {
             Delivery::Cut => {
                 if self.random.chance(300) {
@@ -189,16 +168,25 @@ impl World {
                 }
             }
             Delivery::Lost => self.counters.count("network: loss"),
-            Delivery::Sent(copy) => self.dispatch(from, to, message, copy),
+            Delivery::Sent(copy) => self.dispatch(from, to, message, vote, copy),
             Delivery::Twice(first, second) => {
                 self.counters.count("network: duplicate");
-                self.dispatch(from, to, message.clone(), first);
-                self.dispatch(from, to, message, second);
+                self.dispatch(from, to, message.clone(), vote.clone(), first);
+                self.dispatch(from, to, message, vote, second);
             }
         }
     }
 
-    fn dispatch(&mut self, from: usize, to: usize, message: Message, copy: Copy) {
+    fn check_vote(&mut self, from: usize, encoded: &[u8]) -> Box<SignedVote> {
+        let signed = SignedVote::decode(encoded).expect("a signed vote can be decoded");
+        let process = self.nodes[from].process.as_ref().expect("its driver has just run");
+        let key = process.service.host().key.existing().expect("it has signed");
+        self.checks.votes.sent(signed.vote(), key.public_key());
+        self.counters.count("audit: a vote was signed");
+        Box::new(signed)
+    }
+
+    fn dispatch(&mut self, from: usize, to: usize, message: Message, vote: Option<Box<SignedVote>>, copy: Copy) {
         let Copy { delay, late } = copy;
         if late {
             self.counters.count("network: long delay");
@@ -213,7 +201,7 @@ impl World {
             self.counters.count("network: a message overtook another");
         }
         let (from_generation, to_generation) = (self.nodes[from].generation, self.nodes[to].generation);
-        let what = AtNode::Deliver { from, from_generation, to_generation, message, late };
+        let what = AtNode::Deliver { from, from_generation, to_generation, message, vote, late };
         self.schedule.after(delay, Event::Node { node: to, what });
     }
 
@@ -223,13 +211,16 @@ impl World {
         from: usize,
         generations: (u64, u64),
         message: WireMessage,
+        vote: Option<Box<SignedVote>>,
         late: bool,
     ) {
         if !self.network.arrives(from, node, late) {
             return;
         }
         let (from_generation, to_generation) = generations;
-        if self.nodes[node].process.is_none() {
+        let Some(process) = &self.nodes[node].process else { return };
+        // As in the transport, a node that a peer refuses takes no part in elections or replication.
+        if process.service.host().reception.lock().refused_by().is_some() {
             return;
         }
         if !self.accepts_peer(node, self.nodes[from].id) {
@@ -253,6 +244,9 @@ impl World {
             return;
         }
         let from = self.nodes[from].id;
+        if let Some(vote) = vote {
+            self.push(node, Input::SignedVote { from, vote });
+        }
         self.push(node, Input::Message { from, message, permit: InboundPermit::unmetered() });
     }
 

@@ -62,7 +62,9 @@ impl WatchHost for SimServiceHost {
         self.is_draining.load(Ordering::Relaxed)
     }
 
-    async fn settled(&self) {}
+    fn settled(&self) -> impl Future<Output = ()> + Send {
+        self.wait_until_settled()
+    }
 
     /// The simulator wakes all watchers instead.
     async fn rejected_by_peer(&self) {

@@ -4,7 +4,7 @@
 
 use crate::faults::FaultKind;
 use crate::world::node::engine::SimEngine;
-use crate::world::node::{LogJob, LogWork, Node, OperatorAnswer, Process, StateJob, run_bounds};
+use crate::world::node::{LogJob, LogWork, Node, Process, StateJob, run_bounds};
 use crate::world::{InProcess, World};
 use raft::{FetchSnapshot, InstallSnapshot, Load};
 use replica::internal::data_loss::{DamageNote, Loss};
@@ -314,18 +314,6 @@ impl World {
         self.nodes[node].damage.lost = self.nodes[node].damage.hidden || self.nodes[node].damage.is_diverged;
         self.trace_line(format_args!("node {}: is repaired", node + 1));
         self.push(node, Input::Repaired);
-    }
-
-    /// Handles the driver's responses to the operator.
-    pub(crate) fn take_operator_answers(&mut self, node: usize) {
-        let Some(process) = &mut self.nodes[node].process else { return };
-        for response in process.operator_answers.take() {
-            match response {
-                OperatorAnswer::Change(answer) => self.change_answered(node, answer),
-                OperatorAnswer::Transfer(true) => self.counters.count("leadership: transfer completed"),
-                OperatorAnswer::Transfer(false) => self.counters.count("leadership: transfer aborted"),
-            }
-        }
     }
 
     /// Terminates the process after a fatal error. Records any damage for the next start, as the

@@ -4,7 +4,6 @@ use crate::api::etcd::errors::status_of;
 use crate::api::etcd::{EtcdApi, STORAGE_VERSION};
 use crate::maintenance::Downloads;
 use crate::node::blocking::blocking;
-use crate::service::readable;
 use backup::Header;
 use backup::internal::EtcdTrailer;
 use bytes::Bytes;
@@ -30,7 +29,7 @@ struct Download {
 
 impl EtcdApi {
     pub(super) async fn stream_snapshot(&self) -> Result<BoxStream<'static, Result<SnapshotResponse, Status>>, Status> {
-        readable(self.caller.service(), ReadLevel::Linearizable, None).await.map_err(|refused| status_of(&refused))?;
+        self.caller.service().readable(ReadLevel::Linearizable, None).await.map_err(|refused| status_of(&refused))?;
         let downloads = self.downloads.clone();
         let download = blocking(move || Download::open(downloads)).await?;
         tracing::info!(client = self.client.name.as_deref(), "a snapshot is being downloaded");

@@ -7,7 +7,7 @@ use crate::commands::restore::{self, new_start::NewStartArguments};
 use crate::commands::start::run_node_until;
 use crate::commands::{Failure, runtime, tell};
 use anyhow::{Context, anyhow, ensure};
-use client::{Client, Member};
+use client::Client;
 use futures_util::future::select_ok;
 use pki::internal::atomic_file::AtomicFile;
 use raft::NodeId;
@@ -15,6 +15,7 @@ use raftkv::config::{Configuration, FILE_NAME, MemberConfig};
 use raftkv::internal::host_name;
 use replica::internal::exit::{UNSAFE, USAGE};
 use replica::internal::marker::FIRST_START;
+use replica::internal::pod::{Plan, Situation};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::MetadataExt;
@@ -22,6 +23,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use storage::identity::Identity;
 use tokio::signal::unix::{SignalKind, signal};
+use transport::proto::client::Member;
 
 /// The directories in the volume: that of the node, one that is being created, and that of a former member.
 const NODE: &str = "node";
@@ -54,61 +56,6 @@ pub(crate) struct Arguments {
     identity: Option<PathBuf>,
     #[command(flatten)]
     start: NewStartArguments,
-}
-
-/// What is known about a pod and its cluster.
-#[derive(Debug)]
-struct Situation {
-    name: String,
-    ordinal: u8,
-    founders: u8,
-    replicas: u8,
-    /// Whether the members have ever changed.
-    was_scaled: bool,
-    /// The ID of the node in the volume.
-    stored: Option<u64>,
-    /// The members according to a leader, if one responds.
-    members: Option<Vec<Member>>,
-}
-
-#[derive(Debug, PartialEq, Eq)]
-enum Plan {
-    /// Run the node in the volume.
-    Resume,
-    /// Become this member of a running cluster, with empty data.
-    Join(u64),
-    /// Become an initial member. The node takes part only once all initial members confirm that they are empty.
-    Found,
-    Wait(&'static str),
-}
-
-impl Situation {
-    fn plan(&self) -> Plan {
-        let Some(members) = &self.members else {
-            return match self.stored {
-                Some(_) => Plan::Resume,
-                // The founders may have been replaced, and other volumes may have members that they do not know.
-                None if self.was_scaled => Plan::Wait(
-                    "the volume is empty, and no leader responds; if most pods have lost their volumes, see \
-                     \"Restore a backup\" in docs/operations/containers.md",
-                ),
-                None if self.replicas == self.founders && self.ordinal < self.founders => Plan::Found,
-                None => Plan::Wait(
-                    "the volume is empty, no leader responds, and the number of pods differs from that of the first \
-                     installation, which is in the ConfigMap NAME-founders; use that number, or see \"Remove a \
-                     cluster\" in docs/operations/containers.md",
-                ),
-            };
-        };
-        match (members.iter().find(|member| member.name == self.name), self.stored) {
-            (None, _) => Plan::Wait(
-                "this pod is not a member; change the number of pods with helm upgrade, not with kubectl scale",
-            ),
-            // IDs only grow, so a smaller ID comes from a leader that is out of date.
-            (Some(member), Some(stored)) if member.id <= stored => Plan::Resume,
-            (Some(member), _) => Plan::Join(member.id),
-        }
-    }
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
@@ -243,9 +190,14 @@ async fn observe(
         members = select_ok(addresses.iter().map(|address| Box::pin(if_leader(address))))
             .await
             .ok()
-            .map(|(it, _)| it.members);
+            .map(|(status, _)| status.members.into_iter().map(listed).collect());
     }
     Ok(Situation { name, ordinal, founders, replicas, was_scaled: sizes.join("scaled").try_exists()?, stored, members })
+}
+
+fn listed(member: client::Member) -> Member {
+    let client::Member { id, name, peer_address, client_address, .. } = member;
+    Member { id, name, peer_address, client_address, ..Member::default() }
 }
 
 /// Creates the node's directory in one step. The directory of a former member is kept beside it.
@@ -326,45 +278,4 @@ fn take_over_files(node: &Path) -> io::Result<()> {
 
 fn remove(folder: &Path) -> io::Result<()> {
     fs::remove_dir_all(folder).or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// `listed` is this pod's ID according to a leader, where zero means that it is not a member.
-    fn plan((founders, replicas): (u8, u8), ordinal: u8, stored: Option<u64>, listed: Option<u64>) -> Plan {
-        let member = |id| transport::proto::client::Member { id, name: "own".to_owned(), ..Default::default() }.into();
-        let members = listed.map(|id| (id > 0).then(|| member(id)).into_iter().collect());
-        Situation { name: "own".to_owned(), ordinal, founders, replicas, was_scaled: false, stored, members }.plan()
-    }
-
-    #[test]
-    fn an_empty_pod_founds_only_the_cluster_that_was_installed() {
-        assert_eq!(plan((3, 3), 2, None, None), Plan::Found);
-        assert_eq!(plan((1, 1), 0, None, None), Plan::Found);
-        assert_eq!(plan((3, 3), 2, None, Some(3)), Plan::Join(3));
-        for (sizes, ordinal) in [((1, 3), 0), ((3, 1), 0), ((3, 5), 1), ((3, 3), 3)] {
-            assert!(matches!(plan(sizes, ordinal, None, None), Plan::Wait(_)), "{sizes:?}");
-        }
-    }
-
-    #[test]
-    fn a_cluster_that_was_scaled_is_never_founded_again() {
-        for count in [1, 3] {
-            let (name, founders, replicas) = (String::new(), count, count);
-            let empty =
-                Situation { name, ordinal: 0, founders, replicas, was_scaled: true, stored: None, members: None };
-            assert!(matches!(empty.plan(), Plan::Wait(_)));
-        }
-    }
-
-    #[test]
-    fn data_is_set_aside_only_for_a_newer_member_with_the_same_name() {
-        assert_eq!(plan((3, 5), 3, Some(4), Some(6)), Plan::Join(6));
-        for listed in [None, Some(6), Some(4)] {
-            assert_eq!(plan((3, 5), 3, Some(6), listed), Plan::Resume);
-        }
-        assert!(matches!(plan((3, 3), 3, Some(4), Some(0)), Plan::Wait(_)));
-    }
 }

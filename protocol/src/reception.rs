@@ -2,7 +2,7 @@
 //!
 //! A node that was down while it was removed cannot learn of the removal from its own log. It finds
 //! out when it dials its former peers: they refuse the connection, because the node is not a
-//! member. A member's ID is never reused (`roster.rs`), so the refusal is final.
+//! member. A member's ID is never reused, so the refusal is final.
 //!
 //! For a few seconds after the removal, the peers still accept the connection and report the
 //! removal in their reply to the Hello.
@@ -11,7 +11,6 @@
 //! therefore considers itself removed as soon as a single peer reports the removal. The node
 //! remembers each peer's latest response for as long as it has a link to that peer.
 
-use crate::quic::error::{ConnectError, RefusalCode};
 use raft::NodeId;
 use std::collections::BTreeMap;
 
@@ -24,7 +23,8 @@ pub struct Reception {
 
 /// How a peer responded to this node's connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PeerResponse {
+#[expect(clippy::exhaustive_enums, reason = "internal")]
+pub enum PeerResponse {
     /// The peer accepts this node as a member.
     Member,
     /// The peer accepts the connection, but reports that this node was just removed.
@@ -60,23 +60,20 @@ impl Reception {
     }
 
     /// Records a refusal from before this node started. A newer response takes precedence.
-    pub(crate) fn recall_refusal(&mut self, peer: NodeId) {
+    #[doc(hidden)]
+    pub fn recall_refusal(&mut self, peer: NodeId) {
         self.by_peer.entry(peer).or_insert(PeerResponse::Refused);
     }
 
-    /// Records the outcome of dialling `peer`. Returns whether anything changed.
-    pub(crate) fn dialled(&mut self, peer: NodeId, outcome: Result<PeerResponse, &ConnectError>) -> bool {
-        let response = match outcome {
-            Ok(response) => response,
-            Err(ConnectError::Refused { code: RefusalCode::WrongNode, .. }) => PeerResponse::Refused,
-            // Other errors say nothing about membership.
-            Err(_) => return false,
-        };
+    /// Records the latest response of `peer`. Returns whether anything changed.
+    #[doc(hidden)]
+    pub fn record(&mut self, peer: NodeId, response: PeerResponse) -> bool {
         self.by_peer.insert(peer, response) != Some(response)
     }
 
     /// Forgets a peer that no longer has a link. Returns whether anything changed.
-    pub(crate) fn forget(&mut self, peer: NodeId) -> bool {
+    #[doc(hidden)]
+    pub fn forget(&mut self, peer: NodeId) -> bool {
         self.by_peer.remove(&peer).is_some()
     }
 }
@@ -85,27 +82,19 @@ impl Reception {
 mod tests {
     use super::*;
 
-    fn refused(code: RefusalCode) -> ConnectError {
-        ConnectError::Refused { address: "n1:1".into(), code, reason: "because".into() }
-    }
-
     #[test]
     fn one_peer_that_knows_of_the_removal_is_enough() {
         let mut reception = Reception::default();
-        assert!(!reception.dialled(NodeId(1), Err(&refused(RefusalCode::SettingsDiffer))));
         assert!(!reception.is_known());
         assert!(
-            reception.dialled(NodeId(1), Ok(PeerResponse::Member))
-                && !reception.dialled(NodeId(1), Ok(PeerResponse::Member))
+            reception.record(NodeId(1), PeerResponse::Member) && !reception.record(NodeId(1), PeerResponse::Member)
         );
         assert_eq!((reception.is_known(), reception.turned_away_by()), (true, None));
-        assert!(reception.dialled(NodeId(2), Err(&refused(RefusalCode::WrongNode))));
-        assert_eq!(reception.turned_away_by(), Some(NodeId(2)));
-        assert!(!reception.dialled(NodeId(2), Err(&refused(RefusalCode::Done))), "it is only shutting down");
+        assert!(reception.record(NodeId(2), PeerResponse::Refused));
         assert_eq!(reception.turned_away_by(), Some(NodeId(2)));
         assert!(reception.forget(NodeId(2)) && !reception.forget(NodeId(2)));
         assert_eq!(reception.turned_away_by(), None);
-        assert!(reception.dialled(NodeId(1), Ok(PeerResponse::Removed)));
+        assert!(reception.record(NodeId(1), PeerResponse::Removed));
         assert_eq!(reception.turned_away_by(), Some(NodeId(1)), "it was let in and told");
     }
 }

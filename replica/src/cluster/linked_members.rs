@@ -5,31 +5,32 @@
 //! the link to that member must last that long. Each removed member keeps its link for
 //! [`REMOVED_LINK_GRACE`], counted from its own removal.
 
+use protocol::PeerSet;
 use raft::NodeId;
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
-use transport::PeerSet;
+use std::time::Duration;
 
 /// How long a removed member keeps its link.
-pub(crate) const REMOVED_LINK_GRACE: Duration = Duration::from_secs(5);
+pub const REMOVED_LINK_GRACE: Duration = Duration::from_secs(5);
 
-/// The links to members and to recently removed members.
+/// The links to members and to recently removed members. Times count from any fixed instant.
 #[derive(Debug)]
-pub(crate) struct LinkedMembers {
+pub struct LinkedMembers {
     members: PeerSet,
     /// Removed members with their addresses, and when their links end.
-    leaving: BTreeMap<NodeId, (String, Instant)>,
+    leaving: BTreeMap<NodeId, (String, Duration)>,
 }
 
 impl LinkedMembers {
     /// Starts with these members.
-    pub(crate) fn new(members: PeerSet) -> LinkedMembers {
+    #[must_use]
+    pub fn new(members: PeerSet) -> LinkedMembers {
         LinkedMembers { members, leaving: BTreeMap::new() }
     }
 
     /// Sets the members. Returns whether a member was removed, in which case
     /// [`LinkedMembers::links`] changes again after [`REMOVED_LINK_GRACE`].
-    pub(crate) fn follow(&mut self, members: PeerSet, now: Instant) -> bool {
+    pub fn follow(&mut self, members: PeerSet, now: Duration) -> bool {
         let before = std::mem::replace(&mut self.members, members).members;
         let gone: Vec<(NodeId, String)> =
             before.into_iter().filter(|(id, _)| !self.members.members.contains_key(id)).collect();
@@ -39,7 +40,7 @@ impl LinkedMembers {
     }
 
     /// Returns the nodes with which this node should have links at `now`.
-    pub(crate) fn links(&mut self, now: Instant) -> PeerSet {
+    pub fn links(&mut self, now: Duration) -> PeerSet {
         let members = &self.members.members;
         self.leaving.retain(|id, (_, until)| *until > now && !members.contains_key(id));
         let mut links = self.members.clone();
@@ -57,13 +58,13 @@ mod tests {
         PeerSet::new(ids.iter().map(|id| (NodeId(*id), format!("host{id}:1"))))
     }
 
-    fn linked(links: &mut LinkedMembers, now: Instant) -> Vec<u64> {
+    fn linked(links: &mut LinkedMembers, now: Duration) -> Vec<u64> {
         links.links(now).members.keys().map(|id| id.0).collect()
     }
 
     #[test]
     fn each_removed_member_keeps_its_link_for_the_same_time() {
-        let (begun, second) = (Instant::now(), Duration::from_secs(1));
+        let (begun, second) = (Duration::ZERO, Duration::from_secs(1));
         let mut links = LinkedMembers::new(members(&[1, 2, 3, 4]));
         assert!(links.follow(members(&[1, 2, 3]), begun));
         assert!(links.follow(members(&[1, 2]), begun + 3 * second));
@@ -76,7 +77,7 @@ mod tests {
 
     #[test]
     fn a_membership_that_is_taken_back_leaves_nobody_behind() {
-        let now = Instant::now();
+        let now = Duration::ZERO;
         let mut links = LinkedMembers::new(members(&[1, 2, 3]));
         assert!(links.follow(members(&[1, 2]), now));
         assert!(!links.follow(members(&[1, 2, 3]), now));

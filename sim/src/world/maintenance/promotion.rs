@@ -1,0 +1,68 @@
+//! Learners that the leader promotes by itself, as it does for nodes that have joined with a token.
+
+use super::OPERATOR;
+use crate::workload::user_name;
+use crate::world::node::CLUSTER;
+use crate::world::node::tasks::TaskNode;
+use crate::world::{Phase, World};
+use raft::NodeId;
+use replica::internal::Maintainer;
+use replica::internal::access::Requester;
+use replica::internal::driver::MemberEdit;
+use replica::internal::promotion::{promote_learners, promotion_key};
+use transport::proto::client::{ErrorCode, member_edit::Kind};
+use transport::{Request, Response};
+
+/// Returns the learner whose promotion this key requests.
+pub(crate) fn learner_named_by(key: &[u8]) -> Option<NodeId> {
+    let id = str::from_utf8(key).ok()?.rsplit_once('/')?.1.parse().ok()?;
+    (promotion_key(CLUSTER, id).as_bytes() == key).then_some(NodeId(id))
+}
+
+impl World {
+    /// Sometimes requests the promotion of a learner that has just been added.
+    pub(crate) fn invite(&mut self, node: usize, learner: NodeId) {
+        if self.may_write_own_keys() && self.random.chance(400) {
+            self.put_as_operator(node, promotion_key(CLUSTER, learner.0), user_name(OPERATOR));
+        }
+    }
+
+    pub(super) fn promote_learners(&mut self, node: usize) {
+        if self.settings.spares > 0 {
+            self.spawn(node, |this| async move { promote_learners(&this, CLUSTER).await });
+        }
+    }
+
+    /// Whether a requested promotion is possible, but has not happened.
+    pub(crate) fn awaits_promotion(&self) -> bool {
+        let model = self.checks.model();
+        let membership = self.checks.membership();
+        let is_due = |id: &NodeId| {
+            model.at(promotion_key(CLUSTER, id.0).as_bytes(), model.revision()).is_some()
+                && self.leaves_an_intact_quorum(membership, &[MemberEdit::Promote(*id)])
+        };
+        // The operator may have lost the permission.
+        !self.settings.access && membership.learners().iter().any(is_due)
+    }
+}
+
+impl TaskNode {
+    /// Executes a request of the leader's task. A promotion must follow the rule in `disruptions/damage.rs`,
+    /// like the operator's changes.
+    pub(crate) async fn call_for_promotion(&self, requester: Requester<'_>, request: Request) -> Response {
+        let Request::MemberChange(change) = &request else { return self.call(requester, request).await };
+        let Some(Kind::Promote(id)) = change.edits[0].kind else { unreachable!("no task sends {change:?}") };
+        let may_begin = self.host().ask_world(move |world, node| {
+            !matches!(world.phase, Phase::Progress(_)) && world.begin_change(node, &[MemberEdit::Promote(NodeId(id))])
+        });
+        if !may_begin.await {
+            return Response::error(ErrorCode::Unavailable, "the simulator postpones this change");
+        }
+        let response = self.call(requester, request).await;
+        if matches!(&response, Response::MemberChange(reply) if reply.index > 0) {
+            self.host().count("promotion: a learner was promoted");
+        }
+        self.host().in_world(World::end_change);
+        response
+    }
+}
