@@ -1,5 +1,5 @@
-//! Tests the CLI's built-in documentation: the help of every command, manual pages and completions.
-//! Also checks that each command has a transcript.
+//! Tests the CLI's built-in manual pages and completions, and checks that each command has a transcript.
+//! The help texts are compared with `docs/cli.md` in `manual/reference.rs`.
 
 use super::transcript::Transcript;
 use crate::common::cli_binary;
@@ -26,22 +26,11 @@ fn stdout(output: Output) -> String {
 }
 
 #[test]
-fn every_command_has_help() {
-    let mut settings = insta::Settings::clone_current();
-    settings.set_prepend_module_to_snapshot(false);
-    settings.set_omit_expression(true);
-    settings.bind(|| {
-        let pages = pages(cli_binary());
-        let globals = global_options(&pages[0].help).to_owned();
-        for Page { command, help, .. } in pages {
-            let name = [&["help".to_owned()], &command[..]].concat().join("-");
-            // The global options are the same in every command, so only one snapshot contains them.
-            assert!(help.contains(&globals), "{command:?} lacks the global options: {help}");
-            let shown = if command.is_empty() { help } else { help.replace(&globals, "Global options: as always") };
-            let lines: Vec<&str> = shown.lines().map(str::trim_end).collect();
-            insta::assert_snapshot!(name, lines.join("\n"));
-        }
-    });
+fn every_command_shows_the_global_options() {
+    let pages = pages(cli_binary());
+    for Page { command, help, .. } in &pages {
+        assert!(help.contains(global_options(&pages[0].help)), "{command:?} lacks the global options: {help}");
+    }
 }
 
 #[test]
