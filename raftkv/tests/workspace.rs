@@ -31,7 +31,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("raftkv-transport", &["raftkv-pki", "raftkv-protocol", "raftkv-raft"]),
     ("raftkv-client", &["raftkv-pki", "raftkv-proof", "raftkv-protocol", "raftkv-transport"]),
     ("raftkv-backup", &[]),
-    ("raftkv-cli", &["raftkv-backup", "raftkv-client", "raftkv-etcd-api"]),
+    ("raftkv-load", &[]),
+    ("raftkv-cli", &["raftkv-backup", "raftkv-client", "raftkv-etcd-api", "raftkv-load"]),
     ("raftkv-replica", &["raftkv-pki", "raftkv-proof", "raftkv-protocol", "raftkv-raft", "raftkv-storage"]),
     ("raftkv-etcd-api", &[]),
     (
@@ -55,7 +56,15 @@ const ARROWS: &[(&str, &[&str])] = &[
 const EDGES: &[(&str, &[&str])] = &[
     (
         "raftkv-benches",
-        &["raftkv", "raftkv-client", "raftkv-etcd-api", "raftkv-raft", "raftkv-storage", "raftkv-transport"],
+        &[
+            "raftkv-load",
+            "raftkv",
+            "raftkv-client",
+            "raftkv-etcd-api",
+            "raftkv-raft",
+            "raftkv-storage",
+            "raftkv-transport",
+        ],
     ),
     (
         "raftkv-fuzz",

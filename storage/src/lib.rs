@@ -18,6 +18,7 @@ pub use compat::command;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::payload::*;
+    pub use crate::state::durable::{seal_with, unseal_with};
     pub use crate::state::engine::disk_reads::DiskReads;
     pub use crate::state::outcome::{AppliedEntry, Outcome};
     pub use crate::state::tables::cut_over::{CutOver, CutOverStage};

@@ -8,6 +8,7 @@
 use super::Etcd;
 use bytes::Bytes;
 use client::Range;
+use client::internal::successor;
 use etcd_api::etcdserverpb::{RangeRequest, RangeResponse};
 use etcd_api::mvccpb::KeyValue;
 use std::collections::VecDeque;
@@ -106,7 +107,7 @@ impl Pairs {
             self.prefix_bytes = self.prefix_bytes.min(self.next.len()).saturating_sub(1);
         }
         if let Some(last) = response.kvs.last() {
-            self.next = [&last.key[..], &[0]].concat().into();
+            self.next = successor(&last.key);
             let bytes: usize = response.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
             let fitting = response.kvs.len() * PAGE_BYTES / bytes.max(1);
             self.limit = i64::try_from(fitting).unwrap_or(i64::MAX).clamp(1, PAGE_PAIRS_MAX);

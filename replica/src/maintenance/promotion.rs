@@ -43,14 +43,12 @@ pub async fn promote_learners(node: &impl Maintainer, cluster: &str) {
 
 async fn promote(node: &impl Maintainer, row: &KeyValue, id: &[u8]) -> Result<(), Refused> {
     let user = String::from_utf8_lossy(&row.value);
-    let call = async |request| {
-        match node.call_here(Requester::User(&user), request).await {
-            Response::Error(refused) => Err(Box::new(refused)),
-            Response::MemberChange(wire::MemberChangeReply { unsafe_reason: Some(reason), .. }) => {
-                Err(error(wire::ErrorCode::Unavailable, reason))
-            }
-            _done => Ok(()),
+    let call = async |request| match node.call_here(Requester::User(&user), request).await {
+        Response::Error(refused) => Err(Box::new(refused)),
+        Response::MemberChange(wire::MemberChangeReply { unsafe_reason: Some(reason), .. }) => {
+            Err(error(wire::ErrorCode::Unavailable, reason))
         }
+        _done => Ok(()),
     };
     let view = node.host().members().view();
     let is_meant = |member: &&wire::Member| member.id.to_string().as_bytes() == id;

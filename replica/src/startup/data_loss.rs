@@ -36,6 +36,7 @@ use raft::RepairId;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use storage::internal::{seal_with, unseal_with};
 use storage::wal::disk::Disk;
 
 /// Marks a node that has lost its log or vote, and stores the ID of that loss.
@@ -59,7 +60,7 @@ impl RepairMarker {
     /// # Errors
     /// When the marker cannot be written. The node must not start in that case.
     pub fn begin(&self, id: RepairId) -> io::Result<()> {
-        self.0.write(&seal(id))
+        self.0.write(&encode(id))
     }
 
     /// Returns the ID of the loss that is not repaired yet, if any. An unreadable marker still
@@ -69,7 +70,7 @@ impl RepairMarker {
     /// When the marker cannot be read or written.
     pub fn pending(&self, otherwise: RepairId) -> io::Result<Option<RepairId>> {
         let Some(text) = self.0.read()? else { return Ok(None) };
-        if let Some(id) = unseal(&text) {
+        if let Some(id) = decode(&text) {
             return Ok(Some(id));
         }
         self.begin(otherwise)?;
@@ -125,14 +126,12 @@ impl DamageNote {
     }
 }
 
-fn seal(id: RepairId) -> String {
-    let text = format!("repair {:016x}", id.0);
-    format!("{text} {:08x}\n", crc32c::crc32c(text.as_bytes()))
+fn encode(id: RepairId) -> String {
+    seal_with(&format!("repair {:016x}", id.0), " ")
 }
 
-fn unseal(text: &str) -> Option<RepairId> {
-    let id = RepairId(u64::from_str_radix(text.strip_prefix("repair ")?.get(..16)?, 16).ok()?);
-    (seal(id) == text).then_some(id)
+fn decode(text: &str) -> Option<RepairId> {
+    u64::from_str_radix(unseal_with(text, " ")?.strip_prefix("repair ")?, 16).ok().map(RepairId)
 }
 
 /// The part of the disk that a node has lost.

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use storage::internal::{seal_with, unseal_with};
 use storage::wal::disk::Disk;
 
 /// How an initial member with an empty data directory learns that its cluster is new.
@@ -70,7 +71,7 @@ impl Incarnations {
     /// peers.
     pub(crate) fn read(data_dir: Arc<dyn Disk>) -> io::Result<Incarnations> {
         let marker = Marker::new(data_dir, "INCARNATIONS");
-        let found = marker.read()?.and_then(|text| unseal(&text));
+        let found = marker.read()?.and_then(|text| decode(&text));
         let (origin, peers) = found.unwrap_or((Origin::Established, BTreeMap::new()));
         Ok(Incarnations { marker, origin, peers, was_new: false, term: Term(0) })
     }
@@ -107,7 +108,7 @@ impl Incarnations {
             None => {
                 let mut peers = self.peers.clone();
                 peers.insert(peer, incarnation);
-                self.marker.write(&seal(self.origin, &peers))?;
+                self.marker.write(&encode(self.origin, &peers))?;
                 self.peers = peers;
             }
         }
@@ -135,7 +136,7 @@ impl Incarnations {
 
     pub(crate) fn set_origin(&mut self, origin: Origin) -> io::Result<()> {
         if origin != self.origin {
-            self.marker.write(&seal(origin, &self.peers))?;
+            self.marker.write(&encode(origin, &self.peers))?;
             self.origin = origin;
         }
         Ok(())
@@ -156,7 +157,7 @@ impl Confirmations {
     }
 }
 
-fn seal(origin: Origin, peers: &BTreeMap<NodeId, Option<u64>>) -> String {
+fn encode(origin: Origin, peers: &BTreeMap<NodeId, Option<u64>>) -> String {
     let mut text = match origin {
         Origin::Established => "established -\n".to_owned(),
         Origin::Provisioned(id) => format!("provisioned {id:016x}\n"),
@@ -166,12 +167,14 @@ fn seal(origin: Origin, peers: &BTreeMap<NodeId, Option<u64>>) -> String {
     for (peer, id) in peers {
         text += &id.map_or_else(|| format!("{peer} -\n"), |id| format!("{peer} {id:016x}\n"));
     }
-    format!("{text}{:08x}\n", crc32c::crc32c(text.as_bytes()))
+    seal_with(&text, "")
 }
 
-fn unseal(text: &str) -> Option<(Origin, BTreeMap<NodeId, Option<u64>>)> {
-    let mut lines =
-        text.lines().filter_map(|line| line.split_once(' ')).map(|(word, id)| (word, u64::from_str_radix(id, 16).ok()));
+fn decode(text: &str) -> Option<(Origin, BTreeMap<NodeId, Option<u64>>)> {
+    let mut lines = unseal_with(text, "")?
+        .lines()
+        .filter_map(|line| line.split_once(' '))
+        .map(|(word, id)| (word, u64::from_str_radix(id, 16).ok()));
     let origin = match lines.next()? {
         ("established", None) => Origin::Established,
         ("provisioned", Some(id)) => Origin::Provisioned(id),
@@ -180,7 +183,7 @@ fn unseal(text: &str) -> Option<(Origin, BTreeMap<NodeId, Option<u64>>)> {
         _ => return None,
     };
     let peers = lines.map(|(peer, id)| Some((NodeId(peer.parse().ok()?), id))).collect::<Option<_>>()?;
-    (seal(origin, &peers) == text).then_some((origin, peers))
+    Some((origin, peers))
 }
 
 #[cfg(test)]
@@ -213,10 +216,10 @@ mod tests {
         let peers = BTreeMap::from([(NodeId(2), Some(0xab)), (NodeId(10), None)]);
         let lines = "provisioned 0000000000000007\n2 00000000000000ab\n10 -\n";
         let text = format!("{lines}{:08x}\n", crc32c::crc32c(lines.as_bytes()));
-        assert_eq!(unseal(&text), Some((Origin::Provisioned(7), peers.clone())));
-        assert_eq!(unseal(&text.replace("ab", "ac")), None);
+        assert_eq!(decode(&text), Some((Origin::Provisioned(7), peers.clone())));
+        assert_eq!(decode(&text.replace("ab", "ac")), None);
         for origin in [Origin::Established, Origin::Empty(RepairId(9)), Origin::Replaced] {
-            assert_eq!(unseal(&seal(origin, &peers)), Some((origin, peers.clone())));
+            assert_eq!(decode(&encode(origin, &peers)), Some((origin, peers.clone())));
         }
     }
 }

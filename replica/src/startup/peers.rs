@@ -23,6 +23,7 @@ use raft::{LogIndex, Membership, NodeId};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use storage::internal::{seal_with, unseal_with};
 use storage::wal::disk::Disk;
 
 /// The contents of the file `PEERS`.
@@ -52,7 +53,7 @@ impl PeersNote {
     /// When the file cannot be read.
     pub fn open(data_dir: Arc<dyn Disk>, own: NodeId, joining: bool) -> io::Result<PeersNote> {
         let marker = Marker::new(data_dir, "PEERS");
-        let noted = marker.read()?.and_then(|text| unseal(&text));
+        let noted = marker.read()?.and_then(|text| decode(&text));
         Ok(PeersNote { marker, own, joining, noted })
     }
 
@@ -90,7 +91,7 @@ impl PeersNote {
         let has_changed =
             self.noted.is_none_or(|noted| index >= noted.index && Peers { index: noted.index, ..peers } != noted);
         if has_changed {
-            self.marker.write(&seal(peers))?;
+            self.marker.write(&encode(peers))?;
             self.noted = Some(peers);
         }
         Ok(())
@@ -102,7 +103,7 @@ impl PeersNote {
     /// When the file cannot be written.
     #[doc(hidden)]
     pub fn restore(self, index: LogIndex) -> io::Result<()> {
-        self.marker.write(&seal(Peers { index, can_repair: true, joining: self.joining }))
+        self.marker.write(&encode(Peers { index, can_repair: true, joining: self.joining }))
     }
 }
 
@@ -114,22 +115,21 @@ pub fn others_can_repair(own: NodeId, membership: &Membership) -> bool {
     has_others(membership.voters()) && (!membership.is_joint() || has_others(membership.voters_outgoing()))
 }
 
-fn seal(peers: Peers) -> String {
+fn encode(peers: Peers) -> String {
     let word = |yes: bool| if yes { "yes" } else { "no" };
     let text = format!("index {} peers {} joining {}", peers.index, word(peers.can_repair), word(peers.joining));
-    format!("{text} {:08x}\n", crc32c::crc32c(text.as_bytes()))
+    seal_with(&text, " ")
 }
 
-fn unseal(text: &str) -> Option<Peers> {
+fn decode(text: &str) -> Option<Peers> {
     let flag = |word: &str| match word {
         "yes" => Some(true),
         "no" => Some(false),
         _ => None,
     };
-    let words: Vec<&str> = text.split_ascii_whitespace().collect();
-    let ["index", index, "peers", can_repair, "joining", joining, _] = words[..] else { return None };
-    let peers = Peers { index: LogIndex(index.parse().ok()?), can_repair: flag(can_repair)?, joining: flag(joining)? };
-    (seal(peers) == text).then_some(peers)
+    let words: Vec<&str> = unseal_with(text, " ")?.split_ascii_whitespace().collect();
+    let ["index", index, "peers", can_repair, "joining", joining] = words[..] else { return None };
+    Some(Peers { index: LogIndex(index.parse().ok()?), can_repair: flag(can_repair)?, joining: flag(joining)? })
 }
 
 #[cfg(test)]

@@ -151,7 +151,8 @@ impl Reference {
                     counter_of_migration(command).into_iter().for_each(|name| self.counters.count(name));
                 }
                 (Command::DeleteRange { range, limits, previous }, Outcome::Deleted { count, .. }) => {
-                    let may_be_large = position + 1 == outcomes.len() && !previous && limits.keys_max == LARGE_DELETE_KEYS_MAX;
+                    let may_be_large =
+                        position + 1 == outcomes.len() && !previous && limits.keys_max == LARGE_DELETE_KEYS_MAX;
                     if may_be_large && *count > self.thresholds.overlay_keys_max.into() {
                         self.counters.count("delete: large, without the overlay");
                     }

@@ -12,6 +12,7 @@ use crate::commands::{GENERATORS, Generator};
 use crate::environment::random::Random;
 use bytes::Bytes;
 use client::internal::policy::Purpose;
+use protocol::internal::successor;
 use replica::internal::requests::RequestLimits;
 use transport::proto::client as wire;
 use transport::{Request, Response};
@@ -31,9 +32,6 @@ pub(crate) const LIMITS: RequestLimits = RequestLimits {
 pub(crate) fn user_name(client: usize) -> String {
     format!("client-{client}")
 }
-
-/// The released name of [`ClientRequest`].
-pub use ClientRequest as Ask;
 
 /// A client's request.
 #[derive(Debug, Clone, PartialEq)]
@@ -150,7 +148,7 @@ impl Workload {
             wire::Relation::Less,
             wire::Relation::Greater,
         ]);
-        let end = [&key[..], &[0]].concat().into();
+        let end = successor(&key);
         let range = Some(wire::KeyRange { start: key, end: Some(end) });
         wire::Compare { range, relation: (*relation).into(), target: Some(target) }
     }
@@ -199,7 +197,7 @@ impl Workload {
         match random.below(4) {
             0 => wire::KeyRange { start: Bytes::new(), end: None },
             1 => wire::KeyRange { start, end: None },
-            _ => wire::KeyRange { start, end: Some([&end[..], &[0]].concat().into()) },
+            _ => wire::KeyRange { start, end: Some(successor(&end)) },
         }
     }
 }

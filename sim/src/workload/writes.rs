@@ -3,6 +3,7 @@
 use super::{MARK, Workload};
 use crate::environment::random::Random;
 use bytes::Bytes;
+use protocol::internal::successor;
 use transport::Request;
 use transport::proto::client as wire;
 
@@ -68,7 +69,7 @@ impl Workload {
             }
             let other = self.key(random);
             if random.chance(400) && other != put {
-                let end = [&other[..], &[0]].concat().into();
+                let end = successor(&other);
                 operations.push(Kind::Delete(self.delete(random, other, end)));
             } else if random.chance(100) && other != put {
                 operations.push(Kind::Put(wire::PutRequest {

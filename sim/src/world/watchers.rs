@@ -11,6 +11,7 @@ use crate::world::node::index_of;
 use crate::world::{AtNode, Event, Phase, World};
 use bytes::Bytes;
 use client::internal::position::WatchPosition;
+use protocol::internal::successor;
 use std::time::Duration;
 use transport::proto::client as wire;
 use wire::ErrorCode;
@@ -45,7 +46,7 @@ impl Watcher {
         let start = key(random);
         let range = match random.below(4) {
             0 => wire::KeyRange { start: Bytes::new(), end: None },
-            1 => wire::KeyRange { end: Some([&start[..], &[0]].concat().into()), start },
+            1 => wire::KeyRange { end: Some(successor(&start)), start },
             2 => wire::KeyRange { start, end: None },
             _ => wire::KeyRange { start: Bytes::new(), end: Some(start) },
         };

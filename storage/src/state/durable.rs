@@ -4,16 +4,26 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
 
-/// Appends a line with the text's checksum.
-pub(crate) fn seal(text: &str) -> String {
-    format!("{text}crc32c {:08x}\n", crc32c::crc32c(text.as_bytes()))
+/// Appends `separator`, the text's checksum and a line break. The separator belongs to a file's format.
+#[must_use]
+pub fn seal_with(text: &str, separator: &str) -> String {
+    format!("{text}{separator}{:08x}\n", crc32c::crc32c(text.as_bytes()))
 }
 
-/// The text of a sealed file without its last line, or `None` if the checksum is wrong.
-pub(crate) fn unseal(sealed: &str) -> Option<&str> {
-    let text_end = sealed.strip_suffix('\n')?.rfind('\n')? + 1;
-    let text = &sealed[..text_end];
-    (seal(text) == sealed).then_some(text)
+/// Returns the text that [`seal_with`] has sealed, or `None` if the checksum is wrong.
+#[must_use]
+pub fn unseal_with<'a>(sealed: &'a str, separator: &str) -> Option<&'a str> {
+    let text = sealed.get(..sealed.len().checked_sub(seal_with("", separator).len())?)?;
+    (seal_with(text, separator) == sealed).then_some(text)
+}
+
+/// Appends a line with the text's checksum.
+pub(crate) fn seal(text: &str) -> String {
+    seal_with(text, "crc32c ")
+}
+
+fn unseal(sealed: &str) -> Option<&str> {
+    unseal_with(sealed, "crc32c ")
 }
 
 /// Reads a sealed file. Returns `Ok(None)` if it is damaged.

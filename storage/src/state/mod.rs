@@ -41,7 +41,7 @@
 
 mod apply;
 mod audit;
-mod durable;
+pub(crate) mod durable;
 pub(crate) mod engine;
 mod error;
 mod machine;

@@ -1,28 +1,21 @@
-//! The closed loop: each client sends one operation, waits for the response, and sends the next.
+//! Measures one cell with the closed loop of the crate `load`.
 //!
-//! The same code drives every store; only [`Target`] differs. Clients are tasks, spread evenly over
-//! the connections. After a failed operation the client pauses for [`FAILURE_PAUSE`], so that a
-//! store does not seem fast because it rejects requests immediately.
-//!
-//! There is no open loop (a fixed arrival rate), which would show the queueing delay at a given
-//! load. In a closed loop, throughput determines the mean latency: clients = throughput × mean
-//! latency.
-//!
-//! `raftkv-cli bench` has its own loop, because it counts latencies by completion time, stops at a
-//! permanent error and can be interrupted. This loop counts latencies by start time, checks the
-//! values that it reads, and also drives etcd.
+//! The same code drives every store; only [`Target`] differs. Clients are spread evenly over the
+//! connections.
 
 use crate::cpu::CpuClock;
-use crate::measurement::{Measurement, Tally, Window};
+use crate::measurement::{CpuUse, Failures, Measurement};
 use crate::target::Target;
 use crate::workload::{Choices, Operation, Workload};
 use anyhow::{Context, bail};
+use load::{Meter, Window};
+use parking_lot::Mutex;
+use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::task::JoinSet;
+use tokio::time::{sleep_until, timeout_at};
 
-/// How long a client pauses after a failure.
-const FAILURE_PAUSE: Duration = Duration::from_millis(10);
 /// How long to wait for the last responses after the measurement window ends.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of clients that write all keys before the measurement.
@@ -52,66 +45,66 @@ pub(crate) async fn run<T: Target>(
         plan.clients,
         connections.len()
     );
-    let from = Instant::now() + plan.warm_up;
-    let window = Window { from, until: from + plan.measured };
-    let mut clients = JoinSet::new();
-    for client in 0..plan.clients {
-        let target = connections[client % connections.len()].clone();
-        clients.spawn(run_client(target, Arc::clone(workload), plan.operation, client, window));
-    }
-    tokio::time::sleep_until(window.from.into()).await;
-    let before = CpuClock::read(store_processes)?;
-    tokio::time::sleep_until(window.until.into()).await;
-    let cpu = CpuClock::read(store_processes)?.since(before);
-    let tally = tokio::time::timeout(DRAIN_TIMEOUT, collect(&mut clients)).await.with_context(|| {
+    let window = Window::after(plan.warm_up, plan.measured);
+    let meters = [Meter::default()];
+    let failures = Arc::<Mutex<Failures>>::default();
+    let clients = (0..plan.clients).map(|client| Client {
+        target: connections[client % connections.len()].clone(),
+        workload: Arc::clone(workload),
+        operation: plan.operation,
+        choices: Choices::of_client(client),
+        failures: Arc::clone(&failures),
+    });
+    let load = timeout_at((window.until() + DRAIN_TIMEOUT).into(), load::run(&window, &meters, clients));
+    let (load, cpu) = tokio::join!(load, measure_cpu(&window, store_processes));
+    let Ok(()) = load.with_context(|| {
         format!(
             "{} s after the measurement ended, some of the {} clients are still waiting for a response",
             DRAIN_TIMEOUT.as_secs(),
             plan.clients
         )
-    })??;
-    if tally.completed() == 0 {
-        let cause = tally.first_failure().unwrap_or("no operation completed during the measurement");
+    })?;
+    let timings = meters[0].timings();
+    let failures = failures.lock().clone();
+    if timings.completed() == 0 {
+        let cause = failures.first.as_deref().unwrap_or("no operation completed during the measurement");
         bail!("no {} succeeded in {} s: {cause}", plan.operation, plan.measured.as_secs());
     }
-    Ok(Measurement { tally, measured: plan.measured, cpu })
+    Ok(Measurement { timings, failures, measured: plan.measured, cpu: cpu? })
 }
 
-async fn collect(clients: &mut JoinSet<Tally>) -> anyhow::Result<Tally> {
-    let mut all = Tally::new();
-    while let Some(tally) = clients.join_next().await {
-        all.merge(tally.context("a client panicked")?);
-    }
-    Ok(all)
+async fn measure_cpu(window: &Window, store_processes: &[u32]) -> anyhow::Result<CpuUse> {
+    sleep_until(window.from().into()).await;
+    let before = CpuClock::read(store_processes)?;
+    sleep_until(window.until().into()).await;
+    Ok(CpuClock::read(store_processes)?.since(before))
 }
 
-async fn run_client<T: Target>(
+struct Client<T> {
     target: T,
     workload: Arc<Workload>,
     operation: Operation,
-    client: usize,
-    window: Window,
-) -> Tally {
-    let mut tally = Tally::new();
-    let mut choices = Choices::of_client(client);
-    loop {
-        let key = choices.key(&workload);
-        let value = choices.value(&workload);
-        let began = Instant::now();
-        if began >= window.until {
-            return tally;
-        }
-        let outcome = match operation {
-            Operation::Put => target.put(key, value).await,
-            Operation::Get => target.get(key.clone()).await.and_then(|found| workload.check(&key, found.as_ref())),
-        };
-        match outcome {
-            Ok(()) => tally.succeeded(window, began, Instant::now()),
-            Err(failure) => {
-                tally.failed(&failure);
-                tokio::time::sleep(FAILURE_PAUSE).await;
+    choices: Choices,
+    failures: Arc<Mutex<Failures>>,
+}
+
+impl<T: Target> load::Client for Client<T> {
+    type Error = Infallible;
+
+    async fn operate(&mut self) -> Result<Option<usize>, Infallible> {
+        let key = self.choices.key(&self.workload);
+        let value = self.choices.value(&self.workload);
+        let outcome = match self.operation {
+            Operation::Put => self.target.put(key, value).await,
+            Operation::Get => {
+                self.target.get(key.clone()).await.and_then(|found| self.workload.check(&key, found.as_ref()))
             }
-        }
+        };
+        let Err(failure) = outcome else { return Ok(Some(0)) };
+        let mut failures = self.failures.lock();
+        failures.count += 1;
+        failures.first.get_or_insert_with(|| format!("{failure:#}"));
+        Ok(None)
     }
 }
 
@@ -144,7 +137,6 @@ mod tests {
     use super::*;
     use bytes::Bytes;
     use std::collections::BTreeMap;
-    use std::sync::Mutex;
     use std::sync::atomic::{AtomicU64, Ordering};
 
     /// An in-memory store that can be configured to fail every tenth operation.
@@ -169,14 +161,14 @@ mod tests {
         async fn put(&self, key: Bytes, value: Bytes) -> anyhow::Result<()> {
             tokio::task::yield_now().await;
             self.step()?;
-            self.map.lock().unwrap().insert(key, value);
+            self.map.lock().insert(key, value);
             Ok(())
         }
 
         async fn get(&self, key: Bytes) -> anyhow::Result<Option<Bytes>> {
             tokio::task::yield_now().await;
             self.step()?;
-            Ok(self.map.lock().unwrap().get(&key).cloned())
+            Ok(self.map.lock().get(&key).cloned())
         }
     }
 
@@ -189,12 +181,12 @@ mod tests {
         let target = MapTarget::default();
         let workload = Arc::new(Workload::new(500, 16));
         preload(&target, &workload).await.unwrap();
-        assert_eq!(target.map.lock().unwrap().len(), 500);
+        assert_eq!(target.map.lock().len(), 500);
         let measurement =
             run(std::slice::from_ref(&target), &workload, plan(Operation::Get), &[std::process::id()]).await.unwrap();
-        assert_eq!(measurement.tally.failures(), 0, "{:?}", measurement.tally.first_failure());
-        assert!(measurement.tally.completed() > 0);
-        assert!(measurement.tally.completed() <= target.operations.load(Ordering::Relaxed));
+        assert_eq!(measurement.failures.count, 0, "{:?}", measurement.failures.first.as_deref());
+        assert!(measurement.timings.completed() > 0);
+        assert!(measurement.timings.completed() <= target.operations.load(Ordering::Relaxed));
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -202,8 +194,8 @@ mod tests {
         let target = MapTarget { fails: true, ..MapTarget::default() };
         let workload = Arc::new(Workload::new(500, 16));
         let measurement = run(std::slice::from_ref(&target), &workload, plan(Operation::Put), &[]).await.unwrap();
-        assert_eq!(measurement.tally.failures(), target.operations.load(Ordering::Relaxed) / 10);
-        assert_eq!(measurement.tally.first_failure(), Some("the tenth operation fails"));
+        assert_eq!(measurement.failures.count, target.operations.load(Ordering::Relaxed) / 10);
+        assert_eq!(measurement.failures.first.as_deref(), Some("the tenth operation fails"));
     }
 
     #[tokio::test]

@@ -2,6 +2,7 @@
 
 use crate::arguments::Arguments;
 use crate::generator::{self, Plan};
+use crate::measurement::Measurement;
 use crate::memory::status_kib;
 use crate::scenarios::{Members, SETTLING, fill};
 use crate::target::Cluster;
@@ -25,10 +26,10 @@ pub(crate) async fn rate(
 ) -> anyhow::Result<f64> {
     let (warm_up, measured) = (Duration::from_secs(arguments.warmup), Duration::from_secs(arguments.seconds));
     let connections = nodes.connect(arguments.connections_for(clients)).await?;
-    let tally =
-        generator::run(&connections, workload, Plan { operation, clients, warm_up, measured }, &[]).await?.tally;
-    ensure!(tally.failures() == 0, "a {operation} failed: {}", tally.first_failure().unwrap_or_default());
-    Ok(tally.completed() as f64 / measured.as_secs_f64())
+    let Measurement { timings, failures, .. } =
+        generator::run(&connections, workload, Plan { operation, clients, warm_up, measured }, &[]).await?;
+    ensure!(failures.count == 0, "a {operation} failed: {}", failures.first.unwrap_or_default());
+    Ok(timings.completed() as f64 / measured.as_secs_f64())
 }
 
 /// What a store achieves with a certain number of keys.

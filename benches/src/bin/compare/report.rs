@@ -231,23 +231,34 @@ pub(crate) fn grouped(value: f64) -> String {
 mod tests {
     use super::*;
     use crate::machine::Machine;
-    use crate::measurement::{CpuUse, Measurement, Tally, Window};
+    use crate::measurement::{CpuUse, Failures, Measurement};
     use crate::results::Settings;
-    use std::time::{Duration, Instant};
+    use std::time::Duration;
 
     fn cell(round: usize, store: Store, operation: Operation, clients: usize, operations: u64) -> Cell {
-        let from = Instant::now();
-        let window = Window { from, until: from + Duration::from_secs(10) };
-        let mut tally = Tally::new();
+        let window = load::Window::after(Duration::ZERO, Duration::from_secs(10));
+        let meter = load::Meter::default();
         for _ in 0..operations {
-            tally.succeeded(window, from, from + Duration::from_micros(1500));
+            meter.recorder(&window).record(window.from(), window.from() + Duration::from_micros(1500));
         }
         let cpu = CpuUse {
             store: Duration::from_millis(operations),
             generator: Duration::ZERO,
             machine: Duration::from_millis(operations),
         };
-        Cell::new(round, store, operation, clients, 1, &Measurement { tally, measured: Duration::from_secs(1), cpu })
+        Cell::new(
+            round,
+            store,
+            operation,
+            clients,
+            1,
+            &Measurement {
+                timings: meter.timings(),
+                failures: Failures::default(),
+                measured: Duration::from_secs(1),
+                cpu,
+            },
+        )
     }
 
     fn results(stores: &[Store], cells: Vec<Cell>) -> Results {

@@ -96,8 +96,9 @@ impl Cell {
         connections: usize,
         measurement: &Measurement,
     ) -> Cell {
-        let tally = &measurement.tally;
-        let operations = tally.completed();
+        let latency_us =
+            |quantile| u64::try_from(measurement.timings.latency(quantile).as_micros()).unwrap_or(u64::MAX);
+        let operations = measurement.timings.completed();
         assert!(operations > 0, "a cell without a single operation is an error, not a result");
         let each_us = |time: Duration| time.as_secs_f64() * 1e6 / operations as f64;
         Cell {
@@ -108,12 +109,12 @@ impl Cell {
             connections,
             operations,
             operations_per_second: operations as f64 / measurement.measured.as_secs_f64(),
-            p50_us: tally.latency_us(0.5),
-            p99_us: tally.latency_us(0.99),
-            p999_us: tally.latency_us(0.999),
-            max_us: tally.latency_max_us(),
-            failures: tally.failures(),
-            first_failure: tally.first_failure().map(str::to_owned),
+            p50_us: latency_us(0.5),
+            p99_us: latency_us(0.99),
+            p999_us: latency_us(0.999),
+            max_us: latency_us(1.0),
+            failures: measurement.failures.count,
+            first_failure: measurement.failures.first.clone(),
             store_cpu_us_per_operation: each_us(measurement.cpu.store),
             generator_cpu_us_per_operation: each_us(measurement.cpu.generator),
             cpus_used_elsewhere: measurement.cpu.elsewhere().as_secs_f64() / measurement.measured.as_secs_f64(),

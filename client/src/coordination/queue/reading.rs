@@ -8,6 +8,7 @@ use super::SEPARATOR;
 use crate::client::Client;
 use crate::error::Error;
 use bytes::Bytes;
+use protocol::internal::successor;
 use protocol::kv::KeyValue;
 use protocol::kv::Range;
 use protocol::kv::{Operation, OperationOutcome, Transaction};
@@ -104,7 +105,7 @@ async fn find_in(
     for (_, to) in etcd_ranges {
         let (mut keys, mut more) = range_of(outcomes.next())?;
         loop {
-            let next = keys.last().filter(|_| more).map(|last| Bytes::from([&last.key[..], &[0]].concat()));
+            let next = keys.last().filter(|_| more).map(|last| successor(&last.key));
             entries.extend(keys.into_iter().filter(|kv| is_etcd_entry(prefix, kv)));
             let Some(next) = next else { break };
             (keys, more) = read(client, page(&next, to, revision)).await?;

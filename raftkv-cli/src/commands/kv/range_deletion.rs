@@ -14,6 +14,7 @@
 
 use crate::failure::{Code, Failure};
 use bytes::Bytes;
+use client::internal::successor;
 use client::{Client, Delete, DeleteOutcome, Error, Range, Scan};
 use std::sync::Arc;
 
@@ -83,11 +84,6 @@ pub(crate) async fn delete<S: Store>(
             Err(error) => return Err(step_failure(error, total.deleted)),
         }
     }
-}
-
-/// Returns the smallest key that is greater than `key`.
-fn successor(key: &[u8]) -> Bytes {
-    [key, &[0]].concat().into()
 }
 
 fn step_failure(error: Error, deleted: u64) -> Failure {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use pki::internal::invitation::{self, InvitationRow};
 use pki::internal::revocation::OF_DELETED_USER;
 use pki::token::{self, TokenRow};
+use protocol::internal::successor;
 use storage::internal::{Command, EncodedCommand, EndedCredentials, KeyRange, Outcome, RangeLimits};
 use storage::state::{Engine, ReadError, ScanOptions, StateReader};
 
@@ -47,7 +48,7 @@ impl Credentials {
     pub(super) fn separate_commands(&self, sender: &Permissions) -> Vec<EncodedCommand> {
         let EndedCredentials { revocation, token_keys } = self.ended();
         let delete = |key: &[u8]| {
-            let end = [key, &[0]].concat();
+            let end = successor(key);
             let range = KeyRange { start: key, end: Some(&end) };
             let limits = RangeLimits { keys_max: 1, bytes_max: u64::MAX };
             sender.sign(EncodedCommand::of(&Command::DeleteRange { range, limits, previous: false }, None))

@@ -4,7 +4,7 @@
 //! Each client is a task that sends its next operation when the previous operation completes, so
 //! the number of clients is the number of operations in progress. The clients share connections.
 //! Latency includes all retries of the client library, and the time that an operation waits for a
-//! CPU on this machine. Operations that complete during the warm-up are not counted.
+//! CPU on this machine. The loop is in the crate `load`.
 
 mod builds;
 mod report;
@@ -21,14 +21,14 @@ use crate::process::interrupt;
 use bytes::{BufMut, Bytes, BytesMut};
 use clap::{Args, Subcommand};
 use client::{CONNECTIONS_MAX, Client, Error, Get, Level, MemberStatus, Put};
-use hdrhistogram::Histogram;
 use humantime::format_duration;
+use load::{Meter, Window};
 use parking_lot::Mutex;
-use report::{Report, histogram};
+use report::Report;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
@@ -39,9 +39,6 @@ const KEYS_MAX: u64 = 4_000_000;
 /// Fewer values are used if they are large.
 const VALUES: usize = 16;
 const VALUES_BYTES_MAX: usize = 16 << 20;
-/// The clients share this many histograms: few enough to merge, and enough that clients rarely wait
-/// for each other.
-const HISTOGRAMS: usize = 16;
 /// The maximum durations of the measurement and of the warm-up before it.
 const MEASURED_MAX: Duration = Duration::from_secs(86_400);
 const WARMUP_MAX: Duration = Duration::from_secs(3600);
@@ -157,10 +154,11 @@ pub(crate) async fn run(command: BenchCommand, globals: &Globals) -> Result<(), 
     }
     let (measured, warmup) = (format_duration(load.seconds), format_duration(load.warmup));
     print_if_terminal(&format!("{} clients for {measured}, after {warmup} of warm-up", load.clients));
-    let bench = Arc::new(Bench::new(client, mix, keys, values));
-    let elapsed = bench.clone().measure(&load).await?;
+    let bench = Arc::new(Bench::new(client, mix, keys, values, Window::after(load.warmup, load.seconds)));
+    let clients = (0..load.clients).map(|_| BenchClient(bench.clone()));
+    until_interrupted(&bench.window, load::run(&bench.window, &bench.meters, clients)).await?;
     bench.client.close_session().await;
-    let reports = bench.reports(&load, elapsed);
+    let reports = bench.reports(&load);
     let mut output = Output::standard();
     let format = globals.output.unwrap_or(Format::Table);
     for (number, report) in reports.iter().enumerate() {
@@ -215,9 +213,18 @@ fn leader(lines: &[MemberStatus]) -> Option<String> {
     leaders.max_by_key(|(_, status)| status.term).map(|(line, _)| line.address.clone())
 }
 
-/// Returns the error for a Ctrl-C before anything was measured.
-fn interrupted_too_early() -> Failure {
-    Failure::new(Code::Interrupted, "interrupted before anything was measured")
+/// Runs a load. Ctrl-C ends its window early, so that the measurements so far are reported.
+async fn until_interrupted(window: &Window, load: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    let mut load = std::pin::pin!(load);
+    tokio::select! {
+        ended = &mut load => return ended,
+        interrupted = interrupt::interrupted() => interrupted?,
+    }
+    window.end_now();
+    if window.length().is_zero() {
+        return Err(Failure::new(Code::Interrupted, "interrupted before anything was measured"));
+    }
+    load.await
 }
 
 /// Prints a note to standard error, if it is a terminal.
@@ -277,55 +284,17 @@ struct Mix {
     level: Level,
 }
 
-/// The measurements of one kind of operation.
-struct Recorder {
-    histograms: Vec<Mutex<Histogram<u64>>>,
-    errors: AtomicU64,
+// The positions of the kinds of operations in a `Bench`.
+const GETS: usize = 0;
+const PUTS: usize = 1;
+
+/// The operations of one kind that have failed.
+#[derive(Default)]
+struct Errors {
+    all: AtomicU64,
+    /// Those whose outcome is unknown.
     unknown: AtomicU64,
 }
-
-impl Recorder {
-    fn new() -> Recorder {
-        let histograms = (0..HISTOGRAMS).map(|_| Mutex::new(histogram())).collect();
-        Recorder { histograms, errors: AtomicU64::new(0), unknown: AtomicU64::new(0) }
-    }
-
-    /// Records the latency of an operation of client number `client`.
-    fn record(&self, client: usize, latency: Duration) {
-        let nanoseconds = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX);
-        let mut histogram = self.histograms[client % HISTOGRAMS].lock();
-        histogram.saturating_record(nanoseconds);
-    }
-
-    fn count_error(&self, error: &Error) {
-        self.errors.fetch_add(1, Ordering::Relaxed);
-        self.unknown.fetch_add(u64::from(!error.is_certainly_not_applied()), Ordering::Relaxed);
-    }
-
-    fn report(&self, operation: String, load: &BenchArguments, elapsed: Duration) -> Report {
-        let mut all = histogram();
-        for part in &self.histograms {
-            let part = part.lock();
-            all.add(&*part).expect("all histograms have the same bounds");
-        }
-        Report {
-            operation,
-            clients: load.clients,
-            connections: load.conns,
-            value_bytes: load.value,
-            elapsed,
-            operations: all.len(),
-            errors: self.errors.load(Ordering::Relaxed),
-            unknown: self.unknown.load(Ordering::Relaxed),
-            latencies: all,
-        }
-    }
-}
-
-// Phases of a run, in `Bench::phase`.
-const WARMING_UP: u8 = 0;
-const MEASURING: u8 = 1;
-const ENDED: u8 = 2;
 
 /// The state that all clients of a run share.
 struct Bench {
@@ -333,88 +302,39 @@ struct Bench {
     mix: Mix,
     keys: Vec<Bytes>,
     values: Vec<Bytes>,
-    phase: AtomicU8,
+    window: Window,
     turn: AtomicUsize,
-    puts: Recorder,
-    gets: Recorder,
+    meters: [Meter; 2],
+    errors: [Errors; 2],
     error: Mutex<Option<Error>>,
 }
 
+struct BenchClient(Arc<Bench>);
+
+impl load::Client for BenchClient {
+    type Error = Failure;
+
+    async fn operate(&mut self) -> Result<Option<usize>, Failure> {
+        let bench = &self.0;
+        let kind = if rand::random_range(0..100) < bench.mix.gets { GETS } else { PUTS };
+        let outcome = if kind == GETS { bench.get().await } else { bench.put().await };
+        outcome.map_or_else(|error| bench.record_error(kind, error).map(|()| None), |()| Ok(Some(kind)))
+    }
+}
+
 impl Bench {
-    fn new(client: Client, mix: Mix, keys: Vec<Bytes>, values: Vec<Bytes>) -> Bench {
+    fn new(client: Client, mix: Mix, keys: Vec<Bytes>, values: Vec<Bytes>, window: Window) -> Bench {
         Bench {
             client,
             mix,
             keys,
             values,
-            phase: AtomicU8::new(WARMING_UP),
+            window,
             turn: AtomicUsize::new(0),
-            puts: Recorder::new(),
-            gets: Recorder::new(),
+            meters: Default::default(),
+            errors: Default::default(),
             error: Mutex::new(None),
         }
-    }
-
-    /// Runs the load. Returns the duration of the measurement.
-    async fn measure(self: Arc<Bench>, load: &BenchArguments) -> Result<Duration, Failure> {
-        let mut clients = JoinSet::new();
-        for number in 0..load.clients as usize {
-            clients.spawn(self.clone().run_client(number));
-        }
-        let phases = async {
-            if !load.warmup.is_zero() {
-                tokio::select! {
-                    () = tokio::time::sleep(load.warmup) => {}
-                    interrupted = interrupt::interrupted() => {
-                        interrupted?;
-                        return Err(interrupted_too_early());
-                    }
-                }
-            }
-            self.phase.store(MEASURING, Ordering::Relaxed);
-            let began = Instant::now();
-            tokio::select! {
-                () = tokio::time::sleep(load.seconds) => {}
-                // An interrupted run reports its measurements so far.
-                interrupted = interrupt::interrupted() => interrupted?,
-            }
-            self.phase.store(ENDED, Ordering::Relaxed);
-            Ok(began.elapsed())
-        };
-        let mut phases = std::pin::pin!(phases);
-        let elapsed = loop {
-            tokio::select! {
-                elapsed = &mut phases => break elapsed?,
-                // Before the end of the run, a client stops only after a permanent error.
-                Some(ended) = clients.join_next() => ended.expect("a client neither panics nor is cancelled")?,
-            }
-        };
-        while let Some(ended) = clients.join_next().await {
-            ended.expect("a client neither panics nor is cancelled")?;
-        }
-        Ok(elapsed)
-    }
-
-    async fn run_client(self: Arc<Bench>, number: usize) -> Result<(), Failure> {
-        while self.phase.load(Ordering::Relaxed) != ENDED {
-            let gets = rand::random_range(0..100) < self.mix.gets;
-            let recorder = if gets { &self.gets } else { &self.puts };
-            let began = Instant::now();
-            let outcome = if gets { self.get().await } else { self.put().await };
-            let latency = began.elapsed();
-            let counts = self.phase.load(Ordering::Relaxed) == MEASURING;
-            match outcome {
-                Ok(()) if counts => recorder.record(number, latency),
-                Ok(()) => {}
-                Err(error) => {
-                    if counts {
-                        recorder.count_error(&error);
-                    }
-                    self.record_error(error)?;
-                }
-            }
-        }
-        Ok(())
     }
 
     async fn put(&self) -> Result<(), Error> {
@@ -431,7 +351,11 @@ impl Bench {
     }
 
     /// Records an error. If the error is permanent, returns a failure, which ends the run.
-    fn record_error(&self, error: Error) -> Result<(), Failure> {
+    fn record_error(&self, kind: usize, error: Error) -> Result<(), Failure> {
+        if self.window.contains(Instant::now()) {
+            self.errors[kind].all.fetch_add(1, Ordering::Relaxed);
+            self.errors[kind].unknown.fetch_add(u64::from(!error.is_certainly_not_applied()), Ordering::Relaxed);
+        }
         let failure = Failure::from(error.clone());
         *self.error.lock() = Some(error);
         if matches!(failure.code, Code::Unavailable | Code::OutcomeUnknown) { Ok(()) } else { Err(failure) }
@@ -442,18 +366,23 @@ impl Bench {
     }
 
     /// Returns the results for gets and for puts.
-    fn reports(&self, load: &BenchArguments, elapsed: Duration) -> Vec<Report> {
+    fn reports(&self, load: &BenchArguments) -> Vec<Report> {
         let get = match self.mix.level {
             Level::Linearizable => "get linearizable",
             Level::Lease => "get lease",
             Level::Stale { .. } => "get stale",
         };
+        let report = |kind: usize, operation: &str| Report {
+            errors: self.errors[kind].all.load(Ordering::Relaxed),
+            unknown: self.errors[kind].unknown.load(Ordering::Relaxed),
+            ..Report::new(operation.to_owned(), load, &self.window, self.meters[kind].timings())
+        };
         let mut reports = Vec::new();
         if self.mix.gets > 0 {
-            reports.push(self.gets.report(get.to_owned(), load, elapsed));
+            reports.push(report(GETS, get));
         }
         if self.mix.gets < 100 {
-            reports.push(self.puts.report("put".to_owned(), load, elapsed));
+            reports.push(report(PUTS, "put"));
         }
         reports
     }

@@ -1,20 +1,12 @@
 //! The results of a benchmark.
 
+use super::BenchArguments;
 use crate::connection::globals::Format;
 use crate::output::{table, write_table};
-use hdrhistogram::Histogram;
+use load::{Timings, Window};
 use serde_json::json;
 use std::io::{self, Write};
 use std::time::Duration;
-
-/// The maximum latency that is recorded. Longer latencies are clamped to this value.
-const LATENCY_MAX: Duration = Duration::from_secs(120);
-
-/// Returns an empty histogram of nanoseconds, with a precision of three digits.
-pub(super) fn histogram() -> Histogram<u64> {
-    let longest = u64::try_from(LATENCY_MAX.as_nanos()).expect("LATENCY_MAX in nanoseconds fits in a u64");
-    Histogram::new_with_bounds(1_000, longest, 3).expect("the histogram's bounds are valid")
-}
 
 /// The result of one kind of operation.
 #[derive(Debug)]
@@ -27,17 +19,32 @@ pub(super) struct Report {
     pub(super) operations: u64,
     pub(super) errors: u64,
     pub(super) unknown: u64,
-    pub(super) latencies: Histogram<u64>,
+    pub(super) timings: Timings,
 }
 
 impl Report {
+    /// Creates a report without errors.
+    pub(super) fn new(operation: String, load: &BenchArguments, window: &Window, timings: Timings) -> Report {
+        Report {
+            operation,
+            clients: load.clients,
+            connections: load.conns,
+            value_bytes: load.value,
+            elapsed: window.length(),
+            operations: timings.completed(),
+            errors: 0,
+            unknown: 0,
+            timings,
+        }
+    }
+
     fn per_second(&self) -> f64 {
         self.operations as f64 / self.elapsed.as_secs_f64()
     }
 
     /// Returns a quantile of the latency in microseconds.
     fn quantile(&self, quantile: f64) -> f64 {
-        self.latencies.value_at_quantile(quantile) as f64 / 1000.0
+        self.timings.latency(quantile).as_nanos() as f64 / 1000.0
     }
 
     /// Prints the result.
@@ -53,11 +60,11 @@ impl Report {
                 "operations_per_second": self.per_second(),
                 "errors": self.errors,
                 "outcome_unknown": self.unknown,
-                "mean_us": self.latencies.mean() / 1000.0,
+                "mean_us": self.timings.mean_latency().as_nanos() as f64 / 1000.0,
                 "p50_us": self.quantile(0.5),
                 "p99_us": self.quantile(0.99),
                 "p999_us": self.quantile(0.999),
-                "max_us": self.latencies.max() as f64 / 1000.0,
+                "max_us": self.quantile(1.0),
             });
             return writeln!(out, "{object}");
         }
@@ -74,7 +81,7 @@ impl Report {
             ("p50", milliseconds(self.quantile(0.5))),
             ("p99", milliseconds(self.quantile(0.99))),
             ("p99.9", milliseconds(self.quantile(0.999))),
-            ("max", milliseconds(self.latencies.max() as f64 / 1000.0)),
+            ("max", milliseconds(self.quantile(1.0))),
         ];
         if format == Format::Plain {
             return lines.iter().try_for_each(|(name, value)| writeln!(out, "{name}\t{value}"));
@@ -91,9 +98,10 @@ mod tests {
 
     #[test]
     fn the_report_counts_and_ranks() {
-        let mut latencies = histogram();
-        for microseconds in 1..=1000_u64 {
-            latencies.saturating_record(microseconds * 1000);
+        let window = Window::after(Duration::ZERO, Duration::from_secs(2));
+        let meter = load::Meter::default();
+        for microseconds in 1..=1000 {
+            meter.recorder(&window).record(window.from(), window.from() + Duration::from_micros(microseconds));
         }
         let report = Report {
             operation: "put".to_owned(),
@@ -101,10 +109,10 @@ mod tests {
             connections: 1,
             value_bytes: 100,
             elapsed: Duration::from_secs(2),
-            operations: latencies.len(),
+            operations: 1000,
             errors: 3,
             unknown: 1,
-            latencies,
+            timings: meter.timings(),
         };
         let mut out = Vec::new();
         report.print(&mut out, Format::Json).unwrap();

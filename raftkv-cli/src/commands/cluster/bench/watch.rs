@@ -4,18 +4,18 @@
 //! each event can be computed from its value. If a watcher falls behind, its latency grows, because
 //! the watcher receives every event in order and skips none.
 
-use super::{BenchArguments, Recorder, client_for, interrupted_too_early, keys, print_if_terminal};
+use super::report::Report;
+use super::{BenchArguments, client_for, keys, print_if_terminal, until_interrupted};
 use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
 use crate::failure::Failure;
 use crate::options::bytes_of;
 use crate::output::Output;
-use crate::process::interrupt;
 use bytes::{BufMut, Bytes, BytesMut};
 use client::{Client, Put, Range, Watch, WatchEvent};
 use humantime::format_duration;
+use load::{Meter, Recorder, Window};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
@@ -29,11 +29,7 @@ struct Shared {
     value_bytes: usize,
     /// Timestamps are nanoseconds since this time.
     origin: Instant,
-    /// Puts from this time on are measured. Earlier ones belong to the warm-up.
-    measured_from: Duration,
-    /// When the puts end, in nanoseconds. An interrupt sets it to an earlier time.
-    until: AtomicU64,
-    events: Recorder,
+    window: Window,
 }
 
 pub(super) async fn run(load: &BenchArguments, watchers: u32, globals: &Globals) -> Result<(), Failure> {
@@ -59,59 +55,46 @@ pub(super) async fn run(load: &BenchArguments, watchers: u32, globals: &Globals)
         keys: keys(load),
         value_bytes: load.value as usize,
         origin: Instant::now(),
-        measured_from: load.warmup,
-        until: AtomicU64::new(nanoseconds(load.warmup + load.seconds)),
-        events: Recorder::new(),
+        window: Window::after(load.warmup, load.seconds),
     });
+    let window = &shared.window;
+    let events = Meter::default();
     let mut listening = JoinSet::new();
-    for (number, stream) in streams.into_iter().enumerate() {
-        listening.spawn(shared.clone().listen(number, stream));
+    for stream in streams {
+        listening.spawn(shared.clone().listen(stream, events.recorder(window)));
     }
-    let mut writing = JoinSet::new();
-    for _ in 0..load.clients {
-        writing.spawn(shared.clone().write());
-    }
-    let mut is_interrupted = false;
-    loop {
-        tokio::select! {
-            ended = writing.join_next() => match ended {
-                Some(ended) => ended.expect("a writer neither panics nor is cancelled")?,
-                None => break,
-            },
-            interrupted = interrupt::interrupted(), if !is_interrupted => {
-                interrupted?;
-                is_interrupted = true;
-                shared.end_now();
-            }
-        }
-    }
-    let elapsed = shared.until().saturating_sub(shared.measured_from);
-    if elapsed.is_zero() {
-        return Err(interrupted_too_early());
-    }
+    let writers = (0..load.clients).map(|_| Writer(shared.clone()));
+    until_interrupted(window, load::run(window, &[Meter::default()], writers)).await?;
     // This last put tells the watchers that they have received all events. Events after the end are
     // not counted.
     shared.client.put(Put::new(shared.keys[0].clone(), shared.value())).await?;
     while let Some(ended) = listening.join_next().await {
         ended.expect("a watcher neither panics nor is cancelled")?;
     }
-    let report = shared.events.report(format!("event of {watchers} watchers"), load, elapsed);
+    let timings = events.timings();
+    let report = Report {
+        operations: timings.begun(),
+        ..Report::new(format!("event of {watchers} watchers"), load, window, timings)
+    };
     shared.client.close_session().await;
     let mut output = Output::standard();
     output.write(|out| report.print(out, globals.output.unwrap_or(Format::Table)))?;
     output.finish()
 }
 
-impl Shared {
-    /// Puts random keys until the run ends.
-    async fn write(self: Arc<Shared>) -> Result<(), Failure> {
-        while self.origin.elapsed() < self.until() {
-            let key = self.keys[rand::random_range(0..self.keys.len())].clone();
-            self.client.put(Put::new(key, self.value())).await?;
-        }
-        Ok(())
-    }
+struct Writer(Arc<Shared>);
 
+impl load::Client for Writer {
+    type Error = Failure;
+
+    async fn operate(&mut self) -> Result<Option<usize>, Failure> {
+        let key = self.0.keys[rand::random_range(0..self.0.keys.len())].clone();
+        self.0.client.put(Put::new(key, self.0.value())).await?;
+        Ok(Some(0))
+    }
+}
+
+impl Shared {
     /// Returns a value that begins with the current time.
     fn value(&self) -> Bytes {
         let mut value = BytesMut::zeroed(self.value_bytes);
@@ -120,28 +103,17 @@ impl Shared {
         value.freeze()
     }
 
-    fn until(&self) -> Duration {
-        Duration::from_nanos(self.until.load(Ordering::Relaxed))
-    }
-
-    /// Ends the puts. An interrupted run reports its measurements so far.
-    fn end_now(&self) {
-        self.until.fetch_min(nanoseconds(self.origin.elapsed()), Ordering::Relaxed);
-    }
-
     /// Records events until it receives an event for a put that began after the end of the run.
-    async fn listen(self: Arc<Shared>, number: usize, mut stream: client::WatchStream) -> Result<(), Failure> {
+    async fn listen(self: Arc<Shared>, mut stream: client::WatchStream, mut events: Recorder) -> Result<(), Failure> {
         loop {
             for event in stream.next().await?.events {
                 let WatchEvent::Put { kv, .. } = event else { continue };
                 let Some(timestamp) = kv.value.first_chunk::<TIMESTAMP_BYTES>() else { continue };
-                let put_at = Duration::from_nanos(u64::from_be_bytes(*timestamp));
-                if put_at >= self.until() {
+                let put_at = self.origin + Duration::from_nanos(u64::from_be_bytes(*timestamp));
+                if put_at >= self.window.until() {
                     return Ok(());
                 }
-                if put_at >= self.measured_from {
-                    self.events.record(number, self.origin.elapsed().saturating_sub(put_at));
-                }
+                events.record(put_at, Instant::now());
             }
         }
     }

@@ -18,6 +18,7 @@ use etcd_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use etcd_api::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt, iter, unfold};
 use prost::Message;
+use protocol::internal::successor;
 use replica::internal::requests::is_filtered;
 use tonic::Status;
 use transport::proto::client as wire;
@@ -187,11 +188,6 @@ impl EtcdApi {
 /// Returns a partial response that contains only key-value pairs.
 pub(crate) fn pairs(kvs: Vec<wire::KeyValue>) -> RangeResponse {
     RangeResponse { kvs: kvs.into_iter().map(key_value).collect(), ..RangeResponse::default() }
-}
-
-/// Returns the smallest key that is greater than `key`.
-fn successor(key: &[u8]) -> Bytes {
-    [key, &[0]].concat().into()
 }
 
 /// Converts etcd's `key` and `range_end` to a range. An empty `range_end` selects only `key`, and a
