@@ -5,9 +5,8 @@
 //! has reported a change. Only the names of these changed keys are kept in memory, not their
 //! values.
 
-use super::changes::Changes;
 use super::compare::{Report, compare};
-use super::connection::is_transient;
+use super::feed::{self, Batch, Feed, Stop, Watched};
 use super::leases::{Leases, local_lease_id};
 use super::pairs::Pairs;
 use super::{Etcd, format_count, is_own_key, progress};
@@ -16,10 +15,10 @@ use crate::output::{print_stderr, printable};
 use crate::pending_writes::Writes;
 use crate::process::interrupt;
 use bytes::Bytes;
+use client::internal::admin::control::Pair;
 use client::{Client, Delete, Error, Put, Range};
-use etcd_api::etcdserverpb::{RangeRequest, RangeResponse, WatchResponse};
+use etcd_api::etcdserverpb::{RangeRequest, RangeResponse};
 use etcd_api::mvccpb::KeyValue;
-use etcd_api::mvccpb::event::EventType;
 use std::collections::HashSet;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -28,9 +27,7 @@ use tonic::Status;
 
 /// How often the leases are synchronized. No etcd lease has a time to live below two seconds.
 const LEASES_INTERVAL: Duration = Duration::from_millis(500);
-/// How often a progress notification is requested from etcd during the final catch-up.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
-/// The delay before reconnecting after a broken connection.
+/// The delay before another attempt if no member of etcd responds.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const REVISIONS_WARNING: &str = "warning: the keys have new revisions, and users and roles were not copied. Restart every \
     program that has used etcd, or it may miss changes; queues of locks and elections may have a new order. \
@@ -49,13 +46,12 @@ pub(crate) async fn copy_in(
 ) -> Result<Report, Failure> {
     let read_failure = |status| etcd.failure(&status);
     let pairs = Pairs::open(&etcd, &range, None).await.map_err(read_failure)?;
-    let revision = pairs.revision;
-    let changes =
-        if follow { Some(Changes::open(&etcd, &range, revision + 1).await.map_err(read_failure)?) } else { None };
+    let revision = pairs.revision.unsigned_abs();
     let leases = Leases::new(etcd.clone(), client.clone(), range == Range::all());
     let mut ticks = interval(LEASES_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let copy = CopyIn {
+    let mut copy = CopyIn {
+        feed: None,
         client,
         etcd,
         range,
@@ -66,32 +62,38 @@ pub(crate) async fn copy_in(
         received_revision: revision,
         keys: 0,
     };
-    copy.run(pairs, changes, prune).await
+    copy.feed = follow.then(|| copy.open_feed());
+    copy.run(pairs, prune).await
 }
 
 struct CopyIn {
     client: Client,
     etcd: Etcd,
     range: Range,
+    /// The changes after the copied revision, if they are followed.
+    feed: Option<Feed>,
     leases: Leases,
     ticks: Interval,
     writes: Writes<Result<(), (Bytes, Error)>>,
     /// The keys that have changed since the copy began. `None` once the initial copy is complete.
     changed: Option<HashSet<Bytes>>,
     /// The latest revision whose changes have been received.
-    received_revision: i64,
+    received_revision: u64,
     keys: u64,
 }
 
 impl CopyIn {
-    async fn run(mut self, pairs: Pairs, mut changes: Option<Changes>, prune: bool) -> Result<Report, Failure> {
-        let result = match self.copy(pairs, &mut changes).await {
-            Ok(()) => match changes {
-                Some(changes) => self.follow(changes).await,
-                None => Ok(()),
-            },
-            Err(failure) => Err(failure),
+    fn open_feed(&self) -> Feed {
+        let watched = Watched { range: self.range.clone(), watches_all: self.range == Range::all() };
+        Feed::after(&self.etcd, &watched, self.received_revision)
+    }
+
+    async fn run(mut self, pairs: Pairs, prune: bool) -> Result<Report, Failure> {
+        let result = match self.copy(pairs).await {
+            Ok(()) if self.feed.is_some() => self.follow().await,
+            copied => copied,
         };
+        self.feed = None;
         // The writes in flight may still succeed.
         while let Some(outcome) = self.writes.next().await {
             if result.is_ok() {
@@ -104,19 +106,19 @@ impl CopyIn {
         }
         print_stderr("comparing both sides");
         let differences = tokio::select! {
-            compared = compare(&self.client, &self.etcd, &self.range, Some(self.received_revision), prune) => compared?,
+            compared = compare(&self.client, &self.etcd, &self.range, Some(self.received_revision.cast_signed()), prune) => compared?,
             failure = self.leases.keep_alive_forever() => return Err(failure),
         };
         // Gives the clients a full time to live to switch over to this cluster.
         self.leases.keep_all_alive().await?;
         print_stderr(REVISIONS_WARNING);
-        let revision = self.received_revision.unsigned_abs();
+        let revision = self.received_revision;
         Ok(Report { keys: self.keys, leases: self.leases.copied, revision, differences })
     }
 
-    async fn copy(&mut self, pairs: Pairs, changes: &mut Option<Changes>) -> Result<(), Failure> {
+    async fn copy(&mut self, pairs: Pairs) -> Result<(), Failure> {
         let bar = progress(pairs.count);
-        let mut pairs = read_ahead(pairs, changes.is_some());
+        let mut pairs = read_ahead(pairs, self.feed.is_some());
         let mut read = Vec::new();
         loop {
             tokio::select! {
@@ -124,7 +126,7 @@ impl CopyIn {
                     return Err(Failure::new(Code::Interrupted, "interrupted").with_next("run the same command again"));
                 }
                 _ = self.ticks.tick() => self.synchronize_leases().await?,
-                change = next_of(changes) => self.apply_change(change, changes).await?,
+                batch = next_of(&mut self.feed) => self.apply(batch).await?,
                 count = pairs.recv_many(&mut read, PAIRS_AHEAD) => {
                     if count == 0 {
                         break;
@@ -135,7 +137,7 @@ impl CopyIn {
                     for pair in page {
                         bar.inc(1);
                         if !self.changed.as_ref().is_some_and(|changed| changed.contains(&pair.key)) {
-                            self.put(pair).await?;
+                            self.put(feed::pair(pair)).await?;
                         }
                     }
                 }
@@ -157,7 +159,7 @@ impl CopyIn {
     }
 
     /// Follows the changes until Ctrl-C, and then up to etcd's latest revision.
-    async fn follow(&mut self, changes: Changes) -> Result<(), Failure> {
+    async fn follow(&mut self) -> Result<(), Failure> {
         while let Some(outcome) = self.writes.next().await {
             self.record_write(outcome)?;
         }
@@ -165,25 +167,18 @@ impl CopyIn {
             "{} copied; now following changes. Stop the programs that write to etcd, then press Ctrl-C to finish.",
             format_count(self.keys, "key")
         ));
-        let mut changes = Some(changes);
         loop {
             tokio::select! {
                 Ok(()) = interrupt::interrupted() => break,
                 _ = self.ticks.tick() => self.synchronize_leases().await?,
-                change = next_of(&mut changes) => self.apply_change(change, &mut changes).await?,
+                batch = next_of(&mut self.feed) => self.apply(batch).await?,
             }
         }
-        let newest = self.etcd.revision(&self.range).await.map_err(|status| self.etcd.failure(&status))?.cast_signed();
-        let mut progress_ticks = interval(PROGRESS_INTERVAL);
+        let newest = self.etcd.revision(&self.range).await.map_err(|status| self.etcd.failure(&status))?;
         while self.received_revision < newest {
             tokio::select! {
-                _ = progress_ticks.tick() => {
-                    self.leases.send_due_keep_alives().await?;
-                    if let Some(changes) = &changes {
-                        changes.request_progress();
-                    }
-                }
-                change = next_of(&mut changes) => self.apply_change(change, &mut changes).await?,
+                _ = self.ticks.tick() => self.leases.send_due_keep_alives().await?,
+                batch = next_of(&mut self.feed) => self.apply(batch).await?,
             }
         }
         Ok(())
@@ -203,66 +198,43 @@ impl CopyIn {
             let request = RangeRequest { key, ..RangeRequest::default() };
             let found: Result<RangeResponse, Status> = self.etcd.call("KV/Range", request).await;
             for pair in found.map_err(|status| self.etcd.failure(&status))?.kvs {
-                self.put(pair).await?;
+                self.put(feed::pair(pair)).await?;
             }
         }
         Ok(())
     }
 
-    /// Handles a watch response. If the watch stream is broken, reopens it.
-    async fn apply_change(
-        &mut self,
-        change: Result<WatchResponse, Status>,
-        changes: &mut Option<Changes>,
-    ) -> Result<(), Failure> {
-        let response = match change {
-            Ok(response) if response.canceled => {
-                let cause = match response.compact_revision {
-                    0 => format!("etcd has canceled the watch: {}", response.cancel_reason),
-                    revision => format!("etcd has compacted revision {revision} before its changes were copied"),
-                };
+    /// Writes a batch of changes. Unlike a migration, an import waits for etcd for as long as it takes.
+    async fn apply(&mut self, batch: Result<Batch, Stop>) -> Result<(), Failure> {
+        let Batch { changes, through, .. } = match batch {
+            Ok(batch) => batch,
+            Err(Stop::Outdated { revision, .. }) => {
+                let cause = format!("etcd has compacted revision {revision} before its changes were copied");
                 return Err(Failure::other(cause).at(self.etcd.endpoints()).with_next("run the same command again"));
             }
-            Ok(response) => response,
-            Err(status) => {
-                print_stderr(&format!("etcd: {}; trying again", status.message()));
-                *changes = Some(self.reopen().await?);
+            Err(Stop::Failed(failure)) if failure.code == Code::Unavailable => {
+                sleep(RETRY_PAUSE).await;
+                self.leases.send_due_keep_alives().await?;
+                if interrupt::is_interrupted() {
+                    return Err(Failure::new(Code::Interrupted, "interrupted while etcd was not responding"));
+                }
+                self.feed = Some(self.open_feed());
                 return Ok(());
             }
+            Err(Stop::Failed(failure)) => return Err(failure),
         };
-        if response.events.is_empty() && !response.created {
-            // This is the response to a progress request.
-            self.received_revision = self.received_revision.max(response.header.map_or(0, |header| header.revision));
-        }
-        self.leases.copy(response.events.iter().filter_map(|event| Some(event.kv.as_ref()?.lease))).await?;
-        for event in response.events {
-            let is_delete = event.r#type() == EventType::Delete;
-            let Some(pair) = event.kv else { continue };
-            self.received_revision = self.received_revision.max(pair.mod_revision);
+        self.leases.copy(changes.iter().map(|change| change.lease.cast_signed())).await?;
+        for change in changes {
             if let Some(changed) = &mut self.changed {
-                changed.insert(pair.key.clone());
+                changed.insert(change.key.clone());
             }
-            if is_delete { self.delete(pair.key).await? } else { self.put(pair).await? }
+            if change.version == 0 { self.delete(change.key).await? } else { self.put(change).await? }
         }
+        self.received_revision = through;
         Ok(())
     }
 
-    async fn reopen(&mut self) -> Result<Changes, Failure> {
-        loop {
-            sleep(RETRY_PAUSE).await;
-            self.leases.send_due_keep_alives().await?;
-            if interrupt::is_interrupted() {
-                return Err(Failure::new(Code::Interrupted, "interrupted while etcd was not responding"));
-            }
-            match Changes::open(&self.etcd, &self.range, self.received_revision + 1).await {
-                Ok(changes) => return Ok(changes),
-                Err(status) if is_transient(&status) => {}
-                Err(status) => return Err(self.etcd.failure(&status)),
-            }
-        }
-    }
-
-    async fn put(&mut self, pair: KeyValue) -> Result<(), Failure> {
+    async fn put(&mut self, pair: Pair) -> Result<(), Failure> {
         if is_own_key(&pair.key) {
             print_stderr(&format!(
                 "warning: {} is not copied, because raftkv reserves its prefix",
@@ -271,7 +243,7 @@ impl CopyIn {
             return Ok(());
         }
         let mut put = Put::new(pair.key.clone(), pair.value.clone());
-        if let Some(lease) = local_lease_id(pair.lease) {
+        if let Some(lease) = local_lease_id(pair.lease.cast_signed()) {
             if !self.leases.has(lease) {
                 // The lease no longer exists in etcd, so the key was deleted there too.
                 return self.delete(pair.key).await;
@@ -346,8 +318,8 @@ fn read_ahead(mut pairs: Pairs, is_following: bool) -> mpsc::Receiver<Result<Key
     receiver
 }
 
-/// Returns the next watch response. Never completes if there is no watch.
-async fn next_of(changes: &mut Option<Changes>) -> Result<WatchResponse, Status> {
-    let Some(changes) = changes else { return std::future::pending().await };
-    changes.next().await
+/// Returns the next batch. Never completes if changes are not followed.
+async fn next_of(feed: &mut Option<Feed>) -> Result<Batch, Stop> {
+    let Some(feed) = feed else { return std::future::pending().await };
+    feed.next().await
 }

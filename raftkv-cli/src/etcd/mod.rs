@@ -5,6 +5,7 @@
 //! | `connection` | calls to etcd, with logins and retries |
 //! | `dial` | TCP and TLS |
 //! | `pairs`, `changes` | reads key-value pairs, and watches them |
+//! | `feed` | reads all changes in order, for both `migrate` and `copy_in` |
 //! | `access` | reads users and roles |
 //! | `migrate` | copies keys with their revisions, and cuts over |
 //! | `copy_in` | writes etcd's keys to this cluster as new revisions, and follows etcd's changes |
@@ -19,6 +20,7 @@ mod connection;
 pub(crate) mod copy_in;
 pub(crate) mod copy_out;
 mod dial;
+mod feed;
 mod leases;
 pub(crate) mod migrate;
 mod pairs;

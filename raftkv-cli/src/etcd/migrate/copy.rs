@@ -5,10 +5,9 @@
 //! page at etcd's latest revision, and first replays the changes of the keys that it already has.
 
 use super::destination::refused_step;
-use super::feed::{Batch, Feed};
 use super::leases::Leases;
-use super::scope::{pair, size};
-use super::transfer::{REPORT_INTERVAL, STEP_BYTES, Stop, Transfer};
+use super::transfer::{REPORT_INTERVAL, Stop, Transfer};
+use crate::etcd::feed::{Batch, Feed, STEP_BYTES, pair, size};
 use crate::etcd::pairs::{Page, Pairs};
 use crate::etcd::{format_count, progress};
 use crate::failure::Failure;
@@ -56,8 +55,9 @@ impl Transfer {
         self.pending = Batch::default();
         self.leases = Leases::default();
         let revision = if self.copies > COPIES_WITH_HISTORY_MAX {
-            let (feed, latest) =
-                Feed::after_latest(&self.etcd, &self.scope).await.map_err(|status| self.etcd.failure(&status))?;
+            let (feed, latest) = Feed::after_latest(&self.etcd, &self.scope.watched())
+                .await
+                .map_err(|status| self.etcd.failure(&status))?;
             self.feed = Some(feed);
             latest
         } else {

@@ -7,7 +7,7 @@
 //! | `scope`, `source` | what is migrated, and from which members |
 //! | `destination` | sends the steps to this cluster |
 //! | `users`, `passwords` | copy users and roles, and verify passwords |
-//! | `copy`, `feed`, `transfer`, `leases` | copy the keys and the leases, and follow etcd's changes |
+//! | `copy`, `transfer`, `leases` | copy the keys and the leases, and follow etcd's changes |
 //! | `verify` | compares both sides |
 //! | `cut_over` | fences etcd, and opens this cluster |
 //! | `recovery` | continues or ends the cut-over of an earlier process |
@@ -17,7 +17,6 @@
 mod copy;
 mod cut_over;
 mod destination;
-mod feed;
 mod leases;
 mod passwords;
 mod preflight;

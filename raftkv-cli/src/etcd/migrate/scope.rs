@@ -1,24 +1,18 @@
 //! Which keys and revisions are migrated, and whether they fit this cluster.
 
+use crate::etcd::feed::Watched;
 use crate::etcd::pairs::count;
 use crate::etcd::{Etcd, OWN_PREFIX, is_own_key};
 use crate::failure::{Code, Failure};
 use crate::output::printable;
 use client::Range;
 use client::internal::admin::control::Pair;
-use etcd_api::mvccpb::KeyValue;
-
-/// Upper bounds on what a step needs for a deletion and for a put with a new lease, in addition to
-/// the key and the value.
-const DELETION_BYTES: usize = 24;
-pub(super) const PUT_BYTES: usize = 80;
 
 /// The part of etcd that is migrated, and the limits of this cluster.
 #[derive(Clone)]
 pub(super) struct Scope {
     pub(super) range: Range,
-    /// Whether all of etcd's keys are watched. Every revision then has an event, which proves that no
-    /// event is missing. Otherwise the progress of the watch must be trusted.
+    /// See [`Watched::watches_all`].
     pub(super) watches_all: bool,
     /// The maximum number of revisions before the latest revision that a copy includes.
     pub(super) history_max: u64,
@@ -28,6 +22,10 @@ pub(super) struct Scope {
 }
 
 impl Scope {
+    pub(super) fn watched(&self) -> Watched {
+        Watched { range: self.range.clone(), watches_all: self.watches_all }
+    }
+
     pub(super) fn contains(&self, key: &[u8]) -> bool {
         self.range.start <= key && self.range.end.as_ref().is_none_or(|end| key < end) && !is_own_key(key)
     }
@@ -74,17 +72,4 @@ impl Scope {
         }
         Ok((candidates.start, latest))
     }
-}
-
-/// Converts a key-value pair, or the key of a delete event, whose version is zero.
-pub(super) fn pair(kv: KeyValue) -> Pair {
-    let [create_revision, mod_revision, version, lease] =
-        [kv.create_revision, kv.mod_revision, kv.version, kv.lease].map(i64::cast_unsigned);
-    Pair { key: kv.key, value: kv.value, create_revision, mod_revision, version, lease }
-}
-
-/// An upper bound on the size of these changes in a step.
-pub(super) fn size(pairs: &[Pair]) -> usize {
-    let overhead = |pair: &Pair| if pair.version == 0 { DELETION_BYTES } else { PUT_BYTES };
-    pairs.iter().map(|pair| pair.key.len() + pair.value.len() + overhead(pair)).sum()
 }

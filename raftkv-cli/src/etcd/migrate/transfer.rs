@@ -4,20 +4,18 @@
 //! happens if etcd has compacted the revision, or if the revision is larger than one step.
 
 use super::destination::{Destination, check_owner};
-use super::feed::{Batch, Feed};
 use super::leases::Leases;
-use super::scope::{PUT_BYTES, Scope, size};
-use crate::etcd::{Etcd, format_count};
+use super::scope::Scope;
+use crate::etcd::feed::{self, Batch, Feed, PUT_BYTES, STEP_BYTES, size};
+use crate::etcd::{Etcd, format_count, is_own_key};
 use crate::failure::Failure;
-use crate::output::print_stderr;
+use crate::output::{print_stderr, printable};
 use client::internal::admin::control::{Pair, Phase, Replay, step};
 use client::{Error, Range};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-/// The usual size of a step.
-pub(super) const STEP_BYTES: usize = 512 << 10;
 /// How often the lag is shown and the leases are synchronized.
 pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -41,6 +39,7 @@ pub(super) struct Transfer {
     next_report: Instant,
     /// The revision of the last compaction that this process has followed.
     compacted: u64,
+    has_warned: bool,
 }
 
 /// Why a copy or a replay cannot continue.
@@ -64,6 +63,15 @@ impl From<Failure> for Stop {
     }
 }
 
+impl From<feed::Stop> for Stop {
+    fn from(stop: feed::Stop) -> Stop {
+        match stop {
+            feed::Stop::Outdated { reason, revision } => Stop::Outdated { reason, revision },
+            feed::Stop::Failed(failure) => Stop::Failed(failure),
+        }
+    }
+}
+
 impl Transfer {
     pub(super) fn new(etcd: Etcd, scope: Scope, destination: Destination, first_revision: u64) -> Transfer {
         Transfer {
@@ -75,6 +83,7 @@ impl Transfer {
             pending: Batch::default(),
             copies: 0,
             compacted: 0,
+            has_warned: false,
             last_change: 0,
             first_revision,
             reached: watch::Sender::new(0),
@@ -175,11 +184,12 @@ impl Transfer {
     pub(super) async fn replay_next(&mut self, last: u64, wake: impl Future<Output = ()>) -> Result<(), Stop> {
         let revision = self.destination.revision();
         if self.pending.through <= revision {
-            let feed = self.feed.get_or_insert_with(|| Feed::after(&self.etcd, &self.scope, revision));
+            let feed = self.feed.get_or_insert_with(|| Feed::after(&self.etcd, &self.scope.watched(), revision));
             tokio::select! {
                 batch = feed.next() => self.pending = batch?,
                 () = wake => return Ok(()),
             }
+            self.drop_own_keys();
             // Steps take the changes from the end.
             self.pending.changes.reverse();
         }
@@ -194,6 +204,18 @@ impl Transfer {
             self.copies = 0;
         }
         Ok(())
+    }
+
+    fn drop_own_keys(&mut self) {
+        let Batch { changes, first_changes, .. } = &mut self.pending;
+        for changes in first_changes.iter_mut().chain([changes]) {
+            for own in changes.extract_if(.., |change| is_own_key(&change.key)) {
+                if own.version != 0 && !std::mem::replace(&mut self.has_warned, true) {
+                    let key = printable(&own.key, 100);
+                    print_stderr(&format!("warning: keys under .raftkv/, such as {key}, are not copied"));
+                }
+            }
+        }
     }
 
     /// Removes whole revisions for one step from the pending changes.

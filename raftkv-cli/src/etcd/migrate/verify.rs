@@ -1,7 +1,8 @@
 //! Compares every key of etcd with this cluster, including its revisions, its version and its lease.
 
-use super::scope::{Scope, pair};
+use super::scope::Scope;
 use super::transfer::Transfer;
+use crate::etcd::feed::pair;
 use crate::etcd::pairs::{self, Page, Pairs};
 use crate::etcd::{Etcd, count_keys};
 use crate::failure::{Code, Failure};

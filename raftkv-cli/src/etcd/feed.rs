@@ -7,16 +7,15 @@
 //! then sends only 1,000 of them. One watch would make it read a long history a quadratic number of
 //! times. Such a history is therefore read with many watches at once, which share each of those passes.
 
-use super::scope::{Scope, pair, size};
-use super::transfer::{STEP_BYTES, Stop};
+use crate::etcd::Etcd;
 use crate::etcd::changes::Changes;
 use crate::etcd::connection::{describe, is_transient};
-use crate::etcd::{Etcd, is_own_key};
 use crate::failure::Failure;
-use crate::output::{print_stderr, printable};
+use crate::output::print_stderr;
 use client::Range;
 use client::internal::admin::control::Pair;
 use etcd_api::etcdserverpb::WatchResponse;
+use etcd_api::mvccpb::KeyValue;
 use futures_util::FutureExt;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,10 +35,42 @@ const WINDOWS_SILENCE_MAX: Duration = Duration::from_secs(60);
 /// How often a watch on a prefix asks for its progress, and the delay before a watch is reopened.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The usual size of a batch, and of a step of a migration.
+pub(super) const STEP_BYTES: usize = 512 << 10;
+/// Upper bounds on what a step needs for a deletion and for a put with a new lease, in addition to
+/// the key and the value.
+const DELETION_BYTES: usize = 24;
+pub(super) const PUT_BYTES: usize = 80;
+
+/// The keys whose changes are read.
+#[derive(Clone)]
+pub(super) struct Watched {
+    pub(super) range: Range,
+    /// Whether all of etcd's keys are watched. Every revision then has an event, which proves that no
+    /// event is missing. Otherwise the progress of the watch must be trusted.
+    pub(super) watches_all: bool,
+}
+
+/// Why a feed has ended.
+pub(super) enum Stop {
+    /// etcd no longer has the changes of this revision.
+    Outdated {
+        reason: String,
+        revision: u64,
+    },
+    Failed(Failure),
+}
+
+impl From<Failure> for Stop {
+    fn from(failure: Failure) -> Stop {
+        Stop::Failed(failure)
+    }
+}
+
 /// Whole revisions that follow the previous batch.
 #[derive(Default)]
 pub(super) struct Batch {
-    /// The changes of the keys that are migrated.
+    /// The changes of the keys in the range.
     pub(super) changes: Vec<Pair>,
     /// The last revision of the batch.
     pub(super) through: u64,
@@ -57,13 +88,13 @@ pub(super) struct Feed {
 
 impl Feed {
     /// Starts after this revision.
-    pub(super) fn after(etcd: &Etcd, scope: &Scope, revision: u64) -> Feed {
+    pub(super) fn after(etcd: &Etcd, scope: &Watched, revision: u64) -> Feed {
         Feed::start(etcd, scope, revision, None)
     }
 
     /// Starts after the latest revision, and returns that revision. Unlike a watch that has to catch
     /// up first, this watch is not affected by compactions.
-    pub(super) async fn after_latest(etcd: &Etcd, scope: &Scope) -> Result<(Feed, u64), Status> {
+    pub(super) async fn after_latest(etcd: &Etcd, scope: &Watched) -> Result<(Feed, u64), Status> {
         let mut changes = Changes::open(etcd, &watched(scope), 0).await?;
         // The watch exists once etcd has responded.
         let late = |_| Err(Status::unavailable("etcd has not created the watch"));
@@ -72,17 +103,17 @@ impl Feed {
         Ok((Feed::start(etcd, scope, revision, Some(changes)), revision))
     }
 
-    fn start(etcd: &Etcd, scope: &Scope, received: u64, changes: Option<Changes>) -> Feed {
+    fn start(etcd: &Etcd, scope: &Watched, received: u64, changes: Option<Changes>) -> Feed {
         let (sender, batches) = mpsc::channel(1);
         let is_first = changes.is_none();
         let reader = Reader {
             etcd: etcd.clone(),
             scope: scope.clone(),
             received,
+            reported: received,
             is_first,
             latest: 0,
             windows: 1,
-            has_warned: false,
             failovers: etcd.failovers(),
         };
         let mut task = JoinSet::new();
@@ -96,21 +127,22 @@ impl Feed {
     }
 }
 
-fn watched(scope: &Scope) -> Range {
+fn watched(scope: &Watched) -> Range {
     if scope.watches_all { Range::all() } else { scope.range.clone() }
 }
 
 struct Reader {
     etcd: Etcd,
-    scope: Scope,
+    scope: Watched,
     /// The last revision that was put into a batch.
     received: u64,
+    /// The last revision whose changes must not be reported again.
+    reported: u64,
     /// Whether the changes of the first revision are still to be reported.
     is_first: bool,
     /// The latest revision of etcd, as far as it is known.
     latest: u64,
     windows: u64,
-    has_warned: bool,
     /// [`Etcd::failovers`] when the watch was opened.
     failovers: usize,
 }
@@ -148,6 +180,7 @@ impl Reader {
     /// Reads the next batch. After an error, nothing counts as received.
     async fn read(&mut self, open: &mut Option<Changes>) -> Result<Batch, Broken> {
         if open.is_none() {
+            self.reported = self.received;
             self.latest = self.etcd.revision(&self.scope.range).await.map_err(Broken::Call)?;
         }
         if self.scope.watches_all && self.latest > self.received + 2 * WINDOW {
@@ -240,20 +273,19 @@ impl Reader {
         Ok(response.events.into_iter().filter_map(|event| event.kv).map(pair).collect())
     }
 
-    /// Checks that these changes continue the previous batch, and keeps those that are migrated.
+    /// Checks that these changes continue the previous batch, and keeps those in the range.
     fn accept(&mut self, changes: Vec<Pair>, progress: u64) -> Result<Batch, Broken> {
-        let before = self.received;
+        // Older versions of etcd may report progress ahead of the changes.
+        let before = self.reported;
         let mut batch = Batch { first_changes: std::mem::take(&mut self.is_first).then(Vec::new), ..Batch::default() };
         for change in changes {
             if self.scope.watches_all && change.mod_revision > self.received + 1 {
                 return Err(self.outdated(format!("etcd has not reported revision {}", self.received + 1)));
             }
             self.received = self.received.max(change.mod_revision);
-            if is_own_key(&change.key) && change.version != 0 && !std::mem::replace(&mut self.has_warned, true) {
-                let key = printable(&change.key, 100);
-                print_stderr(&format!("warning: keys under .raftkv/, such as {key}, are not copied"));
-            }
-            match (self.scope.contains(&change.key), &mut batch.first_changes) {
+            self.reported = self.reported.max(change.mod_revision);
+            let Range { start, end } = &self.scope.range;
+            match (*start <= change.key && end.as_ref().is_none_or(|end| change.key < end), &mut batch.first_changes) {
                 (true, _) if change.mod_revision > before => batch.changes.push(change),
                 (true, Some(first)) if change.mod_revision == before => first.push(change),
                 _ => {}
@@ -266,4 +298,17 @@ impl Reader {
     fn outdated(&self, reason: String) -> Broken {
         Broken::Stop(Stop::Outdated { reason, revision: self.received + 1 })
     }
+}
+
+/// Converts a key-value pair, or the key of a delete event, whose version is zero.
+pub(super) fn pair(kv: KeyValue) -> Pair {
+    let [create_revision, mod_revision, version, lease] =
+        [kv.create_revision, kv.mod_revision, kv.version, kv.lease].map(i64::cast_unsigned);
+    Pair { key: kv.key, value: kv.value, create_revision, mod_revision, version, lease }
+}
+
+/// An upper bound on the size of these changes in a step.
+pub(super) fn size(pairs: &[Pair]) -> usize {
+    let overhead = |pair: &Pair| if pair.version == 0 { DELETION_BYTES } else { PUT_BYTES };
+    pairs.iter().map(|pair| pair.key.len() + pair.value.len() + overhead(pair)).sum()
 }
