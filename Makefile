@@ -112,7 +112,7 @@ test-robustness: build ## Check the guarantees with etcd's Go client while nodes
 
 test-upgrade: build ## Upgrade a cluster of the first release under load, and roll it back (the first run takes several minutes)
 	@scripts/setup released
-	$(RELEASE_TESTS) --ignored first_release::
+	$(RELEASE_TESTS) --ignored released_programs::
 
 test-long: build $(if $(IS_X86_64),boot-demo) ## Run the tests that take minutes; the last one needs Go
 	$(RELEASE_TESTS) --ignored --nocapture --test-threads 1 watches:: streaming:: compaction::
@@ -140,8 +140,8 @@ lint: toolchain ## Check formatting, lints, API documentation, dependencies, scr
 	@scripts/setup lints page
 	npm --prefix raftkv/tests/page run check --silent
 	cargo fmt --all --check
-	shellcheck .ci/run scripts/compare-with-memory-limit scripts/demo-tour scripts/fuzz scripts/image scripts/optimize scripts/setup scripts/test scripts/test-robustness raftkv/tests/power_loss/init
-	$(TOOLS)/python-lints/bin/ruff check --quiet --no-cache docs/examples raftkv/tests/containers raftkv/tests/ecosystem
+	shellcheck .ci/run scripts/compare-with-memory-limit scripts/demo-tour scripts/fuzz scripts/image scripts/optimize scripts/setup scripts/test scripts/test-robustness raftkv/tests/faults/power_loss/init
+	$(TOOLS)/python-lints/bin/ruff check --quiet --no-cache docs/examples raftkv/tests/deployment/containers raftkv/tests/ecosystem
 	$(TOOLS)/python-lints/bin/mypy --strict --cache-dir /dev/null docs/examples
 	$(TOOLS)/actionlint/bin/actionlint .github/workflows/*.yml
 	$(TOOLS)/cargo-deny/bin/cargo-deny --locked check licenses bans sources
@@ -186,7 +186,7 @@ image: toolchain ## Build the container image localhost/raftkv with podman
 
 test-containers: image ## Run the image, the Compose file, and the Helm chart on a real Kubernetes, or only those in ONLY (needs root)
 	@scripts/setup network containers
-	unshare --net --mount --pid --fork --mount-proc python3 -B raftkv/tests/containers/run.py "$(CARGO_TARGET_DIR)/image" $(ONLY)
+	unshare --net --mount --pid --fork --mount-proc python3 -B raftkv/tests/deployment/containers/run.py "$(CARGO_TARGET_DIR)/image" $(ONLY)
 
 fmt: ## Format the code
 	cargo fmt --all

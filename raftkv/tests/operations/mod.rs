@@ -9,7 +9,6 @@ mod certificates;
 mod check;
 mod destinations;
 mod divergence;
-mod first_release;
 mod joining;
 mod mock_s3;
 mod old_ca;

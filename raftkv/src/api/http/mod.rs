@@ -193,7 +193,7 @@ fn route(router: &Router, connection: Arc<Connection>, mut request: Request) -> 
     router.clone().call(request).map(|Ok(answer)| answer).boxed()
 }
 
-/// Serves the OpenAPI description. `raftkv/tests/openapi.rs` checks it against the routes.
+/// Serves the OpenAPI description. `raftkv/tests/api/openapi.rs` checks it against the routes.
 async fn openapi() -> ([(HeaderName, &'static str); 1], &'static str) {
     ([(header::CONTENT_TYPE, "application/json")], include_str!("openapi.json"))
 }

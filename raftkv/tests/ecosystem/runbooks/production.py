@@ -100,7 +100,7 @@ def set_up_prometheus(cluster):
     assert set(re.findall(alerts, get("rules"))) == set(re.findall(alerts, MONITORING.text))
     server.crash()
     cluster.expect(7, as_client("prometheus", "get secret"))
-    # Debian has no Grafana. raftkv/tests/monitoring.rs evaluates the queries of the panels.
+    # Debian has no Grafana. raftkv/tests/deployment/monitoring.rs evaluates the queries of the panels.
     assert json.loads(Path(f"dist{code(dashboard, '.json')}").read_text())["panels"]
 
 

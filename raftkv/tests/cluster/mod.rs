@@ -1,0 +1,8 @@
+//! Tests how nodes start, stop, join and are reached, and the verdict on their health.
+
+mod draining;
+mod embedded;
+mod health;
+mod lifecycle;
+mod membership;
+mod one_address;

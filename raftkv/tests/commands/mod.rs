@@ -1,0 +1,9 @@
+//! Tests the command lines of both programs.
+
+mod cli;
+mod golden;
+mod import;
+mod input_limits;
+mod options;
+mod single_command;
+mod usage;

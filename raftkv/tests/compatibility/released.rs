@@ -1,0 +1,161 @@
+//! Opens data directories of every format. Nothing may be lost, and new writes must work. The
+//! directories of formats 2 to 4 were written by version 0.1.0.
+//!
+//! For each format, `released/` holds the data directory and the configuration of a single node,
+//! and the output of its last `raftkv-cli export`.
+
+use crate::common::{Cluster, eventually, stderr};
+use raftkv::config::{Configuration, FILE_NAME};
+use std::fs::{self, File};
+use std::io::Read;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use storage::state::STATE_FORMAT;
+
+/// Larger than the contents of any archive: two log segments and little else.
+const UNPACKED_BYTES_MAX: usize = 160 << 20;
+/// The log's segments are mostly zeros. Blocks of zeros are skipped when a file is written, so they
+/// take no disk space.
+const BLOCK_BYTES: usize = 4096;
+const ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
+
+fn released(name: String) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compatibility/released").join(name)
+}
+
+fn unpack(archive: &Path, into: &Path) {
+    let mut unpacked = Vec::with_capacity(UNPACKED_BYTES_MAX);
+    zstd_safe::decompress(&mut unpacked, &fs::read(archive).unwrap()).map_err(zstd_safe::get_error_name).unwrap();
+    for entry in tar::Archive::new(&unpacked[..]).entries().unwrap() {
+        let mut entry = entry.unwrap();
+        let path = into.join(entry.path().unwrap());
+        if entry.header().entry_type().is_dir() {
+            fs::create_dir_all(path).unwrap();
+            continue;
+        }
+        let mut bytes = Vec::new();
+        entry.read_to_end(&mut bytes).unwrap();
+        let file = File::create(path).unwrap();
+        file.set_len(bytes.len() as u64).unwrap();
+        let blocks = bytes.chunks(BLOCK_BYTES).enumerate().filter(|(_, block)| **block != ZEROS[..block.len()]);
+        for (number, block) in blocks {
+            file.write_all_at(block, (number * BLOCK_BYTES) as u64).unwrap();
+        }
+    }
+}
+
+/// Unpacks the node of an archive, with new certificates and free ports.
+fn provision(name: &str) -> Cluster {
+    let unpacked = tempfile::Builder::new().prefix("raftkv-test-").tempdir().unwrap();
+    unpack(&released(format!("{name}.tar.zst")), unpacked.path());
+    let text = fs::read_to_string(unpacked.path().join(FILE_NAME)).unwrap();
+    let settings: toml::Table = text.parse().unwrap();
+    let mut cluster = Cluster::provision_with(1, &["--cluster", settings["cluster"]["id"].as_str().unwrap()]);
+    let node = &mut cluster.nodes[0];
+    let port = |address: &str| address.rsplit_once(':').unwrap().1.parse::<u16>().unwrap();
+    let before = port(settings["node"]["listen_client"].as_str().unwrap());
+    let after = port(node.client_address());
+    let text = (0..3).fold(text, |text, next| {
+        text.replace(&format!("127.0.0.1:{}\"", before + next), &format!("127.0.0.1:{}\"", after + next))
+    });
+    fs::write(node.folder.join(FILE_NAME), text).unwrap();
+    node.config = Configuration::load(&node.folder.join(FILE_NAME)).unwrap();
+    fs::remove_dir_all(node.data()).unwrap();
+    fs::rename(unpacked.path().join("data"), node.data()).unwrap();
+    cluster
+}
+
+/// Runs the node first with its old configuration, which limits the format, and then without the
+/// limit, as after an upgrade.
+async fn opens_whole(name: &str, format: u32) -> Cluster {
+    let mut cluster = provision(name);
+    cluster.start_all().await;
+    let exported = cluster.cli(&["export"]);
+    assert!(exported.status.success(), "{}\n{}", stderr(&exported), cluster.logs());
+    let kept = fs::read(released(format!("{name}.ndjson"))).unwrap();
+    assert!(exported.stdout == kept, "the export differs:\n{}", String::from_utf8_lossy(&exported.stdout));
+    assert_eq!(cluster.nodes[0].status().await.unwrap().format, format);
+    cluster.client().put(("a new key", "a new value")).await.unwrap();
+
+    assert!(cluster.nodes[0].stop().success(), "{}", cluster.logs());
+    let path = cluster.nodes[0].folder.join(FILE_NAME);
+    let text = fs::read_to_string(&path).unwrap();
+    fs::write(&path, text.replace(&format!("format_max = {format}\n"), "")).unwrap();
+    cluster.start_all().await;
+    eventually("the newest format", || async {
+        cluster.nodes[0].status().await.filter(|status| status.format == STATE_FORMAT)
+    })
+    .await;
+    assert_eq!(cluster.client().get("a new key").await.unwrap().kv.unwrap().value, "a new value");
+    let exported = cluster.cli(&["export", "--prefix", "k/"]);
+    let kept: Vec<&[u8]> =
+        kept.split_inclusive(|byte| *byte == b'\n').filter(|line| line.starts_with(b"{\"key\":\"k/")).collect();
+    assert!(exported.stdout == kept.concat(), "the raise of the format changed something");
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_of_format_2_opens_whole() {
+    opens_whole("format-2", 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_of_format_3_opens_whole() {
+    opens_whole("format-3", 3).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_of_format_4_opens_whole() {
+    opens_whole("format-4", 4).await;
+}
+
+/// The state of this format also has users, and access control is enabled.
+#[tokio::test(flavor = "multi_thread")]
+async fn data_of_format_5_opens_whole() {
+    opens_whole("format-5", 5).await;
+}
+
+/// This state was migrated from etcd at revision 23, and has an alarm.
+#[tokio::test(flavor = "multi_thread")]
+async fn data_of_format_6_opens_whole() {
+    let mut cluster = provision("format-6");
+    cluster.start_all().await;
+    assert!(
+        cluster.sh("raftkv-cli export").trim()
+            == fs::read_to_string(released("format-6.ndjson".to_owned())).unwrap().trim()
+    );
+    cluster.says("raftkv-cli put k v", 5, "the alarm NOSPACE was raised");
+    cluster.says("raftkv-cli watch --prefix k/ --from-rev 23", 1, "compacted");
+}
+
+/// A cut-over has opened this state at revision 9, and etcd was never seen to stop.
+#[tokio::test(flavor = "multi_thread")]
+async fn data_of_format_7_opens_whole() {
+    let mut cluster = provision("format-7");
+    cluster.start_all().await;
+    assert_eq!(
+        cluster.sh("raftkv-cli export").trim(),
+        fs::read_to_string(released("format-7.ndjson".to_owned())).unwrap().trim()
+    );
+    cluster.says("raftkv-cli status", 0, "the leases that were migrated do not expire");
+    // The deletion of this user is only in the log.
+    cluster.sh("raftkv-cli cert clients -o json | grep 'gone.*revoked'");
+    let mut changes = cluster.client().watch(client::Watch::key("k/1").from_revision(4)).await.unwrap();
+    let first = loop {
+        if let Some(event) = changes.next().await.unwrap().events.first() {
+            break event.revision();
+        }
+    };
+    assert_eq!(first, 4, "the changes of the copied revision are kept");
+}
+
+/// This directory also has the cluster's keys, and a receipt that was issued when it was written.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_audited_log_of_format_5_goes_on() {
+    let cluster = opens_whole("format-5-audit", 5).await;
+    for line in ["put color green --receipt new", "audit --trust keys --receipt receipt --receipt new"] {
+        let mut cli = cluster.cli_at(&cluster.endpoints());
+        let output = cli.current_dir(cluster.nodes[0].data()).args(line.split(' ')).args(["--timeout", "30s"]).output();
+        assert!(output.as_ref().unwrap().status.success(), "{line}: {}", stderr(&output.unwrap()));
+    }
+}

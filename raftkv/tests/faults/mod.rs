@@ -1,0 +1,12 @@
+//! Tests nodes whose processes, disks or other resources fail.
+
+mod disk;
+mod durability;
+mod failover;
+mod log_output;
+mod lone_voter;
+mod open_files;
+mod power_loss;
+mod reinstalling;
+mod repair;
+mod unnoticed_losses;

@@ -1,0 +1,6 @@
+//! Tests who may connect, what each user may do, and what is recorded.
+
+pub(crate) mod access;
+mod access_log;
+mod identity;
+mod revocation;

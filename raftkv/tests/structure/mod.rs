@@ -1,0 +1,4 @@
+//! Checks the dependencies between crates and between folders.
+
+mod layout;
+mod workspace;
