@@ -8,3 +8,7 @@ require (
 	go.etcd.io/etcd/tests/v3 v3.7.4
 	k8s.io/apiserver v0.37.3
 )
+
+require raftkv/nodes v0.0.0
+
+replace raftkv/nodes => ../nodes

@@ -1,9 +1,10 @@
-// Package nodes starts raftkv clusters for the test suites of etcd and Kubernetes.
+// Package nodes starts raftkv clusters for the tests that are written in Go.
 // The environment variable RAFTKV names the program.
 package nodes
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net"
@@ -20,47 +21,74 @@ import (
 )
 
 const (
-	deadline = time.Minute
+	// Deadline is long enough for a busy machine.
+	Deadline = 90 * time.Second
 	// A node has three consecutive ports: for clients, for peers, and for its status page.
 	portsPerNode = 3
 )
 
-// The default segments would take longer to write than most tests run.
-var segmentSize = regexp.MustCompile(`log_segment_mib = \d+`)
-
 // Cluster is a running cluster on loopback. It is stopped when its test finishes.
 type Cluster struct {
 	Nodes []*Node
+	// Dir has a directory and a log for each node.
+	Dir string
 	// CA, Cert and Key are the paths of a client's TLS files.
 	CA, Cert, Key string
 }
 
 // Node is one member.
 type Node struct {
-	dir     string
-	port    int
-	process *exec.Cmd
+	Dir  string
+	Port int
+	// Process is nil while the node is stopped.
+	Process *os.Process
+	// Exited receives the exit status of the process.
+	Exited chan error
+}
+
+// Status is a part of a node's status page.
+type Status struct {
+	// Leader is 0 if the node knows no leader.
+	Leader      int
+	UnderRepair bool `json:"under_repair"`
+	Revision    int64
 }
 
 // Start creates a cluster and waits for its leader. The settings are lines for the section [node].
 func Start(t testing.TB, size int, settings ...string) *Cluster {
 	t.Helper()
+	return StartEdited(t, size, map[string]string{
+		`(?m)^\[node\]$`: "[node]\n" + strings.Join(settings, "\n"),
+		// The default segments would take longer to write than most tests run.
+		`log_segment_mib = \d+`: "log_segment_mib = 4",
+	})
+}
+
+// StartEdited is like Start, but takes the argument of Configure.
+func StartEdited(t testing.TB, size int, edits map[string]string) *Cluster {
+	t.Helper()
 	dir, first := t.TempDir(), freePorts(size*portsPerNode)
 	admin := func(name string) string { return filepath.Join(dir, "admin", name) }
-	cluster := &Cluster{CA: admin("ca.crt"), Cert: admin("client.crt"), Key: admin("client.key")}
+	cluster := &Cluster{Dir: dir, CA: admin("ca.crt"), Cert: admin("client.crt"), Key: admin("client.key")}
 	arguments := []string{"init", "--dir", dir}
 	for i := range size {
-		name := fmt.Sprintf("n%d", i+1)
-		node := &Node{dir: filepath.Join(dir, name), port: first + i*portsPerNode}
+		node := &Node{Dir: filepath.Join(dir, fmt.Sprintf("n%d", i+1)), Port: first + i*portsPerNode}
 		cluster.Nodes = append(cluster.Nodes, node)
-		arguments = append(arguments, "--node", name+"="+node.Address())
+		arguments = append(arguments, "--node", node.Name()+"="+node.Address())
 	}
 	if output, err := exec.Command(os.Getenv("RAFTKV"), arguments...).CombinedOutput(); err != nil {
 		t.Fatalf("raftkv init: %v\n%s", err, output)
 	}
-	t.Cleanup(cluster.Kill)
+	t.Cleanup(func() {
+		cluster.Kill()
+		for _, node := range cluster.Nodes {
+			if t.Failed() {
+				t.Logf("the end of the log of %s:\n%s", node.Name(), node.log())
+			}
+		}
+	})
 	for _, node := range cluster.Nodes {
-		if err := node.configure(settings); err != nil {
+		if err := node.Configure(edits); err != nil {
 			t.Fatal(err)
 		}
 		if err := node.Start(); err != nil {
@@ -78,16 +106,16 @@ func (c *Cluster) WaitLeader(t testing.TB) int {
 	agree := func() bool {
 		var leaders []int
 		for _, node := range c.Nodes {
-			if node.process != nil {
-				id, _ := node.leader()
-				leaders = append(leaders, id)
+			if node.Process != nil {
+				status, _ := node.Status()
+				leaders = append(leaders, status.Leader)
 			}
 		}
 		leader = leaders[0] - 1
-		return len(slices.Compact(leaders)) == 1 && leader >= 0 && c.Nodes[leader].process != nil
+		return len(slices.Compact(leaders)) == 1 && leader >= 0 && c.Nodes[leader].Process != nil
 	}
 	if !eventually(agree) {
-		t.Fatalf("no leader within %v:\n%s", deadline, c.Nodes[0].log())
+		t.Fatalf("no leader within %v", Deadline)
 	}
 	return leader
 }
@@ -101,26 +129,33 @@ func (c *Cluster) Kill() {
 
 // Address is where etcd's clients connect.
 func (n *Node) Address() string {
-	return fmt.Sprintf("127.0.0.1:%d", n.port)
+	return fmt.Sprintf("127.0.0.1:%d", n.Port)
+}
+
+// Name is the name of the member and of its directory.
+func (n *Node) Name() string {
+	return filepath.Base(n.Dir)
 }
 
 // Start runs the node, and waits until it responds.
 func (n *Node) Start() error {
-	log, err := os.Create(filepath.Join(n.dir, "log"))
+	log, err := os.OpenFile(n.Dir+".log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
 	defer log.Close()
-	process := exec.Command(os.Getenv("RAFTKV"), "start", "--dir", n.dir)
-	process.Stderr = log
+	command := exec.Command(os.Getenv("RAFTKV"), "start", "--dir", n.Dir)
+	command.Stderr = log
 	// A test that panics runs no cleanups.
-	process.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := process.Start(); err != nil {
+	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if err := command.Start(); err != nil {
 		return err
 	}
-	n.process = process
-	if !eventually(func() bool { _, err := n.leader(); return err == nil }) {
-		return fmt.Errorf("the node does not answer:\n%s", n.log())
+	exited := make(chan error, 1)
+	go func() { exited <- command.Wait() }()
+	n.Process, n.Exited = command.Process, exited
+	if !eventually(func() bool { _, err := n.Status(); return err == nil || len(exited) > 0 }) {
+		return fmt.Errorf("%s does not respond", n.Name())
 	}
 	return nil
 }
@@ -131,48 +166,62 @@ func (n *Node) Stop() {
 }
 
 func (n *Node) end(signal syscall.Signal) {
-	if n.process == nil {
-		return
+	if n.Process != nil {
+		// A removed member has already exited.
+		_ = n.Process.Signal(signal)
+		_ = n.Wait()
 	}
-	// A removed member has already exited.
-	_ = n.process.Process.Signal(signal)
-	_ = n.process.Wait()
-	n.process = nil
 }
 
-func (n *Node) configure(settings []string) error {
-	path := filepath.Join(n.dir, "raftkv.toml")
+// ErrRunning is the result of Wait if the node has not exited in time.
+var ErrRunning = errors.New("the node does not exit")
+
+// Wait waits until the node has exited, and returns its exit status.
+func (n *Node) Wait() error {
+	select {
+	case err := <-n.Exited:
+		n.Process = nil
+		return err
+	case <-time.After(Deadline):
+		return ErrRunning
+	}
+}
+
+// Configure replaces the matches of each regular expression in the node's configuration file.
+func (n *Node) Configure(edits map[string]string) error {
+	path := filepath.Join(n.Dir, "raftkv.toml")
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return err
 	}
-	changed := strings.Replace(string(text), "[node]\n", "[node]\n"+strings.Join(settings, "\n")+"\n", 1)
-	return os.WriteFile(path, []byte(segmentSize.ReplaceAllString(changed, "log_segment_mib = 4")), 0o600)
+	for pattern, replacement := range edits {
+		text = regexp.MustCompile(pattern).ReplaceAllLiteral(text, []byte(replacement))
+	}
+	return os.WriteFile(path, text, 0o600)
 }
 
-// leader returns the ID of the node's leader, or 0 if the node knows no leader.
-func (n *Node) leader() (int, error) {
-	client := http.Client{Timeout: deadline, Transport: &http.Transport{DisableKeepAlives: true}}
-	answer, err := client.Get(fmt.Sprintf("http://127.0.0.1:%d/status", n.port+2))
+// Status reads the node's status page.
+func (n *Node) Status() (status Status, err error) {
+	client := http.Client{Timeout: 2 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
+	response, err := client.Get(fmt.Sprintf("http://127.0.0.1:%d/status", n.Port+2))
 	if err != nil {
-		return 0, err
+		return status, err
 	}
-	defer answer.Body.Close()
-	var status struct{ Leader int }
-	err = json.NewDecoder(answer.Body).Decode(&status)
-	return status.Leader, err
+	defer response.Body.Close()
+	err = json.NewDecoder(response.Body).Decode(&status)
+	return status, err
 }
 
 func (n *Node) log() string {
-	text, err := os.ReadFile(filepath.Join(n.dir, "log"))
+	text, err := os.ReadFile(n.Dir + ".log")
 	if err != nil {
 		return err.Error()
 	}
-	return string(text)
+	return string(text[max(0, len(text)-5000):])
 }
 
 func eventually(holds func() bool) bool {
-	for begun := time.Now(); time.Since(begun) < deadline; time.Sleep(10 * time.Millisecond) {
+	for begun := time.Now(); time.Since(begun) < Deadline; time.Sleep(10 * time.Millisecond) {
 		if holds() {
 			return true
 		}

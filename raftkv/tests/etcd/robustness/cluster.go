@@ -1,14 +1,12 @@
 // Package robustness tests clusters of real raftkv processes with etcd's official Go client.
 //
-// Run it with scripts/test-robustness, which provides a network namespace of its own: the nodes have
-// fixed ports, and partitions are firewall rules. RAFTKV_PROGRAMS names the directory of raftkv and
-// raftkv-cli.
+// Run it with scripts/test-robustness, which provides a network namespace of its own, because partitions
+// are firewall rules. RAFTKV_PROGRAMS names the directory of raftkv and raftkv-cli.
 package robustness
 
 import (
-	"encoding/json"
+	"errors"
 	"fmt"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -21,73 +19,45 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+
+	"raftkv/nodes"
 )
 
-const patience = 90 * time.Second
+const patience = nodes.Deadline
 
-// With these settings, flushes, compactions and snapshot transfers happen constantly.
-var smallBuffers = map[string]string{
-	`(?m)^log_segment_mib = .*`:  "log_segment_mib = 1",
-	`(?m)^log_retained_mib = .*`: "log_retained_mib = 4",
-	`(?m)^\[storage\]$`:          "[storage]\nwrite_buffer_mib = 4",
-	`(?m)^\[node\]$`:             "[node]\netcd_progress_interval_ms = 300",
-}
+type node = nodes.Node
 
 type cluster struct {
-	electionTimeout time.Duration
-	t               *testing.T
-	dir             string
-	nodes           []*node
+	*nodes.Cluster
+	t *testing.T
+	// The changes to each node's configuration file.
+	edits map[string]string
 	// The number of members that were ever added, which is used to name them.
-	added int
+	added    int
+	replaced map[*node]bool
 }
-
-type node struct {
-	name      string
-	port      int
-	isInitial bool
-	process   *exec.Cmd
-	// Receives the exit status of the process.
-	exited chan error
-}
-
-type status struct {
-	Leader      *int `json:"leader"`
-	UnderRepair bool `json:"under_repair"`
-	Revision    int64
-}
-
-func (n *node) address() string { return fmt.Sprintf("127.0.0.1:%d", n.port) }
 
 func startCluster(t *testing.T, size int, electionTimeout time.Duration) *cluster {
-	c := &cluster{t: t, dir: t.TempDir(), added: size, electionTimeout: electionTimeout}
-	arguments := []string{"init", "--dir", c.dir}
-	for i := range size {
-		n := &node{name: fmt.Sprintf("n%d", i+1), port: 7410 + 10*i, isInitial: true}
-		c.nodes = append(c.nodes, n)
-		arguments = append(arguments, "--node", n.name+"="+n.address())
+	// With these settings, flushes, compactions and snapshot transfers happen constantly.
+	edits := map[string]string{
+		`(?m)^log_segment_mib = .*`:     "log_segment_mib = 1",
+		`(?m)^log_retained_mib = .*`:    "log_retained_mib = 4",
+		`(?m)^\[storage\]$`:             "[storage]\nwrite_buffer_mib = 4",
+		`(?m)^\[node\]$`:                "[node]\netcd_progress_interval_ms = 300",
+		`(?m)^election_timeout_ms = .*`: fmt.Sprintf("election_timeout_ms = %d", electionTimeout.Milliseconds()),
 	}
-	c.must(c.run("raftkv", arguments...))
-	t.Cleanup(c.end)
-	for _, n := range c.nodes {
-		c.configure(n)
-		c.start(n)
-	}
+	c := &cluster{Cluster: nodes.StartEdited(t, size, edits), t: t, edits: edits, added: size, replaced: map[*node]bool{}}
 	c.waitHealthy()
 	return c
-}
-
-func (c *cluster) path(parts ...string) string {
-	return filepath.Join(append([]string{c.dir}, parts...)...)
 }
 
 func (c *cluster) command(program string, arguments ...string) *exec.Cmd {
 	command := exec.Command(filepath.Join(os.Getenv("RAFTKV_PROGRAMS"), program), arguments...)
 	command.Env = append(os.Environ(),
-		"RAFTKV_ENDPOINTS="+strings.Join(addresses(c.nodes), ","),
-		"RAFTKV_CA="+c.path("admin", "ca.crt"),
-		"RAFTKV_CERT="+c.path("admin", "client.crt"),
-		"RAFTKV_KEY="+c.path("admin", "client.key"))
+		"RAFTKV_ENDPOINTS="+strings.Join(addresses(c.Nodes), ","),
+		"RAFTKV_CA="+c.CA,
+		"RAFTKV_CERT="+c.Cert,
+		"RAFTKV_KEY="+c.Key)
 	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	return command
 }
@@ -115,7 +85,7 @@ func (c *cluster) insist(arguments ...string) {
 
 // countInLogs returns how often all nodes together have logged this text.
 func (c *cluster) countInLogs(words string) (count int) {
-	paths, err := filepath.Glob(c.path("*.log"))
+	paths, err := filepath.Glob(filepath.Join(c.Dir, "*.log"))
 	c.check(err)
 	for _, path := range paths {
 		log, err := os.ReadFile(path)
@@ -138,68 +108,12 @@ func (c *cluster) check(err error) {
 	}
 }
 
-func (c *cluster) configure(n *node) {
-	path := c.path(n.name, "raftkv.toml")
-	text, err := os.ReadFile(path)
-	c.check(err)
-	for pattern, line := range smallBuffers {
-		text = regexp.MustCompile(pattern).ReplaceAll(text, []byte(line))
-	}
-	timeout := fmt.Appendf(nil, "election_timeout_ms = %d", c.electionTimeout.Milliseconds())
-	text = regexp.MustCompile(`(?m)^election_timeout_ms = .*`).ReplaceAll(text, timeout)
-	c.check(os.WriteFile(path, text, 0o600))
-}
-
-func (c *cluster) start(n *node) {
-	log, err := os.OpenFile(c.path(n.name+".log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	c.check(err)
-	defer log.Close()
-	process, exited := c.command("raftkv", "start", "--dir", c.path(n.name)), make(chan error, 1)
-	process.Stderr = log
-	c.check(process.Start())
-	go func() { exited <- process.Wait() }()
-	n.process, n.exited = process, exited
-}
-
 // stop sends a signal, and checks that the node exits as expected after that signal.
 func (c *cluster) stop(n *node, signal syscall.Signal) {
-	c.check(n.process.Process.Signal(signal))
-	if err := c.wait(n); err != nil && signal != syscall.SIGKILL {
-		c.t.Fatalf("%s after %v: %v", n.name, signal, err)
+	c.check(n.Process.Signal(signal))
+	if err := n.Wait(); errors.Is(err, nodes.ErrRunning) || (err != nil && signal != syscall.SIGKILL) {
+		c.t.Fatalf("%s after %v: %v", n.Name(), signal, err)
 	}
-}
-
-func (c *cluster) wait(n *node) error {
-	select {
-	case err := <-n.exited:
-		n.process = nil
-		return err
-	case <-time.After(patience):
-		c.t.Fatalf("%s does not exit", n.name)
-		return nil
-	}
-}
-
-func (c *cluster) end() {
-	for _, n := range c.nodes {
-		if n.process != nil && n.process.Process.Kill() == nil {
-			<-n.exited
-		}
-		if log, err := os.ReadFile(c.path(n.name + ".log")); err == nil && c.t.Failed() {
-			c.t.Logf("the end of the log of %s:\n%s", n.name, log[max(0, len(log)-5000):])
-		}
-	}
-}
-
-func (n *node) status() (status, error) {
-	var found status
-	response, err := (&http.Client{Timeout: 2 * time.Second}).Get(fmt.Sprintf("http://127.0.0.1:%d/status", n.port+2))
-	if err != nil {
-		return found, err
-	}
-	defer response.Body.Close()
-	err = json.NewDecoder(response.Body).Decode(&found)
-	return found, err
 }
 
 func (c *cluster) eventually(what string, condition func() bool) {
@@ -216,44 +130,44 @@ func (c *cluster) eventually(what string, condition func() bool) {
 func (c *cluster) waitHealthy() {
 	c.t.Helper()
 	var newest int64
-	for _, n := range c.nodes {
-		if found, err := n.status(); err == nil {
+	for _, n := range c.Nodes {
+		if found, err := n.Status(); err == nil {
 			newest = max(newest, found.Revision)
 		}
 	}
 	c.eventually("a healthy cluster", func() bool {
-		for _, n := range c.nodes {
-			if len(n.exited) > 0 {
-				c.t.Fatalf("%s has exited by itself: %v", n.name, <-n.exited)
+		for _, n := range c.Nodes {
+			if len(n.Exited) > 0 {
+				c.t.Fatalf("%s has exited by itself: %v", n.Name(), <-n.Exited)
 			}
-			if found, err := n.status(); err != nil || found.Leader == nil || found.UnderRepair || found.Revision < newest {
+			if found, err := n.Status(); err != nil || found.Leader == 0 || found.UnderRepair || found.Revision < newest {
 				return false
 			}
 		}
 		members, _ := c.run("raftkv-cli", "member", "list", "-o", "plain")
-		return len(regexp.MustCompile(`\bvoter\b`).FindAllString(members, -1)) == len(c.nodes)
+		return len(regexp.MustCompile(`\bvoter\b`).FindAllString(members, -1)) == len(c.Nodes)
 	})
 }
 
-func (c *cluster) client(nodes ...*node) *clientv3.Client {
+func (c *cluster) client(members ...*node) *clientv3.Client {
 	files := transport.TLSInfo{
-		TrustedCAFile: c.path("admin", "ca.crt"),
-		CertFile:      c.path("admin", "client.crt"),
-		KeyFile:       c.path("admin", "client.key"),
+		TrustedCAFile: c.CA,
+		CertFile:      c.Cert,
+		KeyFile:       c.Key,
 	}
 	tls, err := files.ClientConfig()
 	c.check(err)
-	config := clientv3.Config{Endpoints: addresses(nodes), TLS: tls, DialTimeout: patience, Logger: zap.NewNop()}
+	config := clientv3.Config{Endpoints: addresses(members), TLS: tls, DialTimeout: patience, Logger: zap.NewNop()}
 	client, err := clientv3.New(config)
 	c.check(err)
 	c.t.Cleanup(func() { client.Close() })
 	return client
 }
 
-func addresses(nodes []*node) []string {
+func addresses(members []*node) []string {
 	var all []string
-	for _, n := range nodes {
-		all = append(all, n.address())
+	for _, n := range members {
+		all = append(all, n.Address())
 	}
 	return all
 }

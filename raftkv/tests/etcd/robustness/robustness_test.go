@@ -32,8 +32,8 @@ func TestGuaranteesHoldUnderFaults(t *testing.T) {
 			load := startTraffic(c, h)
 			for _, index := range rand.Perm(len(faults)) {
 				time.Sleep(rand.N(2 * time.Second))
-				victim := c.nodes[rand.N(size)]
-				t.Logf("%s %s: %s", time.Now().UTC().Format(time.TimeOnly), faults[index].name, victim.name)
+				victim := c.Nodes[rand.N(size)]
+				t.Logf("%s %s: %s", time.Now().UTC().Format(time.TimeOnly), faults[index].name, victim.Name())
 				faults[index].inject(c, victim)
 				c.waitHealthy()
 			}
@@ -48,7 +48,7 @@ func TestGuaranteesHoldUnderFaults(t *testing.T) {
 
 // verify checks the history, once its record of changes has reached the latest revision.
 func verify(c *cluster, h *history) {
-	now, err := c.client(c.nodes...).Get(c.t.Context(), "none")
+	now, err := c.client(c.Nodes...).Get(c.t.Context(), "none")
 	c.check(err)
 	c.eventually("the watch of all keys", func() bool { return h.last() >= now.Header.Revision })
 	finished := &history{operations: h.operations, watches: h.watches, first: h.first, compacted: h.compacted}
@@ -88,15 +88,15 @@ func TestMaintenanceIsInvisible(t *testing.T) {
 	// With the default timeout, a busy machine could cause an unplanned failure during the
 	// maintenance.
 	c := startCluster(t, 3, 3*time.Second)
-	h, client := startHistory(c), c.client(c.nodes...)
+	h, client := startHistory(c), c.client(c.Nodes...)
 	ctx, stop := context.WithCancel(clientv3.WithRequireLeader(t.Context()))
 	var running sync.WaitGroup
 	defer running.Wait()
 	defer stop()
-	renewals := keepLeasesAlive(ctx, t, c.client(c.nodes...), &running)
+	renewals := keepLeasesAlive(ctx, t, c.client(c.Nodes...), &running)
 	awaitRenewals(c, renewals)
 
-	for range 2 * len(c.nodes) {
+	for range 2 * len(c.Nodes) {
 		// Each watch has its own stream, and every member serves some of the watches.
 		watcher := clientv3.NewWatcher(client)
 		running.Go(func() {
@@ -115,7 +115,7 @@ func TestMaintenanceIsInvisible(t *testing.T) {
 		// Only the pauses are interrupted, so that no request fails because the test ends.
 		load.repeat(writing, 5*time.Millisecond, func(context.Context) { update(ctx) })
 	}
-	for _, n := range c.nodes {
+	for _, n := range c.Nodes {
 		c.restart(n, syscall.SIGTERM, func() {})
 		c.waitHealthy()
 	}
@@ -124,11 +124,11 @@ func TestMaintenanceIsInvisible(t *testing.T) {
 		c.eventually("more writes", func() bool { return h.last() > before+50 })
 	}
 	// The leader is removed first, and then a follower.
-	for _, leader := range []*node{c.nodes[0], c.nodes[2]} {
-		c.insist("leader", "transfer", leader.name)
+	for _, leader := range []*node{c.Nodes[0], c.Nodes[2]} {
+		c.insist("leader", "transfer", leader.Name())
 		moreWrites()
-		c.remove(c.nodes[0])
-		c.nodes = c.nodes[1:]
+		c.remove(c.Nodes[0])
+		c.Nodes = c.Nodes[1:]
 	}
 	moreWrites()
 	load.finish()

@@ -61,9 +61,9 @@ func startTraffic(c *cluster, h *history) *traffic {
 	ctx, stop := context.WithCancel(context.Background())
 	t := &traffic{history: h, stop: stop}
 	c.t.Cleanup(t.finish)
-	all := c.client(c.nodes...)
+	all := c.client(c.Nodes...)
 	clients := []*clientv3.Client{all}
-	for _, n := range c.nodes {
+	for _, n := range c.Nodes {
 		clients = append(clients, c.client(n))
 	}
 	for _, client := range clients {
@@ -265,7 +265,7 @@ func wasFragmented(events []*clientv3.Event) bool {
 
 // startHistory records the changes of all keys with one watch, which must never end.
 func startHistory(c *cluster) *history {
-	client := c.client(c.nodes...)
+	client := c.client(c.Nodes...)
 	now, err := client.Get(c.t.Context(), "none")
 	c.check(err)
 	h := &history{first: now.Header.Revision + 1}

@@ -1,0 +1,3 @@
+module raftkv/nodes
+
+go 1.26.0
