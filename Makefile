@@ -29,7 +29,7 @@ BOOT := --locked --release --manifest-path boot/Cargo.toml --target-dir $(BOOT_T
 IS_X86_64 := $(filter x86_64,$(shell uname -m))
 
 .PHONY: $(RELEASE_TARGETS) help setup toolchain packaging build-dev demo boot boot-demo boot-run boot-check \
-	test test-tools test-all test-page test-metrics test-runbooks test-power-loss mutants fuzz lint check fmt clean
+	test test-tools test-all test-page test-metrics test-runbooks test-power-loss mutants fuzz lint check check-api fmt clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-20s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -110,7 +110,7 @@ test-robustness: build ## Check the guarantees with etcd's Go client while nodes
 	@scripts/setup go network
 	scripts/test-robustness "$(CARGO_TARGET_DIR)/release" -seconds $$((60 * $(MINUTES))) -leases 100000
 
-test-upgrade: build ## Upgrade a cluster of the first release under load, and roll it back (the first run takes several minutes)
+test-upgrade: build ## Upgrade a cluster of each release under load, and roll it back (the first run takes several minutes)
 	@scripts/setup released
 	$(RELEASE_TESTS) --ignored released_programs::
 
@@ -136,13 +136,17 @@ model: toolchain ## Explore every state of the core in small configurations (doc
 
 check: lint instructions ## Run `make lint` and `make instructions`
 
+check-api: toolchain ## Check that the Rust API still has everything of each release (the first run takes ten minutes)
+	@scripts/setup api
+	scripts/check-api
+
 lint: toolchain ## Check formatting, lints, API documentation, dependencies, scripts and workflows
 	@scripts/setup lints page
 	npm --prefix raftkv/tests/page run check --silent
 	cargo fmt --all --check
 	shellcheck .ci/run scripts/compare-with-memory-limit scripts/demo-tour scripts/fuzz scripts/image scripts/optimize scripts/setup scripts/test scripts/test-robustness raftkv/tests/faults/power_loss/init
-	$(TOOLS)/python-lints/bin/ruff check --quiet --no-cache docs/examples raftkv/tests/deployment/containers raftkv/tests/ecosystem
-	$(TOOLS)/python-lints/bin/mypy --strict --cache-dir /dev/null docs/examples
+	$(TOOLS)/python-lints/bin/ruff check --quiet --no-cache scripts/check-api docs/examples raftkv/tests/deployment/containers raftkv/tests/ecosystem
+	$(TOOLS)/python-lints/bin/mypy --strict --cache-dir /dev/null scripts/check-api docs/examples
 	$(TOOLS)/actionlint/bin/actionlint .github/workflows/*.yml
 	$(TOOLS)/cargo-deny/bin/cargo-deny --locked check licenses bans sources
 	cargo clippy --locked --workspace --all-targets --features raftkv-fuzz/libfuzzer -- -D warnings

@@ -5,8 +5,9 @@
 //! A run consists of one thread, one seed and a queue of events. It has a cluster of one, three or
 //! five nodes and a few clients. The nodes run the production code of `replica`, `raft` and
 //! `storage`: the Raft core, the driver that runs it, the log with its recovery, the state machine
-//! on its in-memory engine, the service for clients, the forwarding of writes and the shutdown
-//! sequence. The clients run the production client library's directory of nodes, its routing of
+//! on its in-memory engine, the service for clients, watches, the forwarding of writes, the maintenance
+//! tasks and the shutdown sequence.
+//! The clients run the production client library's directory of nodes, its routing of
 //! requests and its retry policy. Only the environment of the nodes and clients is simulated:
 //! disks, network, clocks, and a server's worker threads. The seed decides when each job of such a
 //! thread completes.
@@ -18,6 +19,8 @@
 //!
 //! - `settings` and `faults` draw a run's parameters from the seed; `world` executes the run;
 //!   `check` verifies the run.
+//! - `commands` names the generator of each command, and `workload` has the clients' generators.
+//! - `model` is a second implementation of the state machine.
 //! - `environment` has the disks, the network and the clocks, all of which can fail.
 //! - `campaign` runs many seeds, and `counters` reports which events occurred.
 //!

@@ -1,15 +1,24 @@
-//! Tests a cluster that was created by the binaries of the first release. `make test-upgrade` runs
-//! these tests.
+//! Tests clusters that were created by the programs of each release. `make test-upgrade` runs these tests.
 
 use crate::common::load::Load;
 use crate::common::shell::node_options;
 use crate::common::{Cluster, RAFTKV, TestNode, eventually, tool};
 use raftkv::config::{Configuration, FILE_NAME};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use storage::state::STATE_FORMAT;
 
-const OLD_FORMAT: u32 = 4;
+/// The commit of each release, and its newest format.
+const RELEASES: [(&str, u32); 3] = [("48d0830", 4), ("190ac42", 5), ("46cb5d9", 6)];
+
+fn program(commit: &str, name: &str) -> PathBuf {
+    tool(&format!("released-{commit}"), name)
+}
+
+#[test]
+fn every_release_is_tested() {
+    assert!(include_str!("releases.txt").lines().eq(RELEASES.map(|(commit, _)| commit)));
+}
 
 /// Performs a rolling restart with this binary. Each node is the leader for a while.
 async fn roll(cluster: &mut Cluster, load: &Load, program: &Path) {
@@ -29,12 +38,21 @@ async fn all_are_at(cluster: &Cluster, format: u32) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the first release: make test-upgrade"]
-async fn it_is_upgraded_under_load_and_goes_back_before_the_new_format() {
-    let (old, old_cli) = (tool("released", "raftkv"), tool("released", "raftkv-cli").display().to_string());
+#[ignore = "needs the released programs: make test-upgrade"]
+async fn each_release_is_upgraded_under_load_and_goes_back_before_the_new_format() {
+    for (commit, format) in RELEASES {
+        upgrade(commit, format).await;
+    }
+}
+
+async fn upgrade(commit: &str, old_format: u32) {
+    let old = program(commit, "raftkv");
+    let old_cli = program(commit, "raftkv-cli").display().to_string();
+    // The first release has neither backups nor an issuer for the nodes' certificates.
+    let is_first = commit == RELEASES[0].0;
     let mut cluster = Cluster { nodes: Vec::new(), folder: tempfile::tempdir().unwrap() };
     cluster.sh(&format!("{} init --dir out {}", old.display(), node_options(3)));
-    cluster.sh(&format!("sed -i '/^.node.$/a format_max = {OLD_FORMAT}' out/n1/raftkv.toml"));
+    cluster.sh(&format!("sed -i '/^.node.$/a format_max = {old_format}' out/n1/raftkv.toml"));
     for name in ["n1", "n2", "n3"] {
         let folder = cluster.out().join(name);
         let mut node = TestNode {
@@ -46,24 +64,27 @@ async fn it_is_upgraded_under_load_and_goes_back_before_the_new_format() {
         node.start_with(Command::new(&old));
         cluster.nodes.push(node);
     }
-    all_are_at(&cluster, OLD_FORMAT).await;
+    all_are_at(&cluster, old_format).await;
     cluster.sh(&format!(
         "{old_cli} bench put --keys 2000 --prefix data/ --seconds 2s; {old_cli} put data/leased x --ttl 1h"
     ));
     let export = format!("{old_cli} export --prefix data/");
     let (data, load) = (cluster.sh(&export), Load::start(&cluster).await);
     cluster.says("raftkv-cli status", 0, "1 more may fail");
-    cluster.says("raftkv-cli snapshot save b", 2, "newer than this node");
+    if is_first {
+        cluster.says("raftkv-cli snapshot save b", 2, "newer than this node");
+    } else {
+        cluster.sh(&format!("{old_cli} snapshot save b"));
+    }
 
     roll(&mut cluster, &load, RAFTKV.as_ref()).await;
-    cluster.says(
-        "raftkv-cli snapshot save b; raftkv-cli cert renew --ca out/ca",
-        0,
-        "cannot renew their certificates automatically",
-    );
-    cluster.says("raftkv-cli member add n4 --token", 2, "rotate-ca");
+    if is_first {
+        cluster.sh("raftkv-cli snapshot save b");
+        cluster.says("raftkv-cli cert renew --ca out/ca", 0, "cannot renew their certificates automatically");
+        cluster.says("raftkv-cli member add n4 --token", 2, "rotate-ca");
+    }
     roll(&mut cluster, &load, &old).await;
-    all_are_at(&cluster, OLD_FORMAT).await;
+    all_are_at(&cluster, old_format).await;
     assert_eq!(cluster.sh(&export), data);
 
     cluster.sh("sed -i /format_max/d out/n1/raftkv.toml");
@@ -80,12 +101,14 @@ async fn it_is_upgraded_under_load_and_goes_back_before_the_new_format() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the first release: make test-upgrade"]
-async fn its_locks_and_those_of_this_version_exclude_each_other() {
-    let (cluster, old) = (Cluster::start(1).await, tool("released", "raftkv-cli").display().to_string());
-    for (holder, other) in [(old.as_str(), "raftkv-cli"), ("raftkv-cli", &old)] {
-        let try_lock = format!("{other} lock y --try -- echo held");
-        assert_eq!(cluster.sh(&format!("{holder} lock y -- sh -c '! {try_lock}'")), "");
-        assert_eq!(cluster.sh(&try_lock), "held");
+#[ignore = "needs the released programs: make test-upgrade"]
+async fn the_locks_of_each_release_and_of_this_version_exclude_each_other() {
+    let cluster = Cluster::start(1).await;
+    for old in RELEASES.map(|(commit, _)| program(commit, "raftkv-cli").display().to_string()) {
+        for (holder, other) in [(old.as_str(), "raftkv-cli"), ("raftkv-cli", &old)] {
+            let try_lock = format!("{other} lock y --try -- echo held");
+            assert_eq!(cluster.sh(&format!("{holder} lock y -- sh -c '! {try_lock}'")), "");
+            assert_eq!(cluster.sh(&try_lock), "held");
+        }
     }
 }
