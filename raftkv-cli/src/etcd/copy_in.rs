@@ -6,10 +6,11 @@
 //! values.
 
 use super::compare::{Report, compare};
+use super::connection::is_transient;
 use super::feed::{self, Batch, Feed, Stop, Watched};
 use super::leases::{Leases, local_lease_id};
 use super::pairs::Pairs;
-use super::{Etcd, format_count, is_own_key, progress};
+use super::{Etcd, format_count, is_own_key, is_within, progress};
 use crate::failure::{Code, Failure};
 use crate::output::{print_stderr, printable};
 use crate::pending_writes::Writes;
@@ -20,7 +21,9 @@ use client::{Client, Delete, Error, Put, Range};
 use etcd_api::etcdserverpb::{RangeRequest, RangeResponse};
 use etcd_api::mvccpb::KeyValue;
 use std::collections::HashSet;
-use std::time::Duration;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep};
 use tonic::Status;
@@ -52,6 +55,7 @@ pub(crate) async fn copy_in(
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut copy = CopyIn {
         feed: None,
+        is_finishing: Arc::default(),
         client,
         etcd,
         range,
@@ -72,6 +76,8 @@ struct CopyIn {
     range: Range,
     /// The changes after the copied revision, if they are followed.
     feed: Option<Feed>,
+    /// Set after Ctrl-C, when the import must know how far its watch has come.
+    is_finishing: Arc<AtomicBool>,
     leases: Leases,
     ticks: Interval,
     writes: Writes<Result<(), (Bytes, Error)>>,
@@ -84,7 +90,11 @@ struct CopyIn {
 
 impl CopyIn {
     fn open_feed(&self) -> Feed {
-        let watched = Watched { range: self.range.clone(), watches_all: self.range == Range::all() };
+        let watched = Watched {
+            range: self.range.clone(),
+            watches_all: self.range == Range::all(),
+            asks_for_progress: self.is_finishing.clone(),
+        };
         Feed::after(&self.etcd, &watched, self.received_revision)
     }
 
@@ -174,7 +184,12 @@ impl CopyIn {
                 batch = next_of(&mut self.feed) => self.apply(batch).await?,
             }
         }
-        let newest = self.etcd.revision(&self.range).await.map_err(|status| self.etcd.failure(&status))?;
+        self.is_finishing.store(true, Ordering::Relaxed);
+        let newest = match self.etcd.revision(&self.range).await {
+            Ok(revision) => revision,
+            Err(status) if is_transient(&status) => return Err(interrupted_without_etcd()),
+            Err(status) => return Err(self.etcd.failure(&status)),
+        };
         while self.received_revision < newest {
             tokio::select! {
                 _ = self.ticks.tick() => self.leases.send_due_keep_alives().await?,
@@ -193,8 +208,8 @@ impl CopyIn {
             }
             Err(failure) => return Err(failure),
         };
-        let Range { start, end } = self.range.clone();
-        for key in keys.into_iter().filter(|key| start <= *key && end.as_ref().is_none_or(|end| key < end)) {
+        let range = self.range.clone();
+        for key in keys.into_iter().filter(|key| is_within(&range, key)) {
             let request = RangeRequest { key, ..RangeRequest::default() };
             let found: Result<RangeResponse, Status> = self.etcd.call("KV/Range", request).await;
             for pair in found.map_err(|status| self.etcd.failure(&status))?.kvs {
@@ -208,15 +223,15 @@ impl CopyIn {
     async fn apply(&mut self, batch: Result<Batch, Stop>) -> Result<(), Failure> {
         let Batch { changes, through, .. } = match batch {
             Ok(batch) => batch,
-            Err(Stop::Outdated { revision, .. }) => {
-                let cause = format!("etcd has compacted revision {revision} before its changes were copied");
+            Err(Stop::Outdated { reason, .. }) => {
+                let cause = format!("{reason}, so the later changes cannot be copied");
                 return Err(Failure::other(cause).at(self.etcd.endpoints()).with_next("run the same command again"));
             }
             Err(Stop::Failed(failure)) if failure.code == Code::Unavailable => {
                 sleep(RETRY_PAUSE).await;
                 self.leases.send_due_keep_alives().await?;
                 if interrupt::is_interrupted() {
-                    return Err(Failure::new(Code::Interrupted, "interrupted while etcd was not responding"));
+                    return Err(interrupted_without_etcd());
                 }
                 self.feed = Some(self.open_feed());
                 return Ok(());
@@ -224,7 +239,13 @@ impl CopyIn {
             Err(Stop::Failed(failure)) => return Err(failure),
         };
         self.leases.copy(changes.iter().map(|change| change.lease.cast_signed())).await?;
+        let mut kept_alive = Instant::now();
         for change in changes {
+            // A large batch may take longer than a lease lives.
+            if kept_alive.elapsed() >= LEASES_INTERVAL {
+                self.leases.send_due_keep_alives().await?;
+                kept_alive = Instant::now();
+            }
             if let Some(changed) = &mut self.changed {
                 changed.insert(change.key.clone());
             }
@@ -316,6 +337,10 @@ fn read_ahead(mut pairs: Pairs, is_following: bool) -> mpsc::Receiver<Result<Key
         }
     });
     receiver
+}
+
+fn interrupted_without_etcd() -> Failure {
+    Failure::new(Code::Interrupted, "interrupted while etcd was not responding")
 }
 
 /// Returns the next batch. Never completes if changes are not followed.

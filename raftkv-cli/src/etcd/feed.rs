@@ -7,9 +7,9 @@
 //! then sends only 1,000 of them. One watch would make it read a long history a quadratic number of
 //! times. Such a history is therefore read with many watches at once, which share each of those passes.
 
-use crate::etcd::Etcd;
 use crate::etcd::changes::Changes;
 use crate::etcd::connection::{describe, is_transient};
+use crate::etcd::{Etcd, is_within};
 use crate::failure::Failure;
 use crate::output::print_stderr;
 use client::Range;
@@ -18,6 +18,8 @@ use etcd_api::etcdserverpb::WatchResponse;
 use etcd_api::mvccpb::KeyValue;
 use futures_util::FutureExt;
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -49,6 +51,9 @@ pub(super) struct Watched {
     /// Whether all of etcd's keys are watched. Every revision then has an event, which proves that no
     /// event is missing. Otherwise the progress of the watch must be trusted.
     pub(super) watches_all: bool,
+    /// Whether a watch on a part of the keys asks for its progress. Older versions of etcd may report
+    /// progress ahead of the changes, which a reopened watch would then skip.
+    pub(super) asks_for_progress: Arc<AtomicBool>,
 }
 
 /// Why a feed has ended.
@@ -206,7 +211,7 @@ impl Reader {
                         if self.etcd.failovers() != self.failovers {
                             return Err(Broken::Call(Status::unavailable("the member in use has stopped responding")));
                         }
-                        if !self.scope.watches_all {
+                        if !self.scope.watches_all && self.scope.asks_for_progress.load(Ordering::Relaxed) {
                             changes.request_progress();
                         }
                         continue;
@@ -284,8 +289,7 @@ impl Reader {
             }
             self.received = self.received.max(change.mod_revision);
             self.reported = self.reported.max(change.mod_revision);
-            let Range { start, end } = &self.scope.range;
-            match (*start <= change.key && end.as_ref().is_none_or(|end| change.key < end), &mut batch.first_changes) {
+            match (is_within(&self.scope.range, &change.key), &mut batch.first_changes) {
                 (true, _) if change.mod_revision > before => batch.changes.push(change),
                 (true, Some(first)) if change.mod_revision == before => first.push(change),
                 _ => {}

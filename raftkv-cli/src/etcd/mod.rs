@@ -30,7 +30,7 @@ pub(crate) use connection::Etcd;
 use crate::failure::Failure;
 use crate::output::printable;
 use clap::{Arg, Args};
-use client::{Client, Scan};
+use client::{Client, Range, Scan};
 use indicatif::{ProgressBar, ProgressStyle};
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
@@ -106,6 +106,10 @@ fn progress(keys: u64) -> ProgressBar {
     }
     let template = "{bar:32} {percent}% {human_pos}/{human_len} keys ({eta} left)";
     ProgressBar::new(keys).with_style(ProgressStyle::with_template(template).expect("the template is well-formed"))
+}
+
+fn is_within(range: &Range, key: &[u8]) -> bool {
+    range.start <= key && range.end.as_ref().is_none_or(|end| key < end)
 }
 
 /// Whether raftkv reserves a key for itself. Such keys are never copied in either direction: they mean

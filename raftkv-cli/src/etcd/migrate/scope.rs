@@ -2,11 +2,12 @@
 
 use crate::etcd::feed::Watched;
 use crate::etcd::pairs::count;
-use crate::etcd::{Etcd, OWN_PREFIX, is_own_key};
+use crate::etcd::{Etcd, OWN_PREFIX, is_own_key, is_within};
 use crate::failure::{Code, Failure};
 use crate::output::printable;
 use client::Range;
 use client::internal::admin::control::Pair;
+use std::sync::Arc;
 
 /// The part of etcd that is migrated, and the limits of this cluster.
 #[derive(Clone)]
@@ -23,11 +24,11 @@ pub(super) struct Scope {
 
 impl Scope {
     pub(super) fn watched(&self) -> Watched {
-        Watched { range: self.range.clone(), watches_all: self.watches_all }
+        Watched { range: self.range.clone(), watches_all: self.watches_all, asks_for_progress: Arc::new(true.into()) }
     }
 
     pub(super) fn contains(&self, key: &[u8]) -> bool {
-        self.range.start <= key && self.range.end.as_ref().is_none_or(|end| key < end) && !is_own_key(key)
+        is_within(&self.range, key) && !is_own_key(key)
     }
 
     /// Fails if a key does not fit this cluster.
