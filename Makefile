@@ -145,7 +145,7 @@ lint: toolchain ## Check formatting, lints, API documentation, dependencies, scr
 	npm --prefix raftkv/tests/page run check --silent
 	cargo fmt --all --check
 	shellcheck .ci/run scripts/compare-with-memory-limit scripts/demo-tour scripts/fuzz scripts/image scripts/optimize scripts/setup scripts/test scripts/test-robustness raftkv/tests/faults/power_loss/init
-	$(TOOLS)/python-lints/bin/ruff check --quiet --no-cache scripts/check-api docs/examples raftkv/tests/deployment/containers raftkv/tests/ecosystem
+	$(TOOLS)/python-lints/bin/ruff check --quiet --no-cache --config 'src = []' scripts/check-api docs/examples raftkv/tests/deployment/containers raftkv/tests/ecosystem
 	$(TOOLS)/python-lints/bin/mypy --strict --cache-dir /dev/null scripts/check-api docs/examples
 	$(TOOLS)/actionlint/bin/actionlint .github/workflows/*.yml
 	$(TOOLS)/cargo-deny/bin/cargo-deny --locked check licenses bans sources

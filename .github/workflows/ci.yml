@@ -47,3 +47,4 @@ jobs:
       - run: make check
       - run: make test
       - run: make test-tools
+      - run: make check-api
