@@ -263,6 +263,8 @@ pub(crate) struct World {
     pub(crate) has_pods: bool,
     /// Whether a leader has been asked to change the members.
     pub(crate) was_scaled: bool,
+    /// The size of the tree that must be signed before the run ends.
+    pub(crate) checkpoint_due: u64,
     pub(crate) random: Random,
     pub(crate) schedule: Schedule<Event>,
     pub(crate) network: Network,
@@ -344,6 +346,7 @@ impl World {
             bootstrap,
             has_pods: is_unanimous && random.chance(600),
             was_scaled: false,
+            checkpoint_due: 0,
             random,
             schedule: Schedule::new(),
             network,
@@ -430,6 +433,7 @@ impl World {
             Phase::Progress(since) => {
                 if self.acknowledged_since.is_some_and(|invoked| invoked >= since) {
                     self.heal_all();
+                    self.checkpoint_due = self.tree_size_due();
                     self.phase = Phase::Agreement(now);
                 } else {
                     let waited = now.since(since);

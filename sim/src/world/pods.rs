@@ -3,6 +3,7 @@
 use crate::settings::member_of;
 use crate::world::{AtNode, Event, World};
 use replica::internal::pod::{Plan, Situation};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use transport::proto::client::Member;
 
@@ -42,7 +43,7 @@ impl World {
             }
             Plan::Found => {
                 // Only the initial members can confirm that the cluster is new, so they must be all members.
-                let members: Vec<_> = self.checks.membership().members().collect();
+                let members: BTreeSet<_> = self.checks.membership().members().collect();
                 assert!(
                     members.contains(&id) && self.settings.founding_membership().members().eq(members.iter().copied()),
                     "pod {id}: creates the cluster again, although its members are {members:?}"

@@ -100,7 +100,14 @@ impl World {
         AuditSettings::of(self.checks.membership()).filter(AuditSettings::is_on)
     }
 
-    /// Whether each member's key is committed, and a checkpoint covers the whole log.
+    /// Returns the size of a tree that covers all entries so far, or zero if auditing is off.
+    pub(crate) fn tree_size_due(&self) -> u64 {
+        let reader = self.checks.reader();
+        let log = reader.audit_log().ok().flatten().filter(|_| self.auditing().is_some());
+        log.map_or(0, |log| log.sealed() + u64::from(log.has_news()))
+    }
+
+    /// Whether each member's key is committed, and a checkpoint covers the entries from before all faults ended.
     pub(crate) fn is_audit_complete(&self) -> bool {
         let Some(settings) = self.auditing() else { return true };
         let has_keys = self.checks.membership().members().all(|id| {
@@ -110,6 +117,6 @@ impl World {
         });
         let reader = self.checks.reader();
         let log = reader.audit_log().ok().flatten().expect("auditing is on");
-        has_keys && !log.has_news() && log.signed() == log.sealed()
+        has_keys && log.signed() >= self.checkpoint_due
     }
 }
