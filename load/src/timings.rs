@@ -31,13 +31,13 @@ impl Window {
         Window { from: Instant::now() + warm_up, length_ns: Arc::new(AtomicU64::new(nanoseconds(length))) }
     }
 
-    /// The beginning.
+    /// The beginning of the window.
     #[must_use]
     pub fn from(&self) -> Instant {
         self.from
     }
 
-    /// The end.
+    /// The end of the window.
     #[must_use]
     pub fn until(&self) -> Instant {
         self.from + self.length()

@@ -138,7 +138,8 @@ pub(super) async fn watch_chained_hashes(checker: Arc<Checker>) {
 
 /// Runs one round. Returns how long this node took to read its state.
 async fn compare(checker: Arc<Checker>, round: HashRound, sender: watch::Sender<Option<Hashes>>) -> Duration {
-    let (host, mut took) = (checker.peers.host(), Duration::ZERO);
+    let host = checker.peers.host();
+    let mut took = Duration::ZERO;
     let own = async {
         let sender = sender;
         let hashes;

@@ -7,7 +7,7 @@ use prost::Message;
 use raft::NodeId;
 use replica::internal::Maintainer;
 use replica::internal::access::Requester;
-use replica::internal::members::{Members, Standing};
+use replica::internal::members::Members;
 use replica::internal::requests::{Refused, error};
 use replica::internal::service::Service;
 use std::sync::Arc;
@@ -15,6 +15,8 @@ use std::time::Duration;
 use transport::proto::admin::{self as wire, request::Kind};
 use transport::proto::client::{ErrorCode, Member, StatusReply, StatusRequest};
 use transport::{ClientConnection, Identity, Request, Response};
+
+pub(super) use replica::internal::is_voter;
 
 /// How long it may take to connect to another member.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -48,7 +50,7 @@ impl Peers {
 
     /// Sends a maintenance request to another member.
     pub(super) async fn ask<Reply: Message + Default>(&self, member: &Member, kind: Kind) -> anyhow::Result<Reply> {
-        Ok(Reply::decode(self.connect(member).await?.admin(&wire::Request { kind: Some(kind) }).await?)?)
+        replica::internal::ask(self, member, kind).await.map_err(anyhow::Error::msg)
     }
 
     /// Returns a connection whose other end has the certificate of this member.
@@ -94,8 +96,4 @@ pub(super) fn member_of(members: &Members, client: &Identity) -> Result<Member, 
     member.ok_or_else(|| {
         error(ErrorCode::Permission, format!("only members may send this request, and {client} is not a member"))
     })
-}
-
-pub(super) fn is_voter(member: &Member) -> bool {
-    member.kind == Standing::Voter.name()
 }

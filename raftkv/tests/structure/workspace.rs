@@ -6,7 +6,7 @@
 //! ```text
 //! raftkv-cli → client → transport → protocol, pki → raft        storage → raft
 //! raftkv → replica → storage, protocol, pki, raft        sim → replica, client, transport
-//! raftkv → client, only for `Server::client` and for commands that act as a client
+//! raftkv → client, only for `Node::client` and for commands that act as a client
 //! raftkv, raftkv-cli → etcd-api, the messages of etcd's clients
 //! raftkv, raftkv-cli → backup, the format of snapshot files
 //! storage, replica, client, raftkv → proof, what a cluster signs

@@ -22,7 +22,7 @@ pub fn working_bytes(volume_bytes: u64) -> u64 {
 /// The size of a volume.
 #[derive(Debug, Clone, Copy)]
 pub struct Space {
-    /// All of it.
+    /// The capacity of the volume.
     pub total_bytes: u64,
     /// The part that is not in use.
     pub free_bytes: u64,
@@ -57,7 +57,7 @@ pub struct FileSizes {
 /// The free space above the reserve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Room {
-    /// What may still be written.
+    /// The number of bytes that may still be written.
     pub bytes: u64,
     /// The room on the volume of the state alone.
     pub of_state_bytes: u64,

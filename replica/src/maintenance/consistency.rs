@@ -6,8 +6,7 @@
 //! detects such corruption: it reads all keys and values at one revision, which also makes RocksDB
 //! verify their checksums.
 
-use super::{Maintainer, ask};
-use crate::cluster::members::Standing;
+use super::{Maintainer, ask, is_voter};
 use crate::consensus::shared_state::Published;
 use crate::disk::marker::Marker;
 use crate::errors::failure::{Diverged, NodeFailure};
@@ -42,7 +41,6 @@ pub async fn compare(
     round: HashRound,
     own: impl Future<Output = Option<Hashes>>,
 ) -> Option<Comparison> {
-    let is_voter = |member: &Member| member.kind == Standing::Voter.name();
     let view = node.host().members().view();
     let voters = view.members.values().filter(|member| is_voter(member)).count();
     let others: Vec<&Member> =

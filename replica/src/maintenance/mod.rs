@@ -4,6 +4,7 @@ pub mod audit;
 pub mod consistency;
 pub mod promotion;
 
+use crate::cluster::members::Standing;
 use crate::serving::access::Requester;
 use crate::serving::runtime::Runtime;
 use crate::serving::service::{Service, ServiceHost};
@@ -14,7 +15,7 @@ use protocol::{Request, Response};
 
 /// A node that can send maintenance requests to the other members.
 pub trait Maintainer: Send + Sync {
-    /// The node itself.
+    /// The process in which the node runs.
     type Host: ServiceHost + Runtime;
 
     /// The node's service.
@@ -24,13 +25,23 @@ pub trait Maintainer: Send + Sync {
     /// Sends a request to another member. Returns the encoded reply, or the reason why there is none.
     fn request(&self, member: &Member, kind: Kind) -> impl Future<Output = Result<Bytes, String>> + Send;
 
-    /// The node itself.
+    /// The host of that service.
     fn host(&self) -> &Self::Host {
         self.service().host()
     }
 }
 
-async fn ask<Reply: prost::Message + Default>(
+/// Whether a member votes.
+#[must_use]
+pub fn is_voter(member: &Member) -> bool {
+    member.kind == Standing::Voter.name()
+}
+
+/// Sends a request to another member, and decodes the reply.
+///
+/// # Errors
+/// Returns the reason if there is no valid reply.
+pub async fn ask<Reply: prost::Message + Default>(
     node: &impl Maintainer,
     member: &Member,
     kind: Kind,

@@ -3,8 +3,7 @@
 //! The request for a promotion is a key, so the next leader resumes it. The key is deleted only after the
 //! promotion. It has no lease, because catching up may take longer than the token's lifetime.
 
-use super::Maintainer;
-use crate::cluster::members::Standing;
+use super::{Maintainer, is_voter};
 use crate::serving::access::Requester;
 use crate::serving::requests::{Refused, error};
 use crate::serving::runtime::Runtime;
@@ -43,16 +42,16 @@ pub async fn promote_learners(node: &impl Maintainer, cluster: &str) {
 
 async fn promote(node: &impl Maintainer, row: &KeyValue, id: &[u8]) -> Result<(), Refused> {
     let user = String::from_utf8_lossy(&row.value);
-    let call = async |request| match node.call_here(Requester::User(&user), request).await {
-        Response::Error(refused) => Err(Box::new(refused)),
-        Response::MemberChange(wire::MemberChangeReply { unsafe_reason: Some(reason), .. }) => {
-            Err(error(wire::ErrorCode::Unavailable, reason))
+    let call = async |request| {
+        let response = node.call_here(Requester::User(&user), request).await;
+        if let Response::MemberChange(wire::MemberChangeReply { unsafe_reason: Some(reason), .. }) = response {
+            return Err(error(wire::ErrorCode::Unavailable, reason));
         }
-        _done => Ok(()),
+        if let Response::Error(refused) = response { Err(Box::new(refused)) } else { Ok(()) }
     };
     let view = node.host().members().view();
     let is_meant = |member: &&wire::Member| member.id.to_string().as_bytes() == id;
-    if let Some(learner) = view.members.values().find(is_meant).filter(|it| it.kind != Standing::Voter.name()) {
+    if let Some(learner) = view.members.values().find(is_meant).filter(|it| !is_voter(it)) {
         // The promotion is rejected until the learner has caught up.
         let edits = vec![wire::MemberEdit { kind: Some(Kind::Promote(learner.id)) }];
         call(Request::MemberChange(wire::MemberChangeRequest { edits, dry_run: false })).await?;

@@ -222,7 +222,11 @@ impl<H: ServiceHost> Service<H> {
         let (sender, allowed) = oneshot::channel();
         // The caller may have stopped waiting.
         self.when_readable(level, revision_min, move |allowed| drop(sender.send(allowed)));
-        async { allowed.await.unwrap_or_else(|_| Err(requests::stopping())) }
+        async {
+            allowed
+                .await
+                .unwrap_or_else(|_| Err(error(ErrorCode::Unavailable, "the node is stopping; try another node")))
+        }
     }
 
     fn write(&self, sender: Permissions, write: Result<Write, Refused>, answer: impl Answer) {

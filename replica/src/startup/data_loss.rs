@@ -15,7 +15,7 @@
 //! deleted: damaged files are moved to `damaged-<n>`, and the number of these directories is
 //! limited.
 //!
-//! An empty data directory also counts as a loss, unless it has the file [`FIRST_START`].
+//! An empty data directory also counts as a loss, unless it has the file [`FIRST_START`](crate::disk::marker::FIRST_START).
 //! `raftkv init` creates that file once, and the first start removes it. A node that joins an
 //! existing cluster has no such file, because its directory could be created twice, and the second
 //! time the node would have forgotten its votes. A joining node therefore starts with a repair. If

@@ -1,4 +1,4 @@
-//! Tests the etcd API on the members of a running cluster. `etcd_comparison/` compares its
+//! Tests the etcd API on the members of a running cluster. `../comparison/` compares its
 //! responses with those of a real etcd, if etcd is installed.
 
 mod access;

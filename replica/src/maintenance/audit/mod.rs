@@ -35,10 +35,10 @@ pub const WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node that takes part in auditing.
 pub trait Auditor: Sync {
-    /// The node itself.
+    /// The part of the node that sends requests.
     type Node: Maintainer;
 
-    /// The node itself.
+    /// The handle for requests to this node and to other members.
     fn node(&self) -> &Self::Node;
     /// The node's signing key.
     fn key(&self) -> &Arc<OwnKey>;

@@ -6,7 +6,7 @@
 //! | key | value |
 //! |---|---|
 //! | `access` | format (1), 1 if it is on (1), access revision (8); missing until a change |
-//! | `access/user/`, name | a user (`command/access.rs`) |
+//! | `access/user/`, name | a user (`payload/access.rs`) |
 //! | `access/role/`, name | a role |
 //!
 //! While access control is on, a client's command names its user, and is checked when it is
