@@ -18,6 +18,8 @@ use replica::internal::watch::WatchSizes;
 use std::time::Duration;
 use storage::internal::Thresholds;
 
+/// The cluster's name.
+pub(crate) const CLUSTER: &str = "simulated";
 /// A limit above that of native clients, which permits deletes without the overlay, as etcd's API does.
 pub(crate) const LARGE_DELETE_KEYS_MAX: u32 = 200_000;
 /// Limits that the workload reaches.

@@ -2,7 +2,7 @@
 
 use crate::counters::Counters;
 use crate::model::Model;
-use crate::world::node::CLUSTER;
+use crate::settings::CLUSTER;
 use bytes::Bytes;
 use proof::tree::Subtrees;
 use proof::{Checkpoint, Election, Endorsement, Receipt, Trust, Vote};

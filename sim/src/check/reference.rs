@@ -11,9 +11,9 @@ use crate::commands::{counter_of_command, counter_of_migration, counter_of_outco
 use crate::counters::Counters;
 use crate::environment::schedule::Time;
 use crate::model::Model;
-use crate::settings::LARGE_DELETE_KEYS_MAX;
-use crate::world::maintenance::promotion::learner_named_by;
+use crate::settings::{CLUSTER, LARGE_DELETE_KEYS_MAX};
 use raft::{Entry, EntryKind, LogIndex, LogPosition, Membership, NodeId, Term};
+use replica::internal::promotion::promotion_key;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use storage::internal::{BatchDecoder, Command, Outcome, Thresholds};
@@ -273,4 +273,10 @@ impl Reference {
     pub(crate) fn last(&self) -> LogIndex {
         LogIndex(self.known.len() as u64)
     }
+}
+
+/// Returns the learner whose promotion this key requests.
+fn learner_named_by(key: &[u8]) -> Option<NodeId> {
+    let id = str::from_utf8(key).ok()?.rsplit_once('/')?.1.parse().ok()?;
+    (promotion_key(CLUSTER, id).as_bytes() == key).then_some(NodeId(id))
 }

@@ -27,7 +27,7 @@ impl Checks {
     pub(crate) fn new(settings: &Settings) -> Checks {
         Checks {
             history: History::new(settings.ages_hold()),
-            reference: Reference::new(crate::world::node::CLUSTER, settings.founding_membership(), settings.thresholds),
+            reference: Reference::new(crate::settings::CLUSTER, settings.founding_membership(), settings.thresholds),
             safety: Safety::default(),
             votes: Votes::default(),
         }

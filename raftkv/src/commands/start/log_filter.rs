@@ -20,7 +20,8 @@ const MOVED: &[(&str, &str)] = &[
     ("raftkv::api::watches", "raftkv_replica::serving::watch::task"),
     ("raftkv::apply_thread", "raftkv::node::threads::apply"),
     ("raftkv::audit", "raftkv::maintenance::audit"),
-    ("raftkv::audit::key", "raftkv::node::audit::key"),
+    ("raftkv::audit", "raftkv_replica::maintenance::audit"),
+    ("raftkv::audit::key", "raftkv_replica::maintenance::audit::key"),
     ("raftkv::audit::votes", "raftkv::node::audit::votes"),
     ("raftkv::certificates", "raftkv::node::certificates"),
     ("raftkv::certificates::renewal", "raftkv::maintenance::certificates"),
@@ -35,8 +36,13 @@ const MOVED: &[(&str, &str)] = &[
     ("raftkv::host", "raftkv::node::host"),
     ("raftkv::http", "raftkv::api::status_page"),
     ("raftkv::joining", "raftkv::maintenance::invitations"),
+    ("raftkv::joining", "raftkv_replica::maintenance::promotion"),
     ("raftkv::long_reads", "raftkv::service::long_reads"),
+    ("raftkv::maintenance::audit", "raftkv_replica::maintenance::audit"),
+    ("raftkv::maintenance::consistency", "raftkv_replica::maintenance::consistency"),
+    ("raftkv::maintenance::invitations", "raftkv_replica::maintenance::promotion"),
     ("raftkv::moves", "raftkv::maintenance::addresses"),
+    ("raftkv::node::audit::key", "raftkv_replica::maintenance::audit::key"),
     ("raftkv::recovery", "raftkv_replica::startup::recovery"),
     ("raftkv::removal", "raftkv::node::peers::removal"),
     ("raftkv::scans", "raftkv::service::scans"),
@@ -155,7 +161,7 @@ mod tests {
         let directives: Vec<&str> = filter.split(',').collect();
         assert!(directives.contains(&"raftkv::node::peers::snapshots=debug"), "{filter}");
         assert!(directives.contains(&"raftkv_transport::peer::outgoing"), "{filter}");
-        assert!(directives.contains(&"raftkv::node::audit::key=trace"), "{filter}");
+        assert!(directives.contains(&"raftkv_replica::maintenance::audit::key=trace"), "{filter}");
         assert!(EnvFilter::try_new(filter).is_ok());
     }
 

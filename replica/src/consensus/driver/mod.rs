@@ -31,7 +31,6 @@ mod lost_logs;
 mod membership;
 mod time;
 mod timestamp_echoes;
-mod votes;
 mod waiting;
 mod writes;
 
@@ -49,6 +48,7 @@ pub use membership::{
 pub use waiting::{ReadRefusal, ReadWaiter, WriteOutcome, WriteRefusal, WriteWaiter};
 
 use crate::cluster::directory::MemberDirectory;
+use audit::votes::Votes;
 use bytes::Bytes;
 use compaction::Space;
 use expiry::LeaseExpiry;
@@ -67,7 +67,6 @@ use std::time::Duration;
 use storage::internal::BatchEncoder;
 use time::ClusterClock;
 use timestamp_echoes::TimestampEchoes;
-use votes::Votes;
 
 /// How long a write may wait on a node that lost leadership before its outcome is reported as
 /// unknown.

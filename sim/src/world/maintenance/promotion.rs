@@ -1,8 +1,8 @@
 //! Learners that the leader promotes by itself, as it does for nodes that have joined with a token.
 
 use super::OPERATOR;
+use crate::settings::CLUSTER;
 use crate::workload::user_name;
-use crate::world::node::CLUSTER;
 use crate::world::node::tasks::TaskNode;
 use crate::world::{Phase, World};
 use raft::NodeId;
@@ -12,12 +12,6 @@ use replica::internal::driver::MemberEdit;
 use replica::internal::promotion::{promote_learners, promotion_key};
 use transport::proto::client::{ErrorCode, member_edit::Kind};
 use transport::{Request, Response};
-
-/// Returns the learner whose promotion this key requests.
-pub(crate) fn learner_named_by(key: &[u8]) -> Option<NodeId> {
-    let id = str::from_utf8(key).ok()?.rsplit_once('/')?.1.parse().ok()?;
-    (promotion_key(CLUSTER, id).as_bytes() == key).then_some(NodeId(id))
-}
 
 impl World {
     /// Sometimes requests the promotion of a learner that has just been added.

@@ -1,7 +1,7 @@
 //! The disks of a simulated node, as the production recovery sees them.
 
 use crate::environment::disk::SimDisk;
-use crate::world::node::CLUSTER;
+use crate::settings::CLUSTER;
 use crate::world::node::engine::SimEngine;
 use raft::{LogIndex, LogPosition, Membership};
 use replica::internal::data_loss::Loss;

@@ -24,7 +24,7 @@ use crate::environment::clock::Clock;
 use crate::environment::disk::SimDisk;
 use crate::environment::random::Random;
 use crate::environment::schedule::Time;
-use crate::settings::Settings;
+use crate::settings::{CLUSTER, Settings};
 use crate::workload::ClientRequest;
 use crate::world::Event;
 use crate::world::node::disks::{Disks, SimStorage};
@@ -64,8 +64,6 @@ use storage::wal::{LogConfig, LogError, LogReader, LogStore, Preparation, Segmen
 
 /// The wall clocks' reading at the start of a run, in milliseconds since 1970.
 const EPOCH_MS: u64 = 1_800_000_000_000;
-/// The cluster's name.
-pub(crate) const CLUSTER: &str = "simulated";
 
 /// A simulated node, with its disks, its clock and its running process, if any. Nodes are indexed
 /// from zero, and the [`NodeId`] is the index plus one.

@@ -1,5 +1,7 @@
 //! Proposes audit settings and audit records on the leader.
 
+pub(super) mod votes;
+
 use super::{ChangeRefusal, ChangeReport, ChangeRequest, ChangeWaiter, Driver, FormatPending, Host};
 use bytes::Bytes;
 use proof::MemberKey;

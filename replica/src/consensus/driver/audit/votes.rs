@@ -8,7 +8,7 @@
 //! stop a cluster. If too few votes are signed, the auditor reports that the election's certificate
 //! lacks a majority.
 
-use super::{Driver, Host};
+use crate::consensus::driver::{Driver, Host};
 use bytes::Bytes;
 use proof::{Certificate, SignedVote, Vote};
 use prost::Message as _;
@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use storage::state::AuditSettings;
 
 #[derive(Debug, Default)]
-pub(super) struct Votes {
+pub(in crate::consensus::driver) struct Votes {
     /// The last log positions from the candidates' vote requests: for the vote that this node has
     /// granted, and for the newest request.
     requests: Vec<(Term, NodeId, LogPosition)>,
@@ -37,7 +37,7 @@ impl<H: Host> Driver<H> {
 
     /// Called before the core sees a message. The core may grant a vote immediately, or after a
     /// write.
-    pub(super) fn record_vote_request(&mut self, from: NodeId, message: &Message) {
+    pub(in crate::consensus::driver) fn record_vote_request(&mut self, from: NodeId, message: &Message) {
         let Body::Vote { last, .. } = message.body else { return };
         let status = self.node.status();
         let mut requests = std::mem::take(&mut self.votes.requests).into_iter();
@@ -46,7 +46,7 @@ impl<H: Host> Driver<H> {
     }
 
     /// A new candidate signs its own vote.
-    pub(super) fn begin_certificate(&mut self, changed: Changed) {
+    pub(in crate::consensus::driver) fn begin_certificate(&mut self, changed: Changed) {
         self.votes.certificate.clear();
         if changed.role != Role::Candidate {
             return;
@@ -61,7 +61,7 @@ impl<H: Host> Driver<H> {
 
     /// Returns the signed vote to attach to a message. A candidate sends its own vote, so that
     /// other nodes have evidence if it also votes for another candidate.
-    pub(super) fn signed_vote_for(&mut self, to: NodeId, message: &Message) -> Option<Bytes> {
+    pub(in crate::consensus::driver) fn signed_vote_for(&mut self, to: NodeId, message: &Message) -> Option<Bytes> {
         if matches!(message.body, Body::Vote { .. }) {
             return self.votes.certificate.get(&self.node.status().id).cloned();
         }
