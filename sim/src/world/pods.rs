@@ -21,10 +21,12 @@ impl World {
             name: member_of(id.0).name,
             ordinal: small(node),
             founders: small(self.settings.founders),
-            replicas: small(if self.was_scaled { self.active_nodes().count() } else { self.settings.founders }),
+            // The worst case is a cluster that was scaled back to its first size.
+            replicas: small(self.settings.founders),
             was_scaled: self.was_scaled,
             stored: self.nodes[node].disks.has_configuration.then_some(id.0),
-            members: self.members_at_a_leader(node),
+            // The name of the leader may not resolve yet.
+            members: self.members_at_a_leader(node).filter(|_| self.random.chance(600)),
         };
         let plan = situation.plan();
         self.trace_line(format_args!("pod {id}: {plan:?} in {situation:?}"));

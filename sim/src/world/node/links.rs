@@ -1,8 +1,8 @@
 //! The links of a node, and what it learns from its peers about its own removal.
 
 use crate::environment::schedule::Time;
-use crate::world::node::index_of;
 use crate::world::node::service::SimServiceHost;
+use crate::world::node::{Node, index_of};
 use crate::world::{InProcess, World};
 use protocol::internal::PeerResponse;
 use raft::{Membership, NodeId};
@@ -61,6 +61,8 @@ impl World {
             process.service.host().reception.lock().recall_refusal(peer);
             self.counters.count("removal: a refusal was recalled after a restart");
         }
+        let has_forgotten = !process.service.host().is_removed() && self.must_know_refusal(node);
+        assert!(!has_forgotten, "node {}: has forgotten that {:?} refused it", node + 1, self.nodes[node].refused_by);
     }
 
     /// Records how a running peer responds to a node that has a link to it.
@@ -93,12 +95,17 @@ impl World {
         }
     }
 
+    /// Whether a peer has refused the node, and the node still considers that peer a member.
+    fn must_know_refusal(&self, node: usize) -> bool {
+        let Node { refused_by, process, .. } = &self.nodes[node];
+        let links = &process.as_ref().expect("the node is running").links;
+        !refused_by.is_empty() && refused_by.iter().all(|peer| links.members.contains_key(peer))
+    }
+
     /// A node that a peer has refused must not serve stale reads, not even after a restart.
     pub(crate) fn check_refused_node(&mut self, node: usize, is_served: bool) {
-        let state = &self.nodes[node];
-        let links = &state.process.as_ref().expect("the request has just arrived").links;
-        if !state.refused_by.is_empty() && state.refused_by.iter().all(|peer| links.members.contains_key(peer)) {
-            assert!(!is_served, "node {}: serves a stale read, although {:?} refused it", state.id, state.refused_by);
+        if self.must_know_refusal(node) {
+            assert!(!is_served, "node {}: serves a stale read, although a peer has refused it", node + 1);
             self.counters.count("removal: a stale read was rejected");
         }
     }
