@@ -19,7 +19,6 @@
 //! - A read is served only after its read index is applied.
 
 mod audit;
-mod compaction;
 mod expiry;
 mod facts;
 mod format;
@@ -35,11 +34,11 @@ mod waiting;
 mod writes;
 
 pub use audit::{AuditEdit, AuditRefusal, AuditWaiter, RecordWaiter};
-pub use compaction::{SpaceLimits, SpaceSample};
 pub use facts::StateFacts;
 pub use format::{FormatHolder, FormatPending};
 pub use input::{Input, WriteRequest};
 pub use jobs::{ApplyEntries, ApplyJob, EntryWaiters, PersistJob};
+pub use limits::compaction::{SpaceLimits, SpaceSample};
 pub use limits::cost_limits::Cost;
 pub use membership::{
     ChangeBusy, ChangeRefusal, ChangeReport, ChangeRequest, ChangeWaiter, MemberEdit, NewMember, Quorum,
@@ -50,11 +49,11 @@ pub use waiting::{ReadRefusal, ReadWaiter, WriteOutcome, WriteRefusal, WriteWait
 use crate::cluster::directory::MemberDirectory;
 use audit::votes::Votes;
 use bytes::Bytes;
-use compaction::Space;
 use expiry::LeaseExpiry;
 use format::Formats;
 use freshness::{FreshnessTracker, LeaderCommit};
 use limits::admission::Admission;
+use limits::compaction::Space;
 use limits::cost_limits::CostLimits;
 use limits::log_retention::LogRetention;
 use membership::MembershipChanges;

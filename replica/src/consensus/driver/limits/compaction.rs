@@ -14,8 +14,8 @@
 //!
 //! Ages are measured by the driver's monotonic clock, so setting the wall clock discards nothing.
 
-use super::limits::quota::Quota;
-use super::{Driver, Host};
+use super::quota::Quota;
+use crate::consensus::driver::{Driver, Host};
 use raft::{Instant, Role, Term};
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -49,13 +49,13 @@ pub struct SpaceSample {
 
 /// The driver's view of space and history.
 #[derive(Debug)]
-pub(super) struct Space {
-    pub(super) quota: Quota,
+pub(in crate::consensus::driver) struct Space {
+    pub(in crate::consensus::driver) quota: Quota,
     compaction: Compaction,
 }
 
 impl Space {
-    pub(super) fn new(limits: SpaceLimits) -> Space {
+    pub(in crate::consensus::driver) fn new(limits: SpaceLimits) -> Space {
         let SpaceLimits { quota_bytes, keep_revisions, keep_age } = limits;
         let compaction = Compaction { keep_revisions, keep_age, samples: VecDeque::new(), last_proposed: None };
         Space { quota: Quota::new(quota_bytes), compaction }
@@ -111,7 +111,7 @@ impl Compaction {
 
 impl<H: Host> Driver<H> {
     /// Records a new sample, and proposes a compaction if this node is the leader and one is due.
-    pub(super) fn on_space(&mut self, now: Instant, sample: SpaceSample) {
+    pub(in crate::consensus::driver) fn on_space(&mut self, now: Instant, sample: SpaceSample) {
         self.space.quota.sampled(sample.bytes);
         self.retention.state_bytes = sample.bytes;
         self.space.compaction.record_sample(now, sample.revision);
