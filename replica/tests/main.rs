@@ -4,6 +4,7 @@
 
 mod format;
 mod freshness;
+mod lost_logs;
 mod membership;
 mod space;
 mod time;

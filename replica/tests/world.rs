@@ -34,6 +34,8 @@ pub(crate) struct Asked {
     pub(crate) memberships: (Membership, Membership),
     /// The reading of the wall clock.
     pub(crate) wall_clock_ms: u64,
+    /// Whether the driver has asked to record the end of a repair.
+    pub(crate) is_repaired: bool,
 }
 
 /// The reading of all wall clocks until a test sets them.
@@ -95,7 +97,7 @@ impl Host for SharedHost {
     fn report_lost_log(&mut self, _peer: NodeId, _timestamp: u64) {}
 
     fn repaired(&mut self) {
-        panic!("nobody is under repair here");
+        self.0.borrow_mut().is_repaired = true;
     }
 }
 
