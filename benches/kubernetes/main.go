@@ -1,20 +1,22 @@
-// Command kubernetes-load sends the traffic of Kubernetes API servers to a store, with etcd's
-// official Go client. The program `compare` starts it (docs/benchmarks.md).
+// Command kubernetes-load sends the traffic of Kubernetes API servers and of other typical programs
+// to a store, with etcd's official Go client. The program `compare` starts it
+// (docs/benchmarks.md).
 //
-// It runs the phases that its arguments name, in order. For each phase it prints the line
-// "started" when the measurement begins, and one line of JSON when the measurement ends, so that
-// the caller can attribute the store's CPU time to the phase.
+// It runs the phases that its arguments name, in order. A name may end with its own duration, as in
+// "queue:50s". For each phase it prints the line "started" when the measurement begins, and one line
+// of JSON when the measurement ends, so that the caller can attribute the store's work to the phase.
 package main
 
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"flag"
 	"fmt"
+	"maps"
 	"math"
 	"os"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"time"
 
@@ -39,12 +41,18 @@ type result struct {
 	Seconds    float64 `json:"seconds"`
 	// The highest 99th percentile of the watchers' lag in any period of ten seconds.
 	WatchLagMs float64 `json:"watch_lag_ms"`
+	// The 99th percentile of the operations' latency. On a fixed schedule, the latency counts from
+	// the time at which an operation was due.
+	P99Ms float64 `json:"p99_ms"`
 }
 
 // A load holds the clients and the settings that all phases share.
 type load struct {
+	endpoints          []string
+	files              transport.TLSInfo
 	clients            []*clientv3.Client
 	objects, leases    *resource
+	nodes              int
 	duration           time.Duration
 	compactionInterval time.Duration
 }
@@ -58,26 +66,33 @@ func main() {
 
 func run() error {
 	var l load
-	var files transport.TLSInfo
 	endpoints := flag.String("endpoints", "", "the addresses of all members, separated by commas")
 	objects := flag.Int("objects", 20_000, "the number of objects")
 	leases := flag.Int("leases", 100_000, "the number of Lease objects")
-	flag.StringVar(&files.TrustedCAFile, "ca", "", "the CA certificate; omit it to connect without TLS")
-	flag.StringVar(&files.CertFile, "cert", "", "the client certificate")
-	flag.StringVar(&files.KeyFile, "key", "", "the client key")
-	flag.DurationVar(&l.duration, "duration", time.Minute, "the duration of each sustained phase")
+	flag.IntVar(&l.nodes, "nodes", 1000, "the size of the Kubernetes cluster in the phase mix")
+	flag.StringVar(&l.files.TrustedCAFile, "ca", "", "the CA certificate; omit it to connect without TLS")
+	flag.StringVar(&l.files.CertFile, "cert", "", "the client certificate")
+	flag.StringVar(&l.files.KeyFile, "key", "", "the client key")
+	duration := flag.Duration("duration", time.Minute, "the duration of each sustained phase")
 	flag.DurationVar(&l.compactionInterval, "compaction", 15*time.Second, "the interval between compactions")
 	flag.Parse()
-	if *endpoints == "" || flag.NArg() == 0 || *objects < 1 || *leases < 1 {
-		return errors.New("usage: -endpoints LIST [OPTION...] create|update|get|list|first-keys|keys|leases...")
+	phases := map[string]func(context.Context) (result, error){
+		"create": l.create, "update": l.update, "paced": l.updateOnSchedule, "get": l.get, "list": l.list,
+		"leases": l.renewLeases, "mix": l.mix, "fan-out": l.fanOut,
+		"keep-alive": l.keepAlive, "mutex": l.mutex, "queue": l.queue,
 	}
+	names := strings.Join(slices.Sorted(maps.Keys(phases)), ", ")
+	if *endpoints == "" || flag.NArg() == 0 || *objects < 1 || *leases < 1 || l.nodes < 1 {
+		return fmt.Errorf("usage: -endpoints LIST [OPTION...] PHASE[:DURATION]...; the phases are %s", names)
+	}
+	l.endpoints = strings.Split(*endpoints, ",")
 	l.objects = newResource("pods", *objects, objectBytes)
 	l.leases = newResource("leases", *leases, leaseBytes)
 
 	// The generator shares the CPUs with the store, so it trades memory for fewer collections.
 	debug.SetGCPercent(800)
 	for range apiServers {
-		client, err := connect(strings.Split(*endpoints, ","), files)
+		client, err := l.connect(l.endpoints)
 		if err != nil {
 			return err
 		}
@@ -85,14 +100,17 @@ func run() error {
 		l.clients = append(l.clients, client)
 	}
 
-	phases := map[string]func(context.Context) (result, error){
-		"create": l.create, "update": l.update, "get": l.get,
-		"list": l.list, "first-keys": l.listKeysOnce, "keys": l.listKeys, "leases": l.renewLeases,
-	}
-	for _, name := range flag.Args() {
+	for _, argument := range flag.Args() {
+		name, own, hasDuration := strings.Cut(argument, ":")
 		phase, ok := phases[name]
 		if !ok {
-			return fmt.Errorf("there is no phase %q; use create, update, get, list, first-keys, keys or leases", name)
+			return fmt.Errorf("there is no phase %q; the phases are %s", name, names)
+		}
+		if l.duration = *duration; hasDuration {
+			var err error
+			if l.duration, err = time.ParseDuration(own); err != nil {
+				return fmt.Errorf("%s: %w", argument, err)
+			}
 		}
 		measured, err := phase(context.Background())
 		if err != nil {
@@ -105,15 +123,15 @@ func run() error {
 	return nil
 }
 
-func connect(endpoints []string, files transport.TLSInfo) (*clientv3.Client, error) {
+func (l *load) connect(endpoints []string) (*clientv3.Client, error) {
 	config := clientv3.Config{
 		Endpoints:          endpoints,
 		DialTimeout:        10 * time.Second,
 		MaxCallRecvMsgSize: math.MaxInt32,
 		Logger:             zap.NewNop(),
 	}
-	if files.TrustedCAFile != "" {
-		tls, err := files.ClientConfig()
+	if l.files.TrustedCAFile != "" {
+		tls, err := l.files.ClientConfig()
 		if err != nil {
 			return nil, err
 		}

@@ -84,3 +84,23 @@ func (r *resource) write(ctx context.Context, client *clientv3.Client, number in
 	r.revisions[number].CompareAndSwap(known, found[0].ModRevision)
 	return 0, nil
 }
+
+// list reads all objects in pages. Without a revision, it reads at the revision of the first page.
+func (r *resource) list(ctx context.Context, client *clientv3.Client, pageSize, revision int64) error {
+	end := clientv3.WithRange(clientv3.GetPrefixRangeEnd(r.prefix))
+	for key, listed := r.prefix, 0; ; {
+		page, err := client.Get(ctx, key, end, clientv3.WithLimit(pageSize), clientv3.WithRev(revision))
+		if err != nil {
+			return err
+		}
+		if listed += len(page.Kvs); !page.More {
+			if listed != len(r.keys) {
+				return fmt.Errorf("%d of the %d objects in %s were listed", listed, len(r.keys), r.prefix)
+			}
+			return nil
+		}
+		if key = string(page.Kvs[len(page.Kvs)-1].Key) + "\x00"; revision == 0 {
+			revision = page.Header.Revision
+		}
+	}
+}

@@ -76,6 +76,12 @@ pub(crate) struct Arguments {
     /// Duration of the renewals in the `kubernetes-leases` scenario, in seconds
     #[arg(long, default_value_t = 1800, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub(crate) lease_seconds: u64,
+    /// Duration of each trial in the `kubernetes-mix` scenario, in seconds
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    pub(crate) mix_seconds: u64,
+    /// How long the `queue` scenario runs before it is measured, in seconds
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    pub(crate) queue_seconds: u64,
     /// Also plot the ratios to etcd in this SVG file
     #[arg(long, value_name = "FILE", conflicts_with_all = ["memory", "only"])]
     pub(crate) svg: Option<PathBuf>,

@@ -3,7 +3,7 @@
 use crate::arguments::Arguments;
 use crate::generator::{self, Plan};
 use crate::measurement::Measurement;
-use crate::memory::status_kib;
+use crate::memory::status_number;
 use crate::scenarios::{Members, SETTLING, fill};
 use crate::target::Cluster;
 use crate::workload::{Operation, Workload};
@@ -49,7 +49,7 @@ pub(crate) async fn rates(nodes: &(impl Cluster + Members), keys: u64, arguments
     let puts = rate(nodes, &workload, Operation::Put, CLIENTS, arguments).await?;
     let gets = rate(nodes, &workload, Operation::Get, CLIENTS, arguments).await?;
     let peak_kib =
-        nodes.process_ids().into_iter().map(|node| status_kib(node, "VmHWM:")).sum::<anyhow::Result<u64>>()?;
+        nodes.process_ids().into_iter().map(|node| status_number(node, "VmHWM:")).sum::<anyhow::Result<u64>>()?;
     Ok(Rates { puts, gets, memory_mib: peak_kib as f64 / 1024.0 })
 }
 

@@ -12,12 +12,13 @@
 //! results.
 
 mod arguments;
+mod counts;
 mod cpu;
 mod distance;
 mod etcd;
 mod generator;
+mod go_load;
 mod growth;
-mod kubernetes;
 mod machine;
 mod measurement;
 mod memory;
@@ -33,6 +34,7 @@ mod stage;
 mod statistics;
 mod supervised;
 mod target;
+mod traffic;
 mod workload;
 
 use anyhow::{Context, bail};

@@ -156,16 +156,16 @@ async fn peak(processes: &[u32]) -> anyhow::Result<u64> {
     tokio::time::sleep(SETTLING).await;
     let mut sum = 0;
     for process in processes {
-        sum += status_kib(*process, "VmHWM:")?;
+        sum += status_number(*process, "VmHWM:")?;
         // This resets the peak; see proc_pid_clear_refs(5).
         fs::write(format!("/proc/{process}/clear_refs"), "5").context("cannot set back the peak of the memory")?;
     }
     Ok(sum)
 }
 
-/// Reads a field of a process's status.
-pub(crate) fn status_kib(process: u32, field: &str) -> anyhow::Result<u64> {
+/// Reads a number from the status of a process or a thread. Sizes are in KiB.
+pub(crate) fn status_number(process: u32, field: &str) -> anyhow::Result<u64> {
     let status = fs::read_to_string(format!("/proc/{process}/status")).context("a node has exited")?;
-    let kib = status.lines().find_map(|line| line.strip_prefix(field)?.split_whitespace().next()?.parse().ok());
-    kib.with_context(|| format!("the kernel does not report {field}"))
+    let number = status.lines().find_map(|line| line.strip_prefix(field)?.split_whitespace().next()?.parse().ok());
+    number.with_context(|| format!("the kernel does not report {field}"))
 }

@@ -2,7 +2,7 @@
 //! and restart.
 
 use crate::etcd::{EtcdConnection, TlsFiles};
-use crate::memory::{in_parallel, status_kib};
+use crate::memory::{in_parallel, status_number};
 use crate::statistics::median;
 use crate::supervised::Supervised;
 use crate::target::Target;
@@ -50,6 +50,19 @@ pub(crate) enum Scenario {
     KubernetesReads,
     /// Kubernetes: 100,000 Lease objects that are renewed every 10 s, and a million other objects
     KubernetesLeases,
+    /// Kubernetes: 500 updates per second, with the counts of context switches, system calls,
+    /// allocations and written bytes
+    KubernetesPaced,
+    /// Kubernetes: the largest cluster whose mixed traffic has a p99 latency below 100 ms
+    KubernetesMix,
+    /// One change at a time to 5,000 watchers on 100 connections
+    FanOut,
+    /// Lease keep-alives of 64 clients
+    KeepAlive,
+    /// One mutex of etcd's Go client, with 16 contenders
+    Mutex,
+    /// A queue with 16 clients, each of which puts a key, gets the first key, and deletes its key
+    Queue,
 }
 
 /// Access to the individual nodes of a store that serves etcd's API.
@@ -134,7 +147,7 @@ pub(crate) async fn restart(members: &mut impl Members) -> anyhow::Result<[f64; 
     let workload = Workload::new(1_000_000, VALUE_BYTES);
     fill(members, &workload).await?;
     sleep(SETTLING).await;
-    let resident = members.processes().iter().map(|node| Ok(status_kib(node.id(), "VmRSS:")? as f64 / 1024.0));
+    let resident = members.processes().iter().map(|node| Ok(status_number(node.id(), "VmRSS:")? as f64 / 1024.0));
     let resident = median(resident.collect::<anyhow::Result<Vec<_>>>()?).context("there are no nodes")?;
     let (node, key) = (members.follower().await?, Workload::key(workload.keys() - 1));
     members.processes()[node].kill();

@@ -5,15 +5,15 @@ use crate::arguments::Arguments;
 use crate::distance::{self, Protocol};
 use crate::etcd::{Etcd, EtcdSettings};
 use crate::growth::Rates;
-use crate::kubernetes::Traffic;
 use crate::raftkv::Raftkv;
 use crate::scenarios::{ATTEMPT, Members, Scenario, TIMEOUT, failover, range, restart};
 use crate::scorecard::Goal::{AtLeast, AtMost};
 use crate::scorecard::Score;
 use crate::soak::soak;
 use crate::target::{Cluster, Endpoints};
+use crate::traffic::{self, Traffic};
 use crate::workload::{Operation, Workload};
-use crate::{Programs, growth};
+use crate::{Programs, growth, say};
 use anyhow::Context;
 use std::path::Path;
 use std::sync::Arc;
@@ -97,9 +97,15 @@ impl Stage<'_> {
                 }]
             }
             Scenario::Distance => vec![self.distance().await?],
-            Scenario::KubernetesUpdates => self.kubernetes(Traffic::Updates).await?,
-            Scenario::KubernetesReads => self.kubernetes(Traffic::Reads).await?,
-            Scenario::KubernetesLeases => self.kubernetes(Traffic::Leases).await?,
+            Scenario::KubernetesUpdates => self.traffic(Traffic::Updates).await?,
+            Scenario::KubernetesPaced => self.traffic(Traffic::Paced).await?,
+            Scenario::KubernetesReads => self.traffic(Traffic::Reads).await?,
+            Scenario::KubernetesLeases => self.traffic(Traffic::Leases).await?,
+            Scenario::KubernetesMix => vec![self.largest_cluster().await?],
+            Scenario::FanOut => self.traffic(Traffic::FanOut).await?,
+            Scenario::KeepAlive => self.traffic(Traffic::KeepAlive).await?,
+            Scenario::Mutex => self.traffic(Traffic::Mutex).await?,
+            Scenario::Queue => self.traffic(Traffic::Queue).await?,
             Scenario::Soak => {
                 let [ours, disk] = self.raftkv(3, async |it| soak(it, self.folder, arguments).await).await?;
                 let name = format!("longest wait in {} s at half of peak, ms", arguments.soak_seconds);
@@ -128,10 +134,29 @@ impl Stage<'_> {
         Ok(Score::new("one put from the CLI at 150 ms round trip, ms", AtMost(1.3), ours, theirs))
     }
 
-    async fn kubernetes(&self, traffic: Traffic) -> anyhow::Result<Vec<Score>> {
-        let theirs = self.etcd(async |it| traffic.run(it, self.arguments).await).await?;
-        let ours = self.raftkv(3, async |it| traffic.run(it, self.arguments).await).await?;
+    async fn traffic(&self, traffic: Traffic) -> anyhow::Result<Vec<Score>> {
+        let load = traffic.load(self.arguments);
+        let theirs = self.etcd(async |it| load.run(it).await).await?;
+        let ours = self.raftkv(3, async |it| load.run(it).await).await?;
         Ok(traffic.scores(&ours, &theirs))
+    }
+
+    async fn largest_cluster(&self) -> anyhow::Result<Score> {
+        let search = async |is_etcd: bool| {
+            let p99_ms = async |nodes| {
+                let load = traffic::mix(nodes, self.arguments);
+                let (store, phases) = if is_etcd {
+                    ("etcd", self.etcd(async |it| load.run(it).await).await?)
+                } else {
+                    ("raftkv", self.raftkv(3, async |it| load.run(it).await).await?)
+                };
+                say(&format!("  {store} with {nodes} nodes: p99 {:.1} ms\n", phases[0].report.p99_ms));
+                Ok(phases[0].report.p99_ms)
+            };
+            traffic::largest_cluster(p99_ms).await.map(|nodes| nodes as f64)
+        };
+        let (theirs, ours) = (search(true).await?, search(false).await?);
+        Ok(Score::new("nodes of the largest Kubernetes cluster", AtLeast(2.0), ours, theirs))
     }
 
     async fn etcd<T>(&self, work: impl AsyncFnOnce(&mut Etcd) -> anyhow::Result<T>) -> anyhow::Result<T> {
