@@ -46,7 +46,6 @@ pub(crate) struct MemoryPlan {
     pub(crate) block_cache: usize,
     /// The size of each of the two write buffers.
     pub(crate) write_buffer: usize,
-    pub(crate) key_index: usize,
     /// The budget of each of the three protocols for requests, and also for responses.
     pub(crate) per_protocol: usize,
     /// The budget for batches of lease keep-alives.
@@ -89,7 +88,6 @@ impl MemoryPlan {
             total: bytes(memory_mib),
             block_cache: bytes(storage.block_cache_mib),
             write_buffer: bytes(storage.write_buffer_mib),
-            key_index: usual / 64,
             per_protocol: usual / 16,
             keep_alives: usual / 32,
             read_ahead: usual / 64,
@@ -97,11 +95,10 @@ impl MemoryPlan {
     }
 
     /// Returns the name and the size of each part.
-    pub(crate) fn parts(&self) -> [(&'static str, usize); 11] {
+    pub(crate) fn parts(&self) -> [(&'static str, usize); 10] {
         [
             ("block_cache", self.block_cache),
             ("write_buffers", 2 * self.write_buffer),
-            ("key_index", self.key_index),
             ("quic_requests", self.per_protocol),
             ("quic_responses", self.per_protocol),
             ("http_requests", self.per_protocol),

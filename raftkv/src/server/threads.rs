@@ -129,8 +129,7 @@ pub(super) fn start(
     let (space, stop) = unbounded();
     let (turn, quota_bytes) = (space::reclaim_delay(config.node.id), config.cluster.space_limits().quota_bytes);
     let ((inbox, reporter, metrics), state, stopped) = (reporting(), shared.clone(), stop.clone());
-    let key_index_bytes = server.memory.key_index;
-    let sample = move || space::run(&state, quota_bytes, key_index_bytes, &stopped, &inbox, &reporter, &metrics);
+    let sample = move || space::run(&state, quota_bytes, &stopped, &inbox, &reporter, &metrics);
     threads.push(failures.spawn("space", sample)?);
     let disk = DiskThread {
         volume: config.volume(),

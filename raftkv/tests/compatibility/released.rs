@@ -149,6 +149,15 @@ async fn data_of_format_7_opens_whole() {
     assert_eq!(first, 4, "the changes of the copied revision are kept");
 }
 
+/// The key had a short value at revision 2 and a long one at revision 3, and was then deleted.
+#[tokio::test(flavor = "multi_thread")]
+async fn both_kinds_of_history_of_format_7_open_whole() {
+    let cluster = opens_whole("format-7-history", 7).await;
+    for (revision, value) in [(2, "short".to_owned()), (3, "long".repeat(100))] {
+        assert_eq!(cluster.sh(&format!("raftkv-cli get gone --rev {revision}")).trim(), value);
+    }
+}
+
 /// This directory also has the cluster's keys, and a receipt that was issued when it was written.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_audited_log_of_format_5_goes_on() {

@@ -220,6 +220,7 @@ impl<E: Engine> StateMachine<E> {
     /// Replaces the thresholds. All members must use the same thresholds for the same entries.
     #[doc(hidden)]
     pub fn set_thresholds(&mut self, thresholds: Thresholds) {
+        self.reader.set_thresholds(&thresholds);
         self.thresholds = thresholds;
     }
 
@@ -352,7 +353,7 @@ impl<E: Engine> StateMachine<E> {
             reader.publish_restrictions(run.restrictions());
         }
         if let Some(revision) = run.large_delete_revision() {
-            reader.forget_keys_through(revision - 1);
+            reader.counts().forget_through(revision - 1);
         }
         reader.counts().publish(run.take_key_events());
         if let Some(recorded) = run.recorded().take() {
@@ -363,7 +364,7 @@ impl<E: Engine> StateMachine<E> {
         // Publish before the write: once the compaction is durable, dead rows may be dropped, and
         // no reader may mistake a dropped row for a missing key.
         reader.publish_compacted(cluster_meta.compacted);
-        Ok(run.finish(reader.key_index())?)
+        Ok(run.finish()?)
     }
 
     fn assert_entries_follow(&self, entries: &[Entry]) {

@@ -1,14 +1,15 @@
 //! Freeing the space of rows that compaction has made dead.
 //!
 //! Compaction sets the oldest revision C that can be read. Then a row's own key tells whether the
-//! row is dead. A row of `history` is dead if it was superseded at or before C, and a row of
-//! `changes` is dead if its revision is before C. So dropping a row needs no look-up, and a
+//! row is dead. A value is dead if it was superseded at or before C, and a change is dead if
+//! its revision is before C. So dropping a row needs no look-up, and a
 //! compaction filter drops dead rows whenever RocksDB compacts files. RocksDB compacts rows at the
 //! bottom level again only if new rows arrive above them. To free the dead rows at the bottom
 //! level, a [`Reclaimer`] goes through the tables.
 //!
-//! - Files of `changes` fill up in the order of revisions. Dead files are dropped whole, without
-//!   reading them, a few at a time. At most about one file of dead rows is left for RocksDB to
+//! - `changes` has two regions, the changes and the superseded records (`tables/history.rs`). The
+//!   files of each region fill up in the order of revisions. Dead files are dropped whole, without
+//!   reading them, a few at a time. At most about one file in each region is left for RocksDB to
 //!   compact.
 //! - `history` is rewritten one span of keys at a time, without its dead rows. Such a *pass* over
 //!   the table writes all live rows again. So a pass begins only when at least a third of the
@@ -50,8 +51,8 @@
 //! - The reclaimer does not know which spans have dead rows, so a pass also rewrites spans that
 //!   have no dead rows.
 
-use super::engine::rocks::{Database, KeySpan, RocksEngine, RocksStatistics};
-use super::engine::{Engine, EngineError, Table};
+use super::engine::rocks::{KeySpan, RocksEngine, RocksStatistics};
+use super::engine::{Engine, Table};
 use super::error::StateError;
 use super::read::reader::StateReader;
 use super::tables::layout;
@@ -70,6 +71,8 @@ use std::time::{Duration, Instant};
 const STEP_BYTES: u64 = 8 << 20;
 /// The pause after each step. It is shorter if there are too many steps.
 const STEP_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause after a step that only drops files. Such steps must keep up with the fastest writes.
+const DROP_INTERVAL: Duration = Duration::from_millis(50);
 /// The longest total of the pauses between all planned steps.
 const PAUSES_MAX: Duration = Duration::from_secs(1800);
 /// A table of up to this size is rewritten whenever it may have a dead row.
@@ -112,13 +115,25 @@ pub(crate) fn is_dead(table: Table, key: &[u8], compacted: u64) -> bool {
         Table::Meta | Table::Current => false,
         // A malformed row is kept, so that a reader finds and reports it.
         Table::History => layout::split_history_key(key).is_ok_and(|(_, superseded_at)| superseded_at <= compacted),
-        Table::Changes => key.first_chunk::<8>().is_some_and(|revision| u64::from_be_bytes(*revision) < compacted),
+        Table::Changes => match layout::superseded_at(key) {
+            Some(superseded_at) => superseded_at <= compacted,
+            None => key.first_chunk::<8>().is_some_and(|revision| u64::from_be_bytes(*revision) < compacted),
+        },
     }
 }
 
-/// The greatest possible key of `changes` that is dead at `compacted`, if there is one.
-pub(super) fn last_dead_change(compacted: u64) -> Option<[u8; 12]> {
-    compacted.checked_sub(1).map(|revision| layout::change_key(revision, u32::MAX))
+/// Whether a row belongs to the second region of `changes`.
+pub(crate) fn is_superseded_record(table: Table, key: &[u8]) -> bool {
+    table == Table::Changes && layout::superseded_at(key).is_some()
+}
+
+/// The spans of `changes` in which all rows are dead at `compacted`, which must not be zero.
+fn dead_changes(compacted: u64) -> [KeySpan; 2] {
+    let span = |first: &[u8], last: &[u8]| KeySpan { first: first.to_vec(), last: last.to_vec() };
+    [
+        span(&[], &layout::change_key(compacted - 1, u32::MAX)),
+        span(&layout::superseded_key(0, 0), &layout::superseded_key(compacted, u32::MAX)),
+    ]
 }
 
 /// The revision up to which RocksDB may drop rows, shared with its filters.
@@ -244,10 +259,10 @@ pub enum Reclaimed {
 /// One step of freeing space in `changes`.
 #[derive(Debug)]
 enum DropChanges {
-    /// Drop the files up to a key. All their rows are dead.
-    UpTo(Vec<u8>),
-    /// Drop the last dead files, and compact the file that is partly dead.
-    Rest,
+    /// Drop the files within a span. All their rows are dead.
+    Files(KeySpan),
+    /// Drop the last files within a span of dead rows, and compact the file that is partly dead.
+    Rest(KeySpan),
 }
 
 /// Frees the space of dead rows in a node's tables, step by step. It has no state that must survive
@@ -347,13 +362,16 @@ impl Reclaimer {
             return Ok(Reclaimed::Later);
         }
         // Steps on `changes` cost almost nothing, so they do not wait for the end of a pass.
-        if let Some(drop) = self.drops.pop_front() {
-            match drop {
-                DropChanges::UpTo(last) => engine.database().delete_files(Table::Changes, &last)?,
-                DropChanges::Rest => engine.database().drop_dead_changes()?,
+        match self.drops.pop_front() {
+            Some(DropChanges::Files(span)) => {
+                engine.database().delete_files(Table::Changes, &span)?;
+                return Ok(Reclaimed::Step { rest: self.pause.min(DROP_INTERVAL) });
             }
-        } else if let Some((table, span)) = self.rewrites.pop_front() {
-            engine.database().rewrite(table, &span);
+            Some(DropChanges::Rest(span)) => {
+                engine.database().delete_files(Table::Changes, &span)?;
+                engine.database().rewrite(Table::Changes, &span);
+            }
+            None => self.rewrites.pop_front().iter().for_each(|(table, span)| engine.database().rewrite(*table, span)),
         }
         Ok(Reclaimed::Step { rest: self.pause })
     }
@@ -386,10 +404,14 @@ impl Reclaimer {
         let engine = reader.engine();
         if compacted > self.changes_freed {
             self.changes_freed = compacted;
-            let dead = last_dead_change(compacted);
-            let ends = engine.database().spans(Table::Changes, STEP_BYTES)?.into_iter().map(|span| span.last);
-            let dead_ends = ends.filter(|end| dead.is_some_and(|dead| end[..] <= dead[..]));
-            self.drops = dead_ends.map(DropChanges::UpTo).chain([DropChanges::Rest]).collect();
+            let (files, dead) = (engine.database().spans(Table::Changes, STEP_BYTES)?, dead_changes(compacted));
+            self.drops.clear();
+            for KeySpan { first, last } in &dead {
+                let ends = files.iter().map(|span| &span.last).filter(|end| (first..=last).contains(end));
+                self.drops
+                    .extend(ends.map(|end| DropChanges::Files(KeySpan { first: first.clone(), last: end.clone() })));
+            }
+            self.drops.extend(dead.map(DropChanges::Rest));
             self.pause = pause_between(self.drops.len() + self.rewrites.len());
         }
         if compacted == 0 || !self.rewrites.is_empty() {
@@ -484,17 +506,6 @@ pub(super) struct TableFiles {
     pub(super) bytes: u64,
     pub(super) rows: u64,
     pub(super) deletes: u64,
-}
-
-impl Database {
-    /// Drops the files of `changes` whose rows are all dead, and compacts the other files that have
-    /// dead rows.
-    fn drop_dead_changes(&self) -> Result<(), EngineError> {
-        let Some(last) = last_dead_change(self.discard_before()) else { return Ok(()) };
-        self.delete_files(Table::Changes, &last)?;
-        self.rewrite(Table::Changes, &KeySpan { first: Vec::new(), last: last.to_vec() });
-        Ok(())
-    }
 }
 
 #[cfg(test)]

@@ -378,6 +378,8 @@ fn skipping_deleted_rows_counts_as_work() {
     let mut machine = open(RocksEngine::create(&folder.path().join("db"), &RocksOptions::default()).unwrap());
     let keys: Vec<[u8; 4]> = (0..20_000u32).map(u32::to_be_bytes).collect();
     apply(&mut machine, &[keys.iter().map(|key| put(key, b"v")).collect()]);
+    // Keys that are deleted before they are flushed leave nothing to skip.
+    machine.reader().flush(true).unwrap();
     let delete = || delete_range(b"\0", None, NO_LIMITS);
     apply(&mut machine, &[vec![delete()]]);
     let before = machine.work();

@@ -10,6 +10,7 @@ use raftkv_storage::state::{
     Batch, ChangePosition, Cursor, Engine, Interest, Layered, MemoryEngine, NewStart, PartBounds, RocksEngine,
     ScanOptions, Snapshot, StateMachine, Table,
 };
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
@@ -22,6 +23,7 @@ enum Action {
     Freeze,
     FlushStep,
     Snapshot,
+    DropSnapshots,
     /// Reads from every snapshot taken so far.
     Read(Table, Key, Option<Key>, Vec<Move>),
 }
@@ -56,19 +58,28 @@ fn actions() -> impl Strategy<Value = Vec<Action>> {
         4 => vec((tables(), keys(), prop::option::weighted(0.7, values)), 0..24).prop_map(Action::Write),
         1 => Just(Action::Freeze),
         3 => Just(Action::FlushStep),
-        2 => Just(Action::Snapshot),
+        3 => Just(Action::Snapshot),
+        1 => Just(Action::DropSnapshots),
         4 => (tables(), keys(), prop::option::of(keys()), vec(moves, 0..20))
             .prop_map(|(table, lower, upper, moves)| Action::Read(table, lower, upper, moves)),
     ];
     vec(action, 1..80)
 }
 
+/// Writes rows, and tells the engine which keys are new.
 fn write(engine: &impl Engine, rows: &[Write]) {
-    let mut batch = engine.batch(0);
+    let (mut batch, mut exists) = (engine.batch(0), BTreeMap::new());
     for (table, key, value) in rows {
         match value {
             Some(value) => batch.put(*table, key, value),
             None => batch.delete(*table, key),
+        }
+        let existed = exists.insert((*table, key), value.is_some());
+        if value.is_some()
+            && *table == Table::Current
+            && !existed.unwrap_or(engine.load(*table, key).unwrap().is_some())
+        {
+            batch.mark_created();
         }
     }
     engine.write(batch).unwrap();
@@ -103,6 +114,7 @@ fn assert_like_memory(engine: &impl Engine, flush_step: impl Fn(), actions: &[Ac
             Action::Freeze => engine.flush(false).unwrap(),
             Action::FlushStep => flush_step(),
             Action::Snapshot => snapshots.push((engine.snapshot(), model.snapshot())),
+            Action::DropSnapshots => snapshots.clear(),
             Action::Read(table, lower, upper, moves) => {
                 let (table, upper) = (*table, upper.as_deref().filter(|upper| **upper > **lower));
                 let both: Vec<&[u8]> = std::iter::once(&lower[..]).chain(upper).collect();

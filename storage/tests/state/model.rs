@@ -75,7 +75,7 @@ fn check_leases<E: Engine>(reader: &StateReader<E>, model: &Model) {
 
 fn check_changes<E: Engine>(reader: &StateReader<E>, model: &Model) {
     let snapshot = reader.engine().snapshot();
-    let mut cursor = snapshot.cursor(Table::Changes, b"", None);
+    let mut cursor = snapshot.cursor(Table::Changes, b"", Some(&[0xff]));
     let mut found = Vec::new();
     cursor.seek_first();
     while let Some((key, value)) = cursor.item() {
@@ -151,7 +151,9 @@ proptest! {
 
         let mut other = open(MemoryEngine::new());
         other.bound_runs(bounds);
+        other.set_thresholds(Thresholds { recent_changes_max: 2, ..Thresholds::default() });
         prop_assert_eq!(&outcomes(&mut other, &entries, &case.other_runs), &expected);
+        case.scans.iter().for_each(|scan| check_scan(&other.reader(), &model, scan));
         prop_assert_eq!(hashes(&other), hashes(&machine));
         prop_assert_eq!(other.applied(), machine.applied());
     }

@@ -2,6 +2,7 @@
 
 use super::support::{Owned, apply, delete, open, put, rocks};
 use bytes::Bytes;
+use raftkv_storage::internal::Thresholds;
 use raftkv_storage::state::{
     Cursor, Engine, EngineError, KeyValue, MemoryBatch, MemoryCursor, MemoryEngine, MemorySnapshot, ScanOptions,
     Snapshot, Table,
@@ -132,6 +133,7 @@ fn reads_cost_the_same_however_long_the_history() {
         let engine = CountingEngine::default();
         let counts = Arc::clone(&engine.counts);
         let mut machine = open(engine);
+        machine.set_thresholds(Thresholds { recent_changes_max: 0, ..Thresholds::default() });
         let writes: Vec<_> = (0..versions).map(|number| put(b"k", &number.to_be_bytes())).collect();
         apply(&mut machine, &[vec![put(b"a", b""), put(b"z", b"")], writes]);
         let reader = machine.reader();

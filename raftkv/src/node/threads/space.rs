@@ -42,7 +42,6 @@ pub(crate) fn reclaim_delay(node: u64) -> Duration {
 pub(crate) fn run(
     shared: &Arc<SharedState>,
     quota_bytes: Option<u64>,
-    key_index_bytes: usize,
     stop: &Receiver<Infallible>,
     driver: &Inbox,
     failures: &FailureReporter,
@@ -50,8 +49,6 @@ pub(crate) fn run(
 ) {
     let mut background_errors = 0;
     loop {
-        // A snapshot may have replaced the state.
-        shared.reader().limit_key_index(key_index_bytes);
         match sample(shared, quota_bytes, &mut background_errors, metrics) {
             Ok(sample) => driver.push(Input::Space(sample)),
             Err(error) => return failures.report(NodeFailure::State(error)),
@@ -196,7 +193,7 @@ mod tests {
         let (failures, mut failed) = FailureReporter::new();
         let (stop, stopped) = flume::unbounded();
         let thread = std::thread::spawn(move || {
-            run(&shared, None, usize::MAX, &stopped, &inbox, &failures, &Metrics::new(Clock::start(), 0))
+            run(&shared, None, &stopped, &inbox, &failures, &Metrics::new(Clock::start(), 0))
         });
         let failure = tokio::time::timeout(Duration::from_secs(60), failed.recv()).await;
         drop(stop);

@@ -61,7 +61,6 @@ use super::engine::{Batch, Engine, EngineError, Table};
 use super::error::{CorruptRow, StateError};
 use super::outcome::{AppliedEntry, Outcome};
 use super::read::handover::RecordedRun;
-use super::read::key_index::KeyIndex;
 use super::tables::access::Access;
 use super::tables::counts::KeyEvent;
 use super::tables::lease::Leases;
@@ -195,7 +194,7 @@ impl<'a, E: Engine> Run<'a, E> {
             has_bypassed_overlay: false,
             is_last_of_entry: false,
             user: None,
-            writer: Writer::new(engine, bytes_hint, bounds.history_bytes_max),
+            writer: Writer::new(engine, cluster_meta.format, bytes_hint, bounds.history_bytes_max),
         };
         let keys = run.keys();
         engine.prefetch(&keys);
@@ -303,7 +302,7 @@ impl<'a, E: Engine> Run<'a, E> {
         self.restrictions
     }
 
-    /// The revision of a large delete, whose keys the caches of readers do not learn.
+    /// The revision of a large delete, whose keys the cache of counts does not learn.
     pub(crate) fn large_delete_revision(&self) -> Option<u64> {
         self.has_bypassed_overlay.then_some(self.progress.revision)
     }
@@ -341,15 +340,12 @@ impl<'a, E: Engine> Run<'a, E> {
 
     /// Writes everything in one batch with the new progress. Returns the progress, and the
     /// membership if it has changed.
-    pub(crate) fn finish(self, key_index: &KeyIndex) -> Result<(Progress, Option<Membership>), EngineError> {
-        let Run { progress, membership, leases, sessions, overlay, mut writer, .. } = self;
+    pub(crate) fn finish(self) -> Result<(Progress, Option<Membership>), EngineError> {
+        let Run { progress, membership, leases, sessions, mut writer, .. } = self;
         leases.write(&mut writer.batch);
         sessions.write(&mut writer.batch);
         writer.batch.put(Table::Meta, meta::PROGRESS, &progress.encode());
         writer.finish()?;
-        key_index.record(progress.revision, |range| {
-            overlay.range(range).map(|(key, slot)| (&**key, slot.map(|slot| slot.header)))
-        });
         Ok((progress, membership))
     }
 
@@ -419,6 +415,7 @@ impl<'a, E: Engine> Run<'a, E> {
         // again.
         if to == self.cluster_meta.format + 1 {
             self.cluster_meta.format = to;
+            self.writer.format = to;
             self.writer.meta(meta::FORMAT, &to.to_be_bytes());
         }
         Outcome::FormatRaised { format: self.cluster_meta.format }

@@ -1,6 +1,7 @@
 //! Writes rows to the engine's batch, and adds them to the state hash.
 //!
-//! The hash includes every row of `current`, `history` and `changes` as it is written. From `meta`,
+//! The hash includes every row of `current`, `history` and `changes` as it is written. A superseded
+//! record counts as a row of `history`, wherever it is stored. From `meta`,
 //! the hash includes the rows of leases and sessions. These rows are hashed after each command,
 //! rather than at the end of the run. The hash therefore does not depend on how entries are grouped
 //! into runs.
@@ -18,14 +19,16 @@
 //! conclude from it that the key did not exist at any revision so far.) Only committed changes are
 //! written, so replaying the same entries after a crash writes the same rows again.
 
-use super::super::engine::{Batch, Engine, EngineError, Table};
+use super::super::engine::{Batch, Engine, EngineError, SHARED_BYTES_MIN, Table};
 use super::super::error::StateError;
 use super::change::Change;
 use super::overlay::{Slot, SlotValue};
+use crate::format::FORMAT_WITH_HISTORY_REFERENCES;
 use crate::state::range::Pair;
 use crate::state::read::changes;
 use crate::state::read::handover::RecordedRun;
 use crate::state::tables::counts::KeyEvent;
+use crate::state::tables::history::Superseded;
 use crate::state::tables::layout::{self, ChangeKind, KeyValue, RECORD_HEADER_BYTES};
 use crate::state::tables::meta;
 use bytes::Bytes;
@@ -39,7 +42,7 @@ pub(super) struct Writer<'a, E: Engine> {
     engine: &'a E,
     pub(super) batch: E::Batch<'a>,
     /// Rows of `history` that are not written yet, in order.
-    history: Vec<(Vec<u8>, Bytes)>,
+    history: Vec<Superseded>,
     history_bytes: usize,
     history_bytes_max: usize,
     /// Bytes of all rows of `history` in this run.
@@ -47,7 +50,10 @@ pub(super) struct Writer<'a, E: Engine> {
     pub(super) key_events: Vec<KeyEvent>,
     /// The changes of the run, if watches want them and they are not too large.
     pub(super) recorded: Option<RecordedRun>,
+    /// The format in effect.
+    pub(super) format: u32,
     hasher: Xxh3,
+    /// The last record that was put, unless it is large.
     record: Vec<u8>,
     change: Vec<u8>,
 }
@@ -55,7 +61,7 @@ pub(super) struct Writer<'a, E: Engine> {
 impl<'a, E: Engine> Writer<'a, E> {
     /// Creates a batch with capacity for about `bytes_hint` bytes. Rows of `history` are written
     /// ahead once they exceed `history_bytes_max` bytes.
-    pub(super) fn new(engine: &'a E, bytes_hint: usize, history_bytes_max: usize) -> Writer<'a, E> {
+    pub(super) fn new(engine: &'a E, format: u32, bytes_hint: usize, history_bytes_max: usize) -> Writer<'a, E> {
         Writer {
             engine,
             batch: engine.batch(bytes_hint),
@@ -65,6 +71,7 @@ impl<'a, E: Engine> Writer<'a, E> {
             superseded_bytes: 0,
             key_events: Vec::new(),
             recorded: None,
+            format,
             hasher: Xxh3::new(),
             record: Vec::new(),
             change: Vec::new(),
@@ -79,7 +86,7 @@ impl<'a, E: Engine> Writer<'a, E> {
     /// Writes the remaining rows. The batch comes last, because it makes the rows written ahead
     /// valid.
     pub(super) fn finish(mut self) -> Result<(), EngineError> {
-        self.history.iter().for_each(|(row_key, record)| self.batch.put(Table::History, row_key, record));
+        self.history.into_iter().for_each(|superseded| superseded.write(&mut self.batch));
         self.engine.write(self.batch)
     }
 
@@ -124,11 +131,15 @@ impl<'a, E: Engine> Writer<'a, E> {
             self.key_events.push(KeyEvent { revision, key: key.into(), growth });
         }
         if let Some(old) = &change.old {
-            self.supersede(key, old, revision)?;
+            self.supersede(key, old, revision, number)?;
         }
+        let mut large_record = None;
         match &change.new {
             Some(new) => {
-                self.put(key, new)?;
+                large_record = self.put(key, new)?;
+                if change.old.is_none() {
+                    self.batch.mark_created();
+                }
                 self.event(ChangeKind::Put, key, revision, number);
             }
             None => {
@@ -136,7 +147,8 @@ impl<'a, E: Engine> Writer<'a, E> {
                 self.event(ChangeKind::Delete, key, revision, number);
             }
         }
-        self.recorded = self.recorded.take().and_then(|recorded| recorded.with(self.for_watches(change, revision)));
+        let recorded = self.recorded.take();
+        self.recorded = recorded.and_then(|recorded| recorded.with(self.for_watches(change, revision, large_record)));
         Ok(())
     }
 
@@ -151,20 +163,11 @@ impl<'a, E: Engine> Writer<'a, E> {
     /// Like [`change`](Writer::change) for a deletion, but puts the rows of `history` and `changes`
     /// into a batch that is written ahead.
     pub(super) fn delete_ahead(&mut self, ahead: &mut E::Batch<'a>, old: Pair<'_>, revision: u64, number: u32) {
-        let mut put = |table: Table, key: &[u8], value: &[u8]| {
-            hash_row(&mut self.hasher, table as u8, key, value);
-            ahead.put(table, key, value);
-        };
-        self.change.clear();
-        layout::history_key(old.key, revision, &mut self.change);
-        self.record.clear();
-        old.header.encode(old.value, &mut self.record);
-        put(Table::History, &self.change, &self.record);
-        self.superseded_bytes += (self.change.len() + self.record.len()) as u64;
-        self.change.clear();
-        self.change.push(ChangeKind::Delete as u8);
-        self.change.extend_from_slice(old.key);
-        put(Table::Changes, &layout::change_key(revision, number), &self.change);
+        let superseded =
+            self.hash_superseded(old.key, old.header.mod_revision, old.header.record(old.value), (revision, number));
+        superseded.write(ahead);
+        let row_key = self.hash_event(ChangeKind::Delete, old.key, revision, number);
+        ahead.put(Table::Changes, &row_key, &self.change);
         self.batch.delete(Table::Current, old.key);
     }
 
@@ -175,59 +178,76 @@ impl<'a, E: Engine> Writer<'a, E> {
             self.batch.delete(Table::Current, &change.key);
             return Ok(());
         };
-        self.put(&change.key, new)
+        self.put(&change.key, new).map(drop)
     }
 
-    /// Returns the change that was just written, as a watch reports it. The key and the values
-    /// are copied separately, so that keeping one of them keeps no larger allocation alive.
-    fn for_watches(&self, change: &Change<'_>, revision: u64) -> changes::Change {
-        let new = if change.new.is_some() { &self.record[RECORD_HEADER_BYTES..] } else { &[] };
-        let old = self.history.last().filter(|_| change.old.is_some());
-        let old = old.map_or(&[][..], |(_, record)| &record[RECORD_HEADER_BYTES..]);
+    /// Returns the change that was just written, as a watch reports it. The key and small values are
+    /// copied separately, so that keeping one of them keeps no larger allocation alive.
+    fn for_watches(&self, change: &Change<'_>, revision: u64, large_record: Option<Bytes>) -> changes::Change {
         let key = Bytes::copy_from_slice(&change.key);
-        let pair = |slot: &Slot<'_>, value| KeyValue::new(key.clone(), slot.header, Bytes::copy_from_slice(value));
-        let value = change.new.as_ref().map(|slot| pair(slot, new));
-        let previous = change.old.as_ref().map(|slot| pair(slot, old));
+        let copy = |record: &[u8]| Bytes::copy_from_slice(&record[RECORD_HEADER_BYTES..]);
+        let value = change.new.as_ref().map(|new| {
+            let value = large_record.map_or_else(|| copy(&self.record), |record| record.slice(RECORD_HEADER_BYTES..));
+            KeyValue::new(key.clone(), new.header, value)
+        });
+        let previous = change.old.as_ref().zip(self.history.last()).map(|(old, Superseded { record, .. })| {
+            let value =
+                if record.len() < SHARED_BYTES_MIN { copy(record) } else { record.slice(RECORD_HEADER_BYTES..) };
+            KeyValue::new(key.clone(), old.header, value)
+        });
         changes::Change { revision, key, value, previous }
     }
 
     /// Moves the old value of a key to history.
-    fn supersede(&mut self, key: &[u8], old: &Slot<'_>, revision: u64) -> Result<(), StateError> {
-        let mut row_key = Vec::new();
-        layout::history_key(key, revision, &mut row_key);
+    fn supersede(&mut self, key: &[u8], old: &Slot<'_>, revision: u64, number: u32) -> Result<(), StateError> {
         let record = match &old.value {
             SlotValue::Stored(record) => record.clone(),
             SlotValue::InEngine(_) | SlotValue::Logged(_) | SlotValue::Kept(_) => {
-                let mut record = Vec::new();
-                old.header.encode(&old.value(self.engine, key)?, &mut record);
-                record.into()
+                old.header.record(&old.value(self.engine, key)?)
             }
         };
-        hash_row(&mut self.hasher, Table::History as u8, &row_key, &record);
-        let bytes = row_key.len() + record.len();
-        if self.history_bytes + bytes > self.history_bytes_max {
+        let superseded = self.hash_superseded(key, old.header.mod_revision, record, (revision, number));
+        if self.history_bytes + superseded.bytes() > self.history_bytes_max {
             self.write_ahead()?;
         }
-        self.history_bytes += bytes;
-        self.superseded_bytes += bytes as u64;
-        self.history.push((row_key, record));
+        self.history_bytes += superseded.bytes();
+        self.history.push(superseded);
         Ok(())
+    }
+
+    /// Adds a superseded record to the hash. The caller writes the result.
+    fn hash_superseded(&mut self, key: &[u8], mod_revision: u64, record: Bytes, change: (u64, u32)) -> Superseded {
+        let mut row_key = Vec::new();
+        layout::history_key(key, change.0, &mut row_key);
+        hash_row(&mut self.hasher, Table::History as u8, &row_key, &record);
+        let may_be_separate = self.format >= FORMAT_WITH_HISTORY_REFERENCES;
+        let superseded = Superseded { row_key, record, mod_revision, change, may_be_separate };
+        self.superseded_bytes += superseded.bytes() as u64;
+        superseded
     }
 
     /// Writes the pending rows of history.
     fn write_ahead(&mut self) -> Result<(), EngineError> {
         let mut ahead = self.engine.batch(self.history_bytes);
-        self.history.drain(..).for_each(|(row_key, record)| ahead.put(Table::History, &row_key, &record));
+        self.history.drain(..).for_each(|superseded| superseded.write(&mut ahead));
         self.history_bytes = 0;
         self.engine.write(ahead)
     }
 
-    fn put(&mut self, key: &[u8], new: &Slot<'_>) -> Result<(), StateError> {
+    /// Writes a row of `current`. Returns its record if that is large.
+    fn put(&mut self, key: &[u8], new: &Slot<'_>) -> Result<Option<Bytes>, StateError> {
+        let value = new.value(self.engine, key)?;
+        if RECORD_HEADER_BYTES + value.len() >= SHARED_BYTES_MIN {
+            let record = new.header.record(&value);
+            hash_row(&mut self.hasher, Table::Current as u8, key, &record);
+            self.batch.put_shared(Table::Current, key, record.clone());
+            return Ok(Some(record));
+        }
         self.record.clear();
-        new.header.encode(&new.value(self.engine, key)?, &mut self.record);
+        new.header.encode(&value, &mut self.record);
         hash_row(&mut self.hasher, Table::Current as u8, key, &self.record);
         self.batch.put(Table::Current, key, &self.record);
-        Ok(())
+        Ok(None)
     }
 
     pub(super) fn remove_meta(&mut self, key: &[u8]) {
@@ -236,12 +256,18 @@ impl<'a, E: Engine> Writer<'a, E> {
     }
 
     pub(super) fn event(&mut self, kind: ChangeKind, key: &[u8], revision: u64, number: u32) {
+        let row_key = self.hash_event(kind, key, revision, number);
+        self.batch.put(Table::Changes, &row_key, &self.change);
+    }
+
+    /// Encodes a row of `changes` into `self.change`, and adds it to the hash. Returns its key.
+    fn hash_event(&mut self, kind: ChangeKind, key: &[u8], revision: u64, number: u32) -> [u8; 12] {
         self.change.clear();
         self.change.push(kind as u8);
         self.change.extend_from_slice(key);
         let row_key = layout::change_key(revision, number);
         hash_row(&mut self.hasher, Table::Changes as u8, &row_key, &self.change);
-        self.batch.put(Table::Changes, &row_key, &self.change);
+        row_key
     }
 }
 

@@ -23,6 +23,10 @@ use thiserror::Error;
 /// time. That takes about a millisecond.
 pub(super) const SKIPPED_ROWS_MAX: u64 = 10_000;
 
+/// A value of this size has an allocation of its own wherever it is in memory. It is therefore shared
+/// instead of being copied.
+pub(super) const SHARED_BYTES_MIN: usize = 1 << 10;
+
 /// The tables. [`content_hash`](super::StateReader::content_hash) reads them in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
@@ -107,6 +111,18 @@ pub trait Batch {
     fn put(&mut self, table: Table, key: &[u8], value: &[u8]);
     /// Deletes one key, which need not exist.
     fn delete(&mut self, table: Table, key: &[u8]);
+
+    /// Like [`put`](Batch::put), but the engine may keep `value` instead of copying it. A value of
+    /// 1 KiB or more must not be part of a much larger allocation.
+    #[doc(hidden)]
+    fn put_shared(&mut self, table: Table, key: &[u8], value: Bytes) {
+        self.put(table, key, &value);
+    }
+
+    /// Declares that the key of the last put did not exist before that put. If the key is deleted
+    /// soon, the engine then needs no tombstone.
+    #[doc(hidden)]
+    fn mark_created(&mut self) {}
 }
 
 /// A consistent view of all tables.

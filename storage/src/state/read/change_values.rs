@@ -10,6 +10,7 @@
 
 use crate::state::engine::{Cursor, Snapshot, Table};
 use crate::state::error::{CorruptRow, ReadError};
+use crate::state::tables::history::HistoryRow;
 use crate::state::tables::layout::{self, KeyValue};
 use bytes::Bytes;
 
@@ -60,8 +61,8 @@ impl<'s, S: Snapshot> Values<'s, S> {
     /// Returns the key's value that this revision replaced or deleted.
     pub(super) fn superseded_at(&mut self, key: &Bytes, revision: u64) -> Result<Option<KeyValue>, ReadError> {
         self.set_row_key(key, revision);
-        let record = self.snapshot.load(Table::History, &self.row_key)?;
-        let value = record.map(|record| pair(Table::History, key, &record)).transpose()?;
+        let Some(row) = self.snapshot.load(Table::History, &self.row_key)? else { return Ok(None) };
+        let value = superseded(self.snapshot, key, &self.row_key, &row)?;
         Ok(value.filter(|value| value.mod_revision < revision))
     }
 
@@ -81,14 +82,25 @@ impl<'s, S: Snapshot> Values<'s, S> {
         cursor.seek(&self.row_key);
         cursor.check()?;
         let escaped = &self.row_key[..self.row_key.len() - size_of::<u64>()];
-        let record = cursor.item().filter(|(row, _)| row.starts_with(escaped));
-        Ok(record.map(|(_, record)| pair(Table::History, key, &Bytes::copy_from_slice(record))).transpose()?)
+        let found = cursor.item().filter(|(row_key, _)| row_key.starts_with(escaped));
+        found.map_or(Ok(None), |(row_key, row)| superseded(self.snapshot, key, row_key, row))
     }
 
     fn set_row_key(&mut self, key: &[u8], superseded_at: u64) {
         self.row_key.clear();
         layout::history_key(key, superseded_at, &mut self.row_key);
     }
+}
+
+/// Returns the value of a row of `history`, unless its record has been dropped.
+fn superseded(
+    snapshot: &impl Snapshot,
+    key: &Bytes,
+    row_key: &[u8],
+    row: &[u8],
+) -> Result<Option<KeyValue>, ReadError> {
+    let record = HistoryRow::decode(row_key, row)?.record_if_kept(snapshot)?;
+    Ok(record.map(|record| pair(Table::History, key, &record)).transpose()?)
 }
 
 fn pair(table: Table, key: &Bytes, record: &Bytes) -> Result<KeyValue, CorruptRow> {

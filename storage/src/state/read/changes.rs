@@ -1,7 +1,7 @@
 //! Reads the changes of revisions, in order, for watches.
 //!
-//! The table `changes` says which keys a revision wrote and deleted. It holds no values, so the
-//! values are looked up in `current` or `history`, as for any read at that revision. A key changes
+//! The table `changes` says which keys a revision wrote and deleted. Those rows hold no values, so
+//! the values are looked up in `current` or `history`, as for any read at that revision. A key changes
 //! at most once in a revision, so key and revision identify the change.
 //!
 //! Changes are read in parts. A part has whole revisions, or a piece of a revision that is too

@@ -35,14 +35,13 @@
 //! the files of that state, which are kept until these scans have finished.
 
 use super::budget::ReadBudget;
-use super::key_index::IndexedPart;
 use super::reader::{StateReader, progress};
+use super::recent::RecentRange;
 use super::walk::{self, At, Visit};
 use crate::payload::KeyRange;
 use crate::state::engine::rocks::RocksEngine;
 use crate::state::engine::{Engine, Snapshot, Table};
-use crate::state::error::{CorruptRow, ReadError};
-use crate::state::tables::layout::RecordHeader;
+use crate::state::error::ReadError;
 use crate::state::tables::meta;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
@@ -51,8 +50,6 @@ use std::time::{Duration, Instant};
 
 /// The maximum time for which a revision stays pinned after a compaction has passed it.
 pub const PIN_TIME_MAX: Duration = Duration::from_secs(3600);
-/// A look-up in `history` takes about as long as reading this many large rows in order.
-const ROWS_PER_SEEK: usize = 8;
 
 /// The pinned revisions of one database.
 #[derive(Debug, Default)]
@@ -208,32 +205,14 @@ impl<E: Engine> Pin<E> {
             walk::walk(&snapshot, range, reverse, At::Latest, budget, visit)?;
             return Ok(());
         }
-        walk::walk(&snapshot, range, reverse, At::Revision(self.revision()), budget, visit)?;
-        self.check_retained()
-    }
-
-    /// Reads up to `keys_max` keys from the start of a range without their values, or returns `None`
-    /// if the key index cannot serve them. A key without a header did not exist at the revision.
-    pub(crate) fn indexed_keys(&self, range: KeyRange<'_>, keys_max: usize) -> Result<Option<IndexedPart>, ReadError> {
-        let Some(mut part) = self.reader.key_index().read(range, self.revision(), keys_max) else { return Ok(None) };
-        let budget = self.reader.budget();
-        if budget.is_some_and(|budget| !budget.may_continue(part.visited as u64)) {
-            return Err(ReadError::GivenUp);
-        }
-        let changed_keys = part.keys.iter().filter(|(_, header)| header.is_none()).count();
-        if changed_keys == 0 {
-            return Ok(Some(part));
-        }
-        if changed_keys > keys_max / ROWS_PER_SEEK {
-            return Ok(None);
-        }
-        let snapshot = self.reader.engine().snapshot();
-        for (key, header) in part.keys.iter_mut().filter(|(_, header)| header.is_none()) {
-            let record = walk::superseded_value(&snapshot, key, self.revision(), budget)?;
-            let decoded = record.map(|record| RecordHeader::decode(&record)).transpose();
-            *header = decoded.map_err(|cause| CorruptRow::new(Table::History, key, cause))?;
-        }
-        self.check_retained().map(|()| Some(part))
+        let recent = RecentRange { snapshot: &snapshot, range, revision: self.revision(), budget };
+        let walked = recent.changed_keys(newest, self.reader.recent_changes_max()).and_then(|changed| match changed {
+            Some(changed) => recent.walk(changed, reverse, visit),
+            None => walk::walk(&snapshot, range, reverse, At::Revision(self.revision()), budget, visit).map(drop),
+        });
+        // This comes first, because a missing row may have been dropped rather than lost.
+        self.check_retained()?;
+        walked.map_err(walk::given_up_if_over_budget)
     }
 
     /// Counts the keys of a range.

@@ -17,7 +17,6 @@
 
 use super::budget::ReadBudget;
 use super::handover::Handover;
-use super::key_index::KeyIndex;
 use super::pin::Pins;
 use super::scan::{Scan, ScanOptions};
 use super::walk;
@@ -37,6 +36,7 @@ use crate::state::tables::meta::{self, Progress};
 use crate::state::tables::restrictions::Restrictions;
 use crate::state::tables::session;
 use crate::state::tables::stored_response;
+use crate::state::tables::thresholds::Thresholds;
 use crate::state::work::rows_of;
 use bytes::Bytes;
 use parking_lot::RwLock;
@@ -63,8 +63,9 @@ struct Shared<E> {
     /// Revisions that are still being read, even if they are compacted.
     pins: Pins,
     counts: KeyCounts,
-    key_index: Arc<KeyIndex>,
     handover: Handover,
+    /// See [`Thresholds::recent_changes_max`].
+    recent_changes_max: AtomicU64,
     /// The cluster's time in milliseconds since 1970.
     time_ms: AtomicU64,
     /// Whether access control is on.
@@ -101,7 +102,7 @@ impl<E: Engine> StateReader<E> {
     pub(crate) fn new(engine: E, revision: u64, cluster_meta: ClusterMeta, access: Arc<Access>) -> StateReader<E> {
         let (is_guarded, access) = (AtomicBool::new(access.is_on()), RwLock::new(access));
         let (compacted, time_ms) = (AtomicU64::new(cluster_meta.compacted), AtomicU64::new(cluster_meta.time_ms));
-        let (counts, key_index) = (KeyCounts::new(revision), Arc::new(KeyIndex::new(revision)));
+        let counts = KeyCounts::new(revision);
         let (revision, pins) = (AtomicU64::new(revision), Pins::default());
         StateReader {
             shared: Arc::new(Shared {
@@ -110,8 +111,8 @@ impl<E: Engine> StateReader<E> {
                 compacted,
                 pins,
                 counts,
-                key_index,
                 handover: Handover::default(),
+                recent_changes_max: AtomicU64::new(Thresholds::default().recent_changes_max),
                 time_ms,
                 is_guarded,
                 access,
@@ -133,6 +134,14 @@ impl<E: Engine> StateReader<E> {
 
     pub(crate) fn handover(&self) -> &Handover {
         &self.shared.handover
+    }
+
+    pub(crate) fn recent_changes_max(&self) -> u64 {
+        self.shared.recent_changes_max.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_thresholds(&self, thresholds: &Thresholds) {
+        self.shared.recent_changes_max.store(thresholds.recent_changes_max, Ordering::Relaxed);
     }
 
     pub(crate) fn budget(&self) -> Option<&ReadBudget> {
@@ -187,7 +196,7 @@ impl<E: Engine> StateReader<E> {
     pub(crate) fn publish_copy(&self, revision: u64) {
         self.shared.copied_revision.fetch_max(revision, Ordering::AcqRel);
         self.shared.last_missing_changes.store(revision, Ordering::Release);
-        self.forget_keys_through(revision);
+        self.counts().forget_through(revision);
     }
 
     /// The revision at which a migration has copied the keys, or zero. The copy has replaced the
@@ -196,13 +205,6 @@ impl<E: Engine> StateReader<E> {
     #[must_use]
     pub fn copied_revision(&self) -> u64 {
         self.shared.copied_revision.load(Ordering::Acquire)
-    }
-
-    /// Empties the caches of counts and keys, and keeps them from learning anything at `revision` or
-    /// before it. Called before the writer changes keys without telling those caches.
-    pub(crate) fn forget_keys_through(&self, revision: u64) {
-        self.counts().forget_through(revision);
-        self.key_index().forget_through(revision);
     }
 
     /// The alarms and the migration.
@@ -248,16 +250,6 @@ impl<E: Engine> StateReader<E> {
 
     pub(crate) fn counts(&self) -> &KeyCounts {
         &self.shared.counts
-    }
-
-    pub(crate) fn key_index(&self) -> &Arc<KeyIndex> {
-        &self.shared.key_index
-    }
-
-    /// Limits the memory for the keys of recently listed ranges.
-    #[doc(hidden)]
-    pub fn limit_key_index(&self, bytes_max: usize) {
-        self.shared.key_index.limit_bytes(bytes_max);
     }
 
     pub(crate) fn pins(&self) -> &Pins {
@@ -386,9 +378,9 @@ impl<E: Engine> StateReader<E> {
             }
         }
         let Some(revision) = revision else { return Ok(None) };
-        let record = walk::superseded_value(&self.engine().snapshot(), key, revision, self.budget())?;
+        let record = walk::superseded_value(&self.engine().snapshot(), key, revision, self.budget());
         self.check_not_compacted(revision)?;
-        Ok(record.map(|record| key_value(key, &record)).transpose()?)
+        Ok(record?.map(|record| key_value(key, &record)).transpose()?)
     }
 
     /// Reads a key, and returns a revision at which it has the returned value. That revision was

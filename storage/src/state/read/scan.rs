@@ -12,17 +12,14 @@
 //!
 //! A filter on revisions is applied while reading. The number of pairs that are read for one part
 //! is limited too, so the part's snapshot is short-lived even if no pair passes the filter.
-//!
-//! A scan without values reads from the key index where it can, and fills that index (`key_index`).
 
-use super::key_index::{Fill, IndexedPart};
 use super::pin::Pin;
 use super::reader::StateReader;
 use crate::payload::KeyRange;
 use crate::state::engine::Engine;
 use crate::state::engine::rocks::RocksEngine;
 use crate::state::error::ReadError;
-use crate::state::range::{Pair, RevisionFilter};
+use crate::state::range::RevisionFilter;
 use crate::state::tables::layout::{KeyValue, RECORD_HEADER_BYTES, RecordHeader};
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -38,11 +35,6 @@ const PART_BYTES: usize = 1 << 20;
 /// The maximum number of key-value pairs read for a part. Pairs that the filter leaves out do not
 /// make the part larger, but prolong its snapshot.
 const PART_VISITED_MAX: usize = 16 << 10;
-/// The minimum number of keys that a part takes from the key index, because a filter may leave most
-/// of them out.
-const PART_INDEXED_MIN: usize = 64;
-/// A range is added to the key index if its first part has skipped this many bytes of values.
-const INDEXED_VALUE_BYTES_MIN: usize = 2 << 20;
 
 /// Options of a scan.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -76,8 +68,6 @@ pub struct Scan<E: Engine = RocksEngine> {
     /// Whether the first part has been read. A scan with a second part is large, and its blocks
     /// should not displace others from the cache.
     in_bulk: bool,
-    /// Present while the scan adds its keys to the key index.
-    fill: Option<Fill>,
 }
 
 /// Collects the pairs of one part.
@@ -87,7 +77,6 @@ struct PartBuilder<'a> {
     pairs_max: usize,
     bytes: usize,
     visited: usize,
-    skipped_value_bytes: usize,
     /// The start of the next part, if there is one.
     rest: Option<Bytes>,
     /// Whether the part has `pairs_max` pairs, and another matching pair is known to follow.
@@ -105,7 +94,6 @@ impl PartBuilder<'_> {
         self.visited += 1;
         if is_wanted {
             let kept = if self.options.keys_only { &[][..] } else { value };
-            self.skipped_value_bytes += value.len() - kept.len();
             self.bytes += key.len() + kept.len();
             self.pairs.push_back(KeyValue::new(Bytes::copy_from_slice(key), header, Bytes::copy_from_slice(kept)));
         }
@@ -115,16 +103,7 @@ impl PartBuilder<'_> {
 
 impl<E: Engine> Scan<E> {
     pub(crate) fn start(reader: &StateReader<E>, options: ScanOptions) -> Result<Scan<E>, ReadError> {
-        let all_keys = ScanOptions {
-            start: options.start.clone(),
-            end: options.end.clone(),
-            keys_only: true,
-            ..ScanOptions::default()
-        };
-        let fill = (options == all_keys)
-            .then(|| reader.key_index().begin_fill(KeyRange { start: &options.start, end: options.end.as_deref() }));
         let mut scan = Scan {
-            fill: fill.flatten(),
             pin: reader.pin(options.revision)?,
             left: options,
             part: VecDeque::new(),
@@ -155,7 +134,7 @@ impl<E: Engine> Scan<E> {
     }
 
     fn read_part(&mut self) -> Result<(), ReadError> {
-        let Scan { pin, left, part, complete, limited, in_bulk, fill } = self;
+        let Scan { pin, left, part, complete, limited, in_bulk } = self;
         let limit = left.limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX));
         let pairs_max = limit.min(if left.keys_only { PART_KEYS_MAX } else { PART_PAIRS_MAX });
         let mut builder = PartBuilder {
@@ -164,27 +143,13 @@ impl<E: Engine> Scan<E> {
             pairs_max,
             bytes: 0,
             visited: 0,
-            skipped_value_bytes: 0,
             rest: None,
             has_more_pairs: false,
         };
         let range = KeyRange { start: &left.start, end: left.end.as_deref() };
-        let is_indexable = left.keys_only && !left.reverse && fill.is_none();
-        let indexed = if is_indexable { pin.indexed_keys(range, PART_INDEXED_MIN.max(pairs_max + 1))? } else { None };
-        if let Some(IndexedPart { keys, rest, .. }) = indexed {
-            builder.rest = rest;
-            let mut existing = keys.iter().filter_map(|(key, header)| Some((key, (*header)?)));
-            let _stopped = existing.try_for_each(|(key, header)| builder.offer(key, header, &[]));
-        } else {
-            let mut visit =
-                |key: &[u8], header, record: &[u8]| builder.offer(key, header, &record[RECORD_HEADER_BYTES..]);
-            pin.walk(range, left.reverse, *in_bulk, &mut visit)?;
-        }
-        let PartBuilder { rest: next_key, has_more_pairs, skipped_value_bytes, .. } = builder;
-        *fill = fill.take().filter(|_| *in_bulk || skipped_value_bytes >= INDEXED_VALUE_BYTES_MIN).and_then(|fill| {
-            let keys = part.iter().map(Pair::of).map(|pair| (pair.key, pair.header));
-            fill.add(pin.revision(), keys, next_key.clone())
-        });
+        let mut visit = |key: &[u8], header, record: &[u8]| builder.offer(key, header, &record[RECORD_HEADER_BYTES..]);
+        pin.walk(range, left.reverse, *in_bulk, &mut visit)?;
+        let PartBuilder { rest: next_key, has_more_pairs, .. } = builder;
         *in_bulk = true;
         *complete = next_key.is_none();
         if let Some(limit) = &mut left.limit {

@@ -3,16 +3,16 @@
 //! A read of the newest revision needs only `current`, however long the history is. A read of an
 //! older revision R merges two cursors in key order, one over `current` and one over `history`.
 //!
-//! `history` *settles* a key if it has a row for the key that was superseded after R. If the mod
-//! revision of the first such row is at most R, that row holds the key's value at R. Otherwise the
-//! key did not exist at R, and any value in `current` is even newer than that row. A key that
-//! `history` does not settle either has not changed since R, or was created after R. The key's mod
-//! revision in `current` tells these two cases apart.
+//! If a key's mod revision in `current` is at most R, the key has not changed since R. Otherwise
+//! `history` *settles* the key if it has a row for the key that was superseded after R. If the mod
+//! revision of the first such row is at most R, that row holds the key's value at R. In all other
+//! cases, the key did not exist at R.
 
 use super::budget::ReadBudget;
 use crate::payload::KeyRange;
 use crate::state::engine::{Cursor, Snapshot, Table};
 use crate::state::error::{CorruptRow, ReadError};
+use crate::state::tables::history::HistoryRow;
 use crate::state::tables::layout::{self, RecordHeader};
 use crate::state::work::rows_of;
 use bytes::Bytes;
@@ -52,12 +52,16 @@ pub(crate) fn walk<S: Snapshot>(
         At::Latest => walk_latest(snapshot, range, reverse, budget, visit),
         At::Revision(revision) => walk_revision(snapshot, range, reverse, revision, budget, visit),
     };
-    let is_over_budget = |error: &ReadError| matches!(error, ReadError::Engine(engine) if engine.is_over_budget());
-    walked.map_err(|error| if is_over_budget(&error) { ReadError::GivenUp } else { error })
+    walked.map_err(given_up_if_over_budget)
+}
+
+/// Reports a cursor that has reached its limit on skipped rows like any other exhausted budget.
+pub(super) fn given_up_if_over_budget(error: ReadError) -> ReadError {
+    if matches!(&error, ReadError::Engine(engine) if engine.is_over_budget()) { ReadError::GivenUp } else { error }
 }
 
 /// Charges a row to the budget. Returns the number of rows that it counts for.
-fn charge_row(budget: Option<&ReadBudget>, row: &[u8]) -> Result<u64, ReadError> {
+pub(super) fn charge_row(budget: Option<&ReadBudget>, row: &[u8]) -> Result<u64, ReadError> {
     let rows = rows_of(row.len());
     if budget.is_none_or(|budget| budget.may_continue(rows)) { Ok(rows) } else { Err(ReadError::GivenUp) }
 }
@@ -103,14 +107,19 @@ fn walk_revision<S: Snapshot>(
             (Some((key, _)), Some((settled, _))) if reverse => settled.cmp(key),
             (Some((key, _)), Some((settled, _))) => key.cmp(settled),
         };
-        let (table, item) = match order {
-            Ordering::Less => (Table::Current, current.item()),
-            Ordering::Equal | Ordering::Greater => (Table::History, history.item()),
-        };
-        let (key, record) = item.expect("the side that comes first has an item");
-        passed += charge_row(budget, record)?;
-        let header = header(table, key, record)?;
-        if header.mod_revision <= revision && visit(key, header, record).is_break() {
+        let mut flow = None;
+        if let Some((key, record)) = current.item().filter(|_| order.is_le()) {
+            passed += charge_row(budget, record)?;
+            let header = header(Table::Current, key, record)?;
+            flow = (header.mod_revision <= revision).then(|| visit(key, header, record));
+        }
+        if let Some((key, (row_key, row))) = history.item().filter(|_| order.is_ge() && flow.is_none())
+            && let Some(record) = record_at(snapshot, row_key, row, revision)?
+        {
+            passed += charge_row(budget, &record)?;
+            flow = Some(visit(key, header(Table::History, key, &record)?, &record));
+        }
+        if flow.is_some_and(|flow| flow.is_break()) {
             break;
         }
         if order.is_le() {
@@ -123,6 +132,12 @@ fn walk_revision<S: Snapshot>(
     check(&current)?;
     check(&history.cursor)?;
     Ok(passed)
+}
+
+/// Returns the record of the row that settles a key, if the key existed at the revision.
+fn record_at(snapshot: &impl Snapshot, row_key: &[u8], row: &[u8], revision: u64) -> Result<Option<Bytes>, ReadError> {
+    let row = HistoryRow::decode(row_key, row)?;
+    (row.mod_revision <= revision).then(|| row.record(snapshot)).transpose()
 }
 
 /// A cursor at the first key of a range in `current`.
@@ -138,14 +153,14 @@ fn current_keys<'s, S: Snapshot>(
 }
 
 /// Limits the cursor's work if the budget is short. The cursor must then be [checked](check).
-fn within<C: Cursor>(budget: Option<&ReadBudget>, mut cursor: C) -> C {
+pub(super) fn within<C: Cursor>(budget: Option<&ReadBudget>, mut cursor: C) -> C {
     if budget.is_some_and(ReadBudget::is_short) {
         cursor.limit_work();
     }
     cursor
 }
 
-fn check(cursor: &impl Cursor) -> Result<(), ReadError> {
+pub(super) fn check(cursor: &impl Cursor) -> Result<(), ReadError> {
     cursor.check()?;
     if cursor.gave_up() { Err(ReadError::GivenUp) } else { Ok(()) }
 }
@@ -158,9 +173,12 @@ fn advance(cursor: &mut impl Cursor, reverse: bool) {
     if reverse { cursor.previous() } else { cursor.next() }
 }
 
-fn header(table: Table, key: &[u8], record: &[u8]) -> Result<RecordHeader, CorruptRow> {
+pub(super) fn header(table: Table, key: &[u8], record: &[u8]) -> Result<RecordHeader, CorruptRow> {
     RecordHeader::decode(record).map_err(|cause| CorruptRow::new(table, key, cause))
 }
+
+/// The key and the value of a row.
+type Row<'a> = (&'a [u8], &'a [u8]);
 
 /// The keys that history settles at one revision, in order. Each takes two seeks, however many
 /// versions it has.
@@ -198,9 +216,9 @@ impl<'p, C: Cursor> HistoryWalk<'p, C> {
         walk
     }
 
-    /// The settled key and its record at the revision.
-    fn item(&self) -> Option<(&[u8], &[u8])> {
-        self.cursor.item().filter(|_| self.is_settled).map(|(_, record)| (&self.key[..], record))
+    /// The settled key, and the row that settles it.
+    fn item(&self) -> Option<(&[u8], Row<'_>)> {
+        self.cursor.item().filter(|_| self.is_settled).map(|row| (&self.key[..], row))
     }
 
     /// Goes past the settled key.
@@ -268,13 +286,6 @@ pub(crate) fn superseded_value<S: Snapshot>(
     layout::after_all_rows(&mut upper);
     let mut cursor = within(budget, snapshot.cursor(Table::History, &lower, Some(&upper)));
     cursor.seek_first();
-    let record = match cursor.item() {
-        Some((row, record)) => {
-            let header = header(Table::History, row, record)?;
-            (header.mod_revision <= revision).then(|| Bytes::copy_from_slice(record))
-        }
-        None => None,
-    };
     check(&cursor)?;
-    Ok(record)
+    cursor.item().map_or(Ok(None), |(row_key, row)| record_at(snapshot, row_key, row, revision))
 }

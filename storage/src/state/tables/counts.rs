@@ -99,7 +99,8 @@ impl KeyCounts {
         }
     }
 
-    /// Forgets all counts, and learns no count at `revision` or before it.
+    /// Forgets all counts, and learns no count at `revision` or before it. Called before the writer
+    /// changes keys without publishing their events.
     pub(crate) fn forget_through(&self, revision: u64) {
         *self.lock() = Known { events_after: revision + 1, ..Known::default() };
     }

@@ -4,8 +4,9 @@
 //! | table | key | value |
 //! |---|---|---|
 //! | current | the user's key | record |
-//! | history | escaped key, revision that superseded the value (8) | record |
+//! | history | escaped key, revision that superseded the value (8) | record, or a reference to it (`history`) |
 //! | changes | revision (8), number within the revision (4) | kind (1), the user's key |
+//! | changes | `FF`, revision (8), number within the revision (4) | the record that the change superseded |
 //!
 //! A *record* is `{format (1), mod (8), create (8), version (8), lease (8), value}`. It moves from
 //! `current` to `history` unchanged. An *escaped key* is the key with every `00` byte written as
@@ -20,6 +21,9 @@ use bytes::Bytes;
 pub(crate) const RECORD_FORMAT: u8 = 1;
 /// The size of the header: format, mod revision, create revision, version and lease.
 pub(crate) const RECORD_HEADER_BYTES: usize = 33;
+
+/// No revision begins with this byte, because revisions stay below 2^63.
+const SUPERSEDED_PREFIX: u8 = 0xff;
 
 const ESCAPE: u8 = 0x00;
 const ESCAPED_ZERO: u8 = 0xff;
@@ -46,6 +50,13 @@ impl RecordHeader {
             out.extend_from_slice(&number.to_be_bytes());
         }
         out.extend_from_slice(value);
+    }
+
+    /// Returns header and value in an allocation of their own.
+    pub(crate) fn record(&self, value: &[u8]) -> Bytes {
+        let mut record = Vec::new();
+        self.encode(value, &mut record);
+        record.into()
     }
 
     /// Reads the header of a record; the value starts at [`RECORD_HEADER_BYTES`].
@@ -171,12 +182,27 @@ pub(crate) fn split_change_key(change_key: &[u8]) -> Result<(u64, u32), LayoutEr
     Ok((u64::from_be_bytes(*revision), u32::from_be_bytes(number)))
 }
 
+/// The key in `changes` of the record that the `number`th change of a revision superseded. These
+/// rows follow all changes, so that a watch does not have to read past them.
+pub(crate) fn superseded_key(revision: u64, number: u32) -> [u8; 13] {
+    let mut key = [SUPERSEDED_PREFIX; 13];
+    key[1..].copy_from_slice(&change_key(revision, number));
+    key
+}
+
+/// Returns the revision of a [`superseded_key`], or `None` for any other key of `changes`.
+pub(crate) fn superseded_at(key: &[u8]) -> Option<u64> {
+    split_change_key(key.strip_prefix(&[SUPERSEDED_PREFIX])?).ok().map(|(revision, _)| revision)
+}
+
 /// Whether a row belongs to a revision after `newest`, and so was written ahead of its entry.
 pub(crate) fn is_ahead(table: Table, key: &[u8], newest: u64) -> bool {
     match table {
         Table::Meta | Table::Current => false,
         Table::History => split_history_key(key).is_ok_and(|(_, superseded_at)| superseded_at > newest),
-        Table::Changes => split_change_key(key).is_ok_and(|(revision, _)| revision > newest),
+        Table::Changes => {
+            superseded_at(key).or_else(|| Some(split_change_key(key).ok()?.0)).is_some_and(|revision| revision > newest)
+        }
     }
 }
 
@@ -279,6 +305,8 @@ mod tests {
         assert_eq!(escaped(b"a\0b"), b"a\0\xffb\0\x01");
         assert_eq!(change_key(1, 2), [0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 2]);
         assert_eq!(split_change_key(&change_key(1, 2)), Ok((1, 2)));
+        assert_eq!(superseded_key(1, 2), [0xff, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 2]);
+        assert_eq!([&superseded_key(1, 2)[..], &change_key(1, 2)].map(superseded_at), [Some(1), None]);
         assert_eq!(split_change(b"\x02k"), Ok((ChangeKind::Delete, &b"k"[..])));
     }
 

@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod counts;
 pub(crate) mod cut_over;
+pub(crate) mod history;
 pub(crate) mod layout;
 pub(crate) mod lease;
 pub(crate) mod meta;

@@ -1,9 +1,12 @@
-//! The sizes at which applying a command takes another path.
+//! The sizes at which a command or a read takes another path.
 
 /// The simulator shrinks these thresholds, because it has only a few keys. A server uses the defaults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct Thresholds {
+    /// A read at an old revision looks up the keys that have changed since, unless there were more
+    /// changes than this.
+    pub recent_changes_max: u64,
     /// A delete of more keys than this does not use the overlay, if that is possible.
     pub overlay_keys_max: u32,
     /// The size of the keys and values that such a delete writes ahead at a time.
@@ -22,6 +25,7 @@ pub struct Thresholds {
 impl Default for Thresholds {
     fn default() -> Thresholds {
         Thresholds {
+            recent_changes_max: 512,
             overlay_keys_max: 10_000,
             delete_part_bytes: 1 << 20,
             removed_keys_max: 10_000,

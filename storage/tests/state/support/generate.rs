@@ -1,7 +1,7 @@
 //! Random logs with commands of every kind. They use few keys, so that the commands affect each
 //! other.
 
-use super::{NO_LIMITS, batch_entry};
+use super::{NO_LIMITS, batch_entry, raise_format};
 use proptest::prelude::*;
 use raft::Entry;
 use raftkv_storage::internal::{
@@ -301,7 +301,12 @@ pub(crate) fn cases() -> impl Strategy<Value = Case> {
     // Sometimes the time goes back, as if the next leader's clock were behind.
     let time = prop::option::weighted(0.9, 0u64..1_500);
     let batches = prop::collection::vec((time, prop::collection::vec(commands(), 0..6)), 1..35);
-    (batches, runs(), runs(), prop::collection::vec(read, 20)).prop_map(|(batches, runs, other_runs, scans)| {
+    (batches, runs(), runs(), prop::collection::vec(read, 20)).prop_map(|(mut batches, runs, other_runs, scans)| {
+        // Most cases change to the newest layout of the history early, and so have rows of both layouts.
+        let count = batches.len();
+        if count % 4 > 0 {
+            batches[count / 5].1.extend(raise_format());
+        }
         let timed = |(number, (jitter, commands)): (u64, (Option<u64>, Vec<EncodedCommand>))| {
             (jitter.map(|jitter| number * 500 + jitter), commands)
         };

@@ -11,7 +11,9 @@ use raftkv_storage::internal::{
     AppliedEntry, BatchEncoder, Command, Condition, EncodedCommand, KeyRange, LeaseBinding, Outcome, Put, RangeLimits,
     SessionCall,
 };
-use raftkv_storage::state::{Bootstrap, Engine, RocksEngine, RocksOptions, StateMachine};
+use raftkv_storage::state::{
+    Bootstrap, Engine, RocksEngine, RocksOptions, STATE_FORMAT, STATE_FORMAT_OLDEST, StateMachine,
+};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -114,6 +116,11 @@ pub(crate) fn apply_at<E: Engine>(
 ) -> Vec<Outcome> {
     let entry = batch_entry(machine.applied().index.0 + 1, Some(time_ms), commands);
     apply_in_runs(machine, &[entry], &[1]).remove(0).results
+}
+
+/// The commands that enable the newest format.
+pub(crate) fn raise_format() -> Vec<EncodedCommand> {
+    (STATE_FORMAT_OLDEST + 1..=STATE_FORMAT).map(|to| plain(Command::RaiseFormat { to })).collect()
 }
 
 /// Applies one command without a session.

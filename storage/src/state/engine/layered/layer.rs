@@ -6,19 +6,24 @@
 //! The writer maintains a hash index of `current` and `meta`. Range readers build the ordered index
 //! lazily: each reader adds the rows that are still missing from that index. A table that is never
 //! scanned is therefore sorted only once, when it is flushed.
+//!
+//! A key that is created and deleted within one layer *vanishes*: it is not flushed, and it leaves
+//! the ordered index once no snapshot can see it. Locks, elections and queues consist of such keys,
+//! and their readers would otherwise have to skip all of them.
 
 use super::row::{self, Row};
 use crate::state::engine::Table;
 use bytes::Bytes;
 use hashbrown::hash_table::{Entry, HashTable};
-use parking_lot::{RwLock, RwLockReadGuard};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Approximate memory overhead per row, in addition to its key and value.
-const ROW_BYTES: usize = 64;
+const ROW_BYTES: usize = 72;
 /// A flush copies rows of `current` and `meta` into a batch, and RocksDB copies them again into its
 /// memtable.
 const FLUSH_COPIES: usize = 2;
@@ -35,8 +40,10 @@ pub(super) type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 #[derive(Debug, Default)]
 pub(super) struct Layer {
     rows: RwLock<Rows>,
-    /// Locked before `rows`, and never by a write.
-    ordered: [RwLock<Index<BTreeMap<Bytes, u32>>>; Table::ALL.len()],
+    /// Locked before `views` and `rows`, and never by a write.
+    ordered: [RwLock<Ordered>; Table::ALL.len()],
+    /// The rows that each open [`View`] sees. Locked before `rows`.
+    views: Mutex<Vec<Lengths>>,
     /// The number of rows in each ordered index. It can be read while another thread sorts.
     ordered_rows: [AtomicUsize; Table::ALL.len()],
 }
@@ -60,6 +67,27 @@ struct Index<Map> {
     newest: Map,
     /// For each row in the index, the previous row of the same key.
     older: Vec<u32>,
+}
+
+#[derive(Debug, Default)]
+struct Ordered {
+    index: Index<BTreeMap<Bytes, u32>>,
+    /// The rows with which keys in the index have vanished, in ascending order.
+    vanished: VecDeque<u32>,
+}
+
+/// The rows that a layer had at one moment. They can be read for as long as the view exists.
+pub(super) struct View {
+    layer: Arc<Layer>,
+    pub(super) lengths: Lengths,
+}
+
+impl Drop for View {
+    fn drop(&mut self) {
+        let mut views = self.layer.views.lock();
+        let position = views.iter().position(|lengths| *lengths == self.lengths).expect("each view is registered");
+        views.swap_remove(position);
+    }
 }
 
 impl<Map> Index<Map> {
@@ -91,6 +119,13 @@ impl Layer {
 
     pub(super) fn lengths(&self) -> Lengths {
         self.rows().tables.each_ref().map(|rows| number(rows.len()))
+    }
+
+    pub(super) fn view(self: &Arc<Self>) -> View {
+        let mut views = self.views.lock();
+        let lengths = self.lengths();
+        views.push(lengths);
+        View { layer: self.clone(), lengths }
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -137,6 +172,7 @@ impl Layer {
     }
 
     /// Appends the newest visible rows of the first `count` keys of a range, deletions included.
+    /// `visible` must come from an open view, or include all rows.
     pub(super) fn range(
         &self,
         table: Table,
@@ -149,7 +185,8 @@ impl Layer {
         if visible == 0 || is_empty(bounds) {
             return;
         }
-        let index = self.ordered(table, visible);
+        let ordered = self.ordered(table, visible);
+        let index = &ordered.index;
         let mut found = index.newest.range::<[u8], _>(bounds).filter_map(|(_, newest)| index.visible(*newest, visible));
         let found = std::iter::from_fn(|| if reverse { found.next_back() } else { found.next() });
         let all = self.rows();
@@ -164,12 +201,13 @@ impl Layer {
     }
 
     /// The ordered index, with at least the first `visible` rows.
-    fn ordered(&self, table: Table, visible: u32) -> RwLockReadGuard<'_, Index<BTreeMap<Bytes, u32>>> {
+    fn ordered(&self, table: Table, visible: u32) -> RwLockReadGuard<'_, Ordered> {
         let lock = &self.ordered[table as usize];
-        if let Some(index) = Some(lock.read()).filter(|index| index.older.len() >= visible as usize) {
-            return index;
+        if let Some(ordered) = Some(lock.read()).filter(|ordered| ordered.index.older.len() >= visible as usize) {
+            return ordered;
         }
-        let mut index = lock.write();
+        let mut ordered = lock.write();
+        let Ordered { index, vanished } = &mut *ordered;
         let first = index.older.len();
         // Copied, so that the writer does not wait for the sorting.
         let new = self.rows().tables[table as usize][first..].to_vec();
@@ -178,9 +216,23 @@ impl Layer {
             let older = index.newest.insert(new[position].shared_key(), number(first + position));
             index.older[first + position] = older.unwrap_or(NO_ROW);
         }
-        self.ordered_rows[table as usize].store(index.older.len(), Ordering::Release);
-        drop(index);
+        vanished.extend((number(first)..).zip(&new).filter(|(_, row)| row.has_vanished()).map(|(number, _)| number));
+        self.remove_vanished(table, &mut ordered);
+        self.ordered_rows[table as usize].store(first + new.len(), Ordering::Release);
+        drop(ordered);
         lock.read()
+    }
+
+    /// Removes the keys whose disappearance every view has seen. Later views see it too.
+    fn remove_vanished(&self, table: Table, Ordered { index, vanished }: &mut Ordered) {
+        let seen = self.views.lock().iter().map(|lengths| lengths[table as usize]).min().unwrap_or(u32::MAX);
+        while let Some(number) = vanished.pop_front_if(|number| *number < seen) {
+            let key = self.rows().tables[table as usize][number as usize].shared_key();
+            // The key may have been created again.
+            if index.newest.get(&key) == Some(&number) {
+                index.newest.remove(&key);
+            }
+        }
     }
 }
 
@@ -195,11 +247,12 @@ impl Rows {
         Layer { rows: RwLock::new(cache), ..Layer::default() }
     }
 
-    /// The newest row of each key, in key order.
+    /// The newest row of each key that has not vanished, in key order.
     pub(super) fn sorted(&self, table: Table) -> Vec<&Row> {
         let rows = &self.tables[table as usize];
         let numbers = if is_hashed(table) {
-            row::sort(rows, self.hashed[table as usize].newest.iter().copied(), false)
+            let newest = self.hashed[table as usize].newest.iter().copied();
+            row::sort(rows, newest.filter(|number| !rows[*number as usize].has_vanished()), false)
         } else {
             row::sort(rows, 0..number(rows.len()), true)
         };
@@ -212,7 +265,7 @@ impl Rows {
         index.newest.reserve(count, |it| hash(&self.hasher, rows[*it as usize].key()));
     }
 
-    fn push(&mut self, table: Table, row: Row) {
+    fn push(&mut self, table: Table, mut row: Row) {
         let (rows, index) = (&mut self.tables[table as usize], &mut self.hashed[table as usize]);
         self.bytes += row.bytes() + ROW_BYTES;
         if is_hashed(table) {
@@ -227,7 +280,10 @@ impl Rows {
             };
             index.older.push(older);
             self.newest_bytes += row.bytes();
-            self.newest_bytes -= rows.get(older as usize).map_or(0, Row::bytes);
+            if let Some(older) = rows.get(older as usize) {
+                self.newest_bytes -= older.bytes();
+                row.is_new = older.is_new;
+            }
         }
         rows.push(row);
     }

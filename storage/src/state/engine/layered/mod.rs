@@ -24,17 +24,17 @@ pub use cursor::LayeredCursor;
 pub(in crate::state) use row::prefetching;
 pub use row::{LayeredBatch, Row};
 
-use super::{Batch, Engine, EngineError, Snapshot, Table};
+use super::{Batch, Engine, EngineError, SHARED_BYTES_MIN, Snapshot, Table};
 use bytes::Bytes;
-use layer::{Layer, Lengths};
+use layer::{Layer, Lengths, View};
 use parking_lot::{Mutex, RwLock};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// An engine that layers are flushed to.
 pub trait Base: Engine {
-    /// Writes rows of `history` or `changes` atomically. Their keys must be in ascending order. The
-    /// rows are durable after the next flush at the latest.
+    /// Writes rows of `history` or `changes`. Their keys must be in ascending order. The rows are
+    /// durable after the next flush at the latest.
     fn ingest(&self, table: Table, rows: &[&Row]) -> Result<(), EngineError>;
 }
 
@@ -217,7 +217,7 @@ impl<B: Base> Engine for Layered<B> {
     fn snapshot(&self) -> Self::Snapshot<'_> {
         // The snapshot is taken under the lock, so the base has no row of the active layer.
         let layers = self.layers.read();
-        LayeredSnapshot { visible: layers.active.lengths(), base: self.base.snapshot(), layers: layers.clone() }
+        LayeredSnapshot { view: layers.active.view(), base: self.base.snapshot(), layers: layers.clone() }
     }
 
     fn load(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
@@ -280,8 +280,8 @@ impl<B: Base> Engine for Layered<B> {
 /// for as long as a client is connected.
 pub struct LayeredSnapshot<S> {
     layers: Layers,
-    /// The number of visible rows in each table of the active layer.
-    visible: Lengths,
+    /// The visible rows of the active layer.
+    view: View,
     base: S,
 }
 
@@ -300,8 +300,9 @@ impl<S: Snapshot> Snapshot for LayeredSnapshot<S> {
     }
 
     fn load(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        match self.layers.load(table, key, self.visible[table as usize]) {
-            // Copy the value: watches keep these values, and a shared value would keep its whole
+        match self.layers.load(table, key, self.view.lengths[table as usize]) {
+            Some(Some(value)) if value.len() >= SHARED_BYTES_MIN => Ok(Some(value)),
+            // Copy a small value: watches keep these values, and a shared value would keep its whole
             // chunk in memory.
             Some(known) => Ok(known.map(|value| Bytes::copy_from_slice(&value))),
             None => self.base.load(table, key),
@@ -312,6 +313,6 @@ impl<S: Snapshot> Snapshot for LayeredSnapshot<S> {
         let Layers { active, frozen, is_flushing } = &self.layers;
         let unflushed = if *is_flushing { frozen.lengths()[table as usize] } else { 0 };
         let below = LayeredCursor::new(frozen, table, unflushed, (lower, upper), self.base.cursor(table, lower, upper));
-        LayeredCursor::new(active, table, self.visible[table as usize], (lower, upper), below)
+        LayeredCursor::new(active, table, self.view.lengths[table as usize], (lower, upper), below)
     }
 }

@@ -1,6 +1,7 @@
-//! Rows in memory. The rows of many batches share one allocation.
+//! Rows in memory. The small rows of many batches share one allocation. A large value has its own
+//! allocation, which it keeps when it moves from `current` to history.
 
-use crate::state::engine::{Batch, Table};
+use crate::state::engine::{Batch, SHARED_BYTES_MIN, Table};
 use bytes::{Bytes, BytesMut};
 
 /// All chunks have the same size, so that the allocator can reuse the chunks of an old layer for
@@ -14,10 +15,14 @@ const CACHE_LINE_BYTES: usize = 64;
 /// A key with its value, or its deletion.
 #[derive(Debug, Clone)]
 pub struct Row {
-    /// The key, then the value.
+    /// The key, then the value unless it is large.
     data: Bytes,
+    /// Boxed, because most layers consist of many small rows.
+    large_value: Option<Box<Bytes>>,
     key_bytes: u32,
     is_deleted: bool,
+    /// Whether the key did not exist before this row. In a layer: before its first row in that layer.
+    pub(super) is_new: bool,
 }
 
 impl Row {
@@ -30,13 +35,19 @@ impl Row {
     /// The value; `None` if the key is deleted.
     #[must_use]
     pub fn value(&self) -> Option<&[u8]> {
-        (!self.is_deleted).then(|| &self.data[self.key_bytes as usize..])
+        let value = self.large_value.as_ref().map_or(&self.data[self.key_bytes as usize..], |value| &value[..]);
+        (!self.is_deleted).then_some(value)
     }
 
     /// Bytes of key and value.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.data.len()
+        self.data.len() + self.large_value.as_ref().map_or(0, |value| value.len())
+    }
+
+    /// Whether this row deletes a key that exists nowhere below its layer. Such a row hides nothing.
+    pub(super) fn has_vanished(&self) -> bool {
+        self.is_deleted && self.is_new
     }
 
     pub(super) fn shared_key(&self) -> Bytes {
@@ -44,15 +55,16 @@ impl Row {
     }
 
     pub(super) fn shared_value(&self) -> Option<Bytes> {
-        (!self.is_deleted).then(|| self.data.slice(self.key_bytes as usize..))
+        let small = || self.data.slice(self.key_bytes as usize..);
+        (!self.is_deleted).then(|| self.large_value.as_deref().map_or_else(small, Bytes::clone))
     }
 }
 
 /// Reads a byte of each cache line, so that the processor waits for all of them at the same time.
 /// Waiting for memory is most of the cost of a row.
 pub(super) fn prefetch<'r>(rows: impl Iterator<Item = &'r Row> + Clone) {
-    let lengths = rows.clone().fold(0, |all, row| all ^ row.bytes());
-    let lines = |row: &'r Row| row.data[..row.bytes().min(PREFETCHED_BYTES)].iter().step_by(CACHE_LINE_BYTES);
+    let lengths = rows.clone().fold(0, |all, row| all ^ row.data.len());
+    let lines = |row: &'r Row| row.data[..row.data.len().min(PREFETCHED_BYTES)].iter().step_by(CACHE_LINE_BYTES);
     std::hint::black_box((lengths, rows.flat_map(lines).fold(0, |all, byte| all ^ byte)));
 }
 
@@ -95,7 +107,7 @@ pub struct LayeredBatch {
 }
 
 impl LayeredBatch {
-    fn push(&mut self, table: Table, key: &[u8], value: &[u8], is_deleted: bool) {
+    fn push(&mut self, table: Table, key: &[u8], value: &[u8], large_value: Option<Bytes>, is_deleted: bool) {
         let key_bytes = u32::try_from(key.len()).expect("keys are limited far below 4 GiB");
         let (bytes, spare) = (key.len() + value.len(), &mut self.spare[table as usize]);
         let data = if bytes > CHUNK_BYTES / 16 {
@@ -108,16 +120,31 @@ impl LayeredBatch {
             spare.extend_from_slice(value);
             spare.split().freeze()
         };
-        self.rows.push((table, Row { data, key_bytes, is_deleted }));
+        self.rows
+            .push((table, Row { data, large_value: large_value.map(Box::new), key_bytes, is_deleted, is_new: false }));
     }
 }
 
 impl Batch for LayeredBatch {
     fn put(&mut self, table: Table, key: &[u8], value: &[u8]) {
-        self.push(table, key, value, false);
+        if value.len() < SHARED_BYTES_MIN {
+            return self.push(table, key, value, None, false);
+        }
+        self.push(table, key, &[], Some(Bytes::copy_from_slice(value)), false);
     }
 
     fn delete(&mut self, table: Table, key: &[u8]) {
-        self.push(table, key, &[], true);
+        self.push(table, key, &[], None, true);
+    }
+
+    fn put_shared(&mut self, table: Table, key: &[u8], value: Bytes) {
+        if value.len() < SHARED_BYTES_MIN {
+            return self.put(table, key, &value);
+        }
+        self.push(table, key, &[], Some(value), false);
+    }
+
+    fn mark_created(&mut self) {
+        self.rows.last_mut().expect("a put precedes its mark").1.is_new = true;
     }
 }

@@ -50,6 +50,10 @@ impl Prefetcher {
 
     /// Replaces the keys that are waiting, unless the caches serve nearly all reads.
     pub(super) fn prefetch(&self, keys: &[&[u8]]) {
+        // Asking the kernel for its count would cost more than applying a single key.
+        if keys.len() < KEYS_PER_THREAD_MIN {
+            return;
+        }
         // This counts the caller's disk reads for its previous keys.
         self.shared.disk_reads.record(keys.len());
         if self.shared.disk_reads.are_frequent() {

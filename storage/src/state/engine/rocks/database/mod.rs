@@ -21,8 +21,9 @@
 //! there are readers. Therefore [`Database::retire`] only marks the directory for removal. The
 //! directory is removed when the last user drops the engine.
 
+mod ingest;
+
 use super::{RocksOptions, RocksStatistics};
-use crate::state::engine::layered::{Base, Row, prefetching, write_rows};
 use crate::state::engine::{Batch, Cursor, Engine, EngineError, SKIPPED_ROWS_MAX, Snapshot, Table};
 use crate::state::reclaim::{DeadRowFilters, Horizon, TableFiles, Throttle};
 use bytes::Bytes;
@@ -30,8 +31,8 @@ use rocksdb::checkpoint::Checkpoint;
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use rocksdb::{
     BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB,
-    DBCompressionType, DBPinnableSlice, DBRawIterator, FlushOptions, IngestExternalFileOptions, LiveFile, Options,
-    ReadOptions, ReadTier, SstFileWriter, WriteBatch, WriteOptions,
+    DBCompressionType, DBPinnableSlice, DBRawIterator, FlushOptions, LiveFile, Options, ReadOptions, ReadTier,
+    WriteBatch, WriteOptions,
 };
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -70,11 +71,6 @@ const ZSTD_LEVEL: i32 = 1;
 /// window of this many adjacent rows includes this many tombstones. Range reads have to skip all
 /// tombstones, and short-lived keys under one prefix, such as locks, leave many of them.
 const DELETES_WINDOW: [usize; 2] = [4_096, 2_048];
-/// Rows that total fewer bytes than this are written as a batch instead of being ingested as a
-/// file.
-const INGESTED_BYTES_MIN: usize = 256 << 10;
-/// The file that is being written for ingestion.
-const INGESTED: &str = "ingested.tmp";
 /// RocksDB compactions split files at this size. Deleting a file delays the log's fsync while its
 /// blocks are freed: on ext4 with `discard`, a millisecond for each 6 MiB.
 const FILE_BYTES: u64 = 8 << 20;
@@ -245,9 +241,9 @@ impl Database {
         Ok(files.into_iter().filter(move |file| file.column_family_name == name(table)))
     }
 
-    /// Deletes the files below level 0 that have no key after `last`, without reading them.
-    pub(in crate::state) fn delete_files(&self, table: Table, last: &[u8]) -> Result<(), EngineError> {
-        let dropped = self.db.delete_file_in_range_cf(self.family(table), &[][..], last);
+    /// Deletes the files below level 0 that have no key outside a span, without reading them.
+    pub(in crate::state) fn delete_files(&self, table: Table, span: &KeySpan) -> Result<(), EngineError> {
+        let dropped = self.db.delete_file_in_range_cf(self.family(table), &span.first, &span.last);
         dropped.map_err(|source| self.error("drop files", source))
     }
 
@@ -301,7 +297,7 @@ impl Database {
         }
         if matches!(access, Access::Open) {
             // This file is left behind only by a crash.
-            let _removed = std::fs::remove_file(directory.join(INGESTED));
+            let _removed = std::fs::remove_file(directory.join(ingest::FILE_NAME));
         }
         let mut read_durable = ReadOptions::default();
         read_durable.set_read_tier(ReadTier::Persisted);
@@ -404,43 +400,6 @@ fn table_options(table: Table, options: &RocksOptions, cache: &Cache) -> Options
 
 fn clamp_i32(number: u32) -> i32 {
     i32::try_from(number).unwrap_or(i32::MAX)
-}
-
-impl Base for Database {
-    fn ingest(&self, table: Table, rows: &[&Row]) -> Result<(), EngineError> {
-        if rows.iter().try_fold(INGESTED_BYTES_MIN, |left, row| left.checked_sub(row.bytes())).is_some() {
-            return write_rows(self, &[(table, rows)]);
-        }
-        let mut options = Options::default();
-        options.set_block_based_table_factory(&block_options(table));
-        options.set_compression_type(DBCompressionType::Lz4);
-        let path = self.directory().join(INGESTED);
-        // After a crash the name may be a second link to a file in use, so it is never overwritten.
-        if std::fs::remove_file(&path).is_err_and(|cause| cause.kind() != std::io::ErrorKind::NotFound) {
-            return write_rows(self, &[(table, rows)]);
-        }
-        let write = || {
-            let mut file = SstFileWriter::create(&options);
-            file.open(&path)?;
-            let (same_file, mut synced) = (std::fs::File::open(&path), 0);
-            for row in prefetching(rows) {
-                // This writer ignores `bytes_per_sync`. Its own sync at the end reports failures.
-                if file.file_size() >= synced + SYNC_BYTES {
-                    synced = file.file_size();
-                    let _early = same_file.as_ref().map(std::fs::File::sync_data);
-                }
-                match row.value() {
-                    Some(value) => file.put(row.key(), value)?,
-                    None => file.delete(row.key())?,
-                }
-            }
-            file.finish()?;
-            let mut ingestion = IngestExternalFileOptions::default();
-            ingestion.set_move_files(true);
-            self.db.ingest_external_file_cf_opts(self.family(table), &ingestion, vec![&path])
-        };
-        write().map_err(|source| self.error("flush", source))
-    }
 }
 
 impl Engine for Database {

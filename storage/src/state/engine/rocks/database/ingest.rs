@@ -1,0 +1,69 @@
+//! Writes the rows of `history` and `changes` as sorted files, which RocksDB adds without copying.
+
+use super::{Database, FILE_BYTES, SYNC_BYTES, block_options};
+use crate::state::engine::layered::{Base, Row, prefetching, write_rows};
+use crate::state::engine::{EngineError, Table};
+use crate::state::reclaim::is_superseded_record;
+use rocksdb::{DBCompressionType, IngestExternalFileOptions, Options, SstFileWriter};
+
+/// The file that is being written.
+pub(super) const FILE_NAME: &str = "ingested.tmp";
+/// Rows that total fewer bytes than this are written as a batch instead of being ingested as a
+/// file.
+const INGESTED_BYTES_MIN: usize = 256 << 10;
+
+impl Base for Database {
+    fn ingest(&self, table: Table, rows: &[&Row]) -> Result<(), EngineError> {
+        let (others, mut superseded) =
+            rows.split_at(rows.partition_point(|row| !is_superseded_record(table, row.key())));
+        // Superseded records never share a file with changes, however few they are. Such a file would
+        // overlap all older files of records, and RocksDB would rewrite them.
+        while !superseded.is_empty() {
+            superseded = &superseded[self.ingest_file(table, superseded, FILE_BYTES)?..];
+        }
+        if others.iter().try_fold(INGESTED_BYTES_MIN, |left, row| left.checked_sub(row.bytes())).is_some() {
+            return write_rows(self, &[(table, others)]);
+        }
+        self.ingest_file(table, others, u64::MAX).map(drop)
+    }
+}
+
+impl Database {
+    /// Ingests rows until the file has `bytes_max` bytes. Returns their number.
+    fn ingest_file(&self, table: Table, rows: &[&Row], bytes_max: u64) -> Result<usize, EngineError> {
+        let mut options = Options::default();
+        options.set_block_based_table_factory(&block_options(table));
+        options.set_compression_type(DBCompressionType::Lz4);
+        let path = self.directory().join(FILE_NAME);
+        // After a crash the name may be a second link to a file in use, so it is never overwritten.
+        if std::fs::remove_file(&path).is_err_and(|cause| cause.kind() != std::io::ErrorKind::NotFound) {
+            return write_rows(self, &[(table, rows)]).map(|()| rows.len());
+        }
+        let write = || {
+            let mut file = SstFileWriter::create(&options);
+            file.open(&path)?;
+            let (same_file, mut synced, mut written) = (std::fs::File::open(&path), 0, 0);
+            for row in prefetching(rows) {
+                let bytes = file.file_size();
+                if bytes >= bytes_max {
+                    break;
+                }
+                // This writer ignores `bytes_per_sync`. Its own sync at the end reports failures.
+                if bytes >= synced + SYNC_BYTES {
+                    synced = bytes;
+                    let _early = same_file.as_ref().map(std::fs::File::sync_data);
+                }
+                match row.value() {
+                    Some(value) => file.put(row.key(), value)?,
+                    None => file.delete(row.key())?,
+                }
+                written += 1;
+            }
+            file.finish()?;
+            let mut ingestion = IngestExternalFileOptions::default();
+            ingestion.set_move_files(true);
+            self.db.ingest_external_file_cf_opts(self.family(table), &ingestion, vec![&path]).map(|()| written)
+        };
+        write().map_err(|source| self.error("flush", source))
+    }
+}
