@@ -32,6 +32,10 @@ impl MemoryBudget {
         Some(with_permit(bytes, permit))
     }
 
+    pub(super) fn is_half_free(&self) -> bool {
+        self.free_kib.available_permits() >= self.total_kib as usize / 2
+    }
+
     /// Something that exceeds the whole budget takes all of it, because it would never fit otherwise.
     fn share(&self, bytes: u64) -> u32 {
         kib(bytes).min(self.total_kib.max(1))

@@ -3,6 +3,7 @@
 use crate::api::operations::Operations;
 use crate::api::watches::run_watch;
 use crate::maintenance::Maintenance;
+use crate::node::watch_event::SharedEvent;
 use crate::service::ServerHost;
 use crate::service::access_records::{Logged, PendingRecord};
 use crate::service::request_times;
@@ -17,8 +18,8 @@ use std::sync::Arc;
 use transport::proto::admin;
 use transport::proto::client as wire;
 use transport::{
-    AdminReply, AnswerClosed, ClientService, EncodedWatchEvent, Identity, Request, Responder, Response, ScanResponder,
-    Subject, WatchFrame, WatchResponder,
+    AdminReply, AnswerClosed, ClientService, Identity, Request, Responder, Response, ScanResponder, Subject,
+    WatchFrame, WatchResponder,
 };
 
 /// Passes the requests of the native protocol to the service or to the maintenance tasks.
@@ -72,7 +73,7 @@ impl ClientService for QuicApi {
     fn call(&self, client: &Identity, request: Request, responder: Responder) {
         let is_forwarded = client.node_id().is_some();
         if is_forwarded {
-            self.service.host().commit_notifications.suspend_coalescing();
+            self.service.host().commit_notifications.expect_write_of(client.node_id());
         }
         let service = if is_forwarded { &self.api_service } else { &self.service };
         let (host, requester) = (service.host(), requester(client));
@@ -90,7 +91,7 @@ impl ClientService for QuicApi {
     }
 
     fn call_of_user(&self, user: &str, request: Request, responder: Responder) {
-        self.service.host().commit_notifications.suspend_coalescing();
+        self.service.host().commit_notifications.expect_write_of(None);
         request_times::call(&self.api_service, Requester::User(user), request, Logged(QuicAnswer(responder), None));
     }
 
@@ -152,26 +153,26 @@ impl ScanSink for ScanResponder {
 
 struct QuicWatch(WatchResponder);
 
-impl WatchSink<EncodedWatchEvent> for QuicWatch {
+impl WatchSink<SharedEvent> for QuicWatch {
     type Frame = WatchFrame;
     type Closed = AnswerClosed;
 
     fn reply<'e>(
         &self,
         through: u64,
-        events: impl Iterator<Item = &'e EncodedWatchEvent> + Clone,
+        events: impl Iterator<Item = &'e SharedEvent> + Clone,
         with_previous: bool,
     ) -> WatchFrame {
-        self.0.reply(through, events, with_previous)
+        self.0.reply(through, events.map(SharedEvent::native), with_previous)
     }
 
     fn part<'e>(
         &self,
         through: u64,
-        events: impl Iterator<Item = &'e EncodedWatchEvent> + Clone,
+        events: impl Iterator<Item = &'e SharedEvent> + Clone,
         with_previous: bool,
     ) -> WatchFrame {
-        self.0.part(through, events, with_previous)
+        self.0.part(through, events.map(SharedEvent::native), with_previous)
     }
 
     fn send(&mut self, frame: WatchFrame) -> impl Future<Output = Result<(), AnswerClosed>> + Send {

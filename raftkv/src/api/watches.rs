@@ -1,23 +1,34 @@
-//! Runs each watch in a task of its own (`replica/src/serving/watch/task.rs`).
+//! Runs the watches of all APIs (`replica/src/serving/watch/task.rs`).
 
+use crate::node::watch_event::SharedEvent;
 use crate::service::ServerHost;
 use replica::internal::access::Requester;
 use replica::internal::service::Service;
 use replica::internal::watch::{Watch, WatchSink};
 use std::sync::Arc;
-use transport::EncodedWatchEvent;
 use transport::proto::client as wire;
 
-/// Starts a watch.
+/// Starts a watch in a task of its own.
 pub(crate) fn run_watch(
     service: &Arc<Service<ServerHost>>,
     requester: Requester<'_>,
     request: wire::WatchRequest,
-    mut sink: impl WatchSink<EncodedWatchEvent>,
+    sink: impl WatchSink<SharedEvent>,
 ) {
+    service.host().runtime.spawn(serve_watch(service, requester, request, sink));
+}
+
+/// Returns a future that serves a watch until it ends. The caller must keep polling that future even
+/// while the client does not read, because it may hold resources that other watches wait for.
+pub(crate) fn serve_watch<S: WatchSink<SharedEvent>>(
+    service: &Arc<Service<ServerHost>>,
+    requester: Requester<'_>,
+    request: wire::WatchRequest,
+    mut sink: S,
+) -> impl Future<Output = ()> + Send + use<S> {
     let host = service.host().clone();
     let watch = Watch::new(service, requester, &request);
-    service.host().runtime.spawn(async move {
+    async move {
         let refused = match watch {
             Ok(mut watch) => {
                 let refused = watch.serve(&mut sink).await;
@@ -29,5 +40,5 @@ pub(crate) fn run_watch(
         if let Some(refused) = refused {
             Box::pin(sink.refuse(*refused)).await;
         }
-    });
+    }
 }

@@ -9,7 +9,11 @@ use crate::node::observer::Observer;
 use crate::node::peers::commit_notifications::CommitNotifications;
 use crate::node::peers::snapshots::SnapshotFetcher;
 use crate::node::threads::apply::StateJob;
-use crate::node::threads::log::LogJob;
+use crate::node::threads::inline::InlineJobs;
+use crate::node::threads::log::{LogJob, payload_bytes};
+use crate::node::threads::pace::SMALL_BYTES;
+use crate::node::threads::reads::ReadQueue;
+use crate::node::threads::worker::JobSender;
 use bytes::Bytes;
 use flume::Sender;
 use parking_lot::Mutex;
@@ -19,7 +23,7 @@ use raft::{
     RepairId, Role, Term,
 };
 use replica::internal::data_loss::RepairMarker;
-use replica::internal::driver::{ApplyJob, Host, Input, PersistJob, ReadWaiter};
+use replica::internal::driver::{ApplyEntries, ApplyJob, Host, Input, PersistJob, ReadWaiter};
 use replica::internal::failure::NodeFailure;
 use replica::internal::linked_members::{LinkedMembers, REMOVED_LINK_GRACE};
 use replica::internal::marker::InstallIntent;
@@ -28,9 +32,6 @@ use replica::internal::shared_state::SharedState;
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 use transport::PeerTransport;
-
-/// The maximum number of reads in one job, so that a large batch is spread over the read threads.
-const READS_PER_JOB: usize = 64;
 
 /// A notice for a peer that has lost entries that it had acknowledged.
 pub(crate) struct LostLog {
@@ -41,13 +42,15 @@ pub(crate) struct LostLog {
 /// Carries out the driver's actions by passing them to the node's threads, peer links and files.
 pub(crate) struct ThreadHost {
     /// The queue of the log thread.
-    pub(crate) log: Sender<LogJob>,
+    pub(crate) log: Arc<JobSender<LogJob>>,
     /// The queue of the apply thread.
-    pub(crate) state: Sender<StateJob>,
+    pub(crate) state: JobSender<StateJob>,
     /// The queue of the loader thread.
     pub(crate) loads: Sender<Load>,
     /// The queue of the read threads.
-    pub(crate) reads: Sender<Vec<ReadWaiter>>,
+    pub(crate) reads: ReadQueue,
+    /// The jobs that the driver's thread runs itself.
+    pub(crate) inline: InlineJobs,
     /// The state for reads.
     pub(crate) shared: Arc<SharedState>,
     /// The links to the peers.
@@ -86,17 +89,12 @@ pub(crate) struct ThreadHost {
     pub(crate) lost_logs: mpsc::Sender<LostLog>,
 }
 
-/// Sends a job to a thread. Sending fails only if the thread has exited, in which case it has
-/// reported the reason and the node is stopping.
-fn send_job<T>(to: &Sender<T>, job: T) {
-    let _ = to.send(job);
-}
-
 impl Host for ThreadHost {
     fn persist(&mut self, job: PersistJob) {
         self.proposals.begin(&job.entries);
         self.metrics.log_waiting.inc_by(job.entries.len() as i64);
-        send_job(&self.log, LogJob::Persist(job));
+        let is_small = payload_bytes(&job.entries) <= SMALL_BYTES;
+        self.log.offer(LogJob::Persist(job), is_small.then_some(&self.inline));
     }
 
     fn send(&mut self, to: NodeId, message: Message) {
@@ -104,7 +102,9 @@ impl Host for ThreadHost {
     }
 
     fn send_signed(&mut self, to: NodeId, message: Message, signed_vote: Bytes) {
-        let Some(message) = self.commit_notifications.pass(to, message, &self.links) else { return };
+        let Some(message) = self.commit_notifications.pass(std::time::Instant::now(), to, message, &self.links) else {
+            return;
+        };
         if let Err(error) = self.links.send_signed(to, message, signed_vote) {
             tracing::trace!(%error, "a message was not sent");
             self.metrics.send_failures.get_or_create(&crate::metrics::peer_label(to)).inc();
@@ -122,19 +122,17 @@ impl Host for ThreadHost {
     }
 
     fn apply(&mut self, job: ApplyJob) {
-        send_job(&self.state, StateJob::Apply(job));
+        let is_small = matches!(&job.entries, ApplyEntries::Cached(entries) if payload_bytes(entries) <= SMALL_BYTES);
+        self.state.offer(StateJob::Apply(job), is_small.then_some(&self.inline));
     }
 
     fn load(&mut self, load: Load) {
-        send_job(&self.loads, load);
+        // If the thread has exited, it has reported the reason, and the node is stopping.
+        let _ = self.loads.send(load);
     }
 
-    fn serve(&mut self, mut reads: Vec<ReadWaiter>) {
-        while reads.len() > READS_PER_JOB {
-            let rest = reads.split_off(READS_PER_JOB);
-            send_job(&self.reads, std::mem::replace(&mut reads, rest));
-        }
-        send_job(&self.reads, reads);
+    fn serve(&mut self, reads: Vec<ReadWaiter>) {
+        self.reads.offer(reads, &self.inline);
     }
 
     fn fetch_snapshot(&mut self, fetch: FetchSnapshot) {
@@ -152,13 +150,13 @@ impl Host for ThreadHost {
                 tracing::warn!(%error, "cannot remove the snapshot installation marker");
             }
         });
-        let done = Box::new(move || send_job(&log, LogJob::Install { install, finished }));
-        send_job(&self.state, StateJob::Install { position: install.position, done });
+        let done = Box::new(move || log.send(LogJob::Install { install, finished }));
+        self.state.send(StateJob::Install { position: install.position, done });
     }
 
     fn compact(&mut self, position: LogPosition) {
         tracing::debug!(%position, "compacting the log");
-        send_job(&self.log, LogJob::Compact(position));
+        self.log.send(LogJob::Compact(position));
     }
 
     fn request_flush(&mut self) {
@@ -172,7 +170,7 @@ impl Host for ThreadHost {
                 Err(error) => tracing::warn!(%error, "cannot flush RocksDB"),
             }
         });
-        send_job(&self.reads, vec![flush]);
+        self.reads.send(vec![flush]);
     }
 
     fn wall_clock_ms(&mut self) -> u64 {
@@ -189,7 +187,7 @@ impl Host for ThreadHost {
             }
             Err(source) => failures.report(NodeFailure::Marker { path: repair.path(), source }),
         });
-        send_job(&self.reads, vec![note]);
+        self.reads.send(vec![note]);
     }
 
     fn set_repair_marker(&mut self, repair: Option<RepairId>) -> bool {

@@ -16,4 +16,4 @@ pub(crate) mod observer;
 pub(crate) mod peers;
 pub mod status;
 pub(crate) mod threads;
-pub(crate) mod watches;
+pub(crate) mod watch_event;

@@ -4,7 +4,7 @@ use crate::config::volume::DataVolume;
 use crate::config::{Configuration, MemberConfig};
 use crate::node::inbox::Inbox;
 use crate::node::peers::removal::Removal;
-use flume::Sender;
+use crate::node::threads::reads::ReadQueue;
 use raft::Role;
 use replica::internal::driver::{DriverStatus, Input, ReadWaiter};
 use replica::internal::members::Standing;
@@ -113,7 +113,7 @@ pub(crate) struct StatusReporter {
     credentials: Credentials,
     removal: Arc<Removal>,
     inbox: Inbox,
-    reads: Sender<Vec<ReadWaiter>>,
+    reads: ReadQueue,
     shared: Arc<SharedState>,
     started: std::time::Instant,
 }
@@ -125,7 +125,7 @@ impl StatusReporter {
         credentials: Credentials,
         removal: Arc<Removal>,
         inbox: Inbox,
-        reads: Sender<Vec<ReadWaiter>>,
+        reads: ReadQueue,
         shared: Arc<SharedState>,
     ) -> StatusReporter {
         StatusReporter {
@@ -159,8 +159,7 @@ impl StatusReporter {
             // The rest of the status comes from RocksDB, and the driver must not wait for RocksDB.
             let reads = reporter.reads.clone();
             let rest: ReadWaiter = Box::new(move |_| callback(reporter.status(&status)));
-            // The read threads end only when the node stops.
-            let _ = reads.send(vec![rest]);
+            reads.send(vec![rest]);
         })));
     }
 

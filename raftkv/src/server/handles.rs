@@ -13,7 +13,9 @@ use crate::node::inbox::Inbox;
 use crate::node::peers::commit_notifications::CommitNotifications;
 use crate::node::peers::removal::Removal;
 use crate::node::status::StatusReporter;
-use crate::node::watches::new_hub;
+use crate::node::threads::inline::InlineJobs;
+use crate::node::threads::reads::ReadQueue;
+use crate::node::threads::watches::new_hub;
 use crate::service::ServerHost;
 use crate::service::draining::Draining;
 use crate::service::health::Health;
@@ -23,10 +25,8 @@ use crate::service::passwords::Passwords;
 use crate::service::request_times::RequestTimes;
 use crate::service::runtime::WATCH_READS_MAX;
 use crate::service::scans::ScanSlots;
-use flume::{Receiver, unbounded};
 use raft::{Changed, NodeId};
 use replica::internal::directory::MemberDirectory;
-use replica::internal::driver::ReadWaiter;
 use replica::internal::members::Members;
 use replica::internal::service::Service;
 use std::sync::Arc;
@@ -40,8 +40,7 @@ pub(super) struct Handles {
     pub(super) metrics: Arc<Metrics>,
     /// The role, term and leader of this node.
     pub(super) role: watch::Receiver<Option<Changed>>,
-    /// The queue from which the read threads take their jobs.
-    pub(super) read_jobs: Receiver<Vec<ReadWaiter>>,
+    pub(super) inline: InlineJobs,
     pub(super) service: Arc<Service<ServerHost>>,
 }
 
@@ -51,6 +50,7 @@ impl Handles {
         memory: MemoryPlan,
         recovered: &Recovered,
         certificates: Arc<Certificates>,
+        reads: ReadQueue,
         failures: FailureReporter,
         role: watch::Receiver<Option<Changed>>,
     ) -> Handles {
@@ -58,7 +58,6 @@ impl Handles {
         let (clock, first_timestamp) = (Clock::start(), rand::random());
         let metrics = Arc::new(Metrics::new(clock, first_timestamp));
         let (inbox, leader_wait) = (Inbox::default(), LeaderWait::new(role.clone()));
-        let (reads, read_jobs) = unbounded();
         let freshness = Arc::new(Freshness::new(clock));
         // This is the membership in the state. The driver reports newer memberships when it starts.
         let membership = &recovered.restored.membership;
@@ -109,7 +108,7 @@ impl Handles {
             long_reads: Arc::new(long_reads),
         };
         let service = Arc::new(Service::new(config.requests(), Arc::new(host)));
-        Handles { clock, first_timestamp, metrics, role, read_jobs, service }
+        Handles { clock, first_timestamp, metrics, role, inline: InlineJobs::default(), service }
     }
 
     pub(super) fn host(&self) -> &Arc<ServerHost> {

@@ -20,8 +20,9 @@
 //! state to the driver, the disk thread reports the free space, and the reclaim thread deletes
 //! compacted data.
 //!
-//! Each thread owns its data, and threads communicate through channels. The driver never waits for
-//! another thread.
+//! Each worker owns its data, and workers communicate through queues. The driver never waits for
+//! another thread. While the node has little to do, the driver's thread also runs the jobs of the
+//! log, apply and read threads, which saves waking them (`node/threads/inline.rs`).
 
 mod handles;
 mod network;
@@ -40,6 +41,7 @@ use crate::node::inbox::Inbox;
 use crate::node::observer::Observer;
 use crate::node::status::NodeStatus;
 use crate::node::threads::driver::DriverThread;
+use crate::node::threads::reads::ReadQueue;
 use crate::service::ServerHost;
 use crate::service::caller::Caller;
 use handles::Handles;
@@ -107,9 +109,12 @@ impl Node {
         let opened_state = recovered.opened_state.clone();
 
         let ((reporter, failures), (role_sender, role)) = (FailureReporter::new(), watch::channel(None));
-        let handles = Handles::new(&config, memory, &recovered, certificates, reporter.clone(), role.clone());
+        let reads = ReadQueue::start(&reporter).map_err(StartError::Thread)?;
+        let handles = Handles::new(&config, memory, &recovered, certificates, reads, reporter.clone(), role.clone());
         let (host, credentials) = (handles.host().clone(), handles.credentials().clone());
-        let driver_thread = DriverThread::start(host.inbox.clone(), reporter).map_err(StartError::Thread)?;
+        let driver_thread =
+            DriverThread::start(host.inbox.clone(), handles.inline.clone(), config.raft().heartbeat_interval, reporter)
+                .map_err(StartError::Thread)?;
 
         let links = network::connect_to_peers(&config, &recovered, &handles, &driver_thread)?;
         let caller = Caller::new(handles.service.clone(), credentials.clone(), role.clone());

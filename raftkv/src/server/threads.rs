@@ -8,11 +8,12 @@ use crate::node::disk::data_directory::Recovered;
 use crate::node::host::{LostLog, ThreadHost};
 use crate::node::observer::Observer;
 use crate::node::peers::snapshots::SnapshotFetcher;
-use crate::node::threads::apply::{ApplyThread, StateJob, run_loader};
+use crate::node::threads::apply::{StateJob, StateWriter, run_loader};
 use crate::node::threads::disk::DiskThread;
-use crate::node::threads::log::{self, LogJob};
-use crate::node::threads::{reads, space};
-use crate::node::watches::{WatchNotifier, run_gatherer};
+use crate::node::threads::log::{LogJob, LogWriter};
+use crate::node::threads::space;
+use crate::node::threads::watches::{Gatherer, WatchNotifier};
+use crate::node::threads::worker::{JobReceiver, queue};
 use flume::{Receiver, Sender, unbounded};
 use parking_lot::Mutex;
 use raft::{Changed, Load, Node};
@@ -37,8 +38,8 @@ pub(super) struct Threads {
 
 /// The queues through which the driver gives work to the other threads.
 pub(super) struct Jobs {
-    log: Receiver<LogJob>,
-    state: Receiver<StateJob>,
+    log: JobReceiver<LogJob>,
+    state: JobReceiver<StateJob>,
     loads: Receiver<Load>,
 }
 
@@ -53,9 +54,12 @@ pub(super) fn driver_host(
     lost_logs: mpsc::Sender<LostLog>,
 ) -> (ThreadHost, Jobs) {
     let server = handles.host();
-    let ((log, log_jobs), (state, state_jobs), (loads, load_jobs)) = (unbounded(), unbounded(), unbounded());
+    let (log, log_jobs) = queue(server.failures.clone());
+    let (state, state_jobs) = queue(server.failures.clone());
+    let (loads, load_jobs) = unbounded();
     let host = ThreadHost {
-        log,
+        log: Arc::new(log),
+        inline: handles.inline.clone(),
         state,
         loads,
         reads: server.reads.clone(),
@@ -106,12 +110,11 @@ pub(super) fn start(
     let failures = &server.failures;
     let reporting = || (server.inbox.clone(), failures.clone(), handles.metrics.clone());
     let mut threads = Vec::new();
-    let (watches, notifications) = WatchNotifier::new(server.watches.clone(), server.shared.clone());
-    let watched = server.shared.clone();
-    let (hub, reporter) = (server.watches.clone(), failures.clone());
-    threads.push(failures.spawn("watches", move || run_gatherer(&hub, &watched, &notifications, &reporter))?);
+    let gatherer = Arc::new(Gatherer::new(server.watches.clone(), server.shared.clone(), failures.clone()));
+    let (watches, notifications) = WatchNotifier::new(gatherer.clone());
+    threads.push(failures.spawn("watches", move || gatherer.run(&notifications))?);
     let reader = log.reader();
-    let apply = ApplyThread {
+    let apply = StateWriter {
         state,
         worker: ApplyWorker::new(reader.clone()),
         driver: server.inbox.clone(),
@@ -122,10 +125,12 @@ pub(super) fn start(
         members: server.members.clone(),
         peers,
         metrics: handles.metrics.clone(),
+        flushed: None,
+        is_removed: false,
     };
-    threads.push(failures.spawn("apply", move || apply.run(&jobs.state))?);
-    let (inbox, reporter, metrics) = reporting();
-    threads.push(failures.spawn("log", move || log::run(log, &opened_state, &jobs.log, &inbox, &reporter, &metrics))?);
+    threads.push(failures.spawn("apply", move || jobs.state.run(apply))?);
+    let log = LogWriter::new(log, opened_state, server.inbox.clone(), handles.metrics.clone());
+    threads.push(failures.spawn("log", move || jobs.log.run(log))?);
     let (space, stop) = unbounded();
     let (turn, quota_bytes) = (space::reclaim_delay(config.node.id), config.cluster.space_limits().quota_bytes);
     let ((inbox, reporter, metrics), state, stopped) = (reporting(), shared.clone(), stop.clone());
@@ -145,7 +150,6 @@ pub(super) fn start(
     threads.push(failures.spawn("reclaim", move || space::reclaim(&shared, turn, &stop, &reporter, &metrics))?);
     let (inbox, reporter, _) = reporting();
     threads.push(failures.spawn("loader", move || run_loader(&reader, &jobs.loads, &inbox, &reporter))?);
-    reads::start(&handles.read_jobs, failures)?;
     Ok((driver, Threads { handles: threads, space }))
 }
 

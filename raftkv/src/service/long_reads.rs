@@ -64,9 +64,7 @@ impl LongReads {
 
     /// Responds to a query, immediately or later. Blocks the calling thread only briefly.
     pub(crate) fn answer(self: Arc<Self>, query: Query, sender: Permissions, answer: impl Answer) {
-        let passed = AtomicU64::new(0);
-        let quick = ReadBudget::while_it(move |rows| passed.fetch_add(rows, Ordering::Relaxed) <= QUICK_ROWS).short();
-        match self.try_answer(&query, &sender, quick) {
+        match self.try_answer(&query, &sender, quick_budget()) {
             Some(response) => answer.send(response),
             None => drop(self.runtime.clone().spawn(self.answer_in_background(query, sender, answer))),
         }
@@ -113,6 +111,12 @@ impl LongReads {
             }
         })
     }
+}
+
+/// Returns the budget of a read on a thread that other requests wait for.
+pub(super) fn quick_budget() -> ReadBudget {
+    let passed = AtomicU64::new(0);
+    ReadBudget::while_it(move |rows| passed.fetch_add(rows, Ordering::Relaxed) <= QUICK_ROWS).short()
 }
 
 /// Returns a budget that lasts until the client disconnects or the time runs out.

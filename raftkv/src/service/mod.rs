@@ -24,14 +24,14 @@ use crate::node::inbox::Inbox;
 use crate::node::peers::commit_notifications::CommitNotifications;
 use crate::node::peers::removal::Removal;
 use crate::node::status::StatusReporter;
-use crate::node::watches::WatchHub;
+use crate::node::threads::reads::ReadQueue;
+use crate::node::threads::watches::WatchHub;
 use crate::provision::joining_files_for;
 use crate::service::draining::Draining;
 use crate::service::leader_wait::LeaderWait;
 use crate::service::long_reads::LongReads;
 use crate::service::passwords::Passwords;
 use crate::service::request_times::RequestTimes;
-use flume::Sender;
 use replica::internal::access::Permissions;
 use replica::internal::driver::{Input, ReadWaiter};
 use replica::internal::failure::NodeFailure;
@@ -51,7 +51,7 @@ pub(crate) struct ServerHost {
     /// The queue to the driver.
     pub(crate) inbox: Inbox,
     /// The queue to the read threads.
-    pub(crate) reads: Sender<Vec<ReadWaiter>>,
+    pub(crate) reads: ReadQueue,
     /// The state in use.
     pub(crate) shared: Arc<SharedState>,
     /// The age of the state.
@@ -124,9 +124,7 @@ impl ServiceHost for ServerHost {
     }
 
     fn serve(&self, read: ReadWaiter) {
-        // The read threads exit only when the node stops. The response handle is then dropped,
-        // which notifies the client.
-        let _ = self.reads.send(vec![read]);
+        self.reads.send(vec![read]);
     }
 
     fn state(&self) -> &SharedState {

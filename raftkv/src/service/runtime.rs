@@ -2,12 +2,12 @@
 
 use super::ServerHost;
 use crate::node::blocking::blocking;
-use crate::node::watches::WatchHub;
+use crate::node::threads::watches::WatchHub;
+use crate::node::watch_event::SharedEvent;
 use replica::internal::runtime::Runtime;
 use replica::internal::watch::WatchHost;
 use std::sync::Arc;
 use std::time::Duration;
-use transport::EncodedWatchEvent;
 
 /// The maximum number of concurrent reads from disk, for all watchers together.
 pub(crate) const WATCH_READS_MAX: usize = 8;
@@ -27,7 +27,7 @@ impl Runtime for ServerHost {
 }
 
 impl WatchHost for ServerHost {
-    type Event = EncodedWatchEvent;
+    type Event = SharedEvent;
 
     fn watches(&self) -> &Arc<WatchHub> {
         &self.watches

@@ -6,16 +6,21 @@
 //! pairs, up to 64 MiB. For these reasons the number of scans is limited, with a lower limit for
 //! scans that are not in key order. A scan is also canceled if its client reads nothing for a long
 //! time.
+//!
+//! Most ranges are small. A scan is therefore first attempted with the budget of a short query, on
+//! the thread that permits the read. If that is not enough, it restarts on a background thread.
 
 use crate::service::ServerHost;
+use crate::service::long_reads::quick_budget;
 use prost::Message;
 use replica::internal::access::{Permissions, Requester};
-use replica::internal::requests::{QueryError, ReadLevel, ScanReplies, check_asked, error, is_sorted};
+use replica::internal::requests::{QueryError, ReadLevel, ScanReplies, check_asked, error, is_sorted, stopping};
 use replica::internal::service::{Service, read_failed};
+use replica::internal::shared_state::SharedState;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinHandle;
 use transport::proto::client as wire;
 use wire::ErrorCode;
@@ -55,6 +60,9 @@ const SORTED_MAX: usize = 8;
 /// Pieces are read together until they have this size, because each read waits for a thread twice.
 const READ_BYTES: usize = 256 << 10;
 
+/// A scan with a limit this high is probably a page of a long list, so it starts in the background.
+const PAGE_PAIRS_MIN: u64 = 256;
+
 /// A scan with its next pieces, if there are any.
 type Read = Result<Option<(ScanReplies, Vec<wire::ScanReply>)>, QueryError>;
 
@@ -69,26 +77,47 @@ pub(crate) fn run_scan(
     let range = request.range.clone().unwrap_or_default();
     let checked = service.check_range(&range).and_then(|()| check_asked(request.revision));
     let level = ReadLevel::of(request.level(), request.age_ms_max);
-    let allowed = checked.and(level).map(|level| service.readable(level, request.revision_min));
-    let host = service.host().clone();
+    let (host, (began, beginning)) = (service.host().clone(), oneshot::channel());
+    match checked.and(level) {
+        Ok(level) => {
+            let (shared, sender, range, request) =
+                (host.shared.clone(), sender.clone(), range.clone(), request.clone());
+            service.when_readable(level, request.revision_min, move |allowed| {
+                // The runtime may have stopped.
+                let _ = began.send(allowed.map(|()| read_at_once(&shared, &sender, &range, &request)));
+            });
+        }
+        Err(refused) => drop(began.send(Err(refused))),
+    }
     service.host().runtime.spawn(async move {
-        let allowed = match allowed {
-            Ok(wait) => wait.await,
-            Err(refused) => Err(refused),
-        };
-        match allowed {
-            Ok(()) => send_pieces(host, sender, range, request, sink).await,
+        match beginning.await.unwrap_or_else(|_| Err(stopping())) {
+            Ok(whole) => send_pieces(host, sender, range, request, whole, sink).await,
             Err(error) => sink.refuse(*error).await,
         }
     });
 }
 
-/// Reads and sends until the range ends or the client leaves.
+/// Returns the only piece of a small scan. Any error is left to the next attempt.
+fn read_at_once(
+    shared: &SharedState,
+    sender: &Permissions,
+    range: &wire::KeyRange,
+    request: &wire::ScanRequest,
+) -> Option<wire::ScanReply> {
+    if request.limit >= PAGE_PAIRS_MIN {
+        return None;
+    }
+    let reader = shared.reader().with_budget(quick_budget());
+    ScanReplies::of_sender(&reader, sender, range, request).ok()?.next()?.ok().filter(|piece| piece.last)
+}
+
+/// Reads and sends until the range ends or the client leaves. `whole` is the result, if it is known.
 async fn send_pieces(
     host: Arc<ServerHost>,
     sender: Permissions,
     range: wire::KeyRange,
     request: wire::ScanRequest,
+    whole: Option<wire::ScanReply>,
     mut sink: impl ScanSink,
 ) {
     let slots = &host.scans;
@@ -101,6 +130,9 @@ async fn send_pieces(
         let text = format!("this node has reached its limit of {most} {which}; try again in a moment");
         return sink.refuse(*error(ErrorCode::Unavailable, text)).await;
     };
+    if let Some(whole) = whole {
+        return sink.send(whole).await.unwrap_or_else(|closed| tracing::debug!(%closed, "a scan was cancelled"));
+    }
     let (shared, scanning) = (host.shared.clone(), sender.clone());
     let mut reading = read(move || ScanReplies::of_sender(&shared.reader(), &scanning, &range, &request));
     loop {

@@ -57,24 +57,34 @@ impl TestNode {
     }
 }
 
-/// Injects delays or errors into the system calls of one thread of a node, until it is dropped.
-pub struct Injection(Child, PathBuf);
+/// Injects delays or errors into the system calls of some threads of a node, until it is dropped.
+pub struct Injection(Child, Vec<PathBuf>);
 
 impl Injection {
-    pub fn start(node: &TestNode, thread: &str, injected: &str) -> Injection {
-        let tasks = fs::read_dir(format!("/proc/{}/task", node.child.as_ref().unwrap().id())).unwrap();
-        let mut tasks = tasks.map(|task| task.unwrap().path());
-        let is_thread = |task: &PathBuf| fs::read_to_string(task.join("comm")).unwrap().trim() == thread;
-        let task = tasks.find(is_thread).unwrap_or_else(|| panic!("there is no thread {thread}"));
-        let mut strace = Command::new("strace");
-        strace.arg("-p").arg(task.file_name().unwrap()).args(["-o", "/dev/null", "-e", &format!("inject={injected}")]);
-        Injection(strace.stderr(Stdio::null()).spawn().expect("`scripts/setup strace` installs strace"), task)
+    /// The threads that write the log.
+    pub const LOG: &[&str] = &["raftkv-log", "raftkv-driver"];
+
+    pub fn start(node: &TestNode, threads: &[&str], injected: &str) -> Injection {
+        let find = |thread: &&str| {
+            let tasks = fs::read_dir(format!("/proc/{}/task", node.child.as_ref().unwrap().id())).unwrap();
+            let is_thread = |task: &PathBuf| fs::read_to_string(task.join("comm")).is_ok_and(|it| it.trim() == *thread);
+            tasks
+                .map(|task| task.unwrap().path())
+                .find(is_thread)
+                .unwrap_or_else(|| panic!("there is no thread {thread}"))
+        };
+        let (tasks, mut strace) = (threads.iter().map(find).collect::<Vec<_>>(), Command::new("strace"));
+        for task in &tasks {
+            strace.arg("-p").arg(task.file_name().unwrap());
+        }
+        strace.args(["-o", "/dev/null", "-e", &format!("inject={injected}")]);
+        Injection(strace.stderr(Stdio::null()).spawn().expect("`scripts/setup strace` installs strace"), tasks)
     }
 
     /// Waits until the injection is in effect.
     pub async fn attached(&self) {
-        let is_traced = || !fs::read_to_string(self.1.join("status")).unwrap().contains("TracerPid:\t0\n");
-        eventually("strace to attach", async || is_traced().then_some(())).await;
+        let is_traced = |task: &PathBuf| !fs::read_to_string(task.join("status")).unwrap().contains("TracerPid:\t0\n");
+        eventually("strace to attach", async || self.1.iter().all(is_traced).then_some(())).await;
     }
 }
 

@@ -86,7 +86,7 @@ async fn each_alert_fires_in_its_trouble() {
 
     // The disks of all nodes are slow.
     let slow = "fdatasync:delay_enter=600000";
-    let injections = cluster.nodes.iter().map(|node| Injection::start(node, "raftkv-log", slow)).collect::<Vec<_>>();
+    let injections = cluster.nodes.iter().map(|node| Injection::start(node, Injection::LOG, slow)).collect::<Vec<_>>();
     let load = Load::start(&cluster, 1, 1);
     sees("RaftkvSlowLogWrites").await;
     sees("RaftkvSlowCommits").await;
@@ -107,7 +107,7 @@ async fn each_alert_fires_in_its_trouble() {
     // One disk stalls. With more clients, each log entry would contain many writes.
     let leader = cluster.agreed_leader().await;
     let follower = (leader + 1) % 3;
-    let injection = Injection::start(&cluster.nodes[follower], "raftkv-log", "fdatasync:delay_enter=1000000000");
+    let injection = Injection::start(&cluster.nodes[follower], Injection::LOG, "fdatasync:delay_enter=1000000000");
     let load = Load::start(&cluster, 8, 1);
     let commit = async || cluster.nodes[leader].status().await.map_or(0, |status| status.commit);
     // The alert needs 10,000 entries. Each step has its own deadline, so a slow machine gets there too.
@@ -120,7 +120,7 @@ async fn each_alert_fires_in_its_trouble() {
 
     // RocksDB has no disk space for compactions, and the state grows to its quota. Only writes to
     // new files fail, because a failed write to the manifest would stop the node.
-    let injection = Injection::start(&cluster.nodes[follower], "rocksdb:low", "openat:error=ENOSPC");
+    let injection = Injection::start(&cluster.nodes[follower], &["rocksdb:low"], "openat:error=ENOSPC");
     let load = Load::start(&cluster, 4, 1 << 20);
     sees("RaftkvBackgroundErrors").await;
     drop(injection);

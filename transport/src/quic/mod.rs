@@ -72,6 +72,9 @@ const INITIAL_ROUND_TRIP: Duration = Duration::from_millis(50);
 /// acknowledgement wakes a thread.
 const UNACKNOWLEDGED_PACKETS: u32 = 16;
 const ACKNOWLEDGEMENT_DELAY: Duration = Duration::from_millis(5);
+/// A link between nodes carries messages in one direction, so none of its acknowledgements can travel
+/// with a message. This is the longest delay that quinn accepts on a fast network.
+const PEER_ACKNOWLEDGEMENT_DELAY: Duration = Duration::from_millis(25);
 /// The maximum datagram size, for paths with jumbo frames. quinn sends ten datagrams in one call,
 /// and together they must fit in 64 KiB.
 pub(crate) const DATAGRAM_BYTES_MAX: u16 = 6500;
@@ -130,7 +133,10 @@ fn transport(protocol: Protocol) -> Arc<TransportConfig> {
     let mut congestion = quinn::congestion::CubicConfig::default();
     congestion.initial_window(INITIAL_CONGESTION_WINDOW_BYTES);
     let (mut acknowledgements, mut datagrams) = (AckFrequencyConfig::default(), quinn::MtuDiscoveryConfig::default());
-    acknowledgements.ack_eliciting_threshold(UNACKNOWLEDGED_PACKETS.into()).max_ack_delay(Some(ACKNOWLEDGEMENT_DELAY));
+    acknowledgements.ack_eliciting_threshold(UNACKNOWLEDGED_PACKETS.into()).max_ack_delay(Some(match protocol {
+        Protocol::Peer => PEER_ACKNOWLEDGEMENT_DELAY,
+        Protocol::Client => ACKNOWLEDGEMENT_DELAY,
+    }));
     datagrams.upper_bound(DATAGRAM_BYTES_MAX);
     let mut config = TransportConfig::default();
     config

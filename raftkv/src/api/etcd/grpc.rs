@@ -26,10 +26,11 @@ use etcd_api::etcdserverpb::cluster_server::{self, ClusterServer};
 use etcd_api::etcdserverpb::kv_server::{self, KvServer};
 use etcd_api::etcdserverpb::lease_server::{self, LeaseServer};
 use etcd_api::etcdserverpb::maintenance_server::{self, MaintenanceServer};
-use etcd_api::etcdserverpb::watch_server::{self, WatchServer};
+use etcd_api::etcdserverpb::watch_server;
 use etcd_api::v3electionpb::election_server::{self, ElectionServer};
 use etcd_api::v3lockpb::lock_server::{self, LockServer};
 use flate2::read::MultiGzDecoder;
+use futures_util::FutureExt;
 use futures_util::stream::{Stream, StreamExt, iter};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
@@ -100,9 +101,10 @@ impl CallLimits {
         if answer.len() <= SMALL_BYTES_MAX { Some(answer) } else { self.answers.hold(answer) }
     }
 
-    /// Like [`hold`](CallLimits::hold) for one of many parts of a response, however small it is.
+    /// Like [`hold`](CallLimits::hold) for one of many parts of a response that could also be read
+    /// again. Such parts leave half of the budget to the responses that have no such choice.
     pub(super) fn hold_part(&self, part: Bytes) -> Option<Bytes> {
-        self.answers.hold(part)
+        self.answers.hold(part).filter(|_| self.answers.is_half_free())
     }
 
     /// Reads the only message of a request, with its prefix.
@@ -336,7 +338,8 @@ impl EtcdApi {
         }
         let answer = match service {
             kv_server::SERVICE_NAME => call!(KvServer),
-            watch_server::SERVICE_NAME => call!(WatchServer),
+            watch_server::SERVICE_NAME if method == "Watch" => self.serve_watches(request, bytes_max).map(Ok).boxed(),
+            watch_server::SERVICE_NAME => return Err(no_method(service, method)),
             lease_server::SERVICE_NAME => call!(LeaseServer),
             cluster_server::SERVICE_NAME => call!(ClusterServer),
             maintenance_server::SERVICE_NAME => call!(MaintenanceServer),
@@ -349,7 +352,7 @@ impl EtcdApi {
         match Status::from_header_map(answer.headers()) {
             None => Ok(answer.map(Body::new)),
             Some(status) if status.code() == Code::Unimplemented && status.message().is_empty() => {
-                Err(Status::unimplemented(format!("unknown method {method} for service {service}")))
+                Err(no_method(service, method))
             }
             Some(status) => Err(status),
         }
@@ -368,6 +371,10 @@ fn encode(message: &impl Message) -> Result<Bytes, Status> {
 fn service_and_method(path: &str) -> (&str, &str) {
     let path = path.trim_start_matches('/');
     path.split_once('/').unwrap_or((path, ""))
+}
+
+fn no_method(service: &str, method: &str) -> Status {
+    Status::unimplemented(format!("unknown method {method} for service {service}"))
 }
 
 fn no_service(service: &str) -> Status {

@@ -50,7 +50,7 @@ const MOVED: &[(&str, &str)] = &[
     ("raftkv::space", "raftkv::node::threads::space"),
     ("raftkv::state", "raftkv::node::disk::state"),
     ("raftkv::status", "raftkv::node::status"),
-    ("raftkv::watches", "raftkv::node::watches"),
+    ("raftkv::watches", "raftkv::node::threads::watches"),
     ("raftkv::watches::hub", "raftkv_replica::serving::watch::hub"),
     ("raftkv::watches::serve", "raftkv_replica::serving::watch::task"),
     ("raftkv_client::election", "raftkv_client::coordination::election"),

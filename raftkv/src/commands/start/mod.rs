@@ -3,9 +3,9 @@
 pub(crate) mod log_filter;
 pub(crate) mod watchdog;
 
+use super::Failure;
 use super::node::NodeArguments;
 use super::start::watchdog::Watchdog;
-use super::{Failure, runtime};
 use anyhow::{Context, anyhow, bail};
 use client::internal::hang_up::HangUps;
 use raftkv::config::{Configuration, LogFormat};
@@ -21,6 +21,7 @@ use std::os::unix::process::CommandExt;
 use std::pin::{Pin, pin};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
+use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use transport::CredentialsError;
 
@@ -106,7 +107,17 @@ fn launch(
     }
     abort_on_panic();
     raise_open_files_limit();
-    runtime()?.block_on(serve(config, again, bootstrap, pin!(end)))
+    client_runtime()?.block_on(serve(config, again, bootstrap, pin!(end)))
+}
+
+/// Creates the runtime for the connections of clients. It leaves one core to the driver's thread. On
+/// two cores, that also keeps an idle worker from being woken for every request.
+fn client_runtime() -> anyhow::Result<Runtime> {
+    let mut builder = Builder::new_multi_thread();
+    if std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
+        builder.worker_threads(std::thread::available_parallelism().map_or(1, |cores| (cores.get() - 1).max(1)));
+    }
+    builder.enable_all().build().context("cannot start the runtime")
 }
 
 async fn serve(

@@ -1,96 +1,129 @@
-//! Coalesces the leader's messages that only advance the commit index.
+//! Holds back the leader's messages that only advance the commit index.
 //!
-//! Each such message wakes a follower, although the next append would carry the same information. A
-//! follower therefore receives at most one such message per [`INTERVAL`]. The first message is sent
-//! immediately, and the newest of the remaining messages is sent at the end of the interval. Raft
-//! allows any message to be delayed or lost. This module delays no message while requests on
-//! followers wait for a commit.
+//! Each such message wakes a follower, although the next append would carry the same information.
+//! While appends follow each other closely, the message therefore waits for up to [`DELAY_MAX`], and
+//! is dropped if an append comes first. Raft allows any message to be delayed or lost. No message is
+//! delayed while a request on the follower is known to wait for it.
 
 use parking_lot::{Mutex, MutexGuard};
 use raft::{Body, LogIndex, Message, NodeId, Term};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use std::time::{Duration, Instant};
+use tokio::task::AbortHandle;
+use tokio::time::sleep;
 use transport::PeerTransport;
 
 /// A watcher on a follower may see the last write of a series up to this much later.
-const INTERVAL: Duration = Duration::from_millis(3);
-/// How long coalescing is suspended after a follower has forwarded a write or requested a read
-/// index.
-const BYPASS_PERIOD: Duration = Duration::from_millis(200);
+const DELAY_MAX: Duration = Duration::from_millis(3);
+/// A series consists of at least this many appends with entries, each within [`DELAY_MAX`] of the
+/// previous one.
+const SERIES_MIN: u32 = 3;
 
 /// The commit notifications that are held back for each follower. Clones share their state.
 #[derive(Clone, Default)]
-pub(crate) struct CommitNotifications(Arc<Mutex<State>>);
+pub(crate) struct CommitNotifications(Arc<Mutex<BTreeMap<NodeId, Follower>>>);
 
 #[derive(Default)]
-struct State {
-    /// The followers whose interval has not ended.
-    recent: BTreeMap<NodeId, Recent>,
-    bypass_until: Option<Instant>,
-}
-
-/// The last empty append for a follower.
-struct Recent {
+struct Follower {
+    /// The term and read round of the last append.
     round: (Term, u64),
+    /// The highest commit index in an append that was not held back.
     commit: LogIndex,
-    held: Option<Message>,
+    /// The time of the last append with entries, and the length of its series.
+    series: Option<(Instant, u32)>,
+    /// A request on the follower waits until this index is committed.
+    awaited: LogIndex,
+    /// Whether the follower has forwarded a write that no append contains yet.
+    has_forwarded: bool,
+    /// The newest message that was held back, and the task that sends it later.
+    held: Option<(Message, AbortHandle)>,
 }
 
 impl CommitNotifications {
-    /// Suspends coalescing, because a follower is waiting for a commit.
-    pub(crate) fn suspend_coalescing(&self) {
-        self.lock().bypass_until = Some(Instant::now() + BYPASS_PERIOD);
+    /// Records that a follower has forwarded a write, and will wait until it has applied that write.
+    /// Without an ID, it may have been any follower.
+    pub(crate) fn expect_write_of(&self, sender: Option<NodeId>) {
+        for (id, follower) in self.lock().iter_mut() {
+            follower.has_forwarded |= sender.is_none_or(|sender| sender == *id);
+        }
     }
 
-    /// Returns the message, unless it is held back to be sent later. Must be called in the context
-    /// of a Tokio runtime.
-    pub(crate) fn pass(&self, to: NodeId, message: Message, links: &Arc<dyn PeerTransport>) -> Option<Message> {
-        if let Body::ReadIndexReply { .. } = message.body {
-            self.suspend_coalescing();
+    /// Returns the message, unless it is held back. Must be called in the context of a Tokio runtime.
+    pub(crate) fn pass(
+        &self,
+        now: Instant,
+        to: NodeId,
+        message: Message,
+        links: &Arc<dyn PeerTransport>,
+    ) -> Option<Message> {
+        let mut followers = self.lock();
+        let follower = followers.entry(to).or_default();
+        if let Body::ReadIndexReply { index: Some(index), .. } = message.body {
+            follower.awaited = follower.awaited.max(index);
+            follower.release(to, &**links);
         }
-        let Body::Append { commit, read_round, ref entries, .. } = message.body else { return Some(message) };
-        let mut state = self.lock();
-        if !entries.is_empty() || state.bypass_until.is_some_and(|until| Instant::now() < until) {
-            return Some(message);
-        }
+        let Body::Append { previous, commit, read_round, ref entries } = message.body else { return Some(message) };
         let round = (message.term, read_round);
-        let Some(recent) = state.recent.get_mut(&to) else {
-            state.recent.insert(to, Recent { round, commit, held: None });
-            tokio::spawn(self.clone().send_held(to, links.clone()));
-            return Some(message);
-        };
-        let is_commit_only = round == recent.round && commit > recent.commit;
-        (recent.round, recent.commit) = (round, commit);
-        if !is_commit_only {
-            return Some(message);
-        }
-        recent.held = Some(message);
-        None
-    }
-
-    async fn send_held(self, to: NodeId, links: Arc<dyn PeerTransport>) {
-        loop {
-            sleep(INTERVAL).await;
-            let mut state = self.lock();
-            let Some(held) = state.recent.get_mut(&to).and_then(|recent| recent.held.take()) else {
-                return drop(state.recent.remove(&to));
+        let is_commit_only = std::mem::replace(&mut follower.round, round) == round && entries.is_empty();
+        if is_commit_only && commit > follower.commit && follower.may_wait(now) {
+            let timer = match follower.held.take() {
+                Some((_, timer)) => timer,
+                None => tokio::spawn(self.clone().release_later(to, links.clone())).abort_handle(),
             };
-            // If this message is lost, the next heartbeat carries the same commit index.
-            let _lost = links.send(to, held);
+            follower.held = Some((message, timer));
+            return None;
         }
+        let last = LogIndex(previous.index.0 + entries.len() as u64);
+        if !entries.is_empty() {
+            follower.series = Some((now, follower.series_length(now).saturating_add(1)));
+            if std::mem::take(&mut follower.has_forwarded) {
+                follower.awaited = last;
+            }
+        }
+        // A follower uses the commit index only as far as the append reaches.
+        follower.commit = follower.commit.max(commit.min(last));
+        let sent = follower.commit;
+        let is_outdated = |held: &Message| matches!(held.body, Body::Append { previous, commit, .. } if commit.min(previous.index) <= sent);
+        follower.held.take_if(|(held, _)| is_outdated(held)).iter().for_each(|(_, timer)| timer.abort());
+        Some(message)
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    async fn release_later(self, to: NodeId, links: Arc<dyn PeerTransport>) {
+        sleep(DELAY_MAX).await;
+        self.lock().entry(to).or_default().release(to, &*links);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Follower>> {
         self.0.lock()
+    }
+}
+
+impl Follower {
+    fn series_length(&self, now: Instant) -> u32 {
+        self.series.filter(|(last, _)| now < *last + DELAY_MAX).map_or(0, |(_, length)| length)
+    }
+
+    fn may_wait(&self, now: Instant) -> bool {
+        self.awaited <= self.commit && self.series_length(now) >= SERIES_MIN
+    }
+
+    fn release(&mut self, id: NodeId, links: &dyn PeerTransport) {
+        let Some((message, timer)) = self.held.take() else { return };
+        timer.abort();
+        if let Body::Append { previous, commit, .. } = message.body {
+            self.commit = self.commit.max(commit.min(previous.index));
+        }
+        // If this message is lost, the next heartbeat carries the same commit index.
+        let _lost = links.send(id, message);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+    use raft::{Entry, EntryKind, LogPosition};
+    use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
     struct Links(UnboundedSender<Message>);
 
@@ -103,21 +136,66 @@ mod tests {
         fn set_peers(&self, _peers: transport::PeerSet) {}
     }
 
-    fn note(commit: u64, read_round: u64) -> Message {
-        let (previous, commit) = (raft::LogPosition::default(), LogIndex(commit));
-        Message::new(Term(1), Body::Append { previous, commit, read_round, entries: Vec::new() })
+    /// An append that ends at `last`.
+    fn append(entries: u64, last: u64, commit: u64, read_round: u64) -> Message {
+        let entry = |index| Entry {
+            term: Term(1),
+            index: LogIndex(index),
+            kind: EntryKind::Noop,
+            payload: [].as_slice().into(),
+        };
+        let previous = LogPosition { term: Term(1), index: LogIndex(last - entries) };
+        let entries = (last - entries + 1..=last).map(entry).collect();
+        Message::new(Term(1), Body::Append { previous, commit: LogIndex(commit), read_round, entries })
+    }
+
+    fn note(commit: u64) -> Message {
+        append(0, commit, commit, 0)
+    }
+
+    /// A leader whose follower 2 has just been sent the entries 1 to 3, one by one.
+    struct Leader(CommitNotifications, Arc<dyn PeerTransport>, UnboundedReceiver<Message>, Instant);
+
+    impl Leader {
+        fn in_a_series() -> Leader {
+            let (sender, released) = unbounded_channel();
+            let leader = Leader(CommitNotifications::default(), Arc::new(Links(sender)), released, Instant::now());
+            for index in 1..=3 {
+                assert!(leader.passes(append(1, index, index - 1, 0)));
+                assert_eq!(leader.passes(note(index)), index < 3);
+            }
+            leader
+        }
+
+        fn passes(&self, message: Message) -> bool {
+            self.0.pass(self.3, NodeId(2), message, &self.1).is_some()
+        }
     }
 
     #[tokio::test]
-    async fn the_newest_note_follows_later_and_no_read_waits() {
-        let (sender, mut sent) = unbounded_channel();
-        let (notes, links): (_, Arc<dyn PeerTransport>) = (CommitNotifications::default(), Arc::new(Links(sender)));
-        let passes = |to, message| notes.pass(NodeId(to), message, &links).is_some();
-        assert_eq!([1, 2, 3].map(|commit| passes(2, note(commit, 1))), [true, false, false]);
-        assert!(passes(3, note(3, 1)), "another follower has its own interval");
-        assert!(passes(3, note(4, 2)), "a read waits for this round");
-        assert_eq!(tokio::time::timeout(Duration::from_secs(30), sent.recv()).await.unwrap(), Some(note(3, 1)));
-        notes.suspend_coalescing();
-        assert!(passes(2, note(4, 1)) && passes(2, note(5, 1)));
+    async fn a_notification_follows_later_unless_an_append_replaces_it() {
+        let mut leader = Leader::in_a_series();
+        assert_eq!(tokio::time::timeout(Duration::from_secs(30), leader.2.recv()).await, Ok(Some(note(3))));
+        leader.3 += DELAY_MAX;
+        assert!(leader.passes(append(1, 4, 3, 0)) && leader.passes(note(4)), "the series has ended");
+
+        let leader = Leader::in_a_series();
+        assert!(leader.passes(append(1, 4, 3, 0)));
+        assert!(leader.0.lock()[&NodeId(2)].held.is_none());
+    }
+
+    #[tokio::test]
+    async fn nothing_that_a_request_waits_for_is_delayed() {
+        let mut leader = Leader::in_a_series();
+        let reply = Body::ReadIndexReply { request: 1, index: Some(LogIndex(3)) };
+        assert!(leader.passes(Message::new(Term(1), reply)));
+        assert_eq!(leader.2.try_recv(), Ok(note(3)));
+
+        for (sender, index) in [(Some(2), 4), (Some(3), 5), (None, 6)] {
+            leader.0.expect_write_of(sender.map(NodeId));
+            assert!(leader.passes(append(1, index, index - 1, 0)));
+            assert_eq!(leader.passes(note(index)), sender != Some(3));
+        }
+        assert!(leader.passes(append(1, 7, 6, 0)) && leader.passes(append(0, 7, 7, 1)), "a read waits for this round");
     }
 }

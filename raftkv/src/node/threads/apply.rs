@@ -1,7 +1,7 @@
-//! The apply thread, which is the only thread that writes to the state machine.
+//! The worker that writes to the state machine.
 //!
-//! `replica::internal::apply_worker` does the work, and this thread then notifies the driver. Snapshots are
-//! installed on this thread too, so an installation never happens in the middle of a job.
+//! `replica::internal::apply_worker` does the work, and this worker then notifies the driver. It also
+//! installs snapshots, so an installation never happens in the middle of a job.
 
 use crate::metrics::Metrics;
 use crate::node::applied::AppliedEntries;
@@ -9,7 +9,9 @@ use crate::node::certificates::clients::ClientCertificates;
 use crate::node::disk::state::NodeState;
 use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
-use crate::node::watches::WatchNotifier;
+use crate::node::threads::pace::QUICK;
+use crate::node::threads::watches::WatchNotifier;
+use crate::node::threads::worker::Worker;
 use flume::Receiver;
 use raft::{Entry, LogIndex, LogPosition};
 use replica::internal::apply_worker::ApplyWorker;
@@ -18,6 +20,7 @@ use replica::internal::failure::NodeFailure;
 use replica::internal::members::Members;
 use replica::internal::peers::PeersNote;
 use replica::internal::shared_state::Published;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use storage::state::StateMachine;
@@ -27,7 +30,7 @@ use transport::internal::wakeups;
 /// How often RocksDB is asked for its flushed position.
 const FLUSHED_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Work for the apply thread, in order.
+/// Work for the state machine, in order.
 pub(crate) enum StateJob {
     /// Apply entries.
     Apply(ApplyJob),
@@ -40,8 +43,8 @@ pub(crate) enum StateJob {
     },
 }
 
-/// The data that the apply thread owns.
-pub(crate) struct ApplyThread {
+/// Owns the state machine.
+pub(crate) struct StateWriter {
     /// The state machine and the readers' view of it.
     pub(crate) state: NodeState,
     /// Applies jobs and calls their waiters.
@@ -62,39 +65,40 @@ pub(crate) struct ApplyThread {
     pub(crate) peers: PeersNote,
     /// Counts and times the jobs.
     pub(crate) metrics: Arc<Metrics>,
+    /// The last flushed entry, and when RocksDB was asked for it.
+    pub(crate) flushed: Option<(LogIndex, Instant)>,
+    /// Whether the removal of this node has been reported.
+    pub(crate) is_removed: bool,
 }
 
-impl ApplyThread {
-    /// Runs until the job channel is closed, and then flushes the state.
-    pub(crate) fn run(mut self, jobs: &Receiver<StateJob>) {
-        let mut flushed = (LogIndex::ZERO, None::<Instant>);
-        let mut is_removed = false;
-        for job in jobs {
-            let done = match job {
-                StateJob::Apply(job) => self.apply(job, &mut flushed),
-                StateJob::Install { position, done } => self.install(position, done),
-            };
-            if let Err(error) = done {
-                self.failures.report(error);
-                return;
+impl Worker<StateJob> for StateWriter {
+    fn work(&mut self, jobs: &mut VecDeque<StateJob>) -> Result<(), NodeFailure> {
+        for job in jobs.drain(..) {
+            match job {
+                StateJob::Apply(job) => self.apply(job)?,
+                StateJob::Install { position, done } => self.install(position, done)?,
             }
             // The removal is reported only once it is in the state, so that the next start sees it
             // too.
-            if !is_removed && self.members.removes_this_node(self.state.machine().membership()) {
-                is_removed = true;
+            if !self.is_removed && self.members.removes_this_node(self.state.machine().membership()) {
+                self.is_removed = true;
                 self.failures.report(NodeFailure::Removed { node: self.members.own() });
             }
         }
-        if let Err(error) = self.state.machine().flush(true) {
-            self.failures.report(NodeFailure::State(error));
-        }
+        Ok(())
     }
 
+    fn finish(&mut self) -> Result<(), NodeFailure> {
+        self.state.machine().flush(true).map_err(NodeFailure::State)
+    }
+}
+
+impl StateWriter {
     fn install(&mut self, position: LogPosition, done: Box<dyn FnOnce() + Send>) -> Result<(), NodeFailure> {
         self.state.switch_to_received(position).map_err(NodeFailure::Install)?;
         self.note_peers()?;
         self.driver.push(Input::StateReplaced { facts: StateFacts::of(self.state.machine()) });
-        self.watches.notify();
+        self.watches.notify(false);
         self.applied.notify();
         self.watches.access_changed();
         self.clients.follow_state();
@@ -102,7 +106,7 @@ impl ApplyThread {
         Ok(())
     }
 
-    fn apply(&mut self, job: ApplyJob, flushed: &mut (LogIndex, Option<Instant>)) -> Result<(), NodeFailure> {
+    fn apply(&mut self, job: ApplyJob) -> Result<(), NodeFailure> {
         let (machine, shared) = self.state.parts();
         let (began, before) = (Instant::now(), machine.applied().index);
         let format = machine.format();
@@ -112,7 +116,7 @@ impl ApplyThread {
             shared.publish(machine);
             clients.follow_state();
             metrics.state_hashes.remember(Published::of(machine));
-            watches.notify();
+            watches.notify(began.elapsed() <= QUICK);
             applied.notify();
             if machine.access().revision() != access {
                 access = machine.access().revision();
@@ -120,9 +124,14 @@ impl ApplyThread {
             }
         };
         let index = wakeups::batched(|| self.worker.apply(machine, job, publish, wakeups::flush))?;
-        if flushed.1.is_none_or(|asked| asked.elapsed() >= FLUSHED_INTERVAL) {
-            *flushed = (self.state.machine().flushed().map_err(NodeFailure::State)?.index, Some(Instant::now()));
-        }
+        let flushed = match self.flushed.filter(|(_, asked)| asked.elapsed() < FLUSHED_INTERVAL) {
+            Some((flushed, _)) => flushed,
+            None => {
+                self.flushed
+                    .insert((self.state.machine().flushed().map_err(NodeFailure::State)?.index, Instant::now()))
+                    .0
+            }
+        };
         self.metrics.apply_seconds.observe_since(began);
         self.metrics.apply_entries.observe_count((index.0 - before.0) as usize);
         self.note_peers()?;
@@ -130,7 +139,7 @@ impl ApplyThread {
         if facts.format != format {
             tracing::info!(format = facts.format, "the format was raised because every member supports the new format");
         }
-        self.driver.push(Input::Applied { index, flushed: flushed.0, facts });
+        self.driver.push(Input::Applied { index, flushed, facts });
         Ok(())
     }
 

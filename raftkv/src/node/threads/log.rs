@@ -1,33 +1,34 @@
-//! The log thread, which is the only thread that writes to the log.
+//! The worker that writes the log.
 //!
 //! It writes all queued jobs together, makes them durable with one fdatasync, and notifies the
 //! driver. Jobs that arrive during the fdatasync form the next write. If a write fails, nothing
 //! more is acknowledged and the node stops, because a retried fsync can report success for lost
 //! data.
 //!
-//! Writes to a deleted file succeed too. The thread therefore checks twice a second that the node's
+//! Writes to a deleted file succeed too. The worker therefore checks twice a second that the node's
 //! files are still in its data directory.
 
 use crate::metrics::Metrics;
 use crate::node::disk::own_files::OpenedState;
-use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
-use flume::{Receiver, RecvTimeoutError};
-use raft::{InstallSnapshot, LogPosition};
+use crate::node::threads::worker::Worker;
+use raft::{Entry, InstallSnapshot, LogPosition};
 use replica::internal::driver::{Input, PersistJob};
 use replica::internal::failure::NodeFailure;
 use replica::internal::log_worker::LogWorker;
+use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use storage::wal::{LogError, LogStore};
 
 /// A write stops gathering further jobs once its entries reach this size.
 const GATHER_BYTES_MAX: usize = 4 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// How long the thread waits for files that are missing. A script may put them back, and a command
+/// How long the worker waits for files that are missing. A script may put them back, and a command
 /// that deletes or replaces them should finish before the node restarts.
 const SETTLING_TIME: Duration = Duration::from_secs(3);
 
-/// Work for the log thread, in order.
+/// Work for the log, in order.
 pub(crate) enum LogJob {
     /// Write and make durable.
     Persist(PersistJob),
@@ -42,66 +43,66 @@ pub(crate) enum LogJob {
     },
 }
 
-/// Runs the log thread until the job channel is closed.
-pub(crate) fn run<L: LogStore>(
-    log: L,
-    state: &OpenedState,
-    jobs: &Receiver<LogJob>,
-    driver: &Inbox,
-    failures: &FailureReporter,
-    metrics: &Metrics,
-) {
-    let mut thread = LogThread { log: LogWorker::new(log), gathered: Vec::new(), next: None, jobs, metrics };
-    let mut check_at = Instant::now() + CHECK_INTERVAL;
-    loop {
-        let done = match thread.next.take().map_or_else(|| jobs.recv_deadline(check_at), Ok) {
-            Ok(job) => Some(metrics.vitals.log.during(|| thread.execute(job))),
-            Err(RecvTimeoutError::Timeout) => None,
-            Err(RecvTimeoutError::Disconnected) => return,
-        };
-        // A deleted directory is the cause of any other error, so it is reported instead.
-        if matches!(done, Some(Err(_))) || Instant::now() >= check_at {
-            if let Err(failure) = thread.check_files(state)
-                && (matches!(failure, NodeFailure::Displaced { .. }) || !matches!(done, Some(Err(_))))
-            {
-                return failures.report(failure);
-            }
-            check_at = Instant::now() + CHECK_INTERVAL;
+/// Owns the log.
+pub(crate) struct LogWriter<L> {
+    log: LogWorker<L>,
+    state: Arc<OpenedState>,
+    driver: Inbox,
+    metrics: Arc<Metrics>,
+    gathered: Vec<PersistJob>,
+    check_at: Instant,
+}
+
+impl<L: LogStore + Send> Worker<LogJob> for LogWriter<L> {
+    fn work(&mut self, jobs: &mut VecDeque<LogJob>) -> Result<(), NodeFailure> {
+        let metrics = self.metrics.clone();
+        while let Some(job) = jobs.pop_front() {
+            let done = metrics.vitals.log.during(|| self.execute(job, jobs));
+            let input = done.map_err(|error| self.cause_of(error))?;
+            self.check_if_due()?;
+            self.driver.push(input);
         }
-        match done {
-            Some(Ok(input)) => driver.push(input),
-            Some(Err(error)) => return failures.report(NodeFailure::Log(error)),
-            None => {}
-        }
+        self.check_if_due()
     }
 }
 
-struct LogThread<'a, L> {
-    log: LogWorker<L>,
-    gathered: Vec<PersistJob>,
-    /// The job that ended the last batch.
-    next: Option<LogJob>,
-    jobs: &'a Receiver<LogJob>,
-    metrics: &'a Metrics,
-}
+impl<L: LogStore> LogWriter<L> {
+    pub(crate) fn new(log: L, state: Arc<OpenedState>, driver: Inbox, metrics: Arc<Metrics>) -> LogWriter<L> {
+        let check_at = Instant::now() + CHECK_INTERVAL;
+        LogWriter { log: LogWorker::new(log), state, driver, metrics, gathered: Vec::new(), check_at }
+    }
 
-impl<L: LogStore> LogThread<'_, L> {
+    /// A deleted directory is the cause of any other error, so it is reported instead.
+    fn cause_of(&mut self, error: LogError) -> NodeFailure {
+        let displaced = self.check_files().err().filter(|failure| matches!(failure, NodeFailure::Displaced { .. }));
+        displaced.unwrap_or(NodeFailure::Log(error))
+    }
+
+    fn check_if_due(&mut self) -> Result<(), NodeFailure> {
+        if Instant::now() >= self.check_at {
+            self.check_files()?;
+            self.check_at = Instant::now() + CHECK_INTERVAL;
+        }
+        Ok(())
+    }
+
     /// Nothing is acknowledged while this method waits for missing files.
-    fn check_files(&mut self, state: &OpenedState) -> Result<(), NodeFailure> {
+    fn check_files(&mut self) -> Result<(), NodeFailure> {
         let deadline = Instant::now() + SETTLING_TIME;
         loop {
-            match state.check().and_then(|()| self.log.check_files()) {
+            match self.state.check().and_then(|()| self.log.check_files()) {
                 Err(NodeFailure::Displaced { .. }) if Instant::now() < deadline => std::thread::sleep(CHECK_INTERVAL),
                 checked => return checked,
             }
         }
     }
 
-    fn execute(&mut self, job: LogJob) -> Result<Input, LogError> {
-        let LogThread { log, gathered, next, jobs, metrics } = self;
+    /// Executes a job. A write includes the writes that follow it in `later`.
+    fn execute(&mut self, job: LogJob, later: &mut VecDeque<LogJob>) -> Result<Input, LogError> {
+        let LogWriter { log, gathered, metrics, .. } = self;
         match job {
             LogJob::Persist(job) => {
-                *next = gather(job, jobs, gathered);
+                gather(job, later, gathered);
                 let entries: usize = gathered.iter().map(|job| job.entries.len()).sum();
                 let began = Instant::now();
                 log.write(gathered).inspect(|_| {
@@ -116,23 +117,18 @@ impl<L: LogStore> LogThread<'_, L> {
     }
 }
 
-/// Adds the queued writes to the batch. Returns the first job that is not a write.
-fn gather(first: PersistJob, jobs: &Receiver<LogJob>, gathered: &mut Vec<PersistJob>) -> Option<LogJob> {
-    let mut bytes = payload_bytes(&first);
+/// Moves writes to the batch, up to the first job that is not a write.
+fn gather(first: PersistJob, later: &mut VecDeque<LogJob>, gathered: &mut Vec<PersistJob>) {
+    let mut bytes = payload_bytes(&first.entries);
     gathered.push(first);
-    while bytes < GATHER_BYTES_MAX {
-        match jobs.try_recv() {
-            Ok(LogJob::Persist(job)) => {
-                bytes += payload_bytes(&job);
-                gathered.push(job);
-            }
-            Ok(other) => return Some(other),
-            Err(_) => return None,
-        }
+    while bytes < GATHER_BYTES_MAX
+        && let Some(LogJob::Persist(job)) = later.pop_front_if(|job| matches!(job, LogJob::Persist(_)))
+    {
+        bytes += payload_bytes(&job.entries);
+        gathered.push(job);
     }
-    None
 }
 
-fn payload_bytes(job: &PersistJob) -> usize {
-    job.entries.iter().map(|entry| entry.payload.len()).sum()
+pub(crate) fn payload_bytes(entries: &[Entry]) -> usize {
+    entries.iter().map(|entry| entry.payload.len()).sum()
 }

@@ -1,8 +1,13 @@
-//! The threads of a node. Each thread owns its data and receives its work through a channel.
+//! The threads of a node. Each worker owns its data and receives its jobs through a queue. While a
+//! node has little to do, the driver's thread runs these jobs itself (`inline.rs`).
 
 pub(crate) mod apply;
 pub(crate) mod disk;
 pub(crate) mod driver;
+pub(crate) mod inline;
 pub(crate) mod log;
+pub(crate) mod pace;
 pub(crate) mod reads;
 pub(crate) mod space;
+pub(crate) mod watches;
+pub(crate) mod worker;

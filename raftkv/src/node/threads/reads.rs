@@ -2,9 +2,13 @@
 //!
 //! A few threads are fastest while the data is cached. Once many reads wait for the disk, these
 //! threads pass their reads on to a larger group, so that the disk has enough concurrent requests.
+//! While reads are light work (`pace.rs`), the driver's thread serves them itself.
 
 use crate::node::failure::FailureReporter;
-use flume::{Receiver, Sender, bounded};
+use crate::node::threads::inline::{InlineJobs, Place};
+use crate::node::threads::pace::Pace;
+use flume::{Receiver, Sender, bounded, unbounded};
+use parking_lot::Mutex;
 use replica::internal::driver::ReadWaiter;
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -18,6 +22,62 @@ const DISK_THREADS: usize = 16;
 /// If reads are slow, their responses are sent after this time, and not with the rest of their job.
 const RESPONSE_DELAY_MAX: Duration = Duration::from_micros(500);
 
+/// The maximum number of reads in one job, so that a large batch is spread over the threads.
+const READS_PER_JOB: usize = 64;
+
+/// Sends reads to the threads. If the node has stopped, the reads are dropped, which notifies their
+/// clients.
+#[derive(Clone)]
+pub(crate) struct ReadQueue {
+    jobs: Sender<Vec<ReadWaiter>>,
+    pace: Arc<Mutex<Pace>>,
+}
+
+impl ReadQueue {
+    /// Starts the threads. They are not joined, and end when the last client connection has closed.
+    pub(crate) fn start(failures: &FailureReporter) -> io::Result<ReadQueue> {
+        let ((sender, jobs), pace) = (unbounded(), Arc::<Mutex<Pace>>::default());
+        let threads = Arc::new(ReadThreads {
+            disk_reads: Arc::default(),
+            disk_queue: OnceLock::new(),
+            failures: failures.clone(),
+        });
+        for _ in 0..THREADS {
+            let (threads, jobs, pace) = (threads.clone(), jobs.clone(), pace.clone());
+            failures.spawn("reads", move || threads.run(&jobs, &pace))?;
+        }
+        Ok(ReadQueue { jobs: sender, pace })
+    }
+
+    pub(crate) fn send(&self, mut reads: Vec<ReadWaiter>) {
+        while !reads.is_empty() {
+            let rest = reads.split_off(reads.len().min(READS_PER_JOB));
+            let _stopped = self.jobs.send(std::mem::replace(&mut reads, rest));
+        }
+    }
+
+    /// Like [`send`](ReadQueue::send), but serves the reads inline if that is light work.
+    pub(crate) fn offer(&self, reads: Vec<ReadWaiter>, inline: &InlineJobs) {
+        if reads.len() > READS_PER_JOB || !self.pace.lock().is_light() {
+            return self.send(reads);
+        }
+        let queue = self.clone();
+        inline.push(move |place| match place {
+            Place::Inline => {
+                let began = Instant::now();
+                serve(reads);
+                queue.pace.lock().record(began, Instant::now());
+            }
+            Place::OwnThread => queue.send(reads),
+        });
+    }
+
+    /// The number of jobs that wait for a thread.
+    pub(crate) fn len(&self) -> usize {
+        self.jobs.len()
+    }
+}
+
 struct ReadThreads {
     disk_reads: Arc<DiskReads>,
     /// The queue of the larger group, which starts when it is first needed.
@@ -25,20 +85,17 @@ struct ReadThreads {
     failures: FailureReporter,
 }
 
-/// Starts the threads. They are not joined, and end when the last client connection has closed.
-pub(crate) fn start(jobs: &Receiver<Vec<ReadWaiter>>, failures: &FailureReporter) -> io::Result<()> {
-    let threads =
-        Arc::new(ReadThreads { disk_reads: Arc::default(), disk_queue: OnceLock::new(), failures: failures.clone() });
-    for _ in 0..THREADS {
-        let (threads, jobs) = (threads.clone(), jobs.clone());
-        failures.spawn("reads", move || jobs.iter().for_each(|job| threads.run(job)))?;
-    }
-    Ok(())
-}
-
 impl ReadThreads {
-    fn run(&self, job: Vec<ReadWaiter>) {
-        if self.disk_reads.are_frequent() { self.pass_on(job) } else { serve(job, &self.disk_reads) }
+    fn run(&self, jobs: &Receiver<Vec<ReadWaiter>>, pace: &Mutex<Pace>) {
+        for job in jobs {
+            if self.disk_reads.are_frequent() {
+                self.pass_on(job);
+            } else {
+                let began = Instant::now();
+                self.disk_reads.record(serve(job));
+                pace.lock().record(began, Instant::now());
+            }
+        }
     }
 
     /// Passes the reads of a job to the larger group, one by one.
@@ -46,14 +103,14 @@ impl ReadThreads {
         let queue = self.disk_queue.get_or_init(|| self.start_disk_threads());
         // Sending fails only if no thread could be started.
         let unsent = job.into_iter().filter_map(|waiter| queue.send(waiter).err());
-        unsent.for_each(|unsent| serve([unsent.into_inner()], &self.disk_reads));
+        unsent.for_each(|unsent| self.disk_reads.record(serve([unsent.into_inner()])));
     }
 
     fn start_disk_threads(&self) -> Sender<ReadWaiter> {
         let (queue, waiters) = bounded(DISK_THREADS);
         let started = (0..DISK_THREADS).try_for_each(|_| {
             let (waiters, disk_reads) = (waiters.clone(), self.disk_reads.clone());
-            let run = move || waiters.iter().for_each(|waiter| serve([waiter], &disk_reads));
+            let run = move || waiters.iter().for_each(|waiter| disk_reads.record(serve([waiter])));
             self.failures.spawn("cold-reads", run).map(drop)
         });
         if let Err(error) = started {
@@ -63,7 +120,8 @@ impl ReadThreads {
     }
 }
 
-fn serve(job: impl IntoIterator<Item = ReadWaiter>, disk_reads: &DiskReads) {
+/// Returns the number of reads.
+fn serve(job: impl IntoIterator<Item = ReadWaiter>) -> usize {
     let mut reads = 0;
     wakeups::batched(|| {
         let mut flushed_at = Instant::now();
@@ -76,7 +134,7 @@ fn serve(job: impl IntoIterator<Item = ReadWaiter>, disk_reads: &DiskReads) {
             }
         }
     });
-    disk_reads.record(reads);
+    reads
 }
 
 #[cfg(test)]

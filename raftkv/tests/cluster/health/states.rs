@@ -21,9 +21,9 @@ async fn a_voter_whose_disk_hangs_does_not_work() {
     let expected =
         Expected { kind: "disk_hangs", level: "degraded", headline: "2 of 3 voters work", message: "has not finished" };
     // The probe finds the fault in an idle cluster, and the log finds it in a busy cluster.
-    for thread in ["raftkv-disk", "raftkv-log"] {
-        let injection = Injection::start(follower, thread, "fdatasync:delay_enter=1000000000");
-        if thread == "raftkv-log" {
+    for threads in [&["raftkv-disk"], Injection::LOG] {
+        let injection = Injection::start(follower, threads, "fdatasync:delay_enter=1000000000");
+        if threads == Injection::LOG {
             injection.attached().await;
             cluster.run("put key value");
         }

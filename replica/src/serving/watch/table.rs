@@ -26,7 +26,7 @@
 //! - The ring never exceeds its size, however far a watcher is behind. The ring skips a revision
 //!   that does not fit.
 //!
-//! The caller chooses the type of the events' payload. The server uses encoded bytes.
+//! The caller chooses the type of the events' payload.
 
 use super::interests::Interests;
 use super::ranges::WatchedRange;
@@ -60,8 +60,11 @@ impl WatchFilter {
     /// Returns how much detail the watcher wants about a change.
     #[must_use]
     pub fn interest(&self, key: &[u8], is_delete: bool) -> Interest {
-        let wants_kind = if is_delete { self.deletes } else { self.puts };
-        match (wants_kind && self.range.contains(key), self.previous) {
+        if self.range.contains(key) { self.interest_within_range(is_delete) } else { Interest::Nothing }
+    }
+
+    fn interest_within_range(&self, is_delete: bool) -> Interest {
+        match (if is_delete { self.deletes } else { self.puts }, self.previous) {
             (false, _) => Interest::Nothing,
             (true, false) => Interest::Change,
             (true, true) => Interest::WithPrevious,
@@ -202,7 +205,7 @@ impl<P> WatchTable<P> {
     pub fn interest(&self, key: &[u8], is_delete: bool) -> Interest {
         let mut wanted = Interest::Nothing;
         self.interests
-            .for_each_match(key, |id| wanted = wanted.max(self.watchers[&id].filter.interest(key, is_delete)));
+            .for_each_match(key, |id| wanted = wanted.max(self.watchers[&id].filter.interest_within_range(is_delete)));
         wanted
     }
 
@@ -226,7 +229,8 @@ impl<P> WatchTable<P> {
             let watchers = &mut self.watchers;
             self.interests.for_each_match(&event.key, |id| {
                 let watcher = watchers.get_mut(&id).expect("who is in the index is in the table");
-                if !watcher.has_more && watcher.next <= revision && watcher.filter.wants(&event.key, event.is_delete) {
+                let is_wanted = watcher.filter.interest_within_range(event.is_delete) != Interest::Nothing;
+                if !watcher.has_more && watcher.next <= revision && is_wanted {
                     watcher.has_more = true;
                     watcher.next = revision;
                     wake.push(id);

@@ -22,7 +22,7 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 use storage::internal::KeyRange;
@@ -169,8 +169,10 @@ impl<H: WatchHost> Watch<H> {
         let watching = self.host.watches().add(self.filter.clone(), from, || self.host.state().reader().revision());
         sink.begun(watching.progress());
         let mut sender = Sender::begin(self, sink, from - 1).await?;
+        // All watches wait for this, so it is costly to begin and end that wait for every event.
+        let mut rejected = pin!(self.host.rejected_by_peer());
         loop {
-            self.advance(&watching, &mut sender).await?;
+            self.advance(&watching, &mut sender, rejected.as_mut()).await?;
         }
     }
 
@@ -203,6 +205,7 @@ impl<H: WatchHost> Watch<H> {
         &self,
         watching: &Watching<H::Event>,
         sender: &mut Sender<'_, H, impl WatchSink<H::Event>>,
+        rejected: Pin<&mut impl Future<Output = ()>>,
     ) -> Result<(), End> {
         if self.host.is_removed() {
             return Err(End::Removed);
@@ -236,7 +239,7 @@ impl<H: WatchHost> Watch<H> {
                 // Changes to other keys do not wake this watch, so only the next step knows the progress.
                 let (woken, due) = (pin!(watching.woken()), pin!(sender.progress_due()));
                 let closed = pin!(sender.sink.closed().map(|()| End::Closed));
-                let removed = pin!(self.host.rejected_by_peer().map(|()| End::Removed));
+                let removed = rejected.map(|()| End::Removed);
                 if let Either::Right((end, _)) = select(select(woken, due), select(closed, removed)).await {
                     return Err(end.factor_first().0);
                 }

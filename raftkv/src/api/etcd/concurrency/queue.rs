@@ -6,6 +6,7 @@ use crate::api::etcd::errors::{lease_not_found, status_of, stopped};
 use crate::api::etcd::kv::ranges::range_of;
 use crate::api::etcd::{EtcdApi, signed};
 use crate::api::watches::run_watch;
+use crate::node::watch_event::SharedEvent;
 use bytes::Bytes;
 use etcd_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use etcd_api::etcdserverpb::kv_server::Kv;
@@ -22,7 +23,6 @@ use replica::internal::watch::WatchSink;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tonic::{Request, Status};
-use transport::EncodedWatchEvent;
 use transport::proto::client as wire;
 use wire::ErrorCode;
 
@@ -201,7 +201,7 @@ pub(crate) enum EventFilter {
 /// A watch sink that reports the revision of the first event.
 struct FirstEvent(Option<oneshot::Sender<Result<u64, wire::Error>>>);
 
-impl WatchSink<EncodedWatchEvent> for FirstEvent {
+impl WatchSink<SharedEvent> for FirstEvent {
     /// The revision of the first event.
     type Frame = Option<u64>;
     type Closed = &'static str;
@@ -209,16 +209,16 @@ impl WatchSink<EncodedWatchEvent> for FirstEvent {
     fn reply<'e>(
         &self,
         _through: u64,
-        mut events: impl Iterator<Item = &'e EncodedWatchEvent> + Clone,
+        mut events: impl Iterator<Item = &'e SharedEvent> + Clone,
         _with_previous: bool,
     ) -> Option<u64> {
-        events.next()?.decode(false).kv.map(|kv| kv.mod_revision)
+        events.next().map(SharedEvent::revision)
     }
 
     fn part<'e>(
         &self,
         through: u64,
-        events: impl Iterator<Item = &'e EncodedWatchEvent> + Clone,
+        events: impl Iterator<Item = &'e SharedEvent> + Clone,
         with_previous: bool,
     ) -> Option<u64> {
         self.reply(through, events, with_previous)

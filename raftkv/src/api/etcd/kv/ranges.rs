@@ -1,8 +1,8 @@
 //! `Range` and `RangeStream`.
 //!
 //! A range is read in pieces, but the response to `Range` is a single message that starts with its
-//! length. A small response is collected in memory, and so is a larger list of keys without values.
-//! Any other response is read twice at the same revision: once to compute its length, and again
+//! length. A response is therefore collected in memory, as far as the memory budget allows.
+//! A response that is too large for that is read twice at the same revision: once to compute its length, and again
 //! while it is sent to the client. Protocol Buffers parses concatenated messages as one message, so
 //! each piece is encoded separately.
 
@@ -23,11 +23,13 @@ use replica::internal::requests::is_filtered;
 use tonic::Status;
 use transport::proto::client as wire;
 
-/// The largest response that is collected in memory, unless it is a single key-value pair.
+/// The largest response that is encoded in one piece, unless it is a single key-value pair.
 const GATHERED_BYTES_MAX: usize = 4 << 20;
 
-/// The largest response without values that is kept in memory. Reading it again would be slow for
-/// its size, because the values are stored with the keys.
+/// The largest response that is kept in memory in several pieces.
+const KEPT_BYTES_MAX: usize = 32 << 20;
+/// The same for a response without values. Reading it again would be slow for its size, because the
+/// values are stored with the keys.
 const KEPT_KEYS_BYTES_MAX: usize = 64 << 20;
 
 /// The encoded response to `Range`.
@@ -135,7 +137,8 @@ impl EtcdApi {
         let known = scan.revision.and_then(|revision| self.page_counts.take(revision, &range));
         let mut pieces = self.pieces(wire::ScanRequest { count_total: known.is_none(), ..scan.clone() }).await?;
         let (mut kvs, mut length, mut is_whole, mut last_key) = (Vec::new(), 0, true, Bytes::new());
-        let mut kept = scan.keys_only.then(Vec::new);
+        let (mut kept, kept_max) =
+            (Some(Vec::new()), if scan.keys_only { KEPT_KEYS_BYTES_MAX } else { KEPT_BYTES_MAX });
         loop {
             let mut piece = pieces.try_next().await?.ok_or_else(stopped)?;
             piece.total = piece.total.or(known);
@@ -158,7 +161,7 @@ impl EtcdApi {
             is_whole &= length <= GATHERED_BYTES_MAX || kvs.len() == 1;
             if !is_whole {
                 let kvs = std::mem::take(&mut kvs);
-                kept = kept.filter(|_| length <= KEPT_KEYS_BYTES_MAX).and_then(|mut kept| {
+                kept = kept.filter(|_| length <= kept_max).and_then(|mut kept| {
                     let encoded = RangeResponse { kvs, ..RangeResponse::default() }.encode_to_vec();
                     kept.push(self.limits.hold_part(encoded.into())?);
                     Some(kept)

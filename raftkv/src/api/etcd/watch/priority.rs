@@ -81,11 +81,6 @@ fn last_end(pauses: &[Instant]) -> Option<Instant> {
 }
 
 impl Behind {
-    /// Whether writes wait for this stream.
-    pub(super) fn is_pausing(&self) -> bool {
-        Instant::now() < self.pause_end
-    }
-
     /// Prolongs the pause, because the client is reading.
     pub(super) fn renew(&mut self, now: Instant) {
         // Each renewal wakes the waiting writes, so it is done only when the pause is half over.

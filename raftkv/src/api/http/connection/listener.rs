@@ -2,15 +2,16 @@
 
 use super::authority::AuthorityFilter;
 use super::coalescing::Coalescing;
+use super::pings::PacedPings;
 use super::read_ahead::{Budget, ReadAhead};
 use super::refusals::RefusalLog;
 use super::slow_readers::UnreadResponses;
-use super::streams::Streams;
 use crate::api::etcd::{has_request_stream, may_stay_unread};
 use crate::api::http::access::Connection;
 use crate::api::http::limits::{
     CONNECTIONS_MAX, GRACE, HANDSHAKE_TIMEOUT, HEADER_BYTES_MAX, HEADER_TIMEOUT, STREAMS_MAX, WRITE_TIMEOUT,
 };
+use crate::api::subtasks::Subtasks;
 use crate::node::certificates::clients::ClientCertificates;
 use crate::service::caller::ApiClient;
 use axum::body::Body;
@@ -305,8 +306,11 @@ async fn serve(stream: TcpStream, address: SocketAddr, shared: Shared, watcher: 
     let unread = UnreadResponses::default();
     let counted = is_http2.then(|| unread.clone());
     let (read_ahead, reading_ahead) = ReadAhead::new(budget);
-    let stream: Box<dyn Socket> =
-        if is_http2 { Box::new(read_ahead.throttle(Coalescing::new(AuthorityFilter::new(stream)))) } else { stream };
+    let stream: Box<dyn Socket> = if is_http2 {
+        Box::new(read_ahead.throttle(Coalescing::new(AuthorityFilter::new(PacedPings::new(stream)))))
+    } else {
+        stream
+    };
     let service = service_fn(move |request: Request<Incoming>| {
         let is_stream = is_http2 && has_request_stream(request.uri().path());
         let counted = counted.clone().filter(|_| !may_stay_unread(request.uri().path()));
@@ -317,7 +321,7 @@ async fn serve(stream: TcpStream, address: SocketAddr, shared: Shared, watcher: 
             Ok::<_, Infallible>(answer.await.map(count))
         }
     });
-    let (streams, running_streams) = Streams::new();
+    let (streams, running_streams) = Subtasks::new();
     let connection =
         http(is_http2, limits.header, streams).serve_connection(TokioIo::new(stream), service).into_owned();
     tokio::select! {
@@ -338,7 +342,7 @@ async fn serve(stream: TcpStream, address: SocketAddr, shared: Shared, watcher: 
 
 /// Configures hyper for a known HTTP version. If hyper detected the version from the first bytes,
 /// it would wait for them without a timeout.
-fn http(is_http2: bool, header_timeout: Duration, streams: Streams) -> Builder<Streams> {
+fn http(is_http2: bool, header_timeout: Duration, streams: Subtasks) -> Builder<Subtasks> {
     let mut builder = Builder::new(streams);
     builder.http1().timer(TokioTimer::new()).header_read_timeout(header_timeout).max_buf_size(HEADER_BYTES_MAX);
     let header_bytes_max = u32::try_from(HEADER_BYTES_MAX).expect("it is far below 4 GiB");

@@ -3,8 +3,8 @@
 pub(crate) mod authority;
 pub(crate) mod coalescing;
 pub(crate) mod listener;
-pub(crate) mod read_ahead;
+pub(crate) mod pings;
+mod read_ahead;
 pub(crate) mod refusals;
 pub(crate) mod slow_readers;
-mod streams;
 pub(crate) mod unread;

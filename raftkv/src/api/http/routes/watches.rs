@@ -13,6 +13,7 @@ use crate::api::http::stream::{Aborted, body_of};
 use crate::api::leaderless::leaderless;
 use crate::api::streaming::{ClientDisconnected, Part, Parts, StartedResponse, begin};
 use crate::api::watches::run_watch;
+use crate::node::watch_event::SharedEvent;
 use crate::service::caller::ApiClient;
 use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, HeaderName, Uri, header};
@@ -26,7 +27,6 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
-use transport::EncodedWatchEvent;
 use transport::proto::client as wire;
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -103,9 +103,11 @@ async fn next(rest: Option<Rest>) -> Option<(Result<Bytes, Aborted>, Option<Rest
 struct Events(Parts<Bytes>);
 
 /// Formats events as server-sent events. `through` is the `id` of the last event.
-fn text<'e>(through: Option<u64>, events: impl Iterator<Item = &'e EncodedWatchEvent>, with_previous: bool) -> Bytes {
+fn text<'e>(through: Option<u64>, events: impl Iterator<Item = &'e SharedEvent>, with_previous: bool) -> Bytes {
     let mut text = String::new();
-    let mut events = events.map(|event| event_of(event.decode(with_previous))).peekable();
+    let wanted =
+        |event: wire::WatchEvent| wire::WatchEvent { previous: event.previous.filter(|_| with_previous), ..event };
+    let mut events = events.map(|event| event_of(wanted(event.decoded().clone()))).peekable();
     if events.peek().is_none()
         && let Some(through) = through
     {
@@ -124,14 +126,14 @@ fn text<'e>(through: Option<u64>, events: impl Iterator<Item = &'e EncodedWatchE
     text.into()
 }
 
-impl WatchSink<EncodedWatchEvent> for Events {
+impl WatchSink<SharedEvent> for Events {
     type Frame = Bytes;
     type Closed = ClientDisconnected;
 
     fn reply<'e>(
         &self,
         through: u64,
-        events: impl Iterator<Item = &'e EncodedWatchEvent> + Clone,
+        events: impl Iterator<Item = &'e SharedEvent> + Clone,
         with_previous: bool,
     ) -> Bytes {
         text(Some(through), events, with_previous)
@@ -140,7 +142,7 @@ impl WatchSink<EncodedWatchEvent> for Events {
     fn part<'e>(
         &self,
         _through: u64,
-        events: impl Iterator<Item = &'e EncodedWatchEvent> + Clone,
+        events: impl Iterator<Item = &'e SharedEvent> + Clone,
         with_previous: bool,
     ) -> Bytes {
         text(None, events, with_previous)
@@ -163,9 +165,9 @@ impl WatchSink<EncodedWatchEvent> for Events {
 mod tests {
     use super::*;
 
-    fn put(key: &'static str, revision: u64) -> EncodedWatchEvent {
+    fn put(key: &'static str, revision: u64) -> SharedEvent {
         let kv = wire::KeyValue { key: key.into(), mod_revision: revision, ..wire::KeyValue::default() };
-        EncodedWatchEvent::new(wire::WatchEvent { deleted: false, kv: Some(kv), previous: None })
+        SharedEvent::new(wire::WatchEvent { deleted: false, kv: Some(kv), previous: None }).0
     }
 
     #[test]

@@ -1,0 +1,243 @@
+//! The responses of a watch stream that wait for the connection.
+//!
+//! Adjacent responses with events of the same watch are joined while they wait. etcd's Go client
+//! passes each response through several goroutines. In a busy program it therefore handles only a
+//! few hundred responses per second, however many events they contain.
+
+use super::priority::{Behind, WatchPriority};
+use super::response::Response;
+use futures_util::Stream;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use tokio::time::Instant;
+use tonic::Status;
+
+/// The outbox accepts no further response while it holds this much.
+const BYTES_MAX: usize = 128 << 10;
+/// The memory that a response takes in addition to its encoded size.
+const RESPONSE_BYTES: usize = 512;
+
+/// The sending side. Only one sender at a time may wait in each of its methods.
+#[derive(Clone)]
+pub(super) struct Outbox(Arc<Mutex<Queue>>);
+
+/// The responses in order. Dropping this stream closes the outbox.
+pub(super) struct Responses(Arc<Mutex<Queue>>);
+
+#[derive(Default)]
+struct Queue {
+    /// Each response with its size.
+    responses: VecDeque<(Response, usize)>,
+    bytes: usize,
+    joined_bytes_max: usize,
+    /// The error that follows the responses.
+    end: Option<Status>,
+    is_closed: bool,
+    priority: Arc<WatchPriority>,
+    /// Set from the moment that the outbox is full until no response is left.
+    behind: Option<Behind>,
+    on_response: Option<Waker>,
+    on_capacity: Option<Waker>,
+    on_close: Option<Waker>,
+}
+
+/// Creates an outbox that joins responses up to this size.
+pub(super) fn new(joined_bytes_max: usize, priority: Arc<WatchPriority>) -> (Outbox, Responses) {
+    let queue = Arc::new(Mutex::new(Queue { joined_bytes_max, priority, ..Queue::default() }));
+    (Outbox(queue.clone()), Responses(queue))
+}
+
+impl Outbox {
+    /// Waits for capacity, and adds a response. After the outbox was closed, this never completes.
+    pub(super) async fn send(&self, response: Response) {
+        let mut response = Some(response);
+        poll_fn(|context| {
+            let queue = &mut *self.0.lock();
+            if queue.is_closed {
+                return Poll::Pending;
+            }
+            if queue.bytes >= BYTES_MAX {
+                queue.behind.get_or_insert_with(|| queue.priority.fall_behind());
+                queue.on_capacity = Some(context.waker().clone());
+                return Poll::Pending;
+            }
+            queue.on_capacity = None;
+            queue.push(response.take().expect("a future is not polled after it has completed"));
+            wake(&mut queue.on_response);
+            Poll::Ready(())
+        })
+        .await;
+    }
+
+    /// Closes the outbox. The error follows the responses that it already has.
+    pub(super) fn end(&self, error: Status) {
+        let mut queue = self.0.lock();
+        if !queue.is_closed {
+            queue.end = Some(error);
+            queue.close();
+        }
+    }
+
+    /// Waits until the outbox is closed.
+    pub(super) async fn closed(&self) {
+        poll_fn(|context| {
+            let mut queue = self.0.lock();
+            queue.on_close = Some(context.waker().clone());
+            if queue.is_closed { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+}
+
+impl Queue {
+    fn push(&mut self, mut response: Response) {
+        let bytes = response.encoded_len() + RESPONSE_BYTES;
+        self.bytes += bytes;
+        match self.responses.back_mut() {
+            Some((last, joined)) if may_join(last, &response) && *joined + bytes <= self.joined_bytes_max => {
+                last.head.header = response.head.header;
+                last.events.append(&mut response.events);
+                *joined += bytes;
+            }
+            Some(_) | None => self.responses.push_back((response, bytes)),
+        }
+    }
+
+    fn close(&mut self) {
+        (self.is_closed, self.behind) = (true, None);
+        wake(&mut self.on_close);
+        wake(&mut self.on_response);
+    }
+}
+
+impl Stream for Responses {
+    type Item = Result<Response, Status>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let mut queue = self.0.lock();
+        let Some((response, bytes)) = queue.responses.pop_front() else {
+            if queue.is_closed {
+                return Poll::Ready(queue.end.take().map(Err));
+            }
+            // A sender that has been woken still has a response.
+            if queue.on_capacity.is_none() {
+                queue.behind = None;
+            }
+            queue.on_response = Some(context.waker().clone());
+            return Poll::Pending;
+        };
+        queue.bytes -= bytes;
+        if let Some(behind) = &mut queue.behind {
+            behind.renew(Instant::now());
+        }
+        queue.on_capacity.iter().for_each(Waker::wake_by_ref);
+        Poll::Ready(Some(Ok(response)))
+    }
+}
+
+impl Drop for Responses {
+    fn drop(&mut self) {
+        self.0.lock().close();
+    }
+}
+
+fn wake(waker: &mut Option<Waker>) {
+    waker.take().into_iter().for_each(Waker::wake);
+}
+
+/// Whether both responses have events of the same watch, and end with a complete revision.
+fn may_join(first: &Response, second: &Response) -> bool {
+    first.head.watch_id == second.head.watch_id
+        && [first, second].iter().all(|it| !it.events.is_empty() && !it.head.fragment)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::etcd::watch::response::Event;
+    use crate::node::watch_event::SharedEvent;
+    use etcd_api::etcdserverpb::{ResponseHeader, WatchResponse};
+    use futures_util::{FutureExt, StreamExt};
+    use std::pin::pin;
+    use transport::proto::client as wire;
+
+    /// A response's watch ID, its revision, the revisions of its events, and whether it is a fragment.
+    type Summary = (i64, i64, Vec<u64>, bool);
+
+    fn response((watch_id, revision, revisions, fragment): Summary) -> Response {
+        let kv = |mod_revision| Some(wire::KeyValue { mod_revision, ..wire::KeyValue::default() });
+        let shared = |revision| SharedEvent::new(wire::WatchEvent { kv: kv(revision), ..Default::default() }).0;
+        let events = revisions.into_iter().map(|it| Event { shared: shared(it), with_previous: false }).collect();
+        let header = Some(ResponseHeader { revision, ..ResponseHeader::default() });
+        Response { head: WatchResponse { header, watch_id, fragment, ..WatchResponse::default() }, events }
+    }
+
+    fn summary(Response { head, events }: Response) -> Summary {
+        let revisions = events.iter().map(|event| event.shared.revision()).collect();
+        (head.watch_id, head.header.unwrap().revision, revisions, head.fragment)
+    }
+
+    fn whole(watch_id: i64, revision: i64, revisions: &[u64]) -> Summary {
+        (watch_id, revision, revisions.to_vec(), false)
+    }
+
+    fn join(queued: &[Summary], bytes_max: usize) -> Vec<Summary> {
+        let (outbox, mut joined) = new(bytes_max, Arc::default());
+        queued.iter().for_each(|queued| outbox.send(response(queued.clone())).now_or_never().unwrap());
+        std::iter::from_fn(|| joined.next().now_or_never()).map(|it| summary(it.unwrap().unwrap())).collect()
+    }
+
+    #[test]
+    fn adjacent_events_of_one_watch_are_joined_under_the_last_header() {
+        let queued = [whole(1, 2, &[2]), whole(1, 5, &[3, 4]), whole(2, 2, &[2]), whole(1, 6, &[6])];
+        assert_eq!(join(&queued, 10_000), [whole(1, 5, &[2, 3, 4]), queued[2].clone(), queued[3].clone()]);
+    }
+
+    #[test]
+    fn fragments_and_progress_notifications_stay_as_they_are() {
+        let queued = [whole(1, 2, &[2]), (1, 3, vec![3], true), whole(1, 3, &[3]), whole(1, 4, &[]), whole(1, 5, &[5])];
+        assert_eq!(join(&queued, 10_000), queued);
+    }
+
+    #[test]
+    fn a_joined_response_stays_within_the_limit() {
+        let queued = [whole(1, 2, &[2]), whole(1, 3, &[3]), whole(1, 4, &[4])];
+        let two = 2 * (response(queued[0].clone()).encoded_len() + RESPONSE_BYTES);
+        assert_eq!(join(&queued, two), [whole(1, 3, &[2, 3]), queued[2].clone()]);
+    }
+
+    #[test]
+    fn a_stream_is_behind_from_a_full_outbox_until_its_client_has_everything() {
+        let (outbox, mut responses) = new(0, Arc::default());
+        let (send, is_behind) = (|| outbox.send(response(whole(1, 2, &[2]))), || outbox.0.lock().behind.is_some());
+        let mut read_all = || std::iter::from_fn(|| responses.next().now_or_never()).count();
+        let accepted = std::iter::from_fn(|| send().now_or_never()).count();
+        assert!((2..=BYTES_MAX / RESPONSE_BYTES).contains(&accepted));
+        let mut waiting = pin!(send());
+        assert!(waiting.as_mut().now_or_never().is_none());
+        assert_eq!((read_all(), is_behind()), (accepted, true));
+        assert!(waiting.now_or_never().is_some());
+        assert_eq!((read_all(), is_behind()), (1, false));
+    }
+
+    #[test]
+    fn the_first_error_follows_the_queued_responses_and_nothing_follows_it() {
+        let (outbox, responses) = new(0, Arc::default());
+        outbox.send(response(whole(1, 2, &[2]))).now_or_never().unwrap();
+        ["first", "second"].into_iter().for_each(|text| outbox.end(Status::internal(text)));
+        assert!(
+            outbox.send(response(whole(1, 3, &[3]))).now_or_never().is_none()
+                && outbox.closed().now_or_never().is_some()
+        );
+        let items: Vec<_> = responses
+            .map(|it| it.map(summary).map_err(|end| end.message().to_owned()))
+            .collect()
+            .now_or_never()
+            .unwrap();
+        assert_eq!(items, [Ok(whole(1, 2, &[2])), Err("first".to_owned())]);
+    }
+}

@@ -1,0 +1,146 @@
+//! Converts the replies of one watch to etcd's responses.
+
+use super::responder::{ProgressCell, Responder};
+use super::response::Event;
+use crate::node::threads::watches::Progress;
+use crate::node::watch_event::SharedEvent;
+use replica::internal::watch::WatchSink;
+use std::convert::Infallible;
+use std::sync::Arc;
+use tokio::sync::{Mutex, OwnedMutexGuard};
+use transport::proto::client as wire;
+
+/// Receives the replies of one watch.
+pub(super) struct Sink {
+    id: i64,
+    responder: Arc<Mutex<Responder>>,
+    /// The lock, which is kept from the first fragment of a response to the last.
+    between_fragments: Option<OwnedMutexGuard<Responder>>,
+    progress: ProgressCell,
+    /// The maximum fragment size, if the client accepts the events of a revision in fragments.
+    fragment_bytes_max: Option<usize>,
+    /// The events collected so far, if the client does not accept fragments.
+    gathered: Vec<Event>,
+    /// The oldest readable revision when the watch was created.
+    compacted: u64,
+    /// Whether the first reply was skipped. It only says where the watch starts, which the client
+    /// already knows.
+    has_begun: bool,
+}
+
+/// Whole revisions up to `through`, or a part of the next revision.
+pub(super) struct Reply {
+    through: u64,
+    events: Vec<Event>,
+    is_part: bool,
+}
+
+impl Sink {
+    pub(super) fn new(
+        id: i64,
+        responder: Arc<Mutex<Responder>>,
+        fragment_bytes_max: Option<usize>,
+        compacted: u64,
+    ) -> (Sink, ProgressCell) {
+        let progress = ProgressCell::default();
+        let sink = Sink {
+            id,
+            responder,
+            between_fragments: None,
+            progress: progress.clone(),
+            fragment_bytes_max,
+            gathered: Vec::new(),
+            compacted,
+            has_begun: false,
+        };
+        (sink, progress)
+    }
+
+    fn event(&self, event: &SharedEvent, with_previous: bool) -> Event {
+        // The previous value may still be stored, but etcd would have compacted it, and Kubernetes
+        // relies on that.
+        Event { shared: event.clone(), with_previous: with_previous && event.revision() > self.compacted }
+    }
+
+    async fn lock(&mut self) -> OwnedMutexGuard<Responder> {
+        match self.between_fragments.take() {
+            Some(responder) => responder,
+            None => self.responder.clone().lock_owned().await,
+        }
+    }
+
+    async fn send_events(&mut self, through: u64, events: Vec<Event>, is_fragment: bool) {
+        let mut responder = self.lock().await;
+        responder.send_events(self.id, through, events, is_fragment).await;
+        self.between_fragments = is_fragment.then_some(responder);
+    }
+
+    async fn send_in_fragments(&mut self, Reply { through, events, is_part }: Reply, bytes_max: usize) {
+        let (mut fragment, mut bytes) = (Vec::new(), 0);
+        for event in events {
+            let length = event.encoded_len();
+            if bytes + length > bytes_max && !fragment.is_empty() {
+                self.send_events(through, std::mem::take(&mut fragment), true).await;
+                bytes = 0;
+            }
+            bytes += length;
+            fragment.push(event);
+        }
+        self.send_events(through, fragment, is_part).await;
+    }
+}
+
+/// The stream's task drops a watch that is canceled or whose client has left, so the watch never
+/// finds its sink closed.
+impl WatchSink<SharedEvent> for Sink {
+    type Frame = Reply;
+    type Closed = Infallible;
+
+    fn begun(&mut self, progress: Progress) {
+        assert!(self.progress.set(progress).is_ok(), "a watch begins once");
+    }
+
+    fn reply<'e>(
+        &self,
+        through: u64,
+        events: impl Iterator<Item = &'e SharedEvent> + Clone,
+        with_previous: bool,
+    ) -> Reply {
+        Reply { through, events: events.map(|each| self.event(each, with_previous)).collect(), is_part: false }
+    }
+
+    fn part<'e>(
+        &self,
+        through: u64,
+        events: impl Iterator<Item = &'e SharedEvent> + Clone,
+        with_previous: bool,
+    ) -> Reply {
+        Reply { is_part: true, ..self.reply(through, events, with_previous) }
+    }
+
+    async fn send(&mut self, mut reply: Reply) -> Result<(), Infallible> {
+        if !std::mem::replace(&mut self.has_begun, true) {
+            return Ok(());
+        }
+        if reply.events.is_empty() && !reply.is_part && self.gathered.is_empty() && self.between_fragments.is_none() {
+            self.lock().await.send_progress(self.id, reply.through).await;
+        } else if let Some(bytes_max) = self.fragment_bytes_max {
+            // Boxed, so that other watches do not hold memory for it.
+            Box::pin(self.send_in_fragments(reply, bytes_max)).await;
+        } else if reply.is_part {
+            self.gathered.append(&mut reply.events);
+        } else {
+            reply.events.splice(..0, std::mem::take(&mut self.gathered));
+            self.send_events(reply.through, reply.events, false).await;
+        }
+        Ok(())
+    }
+
+    async fn closed(&self) {
+        std::future::pending().await
+    }
+
+    async fn refuse(mut self, error: wire::Error) {
+        self.lock().await.fail(self.id, error).await;
+    }
+}
