@@ -1,10 +1,9 @@
 //! The APIs through which clients reach a node.
 //!
-//! Each API translates between its protocol and the [service](replica::internal::service), and leaves the
-//! meaning of a request to the service. Streaming responses are produced by
-//! [`scans`](crate::service::scans) and [`watches`](crate::node::threads::watches), which write to a sink
-//! that the API provides.
+//! Each API identifies its clients, translates their requests, and passes them to the
+//! [pipeline](crate::service::pipeline). Scans and watches write to a sink that the API provides.
 
+pub(crate) mod diagnostics;
 pub(crate) mod etcd;
 pub mod fuzzing;
 pub(crate) mod http;
@@ -15,4 +14,3 @@ pub(crate) mod quic;
 pub(crate) mod status_page;
 mod streaming;
 mod subtasks;
-pub(crate) mod watches;

@@ -1,10 +1,11 @@
 //! Handles the requests of `protocol/proto/operations.proto`.
 
-use crate::api::http::{Diagnostics, metrics_page};
+use crate::api::diagnostics::Diagnostics;
+use crate::api::http::metrics_page;
 use crate::clock::wall_clock_ms;
 use crate::config::check_address;
 use crate::maintenance::{Maintenance, check_root, pending_record};
-use crate::service::ServerHost;
+use crate::node::certificates::clients::ClientCertificates;
 use axum::http::HeaderMap;
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -12,7 +13,6 @@ use prost::Message;
 use protocol::internal::operations::request::Kind;
 use protocol::internal::operations::{self as wire};
 use replica::internal::requests::{Refused, error};
-use replica::internal::service::Service;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -25,7 +25,7 @@ const METRICS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Reports on the node's health, tests its links, and lists the certificates of its clients.
 pub(crate) struct Operations {
-    pub(crate) service: Arc<Service<ServerHost>>,
+    pub(crate) clients: Arc<ClientCertificates>,
     pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) diagnostics: Arc<Diagnostics>,
     /// The settings in effect, as TOML.
@@ -34,16 +34,16 @@ pub(crate) struct Operations {
 
 impl Operations {
     pub(crate) async fn answer(self: Arc<Self>, client: Identity, request: Kind) -> Result<Bytes, Refused> {
-        let host = self.service.host();
+        let Diagnostics { pipeline, health, .. } = &*self.diagnostics;
         if !matches!(request, Kind::Report(_) | Kind::Share(_) | Kind::Enrol(_) | Kind::LostLog(_)) {
-            let allowed = check_root(&self.service, &client);
-            pending_record(&self.service, &client, "maintain", None).iter().for_each(|it| it.finish_with(&allowed));
+            let allowed = check_root(pipeline, &client);
+            pending_record(pipeline, &client, "maintain", None).iter().for_each(|it| it.finish_with(&allowed));
             allowed?;
         }
         let reply = match request {
             Kind::Report(_) => {
                 let stopping = || error(ErrorCode::Unavailable, "the node is stopping");
-                host.report().await.ok_or_else(stopping)?.encode_to_vec()
+                health.report().await.ok_or_else(stopping)?.encode_to_vec()
             }
             Kind::Share(observations) => {
                 self.maintenance.accept_observations(&client, &observations.all)?;
@@ -55,32 +55,38 @@ impl Operations {
             }
             Kind::Diagnose(_) => self.diagnose().await.encode_to_vec(),
             Kind::BackupStored(_) => {
-                host.health.record_backup(wall_clock_ms() / 1000);
+                health.record_backup(wall_clock_ms() / 1000);
                 Vec::new()
             }
-            Kind::ClientCertificates(_) => host.clients.list().encode_to_vec(),
+            Kind::ClientCertificates(_) => self.clients.list().encode_to_vec(),
             Kind::Enrol(request) => return self.maintenance.enrol_for_member(&client, request).await,
         };
         Ok(reply.into())
     }
 
     async fn diagnose(&self) -> wire::Diagnosis {
-        let (host, headers) = (self.service.host(), HeaderMap::new());
-        let view = host.members.view();
+        let (node, headers) = (self.diagnostics.pipeline.node(), HeaderMap::new());
+        let view = node.members.view();
         let check = async |member: &Member| {
             // The HTTPS port usually has the number of the client port.
             let tcp_port = check_address(&member.client_address).ok().map(|(_, port)| port);
-            check_link(&member.name, Some(member.id), &member.peer_address, tcp_port, host.certificates.credentials())
-                .await
+            check_link(
+                &member.name,
+                Some(member.id),
+                &member.peer_address,
+                tcp_port,
+                self.diagnostics.certificates.credentials(),
+            )
+            .await
         };
         let mut checks = Vec::new();
         for member in view.members.values() {
-            if member.id != host.members.own().0 {
+            if member.id != node.members.own().0 {
                 checks.push(check(member));
             }
         }
         let (links, metrics) =
-            tokio::join!(join_all(checks), timeout(METRICS_TIMEOUT, metrics_page(host, &self.diagnostics, &headers)));
+            tokio::join!(join_all(checks), timeout(METRICS_TIMEOUT, metrics_page(&self.diagnostics, &headers)));
         let metrics = metrics.ok().flatten().map(|(_, text)| text).unwrap_or_default();
         wire::Diagnosis { links, configuration: self.configuration.clone(), metrics }
     }

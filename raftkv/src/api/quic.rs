@@ -1,17 +1,15 @@
 //! The QUIC API: raftkv's native protocol, which uses the service's own messages.
 
 use crate::api::operations::Operations;
-use crate::api::watches::run_watch;
 use crate::maintenance::Maintenance;
+use crate::node::certificates::clients::ClientCertificates;
 use crate::node::watch_event::SharedEvent;
-use crate::service::ServerHost;
-use crate::service::access_records::{Logged, PendingRecord};
-use crate::service::request_times;
-use crate::service::scans::{ScanSink, run_scan};
+use crate::service::pipeline::scans::ScanSink;
+use crate::service::pipeline::{Origin, Pipeline};
 use futures_util::future::BoxFuture;
 use protocol::internal::maintenance::MaintenanceRequest;
 use replica::internal::access::Requester;
-use replica::internal::service::{Answer, Interest, Service};
+use replica::internal::service::{Answer, Interest};
 use replica::internal::watch::WatchSink;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,11 +20,12 @@ use transport::{
     WatchFrame, WatchResponder,
 };
 
-/// Passes the requests of the native protocol to the service or to the maintenance tasks.
+/// Passes the requests of the native protocol to the pipeline or to the maintenance tasks.
 pub(crate) struct QuicApi {
-    pub(crate) service: Arc<Service<ServerHost>>,
-    /// The service for requests that other members forward from their HTTPS ports.
-    pub(crate) api_service: Arc<Service<ServerHost>>,
+    pub(crate) pipeline: Pipeline,
+    /// The entrance for requests that other members forward from their HTTPS ports.
+    pub(crate) forwarded: Pipeline,
+    pub(crate) clients: Arc<ClientCertificates>,
     pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) operations: Arc<Operations>,
     /// The address at which this node reaches its own client port.
@@ -35,9 +34,9 @@ pub(crate) struct QuicApi {
 
 impl ClientService for QuicApi {
     fn hello(&self, _client: &Identity) -> wire::HelloReply {
-        let (own, limits) = (self.service.host().reporter.own(), self.service.limits());
+        let (own, limits) = (self.pipeline.node().reporter.own(), self.pipeline.service().limits());
         wire::HelloReply {
-            cluster: self.service.host().reporter.cluster().to_owned(),
+            cluster: self.pipeline.node().reporter.cluster().to_owned(),
             node: own.id,
             name: own.name.clone(),
             version: crate::internal::VERSION.to_owned(),
@@ -47,15 +46,15 @@ impl ClientService for QuicApi {
     }
 
     fn is_removed(&self, client: &Identity) -> bool {
-        client.node_id().is_some_and(|id| !self.service.host().members.view().peers.admits(id))
+        client.node_id().is_some_and(|id| !self.pipeline.node().members.view().peers.admits(id))
     }
 
     fn until_revoked(&self, certificate: &[u8]) -> BoxFuture<'static, String> {
-        self.service.host().clients.until_revoked(certificate)
+        self.clients.until_revoked(certificate)
     }
 
     fn relay_target(&self, address: &str) -> Option<String> {
-        let members = &self.service.host().members;
+        let members = &self.pipeline.node().members;
         let view = members.view();
         let member = view.members.values().find(|member| member.client_address == address)?;
         if member.id != members.own().0 {
@@ -66,33 +65,21 @@ impl ClientService for QuicApi {
     }
 
     fn check_transaction_parts(&self, parts: usize) -> Result<(), Box<wire::Error>> {
-        let checked = self.service.limits().check_transaction_parts(parts);
-        checked.inspect_err(|error| self.service.host().request_times.count(error))
+        self.pipeline.check_transaction_parts(parts)
     }
 
     fn call(&self, client: &Identity, request: Request, responder: Responder) {
-        let is_forwarded = client.node_id().is_some();
-        if is_forwarded {
-            self.service.host().commit_notifications.expect_write_of(client.node_id());
-        }
-        let service = if is_forwarded { &self.api_service } else { &self.service };
-        let (host, requester) = (service.host(), requester(client));
-        let record = || PendingRecord::of(&host.access_log, host.shared.is_guarded(), requester, &request);
-        let answer = Logged(QuicAnswer(responder), if is_forwarded { None } else { record() });
-        request_times::call(service, requester, request, answer);
+        let pipeline = if client.node_id().is_some() { &self.forwarded } else { &self.pipeline };
+        pipeline.submit(origin(client), requester(client), request, QuicAnswer(responder));
     }
 
     fn gets(&self, client: &Identity, gets: Vec<(wire::GetRequest, Responder)>) {
-        let host = self.service.host();
-        let may_be_denied = host.shared.is_guarded() && client.node_id().is_none();
-        let record = || PendingRecord::new(&host.access_log, may_be_denied, requester(client), "get", None);
-        let gets = gets.into_iter().map(|(request, responder)| (request, Logged(QuicAnswer(responder), record())));
-        request_times::gets(&self.service, requester(client), gets);
+        let gets = gets.into_iter().map(|(request, responder)| (request, QuicAnswer(responder)));
+        self.pipeline.submit_gets(origin(client), requester(client), gets);
     }
 
     fn call_of_user(&self, user: &str, request: Request, responder: Responder) {
-        self.service.host().commit_notifications.expect_write_of(None);
-        request_times::call(&self.api_service, Requester::User(user), request, Logged(QuicAnswer(responder), None));
+        self.forwarded.submit(Origin::Member(None), Requester::User(user), request, QuicAnswer(responder));
     }
 
     fn maintain(&self, client: &Identity, request: MaintenanceRequest) -> AdminReply {
@@ -109,12 +96,16 @@ impl ClientService for QuicApi {
     }
 
     fn scan(&self, client: &Identity, request: wire::ScanRequest, responder: ScanResponder) {
-        run_scan(&self.service, requester(client), request, responder);
+        self.pipeline.scan(requester(client), request, responder);
     }
 
     fn watch(&self, client: &Identity, request: wire::WatchRequest, responder: WatchResponder) {
-        run_watch(&self.service, requester(client), request, QuicWatch(responder));
+        self.pipeline.watch(requester(client), request, QuicWatch(responder));
     }
+}
+
+fn origin(client: &Identity) -> Origin {
+    client.node_id().map_or(Origin::Client, |id| Origin::Member(Some(id)))
 }
 
 /// Returns the user that a certificate names. A member's certificate names no user.

@@ -7,10 +7,10 @@
 //! The status page has no TLS, so it must not accept writes, return stored values, or be reachable
 //! from other machines. The configuration therefore accepts only loopback addresses for the page.
 
-use crate::api::http::{Diagnostics, MetricsPage, metrics_page};
+use crate::api::diagnostics::Diagnostics;
+use crate::api::http::{MetricsPage, metrics_page};
 use crate::node::disk::descriptors::STATUS_CONNECTIONS_MAX;
 use crate::node::status::NodeStatus;
-use crate::service::ServerHost;
 use axum::body::{Body, to_bytes};
 use axum::extract::State;
 use axum::http::{HeaderMap, Request, StatusCode, header};
@@ -45,20 +45,17 @@ type Refusal = (StatusCode, &'static str);
 
 const STOPPING: Refusal = (StatusCode::SERVICE_UNAVAILABLE, "the node is stopping\n");
 
-/// The data sources of the status page.
-#[derive(Clone)]
-pub(crate) struct StatusPage {
-    pub(crate) host: Arc<ServerHost>,
-    pub(crate) diagnostics: Arc<Diagnostics>,
-}
-
 /// Serves the page on `listener` until `stopped` resolves.
-pub(crate) async fn serve(listener: TcpListener, page: StatusPage, stopped: impl Future<Output = ()> + Send + 'static) {
+pub(crate) async fn serve(
+    listener: TcpListener,
+    diagnostics: Arc<Diagnostics>,
+    stopped: impl Future<Output = ()> + Send + 'static,
+) {
     let router = Router::new()
         .route("/status", get(status))
         .route("/health", get(health))
         .route("/metrics", get(metrics))
-        .with_state(page);
+        .with_state(diagnostics);
     let (mut connections, mut stopped) = (JoinSet::new(), pin!(stopped));
     loop {
         tokio::select! {
@@ -89,23 +86,24 @@ async fn serve_connection(stream: TcpStream, router: Router) {
     let _ = tokio::time::timeout(CONNECTION_TIME_MAX, builder.serve_connection(TokioIo::new(stream), service)).await;
 }
 
-async fn status(State(page): State<StatusPage>) -> Result<Json<NodeStatus>, Refusal> {
-    page.host.reporter.ask().await.map(Json).ok_or(STOPPING)
+async fn status(State(diagnostics): State<Arc<Diagnostics>>) -> Result<Json<NodeStatus>, Refusal> {
+    diagnostics.pipeline.node().reporter.ask().await.map(Json).ok_or(STOPPING)
 }
 
-async fn health(State(page): State<StatusPage>) -> Result<&'static str, (StatusCode, String)> {
-    let (host, restrictions) = (&page.host, page.host.shared.reader().restrictions());
-    let reason = match host.reporter.ask().await {
+async fn health(State(diagnostics): State<Arc<Diagnostics>>) -> Result<&'static str, (StatusCode, String)> {
+    let node = diagnostics.pipeline.node();
+    let restrictions = node.shared.reader().restrictions();
+    let reason = match node.reporter.ask().await {
         Some(status) if status.is_removed() => "this node was removed from the cluster\n".to_owned(),
         None => STOPPING.1.to_owned(),
-        Some(_) if host.draining.has_begun() => STOPPING.1.to_owned(),
-        Some(_) if host.certificates.in_use().has_expired() => crate::node::certificates::EXPIRED.to_owned(),
+        Some(_) if node.draining.has_begun() => STOPPING.1.to_owned(),
+        Some(_) if diagnostics.certificates.in_use().has_expired() => crate::node::certificates::EXPIRED.to_owned(),
         Some(status) if status.leader.is_none() => "no leader is known\n".to_owned(),
         Some(status) if status.full => "the store is full: writes that add data are refused\n".to_owned(),
         Some(_) if restrictions.is_migrating() || !restrictions.alarms.is_empty() => {
             "an alarm or a migration restricts writes; see raftkv-cli status\n".to_owned()
         }
-        Some(status) => match host.health.obstacle(status.node) {
+        Some(status) => match diagnostics.health.obstacle(status.node) {
             Some(obstacle) => format!("{obstacle}\n"),
             None => return Ok("ok\n"),
         },
@@ -113,8 +111,8 @@ async fn health(State(page): State<StatusPage>) -> Result<&'static str, (StatusC
     Err((StatusCode::SERVICE_UNAVAILABLE, reason))
 }
 
-async fn metrics(State(page): State<StatusPage>, headers: HeaderMap) -> Result<MetricsPage, Refusal> {
-    metrics_page(&page.host, &page.diagnostics, &headers).await.ok_or(STOPPING)
+async fn metrics(State(diagnostics): State<Arc<Diagnostics>>, headers: HeaderMap) -> Result<MetricsPage, Refusal> {
+    metrics_page(&diagnostics, &headers).await.ok_or(STOPPING)
 }
 
 /// Fetches the status from the status page at `address`. Returns `None` if the node does not

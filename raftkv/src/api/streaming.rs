@@ -2,7 +2,7 @@
 //! ready for more.
 
 use crate::service::caller::{CALL_TIMEOUT, RETRY_INTERVAL};
-use crate::service::scans::ScanSink;
+use crate::service::pipeline::scans::ScanSink;
 use replica::internal::forwarding::is_transient;
 use replica::internal::requests::error;
 use std::fmt;

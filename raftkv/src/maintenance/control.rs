@@ -2,36 +2,35 @@
 
 use super::access::{check_root, pending_record};
 use crate::config::Configuration;
-use crate::service::ServerHost;
+use crate::service::pipeline::Pipeline;
 use bytes::Bytes;
 use prost::Message;
 use protocol::internal::control::request::Kind;
 use protocol::internal::control::{self as wire};
 use replica::internal::control;
 use replica::internal::requests::{ReadLevel, Refused, error};
-use replica::internal::service::Service;
 use transport::proto::client::ErrorCode;
 use transport::{Identity, Subject};
 
 pub(super) async fn answer(
-    service: &Service<ServerHost>,
+    pipeline: &Pipeline,
     settings: wire::NodeSettings,
     client: &Identity,
     request: Bytes,
 ) -> Result<Vec<u8>, Refused> {
-    service.readable(ReadLevel::Linearizable, None).await?;
-    let allowed = check_root(service, client);
-    allowed.inspect_err(|error| service.host().log_if_denied(name_of(client), "maintain", error))?;
+    pipeline.service().readable(ReadLevel::Linearizable, None).await?;
+    let allowed = check_root(pipeline, client);
+    allowed.inspect_err(|error| pipeline.log_if_denied(name_of(client), "maintain", error))?;
     let invalid = |cause| error(ErrorCode::Invalid, format!("the request cannot be decoded: {cause}"));
     let request = wire::Request::decode(request).map_err(invalid)?.kind.ok_or_else(super::unsupported)?;
     if !matches!(request, Kind::Settings(_)) {
         let (action, details) = super::records::of_control(&request);
-        let record = pending_record(service, client, action, details);
-        let result = control::execute(service, &request).await;
+        let record = pending_record(pipeline, client, action, details);
+        let result = control::execute(pipeline.service(), &request).await;
         record.iter().for_each(|record| record.finish_with(&result));
         return Ok(result?.encode_to_vec());
     }
-    let status = service.host().reporter.ask().await;
+    let status = pipeline.node().reporter.ask().await;
     let status = status.ok_or_else(|| error(ErrorCode::Unavailable, "the node is stopping"))?;
     Ok(wire::NodeSettings { capacity_bytes: status.capacity_bytes(), ..settings }.encode_to_vec())
 }

@@ -5,8 +5,8 @@
 
 use super::peers::Peers;
 use crate::clock::wall_clock_ms;
-use crate::service::ServerHost;
 use crate::service::caller::Caller;
+use crate::service::health::Health;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use prost::Message;
@@ -33,13 +33,14 @@ const SHARED_VALID_FOR: Duration = Duration::from_secs(8);
 pub(super) struct Monitor {
     caller: Arc<Caller>,
     peers: Peers,
+    health: Arc<Health>,
     /// The leader that has last shared its observations, and when it did.
     shared: Mutex<Option<(NodeId, Instant)>>,
 }
 
 impl Monitor {
-    pub(super) fn new(caller: Arc<Caller>, peers: Peers) -> Monitor {
-        Monitor { caller, peers, shared: Mutex::default() }
+    pub(super) fn new(caller: Arc<Caller>, peers: Peers, health: Arc<Health>) -> Monitor {
+        Monitor { caller, peers, health, shared: Mutex::default() }
     }
 
     /// Runs until the future is dropped.
@@ -47,7 +48,7 @@ impl Monitor {
         let mut has_failed_to_forward = false;
         sleep(FIRST_DELAY).await;
         loop {
-            *self.host().health.leader_link_error.lock() = self.caller.leader().and_then(|id| links.dial_error(id));
+            *self.health.leader_link_error.lock() = self.caller.leader().and_then(|id| links.dial_error(id));
             let is_informed = |(leader, at): (NodeId, Instant)| {
                 self.caller.leader() == Some(leader) && at.elapsed() < SHARED_VALID_FOR
             };
@@ -57,7 +58,7 @@ impl Monitor {
             // A single failure is normal when the leader changes.
             let error = self.check_forwarding().await.err();
             let has_failed_before = std::mem::replace(&mut has_failed_to_forward, error.is_some());
-            *self.host().health.forwarding_error.lock() = error.filter(|_| has_failed_before);
+            *self.health.forwarding_error.lock() = error.filter(|_| has_failed_before);
             sleep(INTERVAL).await;
         }
     }
@@ -70,10 +71,6 @@ impl Monitor {
             self.conclude(all);
         }
         Ok(())
-    }
-
-    fn host(&self) -> &Arc<ServerHost> {
-        self.caller.service().host()
     }
 
     async fn observe_all(&self) {
@@ -89,15 +86,15 @@ impl Monitor {
     }
 
     fn conclude(&self, all: &[Observation]) {
-        let (host, now_ms) = (self.host(), wall_clock_ms());
+        let (node, now_ms) = (self.caller.node(), wall_clock_ms());
         let verdict = assess(all, now_ms / 1000);
         if let Some(time) = verdict.last_backup {
-            host.health.record_backup(time);
+            self.health.record_backup(time);
         }
         let others = all.iter().filter(|one| one.is_voter() && !one.member.as_ref().is_some_and(|it| self.is_own(it)));
         let room = others.filter_map(|one| one.report.as_ref()?.disk_room_bytes).min();
-        host.inbox.push(Input::OthersDiskRoom(room));
-        host.health.history.lock().record(verdict, all, now_ms);
+        node.inbox.push(Input::OthersDiskRoom(room));
+        self.health.history.lock().record(verdict, all, now_ms);
     }
 
     async fn observe(&self, member: Member) -> Observation {
@@ -114,7 +111,7 @@ impl Monitor {
 
     async fn status(&self, member: &Member) -> Result<StatusReply, String> {
         if self.is_own(member) {
-            let status = timeout(RESPONSE_TIMEOUT, self.host().reporter.ask()).await.ok().flatten();
+            let status = timeout(RESPONSE_TIMEOUT, self.caller.node().reporter.ask()).await.ok().flatten();
             let members = self.peers.members.view().members.values().cloned().collect();
             return status.map(|status| status.into_reply(members)).ok_or_else(|| "it reports no status".to_owned());
         }
@@ -128,7 +125,7 @@ impl Monitor {
     }
 
     async fn report(&self, member: &Member) -> Option<Report> {
-        if self.is_own(member) { self.host().report().await } else { self.ask(member, Kind::Report(Empty {})).await }
+        if self.is_own(member) { self.health.report().await } else { self.ask(member, Kind::Report(Empty {})).await }
     }
 
     /// Sends a request to the leader in the way in which writes are forwarded.

@@ -27,7 +27,7 @@ pub(super) async fn release_when_etcd_stops(caller: Arc<Caller>, has_changed: Ar
     let mut last_held: Option<Instant> = None;
     loop {
         let _ = timeout(PROBE_INTERVAL, has_changed.notified()).await;
-        let restrictions = caller.service().host().shared.reader().restrictions();
+        let restrictions = caller.node().shared.reader().restrictions();
         let CutOverState { stage, attempt, .. } = restrictions.cut_over;
         if restrictions.is_cutting_over() || restrictions.holds_leases() {
             last_held = Some(Instant::now());

@@ -97,7 +97,7 @@ pub(super) async fn enrol(invitations: &Invitations, request: EnrolRequest) -> R
     }
     tracing::info!(name = invitation.row.token.name, invited_by = invitation.row.user, "a token was used");
     let details = serde_json::json!({ "name": invitation.row.token.name, "is_node": invitation.row.member.is_some() });
-    let access_log = &invitations.caller.service().host().access_log;
+    let access_log = invitations.caller.pipeline().access_log();
     access_log.record(Some(&invitation.row.user), "issue_certificate", "ok", &details);
     reply.endpoints = members.view().members.values().map(|member| member.client_address.clone()).collect();
     Ok(reply.encode_to_vec().into())

@@ -25,11 +25,13 @@ pub(crate) use backups::Downloads;
 use crate::config::Configuration;
 use crate::metrics::Metrics;
 use crate::node::blocking::blocking;
+use crate::node::certificates::Certificates;
 use crate::node::disk::data_directory::Recovered;
 use crate::node::host::LostLog;
 use crate::node::peers::removal::record_refusals;
-use crate::service::ServerHost;
 use crate::service::caller::Caller;
+use crate::service::health::Health;
+use crate::service::pipeline::Pipeline;
 use audit::Auditor;
 use bytes::Bytes;
 use certificates::Renewer;
@@ -46,7 +48,6 @@ use replica::internal::marker::Marker;
 use replica::internal::moves::MovesNote;
 use replica::internal::removal::RefusalNote;
 use replica::internal::requests::{ReadLevel, Refused, error};
-use replica::internal::service::Service;
 use std::sync::Arc;
 use storage::wal::LogReader;
 use storage::wal::LogStore;
@@ -83,15 +84,17 @@ impl Maintenance {
     pub(crate) fn new(
         caller: Caller,
         recovered: &Recovered,
+        certificates: Arc<Certificates>,
+        health: Arc<Health>,
         metrics: Arc<Metrics>,
         config: &Configuration,
     ) -> Maintenance {
         let caller = Arc::new(caller);
-        let host = caller.service().host();
-        let (peers, own) = (Peers::new(host.members.clone(), caller.clone()), host.reporter.own());
+        let node = caller.node();
+        let (peers, own) = (Peers::new(node.members.clone(), caller.clone()), node.reporter.own());
         Maintenance {
             renewer: Arc::new(Renewer {
-                certificates: host.certificates.clone(),
+                certificates: certificates.clone(),
                 peers: peers.clone(),
                 configured_address: own.client.clone(),
                 api_names: config.api.names.iter().filter_map(|name| crate::config::api_name(name).ok()).collect(),
@@ -100,26 +103,26 @@ impl Maintenance {
             checker: Arc::new(Checker {
                 comparisons: Comparisons::default(),
                 peers: peers.clone(),
-                state: host.shared.clone(),
-                reporter: host.reporter.clone(),
+                state: node.shared.clone(),
+                reporter: node.reporter.clone(),
                 metrics,
                 diverged: Marker::diverged(recovered.disk.clone()),
-                failures: host.failures.clone(),
+                failures: node.failures.clone(),
             }),
             downloads: Arc::new(Downloads::new(
                 recovered.outgoing.clone(),
-                host.shared.clone(),
-                host.failures.clone(),
-                host.cluster.clone(),
+                node.shared.clone(),
+                node.failures.clone(),
+                config.cluster.clone(),
                 own.name.clone(),
             )),
             invitations: Arc::new(Invitations {
                 caller: caller.clone(),
                 peers: peers.clone(),
-                certificates: host.certificates.clone(),
-                cluster: host.cluster.id.clone(),
+                certificates: certificates.clone(),
+                cluster: config.cluster.id.clone(),
             }),
-            monitor: Arc::new(health::Monitor::new(caller.clone(), peers.clone())),
+            monitor: Arc::new(health::Monitor::new(caller.clone(), peers.clone(), health)),
             log: recovered.log.reader(),
             disk: recovered.disk.clone(),
             refusal: recovered.refusal.clone(),
@@ -137,7 +140,7 @@ impl Maintenance {
         tasks.spawn(certificates::keep_renewed(self.renewer.clone()));
         tasks.spawn(self.monitor.clone().run(links.clone()));
         tasks.spawn(lost_logs::send_notices(self.peers.clone(), notices));
-        tasks.spawn(self.service().host().access_log.clone().keep_written());
+        tasks.spawn(self.pipeline().access_log().clone().keep_written());
         tasks.spawn(audit::lead(self.auditor.clone()));
         tasks.spawn(self.auditor.audit.votes.keep_saved());
         tasks.spawn(consistency::compare_states(self.checker.clone()));
@@ -146,7 +149,7 @@ impl Maintenance {
         tasks.spawn(invitations::promote_learners(self.invitations.clone()));
         tasks.spawn(held_leases::release_when_etcd_stops(self.caller.clone(), self.has_controlled.clone()));
         tasks.spawn(record_refusals(self.refusal.clone(), links.reception()));
-        let (members, freshness) = (self.peers.members.clone(), self.service().host().freshness.clone());
+        let (members, freshness) = (self.peers.members.clone(), self.caller.node().freshness.clone());
         let note = MovesNote::new(self.disk.clone());
         tasks.spawn(addresses::commit_moves(self.caller.clone(), members, freshness, note, links));
         tasks
@@ -154,7 +157,7 @@ impl Maintenance {
 
     pub(crate) async fn answer(self: Arc<Self>, client: Identity, request: wire::Request) -> Result<Bytes, Refused> {
         let (action, details) = records::of_admin(request.kind.as_ref());
-        let record = pending_record(self.service(), &client, action, details);
+        let record = pending_record(self.pipeline(), &client, action, details);
         let result = self.route(client, request).await;
         record.iter().for_each(|record| record.finish_with(&result));
         result
@@ -171,7 +174,7 @@ impl Maintenance {
         if !sender.node_id().is_some_and(|id| self.peers.members.view().peers.admits(id)) {
             self.peers.member(sender)?;
         }
-        self.service().host().inbox.push(Input::LostLog { timestamp, repair: RepairId(rand::random()) });
+        self.caller.node().inbox.push(Input::LostLog { timestamp, repair: RepairId(rand::random()) });
         Ok(())
     }
 
@@ -190,11 +193,11 @@ impl Maintenance {
             Kind::Issuer(_) => self.renewer.issuer_for(&self.peers.member(&client)?)?.encode_to_vec(),
             Kind::OpenSnapshot(options) => self.open_snapshot(&client, options).await?.encode_to_vec(),
             Kind::ReadSnapshot(block) => {
-                check_root(self.service(), &client)?;
+                check_root(self.pipeline(), &client)?;
                 blocking(move || self.downloads.read(block)).await?
             }
             Kind::CloseSnapshot(id) => {
-                check_root(self.service(), &client)?;
+                check_root(self.pipeline(), &client)?;
                 blocking(move || self.downloads.close(id)).await;
                 Vec::new()
             }
@@ -212,7 +215,7 @@ impl Maintenance {
 
     /// Handles a request about alarms or the migration from etcd.
     pub(crate) async fn control(self: Arc<Self>, client: Identity, request: Bytes) -> Result<Bytes, Refused> {
-        let reply = control::answer(self.service(), self.settings, &client, request).await?;
+        let reply = control::answer(self.pipeline(), self.settings, &client, request).await?;
         self.has_controlled.notify_one();
         Ok(reply.into())
     }
@@ -238,11 +241,11 @@ impl Maintenance {
 
     async fn enrol_here(&self, request: wire::EnrolRequest) -> Result<Bytes, Refused> {
         let result = invitations::enrol(&self.invitations, request).await;
-        result.inspect_err(|error| self.service().host().log_if_denied(None, "use_token", error))
+        result.inspect_err(|error| self.pipeline().log_if_denied(None, "use_token", error))
     }
 
-    fn service(&self) -> &Arc<Service<ServerHost>> {
-        self.caller.service()
+    fn pipeline(&self) -> &Pipeline {
+        self.caller.pipeline()
     }
 
     async fn open_snapshot(
@@ -251,8 +254,8 @@ impl Maintenance {
         options: wire::SnapshotOptions,
     ) -> Result<wire::Snapshot, Refused> {
         let level = if options.stale { ReadLevel::Stale { age_max: None } } else { ReadLevel::Linearizable };
-        self.service().readable(level, None).await?;
-        check_root(self.service(), client)?;
+        self.caller.service().readable(level, None).await?;
+        check_root(self.pipeline(), client)?;
         let downloads = self.downloads.clone();
         let snapshot = blocking(move || downloads.open(options.check)).await?;
         tracing::info!(%client, blocks = snapshot.blocks, "a snapshot is being downloaded");
@@ -261,8 +264,8 @@ impl Maintenance {
 
     async fn log_end(self: Arc<Self>) -> Result<wire::LogEnd, Refused> {
         let busy = || error(ErrorCode::Unavailable, "the log is being written");
-        let last = self.service().host().reporter.ask_driver().await.ok_or_else(busy)?.log_last;
-        let applied = self.service().host().shared.published().applied;
+        let last = self.caller.node().reporter.ask_driver().await.ok_or_else(busy)?.log_last;
+        let applied = self.caller.node().shared.published().applied;
         let term = if applied.index == last {
             applied.term
         } else {

@@ -1,7 +1,7 @@
 //! Maintenance requests between the members of a cluster.
 
-use crate::service::ServerHost;
 use crate::service::caller::Caller;
+use crate::service::host::ServerHost;
 use bytes::Bytes;
 use prost::Message;
 use raft::NodeId;
@@ -25,7 +25,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub(super) struct Peers {
     pub(super) members: Arc<Members>,
-    caller: Arc<Caller>,
+    pub(super) caller: Arc<Caller>,
 }
 
 impl Peers {

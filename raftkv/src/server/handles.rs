@@ -16,20 +16,18 @@ use crate::node::status::StatusReporter;
 use crate::node::threads::inline::InlineJobs;
 use crate::node::threads::reads::ReadQueue;
 use crate::node::threads::watches::new_hub;
-use crate::service::ServerHost;
 use crate::service::draining::Draining;
 use crate::service::health::Health;
+use crate::service::host::ServerHost;
 use crate::service::leader_wait::LeaderWait;
-use crate::service::long_reads::LongReads;
-use crate::service::passwords::Passwords;
-use crate::service::request_times::RequestTimes;
-use crate::service::runtime::WATCH_READS_MAX;
-use crate::service::scans::ScanSlots;
+use crate::service::local_node::LocalNode;
+use crate::service::pipeline::Pipeline;
 use raft::{Changed, NodeId};
 use replica::internal::directory::MemberDirectory;
 use replica::internal::members::Members;
 use replica::internal::service::Service;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
 use transport::Credentials;
 
@@ -41,7 +39,11 @@ pub(super) struct Handles {
     /// The role, term and leader of this node.
     pub(super) role: watch::Receiver<Option<Changed>>,
     pub(super) inline: InlineJobs,
-    pub(super) service: Arc<Service<ServerHost>>,
+    pub(super) memory: MemoryPlan,
+    pub(super) pipeline: Pipeline,
+    pub(super) health: Arc<Health>,
+    pub(super) certificates: Arc<Certificates>,
+    pub(super) clients: Arc<ClientCertificates>,
 }
 
 impl Handles {
@@ -76,46 +78,36 @@ impl Handles {
             reads.clone(),
             recovered.shared.clone(),
         ));
-        let watches = Arc::new(new_hub(&recovered.shared));
-        let runtime = tokio::runtime::Handle::current();
-        let long_reads = LongReads::new(config.requests(), recovered.shared.clone(), failures.clone(), runtime.clone());
-        let host = ServerHost {
+        let node = Arc::new(LocalNode {
             inbox,
-            reads: reads.clone(),
+            reads,
             shared: recovered.shared.clone(),
-            freshness: freshness.clone(),
+            freshness,
             has_gone_back: recovered.has_gone_back,
-            scans: ScanSlots::default(),
-            watches: watches.clone(),
-            watch_reads: Arc::new(tokio::sync::Semaphore::new(WATCH_READS_MAX)),
+            watches: Arc::new(new_hub(&recovered.shared)),
             applied: Arc::new(AppliedEntries::new(recovered.shared.clone())),
-            members: members.clone(),
-            removal: removal.clone(),
+            members,
+            removal,
             draining: Draining::default(),
             reporter,
-            leader_wait,
             commit_notifications: CommitNotifications::default(),
             failures,
-            passwords: Passwords::default(),
-            request_times: RequestTimes::new(),
-            cluster: config.cluster.clone(),
-            certificates,
-            clients: Arc::new(ClientCertificates::new(recovered.shared.clone(), access_log.clone())),
-            access_log,
-            health: Health::new(metrics.clone(), recovered.disk.clone()),
-            memory,
-            runtime,
-            long_reads: Arc::new(long_reads),
-        };
-        let service = Arc::new(Service::new(config.requests(), Arc::new(host)));
-        Handles { clock, first_timestamp, metrics, role, inline: InlineJobs::default(), service }
+            election_timeout: Duration::from_millis(config.cluster.election_timeout_ms),
+            runtime: tokio::runtime::Handle::current(),
+        });
+        let service = Service::new(config.requests(), Arc::new(ServerHost::new(config, node.clone(), leader_wait)));
+        let clients = Arc::new(ClientCertificates::new(recovered.shared.clone(), access_log.clone()));
+        let pipeline = Pipeline::new(service, node, access_log);
+        let health = Arc::new(Health::new(pipeline.clone(), metrics.clone(), recovered.disk.clone()));
+        let inline = InlineJobs::default();
+        Handles { clock, first_timestamp, metrics, memory, role, inline, pipeline, health, certificates, clients }
     }
 
-    pub(super) fn host(&self) -> &Arc<ServerHost> {
-        self.service.host()
+    pub(super) fn node(&self) -> &Arc<LocalNode> {
+        self.pipeline.node()
     }
 
     pub(super) fn credentials(&self) -> &Credentials {
-        self.host().certificates.credentials()
+        self.certificates.credentials()
     }
 }

@@ -42,8 +42,8 @@ use crate::node::observer::Observer;
 use crate::node::status::NodeStatus;
 use crate::node::threads::driver::DriverThread;
 use crate::node::threads::reads::ReadQueue;
-use crate::service::ServerHost;
 use crate::service::caller::Caller;
+use crate::service::pipeline::Pipeline;
 use handles::Handles;
 use network::Listeners;
 use raft::Changed;
@@ -75,7 +75,7 @@ pub struct Node {
     links: Arc<PeerLinks>,
     driver_thread: DriverThread,
     listeners: Listeners,
-    host: Arc<ServerHost>,
+    pipeline: Pipeline,
     disk: Arc<dyn Disk>,
     opened_state: Arc<OpenedState>,
     credentials: Credentials,
@@ -111,14 +111,25 @@ impl Node {
         let ((reporter, failures), (role_sender, role)) = (FailureReporter::new(), watch::channel(None));
         let reads = ReadQueue::start(&reporter).map_err(StartError::Thread)?;
         let handles = Handles::new(&config, memory, &recovered, certificates, reads, reporter.clone(), role.clone());
-        let (host, credentials) = (handles.host().clone(), handles.credentials().clone());
-        let driver_thread =
-            DriverThread::start(host.inbox.clone(), handles.inline.clone(), config.raft().heartbeat_interval, reporter)
-                .map_err(StartError::Thread)?;
+        let (local, credentials) = (handles.node().clone(), handles.credentials().clone());
+        let driver_thread = DriverThread::start(
+            local.inbox.clone(),
+            handles.inline.clone(),
+            config.raft().heartbeat_interval,
+            reporter,
+        )
+        .map_err(StartError::Thread)?;
 
         let links = network::connect_to_peers(&config, &recovered, &handles, &driver_thread)?;
-        let caller = Caller::new(handles.service.clone(), credentials.clone(), role.clone());
-        let maintenance = Arc::new(Maintenance::new(caller, &recovered, handles.metrics.clone(), &config));
+        let caller = Caller::new(handles.pipeline.clone(), credentials.clone(), role.clone());
+        let maintenance = Arc::new(Maintenance::new(
+            caller,
+            &recovered,
+            handles.certificates.clone(),
+            handles.health.clone(),
+            handles.metrics.clone(),
+            &config,
+        ));
         let listeners = network::listen(&config, recovered.log.reader(), &handles, &links, maintenance.clone()).await?;
 
         let (lost_logs, notices) = mpsc::channel(raft::MEMBERS_MAX);
@@ -135,7 +146,7 @@ impl Node {
             "serving"
         );
         Ok(Node {
-            inbox: host.inbox.clone(),
+            inbox: local.inbox.clone(),
             role,
             failures,
             threads,
@@ -143,7 +154,7 @@ impl Node {
             links,
             driver_thread,
             listeners,
-            host,
+            pipeline: handles.pipeline.clone(),
             disk,
             opened_state,
             credentials,
@@ -174,18 +185,18 @@ impl Node {
     fn record_displacement(&self) -> bool {
         // Without the log, the recent writes exist only in the memory of this process.
         if self.opened_state.check().is_ok()
-            && let Err(error) = self.host.shared.reader().flush(true)
+            && let Err(error) = self.pipeline.node().shared.reader().flush(true)
         {
             tracing::warn!(%error, "cannot flush RocksDB");
         }
-        let applied = self.host.shared.published().applied.index;
-        self.host.members.have_other_voters()
+        let applied = self.pipeline.node().shared.published().applied.index;
+        self.pipeline.node().members.have_other_voters()
             && is_recorded(self.opened_state.record_displacement(&self.config, applied))
     }
 
     pub(crate) fn record_damage(&self, loss: Loss) -> bool {
-        let is_repairable =
-            self.host.members.have_other_voters() && is_recorded(DamageNote::new(self.disk.clone()).write(loss));
+        let is_repairable = self.pipeline.node().members.have_other_voters()
+            && is_recorded(DamageNote::new(self.disk.clone()).write(loss));
         if is_repairable {
             tracing::error!(
                 "this node's files are damaged; start the node again: the next start sets aside the damaged files, and the other nodes then repair this node"
@@ -200,14 +211,14 @@ impl Node {
     /// # Errors
     /// Fails if a client cannot dial the node's own address.
     pub fn client(&self) -> Result<client::Client, client::BuildError> {
-        let listed = self.host.members.view().members.get(&self.host.members.own()).cloned();
+        let listed = self.pipeline.node().members.view().members.get(&self.pipeline.node().members.own()).cloned();
         let address = listed.map_or_else(|| self.config.own_member().client.clone(), |own| own.client_address);
         client::Client::builder().endpoints([address]).credentials(self.credentials.clone()).build()
     }
 
     /// Returns the node's status, or `None` if the node is stopping.
     pub async fn status(&self) -> Option<NodeStatus> {
-        self.host.reporter.ask().await
+        self.pipeline.node().reporter.ask().await
     }
 
     /// Calls `answered` on the driver's thread, so it is not called while the driver hangs. The
@@ -223,7 +234,7 @@ impl Node {
     /// Fails if a thread has failed. All acknowledged writes are on disk even in that case.
     pub async fn stop(mut self) -> Result<(), NodeFailure> {
         self.tasks.shutdown().await;
-        let access_log = self.host.access_log.clone();
+        let access_log = self.pipeline.access_log().clone();
         let outcome = shut_down(Stopping(self)).await;
         access_log.flush().await;
         outcome

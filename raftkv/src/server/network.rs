@@ -2,10 +2,11 @@
 
 use super::handles::Handles;
 use super::take_over::{bind, bind_after_migration};
-use crate::api::http::{ApiListener, ClientRules, Diagnostics, HttpApi};
+use crate::api::diagnostics::Diagnostics;
+use crate::api::http::{ApiListener, ClientRules, HttpApi};
 use crate::api::operations::Operations;
 use crate::api::quic::QuicApi;
-use crate::api::status_page::{self, StatusPage};
+use crate::api::status_page;
 use crate::config::{ApiConfig, Configuration, MemoryPlan, check_new_address};
 use crate::maintenance::{Downloads, Maintenance};
 use crate::node::disk::data_directory::Recovered;
@@ -13,13 +14,12 @@ use crate::node::disk::descriptors::Descriptors;
 use crate::node::peers::introductions::IncarnationChecker;
 use crate::node::peers::snapshots::LocalSnapshots;
 use crate::node::threads::driver::DriverThread;
-use crate::service::ServerHost;
+use crate::service::pipeline::Pipeline;
 use futures_util::future::{FutureExt, pending};
 use proof::SignedVote;
 use replica::internal::driver::Input;
 use replica::internal::error::StartError;
 use replica::internal::members::MemberView;
-use replica::internal::service::Service;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,14 +51,14 @@ pub(super) fn connect_to_peers(
     handles: &Handles,
     driver_thread: &DriverThread,
 ) -> Result<Arc<PeerLinks>, StartError> {
-    warn_of_addresses(&handles.host().members.view());
+    warn_of_addresses(&handles.node().members.view());
     let snapshots = LocalSnapshots::new(recovered.shared.clone(), &recovered.outgoing, handles.metrics.clone())
         .map_err(|source| StartError::Directory { path: recovered.outgoing.clone(), source })?;
     let links = Arc::new(driver_thread.adopt(|| start_links(config, recovered, handles, snapshots))?);
     if let Some(peer) = recovered.refusal.refuser() {
         links.recall_refusal(peer);
     }
-    handles.host().removal.listen(links.reception());
+    handles.node().removal.listen(links.reception());
     Ok(links)
 }
 
@@ -72,9 +72,13 @@ pub(super) async fn listen(
 ) -> Result<Listeners, StartError> {
     let api = config.api.clone();
     // Native clients keep the lower limit, because they split a large delete into steps.
-    let api_service = Arc::new(handles.service.with_delete_keys_max(api.delete_keys_max()));
+    let api_pipeline = handles.pipeline.with_delete_keys_max(api.delete_keys_max());
     let downloads = maintenance.downloads();
     let diagnostics = Arc::new(Diagnostics {
+        pipeline: handles.pipeline.clone(),
+        health: handles.health.clone(),
+        certificates: handles.certificates.clone(),
+        memory: handles.memory,
         log,
         metrics: handles.metrics.clone(),
         links: links.clone(),
@@ -82,23 +86,23 @@ pub(super) async fn listen(
         grpc: api.etcd_metrics.then(Arc::default),
     });
     let operations = Arc::new(Operations {
-        service: handles.service.clone(),
+        clients: handles.clients.clone(),
         maintenance: maintenance.clone(),
         diagnostics: diagnostics.clone(),
         configuration: config.text(),
     });
     let quic = QuicApi {
-        service: handles.service.clone(),
-        api_service: api_service.clone(),
+        pipeline: handles.pipeline.clone(),
+        forwarded: api_pipeline.clone(),
+        clients: handles.clients.clone(),
         maintenance,
         operations,
         local: config.local_client_address(),
     };
-    let quic = start_listener(config, handles.credentials(), quic)?;
+    let quic = start_listener(config, handles, quic)?;
     links.serve_members(&quic);
-    let status_page =
-        start_http(config, StatusPage { host: handles.host().clone(), diagnostics: diagnostics.clone() }).await?;
-    let https = start_api(config, api, handles, api_service, downloads, diagnostics, &quic).await?;
+    let status_page = start_http(config, diagnostics.clone()).await?;
+    let https = start_api(config, api, handles, api_pipeline, downloads, diagnostics, &quic).await?;
     Ok(Listeners { quic, status_page, https })
 }
 
@@ -171,13 +175,13 @@ fn start_links(
     handles: &Handles,
     snapshots: LocalSnapshots,
 ) -> Result<PeerLinks, StartError> {
-    let (host, metrics, audit) = (handles.host(), handles.metrics.clone(), recovered.audit.clone());
-    let (inbox, to_driver) = (host.inbox.clone(), host.inbox.clone());
+    let (node, metrics, audit) = (handles.node(), handles.metrics.clone(), recovered.audit.clone());
+    let (inbox, to_driver) = (node.inbox.clone(), node.inbox.clone());
     let judge = IncarnationChecker {
         directories: recovered.directories.clone(),
         role: handles.role.clone(),
-        inbox: host.inbox.clone(),
-        failures: host.failures.clone(),
+        inbox: node.inbox.clone(),
+        failures: node.failures.clone(),
     };
     let votes: VoteHandler = Arc::new(move |from, bytes| {
         let Some(signed) = SignedVote::decode(&bytes).filter(|signed| signed.vote().voter == from.0) else { return };
@@ -195,13 +199,13 @@ fn start_links(
     });
     let peers = PeerConfig {
         bind: config.listen_peer(),
-        peers: host.members.view().peers.clone(),
+        peers: node.members.view().peers.clone(),
         address: config.own_member().peer.clone(),
         settings_digest: config.cluster_digest(),
         format_max: config.node.format_max,
         agent: agent(),
         credentials: handles.credentials().clone(),
-        limits: peer_limits(config, &host.memory),
+        limits: peer_limits(config, &handles.memory),
         snapshots: Some(Arc::new(snapshots)),
     };
     PeerLinks::start_with_introductions(peers, handler, votes, Some(Arc::new(judge))).map_err(|error| {
@@ -217,30 +221,29 @@ fn cause_of(error: &transport::StartError) -> String {
     }
 }
 
-fn start_listener(
-    config: &Configuration,
-    credentials: &Credentials,
-    api: QuicApi,
-) -> Result<ClientListener, StartError> {
+fn start_listener(config: &Configuration, handles: &Handles, api: QuicApi) -> Result<ClientListener, StartError> {
     let limits = ClientLimits {
         key_bytes_max: bytes(config.cluster.key_bytes_max),
         value_bytes_max: bytes(config.cluster.value_bytes_max),
         ..ClientLimits::default()
     };
     // The largest request must fit, with its overhead.
-    let budget_bytes = api.service.host().memory.per_protocol.max(limits.frame_bytes_max() + 4096);
+    let budget_bytes = handles.memory.per_protocol.max(limits.frame_bytes_max() + 4096);
     let limits = ClientLimits {
         request_bytes_total_max: budget_bytes,
         unread_bytes_max: budget_bytes,
         reply_bytes_max: limits.reply_bytes_max.min(budget_bytes),
         ..limits
     };
-    ClientListener::start(config.listen_client(), credentials, limits, Arc::new(api)).map_err(|error| {
+    ClientListener::start(config.listen_client(), handles.credentials(), limits, Arc::new(api)).map_err(|error| {
         StartError::Listen { address: config.listen_client(), what: "node.listen_client, UDP", cause: cause_of(&error) }
     })
 }
 
-async fn start_http(config: &Configuration, page: StatusPage) -> Result<Option<oneshot::Sender<()>>, StartError> {
+async fn start_http(
+    config: &Configuration,
+    diagnostics: Arc<Diagnostics>,
+) -> Result<Option<oneshot::Sender<()>>, StartError> {
     let Some(address) = config.node.listen_http else { return Ok(None) };
     let listener = tokio::net::TcpListener::bind(address).await.map_err(|error| StartError::Listen {
         address,
@@ -248,7 +251,7 @@ async fn start_http(config: &Configuration, page: StatusPage) -> Result<Option<o
         cause: error.to_string(),
     })?;
     let (stop, stopped) = oneshot::channel();
-    tokio::spawn(status_page::serve(listener, page, async {
+    tokio::spawn(status_page::serve(listener, diagnostics, async {
         // Dropping the server stops the page too.
         let _ = stopped.await;
     }));
@@ -260,13 +263,13 @@ async fn start_api(
     config: &Configuration,
     api: ApiConfig,
     handles: &Handles,
-    service: Arc<Service<ServerHost>>,
+    pipeline: Pipeline,
     downloads: Arc<Downloads>,
     diagnostics: Arc<Diagnostics>,
     native: &ClientListener,
 ) -> Result<Option<ApiListener>, StartError> {
     let credentials = handles.credentials();
-    let Some((address, tls)) = config.node.listen_api.zip(handles.host().certificates.https()) else {
+    let Some((address, tls)) = config.node.listen_api.zip(handles.certificates.https()) else {
         return Ok(None);
     };
     let listener = bind(address).map_err(|error| StartError::Listen {
@@ -275,10 +278,10 @@ async fn start_api(
         cause: error.to_string(),
     })?;
     let handler =
-        HttpApi::new(config, api.clone(), service, credentials.clone(), handles.role.clone(), downloads, diagnostics)
+        HttpApi::new(config, api.clone(), pipeline, credentials.clone(), handles.role.clone(), downloads, diagnostics)
             .handler();
     let second = match api.listen_after_migration {
-        Some(address) => bind_after_migration(handles.host().clone(), address).boxed(),
+        Some(address) => bind_after_migration(handles.node().clone(), address).boxed(),
         None => pending().boxed(),
     };
     Ok(Some(ApiListener::start(
@@ -288,12 +291,12 @@ async fn start_api(
         ClientRules {
             plaintext: config.node.api_plaintext || api.insecure_allow_plaintext,
             cluster: credentials.identity().cluster.clone(),
-            certificates: Some(handles.host().clients.clone()),
+            certificates: Some(handles.clients.clone()),
             native: Some(native.tcp_entrance()),
         },
         handler,
         Descriptors::of_process(&config.storage).api_connections,
-        handles.host().memory.read_ahead,
+        handles.memory.read_ahead,
     )))
 }
 

@@ -23,7 +23,7 @@ impl ShuttingDown for Stopping {
     }
 
     fn is_replaying(&self) -> bool {
-        self.0.host.is_replaying()
+        self.0.pipeline.node().is_replaying()
     }
 
     async fn hand_over(&mut self) {
@@ -50,8 +50,8 @@ impl ShuttingDown for Stopping {
     async fn drain_forwarding(&mut self) {
         // Connections are notified first, so that clients do not reopen their streams on this node.
         let api = self.0.listeners.https.take().map(ApiListener::close);
-        self.0.host.draining.begin();
-        self.0.host.watches.wake_all();
+        self.0.pipeline.node().draining.begin();
+        self.0.pipeline.node().watches.wake_all();
         OptionFuture::from(api).await;
     }
 
@@ -81,12 +81,13 @@ impl ShuttingDown for Stopping {
         server.driver_thread.stop().await;
         let outcome = server.failures.try_recv().map_or(Ok(()), Err);
         if outcome.is_ok() && is_complete {
-            let (note, applied) = (ShutdownNote::new(server.disk), server.host.shared.published().applied.index);
+            let (note, applied) =
+                (ShutdownNote::new(server.disk), server.pipeline.node().shared.published().applied.index);
             if let Err(error) = blocking(move || note.write(applied)).await {
                 tracing::warn!(%error, "cannot record the graceful shutdown; the next start assumes a crash");
             }
         }
-        drop((server.host, server.opened_state, server.directory));
+        drop((server.pipeline, server.opened_state, server.directory));
         outcome
     }
 }

@@ -1,6 +1,6 @@
 //! Takes over etcd's port after a migration (`api.listen_after_migration`).
 
-use crate::service::ServerHost;
+use crate::service::local_node::LocalNode;
 use rustix::io::Errno;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -26,12 +26,12 @@ const BACKLOG: u32 = 4096;
 /// The exception is the moment between stopping etcd and opening the cluster. The address is then
 /// bound as soon as it is free, so that connections wait in the backlog. After a refused connection,
 /// gRPC clients pause for a second, and Patroni demotes its primary.
-pub(super) async fn bind_after_migration(host: Arc<ServerHost>, address: SocketAddr) -> TcpListener {
+pub(super) async fn bind_after_migration(node: Arc<LocalNode>, address: SocketAddr) -> TcpListener {
     let mut reserved: Option<(TcpListener, Instant)> = None;
     let mut reserved_attempt = 0;
     let mut reported = None;
     loop {
-        let restrictions = host.shared.reader().restrictions();
+        let restrictions = node.shared.reader().restrictions();
         let CutOver { stage, attempt, .. } = restrictions.cut_over;
         let may_reserve = stage == CutOverStage::Sealed && attempt != reserved_attempt;
         if restrictions.phase() == Some(MigrationPhase::Finished) {

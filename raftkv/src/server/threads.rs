@@ -53,7 +53,7 @@ pub(super) fn driver_host(
     role: watch::Sender<Option<Changed>>,
     lost_logs: mpsc::Sender<LostLog>,
 ) -> (ThreadHost, Jobs) {
-    let server = handles.host();
+    let server = handles.node();
     let (log, log_jobs) = queue(server.failures.clone());
     let (state, state_jobs) = queue(server.failures.clone());
     let (loads, load_jobs) = unbounded();
@@ -102,7 +102,7 @@ pub(super) fn start(
     jobs: Jobs,
 ) -> io::Result<(Driver<ThreadHost>, Threads)> {
     let (Recovered { log, state, opened_state, shared, restored, peers, .. }, server, clock) =
-        (recovered, handles.host(), handles.clock);
+        (recovered, handles.node(), handles.clock);
     let on_disk = RestoredDisk { applied: restored.applied, log_bytes: log.bytes(), facts: state.facts() };
     let node = Node::new(config.raft(), restored, clock.now(), rand::random());
     let driver = Driver::new(node, host, driver_config(config, handles.first_timestamp), on_disk, clock.now());
@@ -121,7 +121,7 @@ pub(super) fn start(
         failures: failures.clone(),
         watches,
         applied: server.applied.clone(),
-        clients: server.clients.clone(),
+        clients: handles.clients.clone(),
         members: server.members.clone(),
         peers,
         metrics: handles.metrics.clone(),

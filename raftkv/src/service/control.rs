@@ -28,7 +28,7 @@ async fn attempt(caller: &Caller, request: &Kind) -> Result<wire::Reply, Refused
         return execute(caller.service(), request).await;
     }
     let unavailable = |cause: String| error(ErrorCode::Unavailable, cause);
-    let leader = caller.leader().and_then(|id| caller.service().host().members.view().members.get(&id).cloned());
+    let leader = caller.leader().and_then(|id| caller.node().members.view().members.get(&id).cloned());
     let leader = leader.ok_or_else(|| unavailable("no leader".to_owned()))?;
     let connection = caller.connection(&leader, CALL_TIMEOUT / 4).await.map_err(unavailable)?;
     match connection.maintain(&wire::Request { kind: Some(request.clone()) }).await {

@@ -12,8 +12,8 @@
 //! is rejected, and its client is told to try another node.
 
 use crate::node::failure::FailureReporter;
-use crate::service::report_damage;
 use replica::internal::access::Permissions;
+use replica::internal::failure::NodeFailure;
 use replica::internal::requests::{Query, QueryError, RequestLimits, error, read_failed};
 use replica::internal::service::{Answer, Interest};
 use replica::internal::shared_state::SharedState;
@@ -135,4 +135,17 @@ fn takes_too_long() -> Response {
         TIME_MAX.as_secs()
     );
     Response::Error(*error(ErrorCode::TooLarge, text))
+}
+
+/// Stops the node if a read has found corruption.
+pub(super) fn report_damage(cause: ReadError, failures: &FailureReporter) {
+    match cause {
+        ReadError::Corrupt(row) => failures.report(NodeFailure::State(row.into())),
+        ReadError::Engine(engine) if engine.is_corruption() => failures.report(NodeFailure::State(engine.into())),
+        ReadError::Compacted { .. }
+        | ReadError::Future { .. }
+        | ReadError::TooLarge(_)
+        | ReadError::GivenUp
+        | ReadError::Engine(_) => {}
+    }
 }

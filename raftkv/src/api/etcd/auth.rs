@@ -85,7 +85,11 @@ impl Auth for EtcdApi {
         });
         let token = logged_in.await.map_err(|_| errors::stopped())?;
         let token = token.map_err(|refused| {
-            self.host().log_if_denied(Some(&printable(name.as_bytes(), LOGGED_NAME_MAX)), "log_in", &refused);
+            self.caller.pipeline().log_if_denied(
+                Some(&printable(name.as_bytes(), LOGGED_NAME_MAX)),
+                "log_in",
+                &refused,
+            );
             let is_wrong = matches!(refused.code(), wire::ErrorCode::Permission | wire::ErrorCode::Invalid);
             if is_wrong { errors::auth_failed() } else { errors::status_of(&refused) }
         })?;

@@ -72,10 +72,10 @@ impl Cluster for EtcdApi {
 
 impl EtcdApi {
     pub(super) fn members(&self) -> Vec<Member> {
-        let restrictions = self.host().shared.reader().restrictions();
+        let restrictions = self.node().shared.reader().restrictions();
         let taken_over = self.port_after_migration.filter(|_| restrictions.phase() == Some(MigrationPhase::Finished));
         let source = taken_over.and_then(|_| source(&restrictions)).unwrap_or_default();
-        let view = self.host().members.view();
+        let view = self.node().members.view();
         view.members.values().map(|member| self.member(member, taken_over.or(self.api_port), &source)).collect()
     }
 

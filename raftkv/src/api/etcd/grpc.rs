@@ -305,13 +305,13 @@ impl EtcdApi {
     /// Refuses calls about keys and leases during a migration. etcd may have newer data, so even a
     /// read could miss a write that the same client has made there.
     async fn check_open(&self, service: &str) -> Result<(), Status> {
-        let shared = &self.host().shared;
+        let shared = &self.node().shared;
         let has_data = || {
             ![cluster_server::SERVICE_NAME, maintenance_server::SERVICE_NAME, auth_server::SERVICE_NAME]
                 .contains(&service)
         };
         // After a crash, the state may not show the migration yet.
-        if !(shared.reader().is_migrating() || self.host().is_replaying()) || !has_data() {
+        if !(shared.reader().is_migrating() || self.node().is_replaying()) || !has_data() {
             return Ok(());
         }
         // The migration may have just finished on the leader.

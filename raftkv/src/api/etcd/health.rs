@@ -42,13 +42,13 @@ async fn health(State(api): State<Arc<EtcdApi>>, uri: Uri) -> (StatusCode, Json<
 impl EtcdApi {
     /// Returns the reason why clients cannot be served, in etcd's wording.
     async fn unhealthy_reason(&self, stale: bool, full: bool) -> Option<String> {
-        let Some(status) = self.host().reporter.ask().await.filter(|_| !self.host().draining.has_begun()) else {
+        let Some(status) = self.node().reporter.ask().await.filter(|_| !self.node().draining.has_begun()) else {
             return Some("RANGE ERROR:etcdserver: server stopped".to_owned());
         };
-        if self.host().certificates.in_use().has_expired() {
+        if self.certificates.in_use().has_expired() {
             return Some(crate::node::certificates::EXPIRED.trim_end().to_owned());
         }
-        let restrictions = self.host().shared.reader().restrictions();
+        let restrictions = self.node().shared.reader().restrictions();
         if restrictions.has_alarm(AlarmKind::Corrupt) {
             return Some("ALARM CORRUPT".to_owned());
         }
@@ -65,7 +65,7 @@ impl EtcdApi {
         if status.leader.is_none() {
             return Some("RAFT NO LEADER".to_owned());
         }
-        if let Some(obstacle) = self.host().health.obstacle(status.node) {
+        if let Some(obstacle) = self.health.obstacle(status.node) {
             return Some(format!("RANGE ERROR:{obstacle}"));
         }
         let read = self.caller.service().readable(ReadLevel::Linearizable, None);

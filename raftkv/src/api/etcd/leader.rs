@@ -23,24 +23,24 @@ impl EtcdApi {
         if !needs_leader(metadata) || self.leader_id().is_some() {
             return Ok(());
         }
-        let (host, mut role) = (self.host(), self.role.clone());
-        let wait_max = (ELECTION_TIMEOUTS * self.election_timeout()).saturating_sub(host.freshness.since_leader_lost());
-        if !host.removal.is_known() && matches!(Box::pin(timeout(wait_max, role.wait_for(has_leader))).await, Ok(Ok(_)))
+        let (node, mut role) = (self.node(), self.role.clone());
+        let wait_max = (ELECTION_TIMEOUTS * self.election_timeout()).saturating_sub(node.freshness.since_leader_lost());
+        if !node.removal.is_known() && matches!(Box::pin(timeout(wait_max, role.wait_for(has_leader))).await, Ok(Ok(_)))
         {
             return Ok(());
         }
-        Err(if host.removal.is_known() { try_another_member() } else { no_leader() })
+        Err(if node.removal.is_known() { try_another_member() } else { no_leader() })
     }
 
     /// Returns a future with the error that ends a stream with this metadata.
     pub(super) fn end_of_stream(&self, metadata: &HeaderMap) -> BoxFuture<'static, Status> {
-        let (host, needs_leader) = (self.host().clone(), needs_leader(metadata));
+        let (node, needs_leader) = (self.node().clone(), needs_leader(metadata));
         let leaderless = leaderless(self.role.clone(), self.election_timeout());
         Box::pin(async move {
             tokio::select! {
                 biased;
-                () = host.draining.begun() => stopped(),
-                () = leaderless, if needs_leader => if host.removal.is_known() { stopped() } else { no_leader() },
+                () = node.draining.begun() => stopped(),
+                () = leaderless, if needs_leader => if node.removal.is_known() { stopped() } else { no_leader() },
             }
         })
     }
@@ -51,7 +51,7 @@ impl EtcdApi {
     }
 
     fn election_timeout(&self) -> Duration {
-        Duration::from_millis(self.host().cluster.election_timeout_ms)
+        self.node().election_timeout
     }
 }
 

@@ -43,10 +43,13 @@ pub(super) use json::{JSON_PREFIX, JsonAnswer, JsonCalls, refused, with_current_
 pub(crate) use metrics::GrpcMetrics;
 pub(super) use watch::priority::WatchPriority;
 
+use crate::api::diagnostics::Diagnostics;
 use crate::config::{ApiConfig, Configuration};
 use crate::maintenance::Downloads;
-use crate::service::ServerHost;
+use crate::node::certificates::Certificates;
 use crate::service::caller::{ApiClient, Caller};
+use crate::service::health::Health;
+use crate::service::local_node::LocalNode;
 use axum::Router;
 use axum::http::{HeaderMap, header};
 use etcd_api::etcdserverpb::ResponseHeader;
@@ -85,6 +88,8 @@ pub(crate) struct Shared {
     /// The port that this node takes over from etcd.
     port_after_migration: Option<u16>,
     downloads: Arc<Downloads>,
+    health: Arc<Health>,
+    certificates: Arc<Certificates>,
     metrics: Option<Arc<GrpcMetrics>>,
     limits: CallLimits,
     /// The maximum number of comparisons in a transaction, and of operations in each branch. A
@@ -121,9 +126,9 @@ impl EtcdApi {
         caller: Arc<Caller>,
         role: channel::Receiver<Option<Changed>>,
         downloads: Arc<Downloads>,
-        metrics: Option<Arc<GrpcMetrics>>,
+        diagnostics: &Diagnostics,
     ) -> EtcdApi {
-        let (node, memory) = (&config.node, caller.service().host().memory);
+        let (node, memory) = (&config.node, diagnostics.memory);
         let shared = Shared {
             caller,
             role,
@@ -133,7 +138,9 @@ impl EtcdApi {
             api_port: node.listen_api.map(|api| api.port()).filter(|port| *port != config.listen_client().port()),
             port_after_migration: api.listen_after_migration.map(|address| address.port()),
             downloads,
-            metrics,
+            health: diagnostics.health.clone(),
+            certificates: diagnostics.certificates.clone(),
+            metrics: diagnostics.grpc.clone(),
             limits: CallLimits::new(config.etcd_request_bytes_max(), memory.per_protocol),
             operations_max: api.etcd_operations_max() as usize,
             watch_slots: Arc::new(Semaphore::new(WATCHES_MAX)),
@@ -150,8 +157,8 @@ impl EtcdApi {
         health::router(Arc::new(self.clone()))
     }
 
-    fn host(&self) -> &Arc<ServerHost> {
-        self.caller.service().host()
+    fn node(&self) -> &Arc<LocalNode> {
+        self.caller.node()
     }
 
     /// Returns the response header for this revision.
@@ -166,7 +173,7 @@ impl EtcdApi {
 
     /// Returns the header for a response that does not depend on a revision.
     fn newest_header(&self) -> ResponseHeader {
-        self.header(self.host().shared.reader().revision())
+        self.header(self.node().shared.reader().revision())
     }
 }
 

@@ -148,8 +148,7 @@ impl HttpApi {
     pub(super) async fn admit(&self, connection: &Connection, head: &Parts) -> Result<ApiClient, Refusal> {
         let may_be_barred = connection.has_common_name && !self.caller.is_guarded();
         let name = self.identify(connection, head).await.inspect_err(|refusal| self.log_denial(connection, refusal))?;
-        let barred_by =
-            (may_be_barred && name == connection.client.name).then(|| self.caller.service().host().shared.clone());
+        let barred_by = (may_be_barred && name == connection.client.name).then(|| self.caller.node().shared.clone());
         Ok(ApiClient { name, is_plaintext: connection.client.is_plaintext, barred_by })
     }
 
@@ -161,7 +160,7 @@ impl HttpApi {
         // A token that cannot be checked without a leader is not denied.
         if status.code() != tonic::Code::Unavailable {
             let reason = format!("{} (from {})", status.message(), connection.address);
-            let access_log = &self.caller.service().host().access_log;
+            let access_log = self.caller.pipeline().access_log();
             access_log.denied(connection.client.name.as_deref(), "authenticate", &reason);
         }
     }
@@ -217,7 +216,7 @@ impl HttpApi {
     }
 
     fn check_certificate_for_login(&self, connection: &Connection) -> Result<(), Refusal> {
-        let is_needed = || login_needs_certificate(&self.caller.service().host().shared.reader().restrictions());
+        let is_needed = || login_needs_certificate(&self.caller.node().shared.reader().restrictions());
         if connection.client.name.is_some() || self.admits_unnamed(connection) || !is_needed() {
             return Ok(());
         }
@@ -229,7 +228,7 @@ impl HttpApi {
     /// Whether a migration keeps the client's certificate from acting as the user that it names.
     fn is_name_barred(&self, connection: &Connection) -> bool {
         let name = connection.client.name.as_deref().filter(|_| connection.has_common_name);
-        name.is_some_and(|name| is_barred(&self.caller.service().host().shared.reader(), name))
+        name.is_some_and(|name| is_barred(&self.caller.node().shared.reader(), name))
     }
 
     /// Returns the user of a login token. Returns `None` while access control is disabled, because
@@ -268,10 +267,10 @@ impl HttpApi {
             let row = serde_json::from_slice::<TokenRow>(value).ok().filter(|row| row.is_of(secret));
             row.map_or_else(|| refused("this token is invalid"), |row| Ok(row.name))
         };
-        let host = self.caller.service().host();
+        let node = self.caller.node();
         // A node refuses stale reads after a crash, but monitoring must work during an outage.
-        if host.is_replaying() && MONITORING_PATHS.contains(&path) {
-            let (reader, key) = (host.shared.reader(), key_of(id));
+        if node.is_replaying() && MONITORING_PATHS.contains(&path) {
+            let (reader, key) = (node.shared.reader(), key_of(id));
             if let Ok(Some(kv)) = blocking(move || reader.get(key.as_ref(), None)).await {
                 return name_in(&kv.value);
             }

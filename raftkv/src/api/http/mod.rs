@@ -24,13 +24,13 @@ mod problem;
 pub(crate) mod routes;
 mod stream;
 
-use crate::api::etcd::{EtcdApi, GrpcMetrics, JsonCalls, is_call, unknown_service, with_current_prefix, with_deadline};
+use crate::api::diagnostics::Diagnostics;
+use crate::api::etcd::{EtcdApi, JsonCalls, is_call, unknown_service, with_current_prefix, with_deadline};
 use crate::api::memory_budget::MemoryBudget;
 use crate::config::{ApiConfig, Configuration};
 use crate::maintenance::Downloads;
-use crate::metrics::Metrics;
-use crate::service::ServerHost;
 use crate::service::caller::Caller;
+use crate::service::pipeline::Pipeline;
 use access::{Connection, Refusal};
 use axum::Router;
 use axum::extract::Request;
@@ -45,7 +45,6 @@ use futures_util::future::{BoxFuture, FutureExt};
 use limits::{EVENT_STREAMS_MAX, LOGIN_BYTES_MAX, WATCHES_MAX};
 use problem::Problem;
 use raft::Changed;
-use replica::internal::service::Service;
 use routes::cluster;
 use routes::etcd_json;
 use routes::health;
@@ -58,10 +57,9 @@ use routes::sessions;
 use routes::transactions;
 use routes::watches;
 use std::sync::Arc;
-use storage::wal::LogReader;
 use tokio::sync::{Semaphore, watch};
 use tower::Service as _;
-use transport::{Credentials, PeerLinks};
+use transport::Credentials;
 
 pub(crate) use connection::listener::{ApiListener, ClientRules};
 pub(crate) use routes::metrics::{MetricsPage, metrics_page};
@@ -87,30 +85,19 @@ pub(crate) struct HttpApi {
     etcd_json: JsonCalls,
 }
 
-/// The parts of the server that the API reads only for diagnostics.
-pub(crate) struct Diagnostics {
-    pub(crate) log: LogReader,
-    pub(crate) metrics: Arc<Metrics>,
-    pub(crate) links: Arc<PeerLinks>,
-    pub(crate) udp_ports: [u16; 2],
-    /// Present if the node exports etcd's metrics.
-    pub(crate) grpc: Option<Arc<GrpcMetrics>>,
-}
-
 impl HttpApi {
     pub(crate) fn new(
         config: &Configuration,
         settings: ApiConfig,
-        service: Arc<Service<ServerHost>>,
+        pipeline: Pipeline,
         credentials: Credentials,
         role: watch::Receiver<Option<Changed>>,
         downloads: Arc<Downloads>,
         diagnostics: Arc<Diagnostics>,
     ) -> HttpApi {
-        let budget_bytes = service.host().memory.per_protocol;
-        let caller = Arc::new(Caller::new(service, credentials, role.clone()));
-        let for_etcd =
-            EtcdApi::new(config, settings.clone(), caller.clone(), role.clone(), downloads, diagnostics.grpc.clone());
+        let budget_bytes = diagnostics.memory.per_protocol;
+        let caller = Arc::new(Caller::new(pipeline, credentials, role.clone()));
+        let for_etcd = EtcdApi::new(config, settings.clone(), caller.clone(), role.clone(), downloads, &diagnostics);
         HttpApi {
             diagnostics,
             caller,

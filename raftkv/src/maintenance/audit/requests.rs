@@ -109,7 +109,7 @@ async fn receipt(auditor: &Auditor, client: &Identity, request: wire::Attest) ->
 async fn set_auditing(auditor: &Auditor, client: &Identity, interval_ms: Option<u64>) -> Result<(), Refused> {
     let service = auditor.peers.service();
     service.readable(ReadLevel::Linearizable, None).await?;
-    check_root(service, client)?;
+    check_root(auditor.peers.caller.pipeline(), client)?;
     audit::set_auditing(auditor, interval_ms, Bytes::copy_from_slice(&rand::random::<[u8; 32]>())).await?;
     auditor.audit.checkpoint_requested.notify_one();
     Ok(())

@@ -38,7 +38,7 @@ pub(super) struct OneCall<'a> {
 impl<'a> OneCall<'a> {
     /// A node that is behind may learn only between two attempts that a migration has barred the name.
     fn requester(&self) -> Requester<'a> {
-        let reader = || self.caller.service().host().shared.reader();
+        let reader = || self.caller.node().shared.reader();
         match self.requester {
             Requester::User(name) if !self.was_guarded && is_barred(&reader(), name) => Requester::Unnamed,
             Requester::User(_) | Requester::Unnamed | Requester::Node => self.requester,
@@ -72,10 +72,10 @@ impl Forwarder for OneCall<'_> {
     }
 
     fn reason_to_stop(&self) -> Option<Refused> {
-        let host = self.caller.service.host();
+        let node = self.caller.node();
         // A removed node may still know a leader, but that leader no longer accepts its requests.
-        if host.removal.is_known() {
-            return Some(removed(host.members.own()));
+        if node.removal.is_known() {
+            return Some(removed(node.members.own()));
         }
         // Access control was enabled while the request was in progress.
         (self.requester() == Requester::Unnamed && self.caller.is_guarded())

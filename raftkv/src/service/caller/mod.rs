@@ -3,9 +3,9 @@
 mod forwarder;
 mod sessions;
 
-use crate::service::ServerHost;
-use crate::service::access_records::PendingRecord;
-use crate::service::request_times;
+use crate::service::host::ServerHost;
+use crate::service::local_node::LocalNode;
+use crate::service::pipeline::Pipeline;
 use forwarder::{LeaderLink, OneCall};
 use parking_lot::Mutex;
 use raft::{Changed, NodeId, Role};
@@ -59,7 +59,7 @@ impl ApiClient {
 
 /// Executes requests for clients that do not track the leader.
 pub(crate) struct Caller {
-    service: Arc<Service<ServerHost>>,
+    pipeline: Pipeline,
     credentials: Credentials,
     /// Connections to other members, by their peer addresses.
     members: Mutex<HashMap<(u64, String), Dialled>>,
@@ -74,13 +74,9 @@ pub(crate) struct Caller {
 type Dialled = Arc<tokio::sync::Mutex<Option<Arc<ClientConnection>>>>;
 
 impl Caller {
-    pub(crate) fn new(
-        service: Arc<Service<ServerHost>>,
-        credentials: Credentials,
-        role: watch::Receiver<Option<Changed>>,
-    ) -> Caller {
+    pub(crate) fn new(pipeline: Pipeline, credentials: Credentials, role: watch::Receiver<Option<Changed>>) -> Caller {
         Caller {
-            service,
+            pipeline,
             credentials,
             members: Mutex::default(),
             role,
@@ -99,19 +95,27 @@ impl Caller {
     }
 
     pub(crate) fn service(&self) -> &Arc<Service<ServerHost>> {
-        &self.service
+        self.pipeline.service()
+    }
+
+    pub(crate) fn pipeline(&self) -> &Pipeline {
+        &self.pipeline
+    }
+
+    pub(crate) fn node(&self) -> &Arc<LocalNode> {
+        self.pipeline.node()
     }
 
     /// Whether access control is enabled, as far as this node knows.
     pub(crate) fn is_guarded(&self) -> bool {
-        self.service.host().shared.is_guarded()
+        self.node().shared.is_guarded()
     }
 
     /// Waits until this node has applied every write acknowledged so far, if a leader is available
     /// to confirm that.
     pub(crate) async fn catch_up(&self) {
         // Without a leader, the caller uses the current local state.
-        let _ = tokio::time::timeout(CONNECT_TIMEOUT, self.service.readable(ReadLevel::Linearizable, None)).await;
+        let _ = tokio::time::timeout(CONNECT_TIMEOUT, self.service().readable(ReadLevel::Linearizable, None)).await;
     }
 
     /// Executes a request. Errors are returned as responses.
@@ -124,26 +128,18 @@ impl Caller {
         self.execute(requester, request, false).await
     }
 
-    /// Executes a request, and counts the error if it fails.
+    /// Executes a request, and records its outcome.
     async fn execute(&self, requester: Requester<'_>, request: Request, may_forward: bool) -> Response {
         let was_guarded = self.is_guarded();
         let call =
             OneCall { caller: self, requester, was_guarded, may_forward, deadline: Instant::now() + CALL_TIMEOUT };
-        let record = PendingRecord::of(&self.service.host().access_log, was_guarded, requester, &request);
-        let response = execute(&call, request).await;
-        if let Some(record) = record {
-            record.finish(&response);
-        }
-        if let Response::Error(error) = &response {
-            self.service.host().request_times.count(error);
-        }
-        response
+        self.pipeline.record(requester, request, |request| execute(&call, request)).await
     }
 
     /// Executes a request on this node.
     pub(crate) async fn call_here(&self, requester: Requester<'_>, request: Request) -> Response {
         let (answer, answered) = PendingResponse::new();
-        request_times::attempt(&self.service, requester, request, answer);
+        self.pipeline.attempt(requester, request, answer);
         answered.await
     }
 

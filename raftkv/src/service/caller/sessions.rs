@@ -126,7 +126,7 @@ impl OneCall<'_> {
 
     /// Opens the session, unless another write has done so. Returns whether it is open.
     async fn open(&self, session: &UserSession, leader: &LeaderLink) -> ControlFlow<(), bool> {
-        let status = self.caller.service.host().reporter.ask_driver().await;
+        let status = self.caller.node().reporter.ask_driver().await;
         if status.is_none_or(|status| status.format < FORMAT_WITH_TRANSACTIONS) {
             return Continue(false);
         }

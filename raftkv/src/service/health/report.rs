@@ -1,7 +1,7 @@
 //! A node's report on its own condition. It never waits for the disk.
 
+use super::Health;
 use crate::clock::wall_clock_ms;
-use crate::service::ServerHost;
 use protocol::internal::operations::{Peer, Report};
 use raft::{LogIndex, NodeId, PeerProgress, Replication, Term};
 use replica::internal::driver::DriverStatus;
@@ -57,14 +57,15 @@ impl Commits {
     }
 }
 
-impl ServerHost {
+impl Health {
     /// Returns the report, or `None` if the node is stopping.
     pub(crate) async fn report(&self) -> Option<Report> {
-        let driver = self.reporter.ask_driver().await?;
-        let (health, vitals) = (&self.health, &self.health.metrics.vitals);
-        let mut commits = health.commits.lock();
+        let node = self.pipeline.node();
+        let driver = node.reporter.ask_driver().await?;
+        let vitals = &self.metrics.vitals;
+        let mut commits = self.commits.lock();
         commits.record(&driver);
-        let silence_max = SILENCE_MIN.max(Duration::from_millis(self.cluster.election_timeout_ms));
+        let silence_max = SILENCE_MIN.max(node.election_timeout);
         let peer = |peer: &PeerProgress| Peer {
             id: peer.id.0,
             matched: peer.matched.0,
@@ -75,8 +76,8 @@ impl ServerHost {
             stalled_ms: commits.stalled_ms(peer.id),
         };
         let (disk, (snapshot_attempts, snapshot_error)) = (vitals.disk.lock().clone(), vitals.snapshots());
-        let (write_buckets, read_buckets) = self.request_times.buckets();
-        let restriction = self.shared.reader().restrictions().strictest();
+        let (write_buckets, read_buckets) = self.pipeline.times().buckets();
+        let restriction = node.shared.reader().restrictions().strictest();
         Some(Report {
             now_ms: wall_clock_ms(),
             disk_wait_ms: milliseconds(vitals.disk_wait()),
@@ -87,14 +88,14 @@ impl ServerHost {
             snapshot_attempts,
             snapshot_error,
             is_receiving_snapshot: vitals.is_receiving_snapshot(),
-            forwarding_error: health.forwarding_error.lock().clone(),
-            leader_link_error: health.leader_link_error.lock().clone(),
+            forwarding_error: self.forwarding_error.lock().clone(),
+            leader_link_error: self.leader_link_error.lock().clone(),
             restriction: restriction.map(|restriction| restricted(restriction).message),
             restriction_cause: restriction.map(|restriction| explain(restriction).0.to_owned()),
             restriction_advice: restriction.map(|restriction| explain(restriction).1.to_owned()),
-            holds_leases: self.shared.reader().restrictions().holds_leases(),
-            access_log_error: self.access_log.error(),
-            last_backup: health.last_backup(),
+            holds_leases: node.shared.reader().restrictions().holds_leases(),
+            access_log_error: self.pipeline.access_log().error(),
+            last_backup: self.last_backup(),
             peers: driver.peers.iter().map(peer).collect(),
             write_buckets,
             read_buckets,

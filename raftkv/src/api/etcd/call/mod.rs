@@ -40,37 +40,33 @@ impl EtcdApi {
 
     /// Checks the client's permissions for a call that this member handles locally.
     pub(super) fn permit(&self, may: impl FnOnce(&Access, &str) -> Result<(), Denied>) -> Result<(), Status> {
-        let sender = self.caller.service().permissions(self.client.requester());
-        let checked = sender.check(&self.host().shared.reader(), may);
-        checked
-            .inspect_err(|error| self.host().log_if_denied(sender.user(), "call", error))
-            .map_err(|it| status_of(&it))
+        self.caller.pipeline().permit(self.client.requester(), may).map_err(|refused| status_of(&refused))
     }
 
     /// Waits until this node has applied a write, and returns the response header.
     pub(super) async fn applied(&self, header: Option<wire::Header>) -> Result<ResponseHeader, Status> {
         let wire::Header { revision, index } = header.unwrap_or_default();
-        if !self.host().applied.has_reached(LogIndex(index)) {
+        if !self.node().applied.has_reached(LogIndex(index)) {
             Box::pin(self.wait_until_applied(LogIndex(index))).await?;
         }
         Ok(self.header(revision))
     }
 
     async fn wait_until_applied(&self, index: LogIndex) -> Result<(), Status> {
-        let host = self.host();
+        let node = self.node();
         // A removed member receives no more entries, but the write is still committed.
         let removed = async {
-            host.draining.begun().await;
-            if !host.removal.is_known() {
+            node.draining.begun().await;
+            if !node.removal.is_known() {
                 std::future::pending::<()>().await;
             }
         };
         tokio::select! {
             biased;
-            reached = timeout(CALL_TIMEOUT, host.applied.reached(index)) => reached.map_err(|_| timed_out())?,
+            reached = timeout(CALL_TIMEOUT, node.applied.reached(index)) => reached.map_err(|_| timed_out())?,
             () = removed => {}
             // This member was too far behind to find its removal in its own log.
-            () = host.removal.rejected_by_peer() => {}
+            () = node.removal.rejected_by_peer() => {}
         }
         Ok(())
     }

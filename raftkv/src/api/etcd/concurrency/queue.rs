@@ -5,7 +5,6 @@
 use crate::api::etcd::errors::{lease_not_found, status_of, stopped};
 use crate::api::etcd::kv::ranges::range_of;
 use crate::api::etcd::{EtcdApi, signed};
-use crate::api::watches::run_watch;
 use crate::node::watch_event::SharedEvent;
 use bytes::Bytes;
 use etcd_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -156,7 +155,7 @@ impl EtcdApi {
             no_puts: wanted == EventFilter::Delete,
             ..wire::WatchRequest::default()
         };
-        run_watch(self.caller.service(), self.client.requester(), watch, FirstEvent(Some(changed)));
+        self.caller.pipeline().watch(self.client.requester(), watch, FirstEvent(Some(changed)));
         match wait.await {
             Ok(Ok(revision)) => Ok(signed(revision)),
             Ok(Err(error)) if error.code() == ErrorCode::Compacted => Ok(0),
@@ -179,11 +178,11 @@ impl Drop for Waiting<'_> {
         let Some(key) = self.key.take() else { return };
         // The caller will retry on another member. A late delete could remove its key after it has
         // been given its turn there.
-        if self.is_resumable && (self.api.host().draining.has_begun() || self.api.host().removal.is_known()) {
+        if self.is_resumable && (self.api.node().draining.has_begun() || self.api.node().removal.is_known()) {
             return;
         }
         let api = self.api.clone();
-        self.api.host().runtime.spawn(async move {
+        self.api.node().runtime.spawn(async move {
             let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
             // If the delete fails, the key is removed when its lease expires.
             let _ = api.delete_range(Request::new(delete)).await;

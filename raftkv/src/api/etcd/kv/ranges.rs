@@ -12,7 +12,6 @@ use crate::api::etcd::errors::{empty_key, invalid_sort_option, is_compacted, req
 use crate::api::etcd::grpc::start_message;
 use crate::api::etcd::{EtcdApi, signed};
 use crate::api::streaming::{StartedResponse, begin};
-use crate::service::scans::run_scan;
 use bytes::Bytes;
 use etcd_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use etcd_api::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
@@ -108,7 +107,7 @@ impl EtcdApi {
         &self,
         scan: wire::ScanRequest,
     ) -> Result<BoxStream<'static, Result<wire::ScanReply, Status>>, Status> {
-        let begun = begin(|pieces| run_scan(self.caller.service(), self.client.requester(), scan.clone(), pieces));
+        let begun = begin(|pieces| self.caller.pipeline().scan(self.client.requester(), scan.clone(), pieces));
         let StartedResponse { first, rest } = begun.await.map_err(|error| status_of(&error))?;
         let rest = unfold((!first.last).then_some(rest), |rest| async {
             let mut rest = rest?;

@@ -6,8 +6,8 @@
 use crate::api::etcd::EtcdApi;
 use crate::api::etcd::errors::{status_of, too_many_requests};
 use crate::node::status::NodeStatus;
-use crate::service::access_records::PendingRecord;
 use crate::service::control::execute_on_leader;
+use crate::service::pipeline::access_records::PendingRecord;
 use etcd_api::etcdserverpb::alarm_request::AlarmAction;
 use etcd_api::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use protocol::internal::control;
@@ -26,7 +26,7 @@ impl EtcdApi {
     /// Returns the alarms that were asked for, or the alarm that was raised or disarmed.
     pub(super) async fn answer_alarm(&self, request: AlarmRequest) -> Result<Vec<AlarmMember>, Status> {
         // An operator who wants to lift etcd's fence must not be told that there is nothing to disarm.
-        if self.host().shared.reader().restrictions().is_cutting_over() {
+        if self.node().shared.reader().restrictions().is_cutting_over() {
             return Err(Status::failed_precondition(
                 "this is raftkv, whose cut-over has fenced etcd; lift the fence with `raftkv-cli migrate --abort`",
             ));
@@ -44,7 +44,8 @@ impl EtcdApi {
         }
         let action = if request.action() == AlarmAction::Activate { "raise_alarm" } else { "disarm_alarm" };
         let details = Some(serde_json::json!({ "alarm": alarm }));
-        let record = PendingRecord::new(&self.host().access_log, true, self.client.requester(), action, details);
+        let record =
+            PendingRecord::new(self.caller.pipeline().access_log(), true, self.client.requester(), action, details);
         let result = execute_on_leader(&self.caller, change).await;
         record.iter().for_each(|record| record.finish_with(&result));
         let reply = result.map_err(|refused| status_of(&refused))?;
@@ -65,7 +66,7 @@ impl EtcdApi {
     }
 
     pub(super) async fn active_alarms(&self, status: &NodeStatus) -> Vec<AlarmMember> {
-        let restrictions = self.host().shared.reader().restrictions();
+        let restrictions = self.node().shared.reader().restrictions();
         let raised = restrictions.alarms.iter().map(|it| AlarmMember { member_id: it.member, alarm: it.kind as i32 });
         let mut alarms: Vec<AlarmMember> = raised.collect();
         if let Some(member_id) = self.full_member(status).await {
@@ -80,7 +81,7 @@ impl EtcdApi {
     /// differ, so this node speaks for itself only if no other leader responds.
     pub(in crate::api::etcd) async fn full_member(&self, own: &NodeStatus) -> Option<u64> {
         let leader = own.leader.filter(|leader| *leader != own.node);
-        let leader = leader.and_then(|leader| self.host().members.view().members.get(&NodeId(leader)).cloned());
+        let leader = leader.and_then(|leader| self.node().members.view().members.get(&NodeId(leader)).cloned());
         if let Some(leader) = leader
             && let request = Request::Status(StatusRequest::default())
             && let Ok(Response::Status(status)) = self.caller.call_member(&leader, request, LEADER_TIMEOUT).await

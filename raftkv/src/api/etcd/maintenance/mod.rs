@@ -64,7 +64,7 @@ impl Maintenance for EtcdApi {
     /// Returns a hash that is equal on all members that have applied the same entries.
     async fn hash(&self, _: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
         self.permit(Access::may_govern)?;
-        let published = self.host().shared.published();
+        let published = self.node().shared.published();
         Ok(Response::new(HashResponse {
             header: Some(self.header(published.revision)),
             hash: short(published.state_hash),
@@ -83,7 +83,7 @@ impl Maintenance for EtcdApi {
             newest = piece.header.unwrap_or_default().revision;
             hash.update(&pairs(piece.kvs).encode_to_vec());
         }
-        let compact_revision = self.host().shared.reader().compacted_revision();
+        let compact_revision = self.node().shared.reader().compacted_revision();
         Ok(Response::new(HashKvResponse {
             header: Some(self.header(newest)),
             hash: short(hash.digest128().to_be_bytes()),
@@ -129,7 +129,7 @@ impl Maintenance for EtcdApi {
 
 impl EtcdApi {
     async fn status_now(&self) -> Result<NodeStatus, Status> {
-        self.host().reporter.ask().await.ok_or_else(stopped)
+        self.node().reporter.ask().await.ok_or_else(stopped)
     }
 }
 

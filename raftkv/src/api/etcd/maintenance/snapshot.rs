@@ -36,12 +36,12 @@ impl EtcdApi {
         let responses = try_unfold(download, |mut download| {
             blocking(move || Ok::<_, Status>(download.next()?.map(|responses| (iter(responses).map(Ok), download))))
         });
-        let (host, user) = (self.host().clone(), self.client.name.clone());
-        host.access_log.record(user.as_deref(), "save_snapshot", "ok", &serde_json::json!({}));
+        let (health, user) = (self.health.clone(), self.client.name.clone());
+        self.caller.pipeline().access_log().record(user.as_deref(), "save_snapshot", "ok", &serde_json::json!({}));
         // etcd's protocol has no confirmation, so a backup counts once all of it has been sent.
         let note_backup = move |response: &SnapshotResponse| {
             if response.remaining_bytes == 0 {
-                host.health.record_backup(crate::clock::wall_clock_ms() / 1000);
+                health.record_backup(crate::clock::wall_clock_ms() / 1000);
             }
         };
         Ok(responses.try_flatten().inspect_ok(note_backup).boxed())

@@ -26,7 +26,6 @@ use super::EtcdApi;
 use super::errors::{too_many_requests, try_another_member};
 use super::kv::ranges::range_of;
 use crate::api::subtasks::Subtasks;
-use crate::api::watches::serve_watch;
 use bytes::Bytes;
 use etcd_api::etcdserverpb::watch_create_request::FilterType;
 use etcd_api::etcdserverpb::watch_request::RequestUnion;
@@ -83,7 +82,7 @@ impl EtcdApi {
             subtasks,
             progress_requested: Notify::new(),
         };
-        self.host().runtime.spawn(async move {
+        self.node().runtime.spawn(async move {
             tokio::select! {
                 biased;
                 () = outbox.closed() => {}
@@ -135,9 +134,9 @@ impl WatchStream {
 
     async fn create(&self, create: WatchCreateRequest) -> Result<(), Status> {
         // After a crash, "now" would be the last flush, and old changes would arrive as new ones.
-        if create.start_revision == 0 && self.api.host().is_replaying() {
+        if create.start_revision == 0 && self.api.node().is_replaying() {
             self.api.caller.catch_up().await;
-            if self.api.host().is_replaying() {
+            if self.api.node().is_replaying() {
                 return Err(try_another_member());
             }
         }
@@ -184,10 +183,10 @@ impl WatchStream {
         };
         let subtask = (!request.no_puts || !request.no_deletes).then(|| {
             let fragment_bytes_max = create.fragment.then_some(self.api.limits.request_bytes_max);
-            let compacted = self.api.host().shared.reader().compacted_revision();
+            let compacted = self.api.node().shared.reader().compacted_revision();
             let (sink, progress) = Sink::new(id, self.responder.clone(), fragment_bytes_max, compacted);
             let (watch, abort) =
-                abortable(serve_watch(self.api.caller.service(), self.api.client.requester(), request, sink));
+                abortable(self.api.caller.pipeline().serve_watch(self.api.client.requester(), request, sink));
             self.subtasks.spawn(watch.map(drop));
             (abort, progress)
         });

@@ -45,12 +45,12 @@ impl Responder {
     }
 
     pub(super) fn newest(&self) -> u64 {
-        self.api.host().shared.published().revision
+        self.api.node().shared.published().revision
     }
 
     /// The latest revision that a watch may have read. It can be ahead of the published revision.
     fn applied(&self) -> u64 {
-        self.api.host().shared.reader().revision()
+        self.api.node().shared.reader().revision()
     }
 
     /// Returns the requested ID unless it is in use, or the next free ID if zero is requested.

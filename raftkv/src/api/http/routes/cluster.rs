@@ -86,14 +86,14 @@ impl From<wire::StatusReply> for Status {
 /// Asks every member for its status.
 pub(crate) async fn members(State(api): State<Arc<HttpApi>>, uri: Uri) -> Result<Json<Vec<Member>>, Problem> {
     Parameters::of(&uri)?.finish()?;
-    let members: Vec<wire::Member> = api.caller.service().host().members.view().members.values().cloned().collect();
+    let members: Vec<wire::Member> = api.caller.node().members.view().members.values().cloned().collect();
     Ok(Json(join_all(members.into_iter().map(|member| api.member_status(member))).await))
 }
 
 impl HttpApi {
     async fn member_status(&self, member: wire::Member) -> Member {
         let request = Request::Status(wire::StatusRequest::default());
-        let is_here = member.id == self.caller.service().host().reporter.own().id;
+        let is_here = member.id == self.caller.node().reporter.own().id;
         let answer = if is_here {
             Ok(self.caller.call_here(Requester::Node, request).await)
         } else {

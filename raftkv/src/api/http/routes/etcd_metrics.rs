@@ -1,24 +1,22 @@
 //! The metrics that alert rules and dashboards for etcd use, under etcd's names (`api.etcd_metrics`).
 
 use super::metrics::Scrape;
+use crate::api::diagnostics::Diagnostics;
 use crate::api::etcd::GrpcMetrics;
-use crate::api::http::Diagnostics;
 use crate::node::status::NodeStatus;
-use crate::service::ServerHost;
 use prometheus_client::registry::Registry;
 use raft::Role;
 use replica::internal::driver::DriverStatus;
 use rustix::process::{Resource, getrlimit};
 
 pub(super) fn collect(
-    host: &ServerHost,
     diagnostics: &Diagnostics,
     grpc: &GrpcMetrics,
     status: &NodeStatus,
     driver: &DriverStatus,
 ) -> Registry {
     let (mut scrape, metrics, links) = (Scrape(Registry::default()), &diagnostics.metrics, diagnostics.links.counts());
-    let requests = &host.request_times;
+    let (node, requests) = (diagnostics.pipeline.node(), diagnostics.pipeline.times());
     for (name, help, value) in [
         ("server_has_leader", "1 if this node knows the leader", driver.leader.is_some().into()),
         ("server_is_leader", "1 if this node is the leader", (driver.role == Role::Leader).into()),
@@ -31,7 +29,7 @@ pub(super) fn collect(
         ("mvcc_db_total_size_in_use_in_bytes", "Size of the state, which needs no defragmentation", status.state_bytes),
         ("debugging_mvcc_current_revision", "Latest revision", status.revision),
         ("debugging_mvcc_compact_revision", "Oldest revision that can be read", status.compacted),
-        ("debugging_mvcc_watcher_total", "Number of watches", host.watches.watchers() as u64),
+        ("debugging_mvcc_watcher_total", "Number of watches", node.watches.watchers() as u64),
     ] {
         scrape.gauge(&format!("etcd_{name}"), help, value);
     }

@@ -18,7 +18,7 @@ pub(crate) async fn verdict(State(api): State<Arc<HttpApi>>, uri: Uri) -> Result
     Parameters::of(&uri)?.finish()?;
     let deadline = Instant::now() + FIRST_VERDICT_TIMEOUT;
     while Instant::now() < deadline {
-        if let Some(assessment) = api.caller.service().host().health.assessment() {
+        if let Some(assessment) = api.diagnostics.health.assessment() {
             return Ok(Json(assessment.json()));
         }
         sleep(FIRST_VERDICT_TIMEOUT / 100).await;
@@ -30,5 +30,5 @@ pub(crate) async fn history(State(api): State<Arc<HttpApi>>, uri: Uri) -> Result
     let mut parameters = Parameters::of(&uri)?;
     let after = parameters.number("after")?.unwrap_or(0);
     parameters.finish()?;
-    Ok(Json(api.caller.service().host().health.history.lock().json(after)))
+    Ok(Json(api.diagnostics.health.history.lock().json(after)))
 }

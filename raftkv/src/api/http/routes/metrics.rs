@@ -1,13 +1,13 @@
 //! `/metrics`: the node's metrics for Prometheus. `docs/metrics.md` lists them.
 
 use super::etcd_metrics;
+use crate::api::diagnostics::Diagnostics;
+use crate::api::http::HttpApi;
 use crate::api::http::problem::Problem;
-use crate::api::http::{Diagnostics, HttpApi};
 use crate::config::MemoryPlan;
 use crate::metrics::process::ProcessFacts;
 use crate::metrics::{Labels, Metrics, PREFIX};
 use crate::node::status::NodeStatus;
-use crate::service::ServerHost;
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, header};
 use prometheus_client::encoding::prometheus_text;
@@ -36,29 +36,26 @@ const COUNTED_MAX: u64 = 100_000;
 pub(crate) type MetricsPage = ([(HeaderName, &'static str); 1], String);
 
 pub(crate) async fn metrics(State(api): State<Arc<HttpApi>>, headers: HeaderMap) -> Result<MetricsPage, Problem> {
-    metrics_page(api.caller.service().host(), &api.diagnostics, &headers).await.ok_or_else(Problem::stopping)
+    metrics_page(&api.diagnostics, &headers).await.ok_or_else(Problem::stopping)
 }
 
 /// Collects the current metrics. Returns `None` while the node is stopping.
-pub(crate) async fn metrics_page(
-    host: &Arc<ServerHost>,
-    diagnostics: &Diagnostics,
-    headers: &HeaderMap,
-) -> Option<MetricsPage> {
-    let status = host.reporter.ask().await?;
-    let driver = host.reporter.ask_driver().await?;
-    let (shared, ports) = (host.shared.clone(), diagnostics.udp_ports);
+pub(crate) async fn metrics_page(diagnostics: &Diagnostics, headers: &HeaderMap) -> Option<MetricsPage> {
+    let node = diagnostics.pipeline.node();
+    let status = node.reporter.ask().await?;
+    let driver = node.reporter.ask_driver().await?;
+    let (shared, ports) = (node.shared.clone(), diagnostics.udp_ports);
     let disk = tokio::task::spawn_blocking(move || FromDisk::read(&shared.reader(), &ports)).await.ok()?;
 
     let mut scrape = Scrape(Registry::with_prefix(PREFIX));
     scrape.of_raft(&driver);
     scrape.of_peers(&driver, &diagnostics.metrics);
     scrape.of_links(&diagnostics.links.counts());
-    scrape.of_requests(host, &driver, &diagnostics.metrics);
+    scrape.of_requests(diagnostics, &driver);
     scrape.of_state(&status, &disk);
     scrape.of_rocksdb(&disk.rocks);
-    scrape.of_health(host, &diagnostics.metrics);
-    scrape.of_memory(&host.memory);
+    scrape.of_health(diagnostics);
+    scrape.of_memory(&diagnostics.memory);
     if let Some(dropped) = disk.process.dropped_datagrams {
         scrape.counter("dropped_datagrams", "Number of datagrams dropped because a UDP buffer was full", dropped);
     }
@@ -68,15 +65,14 @@ pub(crate) async fn metrics_page(
         crate::log_output::dropped_lines(),
     );
     scrape.gauge("uptime_seconds", "Time since the node started", status.uptime_ms / 1000);
-    let expiry = host.certificates.status().certificates.into_iter().map(|it| (it.name, it.expires as f64));
+    let expiry = diagnostics.certificates.status().certificates.into_iter().map(|it| (it.name, it.expires as f64));
     scrape.gauges(
         "certificate_expiry_timestamp_seconds",
         "Expiry time of each certificate, as a Unix timestamp",
         "certificate",
         expiry,
     );
-    let for_etcd =
-        diagnostics.grpc.as_ref().map(|grpc| etcd_metrics::collect(host, diagnostics, grpc, &status, &driver));
+    let for_etcd = diagnostics.grpc.as_ref().map(|grpc| etcd_metrics::collect(diagnostics, grpc, &status, &driver));
     // This is a gauge, because parsers of Prometheus's text format reject the type `info`.
     let about = Family::<Labels, Gauge>::default();
     about.get_or_create(&vec![("version", status.version), ("cluster", status.cluster), ("node", status.name)]).set(1);
@@ -248,21 +244,22 @@ impl Scrape {
         );
     }
 
-    fn of_requests(&mut self, host: &ServerHost, driver: &DriverStatus, metrics: &Metrics) {
-        host.request_times.register(&mut self.0);
+    fn of_requests(&mut self, diagnostics: &Diagnostics, driver: &DriverStatus) {
+        let (node, metrics) = (diagnostics.pipeline.node(), &diagnostics.metrics);
+        diagnostics.pipeline.times().register(&mut self.0);
         let queues = [
-            ("driver", host.inbox.len() as f64),
+            ("driver", node.inbox.len() as f64),
             ("log", metrics.log_waiting.get() as f64),
             ("apply", (driver.commit.0 - driver.applied.0) as f64),
-            ("reads", host.reads.len() as f64),
+            ("reads", node.reads.len() as f64),
         ];
         let queues = queues.into_iter().map(|(name, length)| (name.to_owned(), length));
         self.gauges("queue_length", "Number of items waiting in each internal queue", "queue", queues);
-        self.gauge("watchers", "Number of watches that this node serves", host.watches.watchers() as u64);
+        self.gauge("watchers", "Number of watches that this node serves", node.watches.watchers() as u64);
         self.gauge(
             "watch_backlog_revisions",
             "Number of revisions by which the slowest watch is behind",
-            host.watches.backlog(host.shared.reader().revision()),
+            node.watches.backlog(node.shared.reader().revision()),
         );
     }
 
@@ -285,17 +282,18 @@ impl Scrape {
         self.some_gauge("sessions", "Number of client sessions, capped at 100,000", disk.sessions);
     }
 
-    fn of_health(&mut self, host: &ServerHost, metrics: &Metrics) {
+    fn of_health(&mut self, diagnostics: &Diagnostics) {
+        let metrics = &diagnostics.metrics;
         let room = metrics.vitals.disk.lock().room_bytes;
         self.some_gauge("disk_room_bytes", "Free disk space above the reserve", room);
         self.gauge(
             "last_backup_timestamp_seconds",
             "Time of the latest backup as a Unix timestamp, or 0 if there is none",
-            host.health.last_backup().unwrap_or(0),
+            diagnostics.health.last_backup().unwrap_or(0),
         );
-        let dropped = host.access_log.dropped_lines();
+        let dropped = diagnostics.pipeline.access_log().dropped_lines();
         self.counter("dropped_access_log_lines", "Number of lines that are missing from the access log", dropped);
-        let assessment = host.health.assessment();
+        let assessment = diagnostics.health.assessment();
         let verdict = assessment.as_ref().map(|assessment| &assessment.verdict);
         let level = verdict.map(|verdict| verdict.level as u64);
         self.some_gauge("health_level", "The verdict: 0 ok, 1 warning, 2 degraded, 3 failed", level);

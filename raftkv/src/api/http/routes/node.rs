@@ -43,17 +43,17 @@ pub(crate) async fn is_alive(State(api): State<Arc<HttpApi>>) -> (StatusCode, &'
 
 /// Reports whether clients should be sent to this node, and if not, why.
 pub(crate) async fn is_ready(State(api): State<Arc<HttpApi>>) -> (StatusCode, &'static str) {
-    let host = api.caller.service().host();
-    let age = host.freshness.age();
-    let reason = match api.status().await.filter(|_| !host.draining.has_begun() || host.removal.is_known()) {
+    let node = api.caller.node();
+    let age = node.freshness.age();
+    let reason = match api.status().await.filter(|_| !node.draining.has_begun() || node.removal.is_known()) {
         None => "the node is stopping\n",
         Some(status) if status.standing == Standing::Removed.name() => "this node was removed from the cluster\n",
         Some(status) if status.standing == Standing::Joining.name() => "this node has not joined the cluster yet\n",
-        Some(_) if host.certificates.in_use().has_expired() => crate::node::certificates::EXPIRED,
+        Some(_) if api.diagnostics.certificates.in_use().has_expired() => crate::node::certificates::EXPIRED,
         Some(status) if status.under_repair => "this node has lost data, and the other nodes are repairing it\n",
         Some(status) if status.leader.is_none() => "no leader is known\n",
         Some(_) if age.is_none_or(|age| age > AGE_MAX) => "this node has not caught up with the leader yet\n",
-        Some(_) if host.shared.reader().is_migrating() => "a migration from etcd is in progress\n",
+        Some(_) if node.shared.reader().is_migrating() => "a migration from etcd is in progress\n",
         Some(_) => return (StatusCode::OK, "ok\n"),
     };
     (StatusCode::SERVICE_UNAVAILABLE, reason)
@@ -107,7 +107,7 @@ impl Feed {
                     let changed = *self.role.borrow_and_update();
                     changed.into_iter().for_each(|changed| self.report(changed));
                 }
-                () = self.api.caller.service().host().draining.begun() => return None,
+                () = self.api.caller.node().draining.begun() => return None,
                 _ = self.ticks.tick() => {
                     let commit = self.api.driver_status().await?.commit;
                     if commit > self.commit {
@@ -121,7 +121,7 @@ impl Feed {
 
     fn report(&mut self, Changed { role, term, leader }: Changed) {
         let leader = leader.map(|leader| leader.0);
-        let node = self.api.caller.service().host().members.own().0;
+        let node = self.api.caller.node().members.own().0;
         let state = json!({ "node": node, "role": role_name(role), "term": term.0, "leader": leader });
         self.waiting.push_back(event("state", &state));
         if leader.is_some() && self.announced.is_none_or(|announced| announced < term) {
@@ -138,11 +138,11 @@ fn event(name: &str, data: &serde_json::Value) -> Event {
 impl HttpApi {
     /// Returns the node's status, or `None` while the node is stopping.
     pub(crate) async fn status(&self) -> Option<NodeStatus> {
-        self.caller.service().host().reporter.ask().await
+        self.caller.node().reporter.ask().await
     }
 
     /// Returns only the driver's status, which is cheap to get.
     pub(crate) async fn driver_status(&self) -> Option<DriverStatus> {
-        self.caller.service().host().reporter.ask_driver().await
+        self.caller.node().reporter.ask_driver().await
     }
 }

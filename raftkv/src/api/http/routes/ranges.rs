@@ -6,7 +6,6 @@ use crate::api::http::problem::Problem;
 use crate::api::http::stream::{Aborted, body_of};
 use crate::api::streaming::{Part, StartedResponse, begin};
 use crate::service::caller::ApiClient;
-use crate::service::scans::run_scan;
 use axum::extract::{Extension, State};
 use axum::http::{Uri, header};
 use axum::response::{IntoResponse, Response};
@@ -26,8 +25,7 @@ pub(crate) async fn range(
 ) -> Result<Response, Problem> {
     let (scan, parts) = scan(&uri)?;
     let request = scan.to_wire();
-    let service = api.caller.service().clone();
-    let scan = |replies| run_scan(&service, client.requester(), request.clone(), replies);
+    let scan = |replies| api.caller.pipeline().scan(client.requester(), request.clone(), replies);
     let StartedResponse { first, rest } = begin(scan).await?;
     let revision = first.header.unwrap_or_default().revision;
     let mut writer = RangeWriter { parts, is_first: true, is_complete: false };

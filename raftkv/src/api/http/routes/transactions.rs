@@ -84,10 +84,10 @@ pub(crate) fn outcome(response: transport::Response) -> Result<TransactionOutcom
 impl HttpApi {
     /// Reads a transaction, and checks the number of its parts before they take any memory.
     async fn transaction_json(&self, body: Body) -> Result<(String, OwnedSemaphorePermit), Problem> {
-        let ((text, memory), service) = (self.json(body).await?, self.caller.service());
-        let checked = service.limits().check_transaction_parts(count_json_parts(&text));
-        checked
-            .inspect_err(|error| service.host().request_times.count(error))
+        let (text, memory) = self.json(body).await?;
+        self.caller
+            .pipeline()
+            .check_transaction_parts(count_json_parts(&text))
             .map_err(|error| Problem::from(*error))?;
         Ok((text, memory))
     }

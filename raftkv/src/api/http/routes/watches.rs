@@ -12,7 +12,6 @@ use crate::api::http::problem::Problem;
 use crate::api::http::stream::{Aborted, body_of};
 use crate::api::leaderless::leaderless;
 use crate::api::streaming::{ClientDisconnected, Part, Parts, StartedResponse, begin};
-use crate::api::watches::run_watch;
 use crate::node::watch_event::SharedEvent;
 use crate::service::caller::ApiClient;
 use axum::extract::{Extension, State};
@@ -49,11 +48,9 @@ pub(crate) async fn watch(
         .clone()
         .try_acquire_owned()
         .map_err(|_| Problem::unavailable("this node has reached its limit of HTTP watches; try another node"))?;
-    let service = api.caller.service().clone();
-    let watch = |events| run_watch(&service, client.requester(), request.clone(), Events(events));
+    let watch = |events| api.caller.pipeline().watch(client.requester(), request.clone(), Events(events));
     let StartedResponse { first, rest } = begin(watch).await?;
-    let election_timeout = Duration::from_millis(service.host().cluster.election_timeout_ms);
-    let leaderless = Box::pin(leaderless(api.role.clone(), election_timeout));
+    let leaderless = Box::pin(leaderless(api.role.clone(), api.caller.node().election_timeout));
     let body = body_of(first, Some(Rest { events: rest, leaderless, _slot: slot }), next);
     let response_headers = [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-cache")];
     Ok((response_headers, body).into_response())

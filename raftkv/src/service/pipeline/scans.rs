@@ -10,12 +10,12 @@
 //! Most ranges are small. A scan is therefore first attempted with the budget of a short query, on
 //! the thread that permits the read. If that is not enough, it restarts on a background thread.
 
-use crate::service::ServerHost;
+use super::Pipeline;
 use crate::service::long_reads::quick_budget;
 use prost::Message;
 use replica::internal::access::{Permissions, Requester};
 use replica::internal::requests::{QueryError, ReadLevel, ScanReplies, check_asked, error, is_sorted, stopping};
-use replica::internal::service::{Service, read_failed};
+use replica::internal::service::read_failed;
 use replica::internal::shared_state::SharedState;
 use std::fmt::Display;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ pub(crate) trait ScanSink: Send + Sized + 'static {
 }
 
 /// Limits the number of scans.
-pub(crate) struct ScanSlots {
+pub(super) struct ScanSlots {
     in_key_order: Arc<Semaphore>,
     sorted: Arc<Semaphore>,
 }
@@ -66,35 +66,33 @@ const PAGE_PAIRS_MIN: u64 = 256;
 /// A scan with its next pieces, if there are any.
 type Read = Result<Option<(ScanReplies, Vec<wire::ScanReply>)>, QueryError>;
 
-/// Starts a scan in its own task.
-pub(crate) fn run_scan(
-    service: &Arc<Service<ServerHost>>,
-    requester: Requester<'_>,
-    request: wire::ScanRequest,
-    sink: impl ScanSink,
-) {
-    let sender = service.permissions(requester);
-    let range = request.range.clone().unwrap_or_default();
-    let checked = service.check_range(&range).and_then(|()| check_asked(request.revision));
-    let level = ReadLevel::of(request.level(), request.age_ms_max);
-    let (host, (began, beginning)) = (service.host().clone(), oneshot::channel());
-    match checked.and(level) {
-        Ok(level) => {
-            let (shared, sender, range, request) =
-                (host.shared.clone(), sender.clone(), range.clone(), request.clone());
-            service.when_readable(level, request.revision_min, move |allowed| {
-                // The runtime may have stopped.
-                let _ = began.send(allowed.map(|()| read_at_once(&shared, &sender, &range, &request)));
-            });
+impl Pipeline {
+    /// Starts a scan in its own task.
+    pub(crate) fn scan(&self, requester: Requester<'_>, request: wire::ScanRequest, sink: impl ScanSink) {
+        let service = &self.service;
+        let sender = service.permissions(requester);
+        let range = request.range.clone().unwrap_or_default();
+        let checked = service.check_range(&range).and_then(|()| check_asked(request.revision));
+        let level = ReadLevel::of(request.level(), request.age_ms_max);
+        let (pipeline, (began, beginning)) = (self.clone(), oneshot::channel());
+        match checked.and(level) {
+            Ok(level) => {
+                let (shared, sender, range, request) =
+                    (self.node.shared.clone(), sender.clone(), range.clone(), request.clone());
+                service.when_readable(level, request.revision_min, move |allowed| {
+                    // The runtime may have stopped.
+                    let _ = began.send(allowed.map(|()| read_at_once(&shared, &sender, &range, &request)));
+                });
+            }
+            Err(refused) => drop(began.send(Err(refused))),
         }
-        Err(refused) => drop(began.send(Err(refused))),
+        self.node.runtime.spawn(async move {
+            match beginning.await.unwrap_or_else(|_| Err(stopping())) {
+                Ok(whole) => send_pieces(pipeline, sender, range, request, whole, sink).await,
+                Err(error) => sink.refuse(*error).await,
+            }
+        });
     }
-    service.host().runtime.spawn(async move {
-        match beginning.await.unwrap_or_else(|_| Err(stopping())) {
-            Ok(whole) => send_pieces(host, sender, range, request, whole, sink).await,
-            Err(error) => sink.refuse(*error).await,
-        }
-    });
 }
 
 /// Returns the only piece of a small scan. Any error is left to the next attempt.
@@ -113,14 +111,14 @@ fn read_at_once(
 
 /// Reads and sends until the range ends or the client leaves. `whole` is the result, if it is known.
 async fn send_pieces(
-    host: Arc<ServerHost>,
+    pipeline: Pipeline,
     sender: Permissions,
     range: wire::KeyRange,
     request: wire::ScanRequest,
     whole: Option<wire::ScanReply>,
     mut sink: impl ScanSink,
 ) {
-    let slots = &host.scans;
+    let slots = &pipeline.scans;
     let (slots, most, which) = if is_sorted(&request) {
         (&slots.sorted, SORTED_MAX, "scans that are not sorted by key")
     } else {
@@ -133,7 +131,7 @@ async fn send_pieces(
     if let Some(whole) = whole {
         return sink.send(whole).await.unwrap_or_else(|closed| tracing::debug!(%closed, "a scan was cancelled"));
     }
-    let (shared, scanning) = (host.shared.clone(), sender.clone());
+    let (shared, scanning) = (pipeline.node.shared.clone(), sender.clone());
     let mut reading = read(move || ScanReplies::of_sender(&shared.reader(), &scanning, &range, &request));
     loop {
         // A count, a sort, or a filter that matches nothing may take a long time, so the client
@@ -156,9 +154,11 @@ async fn send_pieces(
                 pieces
             }
             Ok(Ok(None)) => return,
-            Ok(Err(QueryError::Read(cause))) => return sink.refuse(*read_failed(&*host, cause)).await,
+            Ok(Err(QueryError::Read(cause))) => {
+                return sink.refuse(*read_failed(&**pipeline.service.host(), cause)).await;
+            }
             Ok(Err(QueryError::Refused(refused))) => {
-                host.log_if_denied(sender.user(), "scan", &refused);
+                pipeline.log_if_denied(sender.user(), "scan", &refused);
                 return sink.refuse(*refused).await;
             }
             Err(error) => return tracing::error!(%error, "a scan failed"),

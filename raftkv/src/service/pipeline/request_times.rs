@@ -8,19 +8,17 @@
 //! untimed reads before it ([`Sample`]).
 
 use crate::metrics::{Histogram, Labels};
-use crate::service::ServerHost;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use replica::internal::access::Requester;
-use replica::internal::service::{Answer, Interest, Service};
+use replica::internal::service::{Answer, Interest};
 use rustix::time::{ClockId, clock_gettime};
 use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Instant;
+use transport::Response;
 use transport::proto::client as wire;
-use transport::{Request, Response};
 use wire::ErrorCode;
 
 /// The latency histograms and error counters of client requests.
@@ -34,7 +32,7 @@ pub(crate) struct RequestTimes {
 }
 
 impl RequestTimes {
-    pub(crate) fn new() -> RequestTimes {
+    pub(super) fn new() -> RequestTimes {
         let errors = Family::<Labels, Counter>::default();
         let codes = (0..).map_while(|code| ErrorCode::try_from(code).ok());
         let by_code = codes.map(|code| errors.get_or_create_owned(&vec![("code", name_of(code))])).collect();
@@ -73,57 +71,29 @@ impl RequestTimes {
     }
 
     /// Counts an error that a client gets.
-    pub(crate) fn count(&self, error: &wire::Error) {
+    pub(super) fn count(&self, error: &wire::Error) {
         self.by_code[error.code() as usize].inc();
+    }
+
+    /// Starts to measure a request. Its error is counted only if it is final, and so reaches the client.
+    pub(super) fn measure<A: Answer>(
+        self: &Arc<Self>,
+        answer: A,
+        is_write: bool,
+        is_final: bool,
+    ) -> impl Answer + use<A> {
+        if is_write {
+            self.writes_in_progress.inc();
+        }
+        let stands_for = if is_write { Some(1) } else { SAMPLE.with(|sample| sample.next(tick())) };
+        let timed = stands_for.map(|requests| (Instant::now(), requests));
+        Measured { answer, times: self.clone(), is_write, is_final, timed }
     }
 }
 
 /// Returns the machine-readable name of an error code.
 pub(crate) fn name_of(code: ErrorCode) -> String {
     code.as_str_name().trim_start_matches("ERROR_CODE_").to_ascii_lowercase()
-}
-
-/// Hands a request to the service, and measures it.
-pub(crate) fn call(service: &Service<ServerHost>, requester: Requester<'_>, request: Request, answer: impl Answer) {
-    measure(service, requester, request, answer, true);
-}
-
-/// Like `call`, for a caller that retries after some errors. That caller reports the error that
-/// reaches the client with [`RequestTimes::count`].
-pub(crate) fn attempt(service: &Service<ServerHost>, requester: Requester<'_>, request: Request, answer: impl Answer) {
-    measure(service, requester, request, answer, false);
-}
-
-fn measure(
-    service: &Service<ServerHost>,
-    requester: Requester<'_>,
-    request: Request,
-    answer: impl Answer,
-    is_final: bool,
-) {
-    let is_write = request.is_write();
-    if !is_write && !matches!(request, Request::Get(_) | Request::Transaction(_)) {
-        return service.call(requester, request, answer);
-    }
-    service.call(requester, request, measured(service, answer, is_write, is_final));
-}
-
-/// Like [`call`], for each get in a batch.
-pub(crate) fn gets(
-    service: &Service<ServerHost>,
-    requester: Requester<'_>,
-    gets: impl Iterator<Item = (wire::GetRequest, impl Answer)>,
-) {
-    service.gets(requester, gets.map(|(request, answer)| (request, measured(service, answer, false, true))));
-}
-
-fn measured<A>(service: &Service<ServerHost>, answer: A, is_write: bool, is_final: bool) -> Measured<A> {
-    let host = service.host().clone();
-    if is_write {
-        host.request_times.writes_in_progress.inc();
-    }
-    let stands_for = if is_write { Some(1) } else { SAMPLE.with(|sample| sample.next(tick())) };
-    Measured { answer, host, is_write, is_final, timed: stands_for.map(|requests| (Instant::now(), requests)) }
 }
 
 /// The maximum number of reads that one sample represents.
@@ -159,7 +129,7 @@ fn tick() -> i64 {
 /// Wraps a response handle to measure its request. Every write gets a response.
 struct Measured<A> {
     answer: A,
-    host: Arc<ServerHost>,
+    times: Arc<RequestTimes>,
     is_write: bool,
     /// Whether an error goes to the client.
     is_final: bool,
@@ -169,7 +139,7 @@ struct Measured<A> {
 
 impl<A: Answer> Answer for Measured<A> {
     fn send(self, response: Response) {
-        let times = &self.host.request_times;
+        let times = &self.times;
         if self.is_write {
             times.writes_in_progress.dec();
         }

@@ -4,7 +4,7 @@
 //! knows the client's name.
 
 use crate::node::access_log::AccessLog;
-use crate::service::request_times::name_of;
+use crate::service::pipeline::request_times::name_of;
 use protocol::internal::formats::key_field;
 use replica::internal::access::Requester;
 use replica::internal::service::{Answer, Interest};
@@ -95,7 +95,7 @@ impl PendingRecord {
 }
 
 /// Logs the outcome of a request when its response is sent.
-pub(crate) struct Logged<A>(pub(crate) A, pub(crate) Option<Box<PendingRecord>>);
+pub(super) struct Logged<A>(pub(super) A, pub(super) Option<Box<PendingRecord>>);
 
 impl<A: Answer> Answer for Logged<A> {
     fn send(self, response: Response) {

@@ -1,0 +1,217 @@
+//! Gives the deterministic service of `replica` the threads, timers and clocks of a server.
+
+use super::leader_wait::LeaderWait;
+use super::local_node::LocalNode;
+use super::long_reads::{LongReads, report_damage};
+use super::passwords::Passwords;
+use crate::config::{ClusterConfig, Configuration, MemberConfig};
+use crate::node::blocking::blocking;
+use crate::node::threads::watches::WatchHub;
+use crate::node::watch_event::SharedEvent;
+use crate::provision::joining_files_for;
+use replica::internal::access::Permissions;
+use replica::internal::driver::{Input, ReadWaiter};
+use replica::internal::members::Members;
+use replica::internal::requests::{Query, Refused};
+use replica::internal::runtime::Runtime;
+use replica::internal::service::{Answer, ServiceHost};
+use replica::internal::shared_state::SharedState;
+use replica::internal::watch::WatchHost;
+use std::sync::Arc;
+use std::time::Duration;
+use storage::state::{ReadError, RocksEngine};
+use tokio::sync::Semaphore;
+use transport::Response;
+use transport::proto::client as wire;
+use wire::ErrorCode;
+
+/// The maximum number of concurrent reads from disk, for all watchers together.
+const WATCH_READS_MAX: usize = 8;
+
+/// The host of the service. Only `replica` calls it, through its traits.
+pub(crate) struct ServerHost {
+    node: Arc<LocalNode>,
+    watch_reads: Arc<Semaphore>,
+    /// Delays status requests until there is a new leader.
+    leader_wait: LeaderWait,
+    /// Executes queries of unknown cost.
+    long_reads: Arc<LongReads>,
+    passwords: Passwords,
+    /// The settings that a new member receives.
+    cluster: ClusterConfig,
+}
+
+impl ServerHost {
+    pub(crate) fn new(config: &Configuration, node: Arc<LocalNode>, leader_wait: LeaderWait) -> ServerHost {
+        let long_reads =
+            LongReads::new(config.requests(), node.shared.clone(), node.failures.clone(), node.runtime.clone());
+        ServerHost {
+            node,
+            watch_reads: Arc::new(Semaphore::new(WATCH_READS_MAX)),
+            leader_wait,
+            long_reads: Arc::new(long_reads),
+            passwords: Passwords::default(),
+            cluster: config.cluster.clone(),
+        }
+    }
+}
+
+impl ServiceHost for ServerHost {
+    type Engine = RocksEngine;
+
+    fn submit(&self, input: Input) {
+        self.node.inbox.push(input);
+    }
+
+    fn serve(&self, read: ReadWaiter) {
+        self.node.reads.send(vec![read]);
+    }
+
+    fn state(&self) -> &SharedState {
+        &self.node.shared
+    }
+
+    fn age(&self) -> Option<Duration> {
+        self.node.freshness.age()
+    }
+
+    fn has_gone_back(&self) -> bool {
+        self.node.has_gone_back
+    }
+
+    fn wall_clock_ms(&self) -> u64 {
+        crate::clock::wall_clock_ms()
+    }
+
+    fn at_wall_clock(&self, time_ms: u64, then: impl FnOnce() + Send + 'static) {
+        let delay = Duration::from_millis(time_ms.saturating_sub(self.wall_clock_ms()).min(1000));
+        self.node.runtime.spawn(async move {
+            tokio::time::sleep(delay).await;
+            then();
+        });
+    }
+
+    fn members(&self) -> &Arc<Members> {
+        &self.node.members
+    }
+
+    fn is_removed(&self) -> bool {
+        self.node.removal.is_known()
+    }
+
+    fn when_settled(&self, then: impl FnOnce() + Send + 'static) {
+        if self.node.removal.is_settled() {
+            return then();
+        }
+        let removal = self.node.removal.clone();
+        self.node.runtime.spawn(async move {
+            removal.settled().await;
+            then();
+        });
+    }
+
+    fn read_failed(&self, cause: ReadError) {
+        report_damage(cause, &self.node.failures);
+    }
+
+    fn answer_query(&self, query: Query, sender: Permissions, answer: impl Answer) {
+        self.long_reads.clone().answer(query, sender, answer);
+    }
+
+    fn answer_status(&self, request: wire::StatusRequest, answer: impl Answer) {
+        let (reporter, members) = (self.node.reporter.clone(), self.node.members.clone());
+        let report = move || {
+            reporter.report(Box::new(move |status| {
+                let members = members.view().members.values().cloned().collect();
+                answer.send(Response::Status(status.into_reply(members)));
+            }));
+        };
+        match self.leader_wait.wait(request) {
+            None => report(),
+            Some(new_leader) => {
+                self.node.runtime.spawn(async move {
+                    new_leader.await;
+                    report();
+                });
+            }
+        }
+    }
+
+    /// The generated configuration lists the current members.
+    fn node_config(&self, request: wire::NodeConfigRequest) -> Response {
+        let view = self.node.members.view();
+        let members: Vec<MemberConfig> = view
+            .members
+            .values()
+            .map(|member| MemberConfig {
+                id: member.id,
+                name: member.name.clone(),
+                peer: member.peer_address.clone(),
+                client: member.client_address.clone(),
+            })
+            .collect();
+        match joining_files_for(&self.cluster, &members, request.node, request.https) {
+            Ok(files) => Response::NodeConfig(wire::NodeConfigReply {
+                cluster: self.cluster.id.clone(),
+                files: files.into_iter().map(|(path, text)| wire::NodeFile { path, text }).collect(),
+            }),
+            Err(cause) => Response::error(ErrorCode::Invalid, format!("{cause:#}")),
+        }
+    }
+
+    fn hash_password(&self, password: String, then: impl FnOnce(Result<String, Refused>) + Send + 'static) {
+        self.node.runtime.spawn(self.passwords.hash(password, then));
+    }
+
+    fn check_password(
+        &self,
+        password: String,
+        hash: Option<String>,
+        then: impl FnOnce(Result<bool, Refused>) + Send + 'static,
+    ) {
+        self.node.runtime.spawn(self.passwords.check(password, hash, then));
+    }
+}
+
+impl Runtime for ServerHost {
+    fn now(&self) -> Duration {
+        crate::clock::uptime()
+    }
+
+    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send {
+        tokio::time::sleep(duration)
+    }
+
+    fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> impl Future<Output = T> + Send {
+        blocking(work)
+    }
+}
+
+impl WatchHost for ServerHost {
+    type Event = SharedEvent;
+
+    fn watches(&self) -> &Arc<WatchHub> {
+        &self.node.watches
+    }
+
+    fn is_draining(&self) -> bool {
+        self.node.draining.has_begun()
+    }
+
+    fn settled(&self) -> impl Future<Output = ()> + Send {
+        self.node.removal.settled()
+    }
+
+    fn rejected_by_peer(&self) -> impl Future<Output = ()> + Send {
+        self.node.removal.rejected_by_peer()
+    }
+
+    async fn read_changes<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+        let turn = self.watch_reads.clone().acquire_owned().await.expect("the semaphore is never closed");
+        let reading = tokio::task::spawn_blocking(move || {
+            let _turn = turn;
+            read()
+        });
+        reading.await.inspect_err(|error| tracing::warn!(%error, "a read for a watch did not complete")).ok()
+    }
+}

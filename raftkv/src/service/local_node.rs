@@ -1,0 +1,53 @@
+//! The handles through which the APIs and the maintenance tasks reach the running node.
+
+use super::draining::Draining;
+use crate::clock::Freshness;
+use crate::node::applied::AppliedEntries;
+use crate::node::failure::FailureReporter;
+use crate::node::inbox::Inbox;
+use crate::node::peers::commit_notifications::CommitNotifications;
+use crate::node::peers::removal::Removal;
+use crate::node::status::StatusReporter;
+use crate::node::threads::reads::ReadQueue;
+use crate::node::threads::watches::WatchHub;
+use replica::internal::members::Members;
+use replica::internal::shared_state::SharedState;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The queues to the threads of this node, and what these threads publish.
+pub(crate) struct LocalNode {
+    /// The queue to the driver.
+    pub(crate) inbox: Inbox,
+    /// The queue to the read threads.
+    pub(crate) reads: ReadQueue,
+    /// The state in use.
+    pub(crate) shared: Arc<SharedState>,
+    /// The age of the state.
+    pub(crate) freshness: Arc<Freshness>,
+    /// Whether the state at startup may have been older than what this node had served before.
+    pub(crate) has_gone_back: bool,
+    pub(crate) watches: Arc<WatchHub>,
+    /// Requests that wait for an entry.
+    pub(crate) applied: Arc<AppliedEntries>,
+    pub(crate) members: Arc<Members>,
+    /// Whether this node has been removed from the cluster.
+    pub(crate) removal: Arc<Removal>,
+    /// Whether the node is shutting down.
+    pub(crate) draining: Draining,
+    pub(crate) reporter: Arc<StatusReporter>,
+    /// Tracks which members are waiting for commits.
+    pub(crate) commit_notifications: CommitNotifications,
+    /// Reports a failure that stops the node.
+    pub(crate) failures: FailureReporter,
+    pub(crate) election_timeout: Duration,
+    /// The runtime that serves clients.
+    pub(crate) runtime: tokio::runtime::Handle,
+}
+
+impl LocalNode {
+    /// Whether the state may still be older than what this node served before it crashed.
+    pub(crate) fn is_replaying(&self) -> bool {
+        self.has_gone_back && self.freshness.age().is_none()
+    }
+}
