@@ -96,7 +96,7 @@ fn a_short_run_of_etcd_gives_a_table_and_leaves_nothing_behind() {
 
 #[test]
 #[ignore = "needs etcd, go: make test-all"]
-fn both_stores_serve_the_traffic_of_kubernetes_and_a_distant_client() {
+fn both_stores_serve_the_go_client_and_a_distant_client() {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("kubernetes");
     let run = |program: &str, arguments: &[&str]| {
         let output = Command::new(program).args(arguments).current_dir(&source).output().unwrap();
@@ -111,15 +111,30 @@ fn both_stores_serve_the_traffic_of_kubernetes_and_a_distant_client() {
     }
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let output = compare()
-        .args(["--rounds", "1", "--scenarios-only", "--scenarios", "kubernetes-updates,distance"])
-        .args(["--kubernetes-seconds", "2", "--dir"])
+        .args([
+            "--rounds",
+            "1",
+            "--scenarios-only",
+            "--scenarios",
+            "kubernetes-updates,fan-out,keep-alive,mutex,queue,distance",
+        ])
+        .args(["--kubernetes-seconds", "2", "--seconds", "1", "--queue-seconds", "1", "--dir"])
         .arg(folder.path())
         .output()
         .unwrap();
     // The load generator fails if a watch misses an event or its previous value.
     assert!(output.status.success(), "{}", stderr(&output));
     let table = String::from_utf8(output.stdout).unwrap();
-    for row in ["| Kubernetes updates/s |", "| CPU per update", "| p99 watch lag", "| one put from the CLI"] {
+    for row in [
+        "| Kubernetes updates/s |",
+        "| CPU per update",
+        "| p99 watch lag",
+        "| CPU per change to 5,000",
+        "| lease keep-alives/s |",
+        "| handovers of a mutex/s |",
+        "| rounds of a queue/s |",
+        "| one put from the CLI",
+    ] {
         assert!(table.contains(row), "no {row} in\n{table}");
     }
 }
