@@ -119,9 +119,12 @@ async fn a_frozen_node_sends_the_watchdog_no_word() {
     let systemd = UnixDatagram::bind(&path).expect("a socket can be made");
     systemd.set_read_timeout(Some(DEADLINE)).expect("a time limit can be set");
     let mut words = [0; 4096];
-    let mut next = |socket: &UnixDatagram| {
-        let length = socket.recv(&mut words)?;
-        Ok::<_, io::Error>(String::from_utf8_lossy(&words[..length]).into_owned())
+    let mut next = |socket: &UnixDatagram| loop {
+        match socket.recv(&mut words) {
+            // The kernel does not restart a call that has a timeout after a signal such as SIGCHLD.
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            length => break Ok::<_, io::Error>(String::from_utf8_lossy(&words[..length?]).into_owned()),
+        }
     };
 
     let mut command = Command::new(RAFTKV);
