@@ -95,7 +95,7 @@ impl Outbox {
 
 impl Queue {
     fn push(&mut self, mut response: Response) {
-        let bytes = response.encoded_len() + RESPONSE_BYTES;
+        let bytes = response.encoded_len() + response.unsent_bytes() + RESPONSE_BYTES;
         self.bytes += bytes;
         match self.responses.back_mut() {
             Some((last, joined)) if may_join(last, &response) && *joined + bytes <= self.joined_bytes_max => {
@@ -222,6 +222,16 @@ mod tests {
         assert_eq!((read_all(), is_behind()), (accepted, true));
         assert!(waiting.now_or_never().is_some());
         assert_eq!((read_all(), is_behind()), (1, false));
+    }
+
+    #[test]
+    fn a_previous_value_that_only_another_watcher_wants_fills_the_outbox_too() {
+        let (outbox, _responses) = new(0, Arc::default());
+        let previous = Some(wire::KeyValue { value: vec![0; BYTES_MAX].into(), ..wire::KeyValue::default() });
+        let (shared, _) = SharedEvent::new(wire::WatchEvent { previous, ..Default::default() });
+        let events = || vec![Event { shared: shared.clone(), with_previous: false }];
+        let send = || outbox.send(Response { events: events(), ..Response::default() }).now_or_never();
+        assert_eq!(std::iter::from_fn(send).count(), 1);
     }
 
     #[test]

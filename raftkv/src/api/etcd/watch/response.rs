@@ -45,6 +45,12 @@ impl Response {
         self.head.encoded_len() + self.events.iter().map(|event| field_len(EVENTS, event.encoded_len())).sum::<usize>()
     }
 
+    /// The size of the previous values that this response does not send, but keeps in memory.
+    pub(super) fn unsent_bytes(&self) -> usize {
+        let unsent = self.events.iter().filter(|event| !event.with_previous);
+        unsent.filter_map(|event| event.shared.decoded().previous.as_ref()).map(|kv| kv.value.len()).sum()
+    }
+
     pub(super) fn encode(&self, out: &mut impl BufMut) {
         self.head.encode_raw(out);
         for event in &self.events {
