@@ -98,7 +98,8 @@ func (l *load) mix(ctx context.Context) (result, error) {
 		})
 	}
 	every(eventInterval, (&events{resource: newResource("events", 0, eventBytes)}).create)
-	every(consistentReadInterval, func(ctx context.Context, _ *clientv3.Client, turn int) error {
+	// The context of an operation ends with the schedule, which the last catchUp outlasts.
+	every(consistentReadInterval, func(_ context.Context, _ *clientv3.Client, turn int) error {
 		c := servers[turn%apiServers][turn%len(resources)]
 		missing, err := c.client.Get(ctx, c.resource.prefix)
 		if err == nil {

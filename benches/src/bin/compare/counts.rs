@@ -14,7 +14,15 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 /// The functions through which raftkv's Rust code and etcd allocate memory.
-const ALLOCATORS: [&str; 3] = ["mi_malloc_aligned", "mi_zalloc_aligned", "runtime.mallocgc"];
+const ALLOCATORS: [&str; 7] = [
+    "mi_wmalloc_small",
+    "mi_wzalloc_small",
+    "mi_malloc",
+    "mi_zalloc",
+    "mi_malloc_aligned",
+    "mi_zalloc_aligned",
+    "runtime.mallocgc",
+];
 const SYSTEM_CALL_ID: &str = "/sys/kernel/tracing/events/raw_syscalls/sys_enter/id";
 const UPROBE_TYPE: &str = "/sys/bus/event_source/devices/uprobe/type";
 
@@ -50,37 +58,44 @@ impl Counts {
     }
 }
 
-/// Counts system calls and allocations. This slows the store down, and needs root.
-pub(crate) struct Tracer {
-    system_calls: Vec<Counter>,
-    allocations: Vec<Counter>,
+/// What a [`Tracer`] counts.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Traced {
+    SystemCalls,
+    /// Counting these slows a store down so much that it batches more, so nothing else is counted meanwhile.
+    Allocations,
 }
+
+/// Counts events in the threads of a store. This needs root.
+pub(crate) struct Tracer(Vec<Counter>);
 
 impl Tracer {
     /// Starts to count in processes that run the same program.
-    pub(crate) fn attach(processes: &[u32]) -> anyhow::Result<Tracer> {
-        let (system_call, uprobe_type) = (Tracepoint::with_id(read_id(SYSTEM_CALL_ID)?.into()), read_id(UPROBE_TYPE)?);
+    pub(crate) fn attach(processes: &[u32], traced: Traced) -> anyhow::Result<Tracer> {
         let program = fs::read_link(format!("/proc/{}/exe", processes[0]))?;
-        let allocators = allocator_offsets(&program).with_context(|| format!("cannot read {}", program.display()))?;
-        let program = CString::new(program.as_os_str().as_bytes())?;
-        let mut tracer = Tracer { system_calls: Vec::new(), allocations: Vec::new() };
-        for thread in threads(processes)? {
-            let count = |mut event: Builder<'_>| {
+        let path = CString::new(program.as_os_str().as_bytes())?;
+        let events = match traced {
+            Traced::SystemCalls => vec![Builder::new(Tracepoint::with_id(read_id(SYSTEM_CALL_ID)?.into()))],
+            Traced::Allocations => {
+                let offsets =
+                    allocator_offsets(&program).with_context(|| format!("cannot read {}", program.display()))?;
+                let uprobe_type = read_id(UPROBE_TYPE)?;
+                offsets.into_iter().map(|offset| uprobe(uprobe_type, &path, offset)).collect()
+            }
+        };
+        let mut counters = Vec::new();
+        for mut event in events {
+            for thread in threads(processes)? {
                 let counter = event.observe_pid(thread.try_into()?).include_kernel().enabled(true).build();
-                counter.context("cannot trace the store")
-            };
-            tracer.system_calls.push(count(Builder::new(system_call))?);
-            for offset in &allocators {
-                tracer.allocations.push(count(uprobe(uprobe_type, &program, *offset))?);
+                counters.push(counter.context("cannot trace the store")?);
             }
         }
-        Ok(tracer)
+        Ok(Tracer(counters))
     }
 
-    /// Returns the number of system calls and the number of allocations so far.
-    pub(crate) fn read(&mut self) -> anyhow::Result<[u64; 2]> {
-        let sum = |counters: &mut [Counter]| counters.iter_mut().map(Counter::read).sum::<Result<u64, _>>();
-        Ok([sum(&mut self.system_calls)?, sum(&mut self.allocations)?])
+    /// Returns the number of events so far.
+    pub(crate) fn read(&mut self) -> anyhow::Result<u64> {
+        Ok(self.0.iter_mut().map(Counter::read).sum::<Result<u64, _>>()?)
     }
 }
 
@@ -146,6 +161,6 @@ mod tests {
 
     #[test]
     fn the_allocator_of_this_program_is_found() {
-        assert_eq!(allocator_offsets(&std::env::current_exe().unwrap()).unwrap().len(), 2);
+        assert_eq!(allocator_offsets(&std::env::current_exe().unwrap()).unwrap().len(), ALLOCATORS.len() - 1);
     }
 }

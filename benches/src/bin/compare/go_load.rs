@@ -1,7 +1,7 @@
 //! Runs `benches/kubernetes/`, a load generator that uses etcd's official Go client. The generator
 //! reports when each phase begins and ends, and this module measures the store in between.
 
-use crate::counts::{Counts, Tracer};
+use crate::counts::{Counts, Traced, Tracer};
 use crate::cpu::CpuClock;
 use crate::memory::status_number;
 use crate::say;
@@ -21,8 +21,8 @@ pub(crate) struct Load {
     pub(crate) options: Vec<(&'static str, u64)>,
     /// Each phase has a name, and a duration in seconds unless its work is fixed.
     pub(crate) phases: Vec<(&'static str, Option<u64>)>,
-    /// Whether system calls and allocations are counted during the last phase.
-    pub(crate) is_traced: bool,
+    /// What is counted during each of the last phases.
+    pub(crate) traced: &'static [Traced],
 }
 
 /// What the generator reports about a phase.
@@ -41,8 +41,8 @@ pub(crate) struct Phase {
     pub(crate) cpu_us: f64,
     pub(crate) context_switches: f64,
     pub(crate) written_bytes: f64,
-    /// The system calls and the allocations, if they were counted.
-    pub(crate) traced: Option<[f64; 2]>,
+    /// The system calls or the allocations, if they were counted.
+    pub(crate) traced: Option<f64>,
     /// The sum of the nodes' peak resident memory since they started.
     pub(crate) memory_mib: f64,
 }
@@ -56,8 +56,8 @@ impl Load {
         let mut measured = Vec::new();
         for (name, _) in &self.phases {
             let failed = || format!("{PROGRAM} failed in the phase {name}; its error is above");
-            let is_traced = self.is_traced && measured.len() + 1 == self.phases.len();
-            let mut tracer = if is_traced { attach(&nodes) } else { None };
+            let traced = (measured.len() + self.traced.len()).checked_sub(self.phases.len());
+            let mut tracer = traced.and_then(|position| attach(&nodes, self.traced[position]));
             lines.next_line().await?.with_context(failed)?;
             let mut read = || {
                 anyhow::Ok((
@@ -76,9 +76,7 @@ impl Load {
                 cpu_us: cpu.since(cpu_before).store.as_secs_f64() * 1e6 / report.operations,
                 context_switches: each(counts.context_switches_since(&counts_before)),
                 written_bytes: each(counts.written_bytes_since(&counts_before)),
-                traced: traced
-                    .zip(traced_before)
-                    .map(|(now, before)| [0, 1].map(|kind| each(now[kind] - before[kind]))),
+                traced: traced.zip(traced_before).map(|(now, before)| each(now - before)),
                 memory_mib: peak_kib as f64 / 1024.0,
             });
         }
@@ -102,13 +100,13 @@ impl Load {
     }
 }
 
-fn attach(nodes: &[u32]) -> Option<Tracer> {
+fn attach(nodes: &[u32], traced: Traced) -> Option<Tracer> {
     let warn = |error: &anyhow::Error| {
         say(&format!(
             "warning: system calls and allocations are not counted: {error:#}; run as root, with tracefs mounted\n"
         ));
     };
-    Tracer::attach(nodes).inspect_err(warn).ok()
+    Tracer::attach(nodes, traced).inspect_err(warn).ok()
 }
 
 /// Finds the load generator, which is in the directory of this program.

@@ -1,13 +1,14 @@
 //! The scenarios whose load comes from etcd's Go client, and the figures that each of them reports.
 
 use crate::arguments::Arguments;
+use crate::counts::Traced;
 use crate::go_load::{Load, Phase};
 use crate::scorecard::Goal::{AtLeast, AtMost};
 use crate::scorecard::Score;
 
 /// A lag below this counts as this, so that the ratio of two lags is always defined.
 const LAG_MS_MIN: f64 = 0.1;
-/// The duration of the phase in which system calls and allocations are counted.
+/// The duration of each phase in which system calls or allocations are counted.
 const TRACED_SECONDS: u64 = 3;
 /// A store keeps the schedule of a Kubernetes cluster if its p99 latency stays below this.
 const MIX_P99_MS_MAX: f64 = 100.0;
@@ -36,10 +37,10 @@ pub(crate) enum Traffic {
 impl Traffic {
     pub(crate) fn load(self, arguments: &Arguments) -> Load {
         let (long, short) = (Some(arguments.kubernetes_seconds), Some(arguments.seconds));
-        let create = ("create", None);
+        let (create, traced) = (("create", None), ("paced", Some(TRACED_SECONDS)));
         let (objects, phases) = match self {
             Traffic::Updates => (20_000, vec![create, ("update", long)]),
-            Traffic::Paced => (20_000, vec![create, ("paced", long), ("paced", Some(TRACED_SECONDS))]),
+            Traffic::Paced => (20_000, vec![create, ("paced", long), traced, traced]),
             Traffic::Reads => (100_000, vec![create, ("list", None), ("get", long)]),
             Traffic::Leases => (1_000_000, vec![create, ("leases", Some(arguments.lease_seconds))]),
             Traffic::FanOut => (1, vec![("fan-out", short)]),
@@ -47,7 +48,9 @@ impl Traffic {
             Traffic::Mutex => (1, vec![("mutex", short)]),
             Traffic::Queue => (1, vec![("queue", Some(arguments.queue_seconds)), ("queue", short)]),
         };
-        Load { options: vec![("objects", objects)], phases, is_traced: matches!(self, Traffic::Paced) }
+        let traced: &[Traced] =
+            if matches!(self, Traffic::Paced) { &[Traced::SystemCalls, Traced::Allocations] } else { &[] };
+        Load { options: vec![("objects", objects)], phases, traced }
     }
 
     /// Pairs the measurements of raftkv with those of etcd.
@@ -80,9 +83,9 @@ impl Traffic {
                     score(1, "context switches per paced update", AtMost(1.0), |phase| phase.context_switches),
                     score(1, "KiB written per paced update", AtMost(1.0), |phase| phase.written_bytes / 1024.0),
                 ];
-                if let Some((ours, theirs)) = ours[2].traced.zip(theirs[2].traced) {
-                    scores.push(Score::new("system calls per paced update", AtMost(1.0), ours[0], theirs[0]));
-                    scores.push(Score::new("allocations per paced update", AtMost(1.0), ours[1], theirs[1]));
+                for (phase, name) in [(2, "system calls per paced update"), (3, "allocations per paced update")] {
+                    let counts = ours[phase].traced.zip(theirs[phase].traced);
+                    scores.extend(counts.map(|(ours, theirs)| Score::new(name, AtMost(1.0), ours, theirs)));
                 }
                 scores
             }
@@ -111,7 +114,7 @@ impl Traffic {
 
 /// Returns the mixed traffic of a Kubernetes cluster with this number of nodes.
 pub(crate) fn mix(nodes: u64, arguments: &Arguments) -> Load {
-    Load { options: vec![("nodes", nodes)], phases: vec![("mix", Some(arguments.mix_seconds))], is_traced: false }
+    Load { options: vec![("nodes", nodes)], phases: vec![("mix", Some(arguments.mix_seconds))], traced: &[] }
 }
 
 /// Returns the largest cluster size whose schedule a store keeps, given its p99 latency for each
