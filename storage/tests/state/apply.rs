@@ -368,6 +368,14 @@ fn work_beyond_the_size_of_commands_is_counted() {
     let transaction = Transaction { success, ..Transaction::default() };
     one_at(&mut machine, 0, Command::Transaction { transaction, limits: RangeLimits { keys_max: 2, bytes_max: 0 } });
     within(machine.work().of(WorkKind::Ranges), 2, 300 * 100..500 * 200);
+    // So are keys that were created and deleted after the revision.
+    one_at(&mut machine, 0, delete_range(b"k", Some(b"l"), NO_LIMITS).borrow());
+    let before = machine.work();
+    let read = RangeRead { revision: Some(1), count_only: true, ..RangeRead::all_of(KeyRange::ALL) };
+    let success = vec![Operation::Put(Put::new(b"other", b"v")), Operation::Range(read)];
+    let transaction = Transaction { success, ..Transaction::default() };
+    one_at(&mut machine, 0, Command::Transaction { transaction, limits: RangeLimits { keys_max: 2, bytes_max: 0 } });
+    within(machine.work().since(before).of(WorkKind::Ranges), 1, 100 * 100..500 * 200);
 }
 
 /// RocksDB has to skip deleted rows until a RocksDB compaction removes them.

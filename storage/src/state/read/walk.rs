@@ -113,11 +113,13 @@ fn walk_revision<S: Snapshot>(
             let header = header(Table::Current, key, record)?;
             flow = (header.mod_revision <= revision).then(|| visit(key, header, record));
         }
-        if let Some((key, (row_key, row))) = history.item().filter(|_| order.is_ge() && flow.is_none())
-            && let Some(record) = record_at(snapshot, row_key, row, revision)?
-        {
-            passed += charge_row(budget, &record)?;
-            flow = Some(visit(key, header(Table::History, key, &record)?, &record));
+        if let Some((key, (row_key, row))) = history.item().filter(|_| order.is_ge() && flow.is_none()) {
+            let record = record_at(snapshot, row_key, row, revision)?;
+            // A key that did not exist at the revision has cost its seeks too.
+            passed += record.as_ref().map_or(Ok(order.is_gt().into()), |record| charge_row(budget, record))?;
+            if let Some(record) = record {
+                flow = Some(visit(key, header(Table::History, key, &record)?, &record));
+            }
         }
         if flow.is_some_and(|flow| flow.is_break()) {
             break;
