@@ -6,6 +6,8 @@
 //! limit, the standby thread runs the event loop until that job has ended, and meanwhile all other
 //! jobs go to their own threads. A job therefore delays heartbeats by no more than the limit.
 //!
+//! All jobs together may take two thirds of the thread's time. Further jobs go to their own threads.
+//!
 //! The handover relies on a documented property of Tokio's current-thread runtime: whichever thread
 //! is in `block_on` drives the runtime's tasks, sockets and timers.
 
@@ -17,6 +19,9 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
+
+/// How far the jobs may be ahead of their share of the time.
+const BURST: Duration = Duration::from_millis(5);
 
 /// Where a job must do its work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,6 +50,7 @@ struct State {
     /// The number of jobs that have been started.
     started: u64,
     running_since: Option<Instant>,
+    share: Share,
     /// Wakes the driver's thread when a job arrives.
     on_arrival: Option<Waker>,
     /// Wakes the standby thread when the job that it stands in for has ended.
@@ -54,11 +60,26 @@ struct State {
     is_closed: bool,
 }
 
+/// The time at which the jobs so far will have taken no more than their share.
+#[derive(Default)]
+struct Share(Option<Instant>);
+
+impl Share {
+    fn record(&mut self, began: Instant, ended: Instant) {
+        let took = ended.saturating_duration_since(began).min(BURST / 2);
+        self.0 = Some(self.0.map_or(began, |due| due.max(began)) + took * 3 / 2);
+    }
+
+    fn is_exceeded(&self, now: Instant) -> bool {
+        self.0.is_some_and(|due| due > now + BURST)
+    }
+}
+
 impl InlineJobs {
     /// Calls `job` exactly once.
     pub(crate) fn push(&self, job: impl FnOnce(Place) + Send + 'static) {
         let mut state = self.lock();
-        if state.running_since.is_some() || state.is_closed {
+        if state.running_since.is_some() || state.is_closed || state.share.is_exceeded(Instant::now()) {
             drop(state);
             return job(Place::OwnThread);
         }
@@ -72,7 +93,8 @@ impl InlineJobs {
         while let Some(job) = runtime.block_on(self.next(&mut stop)) {
             job(Place::Inline);
             let mut state = self.lock();
-            state.running_since = None;
+            let began = state.running_since.take().expect("`next` has recorded the start");
+            state.share.record(began, Instant::now());
             wake(state.on_end.take(), state);
         }
     }
@@ -168,6 +190,14 @@ mod tests {
     use tokio::sync::oneshot;
 
     const DEADLINE: Duration = Duration::from_secs(60);
+
+    #[test]
+    fn jobs_without_pauses_get_two_thirds_of_the_time() {
+        let (mut share, start, step) = (Share::default(), Instant::now(), Duration::from_micros(100));
+        let mut runs = |now: &Instant| (!share.is_exceeded(*now)).then(|| share.record(*now, *now + step)).is_some();
+        let inline = (0..30_000).map(|number| start + step * number).filter(&mut runs).count();
+        assert!((20_000..20_100).contains(&inline), "{inline}");
+    }
 
     #[test]
     fn the_event_loop_continues_while_a_job_blocks_and_returns_to_its_thread_afterwards() {
