@@ -9,6 +9,8 @@ use std::path::Path;
 const MIB: u64 = 1 << 20;
 const VOLUME_MIB_MIN: u64 = 64;
 const MEMORY_MIB_MIN: u64 = 128;
+/// Up to this size, the consumers that do not follow the memory need a large share of it.
+const MEMORY_MIB_SMALL: u64 = 1024;
 /// More memory rarely helps, so a node uses more only on request. Above this size, only the block
 /// cache grows.
 const MEMORY_MIB_DEFAULT_MAX: u64 = 4096;
@@ -38,7 +40,7 @@ pub(crate) struct GivenSizes {
 
 /// How a node divides its memory, in bytes.
 ///
-/// The parts add up to less than two thirds of the total. The rest is for the program itself, for
+/// The parts add up to less than three quarters of the total. The rest is for the program itself, for
 /// connections, for log entries and watch events in flight, and for the allocator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct MemoryPlan {
@@ -75,7 +77,8 @@ impl GivenSizes {
     /// Fills in the sizes that are not set.
     pub(super) fn complete(self, storage: &mut StorageConfig, memory_mib: u64) {
         let usual = memory_mib.min(MEMORY_MIB_DEFAULT_MAX);
-        storage.block_cache_mib = self.block_cache_mib.unwrap_or((usual / 16 + (memory_mib - usual) / 2).min(1 << 20));
+        let block_cache_mib = usual / 16 + usual.saturating_sub(MEMORY_MIB_SMALL) / 4 + (memory_mib - usual) / 2;
+        storage.block_cache_mib = self.block_cache_mib.unwrap_or(block_cache_mib.min(1 << 20));
         storage.write_buffer_mib = self.write_buffer_mib.unwrap_or((usual / 32).min(64));
     }
 }
@@ -170,8 +173,9 @@ mod tests {
             let mut storage = StorageConfig::default();
             GivenSizes::default().complete(&mut storage, memory_mib);
             let plan = MemoryPlan::new(memory_mib, &storage);
-            assert!(plan.parts().iter().map(|(_, bytes)| bytes).sum::<usize>() < plan.total / 3 * 2, "{plan:?}");
-            assert_eq!(storage == StorageConfig::default(), memory_mib == 4096);
+            let bytes_max = if memory_mib <= MEMORY_MIB_SMALL { plan.total / 3 * 2 } else { plan.total / 4 * 3 };
+            assert!(plan.parts().iter().map(|(_, bytes)| bytes).sum::<usize>() < bytes_max, "{plan:?}");
+            assert_eq!(storage.block_cache_mib == 1024, memory_mib == 4096);
         }
         let mut storage = StorageConfig::default();
         GivenSizes { block_cache_mib: Some(100), write_buffer_mib: None }.complete(&mut storage, 256);
