@@ -11,7 +11,7 @@ use super::{
     BATCH_VERSION, BatchItem, CONDITION_ABSENT, CONDITION_MOD_REVISION, CONDITION_NONE, CONDITION_VALUE, Command,
     Compare, CompareTarget, Condition, DecodeError, EndedCredentials, FLAG_END, FLAG_KEEP_LEASE, FLAG_KEEP_VALUE,
     FLAG_PREVIOUS, FLAG_TIME_TO_LIVE, InvalidCommand, KIND_AS_USER, KIND_CHANGE_ACCESS, KIND_CLOSE_SESSION,
-    KIND_COMPACT, KIND_CONTROL, KIND_DELETE_RANGE, KIND_DELETE_USER, KIND_EXPIRE, KIND_GRANT_LEASE,
+    KIND_COMPACT, KIND_CONTROL, KIND_DELETE_RANGE, KIND_DELETE_USER, KIND_EXPIRE, KIND_FORWARDED, KIND_GRANT_LEASE,
     KIND_KEEP_LEASE_ALIVE, KIND_OPEN_SESSION, KIND_PUT, KIND_RAISE_FORMAT, KIND_REVOKE_LEASE, KIND_TRANSACTION,
     KeyRange, LeaseBinding, LeaseLimits, NESTING_MAX, Operation, Put, RangeLimits, RangeRead, Relation, SessionCall,
     SortBy, Transaction, TransactionError, UnknownFeature, VERSION_WITHOUT_TIME,
@@ -53,18 +53,25 @@ impl<'a> BatchDecoder<'a> {
         self.time_ms
     }
 
-    fn next_item(&mut self) -> Result<BatchItem<'a>, DecodeError> {
-        let length = self.reader.length()?;
-        let bytes = match self.reader.take(length) {
-            Ok(bytes) => bytes,
-            Err(error) => {
-                self.remaining = 0;
-                self.reader = Reader { bytes: &[] };
-                return Err(error.into());
-            }
+    /// Returns the bytes of each command after its length, up to the first error.
+    pub(super) fn undecoded(mut self) -> impl Iterator<Item = &'a [u8]> {
+        std::iter::from_fn(move || self.next_undecoded()?.ok())
+    }
+
+    pub(super) fn next_undecoded(&mut self) -> Option<Result<&'a [u8], DecodeError>> {
+        if let Some(error) = self.failed.take() {
+            return Some(Err(error));
+        }
+        let next = match (self.remaining, self.reader.bytes.len()) {
+            (0, 0) => return None,
+            (0, count) => Err(InvalidCommand::TrailingBytes { count }),
+            (_, _) => self.reader.prefixed(),
         };
-        self.remaining -= 1;
-        decode_item(bytes)
+        match next {
+            Ok(_) => self.remaining -= 1,
+            Err(_) => (self.remaining, self.reader) = (0, Reader { bytes: &[] }),
+        }
+        Some(next.map_err(DecodeError::from))
     }
 }
 
@@ -72,22 +79,7 @@ impl<'a> Iterator for BatchDecoder<'a> {
     type Item = Result<BatchItem<'a>, DecodeError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if let Some(error) = self.failed.take() {
-            return Some(Err(error));
-        }
-        if self.remaining == 0 {
-            let count = self.reader.bytes.len();
-            self.reader = Reader { bytes: &[] };
-            return (count > 0).then_some(Err(InvalidCommand::TrailingBytes { count }.into()));
-        }
-        let remaining = self.remaining;
-        let item = self.next_item();
-        if item.is_err() && self.remaining == remaining {
-            // Not even the length could be read.
-            self.remaining = 0;
-            self.reader = Reader { bytes: &[] };
-        }
-        Some(item)
+        Some(self.next_undecoded()?.and_then(decode_item))
     }
 }
 
@@ -103,14 +95,15 @@ fn batch_header(reader: &mut Reader<'_>) -> Result<(u32, Option<u64>), DecodeErr
     }
 }
 
-fn decode_item(bytes: &[u8]) -> Result<BatchItem<'_>, DecodeError> {
+pub(super) fn decode_item(bytes: &[u8]) -> Result<BatchItem<'_>, DecodeError> {
     let mut reader = Reader { bytes };
     let kind = reader.u8()?;
     let (session, sequence) = (reader.u64()?, reader.u64()?);
-    let session = match (session, sequence) {
-        (0, _) => None,
-        (_, 0) => return Err(InvalidCommand::Zero { what: "the sequence number of a command" }.into()),
-        _ => Some(SessionCall { session, sequence, oldest: reader.u64()? }),
+    let (kind, session) = match (kind, session, sequence) {
+        (KIND_FORWARDED, _, _) => (reader.u8()?, None),
+        (_, 0, _) => (kind, None),
+        (_, _, 0) => return Err(InvalidCommand::Zero { what: "the sequence number of a command" }.into()),
+        _ => (kind, Some(SessionCall { session, sequence, oldest: reader.u64()? })),
     };
     let (kind, user) = match kind {
         KIND_AS_USER => {

@@ -2,14 +2,17 @@
 
 use super::access::put_access_change;
 use super::control::{put_alarm, put_revocation};
+use super::decode::{BatchDecoder, decode_item};
 use super::{
-    BATCH_HEADER_BYTES, BATCH_VERSION, CONDITION_ABSENT, CONDITION_MOD_REVISION, CONDITION_NONE, CONDITION_VALUE,
-    Command, Compare, CompareTarget, Condition, FLAG_END, FLAG_KEEP_LEASE, FLAG_KEEP_VALUE, FLAG_PREVIOUS,
-    FLAG_TIME_TO_LIVE, KIND_AS_USER, KIND_CHANGE_ACCESS, KIND_CLOSE_SESSION, KIND_COMPACT, KIND_CONTROL,
-    KIND_DELETE_RANGE, KIND_DELETE_USER, KIND_EXPIRE, KIND_GRANT_LEASE, KIND_KEEP_LEASE_ALIVE, KIND_OPEN_SESSION,
-    KIND_PUT, KIND_RAISE_FORMAT, KIND_REVOKE_LEASE, KIND_TRANSACTION, KeyRange, LeaseBinding, Operation, Put,
-    RangeRead, SessionCall, TIME_BYTES, Transaction, VERSION_WITHOUT_TIME, WorkKind,
+    BATCH_HEADER_BYTES, BATCH_VERSION, BatchItem, CONDITION_ABSENT, CONDITION_MOD_REVISION, CONDITION_NONE,
+    CONDITION_VALUE, Command, Compare, CompareTarget, Condition, DecodeError, FLAG_END, FLAG_KEEP_LEASE,
+    FLAG_KEEP_VALUE, FLAG_PREVIOUS, FLAG_TIME_TO_LIVE, ForwardTag, KIND_AS_USER, KIND_CHANGE_ACCESS,
+    KIND_CLOSE_SESSION, KIND_COMPACT, KIND_CONTROL, KIND_DELETE_RANGE, KIND_DELETE_USER, KIND_EXPIRE, KIND_GRANT_LEASE,
+    KIND_KEEP_LEASE_ALIVE, KIND_OPEN_SESSION, KIND_PUT, KIND_RAISE_FORMAT, KIND_REVOKE_LEASE, KIND_TRANSACTION,
+    KeyRange, LeaseBinding, Operation, Put, RangeRead, SessionCall, TIME_BYTES, Transaction, VERSION_WITHOUT_TIME,
+    WorkKind,
 };
+use crate::format::{FORMAT_WITH_ACCESS, FORMAT_WITH_FORWARDING, FORMAT_WITH_TRANSACTIONS};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// The longest header of a command: length, kind, session, sequence, oldest.
@@ -59,9 +62,33 @@ impl EncodedCommand {
         assert!(session.is_none() || !command.is_control(), "{command:?} cannot belong to a session");
         let mut out = BytesMut::with_capacity(COMMAND_HEADER_BYTES + 32 + payload_bytes(command));
         put_command(&mut out, command, session);
-        let format = if session.is_some() { crate::format::FORMAT_WITH_TRANSACTIONS } else { 0 };
+        EncodedCommand::describe(out.freeze(), command, session)
+    }
+
+    /// Splits a batch into its commands, which share its memory.
+    ///
+    /// # Errors
+    /// Fails if any part of the batch cannot be decoded.
+    #[doc(hidden)]
+    pub fn split(payload: &Bytes) -> Result<Vec<EncodedCommand>, DecodeError> {
+        let (mut decoder, mut commands) = (BatchDecoder::new(payload), Vec::new());
+        while let Some(bytes) = decoder.next_undecoded().transpose()? {
+            let BatchItem { session, user, command } = decode_item(bytes)?;
+            // An encoded command includes the length in front of it.
+            let start = bytes.as_ptr().addr() - payload.as_ptr().addr();
+            let mut encoded =
+                EncodedCommand::describe(payload.slice(start - 4..start + bytes.len()), &command, session);
+            let wrappers = [user.map(|_| FORMAT_WITH_ACCESS), encoded.tag().map(|_| FORMAT_WITH_FORWARDING)];
+            encoded.format = wrappers.into_iter().flatten().fold(encoded.format, u32::max);
+            commands.push(encoded);
+        }
+        Ok(commands)
+    }
+
+    fn describe(bytes: Bytes, command: &Command<'_>, session: Option<SessionCall>) -> EncodedCommand {
+        let format = if session.is_some() { FORMAT_WITH_TRANSACTIONS } else { 0 };
         EncodedCommand {
-            bytes: out.freeze(),
+            bytes,
             session,
             format: format.max(command.format()),
             values_in_memory: command.values_in_memory(),
@@ -86,11 +113,7 @@ impl EncodedCommand {
         put_bytes(&mut out, user.as_bytes());
         out.put_u8(header[0]);
         out.put_slice(body);
-        EncodedCommand {
-            bytes: out.freeze(),
-            format: self.format.max(crate::format::FORMAT_WITH_ACCESS),
-            ..self.clone()
-        }
+        EncodedCommand { bytes: out.freeze(), format: self.format.max(FORMAT_WITH_ACCESS), ..self.clone() }
     }
 
     /// The oldest format in effect that allows this command in the log.
@@ -103,6 +126,13 @@ impl EncodedCommand {
     #[must_use]
     pub fn session(&self) -> Option<SessionCall> {
         self.session
+    }
+
+    /// The tag of the command, if a follower has forwarded it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tag(&self) -> Option<ForwardTag> {
+        ForwardTag::of(&self.bytes[4..])
     }
 
     /// How many values applying the command may hold in memory: see [`Command::values_in_memory`].
@@ -172,6 +202,15 @@ impl BatchEncoder {
     pub fn append_encoded(&mut self, command: &EncodedCommand) {
         self.begin();
         self.buffer.extend_from_slice(&command.bytes);
+        self.added();
+    }
+
+    /// Appends an encoded command with a tag. Panics if the command has a session.
+    #[doc(hidden)]
+    pub fn append_forwarded(&mut self, command: &EncodedCommand, tag: ForwardTag) {
+        assert!(command.session.is_none(), "a tag would replace {:?}", command.session);
+        self.begin();
+        tag.put_command(&mut self.buffer, &command.bytes);
         self.added();
     }
 

@@ -11,6 +11,7 @@
 //! | `mod` | puts, ranges, limits, and decoding errors |
 //! | `access` | users and roles |
 //! | `control` | alarms, revocations, and the migration from etcd |
+//! | `forwarded` | the tags by which a follower recognizes its commands |
 //! | `transaction` | compares and operations, and the rules for a valid transaction |
 //! | `user_deletion` | the credentials that end with their user |
 //! | `encode`, `decode` | the encoding |
@@ -35,6 +36,7 @@ mod command;
 mod control;
 mod decode;
 mod encode;
+mod forwarded;
 mod transaction;
 mod user_deletion;
 
@@ -43,6 +45,7 @@ pub use command::{BatchItem, Command};
 pub use control::{Alarm, AlarmKind, CopiedLeases, CopiedPair, CutOverStep, MigrationCommand, MigrationStep};
 pub use decode::BatchDecoder;
 pub use encode::{BatchEncoder, EncodedCommand};
+pub use forwarded::ForwardTag;
 pub use transaction::{
     Compare, CompareTarget, NESTING_MAX, Operation, RangeRead, Relation, SortBy, Transaction, TransactionError,
 };
@@ -76,6 +79,8 @@ const KIND_CHANGE_ACCESS: u8 = 12;
 const KIND_AS_USER: u8 = 13;
 pub(crate) const KIND_CONTROL: u8 = 14;
 pub(crate) const KIND_DELETE_USER: u8 = 15;
+/// Wraps another command, and has a [`ForwardTag`] in place of the session.
+const KIND_FORWARDED: u8 = 16;
 
 const FLAG_PREVIOUS: u8 = 1 << 0;
 const FLAG_END: u8 = 1 << 1;
