@@ -10,6 +10,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             "proto/control.proto",
             "proto/operations.proto",
             "proto/peer.proto",
+            "proto/replica.proto",
         ],
         ["proto"],
     )?;

@@ -34,6 +34,7 @@ pub mod internal {
     pub use crate::kv::value::{condition_failed, header};
     pub use crate::proto::packages::control::v1 as control;
     pub use crate::proto::packages::operations::v1 as operations;
+    pub use crate::proto::packages::replica;
     pub use crate::reception::PeerResponse;
 
     pub mod access_limits {

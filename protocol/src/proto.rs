@@ -44,4 +44,11 @@ pub(crate) mod packages {
             include!(concat!(env!("OUT_DIR"), "/raftkv.operations.v1.rs"));
         }
     }
+
+    /// The messages of `proto/replica.proto`.
+    pub mod replica {
+        #![allow(missing_docs, reason = "generated: the .proto file documents what a field means")]
+        #![allow(clippy::exhaustive_enums, clippy::exhaustive_structs, reason = "generated")]
+        include!(concat!(env!("OUT_DIR"), "/raftkv.replica.v1.rs"));
+    }
 }

@@ -18,6 +18,7 @@ use pki::Role;
 use prost::Message as _;
 use protocol::InboundPermit;
 use protocol::Verdict;
+use protocol::internal::replica::ReplicaMessage;
 use protocol::proto::peer as wire;
 use quinn::{Connection, RecvStream, SendStream};
 use raft::{MEMBERS_MAX, NodeId};
@@ -236,7 +237,7 @@ async fn read_messages(
     let shared = &incoming.shared;
     let mut reader = FrameReader::new(stream);
     while let Some(frame) = reader.next(shared.limits.frame_bytes_max).await? {
-        if frame.kind != kind::MESSAGE {
+        if !matches!(frame.kind, kind::MESSAGE | kind::REPLICA_MESSAGE) {
             return Err(StreamError::Kind(frame.kind));
         }
         // Members from before a recovery must not form a majority among themselves.
@@ -244,19 +245,31 @@ async fn read_messages(
             continue;
         }
         let bytes = frame.body.len();
-        let mut decoded = wire::Message::decode(frame.body).map_err(MalformedMessage::from)?;
-        let signed_vote = std::mem::take(&mut decoded.signed_vote);
-        let message = convert::from_wire(decoded)?;
         // A message larger than the whole limit takes all permits, and so is processed alone.
         let weight = bytes.max(MESSAGE_WEIGHT_MIN).min(shared.limits.inbound_bytes_max);
         let weight = u32::try_from(weight).unwrap_or(u32::MAX);
         let permit = byte_permits.clone().acquire_many_owned(weight).await.expect("the semaphore is never closed");
+        deliver(shared, peer, frame, InboundPermit::metered(permit))?;
         shared.counters.received.fetch_add(1, Ordering::Relaxed);
         shared.counters.received_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-        if !signed_vote.is_empty() {
-            (shared.votes)(peer, signed_vote);
-        }
-        (shared.handler)(Inbound::Message { from: peer, message, permit: InboundPermit::metered(permit) });
     }
+    Ok(())
+}
+
+fn deliver(shared: &Shared, from: NodeId, frame: Frame, permit: InboundPermit) -> Result<(), MalformedMessage> {
+    if frame.kind == kind::REPLICA_MESSAGE {
+        let message = ReplicaMessage::decode(frame.body)?;
+        if let Some(handler) = shared.replica.get() {
+            handler(from, message, permit);
+        }
+        return Ok(());
+    }
+    let mut decoded = wire::Message::decode(frame.body)?;
+    let signed_vote = std::mem::take(&mut decoded.signed_vote);
+    let message = convert::from_wire(decoded)?;
+    if !signed_vote.is_empty() {
+        (shared.votes)(from, signed_vote);
+    }
+    (shared.handler)(Inbound::Message { from, message, permit });
     Ok(())
 }

@@ -7,7 +7,7 @@
 //!
 //! A connection has two ordered streams. Log entries go on the *bulk* stream. The leader's probes,
 //! which ask whether the entries have arrived, go on the bulk stream too, because they must not
-//! overtake the entries. Everything else goes on the *control* stream. The control stream has
+//! overtake the entries. So do the commands that a follower forwards. Everything else goes on the *control* stream. The control stream has
 //! priority, so a vote or a heartbeat never waits behind megabytes of entries. There is no order
 //! across streams, and the Raft core needs none.
 //!
@@ -42,11 +42,13 @@ use crate::quic::tls::{Credentials, Protocol};
 use crate::quic::{self, Acceptor, Endpoint};
 use bytes::Bytes;
 use incoming::Incoming;
+use outgoing::Queued;
 use parking_lot::Mutex;
 use pki::ClusterId;
 use protocol::InboundPermit;
 use protocol::PeerSet;
 use protocol::Reception;
+use protocol::internal::replica::ReplicaMessage;
 use quinn::VarInt;
 use raft::{Message, NodeId};
 use std::io;
@@ -68,6 +70,7 @@ pub(crate) mod kind {
     /// Sent instead of `HELLO`. It is the Hello of the client protocol, and the connection then
     /// uses that protocol.
     pub(crate) const CLIENT_HELLO: u8 = crate::client::connection::CLIENT_HELLO;
+    pub(crate) const REPLICA_MESSAGE: u8 = 9;
 }
 
 /// Sends the core's messages to other nodes.
@@ -86,6 +89,15 @@ pub trait PeerTransport: Send + Sync {
     /// As [`send`](PeerTransport::send).
     fn send_signed(&self, to: NodeId, message: Message, _signed_vote: Bytes) -> Result<(), SendError> {
         self.send(to, message)
+    }
+
+    /// Queues a message that is not part of Raft. Never blocks.
+    ///
+    /// # Errors
+    /// As [`send`](PeerTransport::send).
+    #[doc(hidden)]
+    fn send_to_replica(&self, to: NodeId, _message: ReplicaMessage) -> Result<(), SendError> {
+        Err(SendError::NotConnected { to })
     }
 
     /// Replaces the member list; links are opened and closed accordingly. Never blocks.
@@ -153,6 +165,9 @@ pub type InboundHandler = Arc<dyn Fn(Inbound) + Send + Sync>;
 
 /// Receives a peer's signed vote, just before the message that carries it. Must not block.
 pub type VoteHandler = Arc<dyn Fn(NodeId, Bytes) + Send + Sync>;
+
+/// Receives a peer's message that is not part of Raft. Must not block.
+type ReplicaHandler = Box<dyn Fn(NodeId, ReplicaMessage, InboundPermit) + Send + Sync>;
 
 /// Limits of the links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -260,6 +275,7 @@ pub(crate) struct Shared {
     pub(crate) limits: PeerLimits,
     pub(crate) handler: InboundHandler,
     pub(crate) votes: VoteHandler,
+    pub(crate) replica: OnceLock<ReplicaHandler>,
     pub(crate) introductions: Option<Arc<dyn Introductions>>,
     /// Serves the requests that other members forward.
     pub(crate) clients: OnceLock<ClientPort>,
@@ -321,6 +337,7 @@ impl PeerLinks {
             limits: config.limits,
             handler,
             votes,
+            replica: OnceLock::new(),
             introductions,
             clients: OnceLock::new(),
             reception: watch::Sender::default(),
@@ -339,6 +356,13 @@ impl PeerLinks {
     /// block their access to the client port. Only the first call has an effect.
     pub fn serve_members(&self, listener: &ClientListener) {
         self.shared.clients.get_or_init(|| listener.port());
+    }
+
+    /// Passes the messages that are not part of Raft to `handler`, which must not block. Until then,
+    /// they are dropped. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn serve_replicas(&self, handler: impl Fn(NodeId, ReplicaMessage, InboundPermit) + Send + Sync + 'static) {
+        self.shared.replica.get_or_init(|| Box::new(handler));
     }
 
     /// Returns the bound address, with the port that was chosen if the configuration specified port
@@ -418,6 +442,19 @@ impl PeerLinks {
         let _notified = tokio::time::timeout(Duration::from_millis(500), self.endpoint.quic.wait_idle()).await;
     }
 
+    fn push(&self, to: NodeId, queued: Queued) -> Result<(), SendError> {
+        let link = self.roster.link(to).ok_or(SendError::UnknownPeer { to })?;
+        let outcome = link.push(queued, &self.shared.limits);
+        match outcome {
+            Err(SendError::Full { .. }) => self.shared.counters.refused_full.fetch_add(1, Ordering::Relaxed),
+            Err(SendError::NotConnected { .. }) => {
+                self.shared.counters.refused_not_connected.fetch_add(1, Ordering::Relaxed)
+            }
+            Ok(()) | Err(SendError::UnknownPeer { .. }) => 0,
+        };
+        outcome
+    }
+
     fn close_now(&self) {
         self.roster.close();
         let done = Refusal::new(crate::quic::error::RefusalCode::Done, "shutting down");
@@ -437,16 +474,11 @@ impl PeerTransport for PeerLinks {
     }
 
     fn send_signed(&self, to: NodeId, message: Message, signed_vote: Bytes) -> Result<(), SendError> {
-        let link = self.roster.link(to).ok_or(SendError::UnknownPeer { to })?;
-        let outcome = link.push((message, signed_vote), &self.shared.limits);
-        match outcome {
-            Err(SendError::Full { .. }) => self.shared.counters.refused_full.fetch_add(1, Ordering::Relaxed),
-            Err(SendError::NotConnected { .. }) => {
-                self.shared.counters.refused_not_connected.fetch_add(1, Ordering::Relaxed)
-            }
-            Ok(()) | Err(SendError::UnknownPeer { .. }) => 0,
-        };
-        outcome
+        self.push(to, Queued::Raft(message, signed_vote))
+    }
+
+    fn send_to_replica(&self, to: NodeId, message: ReplicaMessage) -> Result<(), SendError> {
+        self.push(to, Queued::Replica(message))
     }
 
     fn set_peers(&self, peers: PeerSet) {

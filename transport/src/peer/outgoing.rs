@@ -22,6 +22,7 @@ use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use protocol::Verdict;
 use protocol::internal::PeerResponse;
+use protocol::internal::replica::{ReplicaMessage, replica_message};
 use protocol::proto::peer as wire;
 use quinn::{Connection, SendStream};
 use raft::{Body, Entry, LogPosition, Message, NodeId};
@@ -74,8 +75,35 @@ struct SendQueue {
     wake: Notify,
 }
 
-/// A message, and the signed vote that goes with it, which is usually empty.
-type Queued = (Message, Bytes);
+/// A message that waits to be sent.
+pub(crate) enum Queued {
+    /// A message of Raft, and the signed vote that goes with it, which is usually empty.
+    Raft(Message, Bytes),
+    Replica(ReplicaMessage),
+}
+
+impl Queued {
+    fn weight(&self) -> usize {
+        match self {
+            Queued::Raft(message, signed_vote) => convert::weight(message) + signed_vote.len(),
+            Queued::Replica(message) => message.encoded_len(),
+        }
+    }
+
+    fn last_entry(&self) -> Option<LogPosition> {
+        let Queued::Raft(Message { body: Body::Append { entries, .. }, .. }, _) = self else { return None };
+        entries.last().map(Entry::position)
+    }
+
+    fn encode(self, out: &mut BytesMut) {
+        match self {
+            Queued::Raft(message, signed_vote) => {
+                put_frame(out, kind::MESSAGE, 0, &wire::Message { signed_vote, ..convert::to_wire(message) });
+            }
+            Queued::Replica(message) => put_frame(out, kind::REPLICA_MESSAGE, 0, &message),
+        }
+    }
+}
 
 #[derive(Default)]
 struct Queue {
@@ -110,16 +138,14 @@ impl SendQueue {
             let mut bytes = 0;
             while bytes < WRITE_BYTES {
                 let Some(queued) = queue.messages.pop_front() else { break };
-                bytes += convert::weight(&queued.0) + queued.1.len();
+                bytes += queued.weight();
                 batch.push(queued);
             }
             queue.bytes = queue.bytes.saturating_sub(bytes);
         }
         let count = batch.len();
         // Encoding copies megabytes, so it happens outside the lock that senders need.
-        for (message, signed_vote) in batch.drain(..) {
-            put_frame(out, kind::MESSAGE, 0, &wire::Message { signed_vote, ..convert::to_wire(message) });
-        }
+        batch.drain(..).for_each(|queued| queued.encode(out));
         count
     }
 }
@@ -170,10 +196,10 @@ impl Outgoing {
         self.stop.notify_one();
     }
 
-    pub(crate) fn push(&self, (message, signed_vote): Queued, limits: &PeerLimits) -> Result<(), SendError> {
+    pub(crate) fn push(&self, queued: Queued, limits: &PeerLimits) -> Result<(), SendError> {
         let to = self.peer;
-        let target = self.queue_of(&message);
-        let weight = convert::weight(&message) + signed_vote.len();
+        let target = self.queue_of(&queued);
+        let weight = queued.weight();
         {
             let mut queue = target.lock();
             if !queue.open {
@@ -185,8 +211,8 @@ impl Outgoing {
                 return Err(SendError::Full { to });
             }
             queue.bytes += weight;
-            queue.last_entry = last_entry(&message).or(queue.last_entry);
-            queue.messages.push_back((message, signed_vote));
+            queue.last_entry = queued.last_entry().or(queue.last_entry);
+            queue.messages.push_back(queued);
         }
         target.wake.notify_one();
         Ok(())
@@ -196,7 +222,12 @@ impl Outgoing {
     /// they have arrived, which must not overtake them: an append without entries and without a
     /// read round, directly after the last entry. A heartbeat looks the same only when everything
     /// is acknowledged, and then nothing delays it on the bulk stream.
-    fn queue_of(&self, message: &Message) -> &SendQueue {
+    fn queue_of(&self, queued: &Queued) -> &SendQueue {
+        let message = match queued {
+            Queued::Raft(message, _) => message,
+            Queued::Replica(ReplicaMessage { body: Some(replica_message::Body::Writes(_)), .. }) => return &self.bulk,
+            Queued::Replica(_) => return &self.control,
+        };
         let Body::Append { previous, read_round, entries, .. } = &message.body else { return &self.control };
         let is_probe = || *read_round == 0 && self.bulk.lock().last_entry == Some(*previous);
         if !entries.is_empty() || is_probe() { &self.bulk } else { &self.control }
@@ -215,10 +246,6 @@ impl Outgoing {
         *self.negotiated.lock() = None;
         self.control.set_open(false) + self.bulk.set_open(false)
     }
-}
-
-fn last_entry(message: &Message) -> Option<LogPosition> {
-    if let Body::Append { entries, .. } = &message.body { entries.last().map(Entry::position) } else { None }
 }
 
 /// Keeps the link to one peer connected until it is stopped. Reports no event when it is stopped.
@@ -518,20 +545,20 @@ mod tests {
         let link = open_link();
         let small = Message::new(Term(1), Body::TimeoutNow);
         for _ in 0..3 {
-            link.push((small.clone(), Bytes::new()), &LIMITS).unwrap();
+            link.push(Queued::Raft(small.clone(), Bytes::new()), &LIMITS).unwrap();
         }
-        assert_eq!(link.push((small, Bytes::new()), &LIMITS), Err(SendError::Full { to: NodeId(2) }));
-        link.push((append(10), Bytes::new()), &LIMITS).expect("the other stream has its own queue");
+        assert_eq!(link.push(Queued::Raft(small, Bytes::new()), &LIMITS), Err(SendError::Full { to: NodeId(2) }));
+        link.push(Queued::Raft(append(10), Bytes::new()), &LIMITS).expect("the other stream has its own queue");
     }
 
     #[test]
     fn queue_is_bounded_in_bytes_but_takes_one_message_of_any_size() {
         let link = open_link();
-        link.push((append(5000), Bytes::new()), &LIMITS).unwrap();
-        assert_eq!(link.push((append(1), Bytes::new()), &LIMITS), Err(SendError::Full { to: NodeId(2) }));
+        link.push(Queued::Raft(append(5000), Bytes::new()), &LIMITS).unwrap();
+        assert_eq!(link.push(Queued::Raft(append(1), Bytes::new()), &LIMITS), Err(SendError::Full { to: NodeId(2) }));
         let mut out = BytesMut::new();
         assert_eq!(link.bulk.take(&mut Vec::new(), &mut out), 1);
-        link.push((append(1), Bytes::new()), &LIMITS).unwrap();
+        link.push(Queued::Raft(append(1), Bytes::new()), &LIMITS).unwrap();
     }
 
     #[test]
@@ -542,24 +569,30 @@ mod tests {
             Message::new(Term(1), Body::Append { previous, commit: LogIndex(0), read_round, entries: Vec::new() })
         };
         let waiting = || (link.control.lock().messages.len(), link.bulk.lock().messages.len());
-        link.push((empty(1, 0), Bytes::new()), &LIMITS).unwrap();
+        link.push(Queued::Raft(empty(1, 0), Bytes::new()), &LIMITS).unwrap();
         assert_eq!(waiting(), (1, 0), "no entry was sent yet");
-        link.push((append(10), Bytes::new()), &LIMITS).unwrap();
-        link.push((empty(0, 0), Bytes::new()), &LIMITS).unwrap();
-        link.push((empty(1, 7), Bytes::new()), &LIMITS).unwrap();
+        link.push(Queued::Raft(append(10), Bytes::new()), &LIMITS).unwrap();
+        link.push(Queued::Raft(empty(0, 0), Bytes::new()), &LIMITS).unwrap();
+        link.push(Queued::Raft(empty(1, 7), Bytes::new()), &LIMITS).unwrap();
         assert_eq!(waiting(), (3, 1), "heartbeats pass the entry");
-        link.push((empty(1, 0), Bytes::new()), &LIMITS).unwrap();
+        link.push(Queued::Raft(empty(1, 0), Bytes::new()), &LIMITS).unwrap();
         assert_eq!(waiting(), (3, 2));
     }
 
     #[test]
     fn no_message_is_queued_for_a_disconnected_peer() {
         let link = Outgoing::new(NodeId(2), String::new());
-        assert_eq!(link.push((append(1), Bytes::new()), &LIMITS), Err(SendError::NotConnected { to: NodeId(2) }));
+        assert_eq!(
+            link.push(Queued::Raft(append(1), Bytes::new()), &LIMITS),
+            Err(SendError::NotConnected { to: NodeId(2) })
+        );
         let link = open_link();
-        link.push((append(1), Bytes::new()), &LIMITS).unwrap();
+        link.push(Queued::Raft(append(1), Bytes::new()), &LIMITS).unwrap();
         assert_eq!(link.close(), 1);
-        assert_eq!(link.push((append(1), Bytes::new()), &LIMITS), Err(SendError::NotConnected { to: NodeId(2) }));
+        assert_eq!(
+            link.push(Queued::Raft(append(1), Bytes::new()), &LIMITS),
+            Err(SendError::NotConnected { to: NodeId(2) })
+        );
     }
 
     #[test]
