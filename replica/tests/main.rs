@@ -2,7 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
+mod backlog;
 mod format;
+mod forwarding;
 mod freshness;
 mod lost_logs;
 mod membership;

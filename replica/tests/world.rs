@@ -2,6 +2,7 @@
 
 #![allow(dead_code, reason = "each test binary uses a part of it")]
 
+use protocol::internal::replica::ReplicaMessage;
 use raft::{
     Changed, Config, Entry, EntryKind, Instant, LogIndex, LogPosition, Membership, Message, Node, NodeId, Restored,
     Role,
@@ -18,7 +19,7 @@ use std::rc::Rc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 use storage::internal::{BatchDecoder, Command, EncodedCommand, Outcome, Put};
-use storage::state::{FORMAT_WITH_TRANSACTIONS, STATE_FORMAT_OLDEST, Tally, Work};
+use storage::state::{FORMAT_WITH_TRANSACTIONS, STATE_FORMAT, STATE_FORMAT_OLDEST, Tally, Work};
 use transport::InboundPermit;
 
 /// A driver's requests that have not been executed yet, and its latest reports.
@@ -26,7 +27,9 @@ use transport::InboundPermit;
 pub(crate) struct Asked {
     persists: VecDeque<PersistJob>,
     messages: VecDeque<(NodeId, Message)>,
-    applies: VecDeque<ApplyJob>,
+    /// Messages that are not part of Raft. Only a test delivers them.
+    pub(crate) to_replicas: VecDeque<(NodeId, ReplicaMessage)>,
+    pub(crate) applies: VecDeque<ApplyJob>,
     reads: VecDeque<ReadWaiter>,
     /// The time as of which the state is current, as last reported.
     pub(crate) fresh: Option<Instant>,
@@ -96,6 +99,11 @@ impl Host for SharedHost {
 
     fn report_lost_log(&mut self, _peer: NodeId, _timestamp: u64) {}
 
+    fn send_to_replica(&mut self, to: NodeId, message: ReplicaMessage) -> bool {
+        self.0.borrow_mut().to_replicas.push_back((to, message));
+        true
+    }
+
     fn repaired(&mut self) {
         self.0.borrow_mut().is_repaired = true;
     }
@@ -148,7 +156,7 @@ fn founding(founders: u64) -> MemberDirectory {
 }
 
 fn test_node(id: u64, founders: u64, lease_reads: bool, space: SpaceLimits) -> TestNode {
-    start_node(id, founders, lease_reads, space, Instant::ORIGIN, Vec::new())
+    start_node(id, founders, lease_reads, space, Instant::ORIGIN, Vec::new(), FORMAT_WITH_TRANSACTIONS)
 }
 
 /// Starts a node with this log and an empty state. Its term is that of the last log entry.
@@ -159,6 +167,7 @@ fn start_node(
     space: SpaceLimits,
     now: Instant,
     on_disk: Vec<Entry>,
+    format_max: u32,
 ) -> TestNode {
     let is_founder = id <= founders;
     let membership = if is_founder { Membership::new((1..=founders).map(NodeId)) } else { Membership::default() };
@@ -177,7 +186,7 @@ fn start_node(
     let config = DriverConfig {
         log_retained_bytes: u64::MAX,
         election_timeout: core.election_timeout,
-        format_max: FORMAT_WITH_TRANSACTIONS,
+        format_max,
         founding: if is_founder { founding(founders) } else { MemberDirectory::default() },
         space,
         first_timestamp: first_timestamp(id as usize - 1),
@@ -232,13 +241,45 @@ impl World {
         World { nodes, cut_off: BTreeSet::new(), held_up: BTreeMap::new(), now: Instant::ORIGIN }
     }
 
+    /// Creates three members, and brings the newest format into effect.
+    pub(crate) fn in_newest_format() -> World {
+        let start = |id| start_node(id, 3, false, SpaceLimits::default(), Instant::ORIGIN, Vec::new(), STATE_FORMAT);
+        let mut world = World { nodes: (1..=3).map(start).collect(), ..World::new() };
+        world.hear_formats(STATE_FORMAT);
+        world.until("the newest format", |world| world.nodes.iter().all(|node| node.facts.format == STATE_FORMAT));
+        world.pass(Duration::from_secs(1));
+        world
+    }
+
+    /// Removes the messages that are not part of Raft from a node's outbox.
+    pub(crate) fn take_replica_messages(&mut self, node: usize) -> Vec<(NodeId, ReplicaMessage)> {
+        self.nodes[node].driver.flush(self.now);
+        self.nodes[node].host.0.borrow_mut().to_replicas.drain(..).collect()
+    }
+
+    /// Passes such messages to their receivers.
+    pub(crate) fn deliver_replica_messages(&mut self, from: usize, messages: &[(NodeId, ReplicaMessage)]) {
+        for (to, message) in messages.iter().cloned() {
+            let input = Input::Replica { from: NodeId(from as u64 + 1), message, permit: InboundPermit::unmetered() };
+            self.nodes[to.0 as usize - 1].driver.handle(self.now, input);
+        }
+    }
+
     /// Restarts all processes with their logs and with empty states, as if RocksDB had flushed
     /// nothing. All entries must have been applied before.
     pub(crate) fn restart_without_states(&mut self) {
         let founders = self.nodes.len() as u64;
         let nodes = (1..).zip(&self.nodes).map(|(id, node)| {
             assert_eq!(node.applied.last().map(|entry| entry.index), Some(node.driver.status().log_last));
-            start_node(id, founders, false, SpaceLimits::default(), self.now, node.applied.clone())
+            start_node(
+                id,
+                founders,
+                false,
+                SpaceLimits::default(),
+                self.now,
+                node.applied.clone(),
+                FORMAT_WITH_TRANSACTIONS,
+            )
         });
         self.nodes = nodes.collect();
     }
@@ -290,7 +331,7 @@ impl World {
 
     pub(crate) fn apply(&mut self, node: usize) -> bool {
         let job = self.nodes[node].host.0.borrow_mut().applies.pop_front();
-        let Some(ApplyJob { entries, waiters }) = job else { return false };
+        let Some(ApplyJob { entries, waiters, forwarded }) = job else { return false };
         let entries = match entries {
             ApplyEntries::Cached(entries) => entries,
             ApplyEntries::OnDisk(range) => {
@@ -303,6 +344,10 @@ impl World {
         for entry in &entries {
             if waiters.front().is_some_and(|waiting| waiting.position.index == entry.index) {
                 answer(waiters.pop_front().unwrap(), entry);
+            }
+            if let Some(forwarded) = &forwarded {
+                let outcome = |_| Outcome::Put { revision: entry.index.0, previous: None };
+                forwarded.answer(entry, entry.index.0, BatchDecoder::new(&entry.payload).map(outcome).collect());
             }
         }
         let node = &mut self.nodes[node];

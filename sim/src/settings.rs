@@ -154,6 +154,7 @@ impl Settings {
             driver_sizes: DriverSizes {
                 entry_bytes_max: *random.pick(&[200, 1 << 20]),
                 apply_entries_max: *random.pick(&[2, 4096]),
+                backlog_tolerated: Duration::from_millis(*random.pick(&[2, 200])),
             },
             watch_sizes: WatchSizes {
                 ring_bytes: *random.pick(&[0, 500, 5_000, 16 << 20]),

@@ -79,7 +79,7 @@ impl ClientService for QuicApi {
     }
 
     fn call_of_user(&self, user: &str, request: Request, responder: Responder) {
-        self.forwarded.submit(Origin::Member(None), Requester::User(user), request, QuicAnswer(responder));
+        self.forwarded.submit(Origin::Member, Requester::User(user), request, QuicAnswer(responder));
     }
 
     fn maintain(&self, client: &Identity, request: MaintenanceRequest) -> AdminReply {
@@ -105,7 +105,7 @@ impl ClientService for QuicApi {
 }
 
 fn origin(client: &Identity) -> Origin {
-    client.node_id().map_or(Origin::Client, |id| Origin::Member(Some(id)))
+    if client.node_id().is_some() { Origin::Member } else { Origin::Client }
 }
 
 /// Returns the user that a certificate names. A member's certificate names no user.

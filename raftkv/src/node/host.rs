@@ -18,6 +18,7 @@ use bytes::Bytes;
 use flume::Sender;
 use parking_lot::Mutex;
 use proof::{SignedVote, Vote};
+use protocol::internal::replica::ReplicaMessage;
 use raft::{
     Changed, FetchSnapshot, InstallSnapshot, Instant, Load, LogIndex, LogPosition, Membership, Message, NodeId,
     RepairId, Role, Term,
@@ -110,6 +111,14 @@ impl Host for ThreadHost {
             self.metrics.send_failures.get_or_create(&crate::metrics::peer_label(to)).inc();
             self.inbox.push(Input::Unreachable { peer: to });
         }
+    }
+
+    fn send_to_replica(&mut self, to: NodeId, message: ReplicaMessage) -> bool {
+        self.links.send_to_replica(to, message).is_ok()
+    }
+
+    fn awaited(&mut self, follower: NodeId, index: LogIndex) {
+        self.commit_notifications.awaited(follower, index);
     }
 
     fn report_lost_log(&mut self, peer: NodeId, timestamp: u64) {

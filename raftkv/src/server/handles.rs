@@ -10,7 +10,6 @@ use crate::node::certificates::clients::ClientCertificates;
 use crate::node::disk::data_directory::Recovered;
 use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
-use crate::node::peers::commit_notifications::CommitNotifications;
 use crate::node::peers::removal::Removal;
 use crate::node::status::StatusReporter;
 use crate::node::threads::inline::InlineJobs;
@@ -90,7 +89,6 @@ impl Handles {
             removal,
             draining: Draining::default(),
             reporter,
-            commit_notifications: CommitNotifications::default(),
             failures,
             election_timeout: Duration::from_millis(config.cluster.election_timeout_ms),
             runtime: tokio::runtime::Handle::current(),

@@ -55,6 +55,8 @@ pub(super) fn connect_to_peers(
     let snapshots = LocalSnapshots::new(recovered.shared.clone(), &recovered.outgoing, handles.metrics.clone())
         .map_err(|source| StartError::Directory { path: recovered.outgoing.clone(), source })?;
     let links = Arc::new(driver_thread.adopt(|| start_links(config, recovered, handles, snapshots))?);
+    let inbox = handles.node().inbox.clone();
+    links.serve_replicas(move |from, message, permit| inbox.push(Input::Replica { from, message, permit }));
     if let Some(peer) = recovered.refusal.refuser() {
         links.recall_refusal(peer);
     }

@@ -7,6 +7,7 @@ use crate::metrics::Proposals;
 use crate::node::disk::data_directory::Recovered;
 use crate::node::host::{LostLog, ThreadHost};
 use crate::node::observer::Observer;
+use crate::node::peers::commit_notifications::CommitNotifications;
 use crate::node::peers::snapshots::SnapshotFetcher;
 use crate::node::threads::apply::{StateJob, StateWriter, run_loader};
 use crate::node::threads::disk::DiskThread;
@@ -81,7 +82,7 @@ pub(super) fn driver_host(
         observer,
         freshness: server.freshness.clone(),
         role,
-        commit_notifications: server.commit_notifications.clone(),
+        commit_notifications: CommitNotifications::default(),
         announced: None,
         metrics: handles.metrics.clone(),
         proposals: Proposals::default(),
@@ -105,7 +106,9 @@ pub(super) fn start(
         (recovered, handles.node(), handles.clock);
     let on_disk = RestoredDisk { applied: restored.applied, log_bytes: log.bytes(), facts: state.facts() };
     let node = Node::new(config.raft(), restored, clock.now(), rand::random());
-    let driver = Driver::new(node, host, driver_config(config, handles.first_timestamp), on_disk, clock.now());
+    let limits = handles.pipeline.service().with_delete_keys_max(config.api.delete_keys_max()).limits_digest();
+    let driver = Driver::new(node, host, driver_config(config, handles.first_timestamp), on_disk, clock.now())
+        .with_limits_digest(limits);
 
     let failures = &server.failures;
     let reporting = || (server.inbox.clone(), failures.clone(), handles.metrics.clone());

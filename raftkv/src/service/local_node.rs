@@ -5,7 +5,6 @@ use crate::clock::Freshness;
 use crate::node::applied::AppliedEntries;
 use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
-use crate::node::peers::commit_notifications::CommitNotifications;
 use crate::node::peers::removal::Removal;
 use crate::node::status::StatusReporter;
 use crate::node::threads::reads::ReadQueue;
@@ -36,8 +35,6 @@ pub(crate) struct LocalNode {
     /// Whether the node is shutting down.
     pub(crate) draining: Draining,
     pub(crate) reporter: Arc<StatusReporter>,
-    /// Tracks which members are waiting for commits.
-    pub(crate) commit_notifications: CommitNotifications,
     /// Reports a failure that stops the node.
     pub(crate) failures: FailureReporter,
     pub(crate) election_timeout: Duration,

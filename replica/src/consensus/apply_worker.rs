@@ -4,7 +4,7 @@
 //! engine, or several batches if their responses contain a lot of data. Waiting clients receive
 //! their responses after each batch.
 
-use crate::consensus::driver::{ApplyEntries, ApplyJob, EntryWaiters, WriteOutcome, WriteRefusal};
+use crate::consensus::driver::{ApplyEntries, ApplyJob, EntryWaiters, PendingWrites, WriteOutcome, WriteRefusal};
 use crate::errors::failure::NodeFailure;
 use raft::{Entry, LogIndex, LogRange};
 use std::collections::VecDeque;
@@ -53,7 +53,7 @@ impl ApplyWorker {
         mut publish: impl FnMut(&StateMachine<E>, &[Entry]),
         answered: fn(),
     ) -> Result<LogIndex, NodeFailure> {
-        let mut waiters: VecDeque<EntryWaiters> = job.waiters.into();
+        let mut waiters = Waiters { proposed: job.waiters.into(), forwarded: job.forwarded };
         let index = match job.entries {
             ApplyEntries::Cached(entries) => {
                 self.apply_entries(machine, &entries, &mut waiters, &mut publish, answered)?
@@ -67,7 +67,8 @@ impl ApplyWorker {
                 last
             }
         };
-        assert!(waiters.is_empty(), "{} waiters wait for entries that were not in their job", waiters.len());
+        let left = waiters.proposed.len();
+        assert!(left == 0, "{left} waiters wait for entries that were not in their job");
         Ok(index)
     }
 
@@ -75,7 +76,7 @@ impl ApplyWorker {
         &mut self,
         machine: &mut StateMachine<E>,
         entries: &[Entry],
-        waiters: &mut VecDeque<EntryWaiters>,
+        waiters: &mut Waiters,
         publish: &mut impl FnMut(&StateMachine<E>, &[Entry]),
         answered: fn(),
     ) -> Result<LogIndex, NodeFailure> {
@@ -91,10 +92,7 @@ impl ApplyWorker {
             publish(machine, run);
             for (entry, applied) in run.iter().zip(self.outcomes.drain(..)) {
                 assert_eq!(entry.index, applied.index, "outcomes come in the order of the entries");
-                if waiters.front().is_some_and(|waiting| waiting.position.index == entry.index) {
-                    let waiting = waiters.pop_front().expect("the front was just looked at");
-                    answer(waiting, entry, applied, machine.revision());
-                }
+                waiters.answer(entry, applied, machine.revision());
             }
             answered();
         }
@@ -102,17 +100,29 @@ impl ApplyWorker {
     }
 }
 
-fn answer(waiting: EntryWaiters, entry: &Entry, applied: AppliedEntry, revision: u64) {
-    if waiting.position.term != entry.term {
-        // Another leader's entry was committed at this index, so these commands were certainly not
-        // applied.
-        for waiter in waiting.waiters {
-            waiter(Err(WriteRefusal::NotLeader { leader: None }));
+/// The clients that wait for the entries of a job.
+struct Waiters {
+    proposed: VecDeque<EntryWaiters>,
+    forwarded: Option<PendingWrites>,
+}
+
+impl Waiters {
+    fn answer(&mut self, entry: &Entry, applied: AppliedEntry, revision: u64) {
+        if let Some(waiting) = self.proposed.pop_front_if(|waiting| waiting.position.index == entry.index) {
+            if waiting.position.term == entry.term {
+                let counts = (waiting.waiters.len(), applied.results.len());
+                assert_eq!(counts.0, counts.1, "each command of entry {} has one waiter", entry.index);
+                for (waiter, outcome) in waiting.waiters.into_iter().zip(applied.results) {
+                    waiter(Ok(WriteOutcome { index: entry.index, revision, outcome }));
+                }
+                return;
+            }
+            // Another leader's entry was committed at this index, so these commands were certainly not
+            // applied.
+            waiting.waiters.into_iter().for_each(|waiter| waiter(Err(WriteRefusal::NotLeader { leader: None })));
         }
-        return;
-    }
-    assert_eq!(waiting.waiters.len(), applied.results.len(), "each command of entry {} has one waiter", entry.index);
-    for (waiter, outcome) in waiting.waiters.into_iter().zip(applied.results) {
-        waiter(Ok(WriteOutcome { index: entry.index, revision, outcome }));
+        if let Some(forwarded) = &self.forwarded {
+            forwarded.answer(entry, revision, applied.results);
+        }
     }
 }

@@ -1,6 +1,10 @@
 //! Executes a request on this node or forwards it to the leader, for clients that are not aware of
 //! leaders.
 //!
+//! Every attempt begins on this node, whose driver may forward a write in a batch
+//! (`consensus/driver/forwarding/`). If the driver refuses, the request is sent to the leader as a
+//! request of the client protocol.
+//!
 //! "Not the leader" and "unavailable" mean that a request was certainly not applied, so it may be
 //! sent again. A write whose response is lost may have been applied, so it is sent again only in a
 //! session, where the cluster applies the write only once. etcd's clients have no sessions and
@@ -27,14 +31,12 @@ pub trait Forwarder {
     /// response.
     type Number;
 
-    /// Carries out the request on this node.
+    /// Passes the request to the service of this node.
     fn call_here(&self, request: Request) -> impl Future<Output = Response>;
     /// Whether the request may be carried out by another member.
     fn may_forward(&self) -> bool;
     /// Returns the reason why no further attempt from this node can succeed, if there is one.
     fn reason_to_stop(&self) -> Option<Refused>;
-    /// Returns the connection to the leader, if that is another member and was dialled before.
-    fn connected_leader(&self) -> Option<Self::Link>;
     /// Connects to the leader. Returns `None` if it cannot be reached.
     fn connect(&self, leader: &wire::Member) -> impl Future<Output = Option<Self::Link>>;
     /// Sends the request to the leader. If the request `is_repeatable`, the wait also ends when
@@ -61,15 +63,7 @@ pub trait Forwarder {
 /// Tries a request on this node and at the leader until it has an outcome or its deadline passes.
 pub async fn execute<F: Forwarder>(node: &F, request: Request) -> Response {
     let mut call = Call { node, request, number: None, may_be_applied: false, may_add_session: true };
-    // The driver would only name the leader. The futures for forwarding are boxed because they are
-    // large, and most requests do not need them.
-    if node.may_forward()
-        && needs_leader(&call.request)
-        && let Some(leader) = node.connected_leader()
-        && let Break(response) = Box::pin(call.forward(&leader)).await
-    {
-        return response;
-    }
+    // The futures for forwarding are boxed because they are large, and most requests do not need them.
     loop {
         let response = node.call_here(call.request.clone()).await;
         let refused = match call.classify_response(response) {
@@ -93,16 +87,6 @@ pub async fn execute<F: Forwarder>(node: &F, request: Request) -> Response {
             return call.fail(*refused);
         }
     }
-}
-
-/// Whether only the leader can carry out a request. All of these requests take the same way, so that
-/// none of them overtakes another.
-fn needs_leader(request: &Request) -> bool {
-    request.is_write()
-        || matches!(
-            request,
-            Request::LeaseKeepAlive(_) | Request::Compact(_) | Request::SessionOpen(_) | Request::SessionClose(_)
-        )
 }
 
 /// Whether the same request may be accepted a moment later: there may be no leader yet, it may be
@@ -168,7 +152,8 @@ impl<F: Forwarder> Call<'_, F> {
     fn classify_response(&mut self, response: Response) -> ControlFlow<Response, Refused> {
         let Response::Error(error) = response else { return Break(response) };
         let code = error.code();
-        if code == ErrorCode::OutcomeUnknown && self.request.session().is_some() {
+        let is_repeatable = self.request.session().is_some() || matches!(self.request, Request::LeaseKeepAlive(_));
+        if code == ErrorCode::OutcomeUnknown && is_repeatable {
             self.may_be_applied = true;
         } else if code == ErrorCode::SessionUnknown
             && let Some(number) = self.number.take()

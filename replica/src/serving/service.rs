@@ -100,6 +100,8 @@ pub trait ServiceHost: Send + Sync + 'static {
     );
 }
 
+type WriteInput = fn(WriteRequest) -> Input;
+
 /// Validates client requests, and passes them to the driver or serves them from the state.
 pub struct Service<H> {
     limits: RequestLimits,
@@ -130,6 +132,12 @@ impl<H: ServiceHost> Service<H> {
         &self.limits
     }
 
+    /// A digest of all limits, for [`Driver::with_limits_digest`](crate::consensus::driver::Driver::with_limits_digest).
+    #[must_use]
+    pub fn limits_digest(&self) -> u64 {
+        xxhash_rust::xxh3::xxh3_64(format!("{:?} {}", self.limits, self.delete_keys_max).as_bytes())
+    }
+
     /// The permissions of this requester, for as long as its request lasts.
     #[must_use]
     pub fn permissions(&self, requester: Requester<'_>) -> Permissions {
@@ -138,23 +146,38 @@ impl<H: ServiceHost> Service<H> {
 
     /// Handles one request. The response goes to `answer`, at once or later, from any thread.
     pub fn call(&self, requester: Requester<'_>, request: Request, answer: impl Answer) {
+        self.dispatch(requester, request, answer, Input::Write);
+    }
+
+    /// Like [`call`](Service::call), but a follower forwards a write to the leader if it can, and responds
+    /// once it has applied that write itself.
+    pub fn call_or_forward(&self, requester: Requester<'_>, request: Request, answer: impl Answer) {
+        self.dispatch(requester, request, answer, Input::ForwardableWrite);
+    }
+
+    /// `input` makes the input for a command on keys or leases.
+    fn dispatch(&self, requester: Requester<'_>, request: Request, answer: impl Answer, input: WriteInput) {
         let (limits, sender) = (&self.limits, self.permissions(requester));
         match request {
-            Request::Put(request) => self.write(sender, limits.put(&request), answer),
-            Request::Delete(request) => self.write(sender, limits.delete_up_to(self.delete_keys_max, &request), answer),
+            Request::Put(request) => self.write(sender, limits.put(&request), answer, input),
+            Request::Delete(request) => {
+                self.write(sender, limits.delete_up_to(self.delete_keys_max, &request), answer, input)
+            }
             Request::Transaction(request) => match limits.transaction_deleting_up_to(self.delete_keys_max, &request) {
                 Ok(None) => self.run_query(sender, Query::Transaction(request), answer),
-                Ok(Some(write)) => self.write(sender, Ok(write), answer),
-                Err(error) => self.write(sender, Err(error), answer),
+                Ok(Some(write)) => self.write(sender, Ok(write), answer, input),
+                Err(error) => self.write(sender, Err(error), answer, input),
             },
-            Request::LeaseGrant(request) => self.write(sender, limits.lease_grant(&request), answer),
-            Request::LeaseKeepAlive(request) => self.write(sender, limits.lease_keep_alive(request), answer),
-            Request::LeaseRevoke(request) => self.write(sender, limits.lease_revoke(&request), answer),
+            Request::LeaseGrant(request) => self.write(sender, limits.lease_grant(&request), answer, input),
+            Request::LeaseKeepAlive(request) => self.write(sender, limits.lease_keep_alive(request), answer, input),
+            Request::LeaseRevoke(request) => self.write(sender, limits.lease_revoke(&request), answer, input),
             Request::LeaseShow(request) => self.run_query(sender, Query::LeaseShow(request), answer),
             Request::LeaseList(request) => self.run_query(sender, Query::LeaseList(request), answer),
-            Request::SessionOpen(request) => self.write(sender, limits.session_open(request), answer),
-            Request::SessionClose(request) => self.write(sender, limits.session_close(request), answer),
-            Request::Compact(request) => self.write(sender, limits.compact(request), answer),
+            Request::SessionOpen(request) => self.write(sender, limits.session_open(request), answer, Input::Write),
+            Request::SessionClose(request) => self.write(sender, limits.session_close(request), answer, Input::Write),
+            // The state machine takes a compaction without a user for the leader's own. A follower may not
+            // know yet that it must name the user.
+            Request::Compact(request) => self.write(sender, limits.compact(request), answer, Input::Write),
             Request::Get(request) => self.gets(requester, std::iter::once((request, answer))),
             Request::MemberChange(request) => self.if_admin(sender, answer, move |host, answer| {
                 match change_input(request, host.members().clone(), answer) {
@@ -229,7 +252,7 @@ impl<H: ServiceHost> Service<H> {
         }
     }
 
-    fn write(&self, sender: Permissions, write: Result<Write, Refused>, answer: impl Answer) {
+    fn write(&self, sender: Permissions, write: Result<Write, Refused>, answer: impl Answer, input: WriteInput) {
         let Write { command, asked } = match sender.check_named().and(write) {
             Ok(write) => write,
             Err(error) => return answer.send(Response::Error(*error)),
@@ -257,7 +280,7 @@ impl<H: ServiceHost> Service<H> {
                 });
             }));
         });
-        self.host.submit(Input::Write(WriteRequest { command, waiter }));
+        self.host.submit(input(WriteRequest { command, waiter }));
     }
 
     fn run_query(&self, sender: Permissions, query: Query, answer: impl Answer) {

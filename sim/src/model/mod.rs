@@ -117,7 +117,7 @@ pub struct Model {
     revision: u64,
     compacted: u64,
     time_ms: u64,
-    format: u32,
+    pub(crate) format: u32,
     /// Each key's values by revision; `None` if it was deleted.
     keys: BTreeMap<Bytes, Vec<(u64, Option<KeyValue>)>>,
     leases: Leases,

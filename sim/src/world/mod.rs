@@ -240,6 +240,7 @@ pub(crate) enum FaultEnd {
 pub(crate) enum WireMessage {
     Value(Box<Message>),
     Encoded(Bytes),
+    Replica(Box<protocol::internal::replica::ReplicaMessage>),
 }
 
 /// The phase of a run, which determines whether faults are injected and which progress is required.

@@ -215,7 +215,7 @@ impl Storage {
             let entries = ApplyEntries::OnDisk(LogRange { first: copy.applied().index.next(), last: last.index });
             ApplyWorker::new(log.reader()).apply(
                 &mut copy,
-                ApplyJob { entries, waiters: Vec::new() },
+                ApplyJob { entries, waiters: Vec::new(), forwarded: None },
                 |_, _| {},
                 || {},
             )?;

@@ -34,19 +34,14 @@ struct Follower {
     series: Option<(Instant, u32)>,
     /// A request on the follower waits until this index is committed.
     awaited: LogIndex,
-    /// Whether the follower has forwarded a write that no append contains yet.
-    has_forwarded: bool,
     /// The newest message that was held back, and the task that sends it later.
     held: Option<(Message, AbortHandle)>,
 }
 
 impl CommitNotifications {
-    /// Records that a follower has forwarded a write, and will wait until it has applied that write.
-    /// Without an ID, it may have been any follower.
-    pub(crate) fn expect_write_of(&self, sender: Option<NodeId>) {
-        for (id, follower) in self.lock().iter_mut() {
-            follower.has_forwarded |= sender.is_none_or(|sender| sender == *id);
-        }
+    /// Records that a follower waits for this entry, because it contains a write that it has forwarded.
+    pub(crate) fn awaited(&self, follower: NodeId, index: LogIndex) {
+        self.lock().entry(follower).or_default().awaited = index;
     }
 
     /// Returns the message, unless it is held back. Must be called in the context of a Tokio runtime.
@@ -77,9 +72,6 @@ impl CommitNotifications {
         let last = LogIndex(previous.index.0 + entries.len() as u64);
         if !entries.is_empty() {
             follower.series = Some((now, follower.series_length(now).saturating_add(1)));
-            if std::mem::take(&mut follower.has_forwarded) {
-                follower.awaited = last;
-            }
         }
         // A follower uses the commit index only as far as the append reaches.
         follower.commit = follower.commit.max(commit.min(last));
@@ -191,10 +183,10 @@ mod tests {
         assert!(leader.passes(Message::new(Term(1), reply)));
         assert_eq!(leader.2.try_recv(), Ok(note(3)));
 
-        for (sender, index) in [(Some(2), 4), (Some(3), 5), (None, 6)] {
-            leader.0.expect_write_of(sender.map(NodeId));
+        for (follower, index) in [(2, 4), (3, 5), (2, 6)] {
             assert!(leader.passes(append(1, index, index - 1, 0)));
-            assert_eq!(leader.passes(note(index)), sender != Some(3));
+            leader.0.awaited(NodeId(follower), LogIndex(index));
+            assert_eq!(leader.passes(note(index)), follower == 2);
         }
         assert!(leader.passes(append(1, 7, 6, 0)) && leader.passes(append(0, 7, 7, 1)), "a read waits for this round");
     }

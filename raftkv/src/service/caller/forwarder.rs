@@ -2,7 +2,7 @@
 
 use super::sessions::Numbered;
 use super::{CONNECT_TIMEOUT, Caller, RETRY_INTERVAL};
-use raft::{NodeId, Role};
+use raft::NodeId;
 use replica::internal::access::Requester;
 use replica::internal::forwarding::{Forwarder, outcome_unknown};
 use replica::internal::migration::is_barred;
@@ -19,10 +19,20 @@ use wire::ErrorCode;
 const RANGE_DELETE_TIME: Duration = Duration::from_secs(53);
 
 /// A connection to the member that was the leader when it was dialled.
-#[derive(Clone)]
 pub(super) struct LeaderLink {
     id: NodeId,
     connection: Arc<ClientConnection>,
+}
+
+/// How a request may reach the leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Route {
+    /// Only if this node is the leader.
+    ThisNode,
+    /// As a request of the client protocol.
+    Requests,
+    /// In a batch of encoded commands if possible, and otherwise as a request.
+    Batches,
 }
 
 /// The context of one request.
@@ -31,7 +41,7 @@ pub(super) struct OneCall<'a> {
     pub(super) requester: Requester<'a>,
     /// Whether access control was enabled when the request arrived.
     pub(super) was_guarded: bool,
-    pub(super) may_forward: bool,
+    pub(super) route: Route,
     pub(super) deadline: Instant,
 }
 
@@ -57,7 +67,7 @@ impl Forwarder for OneCall<'_> {
             return Response::error(ErrorCode::Unavailable, "no leader has accepted the write in time");
         }
         let deadline = self.deadline + time_to_apply(&request);
-        let response = self.caller.call_here(self.requester(), request);
+        let response = self.caller.attempt(self.requester(), request, self.route == Route::Batches);
         // Expensive reads have their own time limit.
         if !is_write {
             return response.await;
@@ -68,7 +78,7 @@ impl Forwarder for OneCall<'_> {
     }
 
     fn may_forward(&self) -> bool {
-        self.may_forward
+        self.route != Route::ThisNode
     }
 
     fn reason_to_stop(&self) -> Option<Refused> {
@@ -82,18 +92,10 @@ impl Forwarder for OneCall<'_> {
             .then(|| error(ErrorCode::Permission, "access control is enabled, and this request names no user"))
     }
 
-    fn connected_leader(&self) -> Option<LeaderLink> {
-        let leader = self.caller.role.borrow().filter(|changed| changed.role == Role::Follower)?.leader?;
-        let last = self.caller.last_leader.lock();
-        last.as_ref().filter(|link| link.id == leader).cloned()
-    }
-
     async fn connect(&self, leader: &wire::Member) -> Option<LeaderLink> {
         let connected = self.caller.connection(leader, CONNECT_TIMEOUT).await;
         let connection = connected.inspect_err(|error| tracing::debug!(%error, "the leader cannot be reached")).ok()?;
-        let link = LeaderLink { id: NodeId(leader.id), connection };
-        *self.caller.last_leader.lock() = Some(link.clone());
-        Some(link)
+        Some(LeaderLink { id: NodeId(leader.id), connection })
     }
 
     async fn send(&self, leader: &LeaderLink, request: &Request, is_repeatable: bool) -> Result<Response, CallError> {

@@ -6,7 +6,7 @@ mod sessions;
 use crate::service::host::ServerHost;
 use crate::service::local_node::LocalNode;
 use crate::service::pipeline::Pipeline;
-use forwarder::{LeaderLink, OneCall};
+use forwarder::{OneCall, Route};
 use parking_lot::Mutex;
 use raft::{Changed, NodeId, Role};
 use replica::internal::access::Requester;
@@ -65,8 +65,6 @@ pub(crate) struct Caller {
     members: Mutex<HashMap<(u64, String), Dialled>>,
     /// Role, term and leader of this node.
     role: watch::Receiver<Option<Changed>>,
-    /// The member that a request was last forwarded to.
-    last_leader: Mutex<Option<LeaderLink>>,
     sessions: UserSessions,
 }
 
@@ -75,14 +73,7 @@ type Dialled = Arc<tokio::sync::Mutex<Option<Arc<ClientConnection>>>>;
 
 impl Caller {
     pub(crate) fn new(pipeline: Pipeline, credentials: Credentials, role: watch::Receiver<Option<Changed>>) -> Caller {
-        Caller {
-            pipeline,
-            credentials,
-            members: Mutex::default(),
-            role,
-            last_leader: Mutex::default(),
-            sessions: UserSessions::default(),
-        }
+        Caller { pipeline, credentials, members: Mutex::default(), role, sessions: UserSessions::default() }
     }
 
     /// The leader, if this node knows one.
@@ -120,26 +111,35 @@ impl Caller {
 
     /// Executes a request. Errors are returned as responses.
     pub(crate) async fn call(&self, requester: Requester<'_>, request: Request) -> Response {
-        self.execute(requester, request, true).await
+        self.execute(requester, request, Route::Requests).await
+    }
+
+    /// Like [`call`](Caller::call), for a client that may have to wait until this node has applied its
+    /// write. A follower can forward such a write more cheaply.
+    pub(crate) async fn call_and_apply(&self, requester: Requester<'_>, request: Request) -> Response {
+        self.execute(requester, request, Route::Batches).await
     }
 
     /// Executes a request on this node if it is the leader.
     pub(crate) async fn call_as_leader(&self, requester: Requester<'_>, request: Request) -> Response {
-        self.execute(requester, request, false).await
+        self.execute(requester, request, Route::ThisNode).await
     }
 
     /// Executes a request, and records its outcome.
-    async fn execute(&self, requester: Requester<'_>, request: Request, may_forward: bool) -> Response {
+    async fn execute(&self, requester: Requester<'_>, request: Request, route: Route) -> Response {
         let was_guarded = self.is_guarded();
-        let call =
-            OneCall { caller: self, requester, was_guarded, may_forward, deadline: Instant::now() + CALL_TIMEOUT };
+        let call = OneCall { caller: self, requester, was_guarded, route, deadline: Instant::now() + CALL_TIMEOUT };
         self.pipeline.record(requester, request, |request| execute(&call, request)).await
     }
 
     /// Executes a request on this node.
     pub(crate) async fn call_here(&self, requester: Requester<'_>, request: Request) -> Response {
+        self.attempt(requester, request, false).await
+    }
+
+    async fn attempt(&self, requester: Requester<'_>, request: Request, may_forward: bool) -> Response {
         let (answer, answered) = PendingResponse::new();
-        self.pipeline.attempt(requester, request, answer);
+        self.pipeline.attempt(requester, request, answer, may_forward);
         answered.await
     }
 

@@ -19,7 +19,6 @@ use super::host::ServerHost;
 use super::local_node::LocalNode;
 use crate::node::access_log::AccessLog;
 use access_records::{Logged, PendingRecord};
-use raft::NodeId;
 use replica::internal::access::Requester;
 use replica::internal::requests::Refused;
 use replica::internal::service::{Answer, Service};
@@ -36,8 +35,8 @@ use wire::ErrorCode;
 pub(crate) enum Origin {
     /// Its client is connected to this node.
     Client,
-    /// A member, whose ID may be unknown, has forwarded it. That member writes the access log.
-    Member(Option<NodeId>),
+    /// A member has forwarded it. That member writes the access log.
+    Member,
 }
 
 /// The entrance for requests. Clones share the limits and the records.
@@ -86,12 +85,13 @@ impl Pipeline {
     pub(crate) fn submit(&self, origin: Origin, requester: Requester<'_>, request: Request, answer: impl Answer) {
         let record = match origin {
             Origin::Client => PendingRecord::of(&self.access_log, self.node.shared.is_guarded(), requester, &request),
-            Origin::Member(id) => {
-                self.node.commit_notifications.expect_write_of(id);
-                None
-            }
+            Origin::Member => None,
         };
-        self.execute(requester, request, Logged(answer, record), true);
+        let answer = Logged(answer, record);
+        match is_timed(&request) {
+            Some(is_write) => self.service.call(requester, request, self.times.measure(answer, is_write, true)),
+            None => self.service.call(requester, request, answer),
+        }
     }
 
     /// Like [`submit`](Pipeline::submit), for gets that have arrived together.
@@ -126,15 +126,20 @@ impl Pipeline {
         response
     }
 
-    /// Executes a request on this node, and records only the time that a success took.
-    pub(super) fn attempt(&self, requester: Requester<'_>, request: Request, answer: impl Answer) {
-        self.execute(requester, request, answer, false);
+    /// Executes a request on this node, and records only the time that a success took. If `may_forward`
+    /// is set, the driver of a follower may forward a write.
+    pub(super) fn attempt(&self, requester: Requester<'_>, request: Request, answer: impl Answer, may_forward: bool) {
+        match is_timed(&request) {
+            Some(is_write) => {
+                self.execute(requester, request, self.times.measure(answer, is_write, false), may_forward)
+            }
+            None => self.execute(requester, request, answer, may_forward),
+        }
     }
 
-    fn execute(&self, requester: Requester<'_>, request: Request, answer: impl Answer, is_final: bool) {
-        let is_write = request.is_write();
-        if is_write || matches!(request, Request::Get(_) | Request::Transaction(_)) {
-            self.service.call(requester, request, self.times.measure(answer, is_write, is_final));
+    fn execute(&self, requester: Requester<'_>, request: Request, answer: impl Answer, may_forward: bool) {
+        if may_forward {
+            self.service.call_or_forward(requester, request, answer);
         } else {
             self.service.call(requester, request, answer);
         }
@@ -163,4 +168,10 @@ impl Pipeline {
             self.access_log.denied(user, action, &error.message);
         }
     }
+}
+
+/// Returns whether a request is a write, if its time is recorded.
+fn is_timed(request: &Request) -> Option<bool> {
+    let is_write = request.is_write();
+    (is_write || matches!(request, Request::Get(_) | Request::Transaction(_))).then_some(is_write)
 }

@@ -14,6 +14,7 @@ pub use writes::{ApplyJob, EntryWaiters, WriteOutcome, WriteRefusal, WriteWaiter
 use crate::consensus::driver as current;
 use bytes::Bytes;
 use proof::SignedVote;
+use protocol::internal::replica::ReplicaMessage;
 use raft::{Changed, Instant, LogIndex, LogPosition, Membership, Message, Node, NodeId, RepairId};
 use storage::state::AuditSettings;
 use writes::{waiter_to_current, waiter_to_released};
@@ -214,4 +215,8 @@ impl<H: Host> current::Host for Adapter<H> {
     }
 
     fn report_lost_log(&mut self, _peer: NodeId, _timestamp: u64) {}
+
+    fn send_to_replica(&mut self, _to: NodeId, _message: ReplicaMessage) -> bool {
+        false
+    }
 }

@@ -141,6 +141,7 @@ impl ApplyJob {
             let waiters = waiters.into_iter().map(waiter_to_current).collect();
             current::EntryWaiters { position, proposed_at, waiters, repeatable, cost }
         };
-        current::ApplyJob { entries: self.entries, waiters: self.waiters.into_iter().map(convert).collect() }
+        let waiters = self.waiters.into_iter().map(convert).collect();
+        current::ApplyJob { entries: self.entries, waiters, forwarded: None }
     }
 }

@@ -5,6 +5,7 @@ use super::{ChangeRequest, DriverStatus, ReadWaiter, SpaceSample, StateFacts, Tr
 use bytes::Bytes;
 use proof::SignedVote;
 use protocol::InboundPermit;
+use protocol::internal::replica::ReplicaMessage;
 use raft::{Entry, LogIndex, LogMark, LogPosition, Membership, Message, NodeId, RepairId};
 use storage::internal::EncodedCommand;
 
@@ -26,6 +27,17 @@ pub enum Input {
     },
     /// A client asks to replicate a command.
     Write(WriteRequest),
+    /// Like [`Write`](Input::Write), but a follower forwards the command if it can (`forwarding/`).
+    ForwardableWrite(WriteRequest),
+    /// A peer's message that is not part of Raft.
+    Replica {
+        /// The sender, as its certificate says.
+        from: NodeId,
+        /// The message.
+        message: ReplicaMessage,
+        /// Releases capacity for the peer's next messages when dropped.
+        permit: InboundPermit,
+    },
     /// A peer announces its formats as it connects.
     PeerFormat {
         /// The peer.
@@ -161,7 +173,7 @@ impl Input {
     /// Tells a waiting client that the node is stopping and that its request was not started.
     pub fn refuse(self) {
         // Nobody waits for the other inputs, or the waiting side notices that its channel is closed.
-        if let Input::Write(request) = self {
+        if let Input::Write(request) | Input::ForwardableWrite(request) = self {
             (request.waiter)(Err(WriteRefusal::Stopping));
         } else if let Input::Read(waiter) | Input::LeaseRead(waiter) = self {
             waiter(Err(ReadRefusal::Stopping));

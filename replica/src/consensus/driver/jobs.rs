@@ -1,7 +1,7 @@
 //! The driver's jobs for the log thread and the apply thread.
 
-use super::WriteWaiter;
 use super::limits::cost_limits::Cost;
+use super::{PendingWrites, WriteWaiter};
 use raft::{Entry, HardState, Instant, LogMark, LogPosition, LogRange};
 
 /// One write to the log.
@@ -23,6 +23,8 @@ pub struct ApplyJob {
     pub entries: ApplyEntries,
     /// Their waiters, by ascending index.
     pub waiters: Vec<EntryWaiters>,
+    /// The writes that this node has forwarded, if the entries may contain any of them.
+    pub forwarded: Option<PendingWrites>,
 }
 
 /// Where the entries of an apply job are.

@@ -22,6 +22,7 @@ mod audit;
 mod expiry;
 mod facts;
 mod format;
+mod forwarding;
 mod freshness;
 mod input;
 mod jobs;
@@ -36,6 +37,7 @@ mod writes;
 pub use audit::{AuditEdit, AuditRefusal, AuditWaiter, RecordWaiter};
 pub use facts::StateFacts;
 pub use format::{FormatHolder, FormatPending};
+pub use forwarding::PendingWrites;
 pub use input::{Input, WriteRequest};
 pub use jobs::{ApplyEntries, ApplyJob, EntryWaiters, PersistJob};
 pub use limits::compaction::{SpaceLimits, SpaceSample};
@@ -51,15 +53,18 @@ use audit::votes::Votes;
 use bytes::Bytes;
 use expiry::LeaseExpiry;
 use format::Formats;
+use forwarding::{Incoming, Outgoing};
 use freshness::{FreshnessTracker, LeaderCommit};
 use limits::admission::Admission;
+use limits::backlog::Backlogs;
 use limits::compaction::Space;
 use limits::cost_limits::CostLimits;
 use limits::log_retention::LogRetention;
 use membership::MembershipChanges;
+use protocol::internal::replica::{ReplicaMessage, replica_message};
 use raft::{
     Actions, Changed, DropReason, Event, Instant, LogIndex, LogPosition, LogRange, Membership, Message, Node, NodeId,
-    PeerProgress, RepairId, Role,
+    PeerProgress, RepairId, Role, Term,
 };
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -122,6 +127,11 @@ pub trait Host {
     /// Sends [`Input::LostLog`] to a peer that has lost entries that it had acknowledged. The host may
     /// drop the notice, because it is repeated.
     fn report_lost_log(&mut self, peer: NodeId, timestamp: u64);
+    /// Sends a message that reaches the peer's driver as [`Input::Replica`], unless it is lost. Returns
+    /// false if it was certainly not sent.
+    fn send_to_replica(&mut self, to: NodeId, message: ReplicaMessage) -> bool;
+    /// Reports that a client of this follower waits until the follower knows that `index` is committed.
+    fn awaited(&mut self, _follower: NodeId, _index: LogIndex) {}
 }
 
 /// Settings of the driver.
@@ -148,11 +158,13 @@ pub struct DriverSizes {
     pub entry_bytes_max: usize,
     /// The most entries in one apply job.
     pub apply_entries_max: u64,
+    /// The age of a follower's unapplied entries from which the leader slows down.
+    pub backlog_tolerated: Duration,
 }
 
 impl Default for DriverSizes {
     fn default() -> DriverSizes {
-        DriverSizes { entry_bytes_max: 1 << 20, apply_entries_max: 4096 }
+        DriverSizes { entry_bytes_max: 1 << 20, apply_entries_max: 4096, backlog_tolerated: Duration::from_millis(200) }
     }
 }
 
@@ -212,6 +224,11 @@ pub struct Driver<H> {
     expiry: LeaseExpiry,
     admission: Admission,
     cost_limits: CostLimits,
+    backlogs: Backlogs,
+    outgoing: Outgoing,
+    incoming: Incoming,
+    /// See [`Driver::with_limits_digest`].
+    limits_digest: u64,
     /// Set until the membership in effect is known to be committed.
     membership_open: bool,
     /// When this node last accepted a notice that it has lost entries.
@@ -226,7 +243,7 @@ pub struct DriverStatus {
     /// Its role.
     pub role: Role,
     /// Its term.
-    pub term: raft::Term,
+    pub term: Term,
     /// The leader it follows, or itself.
     pub leader: Option<NodeId>,
     /// The first index in its log.
@@ -264,6 +281,7 @@ impl<H: Host> Driver<H> {
         let RestoredDisk { applied, log_bytes, facts } = restored;
         let formats = Formats::new(config.format_max, facts.format);
         let space = Space::new(config.space);
+        let outgoing = Outgoing::new(config.first_timestamp);
         let mut driver = Driver {
             node,
             host,
@@ -302,6 +320,10 @@ impl<H: Host> Driver<H> {
             expiry: LeaseExpiry::default(),
             admission: Admission::new(now),
             cost_limits: CostLimits::new(),
+            backlogs: Backlogs::default(),
+            outgoing,
+            incoming: Incoming::default(),
+            limits_digest: 0,
             membership_open: false,
             loss_noticed_at: None,
         };
@@ -315,10 +337,17 @@ impl<H: Host> Driver<H> {
         Driver { sizes, ..self }
     }
 
+    /// Sets a digest of this node's limits on requests. A leader declines the encoded commands of
+    /// followers with another digest.
+    #[must_use]
+    pub fn with_limits_digest(self, limits_digest: u64) -> Driver<H> {
+        Driver { limits_digest, ..self }
+    }
+
     /// When [`Driver::flush`] must be called even if nothing arrives.
     #[must_use]
     pub fn next_deadline(&self) -> Instant {
-        let deadlines = [self.node.next_deadline(), self.next_expiry()];
+        let deadlines = [self.node.next_deadline(), self.next_expiry(), self.backlogs.next_deadline()];
         deadlines.into_iter().flatten().fold(self.housekeeping_at, Instant::min)
     }
 
@@ -328,6 +357,8 @@ impl<H: Host> Driver<H> {
             Input::Message { from, message, permit: _permit } => self.on_message(now, from, message),
             Input::Unreachable { peer } => self.step(now, Event::Unreachable { peer }),
             Input::Write(request) => self.on_write(now, request),
+            Input::ForwardableWrite(request) => self.on_forwardable(now, request),
+            Input::Replica { from, message, permit: _permit } => self.on_replica_message(now, from, message),
             Input::Read(waiter) => self.batched_reads.push(waiter),
             Input::LeaseRead(waiter) => self.batched_lease_reads.push(waiter),
             Input::Durable { mark, hard_state_sequence, log_bytes } => {
@@ -373,8 +404,12 @@ impl<H: Host> Driver<H> {
     /// Starts the collected writes and reads, and everything that is due.
     pub fn flush(&mut self, now: Instant) {
         self.clock.advance(now);
+        self.forward_collected(now);
         self.admit_queued(now);
         self.propose_batch(now);
+        self.report_declined();
+        self.apply_more(now);
+        self.report_backlog(now);
         self.expire_due(now);
         if !self.batched_reads.is_empty() {
             let reads = std::mem::take(&mut self.batched_reads);
@@ -396,6 +431,7 @@ impl<H: Host> Driver<H> {
         if self.housekeeping_at <= now {
             self.housekeeping_at = now + HOUSEKEEPING_INTERVAL;
             self.fail_orphaned_writes(now);
+            self.check_forwarded(now);
             self.complete_membership_changes(now);
             self.raise_format(now);
             self.compact_log();
@@ -440,6 +476,7 @@ impl<H: Host> Driver<H> {
 
     /// Fails all pending requests. Call this before dropping the driver.
     pub fn close(&mut self) {
+        self.outgoing.close();
         for waiter in self.batch_waiters.drain(..) {
             waiter(Err(WriteRefusal::Stopping));
         }
@@ -490,6 +527,16 @@ impl<H: Host> Driver<H> {
             if status.leader == Some(from) && status.term == announced.term {
                 self.freshness.on_leader_commit(announced, self.applied, self.node.log());
             }
+        }
+    }
+
+    fn on_replica_message(&mut self, now: Instant, from: NodeId, message: ReplicaMessage) {
+        let term = Term(message.term);
+        match message.body {
+            Some(replica_message::Body::Writes(writes)) => self.on_forwarded(now, from, term, &writes),
+            Some(replica_message::Body::Declined(declined)) => self.on_declined(term, &declined),
+            Some(replica_message::Body::Backlog(backlog)) => self.on_backlog(now, from, backlog),
+            None => self.dropped_messages += 1,
         }
     }
 
@@ -560,7 +607,8 @@ impl<H: Host> Driver<H> {
         if let Some(range) = actions.apply.take() {
             assert_eq!(range.first, self.apply_waiting.last.next(), "apply ranges are consecutive");
             self.apply_waiting.last = range.last;
-            self.apply_more();
+            self.backlogs.on_committed(now);
+            self.apply_more(now);
         }
         for ready in actions.reads.drain(..) {
             self.on_read_index(ready);
@@ -580,6 +628,7 @@ impl<H: Host> Driver<H> {
         if let Some(install) = actions.install_snapshot.take() {
             // The snapshot has everything that was committed and not applied yet.
             self.apply_waiting.last = self.apply_waiting.first.previous();
+            self.backlogs.on_replaced();
             self.host.install_snapshot(install);
         }
         if let Some(reason) = actions.dropped.take() {
@@ -660,7 +709,9 @@ impl<H: Host> Driver<H> {
         self.freshness.applied(index, self.node.log());
         self.flushed = self.flushed.max(flushed);
         self.apply_in_flight = false;
-        self.apply_more();
+        self.resend_outdated();
+        self.backlogs.on_job_done(now, self.sizes.backlog_tolerated);
+        self.apply_more(now);
         let later = self.reads_awaiting_apply.split_off(&index.next());
         for waiters in std::mem::replace(&mut self.reads_awaiting_apply, later).into_values() {
             self.host.serve(waiters);
@@ -692,6 +743,11 @@ impl<H: Host> Driver<H> {
             self.clock.deposed();
             self.release_repeatable();
         }
+        self.outgoing.release_repeatable();
+        self.backlogs.forget_followers();
+        if changed.role == Role::Leader {
+            self.begin_accepting(changed.term);
+        }
     }
 
     fn on_installed(&mut self, now: Instant, position: LogPosition, log_bytes: u64) {
@@ -701,11 +757,12 @@ impl<H: Host> Driver<H> {
         self.log_bytes = log_bytes;
         self.apply_waiting = LogRange { first: position.index.next(), last: position.index };
         self.forget_installed(now, position.index);
+        self.outgoing.forget_all();
         self.step(now, Event::SnapshotInstalled { position });
     }
 
-    fn apply_more(&mut self) {
-        if self.apply_in_flight || self.apply_waiting.is_empty() {
+    fn apply_more(&mut self, now: Instant) {
+        if self.apply_in_flight || self.apply_waiting.is_empty() || self.backlogs.is_paused(now) {
             return;
         }
         let first = self.apply_waiting.first;
@@ -720,6 +777,7 @@ impl<H: Host> Driver<H> {
         }
         self.apply_waiting.first = last.next();
         self.apply_in_flight = true;
-        self.host.apply(ApplyJob { entries, waiters });
+        self.backlogs.on_job_started(now, !self.apply_waiting.is_empty());
+        self.host.apply(ApplyJob { entries, waiters, forwarded: self.outgoing.pending() });
     }
 }

@@ -8,7 +8,7 @@
 
 use super::limits::cost_limits::{Cost, LIMIT_TIME, Queued};
 use super::{Driver, EntryWaiters, Host, ORPHAN_TIMEOUT, WriteRefusal, WriteRequest};
-use raft::{Event, Instant, LogIndex, LogPosition, ProposeError, Role};
+use raft::{Event, Instant, LogIndex, LogPosition, ProposeError, Role, Term};
 use storage::internal::{Command, EncodedCommand, VALUES_IN_MEMORY_MAX};
 
 impl<H: Host> Driver<H> {
@@ -50,6 +50,16 @@ impl<H: Host> Driver<H> {
         }
     }
 
+    /// Called when this node has become the leader. No write of an earlier term may enter the log now,
+    /// because the follower that forwarded it would send it again.
+    pub(super) fn begin_accepting(&mut self, term: Term) {
+        assert!(self.batch.is_empty(), "{} commands of an earlier term wait in term {term}", self.batch.count());
+        while let Some(request) = self.cost_limits.pop() {
+            (request.waiter)(Err(WriteRefusal::NotLeader { leader: None }));
+        }
+        self.incoming.begin_term(term);
+    }
+
     /// Adds a write to the next entry.
     fn add_to_batch(&mut self, now: Instant, request: WriteRequest) {
         let WriteRequest { command, waiter } = request;
@@ -70,6 +80,7 @@ impl<H: Host> Driver<H> {
         self.batch_cost += cost;
         self.batch_values_in_memory = self.batch_values_in_memory.saturating_add(command.values_in_memory());
         self.batch.append_encoded(&command);
+        self.incoming.on_batched(&command);
         if command.is_repeatable() {
             self.batch_repeatable.push(self.batch_waiters.len());
         }
@@ -142,6 +153,7 @@ impl<H: Host> Driver<H> {
         let repeatable = std::mem::take(&mut self.batch_repeatable);
         let cost = std::mem::take(&mut self.batch_cost);
         self.batch_values_in_memory = 0;
+        self.announce_waiting_followers(answer.as_ref().ok().map(|position| position.index));
         match answer {
             Ok(position) => {
                 self.forget_replaced(now, position.index);

@@ -31,10 +31,6 @@ impl Forwarder for Follower {
         None
     }
 
-    fn connected_leader(&self) -> Option<()> {
-        None
-    }
-
     async fn connect(&self, _: &wire::Member) -> Option<()> {
         Some(())
     }

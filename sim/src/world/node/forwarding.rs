@@ -9,10 +9,9 @@ use crate::environment::network::Delivery;
 use crate::environment::schedule::Time;
 use crate::environment::task::{Port, Task};
 use crate::workload::ClientRequest;
-use crate::world::node::{Pending, Process, index_of};
+use crate::world::node::{Pending, Process};
 use crate::world::{AtNode, Event, InProcess, World};
 use client::internal::session::{Number, Sessions, Standing, WINDOW};
-use raft::Role;
 use replica::internal::forwarding::{Forwarder, execute};
 use replica::internal::members::{self, Members};
 use replica::internal::requests::{Refused, removed};
@@ -69,6 +68,14 @@ pub(crate) struct Waiter {
     wait: u64,
 }
 
+impl Waiter {
+    /// Whether the driver of `node` may forward the request in a batch. As in the server, this applies to
+    /// most requests, but never to a request that another member has sent.
+    pub(crate) fn may_forward_from(self, node: usize) -> bool {
+        self.node == node && !self.request.is_multiple_of(3)
+    }
+}
+
 enum Action {
     Here(Request),
     Send { leader: usize, request: Request, is_repeatable: bool },
@@ -79,8 +86,6 @@ struct SimForwarder {
     port: Rc<Port<Action, Attempted>>,
     members: Arc<Members>,
     sessions: Rc<RefCell<Sessions>>,
-    /// The leader when the request arrived, if that is another member.
-    leader: Option<usize>,
     clock: Rc<Cell<Instant>>,
     deadline: Instant,
 }
@@ -108,10 +113,6 @@ impl Forwarder for SimForwarder {
 
     fn reason_to_stop(&self) -> Option<Refused> {
         (self.members.view().standing == members::Standing::Removed).then(|| removed(self.members.own()))
-    }
-
-    fn connected_leader(&self) -> Option<usize> {
-        self.leader
     }
 
     async fn connect(&self, leader: &wire::Member) -> Option<usize> {
@@ -160,14 +161,12 @@ impl World {
         let process = self.nodes[node].process.as_mut().expect("the request has just arrived");
         let client = process.requests[&number].client;
         let clock = Rc::new(Cell::new(self.clients[client].std_time(self.schedule.now())));
-        let status = process.driver.core().status();
         let new_sessions = || Rc::new(RefCell::new(Sessions::new(WINDOW)));
         let task = Task::new(|port| {
             let forwarder = SimForwarder {
                 port,
                 members: process.service.host().members.clone(),
                 sessions: process.forwarding.sessions.entry(client).or_insert_with(new_sessions).clone(),
-                leader: status.leader.filter(|_| status.role == Role::Follower).map(index_of),
                 clock: clock.clone(),
                 deadline: self.clients[client].std_time(deadline),
             };

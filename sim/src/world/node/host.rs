@@ -2,6 +2,7 @@
 //! The host records the driver's requests, and the world executes them in simulated time.
 
 use bytes::Bytes;
+use protocol::internal::replica::ReplicaMessage;
 use raft::{
     Changed, FetchSnapshot, InstallSnapshot, Instant, Load, LogIndex, LogPosition, Membership, Message, NodeId,
     RepairId,
@@ -21,6 +22,7 @@ pub(crate) enum HostRequest {
     Persist(PersistJob),
     /// A message, and the signed vote that travels with it, if that is not empty.
     Send(NodeId, Message, Bytes),
+    SendToReplica(NodeId, ReplicaMessage),
     Apply(ApplyJob),
     Load(Load),
     Serve(Vec<ReadWaiter>),
@@ -54,12 +56,13 @@ struct Shared {
     requests: RefCell<VecDeque<HostRequest>>,
     wall_clock_ms: Cell<u64>,
     fresh_at: Cell<Option<Instant>>,
+    is_disconnected: Cell<bool>,
 }
 
 impl SimHost {
     pub(crate) fn new(repair: RepairMarker, key: Arc<OwnKey>) -> SimHost {
-        let (requests, wall_clock_ms, fresh_at) = Default::default();
-        SimHost(Rc::new(Shared { repair, key, requests, wall_clock_ms, fresh_at }))
+        let (requests, wall_clock_ms, fresh_at, is_disconnected) = Default::default();
+        SimHost(Rc::new(Shared { repair, key, requests, wall_clock_ms, fresh_at, is_disconnected }))
     }
 
     /// The next request.
@@ -70,6 +73,11 @@ impl SimHost {
     /// Sets the wall clock.
     pub(crate) fn set_wall_clock(&self, now_ms: u64) {
         self.0.wall_clock_ms.set(now_ms);
+    }
+
+    /// Sets whether the links refuse the messages that are not part of Raft.
+    pub(crate) fn set_disconnected(&self, is_disconnected: bool) {
+        self.0.is_disconnected.set(is_disconnected);
     }
 
     /// Returns an upper bound on the state's age, or `None` if the node has not heard from a leader
@@ -136,6 +144,14 @@ impl Host for SimHost {
 
     fn wall_clock_ms(&mut self) -> u64 {
         self.0.wall_clock_ms.get()
+    }
+
+    fn send_to_replica(&mut self, to: NodeId, message: ReplicaMessage) -> bool {
+        let is_connected = !self.0.is_disconnected.get();
+        if is_connected {
+            self.request(HostRequest::SendToReplica(to, message));
+        }
+        is_connected
     }
 
     fn report_lost_log(&mut self, peer: NodeId, timestamp: u64) {

@@ -238,6 +238,7 @@ impl World {
         self.read_clocks(node);
         let process = self.nodes[node].process.as_mut().expect("the request has just arrived");
         let (client, ask) = (pending.client, pending.ask.clone());
+        let may_forward = pending.forwarder.is_some_and(|waiter| waiter.may_forward_from(node));
         let number = process.register(pending);
         let level = level_of(&ask);
         if level == ReadLevel::Lease && self.settings.raft.lease_reads && process.role == raft::Role::Leader {
@@ -248,6 +249,9 @@ impl World {
         let user = user_name(client);
         let requester = Requester::User(&user);
         match ask {
+            ClientRequest::Call(request) if may_forward => {
+                process.service.call_or_forward(requester, request, ResponseSender { number, answers });
+            }
             ClientRequest::Call(request) => {
                 process.service.call(requester, request, ResponseSender { number, answers })
             }

@@ -7,9 +7,11 @@ use crate::world::node::host::HostRequest;
 use crate::world::node::{LogJob, Node, StateJob, index_of};
 use crate::world::{AtNode, Event, InProcess, WireMessage, World};
 use proof::SignedVote;
+use protocol::internal::replica::{ReplicaMessage, replica_message::Body};
 use raft::{Changed, FetchSnapshot, Message, NodeId, Role};
 use replica::internal::driver::Input;
 use std::time::Duration;
+use storage::internal::FORMAT_WITH_FORWARDING;
 use transport::InboundPermit;
 use transport::{Verdict, decode_message, encode_message};
 
@@ -75,6 +77,7 @@ impl World {
         process.turn = None;
         let local = clock.read(now);
         process.host.set_wall_clock(wall_ms);
+        process.host.set_disconnected(self.network.settings.loss > 0 && self.random.chance(100));
         let mut full_in = process.leads_with_full_disk();
         let mut taken = 0;
         while taken < drain_max {
@@ -110,6 +113,7 @@ impl World {
             HostRequest::Apply(job) => self.add_state_job(node, StateJob::Apply(job)),
             HostRequest::InstallSnapshot(install) => self.add_state_job(node, StateJob::Install(install)),
             HostRequest::Send(to, message, signed_vote) => self.send(node, to, message, &signed_vote),
+            HostRequest::SendToReplica(to, message) => self.send_to_replica(node, to, message),
             HostRequest::Load(load) => {
                 let delay = self.random.latency(Duration::from_micros(20), Duration::from_millis(5));
                 self.later_at_its_speed(node, delay, InProcess::Loaded(load));
@@ -177,6 +181,30 @@ impl World {
         }
     }
 
+    fn send_to_replica(&mut self, from: usize, to: NodeId, message: ReplicaMessage) {
+        self.counters.count(match &message.body {
+            Some(Body::Writes(writes)) if writes.batch.is_empty() => "forwarding: a follower asked about its commands",
+            Some(Body::Writes(_)) => "forwarding: a batch of commands was sent",
+            Some(Body::Declined(_)) => "forwarding: the leader declined commands",
+            Some(Body::Backlog(_)) | None => "admission: a follower reported its backlog",
+        });
+        let (is_linked, to) = (self.accepts_peer(from, to), index_of(to));
+        // A released version would close the connection.
+        assert!(self.checks.model().format >= FORMAT_WITH_FORWARDING, "node {}: sends {message:?} too early", from + 1);
+        self.trace_line(format_args!("{} → {}: {message:?}", from + 1, to + 1));
+        let copies = match self.network.delivery(from, to) {
+            Delivery::Cut | Delivery::Lost => [None, None],
+            Delivery::Sent(copy) => [Some(copy), None],
+            Delivery::Twice(first, second) => [Some(first), Some(second)],
+        };
+        for Copy { delay, late } in copies.into_iter().flatten().filter(|_| is_linked) {
+            let (from_generation, to_generation) = (self.nodes[from].generation, self.nodes[to].generation);
+            let message = WireMessage::Replica(Box::new(message.clone()));
+            let what = AtNode::Deliver { from, from_generation, to_generation, message, vote: None, late };
+            self.schedule.after(delay, Event::Node { node: to, what });
+        }
+    }
+
     fn check_vote(&mut self, from: usize, encoded: &[u8]) -> Box<SignedVote> {
         let signed = SignedVote::decode(encoded).expect("a signed vote can be decoded");
         let process = self.nodes[from].process.as_ref().expect("its driver has just run");
@@ -238,6 +266,10 @@ impl World {
         let message = match message {
             WireMessage::Value(message) => *message,
             WireMessage::Encoded(body) => decode_message(body).expect("an encoded message can be decoded"),
+            WireMessage::Replica(message) => {
+                let (from, permit) = (self.nodes[from].id, InboundPermit::unmetered());
+                return self.push(node, Input::Replica { from, message: *message, permit });
+            }
         };
         self.receive_format(node, from, from_generation);
         if self.is_withheld(from, node, &message) {

@@ -1,6 +1,7 @@
 //! The limits on what a leader accepts, and on the log and the history that a node keeps.
 
 pub(super) mod admission;
+pub(super) mod backlog;
 pub(super) mod compaction;
 pub(super) mod cost_limits;
 pub(super) mod log_retention;

@@ -1,0 +1,171 @@
+//! The follower's side: sends commands, and decides when it stops waiting for them.
+
+use super::pending::{Pending, PendingWrites};
+use crate::consensus::driver::{Driver, Host, ORPHAN_TIMEOUT, WriteRefusal, WriteRequest};
+use protocol::internal::replica::{Declined, ReplicaMessage, Writes, replica_message::Body};
+use raft::{Instant, NodeId, Role, Term};
+use std::time::Duration;
+use storage::internal::{BatchEncoder, FORMAT_WITH_FORWARDING, ForwardTag};
+
+/// A follower that has waited this long asks whether a message was lost.
+const PROBE_AFTER: Duration = Duration::from_millis(250);
+/// How long a follower waits for a delete that may cover millions of keys.
+const LARGE_DELETE_TIMEOUT: Duration = Duration::from_secs(70);
+/// A follower may always forward if its state is at most this old.
+const AGE_TOLERATED: Duration = Duration::from_secs(1);
+
+/// The writes that this node forwards.
+pub(in crate::consensus::driver) struct Outgoing {
+    /// The writes that are collected for the next batch.
+    unsent: Vec<WriteRequest>,
+    batch: BatchEncoder,
+    next_number: u64,
+    pending: PendingWrites,
+}
+
+impl Outgoing {
+    /// `process` must be a random number.
+    pub(in crate::consensus::driver) fn new(process: u64) -> Outgoing {
+        Outgoing {
+            unsent: Vec::new(),
+            batch: BatchEncoder::new(),
+            next_number: 0,
+            pending: PendingWrites::new(process),
+        }
+    }
+
+    /// Returns the writes that an apply job must look for, if there are any.
+    pub(in crate::consensus::driver) fn pending(&self) -> Option<PendingWrites> {
+        (!self.pending.lock().is_empty()).then(|| self.pending.clone())
+    }
+
+    /// Reports an unknown outcome for the pending writes that meet the condition.
+    fn give_up(&self, mut condition: impl FnMut(&Pending) -> bool) {
+        let abandoned: Vec<_> = self.pending.lock().extract_if(.., |_, pending| condition(pending)).collect();
+        for (_, Pending { request, .. }) in abandoned {
+            (request.waiter)(Err(WriteRefusal::OutcomeUnknown));
+        }
+    }
+
+    /// Stops waiting for the writes that their callers can safely send again.
+    pub(in crate::consensus::driver) fn release_repeatable(&self) {
+        self.give_up(|pending| pending.request.command.is_repeatable());
+    }
+
+    /// Stops waiting for all writes, because this node will not apply the entries that may contain them.
+    pub(in crate::consensus::driver) fn forget_all(&self) {
+        self.give_up(|_| true);
+    }
+
+    pub(in crate::consensus::driver) fn close(&mut self) {
+        self.unsent.drain(..).for_each(|request| (request.waiter)(Err(WriteRefusal::Stopping)));
+        self.forget_all();
+    }
+}
+
+impl<H: Host> Driver<H> {
+    /// Accepts a write that may be forwarded.
+    pub(in crate::consensus::driver) fn on_forwardable(&mut self, now: Instant, request: WriteRequest) {
+        if self.node.status().role == Role::Leader || request.command.session().is_some() {
+            return self.on_write(now, request);
+        }
+        self.outgoing.unsent.push(request);
+    }
+
+    /// Sends the collected writes.
+    pub(in crate::consensus::driver) fn forward_collected(&mut self, now: Instant) {
+        if self.outgoing.unsent.is_empty() {
+            return;
+        }
+        let unsent = std::mem::take(&mut self.outgoing.unsent);
+        let Some((leader, term)) = self.forwarding_target(now) else {
+            return unsent.into_iter().for_each(|request| self.on_write(now, request));
+        };
+        let mut unsent = unsent.into_iter().peekable();
+        while unsent.peek().is_some() {
+            let Outgoing { batch, next_number, pending, .. } = &mut self.outgoing;
+            let (first, bytes_max) = (*next_number, self.sizes.entry_bytes_max);
+            while let Some(request) = unsent
+                .next_if(|request| batch.is_empty() || batch.bytes_len() + request.command.bytes_len() <= bytes_max)
+            {
+                batch.append_forwarded(&request.command, ForwardTag { process: pending.process, number: *next_number });
+                pending.lock().insert(*next_number, Pending { request, term, sent_at: now });
+                *next_number += 1;
+            }
+            if !self.send_writes(leader, term, first) {
+                self.refuse_forwarded(term, first, self.outgoing.next_number);
+            }
+        }
+    }
+
+    /// Returns the leader and its term, if this node can expect to apply the leader's next entries soon.
+    fn forwarding_target(&self, now: Instant) -> Option<(NodeId, Term)> {
+        let status = self.node.status();
+        let age_max = self.config.election_timeout.max(AGE_TOLERATED);
+        let is_current = self.freshness.fresh_at().is_some_and(|at| now.since(at) <= age_max);
+        let is_ready = status.role == Role::Follower
+            && self.formats.in_effect >= FORMAT_WITH_FORWARDING
+            && is_current
+            && !status.installing_snapshot;
+        status.leader.filter(|_| is_ready).map(|leader| (leader, status.term))
+    }
+
+    /// Sends the batch, which may be empty. Returns false if it was certainly not sent.
+    fn send_writes(&mut self, leader: NodeId, term: Term, first: u64) -> bool {
+        let Outgoing { batch, pending, .. } = &mut self.outgoing;
+        let writes = Writes {
+            process: pending.process,
+            first,
+            oldest: pending.lock().first_key_value().map_or(first, |(number, _)| *number),
+            limits_digest: self.limits_digest,
+            batch: if batch.is_empty() { bytes::Bytes::new() } else { batch.take() },
+        };
+        self.host.send_to_replica(leader, ReplicaMessage { term: term.0, body: Some(Body::Writes(writes)) })
+    }
+
+    pub(in crate::consensus::driver) fn on_declined(&mut self, term: Term, declined: &Declined) {
+        if declined.process == self.outgoing.pending.process {
+            declined.numbers.iter().for_each(|numbers| self.refuse_forwarded(term, numbers.first, numbers.end));
+        }
+    }
+
+    /// Ends the writes with these numbers that were sent in `term`. They are certainly not in the log.
+    fn refuse_forwarded(&mut self, term: Term, first: u64, end: u64) {
+        let status = self.node.status();
+        let is_in_term = |_: &u64, pending: &mut Pending| pending.term == term;
+        let refused: Vec<_> = self.outgoing.pending.lock().extract_if(first..end.max(first), is_in_term).collect();
+        for (_, Pending { request, .. }) in refused {
+            if status.term > term {
+                self.outgoing.unsent.push(request);
+            } else {
+                (request.waiter)(Err(WriteRefusal::NotLeader { leader: status.leader }));
+            }
+        }
+    }
+
+    /// Collects again the writes of terms that have ended without them. Every entry of such a term
+    /// precedes the last applied entry, so the apply thread would have found these writes.
+    pub(in crate::consensus::driver) fn resend_outdated(&mut self) {
+        let Outgoing { unsent, pending, .. } = &mut self.outgoing;
+        let (mut pending, applied) = (pending.lock(), self.node.log().term(self.applied));
+        // Terms never decrease from one number to the next.
+        while let Some(oldest) = pending.first_entry().filter(|oldest| Some(oldest.get().term) < applied) {
+            unsent.push(oldest.remove().request);
+        }
+    }
+
+    /// Gives up on the writes that have waited too long, and asks the leader about the others.
+    pub(in crate::consensus::driver) fn check_forwarded(&mut self, now: Instant) {
+        self.outgoing.give_up(|pending| {
+            let timeout = if pending.request.command.ends_entry() { LARGE_DELETE_TIMEOUT } else { ORPHAN_TIMEOUT };
+            now.since(pending.sent_at) > timeout
+        });
+        // A lease must not expire because this node has stopped applying entries.
+        let Some((leader, term)) = self.forwarding_target(now) else { return self.outgoing.release_repeatable() };
+        let is_late = |pending: &Pending| pending.term == term && now.since(pending.sent_at) >= PROBE_AFTER;
+        if self.outgoing.pending.lock().values().any(is_late) {
+            // The next check repeats a probe that is not sent.
+            self.send_writes(leader, term, self.outgoing.next_number);
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! The leader's side: accepts each number at most once, and reports the numbers that it declines.
+
+use crate::consensus::driver::{Driver, Host, WriteRefusal, WriteRequest};
+use parking_lot::Mutex;
+use protocol::internal::replica::{Declined, Numbers, ReplicaMessage, Writes, replica_message::Body};
+use raft::{Instant, LogIndex, NodeId, Term};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use storage::internal::{EncodedCommand, ForwardTag};
+
+/// The most processes that may forward commands in one term. None can be forgotten, because a
+/// duplicate of its messages would then be accepted again.
+const SENDERS_MAX: usize = 4096;
+/// The most ranges of declined numbers that are kept for one process. If a follower has missed an
+/// older range, the outcome of those writes stays unknown.
+const DECLINED_MAX: usize = 4096;
+
+/// What this node has received in the last term in which it was the leader.
+#[derive(Default)]
+pub(in crate::consensus::driver) struct Incoming {
+    term: Option<Term>,
+    senders: BTreeMap<u64, Sender>,
+    /// The commands that were refused since the last report. Their waiters add them.
+    refused: Arc<Mutex<Vec<ForwardTag>>>,
+    /// The members that have a command in the batch.
+    in_batch: Vec<NodeId>,
+}
+
+/// One process of a follower.
+struct Sender {
+    node: NodeId,
+    /// Every lower number has been accepted or declined.
+    next: u64,
+    /// The declined numbers that the follower may still wait for.
+    declined: VecDeque<Numbers>,
+    /// How many of the newest ranges in `declined` must be sent.
+    unreported: usize,
+}
+
+impl Sender {
+    fn decline(&mut self, first: u64, end: u64) {
+        match self.declined.back_mut() {
+            _ if first >= end => {}
+            Some(last) if last.end == first && self.unreported > 0 => last.end = end,
+            Some(_) | None => {
+                self.declined.push_back(Numbers { first, end });
+                self.unreported += 1;
+            }
+        }
+    }
+}
+
+impl Incoming {
+    /// Starts with no commands, because this node has become the leader in `term`.
+    pub(in crate::consensus::driver) fn begin_term(&mut self, term: Term) {
+        assert!(self.term < Some(term), "this node has become the leader in term {term} after {:?}", self.term);
+        *self = Incoming { term: Some(term), ..Incoming::default() };
+    }
+
+    /// Records that a command has been added to the batch.
+    pub(in crate::consensus::driver) fn on_batched(&mut self, command: &EncodedCommand) {
+        if let Some(sender) = command.tag().and_then(|tag| self.senders.get(&tag.process))
+            && !self.in_batch.contains(&sender.node)
+        {
+            self.in_batch.push(sender.node);
+        }
+    }
+}
+
+impl<H: Host> Driver<H> {
+    pub(in crate::consensus::driver) fn on_forwarded(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        term: Term,
+        writes: &Writes,
+    ) {
+        // An earlier process of this node may have proposed these commands, so they cannot be declined.
+        if self.incoming.term != Some(term) {
+            return;
+        }
+        let Writes { process, first, oldest, limits_digest, .. } = *writes;
+        let Some((commands, end)) = commands_of(writes) else {
+            return tracing::warn!(peer = %from, "a follower has forwarded a malformed batch");
+        };
+        let senders = &mut self.incoming.senders;
+        if senders.len() >= SENDERS_MAX && !senders.contains_key(&process) {
+            return self.send_declined(from, term, process, vec![Numbers { first: oldest, end }]);
+        }
+        let new = || Sender { node: from, next: oldest, declined: VecDeque::new(), unreported: 0 };
+        let sender = senders.entry(process).or_insert_with(new);
+        if first < sender.next {
+            return;
+        }
+        while sender.declined.pop_front_if(|numbers| numbers.end <= oldest).is_some() {}
+        if commands.is_empty() {
+            sender.unreported = sender.declined.len();
+        }
+        // The limits of the leader apply, and the follower has checked and encoded only its own. A
+        // member that is being removed may never apply the entry.
+        let is_acceptable = limits_digest == self.limits_digest && self.node.status().membership.contains(from);
+        let missed = std::mem::replace(&mut sender.next, end);
+        sender.decline(missed, if is_acceptable { first } else { end });
+        for (command, number) in commands.into_iter().zip(first..).filter(|_| is_acceptable) {
+            let refused = self.incoming.refused.clone();
+            let waiter = Box::new(move |result: Result<_, WriteRefusal>| {
+                if result.is_err_and(|refusal| refusal != WriteRefusal::OutcomeUnknown) {
+                    refused.lock().push(ForwardTag { process, number });
+                }
+            });
+            self.on_write(now, WriteRequest { command, waiter });
+        }
+        self.report_declined_to(process);
+    }
+
+    /// Tells the followers about the commands that were refused since the last call.
+    pub(in crate::consensus::driver) fn report_declined(&mut self) {
+        let refused = std::mem::take(&mut *self.incoming.refused.lock());
+        for ForwardTag { process, number } in &refused {
+            self.incoming.senders.get_mut(process).expect("senders are never removed").decline(*number, number + 1);
+        }
+        refused.iter().for_each(|tag| self.report_declined_to(tag.process));
+    }
+
+    fn report_declined_to(&mut self, process: u64) {
+        let term = self.incoming.term.expect("only a leader has senders");
+        let Sender { node, declined, unreported, .. } =
+            self.incoming.senders.get_mut(&process).expect("senders are never removed");
+        let numbers: Vec<_> = declined.iter().rev().take(std::mem::take(unreported)).copied().collect();
+        declined.drain(..declined.len().saturating_sub(DECLINED_MAX));
+        if !numbers.is_empty() {
+            let node = *node;
+            self.send_declined(node, term, process, numbers);
+        }
+    }
+
+    fn send_declined(&mut self, to: NodeId, term: Term, process: u64, numbers: Vec<Numbers>) {
+        let body = Some(Body::Declined(Declined { process, numbers }));
+        // The follower asks again if this message is lost.
+        self.host.send_to_replica(to, ReplicaMessage { term: term.0, body });
+    }
+
+    /// Tells the host which followers wait for the batch, if it was proposed at an index.
+    pub(in crate::consensus::driver) fn announce_waiting_followers(&mut self, index: Option<LogIndex>) {
+        for follower in self.incoming.in_batch.drain(..) {
+            index.inspect(|index| self.host.awaited(follower, *index));
+        }
+    }
+}
+
+/// Returns the commands of a message and the number after the last of them, unless it is malformed.
+fn commands_of(writes: &Writes) -> Option<(Vec<EncodedCommand>, u64)> {
+    let commands = if writes.batch.is_empty() { Vec::new() } else { EncodedCommand::split(&writes.batch).ok()? };
+    let end = writes.first.checked_add(commands.len() as u64)?;
+    let tags = (writes.first..end).map(|number| Some(ForwardTag { process: writes.process, number }));
+    commands.iter().map(EncodedCommand::tag).eq(tags).then_some((commands, end))
+}

@@ -1,0 +1,156 @@
+//! A follower forwards encoded commands, and finds their outcomes in its own log.
+
+use crate::world::World;
+use raft::NodeId;
+use raftkv_replica::internal::driver::{Input, WriteOutcome, WriteRefusal, WriteRequest};
+use std::sync::mpsc::{Receiver, channel};
+use std::time::Duration;
+use storage::internal::{BatchDecoder, Command, EncodedCommand, Put};
+
+type Outcome = Receiver<Result<WriteOutcome, WriteRefusal>>;
+
+/// Returns a cluster, its leader and a follower.
+fn cluster() -> (World, usize, usize) {
+    let mut world = World::in_newest_format();
+    let leader = world.elect();
+    (world, leader, (leader + 1) % 3)
+}
+
+fn submit(world: &mut World, node: usize, command: &Command<'_>) -> Outcome {
+    let (answer, outcome) = channel();
+    let waiter = Box::new(move |result| answer.send(result).unwrap());
+    let request = WriteRequest { command: EncodedCommand::of(command, None), waiter };
+    world.nodes[node].driver.handle(world.now, Input::ForwardableWrite(request));
+    outcome
+}
+
+fn put(world: &mut World, node: usize, key: &str) -> Outcome {
+    submit(world, node, &Command::Put(Put::new(key.as_bytes(), b"v")))
+}
+
+/// Delivers what a node has sent besides Raft's messages.
+fn relay(world: &mut World, node: usize) {
+    let messages = world.take_replica_messages(node);
+    world.deliver_replica_messages(node, &messages);
+    world.settle();
+}
+
+/// Returns the keys of the puts that a node has applied.
+fn keys(world: &World, node: usize) -> String {
+    let items = world.nodes[node].applied.iter().flat_map(|entry| BatchDecoder::new(&entry.payload).flatten());
+    let key = |command| if let Command::Put(put) = command { Some(put.key[0] as char) } else { None };
+    items.filter_map(|item| key(item.command)).collect()
+}
+
+fn refusal(outcome: &Outcome) -> WriteRefusal {
+    outcome.try_recv().unwrap().unwrap_err()
+}
+
+fn not_leader(leader: usize) -> WriteRefusal {
+    WriteRefusal::NotLeader { leader: Some(NodeId(leader as u64 + 1)) }
+}
+
+#[test]
+fn writes_travel_together_and_are_applied_once_without_a_response() {
+    let (mut world, leader, follower) = cluster();
+    let outcomes = ["a", "b"].map(|key| put(&mut world, follower, key));
+    let sent = world.take_replica_messages(follower);
+    assert_eq!(sent.len(), 1);
+    for _ in 0..2 {
+        world.deliver_replica_messages(follower, &sent);
+        world.settle();
+    }
+    assert!(outcomes.iter().all(|outcome| outcome.try_recv().unwrap().is_ok()));
+    assert_eq!((keys(&world, follower), world.take_replica_messages(leader)), ("ab".to_owned(), Vec::new()));
+}
+
+#[test]
+fn a_lost_write_is_declined_even_if_the_response_is_lost_and_the_write_arrives_later() {
+    let (mut world, leader, follower) = cluster();
+    let outcome = put(&mut world, follower, "a");
+    let late = world.take_replica_messages(follower);
+    for is_response_lost in [true, false] {
+        assert!(outcome.try_recv().is_err());
+        world.pass(Duration::from_secs(1));
+        relay(&mut world, follower);
+        if is_response_lost {
+            assert!(!world.take_replica_messages(leader).is_empty());
+        }
+    }
+    relay(&mut world, leader);
+    assert_eq!(refusal(&outcome), not_leader(leader));
+    world.deliver_replica_messages(follower, &late);
+    world.settle();
+    assert_eq!(keys(&world, leader), "");
+}
+
+#[test]
+fn a_write_goes_to_the_next_leader_only_if_the_old_term_lacks_it() {
+    let (mut world, leader, follower) = cluster();
+    // The follower misses the entry of the first write until the leader has changed.
+    let committed = put(&mut world, follower, "a");
+    let sent = world.take_replica_messages(follower);
+    let lost = put(&mut world, follower, "b");
+    let late = world.take_replica_messages(follower);
+    world.cut_off.insert(follower);
+    world.deliver_replica_messages(follower, &sent);
+    world.settle();
+    world.cut_off = [leader].into();
+    world.elect();
+    world.cut_off.clear();
+    for _ in 0..5 {
+        world.pass(Duration::from_millis(100));
+        world.deliver_replica_messages(follower, &late);
+        relay(&mut world, follower);
+    }
+    assert!(committed.try_recv().unwrap().is_ok());
+    // A follower that does not know the age of its state yet leaves the retry to its caller.
+    let expected = if lost.try_recv().unwrap().is_ok() { "ab" } else { "a" };
+    assert_eq!(keys(&world, follower), expected);
+}
+
+#[test]
+fn the_leader_declines_what_it_would_refuse_and_what_was_encoded_with_other_limits() {
+    let (mut world, leader, follower) = cluster();
+    world.nodes[leader].driver.handle(world.now, Input::OwnDiskRoom(Some(0)));
+    let (refused, kept) =
+        (put(&mut world, follower, "a"), submit(&mut world, follower, &Command::KeepLeaseAlive { id: 1 }));
+    relay(&mut world, follower);
+    relay(&mut world, leader);
+    assert_eq!(refusal(&refused), not_leader(leader));
+    assert!(kept.try_recv().unwrap().is_ok());
+
+    let mut node = world.nodes.remove(follower);
+    node.driver = node.driver.with_limits_digest(1);
+    world.nodes.insert(follower, node);
+    let declined = submit(&mut world, follower, &Command::KeepLeaseAlive { id: 1 });
+    relay(&mut world, follower);
+    relay(&mut world, leader);
+    assert_eq!(refusal(&declined), not_leader(leader));
+}
+
+#[test]
+fn a_follower_without_a_leader_releases_renewals_soon_and_other_writes_later() {
+    let (mut world, _, follower) = cluster();
+    let (write, renewal) =
+        (put(&mut world, follower, "a"), submit(&mut world, follower, &Command::KeepLeaseAlive { id: 1 }));
+    world.cut_off.insert(follower);
+    world.pass(Duration::from_secs(3));
+    assert_eq!(refusal(&renewal), WriteRefusal::OutcomeUnknown);
+    assert!(write.try_recv().is_err());
+    let unsent = put(&mut world, follower, "b");
+    world.pass(Duration::from_secs(10));
+    assert_eq!(refusal(&write), WriteRefusal::OutcomeUnknown);
+    assert!(matches!(refusal(&unsent), WriteRefusal::NotLeader { .. }));
+}
+
+#[test]
+fn nothing_is_forwarded_in_an_older_format() {
+    let mut world = World::new();
+    world.raise_formats();
+    world.pass(Duration::from_secs(1));
+    let leader = world.elect();
+    let outcome = put(&mut world, (leader + 1) % 3, "a");
+    assert_eq!(world.take_replica_messages((leader + 1) % 3), []);
+    assert_eq!(refusal(&outcome), not_leader(leader));
+}
