@@ -11,7 +11,6 @@ mod client;
 mod fuzzing;
 mod peer;
 mod quic;
-mod wakeups;
 
 pub use client::admin::{AdminError, AdminReply};
 pub use client::connection::{CALLS_MAX, ClientConnection, REPLY_BYTES_MAX, ScanError, ScanStream};
@@ -61,9 +60,5 @@ pub mod internal {
 
     pub mod fuzzing {
         pub use crate::fuzzing::*;
-    }
-
-    pub mod wakeups {
-        pub use crate::wakeups::*;
     }
 }

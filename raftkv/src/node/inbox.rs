@@ -76,42 +76,8 @@ impl Inbox {
     }
 }
 
-/// The waker stays in the queue until the driver runs. This wake-up may be deferred
-/// ([`transport::internal::wakeups`]), and that must not delay the inputs from other threads.
-fn wake(queue: MutexGuard<'_, Queue>) {
-    let waker = queue.waker.clone();
+fn wake(mut queue: MutexGuard<'_, Queue>) {
+    let waker = queue.waker.take();
     drop(queue);
     waker.into_iter().for_each(Waker::wake);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::future::poll_fn;
-    use std::pin::pin;
-    use std::sync::atomic::{AtomicBool, Ordering};
-    use std::task::Wake;
-    use transport::internal::wakeups::{batched, deferrable};
-
-    #[derive(Default)]
-    struct IsWoken(AtomicBool);
-
-    impl Wake for IsWoken {
-        fn wake(self: Arc<Self>) {
-            self.0.store(true, Ordering::SeqCst);
-        }
-    }
-
-    #[test]
-    fn a_batch_of_one_thread_does_not_delay_the_inputs_of_another() {
-        let (inbox, is_woken) = (Inbox::default(), Arc::new(IsWoken::default()));
-        let mut driver = pin!(deferrable(poll_fn(|context| inbox.poll_take(context, 1, &mut VecDeque::new()))));
-        assert!(driver.as_mut().poll(&mut Context::from_waker(&is_woken.clone().into())).is_pending());
-        batched(|| {
-            inbox.push(Input::Repaired);
-            assert!(!is_woken.0.load(Ordering::SeqCst));
-            std::thread::scope(|scope| scope.spawn(|| inbox.push(Input::Repaired)).join().unwrap());
-            assert!(is_woken.0.load(Ordering::SeqCst));
-        });
-    }
 }

@@ -29,7 +29,7 @@ impl ApplyWorker {
         job: ApplyJob,
         publish: impl FnMut(&StateMachine<E>, &[Entry]),
     ) -> Result<LogIndex, FatalError> {
-        Ok(self.0.apply(machine, job.into_current(), publish, || {})?)
+        Ok(self.0.apply(machine, job.into_current(), publish)?)
     }
 }
 

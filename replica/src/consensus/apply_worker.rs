@@ -41,8 +41,7 @@ impl ApplyWorker {
     /// Applies the job and calls its waiters. Returns the last applied index.
     ///
     /// `publish` is called with the entries of each batch before any of their waiters, so a client
-    /// that has received its response also finds its write in the state. `answered` is called after
-    /// the waiters of each batch.
+    /// that has received its response also finds its write in the state.
     ///
     /// # Errors
     /// All errors are fatal: the state of the batch is unknown until the next start.
@@ -51,18 +50,15 @@ impl ApplyWorker {
         machine: &mut StateMachine<E>,
         job: ApplyJob,
         mut publish: impl FnMut(&StateMachine<E>, &[Entry]),
-        answered: fn(),
     ) -> Result<LogIndex, NodeFailure> {
         let mut waiters = Waiters { proposed: job.waiters.into(), forwarded: job.forwarded };
         let index = match job.entries {
-            ApplyEntries::Cached(entries) => {
-                self.apply_entries(machine, &entries, &mut waiters, &mut publish, answered)?
-            }
+            ApplyEntries::Cached(entries) => self.apply_entries(machine, &entries, &mut waiters, &mut publish)?,
             ApplyEntries::OnDisk(LogRange { mut first, last }) => {
                 while first <= last {
                     let range = LogRange { first, last };
                     let entries = self.log.entries(range, self.read_bytes_max).map_err(NodeFailure::Log)?;
-                    first = self.apply_entries(machine, &entries, &mut waiters, &mut publish, answered)?.next();
+                    first = self.apply_entries(machine, &entries, &mut waiters, &mut publish)?.next();
                 }
                 last
             }
@@ -78,7 +74,6 @@ impl ApplyWorker {
         entries: &[Entry],
         waiters: &mut Waiters,
         publish: &mut impl FnMut(&StateMachine<E>, &[Entry]),
-        answered: fn(),
     ) -> Result<LogIndex, NodeFailure> {
         let last = entries
             .last()
@@ -94,7 +89,6 @@ impl ApplyWorker {
                 assert_eq!(entry.index, applied.index, "outcomes come in the order of the entries");
                 waiters.answer(entry, applied, machine.revision());
             }
-            answered();
         }
         Ok(last.index)
     }

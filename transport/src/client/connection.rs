@@ -24,7 +24,6 @@ use crate::quic::error::{ConnectError, Refusal, RefusalCode};
 use crate::quic::frame::{FrameError, FrameReader, put_frame};
 use crate::quic::path::{Path, udp_or_tcp};
 use crate::quic::tls::{self, Credentials, Negotiated, Protocol};
-use crate::wakeups::deferrable;
 use bytes::{Bytes, BytesMut};
 use parking_lot::{Mutex, MutexGuard};
 use pki::Role;
@@ -296,9 +295,9 @@ impl ClientConnection {
             calls: Semaphore::new(CALLS_MAX),
             unwritten_bytes: Semaphore::new(UNWRITTEN_BYTES_MAX),
         });
-        tokio::spawn(deferrable(write_requests(inner.clone(), send)));
+        tokio::spawn(write_requests(inner.clone(), send));
         let ending = EndOnDrop { inner: inner.clone(), cause: "the connection's runtime has shut down".to_owned() };
-        tokio::spawn(deferrable(read_replies(ending, reader)));
+        tokio::spawn(read_replies(ending, reader));
         tokio::spawn(end_with_node(inner.clone(), path.clone(), port));
         let negotiated = tls::negotiated(&connection, &peer);
         Ok((ClientConnection { inner, negotiated, remote, path }, reply))

@@ -217,7 +217,6 @@ impl Storage {
                 &mut copy,
                 ApplyJob { entries, waiters: Vec::new(), forwarded: None },
                 |_, _| {},
-                || {},
             )?;
             let (kept, revision) = (copy.revision(), copy.start_anew(&start)?);
             let result = format!("The last revision kept is {kept}. Revisions continue from {revision}.");

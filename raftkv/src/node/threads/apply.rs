@@ -25,7 +25,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use storage::state::StateMachine;
 use storage::wal::{LogError, LogReader};
-use transport::internal::wakeups;
 
 /// How often RocksDB is asked for its flushed position.
 const FLUSHED_INTERVAL: Duration = Duration::from_millis(250);
@@ -123,7 +122,7 @@ impl StateWriter {
                 watches.access_changed();
             }
         };
-        let index = wakeups::batched(|| self.worker.apply(machine, job, publish, wakeups::flush))?;
+        let index = self.worker.apply(machine, job, publish)?;
         let flushed = match self.flushed.filter(|(_, asked)| asked.elapsed() < FLUSHED_INTERVAL) {
             Some((flushed, _)) => flushed,
             None => {

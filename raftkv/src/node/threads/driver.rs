@@ -74,7 +74,7 @@ impl DriverThread {
         let guards = (self.failures.panic_guard("driver"), AbandonOnDrop(inbox.clone()), self.in_use.clone());
         self.runtime.spawn(async move {
             let _guards = guards;
-            transport::internal::wakeups::deferrable(drive(driver, &inbox, clock)).await;
+            drive(driver, &inbox, clock).await;
         });
     }
 

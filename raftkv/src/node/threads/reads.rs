@@ -12,15 +12,12 @@ use parking_lot::Mutex;
 use replica::internal::driver::ReadWaiter;
 use std::io;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use storage::internal::DiskReads;
-use transport::internal::wakeups;
 
 const THREADS: usize = 3;
 /// Disks in a cloud need about this many concurrent reads to reach their rate.
 const DISK_THREADS: usize = 16;
-/// If reads are slow, their responses are sent after this time, and not with the rest of their job.
-const RESPONSE_DELAY_MAX: Duration = Duration::from_micros(500);
 
 /// The maximum number of reads in one job, so that a large batch is spread over the threads.
 const READS_PER_JOB: usize = 64;
@@ -122,25 +119,14 @@ impl ReadThreads {
 
 /// Returns the number of reads.
 fn serve(job: impl IntoIterator<Item = ReadWaiter>) -> usize {
-    let mut reads = 0;
-    wakeups::batched(|| {
-        let mut flushed_at = Instant::now();
-        for waiter in job {
-            waiter(Ok(()));
-            reads += 1;
-            if flushed_at.elapsed() >= RESPONSE_DELAY_MAX {
-                wakeups::flush();
-                flushed_at = Instant::now();
-            }
-        }
-    });
-    reads
+    job.into_iter().map(|waiter| waiter(Ok(()))).count()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::convert::Infallible;
+    use std::time::Duration;
 
     const DEADLINE: Duration = Duration::from_secs(60);
 

@@ -143,15 +143,10 @@ impl World {
         let term = process.driver.core().status().term;
         let shared = &process.service.host().state;
         let (format, access) = (process.machine.format(), process.machine.access().revision());
-        let index = process.apply.apply(
-            &mut process.machine,
-            job,
-            |machine, entries| {
-                shared.publish(machine);
-                checks.applied(now, node, term, entries, machine.state_hash());
-            },
-            || {},
-        )?;
+        let index = process.apply.apply(&mut process.machine, job, |machine, entries| {
+            shared.publish(machine);
+            checks.applied(now, node, term, entries, machine.state_hash());
+        })?;
         let process = self.nodes[node].process.as_mut().expect("events of earlier generations are dropped");
         if self.random.chance(300) {
             process.machine.reader().engine().flush_step();

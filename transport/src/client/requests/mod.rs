@@ -11,7 +11,6 @@ use crate::client::response_stream::{AnswerClosed, ResponseStream};
 use crate::quic;
 use crate::quic::error::{Refusal, RefusalCode};
 use crate::quic::frame::{Envelope, Frame, FrameError, FrameReader, put_frame};
-use crate::wakeups::{batched, deferrable};
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
@@ -180,7 +179,7 @@ async fn serve_requests(
     mut draining: watch::Receiver<bool>,
 ) {
     let replies = Arc::new(Replies { state: Mutex::default(), wake: Notify::new() });
-    let writer = tokio::spawn(deferrable(write_replies(shared.clone(), replies.clone(), send)));
+    let writer = tokio::spawn(write_replies(shared.clone(), replies.clone(), send));
     let gets = Gets { connection: &shared, gathered: Mutex::default() };
     let (outcome, is_drained) = {
         let mut reading = pin!(read_requests(&shared, &replies, &gets, &mut reader, first));
@@ -189,7 +188,7 @@ async fn serve_requests(
             _ = draining.wait_for(|is_draining| *is_draining) => (Ok(()), true),
             // The collected gets are flushed after every poll, so that none of them waits while the
             // reader is blocked.
-            outcome = poll_fn(|context| batched(|| (reading.as_mut().poll(context), gets.flush()).0)) => (outcome, false),
+            outcome = poll_fn(|context| (reading.as_mut().poll(context), gets.flush()).0) => (outcome, false),
         }
     };
     {

@@ -38,7 +38,6 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tokio_io_timeout::TimeoutStream;
 use tokio_rustls::TlsAcceptor;
 use transport::internal::TcpEntrance;
-use transport::internal::wakeups::deferrable;
 use transport::{ClusterId, Identity, https_client, is_unnamed_https_client};
 
 /// The pause after a failed `accept`. The usual cause is that no file descriptor is free.
@@ -170,7 +169,7 @@ async fn accept(
                 );
             }
             Ok((stream, address)) => {
-                connections.spawn(deferrable(serve(stream, address, shared.clone(), ending.watcher())));
+                connections.spawn(serve(stream, address, shared.clone(), ending.watcher()));
             }
             Err(error) => {
                 tracing::warn!(%error, "the HTTPS port cannot accept a connection");
