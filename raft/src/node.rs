@@ -69,6 +69,14 @@ impl Node {
         invariants::check(&before, self);
     }
 
+    /// Shrinks the entry cache towards `bytes_max`, by dropping entries up to `up_to` that are durable
+    /// and have been handed to the state machine.
+    #[doc(hidden)]
+    pub fn shrink_cache(&mut self, up_to: crate::LogIndex, bytes_max: usize) {
+        let evictable = self.core.handed_out.min(self.core.writes.durable_index());
+        self.core.log.evict(evictable.min(up_to), bytes_max);
+    }
+
     /// Sets the payload of the first entry of this term, in case this node wins the election that
     /// it is in. The bytes are opaque, and do not affect any decision. For example, a driver may
     /// put signed votes there. This method has no effect unless the role is [`Role::Candidate`],

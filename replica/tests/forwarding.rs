@@ -120,9 +120,7 @@ fn the_leader_declines_what_it_would_refuse_and_what_was_encoded_with_other_limi
     assert_eq!(refusal(&refused), not_leader(leader));
     assert!(kept.try_recv().unwrap().is_ok());
 
-    let mut node = world.nodes.remove(follower);
-    node.driver = node.driver.with_limits_digest(1);
-    world.nodes.insert(follower, node);
+    world.adjust(follower, |driver| driver.with_limits_digest(1));
     let declined = submit(&mut world, follower, &Command::KeepLeaseAlive { id: 1 });
     relay(&mut world, follower);
     relay(&mut world, leader);

@@ -265,6 +265,13 @@ impl World {
         }
     }
 
+    /// Replaces the driver of a node with a changed one.
+    pub(crate) fn adjust(&mut self, node: usize, change: impl FnOnce(Driver<SharedHost>) -> Driver<SharedHost>) {
+        let mut changed = self.nodes.remove(node);
+        changed.driver = change(changed.driver);
+        self.nodes.insert(node, changed);
+    }
+
     /// Restarts all processes with their logs and with empty states, as if RocksDB had flushed
     /// nothing. All entries must have been applied before.
     pub(crate) fn restart_without_states(&mut self) {

@@ -155,6 +155,11 @@ impl Settings {
                 entry_bytes_max: *random.pick(&[200, 1 << 20]),
                 apply_entries_max: *random.pick(&[2, 4096]),
                 backlog_tolerated: Duration::from_millis(*random.pick(&[2, 200])),
+                ..if random.chance(500) {
+                    DriverSizes::of_server()
+                } else {
+                    DriverSizes { spare_cache_bytes: 300, ..DriverSizes::default() }
+                }
             },
             watch_sizes: WatchSizes {
                 ring_bytes: *random.pick(&[0, 500, 5_000, 16 << 20]),

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use raft::{Changed, Load, Node};
 use replica::internal::apply_worker::ApplyWorker;
 use replica::internal::directory::MemberDirectory;
-use replica::internal::driver::{Driver, DriverConfig, RestoredDisk};
+use replica::internal::driver::{Driver, DriverConfig, DriverSizes, RestoredDisk};
 use replica::internal::linked_members::LinkedMembers;
 use std::convert::Infallible;
 use std::io;
@@ -108,6 +108,7 @@ pub(super) fn start(
     let node = Node::new(config.raft(), restored, clock.now(), rand::random());
     let limits = handles.pipeline.service().with_delete_keys_max(config.api.delete_keys_max()).limits_digest();
     let driver = Driver::new(node, host, driver_config(config, handles.first_timestamp), on_disk, clock.now())
+        .with_sizes(DriverSizes::of_server())
         .with_limits_digest(limits);
 
     let failures = &server.failures;

@@ -4,10 +4,11 @@
 //! [`Host`], which owns the threads, sockets and disks. The driver is synchronous, reads no clock
 //! and does no I/O, so the simulator can run the same code.
 //!
-//! Writes are batched by draining the inbox, never by a timer. The caller passes all pending inputs
+//! Writes are batched by draining the inbox. The caller passes all pending inputs
 //! to [`Driver::handle`], then calls [`Driver::flush`], which proposes all collected writes as one
 //! entry and requests one read index for all collected reads. More requests arrive while the log
-//! thread is busy with an fdatasync, so batches grow with the load.
+//! thread is busy with an fdatasync, so batches grow with the load. While an entry is uncommitted, the
+//! next batch waits briefly for it (`writes.rs`).
 //!
 //! Invariants:
 //! - A write's *waiter*, the callback that responds to the client, is called exactly once. Either
@@ -160,11 +161,30 @@ pub struct DriverSizes {
     pub apply_entries_max: u64,
     /// The age of a follower's unapplied entries from which the leader slows down.
     pub backlog_tolerated: Duration,
+    /// How long a batch may wait for the commit of the previous entry.
+    pub batch_wait_max: Duration,
+    /// How much the core's cache keeps of the entries that no node is known to need.
+    pub spare_cache_bytes: usize,
+}
+
+impl DriverSizes {
+    /// Returns the sizes of a server. With the default sizes, which released hosts expect, every flush
+    /// proposes its batch, and only the core's limit evicts entries.
+    #[must_use]
+    pub fn of_server() -> DriverSizes {
+        DriverSizes { batch_wait_max: Duration::from_millis(2), spare_cache_bytes: 1 << 20, ..DriverSizes::default() }
+    }
 }
 
 impl Default for DriverSizes {
     fn default() -> DriverSizes {
-        DriverSizes { entry_bytes_max: 1 << 20, apply_entries_max: 4096, backlog_tolerated: Duration::from_millis(200) }
+        DriverSizes {
+            entry_bytes_max: 1 << 20,
+            apply_entries_max: 4096,
+            backlog_tolerated: Duration::from_millis(200),
+            batch_wait_max: Duration::ZERO,
+            spare_cache_bytes: usize::MAX,
+        }
     }
 }
 
@@ -188,6 +208,8 @@ pub struct Driver<H> {
     sizes: DriverSizes,
     actions: Actions,
     batch: BatchEncoder,
+    /// When the batch must be proposed at the latest, unless it is empty.
+    batch_due: Option<Instant>,
     batch_waiters: Vec<WriteWaiter>,
     /// See [`EntryWaiters::repeatable`].
     batch_repeatable: Vec<usize>,
@@ -289,6 +311,7 @@ impl<H: Host> Driver<H> {
             sizes: DriverSizes::default(),
             actions: Actions::default(),
             batch: BatchEncoder::new(),
+            batch_due: None,
             batch_waiters: Vec::new(),
             batch_repeatable: Vec::new(),
             batch_cost: Cost::default(),
@@ -331,7 +354,7 @@ impl<H: Host> Driver<H> {
         driver
     }
 
-    /// Replaces the default sizes, which the simulator would never reach.
+    /// Replaces the default sizes.
     #[must_use]
     pub fn with_sizes(self, sizes: DriverSizes) -> Driver<H> {
         Driver { sizes, ..self }
@@ -347,7 +370,7 @@ impl<H: Host> Driver<H> {
     /// When [`Driver::flush`] must be called even if nothing arrives.
     #[must_use]
     pub fn next_deadline(&self) -> Instant {
-        let deadlines = [self.node.next_deadline(), self.next_expiry(), self.backlogs.next_deadline()];
+        let deadlines = [self.node.next_deadline(), self.next_expiry(), self.backlogs.next_deadline(), self.batch_due];
         deadlines.into_iter().flatten().fold(self.housekeeping_at, Instant::min)
     }
 
@@ -406,7 +429,7 @@ impl<H: Host> Driver<H> {
         self.clock.advance(now);
         self.forward_collected(now);
         self.admit_queued(now);
-        self.propose_batch(now);
+        self.propose_if_due(now);
         self.report_declined();
         self.apply_more(now);
         self.report_backlog(now);
@@ -461,6 +484,12 @@ impl<H: Host> Driver<H> {
             is_full: self.space.quota.refusal().is_some(),
             peers: self.node.peer_progress().collect(),
         }
+    }
+
+    /// Whether writes have been admitted that are not in the log yet.
+    #[must_use]
+    pub fn has_batch(&self) -> bool {
+        !self.batch.is_empty()
     }
 
     /// The core, for inspection.
@@ -718,6 +747,8 @@ impl<H: Host> Driver<H> {
         }
         self.step(now, Event::Applied { index });
         self.update_facts(now, facts);
+        let needless = self.node.peer_progress().map(|peer| peer.matched).fold(index, LogIndex::min);
+        self.node.shrink_cache(needless, self.sizes.spare_cache_bytes);
     }
 
     /// Called when the state has changed or was replaced.

@@ -78,7 +78,8 @@ impl World {
         let local = clock.read(now);
         process.host.set_wall_clock(wall_ms);
         process.host.set_disconnected(self.network.settings.loss > 0 && self.random.chance(100));
-        let mut full_in = process.leads_with_full_disk();
+        // A waiting batch may have been admitted before the disk was full.
+        let mut full_in = process.leads_with_full_disk().filter(|_| !process.driver.has_batch());
         let mut taken = 0;
         while taken < drain_max {
             let Some(input) = process.inbox.pop_front() else { break };
