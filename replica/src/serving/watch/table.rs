@@ -24,7 +24,7 @@
 //!   `gathered_from` is the first revision of those events. The watcher reads all earlier revisions
 //!   from disk, because the ring lacks their events if no watcher wanted them at the time.
 //! - The ring never exceeds its size, however far a watcher is behind. The ring skips a revision
-//!   that does not fit.
+//!   that does not fit. It also drops the events that every watcher has passed.
 //!
 //! The caller chooses the type of the events' payload.
 
@@ -38,6 +38,10 @@ use storage::state::Interest;
 
 /// The most events in the ring that one batch looks at, because other callers wait meanwhile.
 const SCANNED_EVENTS_MAX: usize = 4096;
+
+/// Finding the events that all watchers have passed takes a look at each watcher. That is done whenever
+/// the ring has received this share of its size.
+const TRIMS_PER_RING: usize = 16;
 
 /// A watcher's ID. It is never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -132,6 +136,8 @@ pub struct WatchTable<P> {
     ring: VecDeque<Arc<Gathered<P>>>,
     ring_bytes: usize,
     ring_bytes_max: usize,
+    /// The bytes that were added since the ring was last trimmed.
+    untrimmed_bytes: usize,
     ring_first: u64,
     /// The newest published revision.
     last: u64,
@@ -150,6 +156,7 @@ impl<P> WatchTable<P> {
             ring: VecDeque::new(),
             ring_bytes: 0,
             ring_bytes_max,
+            untrimmed_bytes: 0,
             ring_first: revision + 1,
             last: revision,
             gathering: revision,
@@ -237,6 +244,7 @@ impl<P> WatchTable<P> {
                 }
             });
             self.ring_bytes += event.bytes;
+            self.untrimmed_bytes += event.bytes;
             self.ring.push_back(Arc::new(event));
         }
         self.last = through;
@@ -318,8 +326,15 @@ impl<P> WatchTable<P> {
     }
 
     fn shrink(&mut self) {
-        while self.ring_bytes > self.ring_bytes_max {
-            let oldest = self.ring.front().expect("the bytes are those of events").revision;
+        let mut needed_from = 0;
+        if self.untrimmed_bytes >= self.ring_bytes_max / TRIMS_PER_RING {
+            self.untrimmed_bytes = 0;
+            let behind = self.watchers.values().filter(|watcher| watcher.has_more);
+            needed_from = behind.map(|watcher| watcher.next.max(watcher.gathered_from)).min().unwrap_or(u64::MAX);
+        }
+        while let Some(oldest) = self.ring.front().map(|event| event.revision)
+            && (self.ring_bytes > self.ring_bytes_max || oldest < needed_from)
+        {
             while let Some(event) = self.ring.pop_front_if(|event| event.revision == oldest) {
                 self.ring_bytes -= event.bytes;
             }
