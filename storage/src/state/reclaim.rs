@@ -52,6 +52,7 @@
 //!   have no dead rows.
 
 use super::engine::rocks::{KeySpan, RocksEngine, RocksStatistics};
+use super::engine::throttle::{SLEEP_FACTOR, Throttle, ThrottledWork};
 use super::engine::{Engine, Table};
 use super::error::StateError;
 use super::read::reader::StateReader;
@@ -63,7 +64,7 @@ use std::collections::VecDeque;
 use std::ffi::CStr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// Bytes that one step rewrites or drops, approximately. That is a tenth of a second of one
@@ -82,16 +83,6 @@ const FLUSH_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest time that dead rows stay at the bottom of `history`, apart from the duration of a
 /// pass.
 const PASS_INTERVAL_MAX: Duration = Duration::from_secs(3600);
-/// A throttled RocksDB compaction checks the clock after this many rows, or this many bytes.
-const ROWS_PER_CHECK: u32 = 128;
-const BYTES_PER_CHECK: usize = 64 << 10;
-/// A throttled RocksDB compaction sleeps after working for this long.
-const WORK_TIME: Duration = Duration::from_micros(500);
-/// A throttled RocksDB compaction sleeps this many times as long as it worked, so it takes an
-/// eighth of a processor.
-const SLEEP_FACTOR: u32 = 7;
-/// The maximum length of a sleep, however long the preceding work took.
-const SLEEP_MAX: Duration = Duration::from_millis(100);
 /// RocksDB compactions are fully throttled up to this many files at level 0. RocksDB starts to
 /// compact level 0 at 8 files, and that compaction must reach full speed before 8 more files have
 /// arrived. Otherwise the next one starts at once, and the reclaimer and the compactions of lower
@@ -147,57 +138,6 @@ impl Horizon {
 
     pub(super) fn advance(&self, revision: u64) {
         self.0.fetch_max(revision, Ordering::AcqRel);
-    }
-}
-
-/// The sleep factor of RocksDB compactions, shared with the compaction filters. Each row that a
-/// compaction of `history` or `changes` reads passes through a filter. Throttling is initially off.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Throttle(Arc<AtomicU32>);
-
-impl Throttle {
-    /// Zero turns throttling off.
-    pub(super) fn set(&self, sleep_factor: u32) {
-        self.0.store(sleep_factor, Ordering::SeqCst);
-    }
-
-    /// How long a RocksDB compaction sleeps after it has worked for this long.
-    fn sleep_after(&self, worked: Duration) -> Duration {
-        (worked * self.0.load(Ordering::Relaxed)).min(SLEEP_MAX)
-    }
-}
-
-/// Tracks the working time of one RocksDB compaction, and makes it sleep periodically.
-#[derive(Debug)]
-struct ThrottledWork {
-    throttle: Throttle,
-    rows: u32,
-    bytes: usize,
-    since: Instant,
-}
-
-impl ThrottledWork {
-    fn new(throttle: Throttle) -> ThrottledWork {
-        ThrottledWork { throttle, rows: 0, bytes: 0, since: Instant::now() }
-    }
-
-    /// Counts a row, and sleeps if it is time to.
-    fn row(&mut self, bytes: usize) {
-        self.rows += 1;
-        self.bytes += bytes;
-        if self.rows < ROWS_PER_CHECK && self.bytes < BYTES_PER_CHECK {
-            return;
-        }
-        (self.rows, self.bytes) = (0, 0);
-        let worked = self.since.elapsed();
-        if worked < WORK_TIME {
-            return;
-        }
-        let rest = self.throttle.sleep_after(worked);
-        if !rest.is_zero() {
-            std::thread::sleep(rest);
-        }
-        self.since = Instant::now();
     }
 }
 
@@ -538,33 +478,6 @@ mod tests {
         assert!(!is_dropped());
         horizon.advance(7);
         assert!(is_dropped());
-    }
-
-    #[test]
-    fn a_throttled_merge_sleeps_most_of_the_time() {
-        let throttle = Throttle::default();
-        assert_eq!(throttle.sleep_after(WORK_TIME), Duration::ZERO, "throttling is off at first");
-        throttle.set(SLEEP_FACTOR);
-        assert_eq!(throttle.sleep_after(WORK_TIME), WORK_TIME * SLEEP_FACTOR);
-        assert_eq!(
-            throttle.sleep_after(Duration::from_secs(1)),
-            SLEEP_MAX,
-            "it waited for the disk, or for a processor"
-        );
-        let mut work = ThrottledWork::new(throttle.clone());
-        let begun = Instant::now();
-        let mut worked = |rows: u32, bytes: usize| {
-            for _ in 0..rows {
-                work.since = begun.checked_sub(WORK_TIME).unwrap_or(begun);
-                work.row(bytes);
-            }
-        };
-        worked(ROWS_PER_CHECK, 1);
-        assert!(begun.elapsed() >= WORK_TIME * SLEEP_FACTOR, "one row in so many is followed by a rest");
-        worked(2, BYTES_PER_CHECK);
-        assert!(begun.elapsed() >= WORK_TIME * SLEEP_FACTOR * 3, "each of the large ones");
-        throttle.set(0);
-        assert_eq!(throttle.sleep_after(WORK_TIME), Duration::ZERO);
     }
 
     #[test]

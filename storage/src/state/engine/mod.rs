@@ -13,6 +13,7 @@ pub(crate) mod disk_reads;
 pub(crate) mod layered;
 pub(crate) mod memory;
 pub(crate) mod rocks;
+pub(super) mod throttle;
 
 use bytes::Bytes;
 use std::fmt::Debug;

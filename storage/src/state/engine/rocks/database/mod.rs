@@ -24,8 +24,9 @@
 mod ingest;
 
 use super::{RocksOptions, RocksStatistics};
+use crate::state::engine::throttle::Throttle;
 use crate::state::engine::{Batch, Cursor, Engine, EngineError, SKIPPED_ROWS_MAX, Snapshot, Table};
-use crate::state::reclaim::{DeadRowFilters, Horizon, TableFiles, Throttle};
+use crate::state::reclaim::{DeadRowFilters, Horizon, TableFiles};
 use bytes::Bytes;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
