@@ -1,5 +1,10 @@
 //! Spreads the work of RocksDB compactions over time, so that they do not disturb clients.
+//!
+//! A throttled compaction sleeps most of the time. It must nevertheless keep up with the writes, or it
+//! would only be postponed until all nodes have to hurry together. It therefore never sleeps so long
+//! that it processes less than [`AMPLIFICATION`] times the bytes that flushes write in the same time.
 
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
@@ -12,23 +17,50 @@ const WORK_TIME: Duration = Duration::from_micros(500);
 /// A throttled RocksDB compaction sleeps this many times as long as it worked, so it takes an
 /// eighth of a processor.
 pub(in crate::state) const SLEEP_FACTOR: u32 = 7;
+/// About how often RocksDB compactions read a row of `history` during its life.
+const AMPLIFICATION: f64 = 10.0;
+/// The rate of flushes is averaged over about this time.
+const RATE_WINDOW: Duration = Duration::from_secs(20);
 /// The maximum length of a sleep, however long the preceding work took.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
 
 /// The sleep factor of RocksDB compactions, shared with the compaction filters. Each row that a
 /// compaction of `history` or `changes` reads passes through a filter. Throttling is initially off.
 #[derive(Debug, Clone, Default)]
-pub(in crate::state) struct Throttle(Arc<AtomicU32>);
+pub(in crate::state) struct Throttle(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    sleep_factor: AtomicU32,
+    /// The average bytes per second that flushes write, as of the last flush.
+    flushed: Mutex<Option<(f64, Instant)>>,
+}
+
+// Released engines have this trait, which the locks of parking_lot would remove.
+impl std::panic::RefUnwindSafe for Shared {}
 
 impl Throttle {
     /// Zero turns throttling off.
     pub(in crate::state) fn set(&self, sleep_factor: u32) {
-        self.0.store(sleep_factor, Ordering::SeqCst);
+        self.0.sleep_factor.store(sleep_factor, Ordering::SeqCst);
     }
 
-    /// How long a RocksDB compaction sleeps after it has worked for this long.
-    fn sleep_after(&self, worked: Duration) -> Duration {
-        (worked * self.0.load(Ordering::Relaxed)).min(SLEEP_MAX)
+    /// Records that a flush has written keys and values that compactions will have to read.
+    pub(in crate::state) fn on_flushed(&self, now: Instant, bytes: usize) {
+        let rate = self.flush_rate(now) + bytes as f64 / RATE_WINDOW.as_secs_f64();
+        *self.0.flushed.lock() = Some((rate, now));
+    }
+
+    fn flush_rate(&self, now: Instant) -> f64 {
+        let decay = |at| (-now.saturating_duration_since(at).div_duration_f64(RATE_WINDOW)).exp();
+        self.0.flushed.lock().map_or(0.0, |(rate, at)| rate * decay(at))
+    }
+
+    /// How long a RocksDB compaction sleeps after it has worked on these bytes for this long.
+    fn sleep_after(&self, now: Instant, worked: Duration, bytes: usize) -> Duration {
+        let allowed = Duration::try_from_secs_f64(bytes as f64 / (self.flush_rate(now) * AMPLIFICATION));
+        let spare = allowed.map_or(SLEEP_MAX, |allowed| allowed.saturating_sub(worked));
+        (worked * self.0.sleep_factor.load(Ordering::Relaxed)).min(spare).min(SLEEP_MAX)
     }
 }
 
@@ -38,12 +70,14 @@ pub(in crate::state) struct ThrottledWork {
     throttle: Throttle,
     rows: u32,
     bytes: usize,
+    /// The bytes of earlier checks since the last sleep.
+    checked_bytes: usize,
     since: Instant,
 }
 
 impl ThrottledWork {
     pub(in crate::state) fn new(throttle: Throttle) -> ThrottledWork {
-        ThrottledWork { throttle, rows: 0, bytes: 0, since: Instant::now() }
+        ThrottledWork { throttle, rows: 0, bytes: 0, checked_bytes: 0, since: Instant::now() }
     }
 
     /// Counts a row, and sleeps if it is time to.
@@ -53,12 +87,13 @@ impl ThrottledWork {
         if self.rows < ROWS_PER_CHECK && self.bytes < BYTES_PER_CHECK {
             return;
         }
-        (self.rows, self.bytes) = (0, 0);
+        self.rows = 0;
+        self.checked_bytes += std::mem::take(&mut self.bytes);
         let worked = self.since.elapsed();
         if worked < WORK_TIME {
             return;
         }
-        let rest = self.throttle.sleep_after(worked);
+        let rest = self.throttle.sleep_after(self.since + worked, worked, std::mem::take(&mut self.checked_bytes));
         if !rest.is_zero() {
             std::thread::sleep(rest);
         }
@@ -73,11 +108,11 @@ mod tests {
     #[test]
     fn a_throttled_merge_sleeps_most_of_the_time() {
         let throttle = Throttle::default();
-        assert_eq!(throttle.sleep_after(WORK_TIME), Duration::ZERO, "throttling is off at first");
+        assert_eq!(throttle.sleep_after(Instant::now(), WORK_TIME, 1), Duration::ZERO, "throttling is off at first");
         throttle.set(SLEEP_FACTOR);
-        assert_eq!(throttle.sleep_after(WORK_TIME), WORK_TIME * SLEEP_FACTOR);
+        assert_eq!(throttle.sleep_after(Instant::now(), WORK_TIME, 1), WORK_TIME * SLEEP_FACTOR);
         assert_eq!(
-            throttle.sleep_after(Duration::from_secs(1)),
+            throttle.sleep_after(Instant::now(), Duration::from_secs(1), 1),
             SLEEP_MAX,
             "it waited for the disk, or for a processor"
         );
@@ -94,6 +129,19 @@ mod tests {
         worked(2, BYTES_PER_CHECK);
         assert!(begun.elapsed() >= WORK_TIME * SLEEP_FACTOR * 3, "each of the large ones");
         throttle.set(0);
-        assert_eq!(throttle.sleep_after(WORK_TIME), Duration::ZERO);
+        assert_eq!(throttle.sleep_after(Instant::now(), WORK_TIME, 1), Duration::ZERO);
+    }
+
+    #[test]
+    fn a_compaction_keeps_up_with_the_flushes() {
+        let (throttle, start) = (Throttle::default(), Instant::now());
+        throttle.set(SLEEP_FACTOR);
+        let second = |number| start + Duration::from_secs(number);
+        (0..200).for_each(|number| throttle.on_flushed(second(number), 1_000_000));
+        // Ten megabytes a second leave 2 ms for 20 kB.
+        let sleep = |at, bytes| throttle.sleep_after(second(at), WORK_TIME, bytes);
+        assert!((1400..1600).contains(&sleep(200, 20_000).as_micros()), "{:?}", sleep(200, 20_000));
+        assert_eq!(sleep(200, 1000), Duration::ZERO);
+        assert_eq!(sleep(400, 1000), WORK_TIME * SLEEP_FACTOR, "the writes have ended");
     }
 }

@@ -14,6 +14,9 @@ const INGESTED_BYTES_MIN: usize = 256 << 10;
 
 impl Base for Database {
     fn ingest(&self, table: Table, rows: &[&Row]) -> Result<(), EngineError> {
+        if table == Table::History {
+            self.throttle.on_flushed(std::time::Instant::now(), rows.iter().map(|row| row.bytes()).sum());
+        }
         let (others, mut superseded) =
             rows.split_at(rows.partition_point(|row| !is_superseded_record(table, row.key())));
         // Superseded records never share a file with changes, however few they are. Such a file would
