@@ -19,7 +19,7 @@ fn cluster() -> (World, usize, usize) {
 fn submit(world: &mut World, node: usize, command: &Command<'_>) -> Outcome {
     let (answer, outcome) = channel();
     let waiter = Box::new(move |result| answer.send(result).unwrap());
-    let request = WriteRequest { command: EncodedCommand::of(command, None), waiter };
+    let request = WriteRequest { command: EncodedCommand::of(command, None), source: None, waiter };
     world.nodes[node].driver.handle(world.now, Input::ForwardableWrite(request));
     outcome
 }

@@ -429,7 +429,7 @@ impl World {
     ) -> Receiver<Result<WriteOutcome, WriteRefusal>> {
         let (answer, outcome) = channel();
         let waiter = Box::new(move |result| answer.send(result).unwrap());
-        self.nodes[node].driver.handle(self.now, Input::Write(WriteRequest { command, waiter }));
+        self.nodes[node].driver.handle(self.now, Input::Write(WriteRequest { command, source: None, waiter }));
         outcome
     }
 

@@ -7,6 +7,7 @@ use crate::node::watch_event::SharedEvent;
 use crate::service::pipeline::scans::ScanSink;
 use crate::service::pipeline::{Origin, Pipeline};
 use futures_util::future::BoxFuture;
+use protocol::internal::Source;
 use protocol::internal::maintenance::MaintenanceRequest;
 use replica::internal::access::Requester;
 use replica::internal::service::{Answer, Interest};
@@ -126,6 +127,10 @@ impl Answer for QuicAnswer {
     fn interest(&self) -> Interest {
         let interest = self.0.interest();
         Arc::new(move || interest.is_there())
+    }
+
+    fn source(&self) -> Option<Arc<Source>> {
+        Some(self.0.source().clone())
     }
 }
 

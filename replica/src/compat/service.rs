@@ -151,7 +151,7 @@ impl<H: ServiceHost> current::ServiceHost for Adapter<H> {
     type Engine = H::Engine;
 
     fn submit(&self, input: driver::Input) {
-        let driver::Input::Write(WriteRequest { command, waiter }) = input else {
+        let driver::Input::Write(WriteRequest { command, source, waiter }) = input else {
             return self.0.submit(Input::of(input));
         };
         // The released type reports a restriction as outdated access.
@@ -165,7 +165,7 @@ impl<H: ServiceHost> current::ServiceHost for Adapter<H> {
             }
             waiter(result);
         });
-        self.0.submit(Input::of(driver::Input::Write(WriteRequest { command, waiter })));
+        self.0.submit(Input::of(driver::Input::Write(WriteRequest { command, source, waiter })));
     }
 
     /// A released host has no wall clock, so the revocation for a deleted user covers no certificate.

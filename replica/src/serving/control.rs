@@ -25,7 +25,11 @@ pub async fn execute(service: &Service<impl ServiceHost>, request: &Kind) -> Res
     };
     let (sender, result) = oneshot::channel();
     // The client may have disconnected.
-    host.submit(Input::Write(WriteRequest { command, waiter: Box::new(|result| drop(sender.send(result))) }));
+    host.submit(Input::Write(WriteRequest {
+        command,
+        source: None,
+        waiter: Box::new(|result| drop(sender.send(result))),
+    }));
     match result.await.unwrap_or(Err(WriteRefusal::Stopping)) {
         Ok(WriteOutcome { index, outcome, .. }) => {
             let succeeded = matches!(outcome, Outcome::AlarmSet | Outcome::CertificatesRevoked | Outcome::Migrated);

@@ -24,6 +24,7 @@ use crate::serving::requests::{
 };
 use crate::serving::{access_change, login};
 use futures_channel::oneshot;
+use protocol::internal::Source;
 use protocol::proto::client as wire;
 use protocol::{Request, Response};
 use std::sync::Arc;
@@ -39,6 +40,11 @@ pub trait Answer: Send + Sized + 'static {
     /// Returns a function that tells whether the client still waits. It is called during long work,
     /// from other threads.
     fn interest(&self) -> Interest;
+    /// Returns the connection of the request, which admission needs to know.
+    #[doc(hidden)]
+    fn source(&self) -> Option<Arc<Source>> {
+        None
+    }
 }
 
 /// See [`Answer::interest`].
@@ -259,6 +265,7 @@ impl<H: ServiceHost> Service<H> {
         };
         let command = sender.sign(command);
         let (call, host) = (command.session(), self.host.clone());
+        let source = answer.source();
         let waiter = Box::new(move |result: Result<WriteOutcome, WriteRefusal>| {
             let refusal = match result {
                 Ok(outcome) => return answer.send(write_reply(outcome, asked)),
@@ -280,7 +287,7 @@ impl<H: ServiceHost> Service<H> {
                 });
             }));
         });
-        self.host.submit(input(WriteRequest { command, waiter }));
+        self.host.submit(input(WriteRequest { command, source, waiter }));
     }
 
     fn run_query(&self, sender: Permissions, query: Query, answer: impl Answer) {

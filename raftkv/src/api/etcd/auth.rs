@@ -8,6 +8,7 @@ use super::call::reply;
 use super::errors;
 use super::kv::ranges::range_of;
 use crate::clock::wall_clock_ms;
+use crate::service::caller::Sender;
 use bytes::Bytes;
 use etcd_api::authpb::{Permission, permission};
 use etcd_api::etcdserverpb::auth_server::Auth;
@@ -22,7 +23,6 @@ use etcd_api::etcdserverpb::{
     AuthUserRevokeRoleResponse, AuthenticateRequest, AuthenticateResponse, ResponseHeader,
 };
 use protocol::internal::formats::printable;
-use replica::internal::access::Requester;
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 use transport::proto::client as wire;
@@ -58,7 +58,7 @@ impl Auth for EtcdApi {
     async fn auth_status(&self, _: Request<AuthStatusRequest>) -> Result<Response<AuthStatusResponse>, Status> {
         // Clients call this before they log in.
         let request = transport::Request::AccessShow(wire::AccessShowRequest { what: None });
-        let status = reply!(self.caller.call(Requester::Node, request).await, AccessShow)?;
+        let status = reply!(self.caller.call(Sender::NODE, request).await, AccessShow)?;
         Ok(Response::new(AuthStatusResponse {
             header: Some(self.header(status.header.unwrap_or_default().revision)),
             enabled: status.enabled,

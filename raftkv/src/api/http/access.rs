@@ -12,6 +12,7 @@ use crate::api::etcd::{
 use crate::clock::wall_clock_ms;
 use crate::node::blocking::blocking;
 use crate::service::caller::ApiClient;
+use crate::service::caller::Sender;
 use axum::body::Body;
 use axum::extract::{Extension, Request, State};
 use axum::http::request::Parts;
@@ -21,8 +22,8 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use parking_lot::Mutex;
 use pki::token::{TokenRow, key_of, parse};
+use protocol::internal::Source;
 use protocol::kv::{Get, Level};
-use replica::internal::access::Requester;
 use replica::internal::login::TOKEN_TTL;
 use replica::internal::migration::{is_barred, login_needs_certificate};
 use std::net::{IpAddr, SocketAddr};
@@ -54,7 +55,9 @@ struct Login {
 }
 
 impl Connection {
-    pub(super) fn new(client: ApiClient, address: SocketAddr, has_unnamed_certificate: bool) -> Connection {
+    pub(super) fn new(mut client: ApiClient, address: SocketAddr, has_unnamed_certificate: bool) -> Connection {
+        let certificate = client.name.as_deref().map(str::to_owned);
+        client.source = Some(Arc::new(Source { certificate, address: Some(address) }));
         let (login, priority) = Default::default();
         Connection { client, address, revoked: None, has_unnamed_certificate, has_common_name: false, login, priority }
     }
@@ -149,7 +152,12 @@ impl HttpApi {
         let may_be_barred = connection.has_common_name && !self.caller.is_guarded();
         let name = self.identify(connection, head).await.inspect_err(|refusal| self.log_denial(connection, refusal))?;
         let barred_by = (may_be_barred && name == connection.client.name).then(|| self.caller.node().shared.clone());
-        Ok(ApiClient { name, is_plaintext: connection.client.is_plaintext, barred_by })
+        Ok(ApiClient {
+            name,
+            source: connection.client.source.clone(),
+            is_plaintext: connection.client.is_plaintext,
+            barred_by,
+        })
     }
 
     fn log_denial(&self, connection: &Connection, refusal: &Refusal) {
@@ -278,7 +286,7 @@ impl HttpApi {
         // This node may not have applied a new token yet.
         for level in [Level::Stale { age_max: None }, Level::Linearizable] {
             let get = Get::new(key_of(id)).level(level).into_wire();
-            let response = self.caller.call(Requester::Node, transport::Request::Get(get)).await;
+            let response = self.caller.call(Sender::NODE, transport::Request::Get(get)).await;
             // Without a leader, the token cannot be verified. A 401 would claim that it is invalid.
             let transport::Response::Get(reply) = response else { return Err(Problem::refused(response)) };
             if let Some(kv) = reply.kv {

@@ -1,7 +1,8 @@
 //! The connections and timers that [`replica::internal::forwarding`] uses to execute one request.
 
 use super::sessions::Numbered;
-use super::{CONNECT_TIMEOUT, Caller, RETRY_INTERVAL};
+use super::{CONNECT_TIMEOUT, Caller, RETRY_INTERVAL, Sender};
+use protocol::internal::Source;
 use raft::NodeId;
 use replica::internal::access::Requester;
 use replica::internal::forwarding::{Forwarder, outcome_unknown};
@@ -39,6 +40,7 @@ pub(super) enum Route {
 pub(super) struct OneCall<'a> {
     pub(super) caller: &'a Caller,
     pub(super) requester: Requester<'a>,
+    pub(super) source: Option<&'a Arc<Source>>,
     /// Whether access control was enabled when the request arrived.
     pub(super) was_guarded: bool,
     pub(super) route: Route,
@@ -67,7 +69,8 @@ impl Forwarder for OneCall<'_> {
             return Response::error(ErrorCode::Unavailable, "no leader has accepted the write in time");
         }
         let deadline = self.deadline + time_to_apply(&request);
-        let response = self.caller.attempt(self.requester(), request, self.route == Route::Batches);
+        let sender = Sender { requester: self.requester(), source: self.source };
+        let response = self.caller.attempt(sender, request, self.route == Route::Batches);
         // Expensive reads have their own time limit.
         if !is_write {
             return response.await;

@@ -8,6 +8,7 @@ use crate::service::local_node::LocalNode;
 use crate::service::pipeline::Pipeline;
 use forwarder::{OneCall, Route};
 use parking_lot::Mutex;
+use protocol::internal::Source;
 use raft::{Changed, NodeId, Role};
 use replica::internal::access::Requester;
 use replica::internal::forwarding::execute;
@@ -42,6 +43,7 @@ const ADDRESSES_MAX: usize = 32;
 pub(crate) struct ApiClient {
     /// The name from the client's certificate or token.
     pub(crate) name: Option<Arc<str>>,
+    pub(crate) source: Option<Arc<Source>>,
     /// Whether the client connected without TLS.
     pub(crate) is_plaintext: bool,
     /// Set if the name is the common name of a certificate, and the client was admitted without access
@@ -55,6 +57,22 @@ impl ApiClient {
         let is_allowed = |name: &&str| !self.barred_by.as_ref().is_some_and(|state| is_barred(&state.reader(), name));
         self.name.as_deref().filter(is_allowed).map_or(Requester::Unnamed, Requester::User)
     }
+
+    pub(crate) fn sender(&self) -> Sender<'_> {
+        Sender { requester: self.requester(), source: self.source.as_ref() }
+    }
+}
+
+/// The identity whose permissions a request has, and the connection on which it has arrived.
+#[derive(Clone, Copy)]
+pub(crate) struct Sender<'a> {
+    requester: Requester<'a>,
+    source: Option<&'a Arc<Source>>,
+}
+
+impl Sender<'_> {
+    /// This node itself.
+    pub(crate) const NODE: Sender<'static> = Sender { requester: Requester::Node, source: None };
 }
 
 /// Executes requests for clients that do not track the leader.
@@ -110,36 +128,38 @@ impl Caller {
     }
 
     /// Executes a request. Errors are returned as responses.
-    pub(crate) async fn call(&self, requester: Requester<'_>, request: Request) -> Response {
-        self.execute(requester, request, Route::Requests).await
+    pub(crate) async fn call(&self, sender: Sender<'_>, request: Request) -> Response {
+        self.execute(sender, request, Route::Requests).await
     }
 
     /// Like [`call`](Caller::call), for a client that may have to wait until this node has applied its
     /// write. A follower can forward such a write more cheaply.
-    pub(crate) async fn call_and_apply(&self, requester: Requester<'_>, request: Request) -> Response {
-        self.execute(requester, request, Route::Batches).await
+    pub(crate) async fn call_and_apply(&self, sender: Sender<'_>, request: Request) -> Response {
+        self.execute(sender, request, Route::Batches).await
     }
 
     /// Executes a request on this node if it is the leader.
-    pub(crate) async fn call_as_leader(&self, requester: Requester<'_>, request: Request) -> Response {
-        self.execute(requester, request, Route::ThisNode).await
+    pub(crate) async fn call_as_leader(&self, sender: Sender<'_>, request: Request) -> Response {
+        self.execute(sender, request, Route::ThisNode).await
     }
 
     /// Executes a request, and records its outcome.
-    async fn execute(&self, requester: Requester<'_>, request: Request, route: Route) -> Response {
+    async fn execute(&self, sender: Sender<'_>, request: Request, route: Route) -> Response {
+        let Sender { requester, source } = sender;
         let was_guarded = self.is_guarded();
-        let call = OneCall { caller: self, requester, was_guarded, route, deadline: Instant::now() + CALL_TIMEOUT };
+        let call =
+            OneCall { caller: self, requester, source, was_guarded, route, deadline: Instant::now() + CALL_TIMEOUT };
         self.pipeline.record(requester, request, |request| execute(&call, request)).await
     }
 
     /// Executes a request on this node.
     pub(crate) async fn call_here(&self, requester: Requester<'_>, request: Request) -> Response {
-        self.attempt(requester, request, false).await
+        self.attempt(Sender { requester, source: None }, request, false).await
     }
 
-    async fn attempt(&self, requester: Requester<'_>, request: Request, may_forward: bool) -> Response {
-        let (answer, answered) = PendingResponse::new();
-        self.pipeline.attempt(requester, request, answer, may_forward);
+    async fn attempt(&self, sender: Sender<'_>, request: Request, may_forward: bool) -> Response {
+        let (answer, answered) = PendingResponse::new(sender.source.cloned());
+        self.pipeline.attempt(sender.requester, request, answer, may_forward);
         answered.await
     }
 
@@ -200,13 +220,14 @@ struct PendingResponse {
     answer: oneshot::Sender<Response>,
     /// Stays alive as long as the caller waits.
     interest: std::sync::Weak<()>,
+    source: Option<Arc<Source>>,
 }
 
 impl PendingResponse {
-    fn new() -> (PendingResponse, impl Future<Output = Response> + Send) {
+    fn new(source: Option<Arc<Source>>) -> (PendingResponse, impl Future<Output = Response> + Send) {
         let (answer, answered) = oneshot::channel();
         let waits = Arc::new(());
-        let waiting = PendingResponse { answer, interest: Arc::downgrade(&waits) };
+        let waiting = PendingResponse { answer, interest: Arc::downgrade(&waits), source };
         let answered = async move {
             let answer = answered.await;
             drop(waits);
@@ -230,5 +251,9 @@ impl Answer for PendingResponse {
     fn interest(&self) -> Interest {
         let interest = self.interest.clone();
         Arc::new(move || interest.strong_count() > 0)
+    }
+
+    fn source(&self) -> Option<Arc<Source>> {
+        self.source.clone()
     }
 }

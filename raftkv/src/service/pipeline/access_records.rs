@@ -5,6 +5,7 @@
 
 use crate::node::access_log::AccessLog;
 use crate::service::pipeline::request_times::name_of;
+use protocol::internal::Source;
 use protocol::internal::formats::key_field;
 use replica::internal::access::Requester;
 use replica::internal::service::{Answer, Interest};
@@ -107,6 +108,10 @@ impl<A: Answer> Answer for Logged<A> {
 
     fn interest(&self) -> Interest {
         self.0.interest()
+    }
+
+    fn source(&self) -> Option<Arc<Source>> {
+        self.0.source()
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! | step | where it happens |
 //! |---|---|
-//! | identify the caller | The API turns a certificate or a token into a [`Requester`]. |
+//! | identify the caller | The API turns a certificate or a token into a [`Requester`]. The request's [`Answer`] knows its connection. |
 //! | check permissions | The service checks reads, and the state machine checks writes when it applies them. |
 //! | admit | The driver admits writes, and `scans` admits scans. |
 //! | execute | The service does this. `service/caller` first forwards a write that needs the leader. |

@@ -12,6 +12,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use protocol::internal::Source;
 use replica::internal::service::{Answer, Interest};
 use rustix::time::{ClockId, clock_gettime};
 use std::cell::Cell;
@@ -156,6 +157,10 @@ impl<A: Answer> Answer for Measured<A> {
 
     fn interest(&self) -> Interest {
         self.answer.interest()
+    }
+
+    fn source(&self) -> Option<Arc<Source>> {
+        self.answer.source()
     }
 }
 

@@ -160,7 +160,7 @@ impl Input {
     pub(super) fn into_current(self) -> Current {
         convert_input!(self, Input => Current,
             Input::Write(WriteRequest { command, waiter }) => {
-                Current::Write(current::WriteRequest { command, waiter: waiter_to_current(waiter) })
+                Current::Write(current::WriteRequest { command, source: None, waiter: waiter_to_current(waiter) })
             }
         )
     }
@@ -168,7 +168,7 @@ impl Input {
     /// Converts an input that comes from the service or from a worker.
     pub(in crate::compat) fn of(input: Current) -> Input {
         convert_input!(input, Current => Input,
-            Current::Write(current::WriteRequest { command, waiter }) => {
+            Current::Write(current::WriteRequest { command, waiter, .. }) => {
                 Input::Write(WriteRequest { command, waiter: waiter_to_released(waiter) })
             }
             _ => unreachable!("only a server creates the other inputs"),

@@ -5,8 +5,10 @@ use super::{ChangeRequest, DriverStatus, ReadWaiter, SpaceSample, StateFacts, Tr
 use bytes::Bytes;
 use proof::SignedVote;
 use protocol::InboundPermit;
+use protocol::internal::Source;
 use protocol::internal::replica::ReplicaMessage;
 use raft::{Entry, LogIndex, LogMark, LogPosition, Membership, Message, NodeId, RepairId};
+use std::sync::Arc;
 use storage::internal::EncodedCommand;
 
 /// An event for the driver.
@@ -185,6 +187,8 @@ impl Input {
 pub struct WriteRequest {
     /// The encoded command. It is within the limits on keys and values.
     pub command: EncodedCommand,
+    /// The connection of the client, unless this node has created the command.
+    pub source: Option<Arc<Source>>,
     /// Called exactly once.
     pub waiter: WriteWaiter,
 }

@@ -9,7 +9,10 @@
 use super::limits::cost_limits::{Cost, LIMIT_TIME, Queued};
 use super::{Driver, EntryWaiters, Host, ORPHAN_TIMEOUT, WriteRefusal, WriteRequest};
 use raft::{Event, Instant, LogIndex, LogPosition, ProposeError, Role, Term};
+use std::time::Duration;
 use storage::internal::{Command, EncodedCommand, VALUES_IN_MEMORY_MAX};
+
+const OVERLOAD_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 impl<H: Host> Driver<H> {
     /// Accepts or rejects a write.
@@ -19,14 +22,14 @@ impl<H: Host> Driver<H> {
         }
         let request = match self.cost_limits.enqueue(now, request) {
             Queued::Waiting => return self.admit_queued(now),
-            Queued::Refused(request) => return (request.waiter)(Err(WriteRefusal::Overloaded)),
+            Queued::Refused(request) => return self.refuse_for_load(now, request),
             Queued::Unlimited(request) => request,
         };
         let cost = self.cost_limits.cost(now, &request.command);
         if self.admission.admits(now, cost.total()) {
             self.add_to_batch(now, request);
         } else {
-            (request.waiter)(Err(WriteRefusal::Overloaded));
+            self.refuse_for_load(now, request);
         }
     }
 
@@ -46,8 +49,26 @@ impl<H: Host> Driver<H> {
         }
         let leads = self.node.status().role == Role::Leader;
         while let Some(request) = if leads { self.cost_limits.overdue(now) } else { self.cost_limits.pop() } {
-            (request.waiter)(Err(self.check_write(&request.command).err().unwrap_or(WriteRefusal::Overloaded)));
+            match self.check_write(&request.command) {
+                Ok(()) => self.refuse_for_load(now, request),
+                Err(refusal) => (request.waiter)(Err(refusal)),
+            }
         }
+    }
+
+    /// Rejects a write that cannot complete in time, and occasionally logs whose write that was.
+    fn refuse_for_load(&mut self, now: Instant, request: WriteRequest) {
+        if self.overload_logged_at.is_none_or(|at| now.since(at) >= OVERLOAD_LOG_INTERVAL) {
+            self.overload_logged_at = Some(now);
+            let source = request.source.as_deref();
+            tracing::info!(
+                certificate = source.and_then(|source| source.certificate.as_deref()),
+                address = source.and_then(|source| source.address).map(tracing::field::display),
+                bytes = request.command.bytes_len(),
+                "a write was rejected because the cluster is overloaded"
+            );
+        }
+        (request.waiter)(Err(WriteRefusal::Overloaded));
     }
 
     /// Called when this node has become the leader. No write of an earlier term may enter the log now,
@@ -62,7 +83,7 @@ impl<H: Host> Driver<H> {
 
     /// Adds a write to the next entry.
     fn add_to_batch(&mut self, now: Instant, request: WriteRequest) {
-        let WriteRequest { command, waiter } = request;
+        let WriteRequest { command, waiter, .. } = request;
         let bytes = command.bytes_len();
         // An entry is applied as a whole, so the values of all its commands are in memory together.
         let values_in_memory = self.batch_values_in_memory.saturating_add(command.values_in_memory());

@@ -140,7 +140,11 @@ impl<H: ServiceHost, A: Answer> AccessRequest<H, A> {
         then: impl FnOnce(Self, Result<WriteOutcome, WriteRefusal>) + Send + 'static,
     ) {
         let host = self.host.clone();
-        host.submit(Input::Write(WriteRequest { command, waiter: Box::new(move |result| then(self, result)) }));
+        host.submit(Input::Write(WriteRequest {
+            command,
+            source: None,
+            waiter: Box::new(move |result| then(self, result)),
+        }));
     }
 
     fn finish(self, result: Result<WriteOutcome, WriteRefusal>) {

@@ -16,6 +16,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use pki::{Identity, Role};
 use prost::Message as _;
+use protocol::internal::Source;
 use protocol::proto::client as wire;
 use protocol::proto::client::ErrorCode;
 use protocol::{Request, Response};
@@ -72,6 +73,7 @@ pub(crate) struct Greeted {
 struct ConnectionShared {
     listener: Arc<ListenerShared>,
     client: Identity,
+    source: Arc<Source>,
     /// Permits for requests: taken when a request is read, released when its reply has been handed
     /// to QUIC.
     requests: Arc<Semaphore>,
@@ -135,8 +137,10 @@ impl Replies {
 pub(crate) async fn serve_connection(listener: Arc<ListenerShared>, greeted: Greeted) {
     let Greeted { connection, client, send, reader, draining, mut revoked } = greeted;
     let limits = listener.limits;
+    let address = Some(crate::quic::plain(connection.remote_address()));
     let shared = Arc::new(ConnectionShared {
         listener,
+        source: Arc::new(Source { certificate: Some(client.to_string()), address }),
         client,
         requests: Arc::new(Semaphore::new(limits.requests_max)),
         request_bytes: Semaphore::new(limits.request_bytes_max.max(limits.frame_bytes_max() + REQUEST_OVERHEAD_BYTES)),
@@ -457,6 +461,13 @@ impl Responder {
     #[must_use]
     pub fn interest(&self) -> Interest {
         Interest(self.replies.clone())
+    }
+
+    /// Returns the connection of the request.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn source(&self) -> &Arc<Source> {
+        &self.connection.source
     }
 
     /// Sends the reply. Never blocks. A reply to a client that has disconnected is dropped.

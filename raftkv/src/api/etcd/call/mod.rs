@@ -35,7 +35,7 @@ impl EtcdApi {
         // Requests for leases are not paused, because a lease could expire in the meantime.
         let changes_keys = matches!(request, Request::Put(_) | Request::Delete(_) | Request::Transaction(_));
         let _write = if changes_keys && request.is_write() { Some(self.priority.begin_write().await) } else { None };
-        self.caller.call_and_apply(self.client.requester(), request).await
+        self.caller.call_and_apply(self.client.sender(), request).await
     }
 
     /// Checks the client's permissions for a call that this member handles locally.

@@ -52,7 +52,7 @@ pub(crate) async fn get(
         get = get.at_revision(revision);
     }
     parameters.finish()?;
-    let response = api.caller.call(client.requester(), Request::Get(get.into_wire())).await;
+    let response = api.caller.call(client.sender(), Request::Get(get.into_wire())).await;
     let transport::Response::Get(reply) = response else { return Err(Problem::refused(response)) };
     let Some(kv) = reply.kv else {
         let detail = format!("key not found: {}", quoted(&key));
@@ -98,7 +98,7 @@ pub(crate) async fn put(
         put = put.ttl(ttl);
     }
     let response =
-        api.caller.call(client.requester(), Request::Put(wire::PutRequest { session, ..put.into_wire() })).await;
+        api.caller.call(client.sender(), Request::Put(wire::PutRequest { session, ..put.into_wire() })).await;
     let transport::Response::Put(reply) = response else { return Err(Problem::refused(response)) };
     if !reply.succeeded {
         return Err(precondition_failed(reply.previous.map(KeyValue::from)));
@@ -120,7 +120,7 @@ pub(crate) async fn delete(
     let delete = Delete::key(key.clone());
     let Some(condition) = condition else {
         let request = wire::DeleteRequest { session: session_call(&headers)?, ..delete.into_wire() };
-        let response = api.caller.call(client.requester(), Request::Delete(request)).await;
+        let response = api.caller.call(client.sender(), Request::Delete(request)).await;
         let transport::Response::Delete(reply) = response else { return Err(Problem::refused(response)) };
         return Ok(Json(Deleted { revision: revision_of(reply.header), deleted: reply.deleted }));
     };
@@ -133,7 +133,7 @@ pub(crate) async fn delete(
         .then(Operation::delete(delete))
         .otherwise(Operation::range(Scan::new(Range::key(key)).keys_only()));
     let request = transactions::request(transaction, &headers)?;
-    let outcome = transactions::outcome(api.caller.call(client.requester(), request).await)?;
+    let outcome = transactions::outcome(api.caller.call(client.sender(), request).await)?;
     if let Some(OperationOutcome::Delete { deleted: deleted @ 1.., .. }) = outcome.operations.first() {
         return Ok(Json(Deleted { revision: outcome.revision, deleted: *deleted }));
     }

@@ -28,7 +28,7 @@ pub(crate) async fn list(
     let after = parameters.number("after")?.unwrap_or(0);
     parameters.finish()?;
     let request = Request::LeaseList(wire::LeaseListRequest { after, limit: LEASES_MAX });
-    let response = api.caller.call(client.requester(), request).await;
+    let response = api.caller.call(client.sender(), request).await;
     let Response::LeaseList(reply) = response else { return Err(Problem::refused(response)) };
     let (api, client) = (&api, &client);
     // The lease may have expired in the meantime, or the user may not read its keys.
@@ -53,7 +53,7 @@ impl HttpApi {
     async fn lease(&self, client: &ApiClient, id: u64) -> Result<Value, Problem> {
         let request = Request::LeaseShow(wire::LeaseShowRequest { id, keys: true });
         #[expect(clippy::wildcard_enum_match_arm, reason = "every other response is a refusal")]
-        match self.caller.call(client.requester(), request).await {
+        match self.caller.call(client.sender(), request).await {
             Response::LeaseShow(wire::LeaseShowReply { lease: Some(lease), keys, .. }) => Ok(describe(&lease, &keys)),
             Response::Error(error) if error.code() == ErrorCode::LeaseUnknown => {
                 Err(Problem::new(axum::http::StatusCode::NOT_FOUND, "lease_unknown", error.message))

@@ -38,7 +38,7 @@ pub(crate) async fn open(
     parameters.finish()?;
     let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
     let request = Request::SessionOpen(wire::SessionOpenRequest { ttl_ms });
-    let response = api.caller.call(client.requester(), request).await;
+    let response = api.caller.call(client.sender(), request).await;
     let Response::SessionOpen(reply) = response else { return Err(Problem::refused(response)) };
     Ok((StatusCode::CREATED, Json(Session { session: reply.session, ttl_ms: reply.ttl_ms })))
 }

@@ -39,7 +39,7 @@ pub(crate) async fn transact(
     }
     let request = request(transaction.clone().level(level), &headers)?;
     let is_write = request.is_write();
-    let outcome = outcome(api.caller.call(client.requester(), request).await)?;
+    let outcome = outcome(api.caller.call(client.sender(), request).await)?;
     // A read is not in the log.
     let outcome = TransactionOutcome { index: outcome.index.filter(|_| is_write), ..outcome };
     api.json_answer(&outcome_json(&transaction, &outcome), is_write)
@@ -63,7 +63,7 @@ pub(crate) async fn propose(
             "this operation writes nothing, so there is nothing to propose; use /v1/txn for reads",
         ));
     }
-    let outcome = outcome(api.caller.call_as_leader(client.requester(), request).await)?;
+    let outcome = outcome(api.caller.call_as_leader(client.sender(), request).await)?;
     let mut answer = outcome_json(&transaction, &outcome);
     answer["term"] = api.term_of(outcome.index).await.into();
     api.json_answer(&answer, true)

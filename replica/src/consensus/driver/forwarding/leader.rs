@@ -2,6 +2,7 @@
 
 use crate::consensus::driver::{Driver, Host, WriteRefusal, WriteRequest};
 use parking_lot::Mutex;
+use protocol::internal::Source;
 use protocol::internal::replica::{Declined, Numbers, ReplicaMessage, Writes, replica_message::Body};
 use raft::{Instant, LogIndex, NodeId, Term};
 use std::collections::{BTreeMap, VecDeque};
@@ -29,6 +30,7 @@ pub(in crate::consensus::driver) struct Incoming {
 /// One process of a follower.
 struct Sender {
     node: NodeId,
+    source: Arc<Source>,
     /// Every lower number has been accepted or declined.
     next: u64,
     /// The declined numbers that the follower may still wait for.
@@ -87,7 +89,13 @@ impl<H: Host> Driver<H> {
         if senders.len() >= SENDERS_MAX && !senders.contains_key(&process) {
             return self.send_declined(from, term, process, vec![Numbers { first: oldest, end }]);
         }
-        let new = || Sender { node: from, next: oldest, declined: VecDeque::new(), unreported: 0 };
+        let new = || Sender {
+            node: from,
+            source: Arc::new(Source { certificate: Some(format!("node {from}")), address: None }),
+            next: oldest,
+            declined: VecDeque::new(),
+            unreported: 0,
+        };
         let sender = senders.entry(process).or_insert_with(new);
         if first < sender.next {
             return;
@@ -101,6 +109,7 @@ impl<H: Host> Driver<H> {
         let is_acceptable = limits_digest == self.limits_digest && self.node.status().membership.contains(from);
         let missed = std::mem::replace(&mut sender.next, end);
         sender.decline(missed, if is_acceptable { first } else { end });
+        let source = sender.source.clone();
         for (command, number) in commands.into_iter().zip(first..).filter(|_| is_acceptable) {
             let refused = self.incoming.refused.clone();
             let waiter = Box::new(move |result: Result<_, WriteRefusal>| {
@@ -108,7 +117,7 @@ impl<H: Host> Driver<H> {
                     refused.lock().push(ForwardTag { process, number });
                 }
             });
-            self.on_write(now, WriteRequest { command, waiter });
+            self.on_write(now, WriteRequest { command, source: Some(source.clone()), waiter });
         }
         self.report_declined_to(process);
     }

@@ -327,7 +327,7 @@ mod tests {
     use storage::internal::{Command, KeyRange, Put, RangeLimits};
 
     fn request(command: &Command<'_>) -> WriteRequest {
-        WriteRequest { command: EncodedCommand::of(command, None), waiter: Box::new(|_| {}) }
+        WriteRequest { command: EncodedCommand::of(command, None), source: None, waiter: Box::new(|_| {}) }
     }
 
     fn delete() -> WriteRequest {
