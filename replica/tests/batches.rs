@@ -4,6 +4,7 @@ use crate::world::World;
 use raft::{LogIndex, LogRange};
 use raftkv_replica::internal::driver::DriverSizes;
 use std::time::Duration;
+use storage::internal::{Command, EncodedCommand};
 
 fn cluster(sizes: DriverSizes) -> (World, usize) {
     let mut world = World::new();
@@ -38,6 +39,29 @@ fn a_batch_waits_for_the_previous_entry_but_not_for_long() {
     assert!(due <= world.now + DriverSizes::of_server().batch_wait_max);
     world.now = world.now + DriverSizes::of_server().batch_wait_max;
     assert_eq!(entries(&mut world), 4);
+}
+
+#[test]
+fn renewals_keep_an_interval_unless_another_write_arrives() {
+    let (mut world, leader) = cluster(DriverSizes::of_server());
+    world.raise_formats();
+    world.pass(Duration::from_secs(1));
+    let renew = |world: &mut World| {
+        let outcome = world.command(leader, EncodedCommand::of(&Command::KeepLeaseAlive { id: 1 }, None));
+        world.settle();
+        outcome
+    };
+    assert!(renew(&mut world).try_recv().is_ok(), "a single renewal does not wait");
+    let second = renew(&mut world);
+    assert!(second.try_recv().is_err());
+    let _write = world.write(leader, "k");
+    world.settle();
+    assert!(second.try_recv().is_ok());
+    let third = renew(&mut world);
+    assert!(world.nodes[leader].driver.next_deadline() <= world.now + Duration::from_millis(4));
+    world.now = world.now + Duration::from_millis(4);
+    world.settle();
+    assert!(third.try_recv().is_ok());
 }
 
 #[test]

@@ -48,6 +48,7 @@ pub struct EncodedCommand {
     work_kind: WorkKind,
     is_growth: bool,
     is_repeatable: bool,
+    is_renewal: bool,
     ends_entry: bool,
 }
 
@@ -95,6 +96,7 @@ impl EncodedCommand {
             work_kind: command.work_kind(),
             is_growth: command.is_growth(session),
             is_repeatable: session.is_some() || command.is_repeatable(),
+            is_renewal: matches!(command, Command::KeepLeaseAlive { .. }),
             ends_entry: matches!(command, Command::DeleteRange { range, limits, .. }
                 if limits.keys_max > super::ORDINARY_KEYS_MAX && range.single_key().is_none()),
         }
@@ -157,6 +159,13 @@ impl EncodedCommand {
     #[must_use]
     pub fn is_repeatable(&self) -> bool {
         self.is_repeatable
+    }
+
+    /// Whether the command only renews a lease.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_renewal(&self) -> bool {
+        self.is_renewal
     }
 
     /// Whether no other command should follow in the same entry, because this one may be very large.

@@ -7,8 +7,8 @@
 //! Writes are batched by draining the inbox. The caller passes all pending inputs
 //! to [`Driver::handle`], then calls [`Driver::flush`], which proposes all collected writes as one
 //! entry and requests one read index for all collected reads. More requests arrive while the log
-//! thread is busy with an fdatasync, so batches grow with the load. While an entry is uncommitted, the
-//! next batch waits briefly for it (`writes.rs`).
+//! thread is busy with an fdatasync, so batches grow with the load. Some batches also wait briefly
+//! for further commands (`limits/batching.rs`).
 //!
 //! Invariants:
 //! - A write's *waiter*, the callback that responds to the client, is called exactly once. Either
@@ -58,6 +58,7 @@ use forwarding::{Incoming, Outgoing};
 use freshness::{FreshnessTracker, LeaderCommit};
 use limits::admission::Admission;
 use limits::backlog::Backlogs;
+use limits::batching::BatchTimer;
 use limits::compaction::Space;
 use limits::cost_limits::CostLimits;
 use limits::log_retention::LogRetention;
@@ -161,7 +162,7 @@ pub struct DriverSizes {
     pub apply_entries_max: u64,
     /// The age of a follower's unapplied entries from which the leader slows down.
     pub backlog_tolerated: Duration,
-    /// How long a batch may wait for the commit of the previous entry.
+    /// How long a batch may wait for the commit of the previous entry: see `limits/batching.rs`.
     pub batch_wait_max: Duration,
     /// How much the core's cache keeps of the entries that no node is known to need.
     pub spare_cache_bytes: usize,
@@ -208,8 +209,7 @@ pub struct Driver<H> {
     sizes: DriverSizes,
     actions: Actions,
     batch: BatchEncoder,
-    /// When the batch must be proposed at the latest, unless it is empty.
-    batch_due: Option<Instant>,
+    batch_timer: BatchTimer,
     batch_waiters: Vec<WriteWaiter>,
     /// See [`EntryWaiters::repeatable`].
     batch_repeatable: Vec<usize>,
@@ -312,7 +312,7 @@ impl<H: Host> Driver<H> {
             sizes: DriverSizes::default(),
             actions: Actions::default(),
             batch: BatchEncoder::new(),
-            batch_due: None,
+            batch_timer: BatchTimer::default(),
             batch_waiters: Vec::new(),
             batch_repeatable: Vec::new(),
             batch_cost: Cost::default(),
@@ -372,7 +372,13 @@ impl<H: Host> Driver<H> {
     /// When [`Driver::flush`] must be called even if nothing arrives.
     #[must_use]
     pub fn next_deadline(&self) -> Instant {
-        let deadlines = [self.node.next_deadline(), self.next_expiry(), self.backlogs.next_deadline(), self.batch_due];
+        let deadlines = [
+            self.node.next_deadline(),
+            self.next_expiry(),
+            self.backlogs.next_deadline(),
+            self.batch_due(),
+            self.outgoing.due(),
+        ];
         deadlines.into_iter().flatten().fold(self.housekeeping_at, Instant::min)
     }
 
@@ -565,7 +571,7 @@ impl<H: Host> Driver<H> {
         let term = Term(message.term);
         match message.body {
             Some(replica_message::Body::Writes(writes)) => self.on_forwarded(now, from, term, &writes),
-            Some(replica_message::Body::Declined(declined)) => self.on_declined(term, &declined),
+            Some(replica_message::Body::Declined(declined)) => self.on_declined(now, term, &declined),
             Some(replica_message::Body::Backlog(backlog)) => self.on_backlog(now, from, backlog),
             None => self.dropped_messages += 1,
         }
@@ -740,7 +746,7 @@ impl<H: Host> Driver<H> {
         self.freshness.applied(index, self.node.log());
         self.flushed = self.flushed.max(flushed);
         self.apply_in_flight = false;
-        self.resend_outdated();
+        self.resend_outdated(now);
         self.backlogs.on_job_done(now, self.sizes.backlog_tolerated);
         self.apply_more(now);
         let later = self.reads_awaiting_apply.split_off(&index.next());

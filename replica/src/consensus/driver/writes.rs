@@ -101,7 +101,7 @@ impl<H: Host> Driver<H> {
         self.batch_cost += cost;
         self.batch_values_in_memory = self.batch_values_in_memory.saturating_add(command.values_in_memory());
         self.batch.append_encoded(&command);
-        self.batch_due.get_or_insert(now + self.sizes.batch_wait_max);
+        self.batch_timer.add(now, &command, self.sizes.batch_wait_max);
         self.incoming.on_batched(&command);
         if command.is_repeatable() {
             self.batch_repeatable.push(self.batch_waiters.len());
@@ -153,13 +153,16 @@ impl<H: Host> Driver<H> {
         newest(self).filter(|position| Some(*position) != before)
     }
 
-    /// Proposes the batch, unless it should wait for the commit of the previous entry. An entry costs
-    /// every node two packets and a sync, however few commands it has. The wait is short, so that a
-    /// cluster with distant members still has many entries in flight.
+    /// Returns when the batch must be proposed, unless it is empty.
+    pub(super) fn batch_due(&self) -> Option<Instant> {
+        self.has_batch()
+            .then(|| self.node.status())
+            .and_then(|status| self.batch_timer.due(status.commit < status.log_last))
+    }
+
+    /// Proposes the batch if it is due. The core refuses it if this node is no longer the leader.
     pub(super) fn propose_if_due(&mut self, now: Instant) {
-        let Some(due) = self.batch_due else { return };
-        let status = self.node.status();
-        if now >= due || status.role != Role::Leader || status.commit == status.log_last {
+        if self.batch_due().is_some_and(|due| due <= now || self.node.status().role != Role::Leader) {
             self.propose_batch(now);
         }
     }
@@ -168,7 +171,7 @@ impl<H: Host> Driver<H> {
         if self.batch.is_empty() {
             return;
         }
-        self.batch_due = None;
+        self.batch_timer.on_sent(now);
         let payload = match self.batch_time(now) {
             Some(time_ms) => self.batch.take_at(time_ms),
             None => self.batch.take(),

@@ -1,6 +1,7 @@
 //! The follower's side: sends commands, and decides when it stops waiting for them.
 
 use super::pending::{Pending, PendingWrites};
+use crate::consensus::driver::limits::batching::BatchTimer;
 use crate::consensus::driver::{Driver, Host, ORPHAN_TIMEOUT, WriteRefusal, WriteRequest};
 use protocol::internal::replica::{Declined, ReplicaMessage, Writes, replica_message::Body};
 use raft::{Instant, NodeId, Role, Term};
@@ -18,6 +19,7 @@ const AGE_TOLERATED: Duration = Duration::from_secs(1);
 pub(in crate::consensus::driver) struct Outgoing {
     /// The writes that are collected for the next batch.
     unsent: Vec<WriteRequest>,
+    timer: BatchTimer,
     batch: BatchEncoder,
     next_number: u64,
     pending: PendingWrites,
@@ -28,10 +30,21 @@ impl Outgoing {
     pub(in crate::consensus::driver) fn new(process: u64) -> Outgoing {
         Outgoing {
             unsent: Vec::new(),
+            timer: BatchTimer::default(),
             batch: BatchEncoder::new(),
             next_number: 0,
             pending: PendingWrites::new(process),
         }
+    }
+
+    /// Returns when the collected writes must be sent, if there are any.
+    pub(in crate::consensus::driver) fn due(&self) -> Option<Instant> {
+        self.timer.due(false)
+    }
+
+    fn collect(&mut self, now: Instant, request: WriteRequest, wait_max: Duration) {
+        self.timer.add(now, &request.command, wait_max);
+        self.unsent.push(request);
     }
 
     /// Returns the writes that an apply job must look for, if there are any.
@@ -69,14 +82,15 @@ impl<H: Host> Driver<H> {
         if self.node.status().role == Role::Leader || request.command.session().is_some() {
             return self.on_write(now, request);
         }
-        self.outgoing.unsent.push(request);
+        self.outgoing.collect(now, request, self.sizes.batch_wait_max);
     }
 
-    /// Sends the collected writes.
+    /// Sends the collected writes, if they are due.
     pub(in crate::consensus::driver) fn forward_collected(&mut self, now: Instant) {
-        if self.outgoing.unsent.is_empty() {
+        if self.outgoing.due().is_none_or(|due| due > now) {
             return;
         }
+        self.outgoing.timer.on_sent(now);
         let unsent = std::mem::take(&mut self.outgoing.unsent);
         let Some((leader, term)) = self.forwarding_target(now) else {
             return unsent.into_iter().for_each(|request| self.on_write(now, request));
@@ -93,7 +107,7 @@ impl<H: Host> Driver<H> {
                 *next_number += 1;
             }
             if !self.send_writes(leader, term, first) {
-                self.refuse_forwarded(term, first, self.outgoing.next_number);
+                self.refuse_forwarded(now, term, first, self.outgoing.next_number);
             }
         }
     }
@@ -123,20 +137,20 @@ impl<H: Host> Driver<H> {
         self.host.send_to_replica(leader, ReplicaMessage { term: term.0, body: Some(Body::Writes(writes)) })
     }
 
-    pub(in crate::consensus::driver) fn on_declined(&mut self, term: Term, declined: &Declined) {
+    pub(in crate::consensus::driver) fn on_declined(&mut self, now: Instant, term: Term, declined: &Declined) {
         if declined.process == self.outgoing.pending.process {
-            declined.numbers.iter().for_each(|numbers| self.refuse_forwarded(term, numbers.first, numbers.end));
+            declined.numbers.iter().for_each(|numbers| self.refuse_forwarded(now, term, numbers.first, numbers.end));
         }
     }
 
     /// Ends the writes with these numbers that were sent in `term`. They are certainly not in the log.
-    fn refuse_forwarded(&mut self, term: Term, first: u64, end: u64) {
+    fn refuse_forwarded(&mut self, now: Instant, term: Term, first: u64, end: u64) {
         let status = self.node.status();
         let is_in_term = |_: &u64, pending: &mut Pending| pending.term == term;
         let refused: Vec<_> = self.outgoing.pending.lock().extract_if(first..end.max(first), is_in_term).collect();
         for (_, Pending { request, .. }) in refused {
             if status.term > term {
-                self.outgoing.unsent.push(request);
+                self.outgoing.collect(now, request, Duration::ZERO);
             } else {
                 (request.waiter)(Err(WriteRefusal::NotLeader { leader: status.leader }));
             }
@@ -145,12 +159,12 @@ impl<H: Host> Driver<H> {
 
     /// Collects again the writes of terms that have ended without them. Every entry of such a term
     /// precedes the last applied entry, so the apply thread would have found these writes.
-    pub(in crate::consensus::driver) fn resend_outdated(&mut self) {
-        let Outgoing { unsent, pending, .. } = &mut self.outgoing;
+    pub(in crate::consensus::driver) fn resend_outdated(&mut self, now: Instant) {
+        let Some(pending) = self.outgoing.pending() else { return };
         let (mut pending, applied) = (pending.lock(), self.node.log().term(self.applied));
         // Terms never decrease from one number to the next.
         while let Some(oldest) = pending.first_entry().filter(|oldest| Some(oldest.get().term) < applied) {
-            unsent.push(oldest.remove().request);
+            self.outgoing.collect(now, oldest.remove().request, Duration::ZERO);
         }
     }
 

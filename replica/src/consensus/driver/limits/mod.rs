@@ -2,6 +2,7 @@
 
 pub(super) mod admission;
 pub(super) mod backlog;
+pub(super) mod batching;
 pub(super) mod compaction;
 pub(super) mod cost_limits;
 pub(super) mod log_retention;
