@@ -85,7 +85,7 @@ fn a_lost_write_is_declined_even_if_the_response_is_lost_and_the_write_arrives_l
 }
 
 #[test]
-fn a_write_goes_to_the_next_leader_only_if_the_old_term_lacks_it() {
+fn a_write_is_refused_after_its_term_only_if_that_term_lacks_it() {
     let (mut world, leader, follower) = cluster();
     // The follower misses the entry of the first write until the leader has changed.
     let committed = put(&mut world, follower, "a");
@@ -104,9 +104,8 @@ fn a_write_goes_to_the_next_leader_only_if_the_old_term_lacks_it() {
         relay(&mut world, follower);
     }
     assert!(committed.try_recv().unwrap().is_ok());
-    // A follower that does not know the age of its state yet leaves the retry to its caller.
-    let expected = if lost.try_recv().unwrap().is_ok() { "ab" } else { "a" };
-    assert_eq!(keys(&world, follower), expected);
+    assert!(matches!(refusal(&lost), WriteRefusal::NotLeader { .. }));
+    assert_eq!(keys(&world, follower), "a");
 }
 
 #[test]
@@ -133,13 +132,24 @@ fn a_follower_without_a_leader_releases_renewals_soon_and_other_writes_later() {
     let (write, renewal) =
         (put(&mut world, follower, "a"), submit(&mut world, follower, &Command::KeepLeaseAlive { id: 1 }));
     world.cut_off.insert(follower);
-    world.pass(Duration::from_secs(3));
+    world.pass(Duration::from_millis(500));
     assert_eq!(refusal(&renewal), WriteRefusal::OutcomeUnknown);
     assert!(write.try_recv().is_err());
+    world.pass(Duration::from_secs(1));
     let unsent = put(&mut world, follower, "b");
-    world.pass(Duration::from_secs(10));
+    world.pass(Duration::from_secs(11));
     assert_eq!(refusal(&write), WriteRefusal::OutcomeUnknown);
     assert!(matches!(refusal(&unsent), WriteRefusal::NotLeader { .. }));
+}
+
+#[test]
+fn a_leader_that_is_about_to_stop_declines() {
+    let (mut world, leader, follower) = cluster();
+    world.nodes[leader].driver.handle(world.now, Input::Draining);
+    let outcome = put(&mut world, follower, "a");
+    relay(&mut world, follower);
+    relay(&mut world, leader);
+    assert_eq!(refusal(&outcome), not_leader(leader));
 }
 
 #[test]

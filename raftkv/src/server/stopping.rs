@@ -56,6 +56,7 @@ impl ShuttingDown for Stopping {
     }
 
     async fn drain_all(&mut self) {
+        self.0.inbox.push(Input::Draining);
         self.0.listeners.quic.drain(DRAIN_TIME_MAX).await;
     }
 

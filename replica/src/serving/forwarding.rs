@@ -9,8 +9,8 @@
 //! sent again. A write whose response is lost may have been applied, so it is sent again only in a
 //! session, where the cluster applies the write only once. etcd's clients have no sessions and
 //! never repeat a write. The member that forwards a write keeps running when the leader fails. That
-//! member therefore sends the write in a session of its own, and repeats the write on behalf of the
-//! etcd client.
+//! member therefore sends such a request in a session of its own, and repeats it on behalf of the
+//! client.
 //!
 //! The order of the attempts is decided here. Connections and timers belong to a [`Forwarder`],
 //! which the server implements with tokio, and which the simulator implements with its queue of

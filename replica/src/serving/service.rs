@@ -40,7 +40,7 @@ pub trait Answer: Send + Sized + 'static {
     /// Returns a function that tells whether the client still waits. It is called during long work,
     /// from other threads.
     fn interest(&self) -> Interest;
-    /// Returns the connection of the request, which admission needs to know.
+    /// Returns the connection of the request, which the leader logs if it is overloaded.
     #[doc(hidden)]
     fn source(&self) -> Option<Arc<Source>> {
         None
@@ -138,10 +138,14 @@ impl<H: ServiceHost> Service<H> {
         &self.limits
     }
 
-    /// A digest of all limits, for [`Driver::with_limits_digest`](crate::consensus::driver::Driver::with_limits_digest).
+    /// A digest of the limits on writes, for [`Driver::with_limits_digest`](crate::consensus::driver::Driver::with_limits_digest).
     #[must_use]
     pub fn limits_digest(&self) -> u64 {
-        xxhash_rust::xxh3::xxh3_64(format!("{:?} {}", self.limits, self.delete_keys_max).as_bytes())
+        // Nodes connect only if their limits on keys and values are equal. Commands that open sessions are
+        // not forwarded in batches.
+        let RequestLimits { transaction_operations_max, leases_max, lease_keys_max, .. } = self.limits;
+        let limits = format!("{transaction_operations_max} {leases_max} {lease_keys_max} {}", self.delete_keys_max);
+        xxhash_rust::xxh3::xxh3_64(limits.as_bytes())
     }
 
     /// The permissions of this requester, for as long as its request lasts.
@@ -181,8 +185,8 @@ impl<H: ServiceHost> Service<H> {
             Request::LeaseList(request) => self.run_query(sender, Query::LeaseList(request), answer),
             Request::SessionOpen(request) => self.write(sender, limits.session_open(request), answer, Input::Write),
             Request::SessionClose(request) => self.write(sender, limits.session_close(request), answer, Input::Write),
-            // The state machine takes a compaction without a user for the leader's own. A follower may not
-            // know yet that it must name the user.
+            // The state machine treats a compaction without a user as the leader's own, and checks no
+            // permission. A follower may not know yet that access control is enabled.
             Request::Compact(request) => self.write(sender, limits.compact(request), answer, Input::Write),
             Request::Get(request) => self.gets(requester, std::iter::once((request, answer))),
             Request::MemberChange(request) => self.if_admin(sender, answer, move |host, answer| {

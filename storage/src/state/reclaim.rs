@@ -31,9 +31,9 @@
 //! **Throttling** keeps RocksDB compactions from disturbing clients. Every row of `history` and
 //! `changes` that RocksDB compacts passes through the filter, which sleeps for seven eighths of the
 //! time. No RocksDB compaction, automatic or manual, therefore keeps a processor busy for long. The
-//! filter sleeps less as more is written (`engine/throttle.rs`) and as RocksDB's backlog grows, and does not sleep at all while
-//! disk space is short ([`StateReader::pace_merges`]). RocksDB has an additional thread, so that
-//! one long compaction does not hold up the compactions of the other tables.
+//! filter sleeps less as more is written (`engine/throttle.rs`) and as RocksDB's backlog grows, and
+//! does not sleep at all while disk space is short ([`StateReader::pace_merges`]). RocksDB has an
+//! additional thread, so that one long compaction does not hold up the compactions of the other tables.
 //!
 //! In addition to this throttling, each step of the reclaimer is small, and the caller pauses
 //! between steps. Files are small and written to disk evenly (see `engine::rocks`), because an

@@ -7,9 +7,9 @@
 //!
 //! A connection has two ordered streams. Log entries go on the *bulk* stream. The leader's probes,
 //! which ask whether the entries have arrived, go on the bulk stream too, because they must not
-//! overtake the entries. So do the commands that a follower forwards. Everything else goes on the *control* stream. The control stream has
-//! priority, so a vote or a heartbeat never waits behind megabytes of entries. There is no order
-//! across streams, and the Raft core needs none.
+//! overtake the entries. So do the commands that a follower forwards. Everything else goes on the
+//! *control* stream. The control stream has priority, so a vote or a heartbeat never waits behind
+//! megabytes of entries. There is no order across streams, and the Raft core needs none.
 //!
 //! # Bounds
 //!

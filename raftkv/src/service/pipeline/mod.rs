@@ -88,9 +88,11 @@ impl Pipeline {
             Origin::Member => None,
         };
         let answer = Logged(answer, record);
-        match is_timed(&request) {
-            Some(is_write) => self.service.call(requester, request, self.times.measure(answer, is_write, true)),
-            None => self.service.call(requester, request, answer),
+        if is_timed(&request) {
+            let answer = self.times.measure(answer, request.is_write(), true);
+            self.service.call(requester, request, answer);
+        } else {
+            self.service.call(requester, request, answer);
         }
     }
 
@@ -129,11 +131,11 @@ impl Pipeline {
     /// Executes a request on this node, and records only the time that a success took. If `may_forward`
     /// is set, the driver of a follower may forward a write.
     pub(super) fn attempt(&self, requester: Requester<'_>, request: Request, answer: impl Answer, may_forward: bool) {
-        match is_timed(&request) {
-            Some(is_write) => {
-                self.execute(requester, request, self.times.measure(answer, is_write, false), may_forward)
-            }
-            None => self.execute(requester, request, answer, may_forward),
+        if is_timed(&request) {
+            let answer = self.times.measure(answer, request.is_write(), false);
+            self.execute(requester, request, answer, may_forward);
+        } else {
+            self.execute(requester, request, answer, may_forward);
         }
     }
 
@@ -170,8 +172,7 @@ impl Pipeline {
     }
 }
 
-/// Returns whether a request is a write, if its time is recorded.
-fn is_timed(request: &Request) -> Option<bool> {
-    let is_write = request.is_write();
-    (is_write || matches!(request, Request::Get(_) | Request::Transaction(_))).then_some(is_write)
+/// Whether the time of a request is recorded.
+fn is_timed(request: &Request) -> bool {
+    matches!(request, Request::Get(_) | Request::Transaction(_)) || request.is_write()
 }

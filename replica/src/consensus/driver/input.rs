@@ -167,6 +167,8 @@ pub enum Input {
         /// Called exactly once.
         waiter: RecordWaiter,
     },
+    /// The node is about to stop, so it accepts no further commands from followers.
+    Draining,
     /// Asks for the node's status.
     Status(Box<dyn FnOnce(DriverStatus) + Send>),
 }
@@ -187,7 +189,7 @@ impl Input {
 pub struct WriteRequest {
     /// The encoded command. It is within the limits on keys and values.
     pub command: EncodedCommand,
-    /// The connection of the client, unless this node has created the command.
+    /// The connection of the client, if it is known.
     pub source: Option<Arc<Source>>,
     /// Called exactly once.
     pub waiter: WriteWaiter,

@@ -169,7 +169,7 @@ pub struct DriverSizes {
 }
 
 impl DriverSizes {
-    /// Returns the sizes of a server. With the default sizes, which released hosts expect, every flush
+    /// Returns the sizes of a server. With the default sizes, which `compat` uses, every flush
     /// proposes its batch, and only the core's limit evicts entries.
     #[must_use]
     pub fn of_server() -> DriverSizes {
@@ -250,6 +250,8 @@ pub struct Driver<H> {
     backlogs: Backlogs,
     outgoing: Outgoing,
     incoming: Incoming,
+    /// See [`Input::Draining`].
+    is_draining: bool,
     /// See [`Driver::with_limits_digest`].
     limits_digest: u64,
     /// Set until the membership in effect is known to be committed.
@@ -348,6 +350,7 @@ impl<H: Host> Driver<H> {
             backlogs: Backlogs::default(),
             outgoing,
             incoming: Incoming::default(),
+            is_draining: false,
             limits_digest: 0,
             membership_open: false,
             loss_noticed_at: None,
@@ -419,6 +422,7 @@ impl<H: Host> Driver<H> {
             Input::PeerFormat { peer, format_max } => self.formats.record_peer_format(peer, format_max),
             Input::StateReplaced { facts } => self.update_facts(now, facts),
             Input::Space(sample) => self.on_space(now, sample),
+            Input::Draining => self.is_draining = true,
             Input::Repaired => self.step(now, Event::Repaired),
             Input::LostLog { timestamp, repair } => self.on_lost_log(now, timestamp, repair),
             Input::AllMembersAreNew => self.on_all_members_new(),
@@ -571,7 +575,7 @@ impl<H: Host> Driver<H> {
         let term = Term(message.term);
         match message.body {
             Some(replica_message::Body::Writes(writes)) => self.on_forwarded(now, from, term, &writes),
-            Some(replica_message::Body::Declined(declined)) => self.on_declined(now, term, &declined),
+            Some(replica_message::Body::Declined(declined)) => self.on_declined(term, &declined),
             Some(replica_message::Body::Backlog(backlog)) => self.on_backlog(now, from, backlog),
             None => self.dropped_messages += 1,
         }
@@ -746,7 +750,7 @@ impl<H: Host> Driver<H> {
         self.freshness.applied(index, self.node.log());
         self.flushed = self.flushed.max(flushed);
         self.apply_in_flight = false;
-        self.resend_outdated(now);
+        self.refuse_outdated();
         self.backlogs.on_job_done(now, self.sizes.backlog_tolerated);
         self.apply_more(now);
         let later = self.reads_awaiting_apply.split_off(&index.next());
@@ -782,7 +786,7 @@ impl<H: Host> Driver<H> {
             self.clock.deposed();
             self.release_repeatable();
         }
-        self.outgoing.release_repeatable();
+        self.outgoing.release_renewals();
         self.backlogs.forget_followers();
         if changed.role == Role::Leader {
             self.begin_accepting(changed.term);

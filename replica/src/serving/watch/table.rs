@@ -39,8 +39,8 @@ use storage::state::Interest;
 /// The most events in the ring that one batch looks at, because other callers wait meanwhile.
 const SCANNED_EVENTS_MAX: usize = 4096;
 
-/// Finding the events that all watchers have passed takes a look at each watcher. That is done whenever
-/// the ring has received this share of its size.
+/// The ring is trimmed this many times while it receives its own size in events, because trimming visits
+/// every watcher.
 const TRIMS_PER_RING: usize = 16;
 
 /// A watcher's ID. It is never reused.

@@ -155,6 +155,7 @@ impl World {
             Step::DrainAll => {
                 shutdown.refuses_all = true;
                 self.counters.add("shutdown: an open request was awaited", process.requests.len() as u64);
+                self.push(node, Input::Draining);
             }
         }
     }

@@ -36,7 +36,7 @@ struct Shared {
     flushed: Mutex<Option<(f64, Instant)>>,
 }
 
-// Released engines have this trait, which the locks of parking_lot would remove.
+// The public type `RocksEngine` has this trait, which the locks of parking_lot would remove.
 impl std::panic::RefUnwindSafe for Shared {}
 
 impl Throttle {

@@ -12,8 +12,10 @@ use storage::internal::{BatchEncoder, FORMAT_WITH_FORWARDING, ForwardTag};
 const PROBE_AFTER: Duration = Duration::from_millis(250);
 /// How long a follower waits for a delete that may cover millions of keys.
 const LARGE_DELETE_TIMEOUT: Duration = Duration::from_secs(70);
-/// A follower may always forward if its state is at most this old.
+/// The age of the state that is tolerated, however short the election timeout is.
 const AGE_TOLERATED: Duration = Duration::from_secs(1);
+/// The same for renewals. A lease must not expire because this node is slow to apply entries.
+const RENEWAL_AGE_MAX: Duration = Duration::from_millis(400);
 
 /// The writes that this node forwards.
 pub(in crate::consensus::driver) struct Outgoing {
@@ -22,6 +24,8 @@ pub(in crate::consensus::driver) struct Outgoing {
     timer: BatchTimer,
     batch: BatchEncoder,
     next_number: u64,
+    /// Whether a renewal may be among the pending writes.
+    has_renewals: bool,
     pending: PendingWrites,
 }
 
@@ -33,6 +37,7 @@ impl Outgoing {
             timer: BatchTimer::default(),
             batch: BatchEncoder::new(),
             next_number: 0,
+            has_renewals: false,
             pending: PendingWrites::new(process),
         }
     }
@@ -40,11 +45,6 @@ impl Outgoing {
     /// Returns when the collected writes must be sent, if there are any.
     pub(in crate::consensus::driver) fn due(&self) -> Option<Instant> {
         self.timer.due(false)
-    }
-
-    fn collect(&mut self, now: Instant, request: WriteRequest, wait_max: Duration) {
-        self.timer.add(now, &request.command, wait_max);
-        self.unsent.push(request);
     }
 
     /// Returns the writes that an apply job must look for, if there are any.
@@ -60,9 +60,11 @@ impl Outgoing {
         }
     }
 
-    /// Stops waiting for the writes that their callers can safely send again.
-    pub(in crate::consensus::driver) fn release_repeatable(&self) {
-        self.give_up(|pending| pending.request.command.is_repeatable());
+    /// Stops waiting for renewals, which their callers can safely send again.
+    pub(in crate::consensus::driver) fn release_renewals(&mut self) {
+        if std::mem::take(&mut self.has_renewals) {
+            self.give_up(|pending| pending.request.command.is_renewal());
+        }
     }
 
     /// Stops waiting for all writes, because this node will not apply the entries that may contain them.
@@ -79,14 +81,19 @@ impl Outgoing {
 impl<H: Host> Driver<H> {
     /// Accepts a write that may be forwarded.
     pub(in crate::consensus::driver) fn on_forwardable(&mut self, now: Instant, request: WriteRequest) {
-        if self.node.status().role == Role::Leader || request.command.session().is_some() {
+        let is_renewal_at_risk = request.command.is_renewal() && !self.is_current(now, RENEWAL_AGE_MAX);
+        if self.node.status().role == Role::Leader || request.command.session().is_some() || is_renewal_at_risk {
             return self.on_write(now, request);
         }
-        self.outgoing.collect(now, request, self.sizes.batch_wait_max);
+        self.outgoing.timer.add(now, &request.command, self.sizes.batch_wait_max);
+        self.outgoing.unsent.push(request);
     }
 
     /// Sends the collected writes, if they are due.
     pub(in crate::consensus::driver) fn forward_collected(&mut self, now: Instant) {
+        if self.outgoing.has_renewals && !self.is_current(now, RENEWAL_AGE_MAX) {
+            self.outgoing.release_renewals();
+        }
         if self.outgoing.due().is_none_or(|due| due > now) {
             return;
         }
@@ -95,6 +102,7 @@ impl<H: Host> Driver<H> {
         let Some((leader, term)) = self.forwarding_target(now) else {
             return unsent.into_iter().for_each(|request| self.on_write(now, request));
         };
+        self.outgoing.has_renewals |= unsent.iter().any(|request| request.command.is_renewal());
         let mut unsent = unsent.into_iter().peekable();
         while unsent.peek().is_some() {
             let Outgoing { batch, next_number, pending, .. } = &mut self.outgoing;
@@ -107,7 +115,7 @@ impl<H: Host> Driver<H> {
                 *next_number += 1;
             }
             if !self.send_writes(leader, term, first) {
-                self.refuse_forwarded(now, term, first, self.outgoing.next_number);
+                self.refuse_forwarded(term, first, self.outgoing.next_number);
             }
         }
     }
@@ -115,13 +123,15 @@ impl<H: Host> Driver<H> {
     /// Returns the leader and its term, if this node can expect to apply the leader's next entries soon.
     fn forwarding_target(&self, now: Instant) -> Option<(NodeId, Term)> {
         let status = self.node.status();
-        let age_max = self.config.election_timeout.max(AGE_TOLERATED);
-        let is_current = self.freshness.fresh_at().is_some_and(|at| now.since(at) <= age_max);
         let is_ready = status.role == Role::Follower
             && self.formats.in_effect >= FORMAT_WITH_FORWARDING
-            && is_current
+            && self.is_current(now, self.config.election_timeout.max(AGE_TOLERATED))
             && !status.installing_snapshot;
         status.leader.filter(|_| is_ready).map(|leader| (leader, status.term))
+    }
+
+    fn is_current(&self, now: Instant, age_max: Duration) -> bool {
+        self.freshness.fresh_at().is_some_and(|at| now.since(at) <= age_max)
     }
 
     /// Sends the batch, which may be empty. Returns false if it was certainly not sent.
@@ -137,35 +147,36 @@ impl<H: Host> Driver<H> {
         self.host.send_to_replica(leader, ReplicaMessage { term: term.0, body: Some(Body::Writes(writes)) })
     }
 
-    pub(in crate::consensus::driver) fn on_declined(&mut self, now: Instant, term: Term, declined: &Declined) {
+    pub(in crate::consensus::driver) fn on_declined(&self, term: Term, declined: &Declined) {
         if declined.process == self.outgoing.pending.process {
-            declined.numbers.iter().for_each(|numbers| self.refuse_forwarded(now, term, numbers.first, numbers.end));
+            declined.numbers.iter().for_each(|numbers| self.refuse_forwarded(term, numbers.first, numbers.end));
         }
     }
 
-    /// Ends the writes with these numbers that were sent in `term`. They are certainly not in the log.
-    fn refuse_forwarded(&mut self, now: Instant, term: Term, first: u64, end: u64) {
-        let status = self.node.status();
+    /// Refuses the writes with these numbers that were sent in `term`. They are certainly not in the log.
+    fn refuse_forwarded(&self, term: Term, first: u64, end: u64) {
         let is_in_term = |_: &u64, pending: &mut Pending| pending.term == term;
         let refused: Vec<_> = self.outgoing.pending.lock().extract_if(first..end.max(first), is_in_term).collect();
-        for (_, Pending { request, .. }) in refused {
-            if status.term > term {
-                self.outgoing.collect(now, request, Duration::ZERO);
-            } else {
-                (request.waiter)(Err(WriteRefusal::NotLeader { leader: status.leader }));
-            }
-        }
+        refused.into_iter().for_each(|(_, pending)| self.refuse_unapplied(pending));
     }
 
-    /// Collects again the writes of terms that have ended without them. Every entry of such a term
-    /// precedes the last applied entry, so the apply thread would have found these writes.
-    pub(in crate::consensus::driver) fn resend_outdated(&mut self, now: Instant) {
-        let Some(pending) = self.outgoing.pending() else { return };
-        let (mut pending, applied) = (pending.lock(), self.node.log().term(self.applied));
+    /// Refuses the writes of terms that have ended without them. Every entry of such a term precedes the
+    /// last applied entry, so the apply thread would have found these writes.
+    pub(in crate::consensus::driver) fn refuse_outdated(&self) {
+        let applied = self.node.log().term(self.applied);
         // Terms never decrease from one number to the next.
-        while let Some(oldest) = pending.first_entry().filter(|oldest| Some(oldest.get().term) < applied) {
-            self.outgoing.collect(now, oldest.remove().request, Duration::ZERO);
-        }
+        let next = || {
+            let mut pending = self.outgoing.pending.lock();
+            pending.first_entry().filter(|oldest| Some(oldest.get().term) < applied).map(|oldest| oldest.remove())
+        };
+        std::iter::from_fn(next).for_each(|pending| self.refuse_unapplied(pending));
+    }
+
+    /// Only the caller knows whether its client still waits, so only the caller may send a write again.
+    fn refuse_unapplied(&self, pending: Pending) {
+        let status = self.node.status();
+        let leader = status.leader.filter(|leader| *leader != status.id);
+        (pending.request.waiter)(Err(WriteRefusal::NotLeader { leader }));
     }
 
     /// Gives up on the writes that have waited too long, and asks the leader about the others.
@@ -174,8 +185,7 @@ impl<H: Host> Driver<H> {
             let timeout = if pending.request.command.ends_entry() { LARGE_DELETE_TIMEOUT } else { ORPHAN_TIMEOUT };
             now.since(pending.sent_at) > timeout
         });
-        // A lease must not expire because this node has stopped applying entries.
-        let Some((leader, term)) = self.forwarding_target(now) else { return self.outgoing.release_repeatable() };
+        let Some((leader, term)) = self.forwarding_target(now) else { return };
         let is_late = |pending: &Pending| pending.term == term && now.since(pending.sent_at) >= PROBE_AFTER;
         if self.outgoing.pending.lock().values().any(is_late) {
             // The next check repeats a probe that is not sent.

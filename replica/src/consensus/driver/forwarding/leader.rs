@@ -77,7 +77,8 @@ impl<H: Host> Driver<H> {
         term: Term,
         writes: &Writes,
     ) {
-        // An earlier process of this node may have proposed these commands, so they cannot be declined.
+        // This process has no record of that term. It cannot even decline the commands, because it or an
+        // earlier process may have proposed them.
         if self.incoming.term != Some(term) {
             return;
         }
@@ -88,6 +89,12 @@ impl<H: Host> Driver<H> {
         let senders = &mut self.incoming.senders;
         if senders.len() >= SENDERS_MAX && !senders.contains_key(&process) {
             return self.send_declined(from, term, process, vec![Numbers { first: oldest, end }]);
+        }
+        if limits_digest != self.limits_digest && !senders.contains_key(&process) {
+            tracing::info!(
+                peer = %from,
+                "a follower has other limits than this leader, so forwarding its writes costs more; give all nodes the same `cluster.limits` and `api.delete_keys_max`"
+            );
         }
         let new = || Sender {
             node: from,
@@ -104,9 +111,10 @@ impl<H: Host> Driver<H> {
         if commands.is_empty() {
             sender.unreported = sender.declined.len();
         }
-        // The limits of the leader apply, and the follower has checked and encoded only its own. A
-        // member that is being removed may never apply the entry.
-        let is_acceptable = limits_digest == self.limits_digest && self.node.status().membership.contains(from);
+        // The follower has checked the commands against its own limits, so these must equal the leader's.
+        // A member that is being removed may never apply the entry.
+        let is_acceptable =
+            limits_digest == self.limits_digest && self.node.status().membership.contains(from) && !self.is_draining;
         let missed = std::mem::replace(&mut sender.next, end);
         sender.decline(missed, if is_acceptable { first } else { end });
         let source = sender.source.clone();

@@ -10,8 +10,10 @@
 //! |---|---|
 //! | applies an entry with the command's tag | has that outcome |
 //! | hears that the leader has declined it | was not applied, and is refused with "not the leader" |
-//! | applies an entry of a later term first | was not applied, and is sent to the new leader |
+//! | applies an entry of a later term first | was not applied, and is refused in the same way |
 //! | installs a snapshot, stops, or has waited too long | has an unknown outcome |
+//!
+//! The follower stops waiting for a renewal as soon as its leader changes or its state gets old.
 //!
 //! Messages may be lost, duplicated and reordered. The leader declines every number that a later
 //! message has overtaken, and a follower that has waited for a while sends an empty message for that

@@ -26,7 +26,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// Timers cannot measure shorter pauses, so those are added up.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// A follower stops reporting when its backlog is this many times as old as the tolerance.
-const HOPELESS: u32 = 40;
+const AGE_FACTOR_MAX: u32 = 40;
 
 /// The backlog of this node, and the backlogs that its followers have reported.
 #[derive(Debug, Default)]
@@ -98,7 +98,7 @@ impl<H: Host> Driver<H> {
     pub(in crate::consensus::driver) fn report_backlog(&mut self, now: Instant) {
         let (backlogs, tolerated) = (&mut self.backlogs, self.sizes.backlog_tolerated);
         let Some(age) = backlogs.job.map(|job| now.since(job.committed)) else { return };
-        let is_due = (tolerated..tolerated * HOPELESS).contains(&age)
+        let is_due = (tolerated..tolerated * AGE_FACTOR_MAX).contains(&age)
             && backlogs.reported_at.is_none_or(|at| now.since(at) >= tolerated / 4)
             && self.formats.in_effect >= FORMAT_WITH_FORWARDING;
         if is_due
