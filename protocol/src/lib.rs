@@ -19,7 +19,6 @@ pub mod proto;
 mod reception;
 mod request;
 mod session;
-mod source;
 
 pub use call_error::CallError;
 pub use error_reason::ErrorReason;
@@ -37,7 +36,7 @@ pub mod internal {
     pub use crate::proto::packages::operations::v1 as operations;
     pub use crate::proto::packages::replica;
     pub use crate::reception::PeerResponse;
-    pub use crate::source::Source;
+    pub use crate::request::Source;
 
     pub mod access_limits {
         pub use crate::access_limits::*;

@@ -2,7 +2,7 @@
 //! leaders.
 //!
 //! Every attempt begins on this node, whose driver may forward a write in a batch
-//! (`consensus/driver/forwarding/`). If the driver refuses, the request is sent to the leader as a
+//! (`consensus/driver/writes/forwarding/`). If the driver refuses, the request is sent to the leader as a
 //! request of the client protocol.
 //!
 //! "Not the leader" and "unavailable" mean that a request was certainly not applied, so it may be

@@ -29,7 +29,7 @@ pub enum Input {
     },
     /// A client asks to replicate a command.
     Write(WriteRequest),
-    /// Like [`Write`](Input::Write), but a follower forwards the command if it can (`forwarding/`).
+    /// Like [`Write`](Input::Write), but a follower forwards the command if it can (`writes/forwarding/`).
     ForwardableWrite(WriteRequest),
     /// A peer's message that is not part of Raft.
     Replica {

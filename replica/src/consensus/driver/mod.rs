@@ -23,7 +23,6 @@ mod audit;
 mod expiry;
 mod facts;
 mod format;
-mod forwarding;
 mod freshness;
 mod input;
 mod jobs;
@@ -38,7 +37,6 @@ mod writes;
 pub use audit::{AuditEdit, AuditRefusal, AuditWaiter, RecordWaiter};
 pub use facts::StateFacts;
 pub use format::{FormatHolder, FormatPending};
-pub use forwarding::PendingWrites;
 pub use input::{Input, WriteRequest};
 pub use jobs::{ApplyEntries, ApplyJob, EntryWaiters, PersistJob};
 pub use limits::compaction::{SpaceLimits, SpaceSample};
@@ -48,13 +46,13 @@ pub use membership::{
     TransferRefusal, TransferWaiter,
 };
 pub use waiting::{ReadRefusal, ReadWaiter, WriteOutcome, WriteRefusal, WriteWaiter};
+pub use writes::forwarding::PendingWrites;
 
 use crate::cluster::directory::MemberDirectory;
 use audit::votes::Votes;
 use bytes::Bytes;
 use expiry::LeaseExpiry;
 use format::Formats;
-use forwarding::{Incoming, Outgoing};
 use freshness::{FreshnessTracker, LeaderCommit};
 use limits::admission::Admission;
 use limits::backlog::Backlogs;
@@ -73,6 +71,7 @@ use std::time::Duration;
 use storage::internal::BatchEncoder;
 use time::ClusterClock;
 use timestamp_echoes::TimestampEchoes;
+use writes::forwarding::{Incoming, Outgoing};
 
 /// How long a write may wait on a node that lost leadership before its outcome is reported as
 /// unknown.

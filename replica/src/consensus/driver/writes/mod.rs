@@ -6,6 +6,8 @@
 //! `cost_limits.rs`). The Raft core decides last; a write that it rejects never enters the log
 //! either.
 
+pub(super) mod forwarding;
+
 use super::limits::cost_limits::{Cost, LIMIT_TIME, Queued};
 use super::{Driver, EntryWaiters, Host, ORPHAN_TIMEOUT, WriteRefusal, WriteRequest};
 use raft::{Event, Instant, LogIndex, LogPosition, ProposeError, Role, Term};

@@ -26,6 +26,6 @@ mod follower;
 mod leader;
 mod pending;
 
-pub(super) use follower::Outgoing;
-pub(super) use leader::Incoming;
+pub(in crate::consensus::driver) use follower::Outgoing;
+pub(in crate::consensus::driver) use leader::Incoming;
 pub use pending::PendingWrites;
