@@ -356,7 +356,8 @@ impl<E: Engine> StateMachine<E> {
             reader.counts().forget_through(revision - 1);
         }
         reader.counts().publish(run.take_key_events());
-        if let Some(recorded) = run.recorded().take() {
+        // A replay during a copy has only some of the changes of its revisions.
+        if let Some(recorded) = run.recorded().take().filter(|_| !run.has_copied()) {
             reader.handover().push(recorded);
         }
         *rewritten_bytes += run.rewritten_bytes() as u64;

@@ -289,6 +289,21 @@ fn a_watch_can_start_at_the_copied_revision_once_its_changes_are_copied() {
 }
 
 #[test]
+fn watches_get_all_changes_of_a_copied_revision_that_was_partly_replayed() {
+    let mut state = Logged::copying(10);
+    assert!(state.copy(Some("m"), &[pair("a", 5, 5, 1)]));
+    let (reader, bounds) = (state.machine.reader(), PartBounds { bytes: 1 << 20, revision_bytes: 1 << 20 });
+    let gather = |revision| reader.gather_changes(revision, revision, bounds, &mut |_, _| Interest::Change);
+    // This call makes the state machine record its changes.
+    assert!(gather(10).is_err());
+    let changes = [pair("a", 5, 11, 2), pair("x", 11, 11, 1)];
+    assert!(state.step(MigrationStep::ReplayInCopy { changes: changes[..1].to_vec(), through: 11, leases: leases() }));
+    assert!(state.copy(None, &changes[1..]));
+    assert!(state.step(MigrationStep::CopyChanges { changes: changes.to_vec() }));
+    assert_eq!(gather(11).unwrap().changes.iter().map(|change| &change.key[..]).collect::<Vec<_>>(), [b"a", b"x"]);
+}
+
+#[test]
 fn a_cut_over_and_its_notes_survive_restarts_and_hold_only_the_copied_leases() {
     let mut state = Logged::copying(10);
     assert!(!state.cut_over(1, CutOverStep::Begin { owner: OWNER }), "the copy is incomplete");
