@@ -238,7 +238,9 @@ impl World {
         self.read_clocks(node);
         let process = self.nodes[node].process.as_mut().expect("the request has just arrived");
         let (client, ask) = (pending.client, pending.ask.clone());
-        let may_forward = pending.forwarder.is_some_and(|waiter| waiter.may_forward_from(node));
+        // Only the sessions of forwarding nodes reach the small limit on stored responses.
+        let may_forward =
+            self.settings.limits == LIMITS && pending.forwarder.is_some_and(|waiter| waiter.may_forward_from(node));
         let number = process.register(pending);
         let level = level_of(&ask);
         if level == ReadLevel::Lease && self.settings.raft.lease_reads && process.role == raft::Role::Leader {
