@@ -238,7 +238,7 @@ fn a_new_start_does_not_reveal_rows_of_an_unfinished_flush() {
 /// The test runs itself under strace, which kills it or makes a system call fail.
 #[test]
 #[ignore = "needs strace: make test-all"]
-fn rocksdb_recovers_from_a_kill_or_a_full_disk_at_each_call_of_a_flush() {
+fn rocksdb_recovers_from_a_kill_or_a_disk_error_at_each_call_of_a_flush() {
     const CHILD: &str = "RAFTKV_FLUSH_INTO";
     let options = raftkv_storage::state::RocksOptions::SMALL;
     let reopen = |path: &Path| open(RocksEngine::open(path, &options).unwrap());
@@ -250,7 +250,8 @@ fn rocksdb_recovers_from_a_kill_or_a_full_disk_at_each_call_of_a_flush() {
     }
     let (mut with_rows_ahead, test) = (0, std::thread::current().name().unwrap().to_owned());
     for calls in ["fsync", "fdatasync", "/^link", "/^unlink"] {
-        for (step, fault) in (1..).flat_map(|step| [(step, "signal=KILL"), (step, "error=ENOSPC")]) {
+        for (step, fault) in (1..).flat_map(|step| [(step, "signal=KILL"), (step, "error=ENOSPC"), (step, "error=EIO")])
+        {
             let folder = tempfile::tempdir().unwrap();
             let path = folder.path().join("db");
             apply_in_runs(&mut rocks(&path), &log[..300], &[50]);

@@ -5,12 +5,39 @@ use crate::state::engine::layered::{Base, Row, prefetching, write_rows};
 use crate::state::engine::{EngineError, Table};
 use crate::state::reclaim::is_superseded_record;
 use rocksdb::{DBCompressionType, IngestExternalFileOptions, Options, SstFileWriter};
+use std::path::Path;
 
 /// The file that is being written.
 pub(super) const FILE_NAME: &str = "ingested.tmp";
 /// Rows that total fewer bytes than this are written as a batch instead of being ingested as a
 /// file.
 const INGESTED_BYTES_MIN: usize = 256 << 10;
+
+/// Opens a database, and repairs it if its last ingestion has failed.
+///
+/// After any failure, RocksDB deletes its link to the ingested file. If only the sync of the manifest
+/// has failed, the manifest nevertheless lists that file. Our own link still exists in that case, and
+/// RocksDB compares the file's size and unique ID with the manifest.
+pub(super) fn open_repairing<T>(
+    directory: &Path,
+    open: impl Fn() -> Result<T, rocksdb::Error>,
+) -> Result<T, rocksdb::Error> {
+    open().or_else(|error| {
+        // Only the message tells which file is missing.
+        let number = error.as_ref().split_once(".sst").and_then(|(text, _)| text.rsplit(['/', ' ']).next());
+        let Some(number) = number.and_then(|number| number.parse::<u64>().ok()) else { return Err(error) };
+        let missing = directory.join(format!("{number:06}.sst"));
+        if std::fs::hard_link(directory.join(FILE_NAME), &missing).is_err() {
+            return Err(error);
+        }
+        // The new link must be durable before ours is removed.
+        let is_synced = std::fs::File::open(directory).and_then(|directory| directory.sync_all()).is_ok();
+        is_synced.then(&open).and_then(Result::ok).ok_or_else(|| {
+            let _removed = std::fs::remove_file(&missing);
+            error
+        })
+    })
+}
 
 impl Base for Database {
     fn ingest(&self, table: Table, rows: &[&Row]) -> Result<(), EngineError> {

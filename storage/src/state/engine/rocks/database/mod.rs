@@ -266,24 +266,27 @@ impl Database {
     pub(super) fn open_as(directory: &Path, options: &RocksOptions, access: &Access) -> Result<Database, EngineError> {
         let cache = Cache::new_lru_cache(options.block_cache_bytes.max(8 << 20));
         let (horizon, throttle) = (Horizon::default(), Throttle::default());
-        let families = Table::ALL.map(|table| {
+        let family = |table| {
             let mut family = table_options(table, options, &cache);
             if matches!(table, Table::History | Table::Changes) {
                 let (horizon, throttle) = (horizon.clone(), throttle.clone());
                 family.set_compaction_filter_factory(DeadRowFilters { table, horizon, throttle });
             }
             ColumnFamilyDescriptor::new(name(table), family)
-        });
+        };
+        let families = || Table::ALL.map(family);
         let mut database = database_options(options);
         let opened = match access {
             Access::Create => {
                 database.create_if_missing(true);
                 database.create_missing_column_families(true);
                 database.set_error_if_exists(true);
-                DB::open_cf_descriptors(&database, directory, families)
+                DB::open_cf_descriptors(&database, directory, families())
             }
-            Access::Open => DB::open_cf_descriptors(&database, directory, families),
-            Access::ReadOnly => DB::open_cf_descriptors_read_only(&database, directory, families, false),
+            Access::Open => {
+                ingest::open_repairing(directory, || DB::open_cf_descriptors(&database, directory, families()))
+            }
+            Access::ReadOnly => DB::open_cf_descriptors_read_only(&database, directory, families(), false),
         };
         let operation = match access {
             Access::Create => "create the database",
@@ -297,7 +300,7 @@ impl Database {
             }
         }
         if matches!(access, Access::Open) {
-            // This file is left behind only by a crash.
+            // This file is left behind only by a crash or a failure.
             let _removed = std::fs::remove_file(directory.join(ingest::FILE_NAME));
         }
         let mut read_durable = ReadOptions::default();
