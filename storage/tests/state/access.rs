@@ -125,6 +125,15 @@ fn whoever_can_end_a_lease_can_write_all_its_keys() {
 }
 
 #[test]
+fn naming_a_lease_before_it_exists_grants_no_permission() {
+    let mut machine = guarded(MemoryEngine::new());
+    assert_eq!(by(&mut machine, "ann", Command::KeepLeaseAlive { id: 1 }), Outcome::LeaseUnknown { id: 1 });
+    let expiring = Put { lease: LeaseBinding::TimeToLive { ttl_ms: 1_000 }, ..Put::new(b"b1", b"v") };
+    assert!(matches!(by(&mut machine, "bob", Command::Put(expiring)), Outcome::Put { .. }));
+    assert_eq!(by(&mut machine, "ann", Command::RevokeLease { id: 1 }), may_not_write("ann", "b1"));
+}
+
+#[test]
 fn a_session_and_its_answers_belong_to_the_user_who_opened_it() {
     let mut machine = guarded(MemoryEngine::new());
     let opened = by(&mut machine, "ann", Command::OpenSession { ttl_ms: 1_000, sessions_max: 9, answers_max: 9 });

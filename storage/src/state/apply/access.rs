@@ -3,8 +3,8 @@
 //! Revoking a lease deletes its keys. A user who attaches a key to a lease, keeps the lease alive
 //! or revokes it must therefore be able to write all keys of the lease. A lease can have many keys,
 //! and a keep-alive arrives every few seconds, so each lease caches the last user who passed this
-//! check. The check runs whenever a key is attached to the lease. The cached user can therefore
-//! still write all keys of the lease, unless another user has attached a key in the meantime.
+//! check. The cache is not replicated, so it must never change an outcome: a lease forgets its user
+//! whenever anybody else attaches a key to it, with whichever command.
 
 use super::super::engine::{Batch, Engine, Table};
 use super::super::outcome::Outcome;
@@ -32,6 +32,13 @@ pub(crate) struct AccessControl {
 impl AccessControl {
     pub(crate) fn new(access: Access) -> AccessControl {
         AccessControl { current: Arc::new(access), writers: BTreeMap::new() }
+    }
+
+    /// Records that a key was attached to a lease by this user, who may write that key.
+    pub(super) fn key_attached(&mut self, lease: u64, user: Option<&str>) {
+        if self.writers.get(&lease).is_some_and(|writer| Some(writer.as_str()) != user) {
+            self.writers.remove(&lease);
+        }
     }
 }
 
@@ -64,7 +71,6 @@ impl<'a, E: Engine> Run<'a, E> {
         let access = self.access.current.clone();
         access.may_apply(user, command).map_err(Outcome::Denied)?;
         if access.is_root(user) {
-            named_leases(command, &mut |lease| drop(self.access.writers.remove(&lease)));
             return Ok(());
         }
         let mut leases = Vec::new();

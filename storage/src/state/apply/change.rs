@@ -142,6 +142,7 @@ impl<'a, E: Engine> Run<'a, E> {
                 let (old, new) = change.leases();
                 if old != new {
                     self.leases.moved(&change.key, old, new);
+                    self.access.key_attached(new, self.user);
                 }
             }
         }
@@ -163,6 +164,7 @@ impl<'a, E: Engine> Run<'a, E> {
             let (old, new) = change.leases();
             if old != new {
                 self.leases.moved(&change.key, old, new);
+                self.access.key_attached(new, self.user);
             }
         }
         self.commit()
