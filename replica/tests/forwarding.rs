@@ -1,11 +1,12 @@
 //! A follower forwards encoded commands, and finds their outcomes in its own log.
 
 use crate::world::World;
-use raft::NodeId;
+use raft::{Body, LogIndex, LogPosition, Message, NodeId};
 use raftkv_replica::internal::driver::{Input, WriteOutcome, WriteRefusal, WriteRequest};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 use storage::internal::{BatchDecoder, Command, EncodedCommand, Put};
+use transport::InboundPermit;
 
 type Outcome = Receiver<Result<WriteOutcome, WriteRefusal>>;
 
@@ -140,6 +141,26 @@ fn a_follower_without_a_leader_releases_renewals_soon_and_other_writes_later() {
     world.pass(Duration::from_secs(11));
     assert_eq!(refusal(&write), WriteRefusal::OutcomeUnknown);
     assert!(matches!(refusal(&unsent), WriteRefusal::NotLeader { .. }));
+}
+
+#[test]
+fn a_snapshot_makes_the_outcome_of_a_write_unknown() {
+    let (mut world, leader, follower) = cluster();
+    let outcome = put(&mut world, follower, "a");
+    world.take_replica_messages(follower);
+    let node = &mut world.nodes[follower];
+    node.host.0.borrow_mut().expects_snapshot = true;
+    let status = node.driver.status();
+    let position = LogPosition { term: status.term, index: LogIndex(status.log_last.0 + 10) };
+    let message = Message::new(status.term, Body::SnapshotOffer { position });
+    for input in [
+        Input::Message { from: NodeId(leader as u64 + 1), message, permit: InboundPermit::unmetered() },
+        Input::SnapshotFetched { position, membership: status.membership },
+        Input::SnapshotInstalled { position, log_bytes: 0 },
+    ] {
+        node.driver.handle(world.now, input);
+    }
+    assert_eq!(refusal(&outcome), WriteRefusal::OutcomeUnknown);
 }
 
 #[test]

@@ -39,6 +39,8 @@ pub(crate) struct Asked {
     pub(crate) wall_clock_ms: u64,
     /// Whether the driver has asked to record the end of a repair.
     pub(crate) is_repaired: bool,
+    /// Set by a test that reports the steps of a snapshot itself.
+    pub(crate) expects_snapshot: bool,
 }
 
 /// The reading of all wall clocks until a test sets them.
@@ -65,10 +67,10 @@ impl Host for SharedHost {
         self.0.borrow_mut().reads.extend(reads);
     }
     fn fetch_snapshot(&mut self, fetch: raft::FetchSnapshot) {
-        panic!("nothing is compacted here: {fetch:?}");
+        assert!(self.0.borrow().expects_snapshot, "nothing is compacted here: {fetch:?}");
     }
     fn install_snapshot(&mut self, install: raft::InstallSnapshot) {
-        panic!("nothing is compacted here: {install:?}");
+        assert!(self.0.borrow().expects_snapshot, "nothing is compacted here: {install:?}");
     }
     fn compact(&mut self, position: LogPosition) {
         panic!("the log is small: {position}");
