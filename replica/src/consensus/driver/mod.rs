@@ -19,41 +19,42 @@
 //! - At most one apply job is in progress, and each job starts where the previous job ended.
 //! - A read is served only after its read index is applied.
 
+mod applying;
 mod audit;
 mod expiry;
-mod facts;
 mod format;
 mod freshness;
-mod input;
-mod jobs;
+mod interface;
 mod limits;
 mod lost_logs;
 mod membership;
+mod messages;
+mod reads;
 mod time;
 mod timestamp_echoes;
-mod waiting;
 mod writes;
 
 pub use audit::{AuditEdit, AuditRefusal, AuditWaiter, RecordWaiter};
-pub use facts::StateFacts;
 pub use format::{FormatHolder, FormatPending};
-pub use input::{Input, WriteRequest};
-pub use jobs::{ApplyEntries, ApplyJob, EntryWaiters, PersistJob};
+pub use interface::config::{DriverConfig, DriverSizes, RestoredDisk};
+pub use interface::facts::StateFacts;
+pub use interface::host::Host;
+pub use interface::input::{Input, WriteRequest};
+pub use interface::jobs::{ApplyEntries, ApplyJob, EntryWaiters, PersistJob};
+pub use interface::status::DriverStatus;
+pub use interface::waiting::{ReadRefusal, ReadWaiter, WriteOutcome, WriteRefusal, WriteWaiter};
 pub use limits::compaction::{SpaceLimits, SpaceSample};
 pub use limits::cost_limits::Cost;
 pub use membership::{
     ChangeBusy, ChangeRefusal, ChangeReport, ChangeRequest, ChangeWaiter, MemberEdit, NewMember, Quorum,
     TransferRefusal, TransferWaiter,
 };
-pub use waiting::{ReadRefusal, ReadWaiter, WriteOutcome, WriteRefusal, WriteWaiter};
 pub use writes::forwarding::PendingWrites;
 
-use crate::cluster::directory::MemberDirectory;
 use audit::votes::Votes;
-use bytes::Bytes;
 use expiry::LeaseExpiry;
 use format::Formats;
-use freshness::{FreshnessTracker, LeaderCommit};
+use freshness::FreshnessTracker;
 use limits::admission::Admission;
 use limits::backlog::Backlogs;
 use limits::batching::BatchTimer;
@@ -61,11 +62,7 @@ use limits::compaction::Space;
 use limits::cost_limits::CostLimits;
 use limits::log_retention::LogRetention;
 use membership::MembershipChanges;
-use protocol::internal::replica::{ReplicaMessage, replica_message};
-use raft::{
-    Actions, Changed, DropReason, Event, Instant, LogIndex, LogPosition, LogRange, Membership, Message, Node, NodeId,
-    PeerProgress, RepairId, Role, Term,
-};
+use raft::{Actions, Changed, DropReason, Event, Instant, LogIndex, LogRange, Node, Role};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use storage::internal::BatchEncoder;
@@ -78,126 +75,6 @@ use writes::forwarding::{Incoming, Outgoing};
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the driver does its housekeeping when nothing else happens.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Performs the I/O that the driver requests. Only one method may block.
-pub trait Host {
-    /// Writes to the log, and reports with [`Input::Durable`]. Jobs must be written in order.
-    fn persist(&mut self, job: PersistJob);
-    /// Sends a message with its entries attached. If the host drops the message, it reports
-    /// [`Input::Unreachable`].
-    fn send(&mut self, to: NodeId, message: Message);
-    /// Applies entries, calls their waiters, and reports with [`Input::Applied`]. Jobs must be
-    /// applied in order.
-    fn apply(&mut self, job: ApplyJob);
-    /// Reads entries from disk; report with [`Input::Loaded`].
-    fn load(&mut self, load: raft::Load);
-    /// Serves reads whose index is applied.
-    fn serve(&mut self, reads: Vec<ReadWaiter>);
-    /// Fetches a snapshot; report with [`Input::SnapshotFetched`] or [`Input::SnapshotFailed`].
-    fn fetch_snapshot(&mut self, fetch: raft::FetchSnapshot);
-    /// Switches to the fetched snapshot after all jobs under way, then resets the log; report with
-    /// [`Input::SnapshotInstalled`].
-    fn install_snapshot(&mut self, install: raft::InstallSnapshot);
-    /// Drops the log up to `position`; report with [`Input::Compacted`].
-    fn compact(&mut self, position: LogPosition);
-    /// Asks RocksDB to flush in the background, and reports the flushed index with
-    /// [`Input::Flushed`].
-    fn request_flush(&mut self);
-    /// Called when the role, the term or the leader has changed.
-    fn changed(&mut self, changed: Changed);
-    /// Called when the commit index has advanced.
-    fn committed(&mut self, index: LogIndex);
-    /// Reports that the state includes everything that was committed at this instant.
-    fn fresh(&mut self, at: Instant);
-    /// The membership in effect, and the newest one known to be committed. Called when the driver
-    /// is created and whenever either changes. The node keeps links to the members of both.
-    fn membership(&mut self, effective: &Membership, committed: &Membership);
-    /// Returns the wall clock time in milliseconds since 1970. It may be wrong and may jump. It
-    /// only initializes the time of a cluster that has none yet.
-    fn wall_clock_ms(&mut self) -> u64;
-    /// Durably records that this node is repaired, and reports with [`Input::Repaired`].
-    fn repaired(&mut self);
-    /// Durably writes or removes the repair marker, and waits for the disk, because the node must not
-    /// vote in the meantime. After a failure, the host returns false and stops the node.
-    fn set_repair_marker(&mut self, repair: Option<RepairId>) -> bool;
-    /// Fills in the cluster name and signs the vote, if this node has a signing key.
-    fn sign_vote(&mut self, vote: proof::Vote) -> Option<proof::SignedVote>;
-    /// Like [`send`](Host::send), with this node's signed vote, which reaches the peer's driver as
-    /// [`Input::SignedVote`].
-    fn send_signed(&mut self, to: NodeId, message: Message, signed_vote: Bytes);
-    /// Sends [`Input::LostLog`] to a peer that has lost entries that it had acknowledged. The host may
-    /// drop the notice, because it is repeated.
-    fn report_lost_log(&mut self, peer: NodeId, timestamp: u64);
-    /// Sends a message that reaches the peer's driver as [`Input::Replica`], unless it is lost. Returns
-    /// false if it was certainly not sent.
-    fn send_to_replica(&mut self, to: NodeId, message: ReplicaMessage) -> bool;
-    /// Reports that a client of this follower waits until the follower knows that `index` is committed.
-    fn awaited(&mut self, _follower: NodeId, _index: LogIndex) {}
-}
-
-/// Settings of the driver.
-#[derive(Debug, Clone)]
-pub struct DriverConfig {
-    /// When the log on disk exceeds this size in bytes, its flushed part is dropped.
-    pub log_retained_bytes: u64,
-    /// The core's election timeout. A voter that has been silent for longer is not reachable.
-    pub election_timeout: Duration,
-    /// The newest format that this node supports: see `driver/format.rs`.
-    pub format_max: u32,
-    /// Names and addresses of the members, until the membership has its own.
-    pub founding: MemberDirectory,
-    /// Limits on history and on the size of the state.
-    pub space: SpaceLimits,
-    /// A random value for each run of the process: see `driver/timestamp_echoes.rs`.
-    pub first_timestamp: u64,
-}
-
-/// The amounts that the driver handles at a time.
-#[derive(Debug, Clone, Copy)]
-pub struct DriverSizes {
-    /// The size of one proposed entry. A single larger command still gets an entry of its own.
-    pub entry_bytes_max: usize,
-    /// The most entries in one apply job.
-    pub apply_entries_max: u64,
-    /// The age of a follower's unapplied entries from which the leader slows down.
-    pub backlog_tolerated: Duration,
-    /// How long a batch may wait for the commit of the previous entry: see `limits/batching.rs`.
-    pub batch_wait_max: Duration,
-    /// How much the core's cache keeps of the entries that no node is known to need.
-    pub spare_cache_bytes: usize,
-}
-
-impl DriverSizes {
-    /// Returns the sizes of a server. With the default sizes, which `compat` uses, every flush
-    /// proposes its batch, and only the core's limit evicts entries.
-    #[must_use]
-    pub fn of_server() -> DriverSizes {
-        DriverSizes { batch_wait_max: Duration::from_millis(2), spare_cache_bytes: 1 << 20, ..DriverSizes::default() }
-    }
-}
-
-impl Default for DriverSizes {
-    fn default() -> DriverSizes {
-        DriverSizes {
-            entry_bytes_max: 1 << 20,
-            apply_entries_max: 4096,
-            backlog_tolerated: Duration::from_millis(200),
-            batch_wait_max: Duration::ZERO,
-            spare_cache_bytes: usize::MAX,
-        }
-    }
-}
-
-/// The state of the disk at startup, apart from the values that the core restores.
-#[derive(Debug, Clone, Copy)]
-pub struct RestoredDisk {
-    /// The state machine has durably applied everything up to this index.
-    pub applied: LogIndex,
-    /// Bytes of log on disk.
-    pub log_bytes: u64,
-    /// The driver's view of the state.
-    pub facts: StateFacts,
-}
 
 /// Owns the Raft core of one node, batches its writes and reads, and passes its actions to the
 /// host.
@@ -257,45 +134,6 @@ pub struct Driver<H> {
     membership_open: bool,
     /// When this node last accepted a notice that it has lost entries.
     loss_noticed_at: Option<Instant>,
-}
-
-/// The driver's part of a node's status.
-#[derive(Debug, Clone)]
-pub struct DriverStatus {
-    /// This node.
-    pub id: NodeId,
-    /// Its role.
-    pub role: Role,
-    /// Its term.
-    pub term: Term,
-    /// The leader it follows, or itself.
-    pub leader: Option<NodeId>,
-    /// The first index in its log.
-    pub log_first: LogIndex,
-    /// The last index in its log.
-    pub log_last: LogIndex,
-    /// The commit index.
-    pub commit: LogIndex,
-    /// The last applied index.
-    pub applied: LogIndex,
-    /// The last index that RocksDB has flushed.
-    pub flushed: LogIndex,
-    /// Bytes of log on disk.
-    pub log_bytes: u64,
-    /// Messages from peers that were invalid and dropped.
-    pub dropped_messages: u64,
-    /// The membership in effect.
-    pub membership: Membership,
-    /// Set while the node has lost its log or vote and is not repaired yet.
-    pub repair: Option<RepairId>,
-    /// The format in effect.
-    pub format: u32,
-    /// The quota for the state's size.
-    pub quota_bytes: Option<u64>,
-    /// Whether the state has reached its quota, so that a leader rejects writes that add data.
-    pub is_full: bool,
-    /// A leader's view of its peers; empty on other nodes.
-    pub peers: Vec<PeerProgress>,
 }
 
 impl<H: Host> Driver<H> {
@@ -472,31 +310,6 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// The driver's part of the node's status.
-    #[must_use]
-    pub fn status(&self) -> DriverStatus {
-        let status = self.node.status();
-        DriverStatus {
-            id: status.id,
-            role: status.role,
-            term: status.term,
-            leader: status.leader,
-            log_first: status.log_first,
-            log_last: status.log_last,
-            commit: status.commit,
-            applied: self.applied,
-            flushed: self.flushed,
-            log_bytes: self.log_bytes,
-            dropped_messages: self.dropped_messages,
-            membership: status.membership.clone(),
-            repair: status.repair,
-            format: self.formats.in_effect,
-            quota_bytes: self.space.quota.bytes_max(),
-            is_full: self.space.quota.refusal().is_some(),
-            peers: self.node.peer_progress().collect(),
-        }
-    }
-
     /// Whether writes have been admitted that are not in the log yet.
     #[must_use]
     pub fn has_batch(&self) -> bool {
@@ -536,80 +349,6 @@ impl<H: Host> Driver<H> {
             waiter(Err(ReadRefusal::Stopping));
         }
         self.close_membership_changes();
-    }
-
-    fn on_message(&mut self, now: Instant, from: NodeId, message: Message) {
-        let Message { term, marks: timestamps, .. } = message;
-        let sent_after = self.timestamp_echoes.on_timestamps(now, from, timestamps);
-        let (mut announced, mut is_reply) = (None, false);
-        if let raft::Body::Append { commit, .. } = &message.body {
-            // The leader's uncertainty can exceed the time for which this node's clock has run.
-            let at = sent_after.and_then(|at| at.as_nanos().checked_sub(timestamps.doubt_nanos));
-            announced = at.map(|at| LeaderCommit { at: Instant::from_nanos(at), term, commit: *commit });
-        } else if let raft::Body::AppendReply { repair, .. } = &message.body {
-            // A peer that lost its log or vote may have followed another leader before.
-            is_reply = repair.is_none_or(|report| report.done);
-        }
-        let is_refusal = matches!(
-            message.body,
-            raft::Body::AppendReply { outcome: raft::AppendOutcome::Mismatch { .. }, repair, .. } if repair.is_none_or(|report| report.done)
-        );
-        self.record_vote_request(from, &message);
-        self.step(now, Event::Receive { from, message });
-        if is_refusal {
-            self.report_if_lost(from, timestamps.sent);
-        }
-        if let Some(at) = sent_after.filter(|_| is_reply) {
-            self.timestamp_echoes.record_response(from, term, at);
-        }
-        if let Some(announced) = announced {
-            let status = self.node.status();
-            if status.leader == Some(from) && status.term == announced.term {
-                self.freshness.on_leader_commit(announced, self.applied, self.node.log());
-            }
-        }
-    }
-
-    fn on_replica_message(&mut self, now: Instant, from: NodeId, message: ReplicaMessage) {
-        let term = Term(message.term);
-        match message.body {
-            Some(replica_message::Body::Writes(writes)) => self.on_forwarded(now, from, term, &writes),
-            Some(replica_message::Body::Declined(declined)) => self.on_declined(term, &declined),
-            Some(replica_message::Body::Backlog(backlog)) => self.on_backlog(now, from, backlog),
-            None => self.dropped_messages += 1,
-        }
-    }
-
-    /// Returns the last instant at which this node was certainly the leader, or `None` if it is not
-    /// the leader.
-    fn last_confirmed_leadership(&self, now: Instant) -> Option<Instant> {
-        let status = self.node.status();
-        if status.role != Role::Leader {
-            return None;
-        }
-        self.timestamp_echoes.last_confirmed_leadership(now, status.id, status.term, status.membership)
-    }
-
-    /// How long this node may have been deposed without knowing.
-    fn leadership_uncertainty(&self, now: Instant) -> Duration {
-        self.last_confirmed_leadership(now).map_or(Duration::MAX, |led| now.since(led))
-    }
-
-    /// Records a leader's own commit index, as of the last instant at which it was certainly the
-    /// leader.
-    fn record_own_commit(&mut self, now: Instant) {
-        if let Some(at) = self.last_confirmed_leadership(now) {
-            let status = self.node.status();
-            let announced = LeaderCommit { at, term: status.term, commit: status.commit };
-            self.freshness.on_leader_commit(announced, self.applied, self.node.log());
-        }
-    }
-
-    /// Stores the waiters of the next read index under a new token.
-    fn register_reads(&mut self, reads: Vec<ReadWaiter>) -> u64 {
-        self.read_token += 1;
-        self.reads_awaiting_index.insert(self.read_token, reads);
-        self.read_token
     }
 
     fn step(&mut self, now: Instant, event: Event) {
@@ -700,83 +439,11 @@ impl<H: Host> Driver<H> {
         self.complete_membership_changes(now);
     }
 
-    fn send(&mut self, now: Instant, send: raft::Send) {
-        let raft::Send { to, mut message, entries } = send;
-        if !entries.is_empty()
-            && let raft::Body::Append { entries: attached, .. } = &mut message.body
-        {
-            *attached = self
-                .cached(entries)
-                .expect("the core names only cached entries; loaded ones are in the message already");
-        }
-        // A leader that steps down sends its last appends when it is no longer the leader.
-        let is_append = matches!(message.body, raft::Body::Append { .. });
-        message.marks = self.timestamp_echoes.of_message(
-            now,
-            to,
-            if is_append { self.leadership_uncertainty(now) } else { Duration::ZERO },
-        );
-        match self.signed_vote_for(to, &message) {
-            Some(signed_vote) => self.host.send_signed(to, message, signed_vote),
-            None => self.host.send(to, message),
-        }
-    }
-
     fn cached(&self, range: LogRange) -> Option<Vec<raft::Entry>> {
         if range.is_empty() {
             return Some(Vec::new());
         }
         self.node.log().entries(range).map(|entries| entries.cloned().collect())
-    }
-
-    fn on_read_index(&mut self, ready: raft::ReadReady) {
-        let Some(waiters) = self.reads_awaiting_index.remove(&ready.token) else { return };
-        if ready.index <= self.applied {
-            self.host.serve(waiters);
-        } else {
-            self.reads_awaiting_apply.entry(ready.index).or_default().extend(waiters);
-        }
-    }
-
-    fn on_applied(&mut self, now: Instant, index: LogIndex, flushed: LogIndex, facts: StateFacts) {
-        assert!(index >= self.applied, "applied index went back from {} to {index}", self.applied);
-        self.applied = index;
-        let work = facts.work.since(self.facts.work);
-        let cost = std::mem::take(&mut self.applying_cost);
-        self.admission.on_completed(now, cost.total(), cost.actual_total(work));
-        self.cost_limits.on_finished(cost);
-        self.cost_limits.observe(now, work);
-        self.freshness.applied(index, self.node.log());
-        self.flushed = self.flushed.max(flushed);
-        self.apply_in_flight = false;
-        self.refuse_outdated();
-        self.backlogs.on_job_done(now, self.sizes.backlog_tolerated);
-        self.apply_more(now);
-        let later = self.reads_awaiting_apply.split_off(&index.next());
-        for waiters in std::mem::replace(&mut self.reads_awaiting_apply, later).into_values() {
-            self.host.serve(waiters);
-        }
-        self.step(now, Event::Applied { index });
-        self.update_facts(now, facts);
-        let needless = self.node.peer_progress().map(|peer| peer.matched).fold(index, LogIndex::min);
-        self.node.shrink_cache(needless, self.sizes.spare_cache_bytes);
-    }
-
-    /// Called when the state has changed or was replaced.
-    fn update_facts(&mut self, now: Instant, facts: StateFacts) {
-        let before = std::mem::replace(&mut self.facts, facts);
-        // The counter of a replaced state restarts from zero.
-        let rewritten = facts.rewritten_bytes.saturating_sub(before.rewritten_bytes);
-        self.space.quota.add_usage(rewritten);
-        self.clock.applied(now, facts.time_ms);
-        let status = self.node.status();
-        if status.role == Role::Leader && self.node.log().term(self.applied) == Some(status.term) {
-            self.clock.lead(now, status.term, self.host.wall_clock_ms());
-        }
-        if facts.format > self.formats.in_effect {
-            self.formats.in_effect = facts.format;
-            self.raise_format(now);
-        }
     }
 
     fn on_role_change(&mut self, changed: Changed) {
@@ -790,36 +457,5 @@ impl<H: Host> Driver<H> {
         if changed.role == Role::Leader {
             self.begin_accepting(changed.term);
         }
-    }
-
-    fn on_installed(&mut self, now: Instant, position: LogPosition, log_bytes: u64) {
-        assert!(position.index >= self.applied, "a snapshot at {position} was installed over {}", self.applied);
-        self.applied = position.index;
-        self.flushed = position.index;
-        self.log_bytes = log_bytes;
-        self.apply_waiting = LogRange { first: position.index.next(), last: position.index };
-        self.forget_installed(now, position.index);
-        self.outgoing.forget_all();
-        self.step(now, Event::SnapshotInstalled { position });
-    }
-
-    fn apply_more(&mut self, now: Instant) {
-        if self.apply_in_flight || self.apply_waiting.is_empty() || self.backlogs.is_paused(now) {
-            return;
-        }
-        let first = self.apply_waiting.first;
-        let last = self.apply_waiting.last.min(LogIndex(first.0 + self.sizes.apply_entries_max - 1));
-        let range = LogRange { first, last };
-        let entries = self.cached(range).map_or(ApplyEntries::OnDisk(range), ApplyEntries::Cached);
-        let mut waiters = Vec::new();
-        while self.proposed.front().is_some_and(|entry| entry.position.index <= last) {
-            let entry = self.proposed.pop_front().expect("the front was just looked at");
-            self.applying_cost += entry.cost;
-            waiters.push(entry);
-        }
-        self.apply_waiting.first = last.next();
-        self.apply_in_flight = true;
-        self.backlogs.on_job_started(now, !self.apply_waiting.is_empty());
-        self.host.apply(ApplyJob { entries, waiters, forwarded: self.outgoing.pending() });
     }
 }

@@ -1,7 +1,7 @@
 //! The driver's jobs for the log thread and the apply thread.
 
-use super::limits::cost_limits::Cost;
-use super::{PendingWrites, WriteWaiter};
+use crate::consensus::driver::limits::cost_limits::Cost;
+use crate::consensus::driver::{PendingWrites, WriteWaiter};
 use raft::{Entry, HardState, Instant, LogMark, LogPosition, LogRange};
 
 /// One write to the log.

@@ -1,7 +1,9 @@
 //! All events that reach the driver.
 
-use super::{AuditEdit, AuditWaiter, ReadRefusal, RecordWaiter, WriteRefusal};
-use super::{ChangeRequest, DriverStatus, ReadWaiter, SpaceSample, StateFacts, TransferWaiter, WriteWaiter};
+use crate::consensus::driver::{AuditEdit, AuditWaiter, ReadRefusal, RecordWaiter, WriteRefusal};
+use crate::consensus::driver::{
+    ChangeRequest, DriverStatus, ReadWaiter, SpaceSample, StateFacts, TransferWaiter, WriteWaiter,
+};
 use bytes::Bytes;
 use proof::SignedVote;
 use protocol::InboundPermit;
@@ -129,7 +131,7 @@ pub enum Input {
     /// The state's size and revisions, sampled about once a second.
     Space(SpaceSample),
     /// The node has durably recorded that it is repaired, as
-    /// [`Host::repaired`](super::Host::repaired) requested.
+    /// [`Host::repaired`](crate::consensus::driver::Host::repaired) requested.
     Repaired,
     /// A leader's notice that this node has lost acknowledged entries (`lost_logs.rs`).
     LostLog {

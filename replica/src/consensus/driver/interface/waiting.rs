@@ -1,6 +1,6 @@
 //! The callbacks for writes and reads, and their possible results.
 
-use super::FormatPending;
+use crate::consensus::driver::FormatPending;
 use raft::{LogIndex, NodeId};
 use std::time::Duration;
 use storage::internal::Outcome;

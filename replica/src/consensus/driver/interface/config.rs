@@ -1,0 +1,70 @@
+//! What a driver is created with.
+
+use crate::cluster::directory::MemberDirectory;
+use crate::consensus::driver::{SpaceLimits, StateFacts};
+use raft::LogIndex;
+use std::time::Duration;
+
+/// Settings of the driver.
+#[derive(Debug, Clone)]
+pub struct DriverConfig {
+    /// When the log on disk exceeds this size in bytes, its flushed part is dropped.
+    pub log_retained_bytes: u64,
+    /// The core's election timeout. A voter that has been silent for longer is not reachable.
+    pub election_timeout: Duration,
+    /// The newest format that this node supports: see `driver/format.rs`.
+    pub format_max: u32,
+    /// Names and addresses of the members, until the membership has its own.
+    pub founding: MemberDirectory,
+    /// Limits on history and on the size of the state.
+    pub space: SpaceLimits,
+    /// A random value for each run of the process: see `driver/timestamp_echoes.rs`.
+    pub first_timestamp: u64,
+}
+
+/// The amounts that the driver handles at a time.
+#[derive(Debug, Clone, Copy)]
+pub struct DriverSizes {
+    /// The size of one proposed entry. A single larger command still gets an entry of its own.
+    pub entry_bytes_max: usize,
+    /// The most entries in one apply job.
+    pub apply_entries_max: u64,
+    /// The age of a follower's unapplied entries from which the leader slows down.
+    pub backlog_tolerated: Duration,
+    /// How long a batch may wait for the commit of the previous entry: see `limits/batching.rs`.
+    pub batch_wait_max: Duration,
+    /// How much the core's cache keeps of the entries that no node is known to need.
+    pub spare_cache_bytes: usize,
+}
+
+impl DriverSizes {
+    /// Returns the sizes of a server. With the default sizes, which `compat` uses, every flush
+    /// proposes its batch, and only the core's limit evicts entries.
+    #[must_use]
+    pub fn of_server() -> DriverSizes {
+        DriverSizes { batch_wait_max: Duration::from_millis(2), spare_cache_bytes: 1 << 20, ..DriverSizes::default() }
+    }
+}
+
+impl Default for DriverSizes {
+    fn default() -> DriverSizes {
+        DriverSizes {
+            entry_bytes_max: 1 << 20,
+            apply_entries_max: 4096,
+            backlog_tolerated: Duration::from_millis(200),
+            batch_wait_max: Duration::ZERO,
+            spare_cache_bytes: usize::MAX,
+        }
+    }
+}
+
+/// The state of the disk at startup, apart from the values that the core restores.
+#[derive(Debug, Clone, Copy)]
+pub struct RestoredDisk {
+    /// The state machine has durably applied everything up to this index.
+    pub applied: LogIndex,
+    /// Bytes of log on disk.
+    pub log_bytes: u64,
+    /// The driver's view of the state.
+    pub facts: StateFacts,
+}

@@ -1,0 +1,70 @@
+//! What a driver reports about itself.
+
+use crate::consensus::driver::{Driver, Host};
+use raft::{LogIndex, Membership, NodeId, PeerProgress, RepairId, Role, Term};
+
+/// The driver's part of a node's status.
+#[derive(Debug, Clone)]
+pub struct DriverStatus {
+    /// This node.
+    pub id: NodeId,
+    /// Its role.
+    pub role: Role,
+    /// Its term.
+    pub term: Term,
+    /// The leader it follows, or itself.
+    pub leader: Option<NodeId>,
+    /// The first index in its log.
+    pub log_first: LogIndex,
+    /// The last index in its log.
+    pub log_last: LogIndex,
+    /// The commit index.
+    pub commit: LogIndex,
+    /// The last applied index.
+    pub applied: LogIndex,
+    /// The last index that RocksDB has flushed.
+    pub flushed: LogIndex,
+    /// Bytes of log on disk.
+    pub log_bytes: u64,
+    /// Messages from peers that were invalid and dropped.
+    pub dropped_messages: u64,
+    /// The membership in effect.
+    pub membership: Membership,
+    /// Set while the node has lost its log or vote and is not repaired yet.
+    pub repair: Option<RepairId>,
+    /// The format in effect.
+    pub format: u32,
+    /// The quota for the state's size.
+    pub quota_bytes: Option<u64>,
+    /// Whether the state has reached its quota, so that a leader rejects writes that add data.
+    pub is_full: bool,
+    /// A leader's view of its peers; empty on other nodes.
+    pub peers: Vec<PeerProgress>,
+}
+
+impl<H: Host> Driver<H> {
+    /// The driver's part of the node's status.
+    #[must_use]
+    pub fn status(&self) -> DriverStatus {
+        let status = self.node.status();
+        DriverStatus {
+            id: status.id,
+            role: status.role,
+            term: status.term,
+            leader: status.leader,
+            log_first: status.log_first,
+            log_last: status.log_last,
+            commit: status.commit,
+            applied: self.applied,
+            flushed: self.flushed,
+            log_bytes: self.log_bytes,
+            dropped_messages: self.dropped_messages,
+            membership: status.membership.clone(),
+            repair: status.repair,
+            format: self.formats.in_effect,
+            quota_bytes: self.space.quota.bytes_max(),
+            is_full: self.space.quota.refusal().is_some(),
+            peers: self.node.peer_progress().collect(),
+        }
+    }
+}
