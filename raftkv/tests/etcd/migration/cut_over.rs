@@ -142,6 +142,17 @@ async fn a_write_after_a_disarmed_fence_keeps_the_cluster_closed_even_if_etcd_st
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd: make test-all"]
+async fn a_write_after_a_disarmed_fence_is_noticed_even_if_all_calls_to_etcd_fail() {
+    let (etcd, cluster) = start("etcd").await;
+    let (proxy, trigger) = etcd.proxy_that_calls_break().await;
+    let (ctl, trigger) = (etcd.etcdctl(), trigger.display());
+    let script = format!("touch {trigger}; sleep 0.3; {ctl} alarm disarm; {ctl} put late 1; sleep 1");
+    let cut_over = output(migrate(&cluster, &proxy, "--cut-over --stop-etcd").arg(script));
+    assert_says(&cut_over, 8, &["has disarmed the alarm", "stays closed"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: make test-all"]
 async fn finish_checks_the_fence_of_an_etcd_that_is_still_running() {
     let (etcd, cluster) = start("etcd").await;
     assert_eq!(cut_over_and_stop(&etcd, &cluster, "kill -KILL $PPID").status.code(), None);

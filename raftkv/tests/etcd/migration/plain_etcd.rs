@@ -1,4 +1,4 @@
-//! A real etcd of any supported version without TLS, and a proxy that fixes the timing of a fault.
+//! A real etcd of any supported version without TLS, and proxies that fix the timing of a fault.
 
 use super::text;
 use crate::common::{Cluster, eventually, tool};
@@ -6,6 +6,7 @@ use bytes::Bytes;
 use etcd_api::etcdserverpb::kv_client::KvClient;
 use etcd_api::etcdserverpb::{CompactionRequest, PutRequest};
 use std::fs::File;
+use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,6 +19,8 @@ use tonic::transport::Channel;
 pub(super) const VERSIONS: [&str; 4] = ["etcd-3.4", "etcd-3.5", "etcd-3.6", "etcd"];
 /// The beginning of the request that raises a fence.
 const FENCE_REQUEST: &[u8] = b"\x08\x01\x10\xf6\xd6\xd1\xb3";
+/// The type of the HTTP/2 frame that begins a call.
+const HEADERS_FRAME: u8 = 1;
 
 pub(super) struct PlainEtcd {
     process: Child,
@@ -118,6 +121,44 @@ impl PlainEtcd {
             }
         });
         endpoint
+    }
+
+    /// Returns an endpoint and the path of a file. Once that file exists, a connection on which a call
+    /// begins delivers nothing more, like a connection on which a write has failed.
+    pub(super) async fn proxy_that_calls_break(&self) -> (String, PathBuf) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint = format!("http://{}", listener.local_addr().unwrap());
+        let trigger = self.folder.path().join("break");
+        let shared = Arc::new((self.endpoint.replace("http://", ""), trigger.clone()));
+        tokio::spawn(async move {
+            while let Ok((client, _)) = listener.accept().await {
+                let shared = shared.clone();
+                tokio::spawn(async move {
+                    let (address, trigger) = &*shared;
+                    let (mut requests, mut to_client) = client.into_split();
+                    let (mut responses, mut to_etcd) = TcpStream::connect(address).await?.into_split();
+                    let forward_requests = async {
+                        let mut buffer = vec![0; 1 << 16];
+                        while let length @ 1.. = requests.read(&mut buffer).await? {
+                            if buffer[..length].get(3) == Some(&HEADERS_FRAME) && trigger.exists() {
+                                return Ok(true);
+                            }
+                            to_etcd.write_all(&buffer[..length]).await?;
+                        }
+                        std::io::Result::Ok(false)
+                    };
+                    let is_broken = tokio::select! {
+                        is_broken = forward_requests => is_broken?,
+                        _ = tokio::io::copy(&mut responses, &mut to_client) => false,
+                    };
+                    if is_broken {
+                        tokio::io::copy(&mut requests, &mut tokio::io::sink()).await?;
+                    }
+                    std::io::Result::Ok(())
+                });
+            }
+        });
+        (endpoint, trigger)
     }
 }
 

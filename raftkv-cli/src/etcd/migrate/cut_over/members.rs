@@ -110,7 +110,11 @@ impl Members {
 
     /// Watches all keys at each member. That reveals a write even if etcd is stopped right after it.
     pub(crate) async fn watch(&mut self) {
-        let open = async |member: &Etcd| Changes::open(&member.with_timeout(CALL_TIME_MAX), &Range::all(), 0).await;
+        // Each watch has a connection of its own. A call that cannot be written to a stopped member
+        // would end a shared connection before the last events were read from it.
+        let open = async |member: &Etcd| {
+            Changes::open(&member.with_timeout(CALL_TIME_MAX).member(member.target().clone()), &Range::all(), 0).await
+        };
         for (position, opened) in join_all(self.connections.iter().map(open)).await.into_iter().enumerate() {
             let Ok(mut changes) = opened else { continue };
             let revision = self.revision.clone();
@@ -210,10 +214,13 @@ impl Members {
             // The member has probably exited, so it must respond at once.
             () = watch_end(watch), if self.is_taken_over => timeout(RETRY_PAUSE, ask).await.unwrap_or(Answer::Gone(late())),
         };
-        if matches!(answer, Answer::Gone(_)) {
-            // The last events of the watch may have arrived, but not have been read yet.
-            let _ = timeout(GLANCE_TIME_MAX, watch_end(watch)).await;
-        }
+        // The last events of the watch may have arrived, but not have been read yet.
+        let patience = match answer {
+            Answer::View(_) => return answer,
+            Answer::Unclear(_) => RETRY_PAUSE,
+            Answer::Gone(_) => GLANCE_TIME_MAX,
+        };
+        let _ = timeout(patience, watch_end(watch)).await;
         answer
     }
 
