@@ -5,6 +5,7 @@
 
 pub mod driver;
 pub mod failure;
+pub mod forwarding;
 pub mod service;
 mod workers;
 
@@ -44,11 +45,6 @@ pub mod error {
 /// The exit codes that the server shares with `raftkv-cli`.
 pub mod exit {
     pub use crate::errors::exit::{CORRUPTION, ExitStatus, OTHER, SUCCESS, TLS, UNSAFE, USAGE};
-}
-
-/// Executes a request on this node or forwards it to the leader.
-pub mod forwarding {
-    pub use crate::serving::forwarding::{Forwarder, execute, is_from_removed_node, is_transient, outcome_unknown};
 }
 
 /// Distinguishes a new member from a reinstalled member.
