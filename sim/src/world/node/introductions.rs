@@ -20,7 +20,13 @@ impl World {
         let (id, incarnation) = (self.nodes[peer].id, self.nodes[peer].incarnations[&generation]);
         let process = self.nodes[node].process.as_mut()?;
         let term = process.driver.core().status().term;
-        process.incarnations.judge(id, incarnation, term).ok()
+        let verdict = process.incarnations.judge(id, incarnation, term).ok()?;
+        // An accepted reinstallation only rarely costs a committed entry, so it is checked directly.
+        if let Some(incarnation) = incarnation.filter(|_| verdict != Verdict::Replaced) {
+            let first = *process.accepted_incarnations.entry(id).or_insert(incarnation);
+            assert_eq!(first, incarnation, "node {}: accepts a second data directory of node {id}", node + 1);
+        }
+        Some(verdict)
     }
 
     /// Connects a node to all peers that it can reach.

@@ -182,6 +182,8 @@ pub(crate) struct Process {
     pub(crate) repair: RepairMarker,
     pub(crate) peers: PeersNote,
     pub(crate) incarnations: Incarnations,
+    /// For each peer, the first incarnation that this process has accepted.
+    pub(crate) accepted_incarnations: BTreeMap<NodeId, u64>,
     pub(crate) confirmations: Option<Confirmations>,
     /// A membership change that an operator waits for.
     pub(crate) change_asked: Option<MembershipChange>,
@@ -419,6 +421,7 @@ impl Node {
             repair,
             peers,
             incarnations,
+            accepted_incarnations: BTreeMap::new(),
             confirmations,
             change_asked: None,
             connected: BTreeMap::new(),
