@@ -5,7 +5,7 @@ use crate::common::help::pages;
 use crate::common::shell::address_options;
 use crate::common::{Cluster, cli_binary, stderr};
 use std::fs;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 const EXPORT: &str = r#"{"key":"config/a","value":"old"}
 {"key":"config/lock","value":"old","lease":7}
@@ -70,13 +70,15 @@ async fn the_client_rejects_an_option_that_would_have_no_effect() {
 #[test]
 fn a_client_certificate_gets_the_requested_lifetime() {
     let cluster = Cluster::provision(1);
-    let lifetime = |option: &str| {
+    for (option, lifetime) in [("--valid-for 30d", Duration::from_secs(30 * 86_400)), ("", pki::LEAF_VALIDITY)] {
+        // Certificates have whole seconds.
+        let before = SystemTime::now() - Duration::from_secs(1);
         cluster.sh(&format!("raftkv-cli cert renew --ca out/ca --dir out/admin {option}"));
         let pem = fs::read_to_string(cluster.path("out/admin/client.crt")).unwrap();
-        pki::Certificate::first(&pem).unwrap().lifetime()
-    };
-    assert_eq!(lifetime("--valid-for 30d"), Duration::from_secs(30 * 86_400));
-    assert_eq!(lifetime(""), pki::LEAF_VALIDITY);
+        // The start of the period is that of the CA, so only the end shows the lifetime.
+        let issued = pki::Certificate::first(&pem).unwrap().validity().until - lifetime;
+        assert!((before..=SystemTime::now()).contains(&issued), "{option}: {issued:?} is not just after {before:?}");
+    }
 }
 
 /// Every command must either try to use a context, or say that it does not.
