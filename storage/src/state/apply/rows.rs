@@ -10,14 +10,11 @@
 //! written *ahead* of the batch, a few MiB at a time, so that the overwritten values are never all
 //! in memory.
 //!
-//! Writing ahead is safe because rows are written in the order in which they were created: the rows
-//! that exist are always the rows of all changes up to some point. The first row that is written
-//! ahead for a key holds a value that is superseded at a revision that does not exist yet.
-//! `current` still holds the same value. So a read of an old revision finds the same value in
-//! either table, and a read of the newest revision does not look at history. (If rows were written
-//! in another order, a later row of the key might exist without the first row. Readers would
-//! conclude from it that the key did not exist at any revision so far.) Only committed changes are
-//! written, so replaying the same entries after a crash writes the same rows again.
+//! Writing ahead is safe because such a row holds a value that is superseded at a revision that does
+//! not exist yet. The key's row in `current` is then still the one of the newest revision, and a read
+//! prefers that row whenever it is old enough. Rows are written in the order in which they were
+//! created, so the first such row of a key also holds the same value as `current`. Only committed
+//! changes are written, so replaying the same entries after a crash writes the same rows again.
 
 use super::super::engine::{Batch, Engine, EngineError, SHARED_BYTES_MIN, Table};
 use super::super::error::StateError;
