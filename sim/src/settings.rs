@@ -27,6 +27,9 @@ const SMALL_LIMITS: RequestLimits =
     RequestLimits { leases_max: 4, lease_keys_max: 2, sessions_max: 4, session_answers_max: 1, ..LIMITS };
 const SMALL_THRESHOLDS: Thresholds = Thresholds {
     recent_changes_max: 3,
+    part_pairs_max: 2,
+    part_rows_max: 5,
+    handover_bytes_max: 3_000,
     overlay_keys_max: 1,
     delete_part_bytes: 20,
     removed_keys_max: 1,
@@ -155,6 +158,11 @@ impl Settings {
                 entry_bytes_max: *random.pick(&[200, 1 << 20]),
                 apply_entries_max: *random.pick(&[2, 4096]),
                 backlog_tolerated: Duration::from_millis(*random.pick(&[2, 200])),
+                expired_max: *random.pick(&[1, 1_000]),
+                expired_keys_max: *random.pick(&[1, 10_000]),
+                large_write_bytes: *random.pick(&[100, 32 << 10]),
+                senders_max: *random.pick(&[1, 4096, 4096, 4096]),
+                declined_max: *random.pick(&[1, 4096]),
                 ..if random.chance(500) {
                     DriverSizes::of_server()
                 } else {
@@ -165,6 +173,7 @@ impl Settings {
                 ring_bytes: *random.pick(&[0, 500, 5_000, 16 << 20]),
                 gathered_bytes: *random.pick(&[1, 300, 1 << 20]),
                 batch_bytes: *random.pick(&[1, 300, 32 << 10]),
+                scanned_events_max: *random.pick(&[2, 4096]),
                 revision_bytes: *random.pick(&[1, 300, 1 << 20]),
                 catch_up_bytes: *random.pick(&[100, 2_000, 512 << 10]),
                 catch_up_revisions: *random.pick(&[1, 4, 64]),

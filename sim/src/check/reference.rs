@@ -161,7 +161,8 @@ impl Reference {
                 (Command::DeleteUser { credentials, .. }, Outcome::AccessChanged { .. }) => {
                     self.counters.add("access: a token ended with its user", credentials.token_keys.len() as u64);
                 }
-                (_, Outcome::Expired { leases, sessions, deleted }) => {
+                (Command::Expire { leases_max, .. }, Outcome::Expired { leases, sessions, deleted }) => {
+                    self.counters.add("lease: an expiry reached its limit", (*leases == u64::from(*leases_max)).into());
                     self.counters.add("lease: expired", *leases);
                     self.counters.add("lease: a key deleted with its lease", *deleted);
                     self.counters.add("session: expired", *sessions);

@@ -18,18 +18,12 @@
 //! command during a leadership transfer and when the log is full; this node or the next leader then
 //! retries after [`RETRY_INTERVAL`].
 
-use super::{Driver, Host, StateFacts};
+use super::{Driver, DriverSizes, Host, StateFacts};
 use raft::{Instant, LogPosition, Role, Term};
 use std::time::Duration;
 use storage::internal::Command;
 use storage::state::FORMAT_WITH_TRANSACTIONS;
 
-/// The maximum number of leases that one command expires.
-const LEASES_MAX: u32 = 1_000;
-/// The maximum number of sessions that one command expires.
-const SESSIONS_MAX: u32 = 1_000;
-/// The most keys that one command deletes, as for any delete. The first lease may have more.
-const KEYS_MAX: u32 = 10_000;
 /// How far the state's time may fall behind the leader's while a lease or session exists. A lease
 /// may gain this much when the leader of an idle cluster changes.
 const MARK_INTERVAL: Duration = Duration::from_secs(1);
@@ -81,7 +75,8 @@ impl<H: Host> Driver<H> {
         if status.role != Role::Leader || self.next_expiry().is_none_or(|due| due > now) {
             return;
         }
-        let expire = Command::Expire { leases_max: LEASES_MAX, sessions_max: SESSIONS_MAX, keys_max: KEYS_MAX };
+        let DriverSizes { expired_max, expired_keys_max, .. } = self.sizes;
+        let expire = Command::Expire { leases_max: expired_max, sessions_max: expired_max, keys_max: expired_keys_max };
         match self.propose_internal(now, &expire) {
             Some(position) => {
                 self.expiry = LeaseExpiry { in_flight: Some(InFlightExpiry { term, position }), retry_at: None };

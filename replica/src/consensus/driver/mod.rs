@@ -182,7 +182,7 @@ impl<H: Host> Driver<H> {
             clock: ClusterClock::new(facts.time_ms),
             expiry: LeaseExpiry::default(),
             admission: Admission::new(now),
-            cost_limits: CostLimits::new(),
+            cost_limits: CostLimits::new(&DriverSizes::default()),
             overload_logged_at: None,
             backlogs: Backlogs::default(),
             outgoing,
@@ -199,7 +199,7 @@ impl<H: Host> Driver<H> {
     /// Replaces the default sizes.
     #[must_use]
     pub fn with_sizes(self, sizes: DriverSizes) -> Driver<H> {
-        Driver { sizes, ..self }
+        Driver { sizes, cost_limits: CostLimits::new(&sizes), ..self }
     }
 
     /// Sets a digest of this node's limits on requests. A leader declines the encoded commands of

@@ -8,6 +8,7 @@
 //! revision, and the apply thread checks the count *after* it has published a revision. So either
 //! the watcher sees the revision, or the apply thread sees the watcher.
 
+use super::table::SCANNED_EVENTS_MAX;
 use super::{Gathered, Step, WatchFilter, WatchTable, WatcherId, watch_event};
 use crate::errors::failure::NodeFailure;
 use futures_util::task::AtomicWaker;
@@ -31,6 +32,8 @@ pub struct WatchSizes {
     pub gathered_bytes: usize,
     /// A batch ends, between two revisions, once it has this many bytes.
     pub batch_bytes: usize,
+    /// The most events in the ring that one batch looks at, because other callers wait meanwhile.
+    pub scanned_events_max: usize,
     /// A larger revision is sent in parts.
     pub revision_bytes: usize,
     /// The size that each read of a watcher that catches up aims for.
@@ -47,6 +50,7 @@ impl Default for WatchSizes {
             ring_bytes: 16 << 20,
             gathered_bytes: 1 << 20,
             batch_bytes: 32 << 10,
+            scanned_events_max: SCANNED_EVENTS_MAX,
             revision_bytes: 1 << 20,
             catch_up_bytes: 512 << 10,
             catch_up_revisions: 64,
@@ -103,7 +107,8 @@ pub enum GatheredPart<P> {
 impl<P> WatchHub<P> {
     /// Creates a hub without watchers, for a state at this revision.
     pub fn new(revision: u64, sizes: WatchSizes, encode: fn(wire::WatchEvent) -> (P, usize)) -> WatchHub<P> {
-        let inner = Mutex::new(Inner { table: WatchTable::new(revision, sizes.ring_bytes), tasks: BTreeMap::new() });
+        let table = WatchTable::new(revision, sizes.ring_bytes).scanning(sizes.scanned_events_max);
+        let inner = Mutex::new(Inner { table, tasks: BTreeMap::new() });
         WatchHub { sizes, encode, inner, watchers: AtomicUsize::new(0), catching_up: AtomicUsize::new(0) }
     }
 

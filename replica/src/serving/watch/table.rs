@@ -36,8 +36,8 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use storage::state::Interest;
 
-/// The most events in the ring that one batch looks at, because other callers wait meanwhile.
-const SCANNED_EVENTS_MAX: usize = 4096;
+/// The default of the most events in the ring that one batch looks at.
+pub(super) const SCANNED_EVENTS_MAX: usize = 4096;
 
 /// The ring is trimmed this many times while it receives its own size in events, because trimming visits
 /// every watcher.
@@ -133,6 +133,7 @@ pub struct WatchTable<P> {
     interests: Interests,
     watchers: BTreeMap<WatcherId, Watcher>,
     newest_id: u64,
+    scanned_events_max: usize,
     ring: VecDeque<Arc<Gathered<P>>>,
     ring_bytes: usize,
     ring_bytes_max: usize,
@@ -153,6 +154,7 @@ impl<P> WatchTable<P> {
             interests: Interests::default(),
             watchers: BTreeMap::new(),
             newest_id: 0,
+            scanned_events_max: SCANNED_EVENTS_MAX,
             ring: VecDeque::new(),
             ring_bytes: 0,
             ring_bytes_max,
@@ -161,6 +163,11 @@ impl<P> WatchTable<P> {
             last: revision,
             gathering: revision,
         }
+    }
+
+    /// Replaces the most events in the ring that one batch looks at.
+    pub(super) fn scanning(self, scanned_events_max: usize) -> WatchTable<P> {
+        WatchTable { scanned_events_max, ..self }
     }
 
     /// Adds a watcher for events from revision `from` on. `newest` is the newest applied revision.
@@ -281,7 +288,7 @@ impl<P> WatchTable<P> {
         let (mut bytes, mut before) = (0, None);
         let start = self.ring.partition_point(|event| event.revision < watcher.next);
         for (looked_at, event) in self.ring.range(start..).enumerate() {
-            let is_full = bytes >= bytes_max || looked_at >= SCANNED_EVENTS_MAX;
+            let is_full = bytes >= bytes_max || looked_at >= self.scanned_events_max;
             if is_full && before != Some(event.revision) {
                 through = event.revision - 1;
                 break;

@@ -352,6 +352,11 @@ impl World {
                 matches!(ask, ClientRequest::Call(Request::Delete(_) | Request::Compact(_) | Request::LeaseRevoke(_)));
             assert!(!frees_space || error.code() != ErrorCode::NoSpace, "node {}: needs space for {ask:?}", node + 1);
         }
+        if let Reply::Scan(replies) = &reply
+            && replies.iter().map(|reply| reply.kvs.len()).sum::<usize>() > self.settings.thresholds.part_rows_max
+        {
+            self.counters.count("client: scan in several parts");
+        }
         if let Some(waiter) = forwarder {
             let Reply::Call(response) = reply else { unreachable!("scans are not forwarded") };
             self.respond_to_member(node, waiter, Ok(response));

@@ -23,10 +23,6 @@ use crate::state::tables::layout::{self, ChangeKind, KeyValue, LayoutError};
 use crate::state::tables::meta;
 use bytes::Bytes;
 
-/// A part ends at the next revision boundary after this many changes, so that a caller that filters
-/// out most changes still sees progress.
-const PART_CHANGES_MAX: usize = 16_384;
-
 /// The change of one key in one revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[expect(clippy::exhaustive_structs, reason = "released")]
@@ -218,13 +214,15 @@ impl<E: Engine> StateReader<E> {
         cursor.seek_first();
         let mut part = Changes { changes: Vec::new(), next: ChangePosition::start_of(last + 1) };
         let (mut visited, mut bytes, mut values) = (0, 0, Values::new(snapshot));
+        // A caller that filters out most changes must still see progress.
+        let rows_max = self.thresholds().part_rows_max;
         // The current revision, and how much of it the part has.
         let (mut current, mut current_bytes, mut current_changes) = (from.revision, 0, 0);
         while let Some((row, value)) = cursor.item() {
             let corrupt = |cause| CorruptRow::new(Table::Changes, row, cause);
             let (revision, number) = layout::split_change_key(row).map_err(corrupt)?;
             if revision != current {
-                if bytes >= bounds.bytes || visited >= PART_CHANGES_MAX {
+                if bytes >= bounds.bytes || visited >= rows_max {
                     part.next = ChangePosition::start_of(revision);
                     break;
                 }

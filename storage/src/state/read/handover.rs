@@ -12,19 +12,19 @@ use super::changes::{Change, ChangePosition, Changes, Interest, PartBounds};
 use super::reader::StateReader;
 use crate::state::engine::Engine;
 use crate::state::error::ReadError;
+use crate::state::tables::thresholds::Thresholds;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 
-/// The maximum size of the queue, and therefore of one recorded run.
-const QUEUE_BYTES_MAX: usize = 8 << 20;
 /// The memory that a change takes in addition to its keys and values.
 const CHANGE_OVERHEAD_BYTES: usize = 256;
 
 /// All changes of one run, in order.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct RecordedRun {
     changes: Vec<Change>,
     bytes: usize,
+    bytes_max: usize,
 }
 
 impl RecordedRun {
@@ -32,7 +32,7 @@ impl RecordedRun {
     pub(crate) fn with(mut self, change: Change) -> Option<RecordedRun> {
         self.bytes += memory_of(&change);
         self.changes.push(change);
-        (self.bytes <= QUEUE_BYTES_MAX).then_some(self)
+        (self.bytes <= self.bytes_max).then_some(self)
     }
 }
 
@@ -40,26 +40,39 @@ impl RecordedRun {
 #[derive(Debug, Default)]
 pub(crate) struct Handover(Mutex<Queue>);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Queue {
     is_recording: bool,
     /// Whole revisions in ascending order. Revisions that were not recorded leave gaps.
     changes: VecDeque<Change>,
     bytes: usize,
+    bytes_max: usize,
+}
+
+impl Default for Queue {
+    fn default() -> Queue {
+        let bytes_max = Thresholds::default().handover_bytes_max;
+        Queue { is_recording: false, changes: VecDeque::new(), bytes: 0, bytes_max }
+    }
 }
 
 impl Handover {
+    pub(super) fn set_bytes_max(&self, bytes_max: usize) {
+        self.0.lock().bytes_max = bytes_max;
+    }
+
     /// Returns an empty recording for the next run, if there is a consumer.
     pub(crate) fn begin_run(&self) -> Option<RecordedRun> {
-        self.0.lock().is_recording.then(RecordedRun::default)
+        let queue = self.0.lock();
+        queue.is_recording.then(|| RecordedRun { changes: Vec::new(), bytes: 0, bytes_max: queue.bytes_max })
     }
 
     /// Queues a run. Call this before the run is written, so that a consumer who sees the run's
     /// revisions also finds its changes.
     pub(crate) fn push(&self, run: RecordedRun) {
         let mut queue = self.0.lock();
-        if queue.bytes + run.bytes > QUEUE_BYTES_MAX {
-            *queue = Queue::default();
+        if queue.bytes + run.bytes > queue.bytes_max {
+            *queue = Queue { bytes_max: queue.bytes_max, ..Queue::default() };
         } else {
             queue.bytes += run.bytes;
             queue.changes.extend(run.changes);
@@ -137,6 +150,7 @@ impl<E: Engine> StateReader<E> {
     /// of their queue. The writer should then give that caller time to catch up.
     #[doc(hidden)]
     pub fn is_gathering_behind(&self) -> bool {
-        self.handover().0.lock().bytes > QUEUE_BYTES_MAX / 2
+        let queue = self.handover().0.lock();
+        queue.bytes > queue.bytes_max / 2
     }
 }

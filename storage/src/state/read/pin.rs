@@ -206,10 +206,15 @@ impl<E: Engine> Pin<E> {
             return Ok(());
         }
         let recent = RecentRange { snapshot: &snapshot, range, revision: self.revision(), budget };
-        let walked = recent.changed_keys(newest, self.reader.recent_changes_max()).and_then(|changed| match changed {
-            Some(changed) => recent.walk(changed, reverse, visit),
-            None => walk::walk(&snapshot, range, reverse, At::Revision(self.revision()), budget, visit).map(drop),
-        });
+        let walked =
+            recent.changed_keys(newest, self.reader.thresholds().recent_changes_max).and_then(
+                |changed| match changed {
+                    Some(changed) => recent.walk(changed, reverse, visit),
+                    None => {
+                        walk::walk(&snapshot, range, reverse, At::Revision(self.revision()), budget, visit).map(drop)
+                    }
+                },
+            );
         // This comes first, because a missing row may have been dropped rather than lost.
         self.check_retained()?;
         walked.map_err(walk::given_up_if_over_budget)

@@ -64,8 +64,7 @@ struct Shared<E> {
     pins: Pins,
     counts: KeyCounts,
     handover: Handover,
-    /// See [`Thresholds::recent_changes_max`].
-    recent_changes_max: AtomicU64,
+    thresholds: RwLock<Thresholds>,
     /// The cluster's time in milliseconds since 1970.
     time_ms: AtomicU64,
     /// Whether access control is on.
@@ -112,7 +111,7 @@ impl<E: Engine> StateReader<E> {
                 pins,
                 counts,
                 handover: Handover::default(),
-                recent_changes_max: AtomicU64::new(Thresholds::default().recent_changes_max),
+                thresholds: RwLock::default(),
                 time_ms,
                 is_guarded,
                 access,
@@ -136,12 +135,13 @@ impl<E: Engine> StateReader<E> {
         &self.shared.handover
     }
 
-    pub(crate) fn recent_changes_max(&self) -> u64 {
-        self.shared.recent_changes_max.load(Ordering::Relaxed)
+    pub(crate) fn thresholds(&self) -> Thresholds {
+        *self.shared.thresholds.read()
     }
 
     pub(crate) fn set_thresholds(&self, thresholds: &Thresholds) {
-        self.shared.recent_changes_max.store(thresholds.recent_changes_max, Ordering::Relaxed);
+        *self.shared.thresholds.write() = *thresholds;
+        self.shared.handover.set_bytes_max(thresholds.handover_bytes_max);
     }
 
     pub(crate) fn budget(&self) -> Option<&ReadBudget> {

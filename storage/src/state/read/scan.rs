@@ -21,20 +21,17 @@ use crate::state::engine::rocks::RocksEngine;
 use crate::state::error::ReadError;
 use crate::state::range::RevisionFilter;
 use crate::state::tables::layout::{KeyValue, RECORD_HEADER_BYTES, RecordHeader};
+use crate::state::tables::thresholds::Thresholds;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::iter::FusedIterator;
 use std::ops::ControlFlow;
 
-/// The maximum number of key-value pairs in a part.
-const PART_PAIRS_MAX: usize = 512;
-/// The same for a scan without values, whose pairs are small. Each part has to seek in every file.
-const PART_KEYS_MAX: usize = 4096;
+/// A scan without values has this many times as many pairs in a part. Its pairs are small, and each
+/// part has to seek in every file.
+const KEYS_ONLY_FACTOR: usize = 8;
 /// A part ends once it has this many bytes, so it can exceed them by one pair.
 const PART_BYTES: usize = 1 << 20;
-/// The maximum number of key-value pairs read for a part. Pairs that the filter leaves out do not
-/// make the part larger, but prolong its snapshot.
-const PART_VISITED_MAX: usize = 16 << 10;
 
 /// Options of a scan.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -68,6 +65,8 @@ pub struct Scan<E: Engine = RocksEngine> {
     /// Whether the first part has been read. A scan with a second part is large, and its blocks
     /// should not displace others from the cache.
     in_bulk: bool,
+    part_pairs_max: usize,
+    part_rows_max: usize,
 }
 
 /// Collects the pairs of one part.
@@ -75,6 +74,7 @@ struct PartBuilder<'a> {
     pairs: &'a mut VecDeque<KeyValue>,
     options: &'a ScanOptions,
     pairs_max: usize,
+    visited_max: usize,
     bytes: usize,
     visited: usize,
     /// The start of the next part, if there is one.
@@ -87,7 +87,7 @@ impl PartBuilder<'_> {
     fn offer(&mut self, key: &[u8], header: RecordHeader, value: &[u8]) -> ControlFlow<()> {
         let is_wanted = self.options.filter.admits(header.mod_revision, header.create_revision);
         self.has_more_pairs = is_wanted && self.pairs.len() >= self.pairs_max;
-        if self.has_more_pairs || (is_wanted && self.bytes >= PART_BYTES) || self.visited >= PART_VISITED_MAX {
+        if self.has_more_pairs || (is_wanted && self.bytes >= PART_BYTES) || self.visited >= self.visited_max {
             self.rest = Some(Bytes::copy_from_slice(key));
             return ControlFlow::Break(());
         }
@@ -103,6 +103,7 @@ impl PartBuilder<'_> {
 
 impl<E: Engine> Scan<E> {
     pub(crate) fn start(reader: &StateReader<E>, options: ScanOptions) -> Result<Scan<E>, ReadError> {
+        let Thresholds { part_pairs_max, part_rows_max, .. } = reader.thresholds();
         let mut scan = Scan {
             pin: reader.pin(options.revision)?,
             left: options,
@@ -110,6 +111,8 @@ impl<E: Engine> Scan<E> {
             complete: false,
             limited: false,
             in_bulk: false,
+            part_pairs_max,
+            part_rows_max,
         };
         scan.read_part()?;
         Ok(scan)
@@ -134,13 +137,14 @@ impl<E: Engine> Scan<E> {
     }
 
     fn read_part(&mut self) -> Result<(), ReadError> {
-        let Scan { pin, left, part, complete, limited, in_bulk } = self;
+        let Scan { pin, left, part, complete, limited, in_bulk, part_pairs_max, part_rows_max } = self;
         let limit = left.limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX));
-        let pairs_max = limit.min(if left.keys_only { PART_KEYS_MAX } else { PART_PAIRS_MAX });
+        let pairs_max = limit.min(*part_pairs_max * if left.keys_only { KEYS_ONLY_FACTOR } else { 1 });
         let mut builder = PartBuilder {
             pairs: part,
             options: left,
             pairs_max,
+            visited_max: *part_rows_max,
             bytes: 0,
             visited: 0,
             rest: None,

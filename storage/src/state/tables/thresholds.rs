@@ -7,6 +7,13 @@ pub struct Thresholds {
     /// A read at an old revision looks up the keys that have changed since, unless there were more
     /// changes than this.
     pub recent_changes_max: u64,
+    /// The maximum number of key-value pairs in a part of a scan.
+    pub part_pairs_max: usize,
+    /// A part of a scan or of the changes ends after this many rows, or at the next revision boundary.
+    /// Rows that a filter leaves out do not make the part larger, but prolong its snapshot.
+    pub part_rows_max: usize,
+    /// The maximum size of the changes that are kept in memory until they are gathered for watches.
+    pub handover_bytes_max: usize,
     /// A delete of more keys than this does not use the overlay, if that is possible.
     pub overlay_keys_max: u32,
     /// The size of the keys and values that such a delete writes ahead at a time.
@@ -26,6 +33,9 @@ impl Default for Thresholds {
     fn default() -> Thresholds {
         Thresholds {
             recent_changes_max: 512,
+            part_pairs_max: 512,
+            part_rows_max: 16 << 10,
+            handover_bytes_max: 8 << 20,
             overlay_keys_max: 10_000,
             delete_part_bytes: 1 << 20,
             removed_keys_max: 10_000,

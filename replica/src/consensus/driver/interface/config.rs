@@ -35,6 +35,18 @@ pub struct DriverSizes {
     pub batch_wait_max: Duration,
     /// How much the core's cache keeps of the entries that no node is known to need.
     pub spare_cache_bytes: usize,
+    /// The most leases, and the most sessions, that one command expires.
+    pub expired_max: u32,
+    /// The most keys that such a command deletes, as for any delete. The first lease may have more.
+    pub expired_keys_max: u32,
+    /// A larger write counts as large: see `limits/cost_limits.rs`.
+    pub large_write_bytes: u64,
+    /// The most processes that may forward commands in one term. None can be forgotten, because a
+    /// duplicate of its messages would then be accepted again.
+    pub senders_max: usize,
+    /// The most ranges of declined numbers that are kept for one process. If a follower has missed an
+    /// older range, the outcome of those writes stays unknown.
+    pub declined_max: usize,
 }
 
 impl DriverSizes {
@@ -54,6 +66,11 @@ impl Default for DriverSizes {
             backlog_tolerated: Duration::from_millis(200),
             batch_wait_max: Duration::ZERO,
             spare_cache_bytes: usize::MAX,
+            expired_max: 1_000,
+            expired_keys_max: 10_000,
+            large_write_bytes: 32 << 10,
+            senders_max: 4096,
+            declined_max: 4096,
         }
     }
 }

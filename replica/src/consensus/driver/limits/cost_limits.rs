@@ -24,7 +24,7 @@
 //! of the same kind. Commands that revoke leases have their own limit, so that no range read delays
 //! the release of a lock.
 //!
-//! *Large* writes, of more than [`LARGE_BYTES`], have a limit as well, whatever their kind.
+//! *Large* writes, of more than 32 KiB, have a limit as well, whatever their kind.
 //! Otherwise a lease with a time to live of a second or two would expire while a client saturates
 //! the disk. Among the large commands that the other limits admit, the oldest goes first, because a
 //! very large command would otherwise starve while smaller commands overtake it.
@@ -32,6 +32,7 @@
 //! Invariants: the cost of a command that entered the log is subtracted from the totals exactly
 //! once. Commands in one queue stay in order.
 
+use crate::consensus::driver::DriverSizes;
 use crate::consensus::driver::WriteRequest;
 use raft::Instant;
 use std::collections::VecDeque;
@@ -59,11 +60,9 @@ const VALUES_IN_LOG_MAX: u64 = 512;
 const RANGES_IN_LOG_MAX: u64 = 32;
 const LEASES_IN_LOG_MAX: u64 = 128;
 
-/// A larger write counts as large.
-const LARGE_BYTES: u64 = 32 << 10;
-/// This many bytes of large writes may always be in the log, because a slow disk can only be
+/// This many of the smallest large writes may always be in the log, because a slow disk can only be
 /// measured under load.
-const LARGE_IN_LOG_MIN: u64 = 2 << 20;
+const LARGE_IN_LOG_MIN: u64 = 64;
 
 /// How long an estimate is valid.
 const ESTIMATE_TTL: Duration = Duration::from_secs(30);
@@ -113,6 +112,8 @@ const KINDS: usize = WorkKind::UNKNOWN_COST.len();
 pub(crate) struct CostLimits {
     /// In the order of [`WorkKind::UNKNOWN_COST`].
     kinds: [KindLimit; KINDS],
+    /// A larger write counts as large.
+    large_bytes: u64,
     /// Bytes of large commands in the log.
     large_in_log: u64,
     queues: Vec<Queue>,
@@ -154,7 +155,7 @@ struct KindLimit {
 
 impl CostLimits {
     /// Starts with no commands in the log or waiting.
-    pub(crate) fn new() -> CostLimits {
+    pub(crate) fn new(sizes: &DriverSizes) -> CostLimits {
         let kinds = [
             KindLimit::new(VALUES_IN_LOG_MAX, VALUES_EXPECTED),
             KindLimit::new(RANGES_IN_LOG_MAX, RANGES_EXPECTED),
@@ -164,7 +165,13 @@ impl CostLimits {
         let small = each_kind().map(|kind| (kind, false));
         let large = each_kind().chain([None]).map(|kind| (kind, true));
         let queue = |(kind, is_large)| Queue { kind, is_large, waiting: VecDeque::new() };
-        CostLimits { kinds, large_in_log: 0, queues: small.chain(large).map(queue).collect(), waiting_bytes: 0 }
+        CostLimits {
+            kinds,
+            large_bytes: sizes.large_write_bytes,
+            large_in_log: 0,
+            queues: small.chain(large).map(queue).collect(),
+            waiting_bytes: 0,
+        }
     }
 
     /// The estimated cost of a command.
@@ -174,7 +181,7 @@ impl CostLimits {
             cost.expected = self.kinds[kind].expected.at(now);
             cost.commands[kind] = 1;
         }
-        if cost.bytes > LARGE_BYTES {
+        if cost.bytes > self.large_bytes {
             cost.large = cost.bytes;
         }
         cost
@@ -183,7 +190,7 @@ impl CostLimits {
     /// Queues a command if its kind has a limit.
     pub(crate) fn enqueue(&mut self, now: Instant, request: WriteRequest) -> Queued {
         let bytes = request.command.bytes_len() as u64;
-        let (kind, is_large) = (request.command.work_kind().index(), bytes > LARGE_BYTES);
+        let (kind, is_large) = (request.command.work_kind().index(), bytes > self.large_bytes);
         let Some(queue) = self.queues.iter_mut().find(|queue| (queue.kind, queue.is_large) == (kind, is_large)) else {
             return Queued::Unlimited(request);
         };
@@ -210,7 +217,7 @@ impl CostLimits {
         heads.retain(|head| admits(head.cost));
         let large =
             heads.iter().filter(|head| head.cost.large > 0).min_by_key(|head| head.since).map(|head| head.queue);
-        let large_max = limit_bytes.max(LARGE_IN_LOG_MIN);
+        let large_max = limit_bytes.max(LARGE_IN_LOG_MIN * self.large_bytes);
         let has_capacity = |Head { queue, cost, .. }: &&Head| {
             let is_turn = large == Some(*queue);
             cost.large == 0 || (is_turn && (self.large_in_log == 0 || self.large_in_log + cost.large <= large_max))
@@ -367,7 +374,8 @@ mod tests {
     /// hundred range deletes in progress at all times, each costing `work_bytes` on a machine that
     /// does `rate` bytes a second. They cost `before` bytes until then.
     fn longest_log(before: u64, work_bytes: u64, rate: u64) -> Duration {
-        let (mut cost_limits, mut now, mut longest) = (CostLimits::new(), Instant::ORIGIN, Duration::ZERO);
+        let (mut cost_limits, mut now, mut longest) =
+            (CostLimits::new(&DriverSizes::default()), Instant::ORIGIN, Duration::ZERO);
         cost_limits.observe(now, ranges(1_000, 1_000 * before));
         let takes = Duration::from_micros(work_bytes * 1_000_000 / rate);
         let limit_bytes = rate / 2;
@@ -399,7 +407,7 @@ mod tests {
 
     #[test]
     fn a_full_limit_delays_no_other_kind() {
-        let (mut cost_limits, now) = (CostLimits::new(), Instant::ORIGIN);
+        let (mut cost_limits, now) = (CostLimits::new(&DriverSizes::default()), Instant::ORIGIN);
         (0..3).for_each(|_| enqueue(&mut cost_limits, now, delete()));
         enqueue(&mut cost_limits, now, swap());
         let entered = enter(&mut cost_limits, now, 0);
@@ -413,7 +421,7 @@ mod tests {
 
     #[test]
     fn of_large_writes_there_is_no_more_in_the_log_than_gets_done_in_time() {
-        let (mut cost_limits, now) = (CostLimits::new(), Instant::ORIGIN);
+        let (mut cost_limits, now) = (CostLimits::new(&DriverSizes::default()), Instant::ORIGIN);
         let put = |bytes: usize| request(&Command::Put(Put::new(b"k", &vec![7; bytes])));
         assert!(matches!(cost_limits.enqueue(now, put(30 << 10)), Queued::Unlimited(_)), "a small put has no limit");
         (0..20).for_each(|_| enqueue(&mut cost_limits, now, put(1 << 20)));
@@ -428,7 +436,7 @@ mod tests {
 
     #[test]
     fn a_large_command_gets_its_turn_while_smaller_ones_keep_coming() {
-        let (mut cost_limits, mut now) = (CostLimits::new(), Instant::ORIGIN);
+        let (mut cost_limits, mut now) = (CostLimits::new(&DriverSizes::default()), Instant::ORIGIN);
         let (large, small) = (vec![7; 5 << 20], vec![7; 64 << 10]);
         let mut in_log = VecDeque::new();
         for turn in 0..100 {
@@ -452,7 +460,7 @@ mod tests {
 
     #[test]
     fn small_commands_do_not_wait_for_bulk_of_their_kind() {
-        let (mut cost_limits, now) = (CostLimits::new(), Instant::ORIGIN);
+        let (mut cost_limits, now) = (CostLimits::new(&DriverSizes::default()), Instant::ORIGIN);
         let (large, put) = (vec![7; 3 << 20], |value| Put { previous: true, ..Put::new(b"k", value) });
         (0..2).for_each(|_| enqueue(&mut cost_limits, now, request(&Command::Put(put(&large)))));
         (0..2).for_each(|_| enqueue(&mut cost_limits, now, swap()));
@@ -463,7 +471,7 @@ mod tests {
 
     #[test]
     fn waiting_bytes_are_bounded() {
-        let (mut cost_limits, now) = (CostLimits::new(), Instant::ORIGIN);
+        let (mut cost_limits, now) = (CostLimits::new(&DriverSizes::default()), Instant::ORIGIN);
         let put = || request(&Command::Put(Put::new(b"k", &vec![7; 30 << 20])));
         (0..4).for_each(|_| enqueue(&mut cost_limits, now, put()));
         assert!(matches!(cost_limits.enqueue(now, put()), Queued::Refused(_)));
@@ -475,7 +483,7 @@ mod tests {
 
     #[test]
     fn a_command_that_waits_too_long_is_taken_back() {
-        let (mut cost_limits, now) = (CostLimits::new(), Instant::ORIGIN);
+        let (mut cost_limits, now) = (CostLimits::new(&DriverSizes::default()), Instant::ORIGIN);
         enqueue(&mut cost_limits, now, delete());
         assert!(cost_limits.overdue(now + WAIT_TIME_MAX).is_none());
         assert!(cost_limits.overdue(now + WAIT_TIME_MAX + Duration::from_micros(1)).is_some());

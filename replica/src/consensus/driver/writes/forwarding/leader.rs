@@ -9,13 +9,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use storage::internal::{EncodedCommand, ForwardTag};
 
-/// The most processes that may forward commands in one term. None can be forgotten, because a
-/// duplicate of its messages would then be accepted again.
-const SENDERS_MAX: usize = 4096;
-/// The most ranges of declined numbers that are kept for one process. If a follower has missed an
-/// older range, the outcome of those writes stays unknown.
-const DECLINED_MAX: usize = 4096;
-
 /// What this node has received in the last term in which it was the leader.
 #[derive(Default)]
 pub(in crate::consensus::driver) struct Incoming {
@@ -87,7 +80,7 @@ impl<H: Host> Driver<H> {
             return tracing::warn!(peer = %from, "a follower has forwarded a malformed batch");
         };
         let senders = &mut self.incoming.senders;
-        if senders.len() >= SENDERS_MAX && !senders.contains_key(&process) {
+        if senders.len() >= self.sizes.senders_max && !senders.contains_key(&process) {
             return self.send_declined(from, term, process, vec![Numbers { first: oldest, end }]);
         }
         if limits_digest != self.limits_digest && !senders.contains_key(&process) {
@@ -144,7 +137,7 @@ impl<H: Host> Driver<H> {
         let Sender { node, declined, unreported, .. } =
             self.incoming.senders.get_mut(&process).expect("senders are never removed");
         let numbers: Vec<_> = declined.iter().rev().take(std::mem::take(unreported)).copied().collect();
-        declined.drain(..declined.len().saturating_sub(DECLINED_MAX));
+        declined.drain(..declined.len().saturating_sub(self.sizes.declined_max));
         if !numbers.is_empty() {
             let node = *node;
             self.send_declined(node, term, process, numbers);
