@@ -3,6 +3,7 @@
 use crate::api::operations::Operations;
 use crate::maintenance::Maintenance;
 use crate::node::certificates::clients::ClientCertificates;
+use crate::node::peers::commit_notifications::CommitNotifications;
 use crate::node::watch_event::SharedEvent;
 use crate::service::pipeline::scans::ScanSink;
 use crate::service::pipeline::{Origin, Pipeline};
@@ -14,6 +15,7 @@ use replica::internal::service::{Answer, Interest};
 use replica::internal::watch::WatchSink;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Instant;
 use transport::proto::admin;
 use transport::proto::client as wire;
 use transport::{
@@ -26,11 +28,21 @@ pub(crate) struct QuicApi {
     pub(crate) pipeline: Pipeline,
     /// The entrance for requests that other members forward from their HTTPS ports.
     pub(crate) forwarded: Pipeline,
+    pub(crate) commit_notifications: CommitNotifications,
     pub(crate) clients: Arc<ClientCertificates>,
     pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) operations: Arc<Operations>,
     /// The address at which this node reaches its own client port.
     pub(crate) local: SocketAddr,
+}
+
+impl QuicApi {
+    fn submit_forwarded(&self, requester: Requester<'_>, request: Request, responder: Responder) {
+        if request.is_write() {
+            self.commit_notifications.suspend(Instant::now());
+        }
+        self.forwarded.submit(Origin::Member, requester, request, QuicAnswer(responder));
+    }
 }
 
 impl ClientService for QuicApi {
@@ -70,8 +82,11 @@ impl ClientService for QuicApi {
     }
 
     fn call(&self, client: &Identity, request: Request, responder: Responder) {
-        let pipeline = if client.node_id().is_some() { &self.forwarded } else { &self.pipeline };
-        pipeline.submit(origin(client), requester(client), request, QuicAnswer(responder));
+        if client.node_id().is_some() {
+            self.submit_forwarded(requester(client), request, responder);
+        } else {
+            self.pipeline.submit(Origin::Client, requester(client), request, QuicAnswer(responder));
+        }
     }
 
     fn gets(&self, client: &Identity, gets: Vec<(wire::GetRequest, Responder)>) {
@@ -80,7 +95,7 @@ impl ClientService for QuicApi {
     }
 
     fn call_of_user(&self, user: &str, request: Request, responder: Responder) {
-        self.forwarded.submit(Origin::Member, Requester::User(user), request, QuicAnswer(responder));
+        self.submit_forwarded(Requester::User(user), request, responder);
     }
 
     fn maintain(&self, client: &Identity, request: MaintenanceRequest) -> AdminReply {

@@ -10,6 +10,7 @@ use crate::node::certificates::clients::ClientCertificates;
 use crate::node::disk::data_directory::Recovered;
 use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
+use crate::node::peers::commit_notifications::CommitNotifications;
 use crate::node::peers::removal::Removal;
 use crate::node::status::StatusReporter;
 use crate::node::threads::inline::InlineJobs;
@@ -38,6 +39,7 @@ pub(super) struct Handles {
     /// The role, term and leader of this node.
     pub(super) role: watch::Receiver<Option<Changed>>,
     pub(super) inline: InlineJobs,
+    pub(super) commit_notifications: CommitNotifications,
     pub(super) memory: MemoryPlan,
     pub(super) pipeline: Pipeline,
     pub(super) health: Arc<Health>,
@@ -97,8 +99,19 @@ impl Handles {
         let clients = Arc::new(ClientCertificates::new(recovered.shared.clone(), access_log.clone()));
         let pipeline = Pipeline::new(service, node, access_log);
         let health = Arc::new(Health::new(pipeline.clone(), metrics.clone(), recovered.disk.clone()));
-        let inline = InlineJobs::default();
-        Handles { clock, first_timestamp, metrics, memory, role, inline, pipeline, health, certificates, clients }
+        Handles {
+            clock,
+            first_timestamp,
+            metrics,
+            memory,
+            role,
+            inline: InlineJobs::default(),
+            commit_notifications: CommitNotifications::default(),
+            pipeline,
+            health,
+            certificates,
+            clients,
+        }
     }
 
     pub(super) fn node(&self) -> &Arc<LocalNode> {

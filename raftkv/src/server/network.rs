@@ -96,6 +96,7 @@ pub(super) async fn listen(
     let quic = QuicApi {
         pipeline: handles.pipeline.clone(),
         forwarded: api_pipeline.clone(),
+        commit_notifications: handles.commit_notifications.clone(),
         clients: handles.clients.clone(),
         maintenance,
         operations,

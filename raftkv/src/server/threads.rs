@@ -7,7 +7,6 @@ use crate::metrics::Proposals;
 use crate::node::disk::data_directory::Recovered;
 use crate::node::host::{LostLog, ThreadHost};
 use crate::node::observer::Observer;
-use crate::node::peers::commit_notifications::CommitNotifications;
 use crate::node::peers::snapshots::SnapshotFetcher;
 use crate::node::threads::apply::{StateJob, StateWriter, run_loader};
 use crate::node::threads::disk::DiskThread;
@@ -82,7 +81,7 @@ pub(super) fn driver_host(
         observer,
         freshness: server.freshness.clone(),
         role,
-        commit_notifications: CommitNotifications::default(),
+        commit_notifications: handles.commit_notifications.clone(),
         announced: None,
         metrics: handles.metrics.clone(),
         proposals: Proposals::default(),

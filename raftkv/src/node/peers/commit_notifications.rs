@@ -19,10 +19,19 @@ const DELAY_MAX: Duration = Duration::from_millis(3);
 /// A series consists of at least this many appends with entries, each within [`DELAY_MAX`] of the
 /// previous one.
 const SERIES_MIN: u32 = 3;
+/// How long nothing is held back after a member has forwarded a write as a request. A write that takes
+/// longer to commit is hardly slowed down by [`DELAY_MAX`].
+const SUSPENSION: Duration = Duration::from_millis(100);
 
 /// The commit notifications that are held back for each follower. Clones share their state.
 #[derive(Clone, Default)]
-pub(crate) struct CommitNotifications(Arc<Mutex<BTreeMap<NodeId, Follower>>>);
+pub(crate) struct CommitNotifications(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    followers: BTreeMap<NodeId, Follower>,
+    suspended_until: Option<Instant>,
+}
 
 #[derive(Default)]
 struct Follower {
@@ -41,7 +50,13 @@ struct Follower {
 impl CommitNotifications {
     /// Records that a follower waits for this entry, because it contains a write that it has forwarded.
     pub(crate) fn awaited(&self, follower: NodeId, index: LogIndex) {
-        self.lock().entry(follower).or_default().awaited = index;
+        self.lock().followers.entry(follower).or_default().awaited = index;
+    }
+
+    /// Records that a member has forwarded a write as a request. That member will wait for the write's
+    /// entry, whose index is not known yet.
+    pub(crate) fn suspend(&self, now: Instant) {
+        self.lock().suspended_until = Some(now + SUSPENSION);
     }
 
     /// Returns the message, unless it is held back. Must be called in the context of a Tokio runtime.
@@ -52,8 +67,9 @@ impl CommitNotifications {
         message: Message,
         links: &Arc<dyn PeerTransport>,
     ) -> Option<Message> {
-        let mut followers = self.lock();
-        let follower = followers.entry(to).or_default();
+        let mut state = self.lock();
+        let is_suspended = state.suspended_until.is_some_and(|until| now < until);
+        let follower = state.followers.entry(to).or_default();
         if let Body::ReadIndexReply { index: Some(index), .. } = message.body {
             follower.awaited = follower.awaited.max(index);
             follower.release(to, &**links);
@@ -61,7 +77,7 @@ impl CommitNotifications {
         let Body::Append { previous, commit, read_round, ref entries } = message.body else { return Some(message) };
         let round = (message.term, read_round);
         let is_commit_only = std::mem::replace(&mut follower.round, round) == round && entries.is_empty();
-        if is_commit_only && commit > follower.commit && follower.may_wait(now) {
+        if is_commit_only && commit > follower.commit && !is_suspended && follower.may_wait(now) {
             let timer = match follower.held.take() {
                 Some((_, timer)) => timer,
                 None => tokio::spawn(self.clone().release_later(to, links.clone())).abort_handle(),
@@ -83,10 +99,10 @@ impl CommitNotifications {
 
     async fn release_later(self, to: NodeId, links: Arc<dyn PeerTransport>) {
         sleep(DELAY_MAX).await;
-        self.lock().entry(to).or_default().release(to, &*links);
+        self.lock().followers.entry(to).or_default().release(to, &*links);
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Follower>> {
+    fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock()
     }
 }
@@ -173,7 +189,7 @@ mod tests {
 
         let leader = Leader::in_a_series();
         assert!(leader.passes(append(1, 4, 3, 0)));
-        assert!(leader.0.lock()[&NodeId(2)].held.is_none());
+        assert!(leader.0.lock().followers[&NodeId(2)].held.is_none());
     }
 
     #[tokio::test]
@@ -189,5 +205,17 @@ mod tests {
             assert_eq!(leader.passes(note(index)), follower == 2);
         }
         assert!(leader.passes(append(1, 7, 6, 0)) && leader.passes(append(0, 7, 7, 1)), "a read waits for this round");
+    }
+
+    #[tokio::test]
+    async fn nothing_is_delayed_shortly_after_a_write_was_forwarded_as_a_request() {
+        let mut leader = Leader::in_a_series();
+        leader.0.suspend(leader.3);
+        assert!(leader.passes(append(1, 4, 3, 0)) && leader.passes(note(4)));
+        leader.3 += SUSPENSION;
+        for index in 5..=7 {
+            assert!(leader.passes(append(1, index, index - 1, 0)));
+            assert_eq!(leader.passes(note(index)), index < 7);
+        }
     }
 }
