@@ -223,10 +223,8 @@ impl<'a, E: Engine> Run<'a, E> {
         mut insert: impl FnMut(&mut Overlay<'a>, &'k [u8], Option<CowBytes<'_>>) -> Result<(), CorruptRow>,
     ) -> Result<(), StateError> {
         for keys in keys.chunks(LOAD_BATCH_KEYS) {
-            let records = match keys {
-                [key] => vec![self.engine.load(Table::Current, key)?],
-                _ => self.engine.load_many(Table::Current, keys)?,
-            };
+            // A single key is read in the same way, because that keeps large rows out of the block cache.
+            let records = self.engine.load_many(Table::Current, keys)?;
             assert_eq!(records.len(), keys.len(), "the engine answered for another number of keys than asked");
             for (key, record) in keys.iter().zip(records) {
                 insert(&mut self.overlay, key, record.map(CowBytes::Shared))?;
