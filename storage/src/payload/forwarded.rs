@@ -53,6 +53,16 @@ mod tests {
     use crate::payload::{BatchEncoder, Command, EncodedCommand, Put};
 
     #[test]
+    fn a_forwarded_command_has_the_bytes_of_format_7() {
+        let mut batch = BatchEncoder::new();
+        let renewal = EncodedCommand::of(&Command::KeepLeaseAlive { id: 3 }, None);
+        batch.append_forwarded(&renewal, ForwardTag { process: 9, number: 1 });
+        let [process, number, id] = [9_u64, 1, 3].map(u64::to_be_bytes);
+        let command = [&26_u32.to_be_bytes()[..], &[16], &process, &number, &[6], &id].concat();
+        assert!(batch.take_at(5).ends_with(&command));
+    }
+
+    #[test]
     fn a_tag_changes_neither_a_command_nor_its_properties() {
         let put = EncodedCommand::of(&Command::Put(Put { previous: true, ..Put::new(b"k", b"v") }), None);
         let commands = [put.clone(), put.as_user("ann"), EncodedCommand::of(&Command::KeepLeaseAlive { id: 3 }, None)];
