@@ -60,8 +60,8 @@ pub(crate) struct Arguments {
     /// and nothing else
     #[arg(long)]
     pub(crate) memory: bool,
-    /// Additional scenarios to run in each round; their clients connect to the leader, and etcd
-    /// runs without TLS
+    /// Additional scenarios to run in each round; etcd runs without TLS. etcd's Go client uses all
+    /// members, and other clients connect to the leader
     #[arg(long, value_delimiter = ',', conflicts_with = "memory")]
     pub(crate) scenarios: Vec<Scenario>,
     /// Run only the scenarios

@@ -43,7 +43,7 @@ pub(crate) struct Phase {
     pub(crate) written_bytes: f64,
     /// The system calls or the allocations, if they were counted.
     pub(crate) traced: Option<f64>,
-    /// The sum of the nodes' peak resident memory since they started.
+    /// The sum of the nodes' peak resident memory during the phase.
     pub(crate) memory_mib: f64,
 }
 
@@ -59,6 +59,7 @@ impl Load {
             let traced = (measured.len() + self.traced.len()).checked_sub(self.phases.len());
             let mut tracer = traced.and_then(|position| attach(&nodes, self.traced[position]));
             lines.next_line().await?.with_context(failed)?;
+            nodes.iter().try_for_each(|node| reset_peak_memory(*node))?;
             let mut read = || {
                 anyhow::Ok((
                     CpuClock::read(&nodes)?,
@@ -98,6 +99,11 @@ impl Load {
         command.args(self.phases.iter().map(phase)).stdout(Stdio::piped()).kill_on_drop(true);
         Ok(command)
     }
+}
+
+/// Sets `VmHWM` to the current resident memory, as described in `proc_pid_clear_refs(5)`.
+fn reset_peak_memory(process: u32) -> anyhow::Result<()> {
+    std::fs::write(format!("/proc/{process}/clear_refs"), "5").context("cannot reset the peak memory of a node")
 }
 
 fn attach(nodes: &[u32], traced: Traced) -> Option<Tracer> {

@@ -158,7 +158,7 @@ pub(crate) async fn restart(members: &mut impl Members) -> anyhow::Result<[f64; 
     Ok([resident, milliseconds(began.elapsed())])
 }
 
-async fn until_done(attempt: impl AsyncFn() -> anyhow::Result<()>) -> anyhow::Result<()> {
+pub(crate) async fn until_done(attempt: impl AsyncFn() -> anyhow::Result<()>) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {
         match attempt().await {

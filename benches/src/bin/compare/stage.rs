@@ -20,6 +20,10 @@ use std::sync::Arc;
 use tokio::process::Command;
 
 const MANY_KEYS: u64 = 10_000_000;
+/// A rate counts as sustained if the followers stay within this time of the leader.
+const LAG_MS_MAX: f64 = 1000.0;
+/// How much longer than the disk's slowest sync a put may take in the soak test.
+const SOAK_MARGIN_MS: f64 = 250.0;
 const BOTH: &str = "this scenario needs both stores; omit --only";
 
 /// Starts the clusters of the scenarios with the settings from the command line.
@@ -70,7 +74,10 @@ impl Stage<'_> {
             Scenario::Keys => {
                 let ours = rates(3, MANY_KEYS).await?;
                 let mut scores =
-                    of_rates("ten million keys", "100,000 keys", [0.5, 0.4], ours, rates(3, 100_000).await?);
+                    of_rates("ten million keys", "100,000 keys", [0.5, 0.5], ours, rates(3, 100_000).await?);
+                let lag =
+                    Score::new("lag of followers with ten million keys, ms", AtMost(1.0), ours.lag_ms, LAG_MS_MAX);
+                scores.push(Score { against: "the limit", ..lag });
                 if self.programs.etcd.is_some() {
                     let theirs = self.etcd(async |it| growth::rates(it, MANY_KEYS, arguments).await).await?;
                     scores.extend(of_rates("ten million keys in both stores", "etcd", [2.0, 2.0], ours, theirs));
@@ -109,8 +116,9 @@ impl Stage<'_> {
             Scenario::Soak => {
                 let [ours, disk] = self.raftkv(3, async |it| soak(it, self.folder, arguments).await).await?;
                 let name = format!("longest wait in {} s at half of peak, ms", arguments.soak_seconds);
-                let score = |name, time| Score { against: "the limit", ..Score::new(name, AtMost(1.0), time, 100.0) };
-                vec![score(&name, ours), score("the disk's longest fdatasync meanwhile, ms", disk)]
+                let wait = Score::new(&name, AtMost(1.0), ours, disk + SOAK_MARGIN_MS);
+                let sync = Score::new("the disk's longest fdatasync meanwhile, ms", AtMost(1.0), disk, 100.0);
+                [wait, sync].map(|score| Score { against: "the limit", ..score }).into()
             }
         })
     }
