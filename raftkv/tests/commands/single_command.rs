@@ -52,7 +52,13 @@ async fn one_command_starts_a_node_that_keeps_its_data_and_grows_to_three() {
         assert!(joined.status.success(), "{}", stderr(&joined));
         let mut node = TestNode::at(name, folder);
         node.start();
-        eventually("a vote", async || node.status().await.filter(|status| status.standing == "voter")).await;
+        // Until the change is complete, the old voters need a quorum of their own.
+        eventually("a vote", async || {
+            node.status()
+                .await
+                .filter(|status| status.voters.contains(&status.node) && status.voters_outgoing.is_empty())
+        })
+        .await;
         eventually("the further name", async || api_hosts(&node).contains(&"kv.example".into()).then_some(())).await;
         cluster.nodes.push(node);
     }
