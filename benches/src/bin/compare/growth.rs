@@ -41,7 +41,7 @@ pub(crate) async fn rate(
 pub(crate) struct Rates {
     pub(crate) puts: f64,
     pub(crate) gets: f64,
-    /// How far the slowest node was behind the leader while the puts were measured, at most.
+    /// The longest time by which a node lagged behind the leader while the puts were measured.
     pub(crate) lag_ms: f64,
     /// The sum of the nodes' peak resident memory.
     pub(crate) memory_mib: f64,
@@ -65,7 +65,7 @@ pub(crate) async fn rates(nodes: &(impl Cluster + Members), keys: u64, arguments
     Ok(Rates { puts, gets, lag_ms, memory_mib: peak_kib as f64 / 1024.0 })
 }
 
-/// Measures the lag again and again after the warm-up, and keeps its maximum in `longest`.
+/// Measures the lag repeatedly after the warm-up, and keeps its maximum in `longest`.
 async fn probe_lag(
     connections: &[EtcdConnection],
     warm_up: Duration,

@@ -223,7 +223,7 @@ impl<'a, E: Engine> Run<'a, E> {
         mut insert: impl FnMut(&mut Overlay<'a>, &'k [u8], Option<CowBytes<'_>>) -> Result<(), CorruptRow>,
     ) -> Result<(), StateError> {
         for keys in keys.chunks(LOAD_BATCH_KEYS) {
-            // A single key is read in the same way, because that keeps large rows out of the block cache.
+            // Unlike `load`, this keeps large rows out of the block cache, so it reads single keys too.
             let records = self.engine.load_many(Table::Current, keys)?;
             assert_eq!(records.len(), keys.len(), "the engine answered for another number of keys than asked");
             for (key, record) in keys.iter().zip(records) {
