@@ -207,6 +207,23 @@ impl Etcd {
         Ok(Answer::Events(events))
     }
 
+    /// Adds the previous values that etcd has left out of the first events of a watch.
+    ///
+    /// etcd starts a watch before it records the option `prev_kv` (`recvLoop` in `v3rpc/watch.go`),
+    /// so the events that it finds in between have no previous values. This function makes the
+    /// lookup that etcd has skipped. It must not be used on raftkv, whose events are under test.
+    pub async fn add_missing_previous(&self, watch: &Watch, events: &mut [Event]) {
+        let is_missing = |event: &&mut Event| watch.previous && event.previous.is_none() && event.pair.version != 1;
+        for event in events.iter_mut().filter(is_missing) {
+            let (key, revision) = (event.pair.key.clone(), signed(event.pair.mod_revision - 1));
+            let request = wire::RangeRequest { key, revision, ..wire::RangeRequest::default() };
+            match self.call::<_, wire::RangeResponse>("/etcdserverpb.KV/Range", request).await {
+                Ok(answer) => event.previous = answer.kvs.into_iter().next().map(pair),
+                Err(status) => assert_eq!(kind(&status), Kind::Compacted),
+            }
+        }
+    }
+
     /// Opens a watch that stays open. Here etcd itself filters the events.
     pub async fn open(&self, watch: &Watch) -> Coming {
         let (key, range_end) = bounds(&watch.range);

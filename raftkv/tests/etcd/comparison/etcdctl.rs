@@ -12,6 +12,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::thread;
+use std::time::Instant;
 
 /// One command per line, with its standard input after `<`. `| head N` stops the command after N
 /// lines. `| names` compares only the field names, because the values are specific to each store.
@@ -121,8 +122,13 @@ async fn every_command_of_etcdctl_prints_the_same() {
     let admin = cluster.out().join("admin");
     let mut differing = Vec::new();
     for line in COMMANDS.trim().lines() {
-        let theirs = run(&etcdctl, &etcd.endpoint, None, line);
+        let mut theirs = run(&etcdctl, &etcd.endpoint, None, line);
         let ours = run(&etcdctl, &raftkv, Some(&admin), line);
+        // etcd sometimes omits the previous values from a new watch: see `Etcd::add_missing_previous`.
+        let deadline = Instant::now() + DEADLINE;
+        while theirs != ours && line.starts_with("watch") && line.contains("--prev-kv") && Instant::now() < deadline {
+            theirs = run(&etcdctl, &etcd.endpoint, None, line);
+        }
         if theirs != ours {
             differing.push(format!("$ etcdctl {line}\n--- etcd\n{theirs}\n--- raftkv\n{ours}"));
         }

@@ -247,6 +247,9 @@ impl Both {
             assert!(apart <= DEADLINE.as_secs(), "{operation:?}: {theirs} s left with etcd, {ours} s with raftkv");
             *ours = *theirs;
         }
+        if let (Operation::Watch(watch), Answer::Events(events)) = (operation, &mut theirs) {
+            self.etcd.add_missing_previous(watch, events).await;
+        }
         for answer in [&mut theirs, &mut ours] {
             normalize(operation, answer, self.compacted);
         }

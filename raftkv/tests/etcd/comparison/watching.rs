@@ -38,6 +38,9 @@ impl OpenWatch {
             return false;
         }
         let (mut theirs, mut ours) = tokio::join!(through(&mut self.etcd, last), through(&mut self.raftkv, last));
+        if let Ok(events) = &mut theirs {
+            both.etcd.add_missing_previous(&self.watch, events).await;
+        }
         for events in [&mut theirs, &mut ours].into_iter().flatten() {
             normalize_events(&self.watch, events, self.compacted);
         }
