@@ -158,6 +158,12 @@ async fn both_kinds_of_history_of_format_7_open_whole() {
     }
 }
 
+/// A follower, which was then removed, has forwarded all writes. They are only in the log.
+#[tokio::test(flavor = "multi_thread")]
+async fn forwarded_commands_of_format_7_are_replayed() {
+    opens_whole("format-7-forwarded", 7).await;
+}
+
 /// This directory also has the cluster's keys, and a receipt that was issued when it was written.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_audited_log_of_format_5_goes_on() {
