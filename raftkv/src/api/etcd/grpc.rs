@@ -55,14 +55,14 @@ const ANONYMOUS_CALLS_MAX: usize = 2048;
 pub(crate) const SMALL_BYTES_MAX: usize = 8 << 10;
 /// The maximum size of a message on a request stream. It fits two keys of the largest configurable
 /// size.
-const STREAMED_BYTES_MAX: usize = 129 << 10;
+pub(super) const STREAMED_BYTES_MAX: usize = 129 << 10;
 /// etcd still reads a request that exceeds its limit by this much, and rejects it with its own
 /// error message.
 const EXCESS_BYTES_MAX: usize = 512 << 10;
 /// The time allowed for a request to arrive.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The prefix of each message: a compression flag (1 byte) and the length (4 bytes).
-const PREFIX_BYTES: usize = 5;
+pub(super) const PREFIX_BYTES: usize = 5;
 
 const SERVICES: [&str; 8] = [
     kv_server::SERVICE_NAME,
@@ -117,12 +117,9 @@ impl CallLimits {
         let (mut total, mut memory) = (None, None);
         while let Some(part) = parts.next().await {
             message.extend_from_slice(&part.map_err(|error| Status::cancelled(error.to_string()))?);
-            if let (None, Some(&[_, a, b, c, d])) = (total, message.first_chunk()) {
-                let length = u32::from_be_bytes([a, b, c, d]) as usize;
-                if length > bytes_max {
-                    let text = format!("grpc: received message larger than max ({length} vs. {bytes_max})");
-                    return Err(Status::resource_exhausted(text));
-                }
+            if total.is_none()
+                && let Some(length) = announced_length(&message, bytes_max)?
+            {
                 memory = self.take_for_request(length)?;
                 total = Some(PREFIX_BYTES + length);
                 message.reserve((PREFIX_BYTES + length).saturating_sub(message.len()));
@@ -138,7 +135,7 @@ impl CallLimits {
     ///
     /// The memory is counted only afterwards, when its size is known. Until then, each thread holds
     /// at most one such message.
-    fn decompress(
+    pub(super) fn decompress(
         &self,
         message: &[u8],
         headers: &HeaderMap,
@@ -254,6 +251,9 @@ impl EtcdApi {
         let uri = head.uri.clone();
         let (service, method) = service_and_method(uri.path());
         self.check_open(service).await?;
+        if (service, method) == (lease_server::SERVICE_NAME, "LeaseKeepAlive") {
+            return Ok(hold_slot(slot, self.serve_keep_alives(head.headers, body).await));
+        }
         if has_request_stream(uri.path()) {
             return Ok(hold_slot(
                 slot,
@@ -359,7 +359,18 @@ impl EtcdApi {
     }
 }
 
-fn decode<M: Message + Default>(mut message: Bytes) -> Result<M, Status> {
+/// Returns the length of the message that begins with these bytes, once its prefix is complete.
+pub(super) fn announced_length(start: &[u8], bytes_max: usize) -> Result<Option<usize>, Status> {
+    let Some(&[_, a, b, c, d]) = start.first_chunk() else { return Ok(None) };
+    let length = u32::from_be_bytes([a, b, c, d]) as usize;
+    if length > bytes_max {
+        let text = format!("grpc: received message larger than max ({length} vs. {bytes_max})");
+        return Err(Status::resource_exhausted(text));
+    }
+    Ok(Some(length))
+}
+
+pub(super) fn decode<M: Message + Default>(mut message: Bytes) -> Result<M, Status> {
     message.advance(PREFIX_BYTES);
     M::decode(message).map_err(|error| Status::internal(error.to_string()))
 }
@@ -383,7 +394,7 @@ fn no_service(service: &str) -> Status {
 
 /// Builds a response from the parts of one message, followed by its status. Nothing is read after
 /// the first trailers.
-fn respond(parts: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) -> Response {
+pub(super) fn respond(parts: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) -> Response {
     let trailers = |status: Status| trailers_of(&status);
     let ok = HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))]);
     let frames = parts.map(move |part| part.map_or_else(trailers, Frame::data)).chain(iter([Frame::trailers(ok)]));
