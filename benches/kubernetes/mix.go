@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
@@ -48,8 +50,8 @@ type cache struct {
 }
 
 // mix sends everything that the API servers of a cluster send, on a fixed schedule. The result
-// covers the writes and the consistent reads. If the store cannot keep up at all, its latency is
-// reported as the time after which the phase gives up.
+// covers the writes and the consistent reads. If the store cannot keep up at all, or fails a request
+// because of the load, its latency is reported as the time after which the phase gives up.
 func (l *load) mix(ctx context.Context) (result, error) {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
@@ -60,7 +62,7 @@ func (l *load) mix(ctx context.Context) (result, error) {
 	}
 	for _, r := range resources {
 		if err := l.createAll(ctx, r); err != nil {
-			return result{}, err
+			return result{}, fmt.Errorf("cannot create the objects in %s: %w", r.prefix, err)
 		}
 	}
 	var servers [apiServers][]*cache
@@ -117,14 +119,22 @@ func (l *load) mix(ctx context.Context) (result, error) {
 		})
 	}
 	running.Wait()
-	switch err := context.Cause(ctx); err {
-	case nil:
+	switch err := context.Cause(ctx); {
+	case err == nil:
 		return measured.result(began)
-	case overloaded:
+	case err == overloaded || isOverload(err):
 		return result{Operations: int64(len(measured.all)), Seconds: l.duration.Seconds(), P99Ms: milliseconds(overloadTimeout)}, nil
 	default:
 		return result{}, err
 	}
+}
+
+// isOverload reports whether a store has refused or abandoned a request because of its load.
+func isOverload(err error) bool {
+	return slices.ContainsFunc([]error{
+		rpctypes.ErrTimeout, rpctypes.ErrTimeoutDueToLeaderFail, rpctypes.ErrTimeoutWaitAppliedIndex,
+		rpctypes.ErrTooManyRequests, rpctypes.ErrLeaderChanged, rpctypes.ErrNoLeader,
+	}, func(known error) bool { return errors.Is(err, known) })
 }
 
 // startCache connects to all members, and watches a resource. A watch that breaks calls fail.
