@@ -101,12 +101,14 @@ mod tests {
     use futures_util::FutureExt;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
-    /// Writes frames as `h2` does, with one attempt to flush after each. Returns how many bytes the socket
-    /// has after each attempt.
+    /// Writes frames as `h2` does: in two parts, with one attempt to flush. Returns how many bytes the
+    /// socket has after each attempt.
     fn sent_after(frames: &[usize]) -> Vec<usize> {
         let mut connection = Coalescing::new(Vec::new());
-        let send = |bytes: &usize| {
-            connection.write_all(&vec![7; *bytes]).now_or_never().unwrap().unwrap();
+        let send = |&bytes: &usize| {
+            for part in [bytes.min(1 << 10), bytes.saturating_sub(1 << 10)] {
+                connection.write_all(&vec![7; part]).now_or_never().unwrap().unwrap();
+            }
             connection.flush().now_or_never().transpose().unwrap();
             connection.socket.len()
         };
