@@ -209,10 +209,13 @@ impl RealFile {
 
     /// Removes flushed data from the page cache. The log is rarely read, because recent entries are
     /// in memory anyway, and its pages would displace those of the state. The last block stays,
-    /// because the next write continues in it.
+    /// because the next write continues in it, unless the data ends at the boundary of a piece. The
+    /// zeros of a new segment end there. The kernel may cache them in units of many pages, and it
+    /// would count each small write to such a unit as a write of the whole unit.
     fn release_pages(&self) {
         let mut cached = self.cached.lock();
-        let end = cached.end.saturating_sub(KEPT_BYTES) / RELEASED_BYTES * RELEASED_BYTES;
+        let kept = if cached.end.is_multiple_of(RELEASED_BYTES) { 0 } else { KEPT_BYTES };
+        let end = cached.end.saturating_sub(kept) / RELEASED_BYTES * RELEASED_BYTES;
         if let Some(length) = end.checked_sub(cached.start).and_then(NonZeroU64::new) {
             // This is only advice, so a failure changes nothing.
             let _ = fadvise(&self.file, cached.start, Some(length), Advice::DontNeed);
