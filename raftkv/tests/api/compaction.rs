@@ -14,11 +14,9 @@ use std::process::Stdio;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use storage::state::FORMAT_WITH_TRANSACTIONS;
 use tokio::task::JoinHandle;
 
-/// Starts nodes with these lines under `[cluster]`, and waits until the cluster supports
-/// compaction.
+/// Starts nodes with these lines under `[cluster]`.
 async fn start_with(count: u16, lines: &str) -> Cluster {
     let mut cluster = Cluster::provision(count);
     for node in &cluster.nodes {
@@ -28,12 +26,6 @@ async fn start_with(count: u16, lines: &str) -> Cluster {
         std::fs::write(&path, text.replacen("[cluster]\n", &format!("[cluster]\n{lines}\n"), 1)).unwrap();
     }
     cluster.start_all().await;
-    for node in &cluster.nodes {
-        eventually("the newest format in effect", || async {
-            node.status().await.filter(|status| status.format >= FORMAT_WITH_TRANSACTIONS)
-        })
-        .await;
-    }
     cluster
 }
 

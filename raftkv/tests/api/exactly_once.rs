@@ -11,7 +11,6 @@ use std::io::Write as _;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 use transport::proto::client as wire;
 use transport::{Request, Response};
 
@@ -57,14 +56,6 @@ async fn a_shell_writes_in_one_session_and_closes_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_write_is_applied_twice_or_left_in_doubt_while_leaders_are_killed() {
     let mut cluster = Cluster::start(3).await;
-    // Until the cluster has raised its format, writes are sent without a session. So the clients of
-    // the writers are created only after that.
-    let early = cluster.client();
-    eventually("the cluster to know leases and sessions", async || {
-        let lease = early.create_lease(client::NewLease::new(Duration::from_secs(60))).await.ok()?;
-        early.revoke_lease(lease.id).await.ok()
-    })
-    .await;
     let stop = Arc::new(AtomicBool::new(false));
     let writers: Vec<_> =
         (0..WRITERS).map(|writer| tokio::spawn(write(cluster.client(), writer, stop.clone()))).collect();

@@ -30,18 +30,6 @@ fn txn(cluster: &Cluster, arguments: &[&str], input: &str) -> Output {
     child.wait_with_output().unwrap()
 }
 
-/// Starts a cluster and waits until its format supports leases.
-async fn cluster_with_leases(nodes: u16) -> Cluster {
-    let cluster = Cluster::start(nodes).await;
-    let client = cluster.client();
-    eventually("the cluster to know leases", async || {
-        let lease = client.create_lease(client::NewLease::new(Duration::from_secs(60))).await.ok()?;
-        client.revoke_lease(lease.id).await.ok()
-    })
-    .await;
-    cluster
-}
-
 /// Returns a channel with the lines that a child prints, so that a test can wait for each with a
 /// deadline.
 fn lines_of(child: &mut Child) -> std::sync::mpsc::Receiver<String> {
@@ -64,7 +52,7 @@ fn signal(child: &Child, signal: Signal) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_goes_one_way_or_the_other_all_at_one_revision() {
-    let cluster = cluster_with_leases(3).await;
+    let cluster = Cluster::start(3).await;
     expect(&cluster.cli(&["put", "color", "dark green"]), 0);
     let text = "if { value(color) = \"dark green\" }\nthen {\n put color blue --prev\n put shade dark\n get --prefix sh\n}\nelse { get color }";
     let first = txn(&cluster, &["-o", "json"], text);
@@ -82,7 +70,7 @@ async fn a_transaction_goes_one_way_or_the_other_all_at_one_revision() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_that_makes_no_sense_changes_nothing() {
-    let cluster = cluster_with_leases(1).await;
+    let cluster = Cluster::start(1).await;
     let misspelt = txn(&cluster, &[], "then {\n  pot k v\n}");
     expect(&misspelt, 2);
     assert!(stderr(&misspelt).contains("line 2, column 3"), "{}", stderr(&misspelt));
@@ -101,7 +89,7 @@ fn client_and_nodes_agree_on_how_long_a_lease_may_live() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_go_with_their_lease() {
-    let cluster = cluster_with_leases(3).await;
+    let cluster = Cluster::start(3).await;
     let id = expect(&cluster.cli(&["lease", "grant", "60s"]), 0).trim().to_owned();
     expect(&cluster.cli(&["lease", "grant", "60s", "--id", &id]), 4);
     expect(&cluster.cli(&["put", "service", "here", "--lease", &id]), 0);
@@ -120,7 +108,7 @@ async fn keys_go_with_their_lease() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_or_election_is_lost_with_its_key() {
-    let cluster = cluster_with_leases(3).await;
+    let cluster = Cluster::start(3).await;
     let client = cluster.client();
     for overwrites in [false, true] {
         let guard = client.lock(Lock::new("backup")).await.unwrap();
@@ -146,7 +134,7 @@ async fn a_lock_or_election_is_lost_with_its_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_under_a_lock_ends_when_the_key_of_the_lock_is_deleted() {
-    let cluster = cluster_with_leases(1).await;
+    let cluster = Cluster::start(1).await;
     let mut command = cluster.cli_at(&cluster.endpoints());
     command.args(["lock", "backup", "--", "sh", "-c", "echo begun; exec sleep 600"]);
     let mut holder = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -160,7 +148,7 @@ async fn a_command_under_a_lock_ends_when_the_key_of_the_lock_is_deleted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_with_a_time_to_live_goes_by_itself() {
-    let cluster = cluster_with_leases(3).await;
+    let cluster = Cluster::start(3).await;
     let client = cluster.client();
     client.put(Put::new("short", "1").ttl(Duration::from_secs(1))).await.unwrap();
     client.put(Put::new("kept", "1").ttl(Duration::from_secs(1))).await.unwrap();
@@ -173,7 +161,7 @@ async fn a_key_with_a_time_to_live_goes_by_itself() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lease_that_is_kept_alive_survives_its_leader() {
-    let mut cluster = cluster_with_leases(3).await;
+    let mut cluster = Cluster::start(3).await;
     let client = cluster.client();
     let lease = client.grant_lease(Duration::from_secs(8)).await.unwrap();
     client.put(Put::new("service", "here").lease(lease.id())).await.unwrap();
@@ -192,7 +180,7 @@ async fn a_lease_that_is_kept_alive_survives_its_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_under_one_lock_follow_each_other_with_growing_tokens() {
-    let cluster = cluster_with_leases(3).await;
+    let cluster = Cluster::start(3).await;
     let log = cluster.folder.path().join("tokens");
     let script =
         format!("echo $RAFTKV_FENCING_TOKEN begins >> {0}; echo $RAFTKV_FENCING_TOKEN ends >> {0}", log.display());
@@ -219,7 +207,7 @@ async fn commands_under_one_lock_follow_each_other_with_growing_tokens() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_exit_code_of_a_command_is_passed_on_and_the_lock_is_free_afterwards() {
-    let cluster = cluster_with_leases(1).await;
+    let cluster = Cluster::start(1).await;
     // Neither other keys below the lock's name nor a lock with a longer name get in the way.
     expect(&cluster.cli(&["put", "job/settings", "v"]), 0);
     let client = cluster.client();
@@ -233,7 +221,7 @@ async fn the_exit_code_of_a_command_is_passed_on_and_the_lock_is_free_afterwards
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_that_somebody_has_is_not_taken_by_trying() {
-    let cluster = cluster_with_leases(3).await;
+    let cluster = Cluster::start(3).await;
     let mut holder = cluster
         .cli_at(&cluster.endpoints())
         .args(["lock", "job"])
@@ -257,7 +245,7 @@ async fn a_lock_that_somebody_has_is_not_taken_by_trying() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_is_ended_when_its_lock_is_lost() {
-    let mut cluster = cluster_with_leases(1).await;
+    let mut cluster = Cluster::start(1).await;
     let folder = cluster.folder.path().to_owned();
     let (ready, goodbye) = (folder.join("ready"), folder.join("goodbye"));
     let script = format!(
@@ -278,7 +266,7 @@ async fn a_command_is_ended_when_its_lock_is_lost() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_that_is_lost_because_its_holder_stood_still_does_not_blame_the_cluster() {
-    let cluster = cluster_with_leases(1).await;
+    let cluster = Cluster::start(1).await;
     let mut holder = cluster.cli_at(&cluster.endpoints());
     holder.args(["lock", "job", "--ttl", "3s", "--", "sh", "-c", "echo begun; exec sleep 600"]);
     let mut holder = holder.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -297,7 +285,7 @@ async fn a_lock_that_is_lost_because_its_holder_stood_still_does_not_blame_the_c
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupt_that_is_sent_to_the_holder_alone_reaches_its_command() {
-    let cluster = cluster_with_leases(1).await;
+    let cluster = Cluster::start(1).await;
     for (sent, name) in [(Signal::INT, "INT"), (Signal::QUIT, "QUIT")] {
         let script = format!("trap 'echo caught; exit 7' {name}; echo begun; while true; do sleep 0.05; done");
         let mut holder = cluster.cli_at(&cluster.endpoints());
@@ -314,7 +302,7 @@ async fn an_interrupt_that_is_sent_to_the_holder_alone_reaches_its_command() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_gets_sigterm_when_the_holder_of_its_lock_is_killed() {
-    let cluster = cluster_with_leases(1).await;
+    let cluster = Cluster::start(1).await;
     let goodbye = cluster.folder.path().join("goodbye");
     let script = format!("trap 'touch {}; exit' TERM; echo begun; while true; do sleep 0.05; done", goodbye.display());
     let mut holder = cluster.cli_at(&cluster.endpoints());
@@ -328,7 +316,7 @@ async fn a_command_gets_sigterm_when_the_holder_of_its_lock_is_killed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn whatever_a_command_has_started_ends_before_its_lock_is_free() {
-    let cluster = cluster_with_leases(1).await;
+    let cluster = Cluster::start(1).await;
     for sent in [Signal::TERM, Signal::HUP] {
         let started = cluster.folder.path().join(format!("started-{}", sent.as_raw()));
         // The shell exits immediately, but the program that it has started ignores the signals.
@@ -353,7 +341,7 @@ async fn whatever_a_command_has_started_ends_before_its_lock_is_free() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_that_does_not_heed_what_ends_it_has_the_grace_and_no_more() {
-    let cluster = cluster_with_leases(1).await;
+    let cluster = Cluster::start(1).await;
     for sent in [Signal::TERM, Signal::HUP] {
         let mut holder = cluster.cli_at(&cluster.endpoints());
         let script = "trap 'echo caught' HUP TERM; (trap '' HUP TERM; exec sleep 600) & echo begun; while true; do sleep 0.05; done";
@@ -376,7 +364,7 @@ async fn a_command_that_does_not_heed_what_ends_it_has_the_grace_and_no_more() {
 /// For example, a shell that only drops the current line and asks for the next one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_that_goes_on_after_an_interrupt_may() {
-    let cluster = cluster_with_leases(1).await;
+    let cluster = Cluster::start(1).await;
     let mut holder = cluster.cli_at(&cluster.endpoints());
     let script = "trap 'echo caught' INT; echo begun; until read line; do :; done; sleep 0.5; echo \"$line\"";
     holder.args(["lock", "job", "--grace", "0s", "--", "sh", "-c", script]);
@@ -420,7 +408,7 @@ async fn a_lock_and_an_election_can_be_asked_for_before_the_servers_are_up() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_has_a_lock_is_known_by_user_host_and_process() {
-    let cluster = cluster_with_leases(1).await;
+    let cluster = Cluster::start(1).await;
     let own = client::describe_holder();
     let (who, _) = own.split_once(", process ").unwrap();
     for command in ["lock", "elect"] {
@@ -446,7 +434,7 @@ async fn who_has_a_lock_is_known_by_user_host_and_process() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn whoever_loses_its_terminal_leaves_the_line_at_once() {
-    let cluster = cluster_with_leases(1).await;
+    let cluster = Cluster::start(1).await;
     let places = |wanted: &'static str| {
         let cluster = &cluster;
         eventually("the line to be as long as that", move || async move {
@@ -476,7 +464,7 @@ async fn whoever_loses_its_terminal_leaves_the_line_at_once() {
 /// `nohup` makes a program ignore SIGHUP, and the commands that the program runs inherit that.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_under_nohup_outlives_its_terminal_and_so_does_its_command() {
-    let cluster = cluster_with_leases(1).await;
+    let cluster = Cluster::start(1).await;
     let own = cluster.cli_at(&cluster.endpoints());
     let mut nohup = std::process::Command::new("nohup");
     nohup.arg(own.get_program()).envs(own.get_envs().filter_map(|(name, value)| Some((name, value?))));
@@ -494,7 +482,7 @@ async fn a_lock_under_nohup_outlives_its_terminal_and_so_does_its_command() {
 /// after the command has exited, and must not keep later signals from terminating the process.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_signal_ends_a_script_of_the_shell_whatever_ran_before() {
-    let cluster = cluster_with_leases(1).await;
+    let cluster = Cluster::start(1).await;
     expect(&cluster.cli(&["put", "k", "v"]), 0);
     for sent in [Signal::INT, Signal::TERM, Signal::HUP] {
         let mut shell = cluster.cli_at(&cluster.endpoints());
@@ -510,7 +498,7 @@ async fn a_signal_ends_a_script_of_the_shell_whatever_ran_before() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_next_candidate_leads_when_the_leader_is_killed() {
-    let cluster = cluster_with_leases(3).await;
+    let cluster = Cluster::start(3).await;
     let candidate = |value: &str| {
         let mut command = cluster.cli_at(&cluster.endpoints());
         command.args(["elect", "job", value, "--ttl", "3s"]).stdout(Stdio::piped()).stderr(Stdio::null());
@@ -546,7 +534,7 @@ async fn the_next_candidate_leads_when_the_leader_is_killed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_user_who_cannot_see_the_keys_of_etcd_clients_is_warned() {
-    let cluster = cluster_with_leases(1).await;
+    let cluster = Cluster::start(1).await;
     cluster.sh("raftkv-cli role add jobs
         raftkv-cli role grant jobs read-write --prefix narrow/@
         raftkv-cli role grant jobs read-write --prefix whole/

@@ -11,8 +11,7 @@ use transport::{Request, Response};
 use wire::ErrorCode;
 use wire::operation::Kind;
 
-/// Returns the leader's response. A new cluster needs about a second to raise its format, and until
-/// then the request is repeated.
+/// Returns the leader's response. The request is repeated if the leader changes.
 async fn ask(cluster: &mut Cluster, request: Request) -> Response {
     let deadline = Instant::now() + DEADLINE;
     loop {

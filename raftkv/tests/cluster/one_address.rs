@@ -214,11 +214,6 @@ async fn every_command_works_behind_a_balancer_for_tcp_or_udp() {
 async fn writes_over_tcp_are_applied_exactly_once_while_nodes_fail() {
     let Some(network) = Isolated::enter() else { return };
     let mut cluster = Cluster::start(3).await;
-    // Sessions, which make a retry safe, need the format to which a new cluster first raises itself.
-    for node in &cluster.nodes {
-        let has_sessions = async || node.status().await.filter(|it| it.format == storage::state::STATE_FORMAT);
-        crate::common::eventually("the newest format", has_sessions).await;
-    }
     let balancer = Balancer::start(api_addresses(&cluster)).await;
     let ports: Vec<String> = api_addresses(&cluster).iter().map(|address| address.port().to_string()).collect();
     network.drop_packets("input", &format!("udp dport {{ {} }}", ports.join(", ")));

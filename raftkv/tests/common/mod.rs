@@ -222,18 +222,26 @@ impl Cluster {
         Cluster { nodes, folder }
     }
 
-    /// Provisions a cluster, starts all nodes and waits until they agree on a leader.
+    /// Provisions a cluster, and calls [`start_all`](Self::start_all).
     pub async fn start(count: u16) -> Cluster {
         let mut cluster = Cluster::provision(count);
         cluster.start_all().await;
         cluster
     }
 
+    /// Starts all nodes. Waits until they agree on a leader, and use the newest format that their
+    /// configurations allow. A new cluster accepts writes earlier, but without sessions, so a write
+    /// that met a fault could not be retried.
     pub async fn start_all(&mut self) {
         for node in &mut self.nodes {
             node.start();
         }
         self.agreed_leader().await;
+        let allowed = |node: &TestNode| Configuration::load(&node.folder.join(FILE_NAME)).unwrap().node.format_max;
+        let format = self.nodes.iter().map(allowed).min().unwrap();
+        for node in &self.nodes {
+            eventually("the newest format", async || node.status().await.filter(|it| it.format >= format)).await;
+        }
     }
 
     pub fn out(&self) -> PathBuf {

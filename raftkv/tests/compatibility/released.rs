@@ -4,13 +4,12 @@
 //! For each format, `released/` holds the data directory and the configuration of a single node,
 //! and the output of its last `raftkv-cli export`.
 
-use crate::common::{Cluster, eventually, stderr};
+use crate::common::{Cluster, stderr};
 use raftkv::config::{Configuration, FILE_NAME};
 use std::fs::{self, File};
 use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use storage::state::STATE_FORMAT;
 
 /// Larger than the contents of any archive: two log segments and little else.
 const UNPACKED_BYTES_MAX: usize = 160 << 20;
@@ -82,10 +81,6 @@ async fn opens_whole(name: &str, format: u32) -> Cluster {
     let text = fs::read_to_string(&path).unwrap();
     fs::write(&path, text.replace(&format!("format_max = {format}\n"), "")).unwrap();
     cluster.start_all().await;
-    eventually("the newest format", || async {
-        cluster.nodes[0].status().await.filter(|status| status.format == STATE_FORMAT)
-    })
-    .await;
     assert_eq!(cluster.client().get("a new key").await.unwrap().kv.unwrap().value, "a new value");
     let exported = cluster.cli(&["export", "--prefix", "k/"]);
     let kept: Vec<&[u8]> =

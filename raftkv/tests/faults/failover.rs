@@ -9,7 +9,6 @@
 use crate::common::{Cluster, eventually, stderr};
 use client::{Builder, Client, Error};
 use std::time::{Duration, Instant};
-use storage::state::STATE_FORMAT;
 
 /// How many leaders are killed, one after the other.
 const KILLS: usize = 3;
@@ -57,11 +56,6 @@ async fn command(cluster: &Cluster, arguments: &[&str]) -> Instant {
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_continue_as_soon_as_there_is_a_new_leader_whatever_their_timeout() {
     let mut cluster = Cluster::start(3).await;
-    // Only the newest format has sessions.
-    eventually("the newest format", || async {
-        cluster.nodes[0].status().await.filter(|status| status.format == STATE_FORMAT)
-    })
-    .await;
     let mut delays = [const { Vec::new() }; 7];
     for _ in 0..KILLS {
         let leader = cluster.agreed_leader().await;

@@ -32,9 +32,7 @@ async fn changes_that_would_break_a_restart_are_found_while_the_node_runs() {
     let taken = UdpSocket::bind(("127.0.0.1", free_runs_of_three(1).unwrap()[0])).unwrap();
     let api = cluster.nodes[0].config.node.listen_api.unwrap().to_string();
     cluster.sh("cp out/n1/raftkv.toml good");
-    // A new cluster raises its format some time after it has begun to accept writes.
     cluster.nodes[0].set("node", "format_max", toml_edit::Value::from(2));
-    cluster.until(&format!("! {CHECK}")).await;
     cluster.says(CHECK, 8, "format");
     cluster.sh("cp good out/n1/raftkv.toml");
     for (table, key, value, code, words) in [

@@ -90,7 +90,9 @@ async fn a_cluster_grows_replaces_every_node_and_shrinks_with_a_linearizable_his
 async fn one_of_seven_is_replaced_with_the_key_of_the_ca() {
     let mut cluster = Cluster::provision(7);
     cluster.nodes.drain(..3);
-    cluster.start_all().await;
+    // The cluster cannot raise its format while members are missing, so `start_all` would not return.
+    cluster.nodes.iter_mut().for_each(crate::common::TestNode::start);
+    cluster.agreed_leader().await;
     let command = format!("raftkv-cli member replace n1 n8 {} --ca-dir out/ca --out out/n8", address_options());
     let first = cluster.spawn(&command, "first.log");
     cluster.until("grep 'raftkv start' first.log").await;

@@ -311,7 +311,6 @@ async fn nothing_is_switched_on_before_every_member_knows_users() {
     let text = fs::read_to_string(&path).unwrap();
     fs::write(&path, text.replace("[node]\n", "[node]\nformat_max = 4\n")).unwrap();
     cluster.start_all().await;
-    eventually("format 4", || async { (cluster.nodes[0].status().await?.format == 4).then_some(()) }).await;
     let enable = ["auth", "enable", "--become-root", "--timeout", "2s"];
     // The command retries until its timeout. If that expires during an attempt, the outcome is unknown.
     let refused =

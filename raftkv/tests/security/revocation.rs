@@ -63,7 +63,6 @@ async fn a_deletion_ends_the_credentials_of_its_user_in_one_entry() {
         cluster.nodes[0].set("node", "format_max", format);
         cluster.start_all().await;
         let node = &cluster.nodes[0];
-        eventually("the format", async || node.status().await.filter(|it| i64::from(it.format) == format)).await;
         cluster
             .sh("raftkv-cli auth enable --become-root; raftkv-cli user add ann --role root; raftkv-cli user add bob");
         cluster.sh("raftkv-cli token create ann --login; raftkv-cli token create bob");

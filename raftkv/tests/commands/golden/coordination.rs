@@ -7,14 +7,10 @@ use super::transcript::Transcript;
 use crate::common::{Cluster, cli_binary, eventually};
 use std::process::Command;
 
-/// Starts a cluster and waits until it has raised its format, which takes a second or two.
+/// Starts a cluster that has one lease.
 async fn cluster() -> Cluster {
     let cluster = Cluster::start(1).await;
-    eventually("the cluster takes leases", || async {
-        cluster.cli(&["lease", "list"]).status.success().then_some(())?;
-        cluster.cli(&["lease", "grant", "1h"]).status.success().then_some(())
-    })
-    .await;
+    cluster.run("lease grant 1h");
     cluster
 }
 

@@ -53,11 +53,6 @@ fn code_5_nobody_listens_so_nothing_was_applied() {
 #[tokio::test(flavor = "multi_thread")]
 async fn code_6_a_node_that_is_stopped_leaves_the_outcome_of_a_write_unknown() {
     let cluster = Cluster::start(1).await;
-    // Sessions need the newest format, and raising it may take longer than the timeout below.
-    eventually("the newest format", || async {
-        cluster.nodes[0].status().await.filter(|status| status.format == storage::state::STATE_FORMAT)
-    })
-    .await;
     // An import opens its session with the first line. A separate command would first have to open
     // a session, and a failure of that certainly changes nothing.
     let mut import = cluster

@@ -1,7 +1,7 @@
 //! Tests the output of `doctor`, `cert clients` and `cert revoke`.
 
 use super::transcript::Transcript;
-use crate::common::{Cluster, eventually};
+use crate::common::Cluster;
 use crate::security::access::client_of;
 use serde_json::Value;
 
@@ -18,8 +18,6 @@ async fn doctor() {
 async fn revocation() {
     let cluster = Cluster::start(1).await;
     client_of(&cluster, "web").get("key").await.unwrap();
-    let has_format = async || cluster.nodes[0].status().await.filter(|it| it.format == storage::state::STATE_FORMAT);
-    eventually("the newest format", has_format).await;
     let mut transcript = Transcript::of(&cluster);
     for line in cluster.run("cert clients -o json").lines() {
         let certificate: Value = serde_json::from_str(line).unwrap();

@@ -36,7 +36,6 @@ async fn forwarded_writes_succeed_exactly_once_when_the_leader_fails() {
     for is_killed in [true, false] {
         let leader = cluster.agreed_leader().await;
         let follower = &cluster.nodes[(leader + 1) % 3];
-        eventually("sessions", async || follower.status().await.filter(|status| status.format >= 4)).await;
         let (mut kv, key) =
             (KvClient::new(grpc(&cluster, follower, true).await), if is_killed { "kill" } else { "pause" });
         let (stop, written, mut writers) =
@@ -71,7 +70,6 @@ async fn writes_beyond_the_window_of_a_session_also_outlast_the_leader() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.agreed_leader().await;
     let follower = &cluster.nodes[(leader + 1) % 3];
-    eventually("sessions", async || follower.status().await.filter(|status| status.format >= 4)).await;
     let mut kv = KvClient::new(grpc(&cluster, follower, true).await);
     kv.put(put("opens the session", "")).await.unwrap();
     cluster.nodes[leader].pause().await;
@@ -107,9 +105,6 @@ async fn a_revocation_does_not_overtake_a_keep_alive_at_any_member() {
 async fn a_full_store_accepts_a_conditional_delete_at_every_member() {
     let mut cluster = Cluster::start(3).await;
     let mut members = Vec::new();
-    for node in &cluster.nodes {
-        eventually("sessions", async || node.status().await.filter(|status| status.format >= 4)).await;
-    }
     let leader = cluster.agreed_leader().await;
     for node in &cluster.nodes {
         let mut kv = KvClient::new(grpc(&cluster, node, true).await);

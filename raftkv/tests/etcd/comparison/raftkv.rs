@@ -3,42 +3,18 @@
 use super::DEADLINE;
 use super::answer::{Answer, Coming, Done, Event, Found, Kind, Pair};
 use super::operation::{Compare, Delete, Operation, Put, Range, Read, Relation, Step, Target, Transaction, Watch};
-use std::time::{Duration, Instant};
 use transport::proto::client as wire;
 use transport::{ClientConnection, Credentials, Request, Response, ScanError, WatchError};
 use wire::ErrorCode;
-
-/// The ID of a lease that is used only to test whether the node accepts leases.
-const TRIAL: u64 = 1 << 40;
 
 pub struct Raftkv {
     connection: ClientConnection,
 }
 
 impl Raftkv {
-    /// Connects to a node, and waits until it supports all requests.
     pub async fn connect(address: &str, credentials: &Credentials) -> Raftkv {
         let connected = ClientConnection::connect(address, credentials, DEADLINE).await;
-        let raftkv = Raftkv { connection: connected.expect("the node is up").0 };
-        let deadline = Instant::now() + DEADLINE;
-        loop {
-            // A new cluster raises its format within a second or two. Until then this request is
-            // rejected.
-            let grant = wire::LeaseGrantRequest { id: TRIAL, ttl_ms: 1_000_000, session: None };
-            match raftkv.call(Request::LeaseGrant(grant)).await {
-                Ok(Response::LeaseGrant(_)) => {
-                    let revoke = wire::LeaseRevokeRequest { id: TRIAL, session: None };
-                    raftkv.call(Request::LeaseRevoke(revoke)).await.expect("it was granted a moment ago");
-                    return raftkv;
-                }
-                Ok(other) => panic!("an answer of another kind: {other:?}"),
-                Err(error) if error.code() == ErrorCode::Unavailable => {
-                    assert!(Instant::now() < deadline, "the node does not take leases: {error:?}");
-                }
-                Err(error) => panic!("{error:?}"),
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        Raftkv { connection: connected.expect("the node is up").0 }
     }
 
     async fn call(&self, request: Request) -> Result<Response, wire::Error> {
