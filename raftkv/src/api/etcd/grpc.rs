@@ -282,6 +282,7 @@ impl EtcdApi {
                 });
             }
             (kv_server::SERVICE_NAME, "Put") => encode(&self.put_key(decode(message)?).await?)?,
+            (kv_server::SERVICE_NAME, "DeleteRange") => encode(&self.delete_keys(decode(message)?).await?)?,
             (kv_server::SERVICE_NAME, "Txn") => {
                 self.check_transaction_parts(transport::count_transaction_parts(&message[PREFIX_BYTES..]))?;
                 encode(&self.transact(decode(message)?).await?)?

@@ -40,13 +40,7 @@ impl Kv for EtcdApi {
         &self,
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
-        let delete = delete(request.into_inner())?;
-        let reply = reply!(self.call(transport::Request::Delete(delete)).await, Delete)?;
-        Ok(Response::new(DeleteRangeResponse {
-            header: Some(self.applied(reply.header).await?),
-            deleted: signed(reply.deleted),
-            prev_kvs: reply.previous.into_iter().map(key_value).collect(),
-        }))
+        self.delete_keys(request.into_inner()).await.map(Response::new)
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
@@ -69,6 +63,16 @@ impl EtcdApi {
         let reply = reply!(self.call(transport::Request::Put(put)).await, Put)?;
         let header = Some(self.applied(reply.header).await?);
         Ok(PutResponse { header, prev_kv: reply.previous.map(key_value) })
+    }
+
+    pub(super) async fn delete_keys(&self, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Status> {
+        let delete = delete(request)?;
+        let reply = reply!(self.call(transport::Request::Delete(delete)).await, Delete)?;
+        Ok(DeleteRangeResponse {
+            header: Some(self.applied(reply.header).await?),
+            deleted: signed(reply.deleted),
+            prev_kvs: reply.previous.into_iter().map(key_value).collect(),
+        })
     }
 }
 
