@@ -1,7 +1,8 @@
 //! An event that all its watchers share.
 //!
-//! The event refers to the values in the state's write layers without copying them. Each protocol
-//! encodes the event when its first watcher needs it, and all later watchers use the same bytes.
+//! The event refers to the values in the state's write layers without copying them. It is encoded
+//! for gRPC or for the native protocol when the first watcher needs that, and all later watchers use the
+//! same bytes.
 
 use bytes::Bytes;
 use prost::Message;
