@@ -3,6 +3,8 @@
 use crate::common::{Cluster, DEADLINE, RAFTKV, eventually};
 use raftkv::config::Configuration;
 use raftkv::ports::free_runs_of_three;
+use rustix::process::{Pid, getpriority_process};
+use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -162,7 +164,7 @@ fn start_demo(dir: &std::path::Path) -> (Child, String) {
 }
 
 fn interrupt(mut process: Child) {
-    rustix::process::kill_process(rustix::process::Pid::from_child(&process), rustix::process::Signal::INT).unwrap();
+    rustix::process::kill_process(Pid::from_child(&process), rustix::process::Signal::INT).unwrap();
     process.wait().unwrap();
 }
 
@@ -227,7 +229,7 @@ fn the_demo_leaves_nothing_running_however_it_ends() {
         assert!(lines.any(|line| line.contains("Press Ctrl-C to stop the demo")), "the demo ended before it greeted");
         assert!(dir.join("env").exists());
         assert_eq!(processes_of(&dir).len(), 4, "the demo and three nodes");
-        rustix::process::kill_process(rustix::process::Pid::from_child(&demo), signal).unwrap();
+        rustix::process::kill_process(Pid::from_child(&demo), signal).unwrap();
         demo.wait().unwrap();
         let killed = Instant::now();
         while !processes_of(&dir).is_empty() {
@@ -257,7 +259,7 @@ fn a_demo_under_nohup_outlives_its_terminal() {
         u64::from_str_radix(ignored, 16).unwrap() & 1 == 1
     };
     let ignoring: Vec<bool> = processes_of(&dir).iter().map(ignores_hang_ups).collect();
-    rustix::process::kill_process(rustix::process::Pid::from_child(&demo), rustix::process::Signal::INT).unwrap();
+    rustix::process::kill_process(Pid::from_child(&demo), rustix::process::Signal::INT).unwrap();
     assert!(demo.wait().unwrap().success());
     assert_eq!(ignoring, [true, true], "the demo and its node");
 }
@@ -270,7 +272,7 @@ async fn a_port_in_use_is_named_before_anything_is_written() {
         let entries =
             std::fs::read_dir(&node.folder).unwrap().chain(std::fs::read_dir(node.data()).into_iter().flatten());
         let names = entries.map(|entry| entry.unwrap().file_name()).filter(|name| name != "log");
-        names.collect::<std::collections::BTreeSet<_>>()
+        names.collect::<BTreeSet<_>>()
     };
     let before = files(node);
     let address = node.config.node.listen_api.unwrap();
@@ -282,4 +284,27 @@ async fn a_port_in_use_is_named_before_anything_is_written() {
     assert_eq!(files(node), before);
     drop(taken);
     cluster.start_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_flushes_and_rocksdb_compactions_run_at_a_lower_priority() {
+    let cluster = Cluster::start(1).await;
+    let tasks = format!("/proc/{}/task", cluster.nodes[0].child.as_ref().unwrap().id());
+    let priority = |task: std::fs::DirEntry| {
+        let name = std::fs::read_to_string(task.path().join("comm")).ok()?;
+        let id = Pid::from_raw(task.file_name().to_str()?.parse().ok()?);
+        Some((name.trim().to_owned(), getpriority_process(id).ok()?))
+    };
+    let priorities = |name: &str| -> BTreeSet<i32> {
+        let threads = std::fs::read_dir(&tasks).unwrap().filter_map(|task| priority(task.ok()?));
+        threads.filter(|thread| thread.0 == name).map(|thread| thread.1).collect()
+    };
+    let usual = getpriority_process(None).unwrap();
+    let lower = (usual + 6).min(19);
+    let background = ["raftkv-flush", "rocksdb:low", "rocksdb:high"].map(|name| (name, lower));
+    let others = ["raftkv-driver", "raftkv-log", "raftkv-apply", "raftkv-reads"].map(|name| (name, usual));
+    for (name, nice) in background.into_iter().chain(others) {
+        let has_priority = async || (priorities(name) == BTreeSet::from([nice])).then_some(());
+        eventually(&format!("the nice value {nice} for {name}"), has_priority).await;
+    }
 }

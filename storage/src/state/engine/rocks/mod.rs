@@ -1,6 +1,7 @@
 //! The engine on disk: RocksDB (`database`) behind layers in memory, and the thread that flushes
 //! these layers.
 
+mod background;
 mod database;
 mod prefetch;
 
@@ -173,7 +174,8 @@ impl RocksEngine {
     }
 
     fn open_as(directory: &Path, options: &RocksOptions, access: &Access) -> Result<RocksEngine, EngineError> {
-        let database = Database::open_as(directory, options, access)?;
+        // RocksDB starts its threads when it opens a database.
+        let database = background::with_lower_priority(|| Database::open_as(directory, options, access))?;
         let layered = Layered::new(database, options.write_buffer_bytes.clamp(1 << 20, 1 << 30));
         let shared = Arc::new(Shared { layered, is_flush_wanted: AtomicBool::new(false) });
         let is_read_only = matches!(access, Access::ReadOnly);
@@ -199,6 +201,7 @@ impl RocksEngine {
 
 impl Shared {
     fn flush_when(&self, woken: &Receiver<()>) -> Result<(), EngineError> {
+        background::lower_priority();
         for () in woken {
             if self.is_flush_wanted.swap(false, Ordering::SeqCst) {
                 self.layered.flush(false)?;
