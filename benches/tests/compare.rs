@@ -15,7 +15,7 @@ fn stderr(output: &Output) -> String {
 
 #[test]
 fn without_etcd_it_says_what_to_install() {
-    let output = compare().args(["--only", "etcd"]).env("PATH", "/nonexistent").output().unwrap();
+    let output = compare().args(["--only", "etcd"]).env("PATH", "/nonexistent").env_remove("ETCD").output().unwrap();
     assert!(!output.status.success());
     assert!(output.stdout.is_empty());
     assert!(stderr(&output).contains("apt-get install etcd-server"), "{}", stderr(&output));
