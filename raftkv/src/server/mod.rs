@@ -24,6 +24,7 @@
 //! another thread. While the node has little to do, the driver's thread also runs the jobs of the
 //! log, apply and read threads, which saves waking them (`node/threads/inline.rs`).
 
+mod free_ports;
 mod handles;
 mod network;
 mod stopping;
@@ -103,7 +104,7 @@ impl Node {
             tracing::warn!("{warning}");
         }
         let certificates = Arc::new(Certificates::load(&config, config.api.https())?);
-        network::check_ports(&config)?;
+        free_ports::check(&config)?;
         let (config, recovered) = recover(config, bootstrap).await?;
         let (directory, disk) = (recovered.directory.clone(), recovered.disk.clone());
         let opened_state = recovered.opened_state.clone();
@@ -228,15 +229,16 @@ impl Node {
     }
 
     /// Shuts down gracefully: transfers leadership, redirects clients to other nodes, finishes
-    /// in-flight requests, and flushes the state.
+    /// in-flight requests, flushes the state, and closes the ports.
     ///
     /// # Errors
     /// Fails if a thread has failed. All acknowledged writes are on disk even in that case.
     pub async fn stop(mut self) -> Result<(), NodeFailure> {
         self.tasks.shutdown().await;
-        let access_log = self.pipeline.access_log().clone();
+        let (access_log, config) = (self.pipeline.access_log().clone(), self.config.clone());
         let outcome = shut_down(Stopping(self)).await;
         access_log.flush().await;
+        free_ports::wait_for(&config).await;
         outcome
     }
 }

@@ -20,10 +20,8 @@ use proof::SignedVote;
 use replica::internal::driver::Input;
 use replica::internal::error::StartError;
 use replica::internal::members::MemberView;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use storage::identity::DataDirectory;
 use storage::wal::LogReader;
 use tokio::sync::oneshot;
 use transport::{
@@ -144,32 +142,6 @@ fn peer_limits(config: &Configuration, memory: &MemoryPlan) -> PeerLimits {
 
 fn bytes(count: u64) -> usize {
     usize::try_from(count).expect("limits of keys and values are at most 30 MiB, checked")
-}
-
-/// Detects a port that is in use before any data is read or written. The ports are bound later,
-/// when the node is ready to serve them.
-pub(super) fn check_ports(config: &Configuration) -> Result<(), StartError> {
-    let free = |bound: io::Result<()>, address, what| match bound {
-        Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-            // If the same node is already running, report that as the cause.
-            DataDirectory::check_unused(&config.node.data_dir)?;
-            Err(StartError::Listen { address, what, cause: error.to_string() })
-        }
-        // The real bind deals with other errors, such as a machine without IPv6.
-        Ok(()) | Err(_) => Ok(()),
-    };
-    for (address, what) in
-        [(config.listen_client(), "node.listen_client, UDP"), (config.listen_peer(), "node.listen_peer, UDP")]
-    {
-        free(std::net::UdpSocket::bind(address).map(drop), address, what)?;
-    }
-    for (address, what) in
-        [(config.node.listen_http, "node.listen_http, TCP"), (config.node.listen_api, "node.listen_api, TCP")]
-    {
-        let Some(address) = address else { continue };
-        free(std::net::TcpListener::bind(address).map(drop), address, what)?;
-    }
-    Ok(())
 }
 
 fn start_links(
