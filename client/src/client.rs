@@ -428,7 +428,10 @@ impl Client {
                 Err(turn) => Box::pin(self.connect(endpoint, turn, purpose, work, round, deadline)).await?,
             };
             self.start_learning();
-            let timeout = policy::attempt_timeout(purpose, deadline.remaining());
+            let timeout = match round {
+                policy::ONLY_ROUND => deadline.remaining(),
+                _ => policy::attempt_timeout(purpose, deadline.remaining()),
+            };
             // Nodes report progress during long scans, so the timeout applies to each reply.
             let total_timeout = if matches!(work, Work::Call(_)) { timeout } else { CENTURY };
             let given_up =

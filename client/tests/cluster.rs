@@ -187,6 +187,16 @@ async fn status_asks_every_member_and_shows_the_dead_ones() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_of_one_node_gets_the_whole_timeout() {
+    let mut cluster = Cluster::new("main");
+    let (slow, _) = cluster.start(Script { keeps_status: true, ..Script::default() });
+    let client = cluster.client(&[&slow], SHORT);
+    let began = Instant::now();
+    let error = client.status_at(&slow).await.unwrap_err();
+    assert!(began.elapsed() >= SHORT, "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn condition_that_does_not_hold_says_what_is_there() {
     // The node reports an unmet condition in its normal reply, not as an error.
     struct Refusing;

@@ -3,7 +3,7 @@
 use crate::client::{Client, Deadline, Done, Work, unexpected_response};
 use crate::error::Error;
 use crate::routing::directory::Address;
-use crate::routing::policy::{Purpose, Verdict, judge};
+use crate::routing::policy::{ONLY_ROUND, Purpose, Verdict, judge};
 use std::collections::HashSet;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -159,9 +159,7 @@ impl Client {
         self.wait_for_lookup(&endpoint).await;
         let deadline = Deadline::after((PROBE_TIMEOUT + self.time_for_relay()).min(self.timeout()));
         let work = Work::Call(Request::Status(wire::StatusRequest::default()));
-        // In a late round, the dial may use all of the remaining time.
-        const LATE_ROUND: u32 = 9;
-        let attempt = self.attempt(&endpoint, Purpose::StaleRead, &work, LATE_ROUND, deadline).await;
+        let attempt = self.attempt(&endpoint, Purpose::StaleRead, &work, ONLY_ROUND, deadline).await;
         match attempt {
             Ok(Done::Call(Response::Status(reply))) => Ok(reply.into()),
             Ok(_) => Err(unexpected_response(Purpose::StaleRead, &address)),

@@ -41,6 +41,9 @@ const READ_ATTEMPT_MIN: Duration = Duration::from_millis(250);
 /// the log.
 const WRITE_ATTEMPT_MIN: Duration = Duration::from_secs(1);
 
+/// The round of an attempt that no other attempt follows, so that it may use all the remaining time.
+pub(crate) const ONLY_ROUND: u32 = u32::MAX;
+
 /// The role that a removed node reports.
 const REMOVED: &str = "removed";
 

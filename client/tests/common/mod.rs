@@ -83,6 +83,8 @@ pub struct Script {
     /// client has not read yet.
     pub break_now: Arc<tokio::sync::Notify>,
     pub status: Mutex<wire::StatusReply>,
+    /// Whether requests for the status are accepted and never answered.
+    pub keeps_status: bool,
     pub value_bytes_max: u64,
     pub opening: Mutex<Opening>,
     /// How often a session was requested.
@@ -99,6 +101,9 @@ impl ClientService for Script {
 
     fn call(&self, _client: &Identity, request: Request, responder: Responder) {
         if let Request::Status(_) = request {
+            if self.keeps_status {
+                return self.kept.lock().unwrap().push(responder);
+            }
             return responder.answer(Response::Status(self.status.lock().unwrap().clone()));
         }
         if let Request::SessionOpen(_) = request {
