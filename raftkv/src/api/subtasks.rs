@@ -6,6 +6,7 @@
 //! consequence, they use at most one core. Slow work, such as reading from disk or hashing a
 //! password, runs on other threads in any case.
 
+use crate::node::inbox::batched;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -28,7 +29,7 @@ impl Subtasks {
             while let Poll::Ready(Some(subtask)) = added.poll_recv(context) {
                 running.push(subtask);
             }
-            while let Poll::Ready(Some(())) = running.poll_next_unpin(context) {}
+            batched(|| while let Poll::Ready(Some(())) = running.poll_next_unpin(context) {});
             Poll::Pending
         });
         // With Tokio's cooperative budget, each poll would complete only a few subtasks, and would
