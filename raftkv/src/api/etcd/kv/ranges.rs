@@ -27,9 +27,6 @@ const GATHERED_BYTES_MAX: usize = 4 << 20;
 
 /// The largest response that is kept in memory in several pieces.
 const KEPT_BYTES_MAX: usize = 32 << 20;
-/// The same for a response without values. Reading it again would be slow for its size, because the
-/// values are stored with the keys.
-const KEPT_KEYS_BYTES_MAX: usize = 64 << 20;
 
 /// The encoded response to `Range`.
 pub(crate) enum RangeAnswer {
@@ -136,8 +133,7 @@ impl EtcdApi {
         let known = scan.revision.and_then(|revision| self.page_counts.take(revision, &range));
         let mut pieces = self.pieces(wire::ScanRequest { count_total: known.is_none(), ..scan.clone() }).await?;
         let (mut kvs, mut length, mut is_whole, mut last_key) = (Vec::new(), 0, true, Bytes::new());
-        let (mut kept, kept_max) =
-            (Some(Vec::new()), if scan.keys_only { KEPT_KEYS_BYTES_MAX } else { KEPT_BYTES_MAX });
+        let mut kept = Some(Vec::new());
         loop {
             let mut piece = pieces.try_next().await?.ok_or_else(stopped)?;
             piece.total = piece.total.or(known);
@@ -160,7 +156,7 @@ impl EtcdApi {
             is_whole &= length <= GATHERED_BYTES_MAX || kvs.len() == 1;
             if !is_whole {
                 let kvs = std::mem::take(&mut kvs);
-                kept = kept.filter(|_| length <= kept_max).and_then(|mut kept| {
+                kept = kept.filter(|_| length <= KEPT_BYTES_MAX).and_then(|mut kept| {
                     let encoded = RangeResponse { kvs, ..RangeResponse::default() }.encode_to_vec();
                     kept.push(self.limits.hold_part(encoded.into())?);
                     Some(kept)
