@@ -1,4 +1,4 @@
-//! Runs many futures in one task: the streams of an HTTP/2 connection, or the watches of a stream.
+//! Runs many futures in one task: the streams and watches of a connection, or the watches of a gRPC stream.
 //!
 //! With a task for each of these futures, they would all compete for the lock of what they share,
 //! and each of them would wake the connection to send its response. In one task, the requests that
@@ -18,7 +18,7 @@ use tokio::task::unconstrained;
 
 /// Hands futures to the task that runs them. The caller limits their number.
 #[derive(Clone)]
-pub(super) struct Subtasks(mpsc::UnboundedSender<BoxFuture<'static, ()>>);
+pub(crate) struct Subtasks(mpsc::UnboundedSender<BoxFuture<'static, ()>>);
 
 impl Subtasks {
     /// Returns the handle, and the future that runs the subtasks. Dropping that future drops them.

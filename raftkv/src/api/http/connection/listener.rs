@@ -310,7 +310,13 @@ async fn serve(stream: TcpStream, address: SocketAddr, shared: Shared, watcher: 
     } else {
         stream
     };
-    let service = service_fn(move |request: Request<Incoming>| {
+    let (streams, running_streams) = Subtasks::new();
+    let watches = streams.clone();
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        // Only `/v1/watch` needs this. gRPC calls use POST, and are spared the allocation.
+        if request.method() != hyper::Method::POST {
+            request.extensions_mut().insert(watches.clone());
+        }
         let is_stream = is_http2 && has_request_stream(request.uri().path());
         let counted = counted.clone().filter(|_| !may_stay_unread(request.uri().path()));
         let request = request.map(Body::new).map(|body| if is_stream { read_ahead.of(body) } else { body });
@@ -320,7 +326,6 @@ async fn serve(stream: TcpStream, address: SocketAddr, shared: Shared, watcher: 
             Ok::<_, Infallible>(answer.await.map(count))
         }
     });
-    let (streams, running_streams) = Subtasks::new();
     let connection =
         http(is_http2, limits.header, streams).serve_connection(TokioIo::new(stream), service).into_owned();
     tokio::select! {

@@ -12,6 +12,7 @@ use crate::api::http::problem::Problem;
 use crate::api::http::stream::{Aborted, body_of};
 use crate::api::leaderless::leaderless;
 use crate::api::streaming::{ClientDisconnected, Part, Parts, StartedResponse, begin};
+use crate::api::subtasks::Subtasks;
 use crate::node::watch_event::SharedEvent;
 use crate::service::caller::ApiClient;
 use axum::extract::{Extension, State};
@@ -19,7 +20,6 @@ use axum::http::{HeaderMap, HeaderName, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use protocol::internal::formats::{event_json, event_of};
 use protocol::kv::Watch;
 use replica::internal::watch::WatchSink;
 use std::fmt::Write as _;
@@ -36,6 +36,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
 pub(crate) async fn watch(
     State(api): State<Arc<HttpApi>>,
     Extension(client): Extension<ApiClient>,
+    Extension(connection): Extension<Subtasks>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
@@ -48,7 +49,9 @@ pub(crate) async fn watch(
         .clone()
         .try_acquire_owned()
         .map_err(|_| Problem::unavailable("this node has reached its limit of HTTP watches; try another node"))?;
-    let watch = |events| api.caller.pipeline().watch(client.requester(), request.clone(), Events(events));
+    let watch = |events| {
+        connection.spawn(api.caller.pipeline().serve_watch(client.requester(), request.clone(), Events(events)));
+    };
     let StartedResponse { first, rest } = begin(watch).await?;
     let leaderless = Box::pin(leaderless(api.role.clone(), api.caller.node().election_timeout));
     let body = body_of(first, Some(Rest { events: rest, leaderless, _slot: slot }), next);
@@ -102,9 +105,7 @@ struct Events(Parts<Bytes>);
 /// Formats events as server-sent events. `through` is the `id` of the last event.
 fn text<'e>(through: Option<u64>, events: impl Iterator<Item = &'e SharedEvent>, with_previous: bool) -> Bytes {
     let mut text = String::new();
-    let wanted =
-        |event: wire::WatchEvent| wire::WatchEvent { previous: event.previous.filter(|_| with_previous), ..event };
-    let mut events = events.map(|event| event_of(wanted(event.decoded().clone()))).peekable();
+    let mut events = events.peekable();
     if events.peek().is_none()
         && let Some(through) = through
     {
@@ -118,7 +119,7 @@ fn text<'e>(through: Option<u64>, events: impl Iterator<Item = &'e SharedEvent>,
         if let Some(id) = id {
             writeln!(text, "id: {id}").expect("a string takes everything");
         }
-        write!(text, "data: {}\n\n", event_json(&event)).expect("a string takes everything");
+        write!(text, "data: {}\n\n", event.json(with_previous)).expect("a string takes everything");
     }
     text.into()
 }
