@@ -374,7 +374,10 @@ impl Client {
     ) -> Result<(Address, Done), Error> {
         let mut route = Route::new(purpose);
         loop {
-            if deadline.is_over() {
+            if route.is_too_late(deadline.remaining(), deadline.total) {
+                // A caller that repeats the request until its own deadline would otherwise begin
+                // the attempt that was just avoided.
+                tokio::time::sleep(deadline.remaining()).await;
                 return Err(route.give_up(&self.directory(), deadline.total));
             }
             let next = route.next(&self.directory(), std::time::Instant::now());

@@ -36,6 +36,9 @@
 //! effect twice if the client has no session ([`Builder::without_session`], or a cluster without
 //! sessions), or if the cluster no longer knows the session. Reads are always retried.
 //!
+//! In the last eighth of the timeout, and for at most 250 ms, a request that was rejected is not
+//! sent again, because the deadline would cut the attempt short and leave its outcome unknown.
+//!
 //! If the cluster cannot open another session, or cannot open it in time, the client sends writes
 //! without a session for 1 to 30 seconds and then tries again to open a session. If a response is
 //! lost during that time, the outcome is unknown, but nothing is applied twice.

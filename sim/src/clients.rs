@@ -177,11 +177,11 @@ impl Client {
     pub(crate) fn step(&mut self, now: Time, timeout: Duration) -> Step {
         let std_now = self.std_time(now);
         let current = self.current.as_mut().expect("an operation is in progress");
-        if now >= current.deadline {
+        let remaining = current.deadline.since(now);
+        if current.route.is_too_late(remaining, timeout) {
             let current = self.current.take().expect("an operation is in progress");
             return Step::Over(current.route.give_up(&self.directory, timeout));
         }
-        let remaining = current.deadline.since(now);
         let Some(address) = current.route.next(&self.directory, std_now) else {
             let jitter = self.random.below(1 << 20) as f64 / f64::from(1 << 20);
             return match current.route.end_round(jitter) {

@@ -40,6 +40,8 @@ const READ_ATTEMPT_MIN: Duration = Duration::from_millis(250);
 /// The minimum timeout for one attempt at a repeatable write. Each retry can add another entry to
 /// the log.
 const WRITE_ATTEMPT_MIN: Duration = Duration::from_secs(1);
+/// The longest time before the deadline in which a request is not retried. See [`retry_time_min`].
+const RETRY_TIME_MAX: Duration = Duration::from_millis(250);
 
 /// The round of an attempt that no other attempt follows, so that it may use all the remaining time.
 pub(crate) const ONLY_ROUND: u32 = u32::MAX;
@@ -323,6 +325,12 @@ pub fn attempt_timeout(purpose: Purpose, remaining: Duration) -> Duration {
         Purpose::Read | Purpose::LeaseRead | Purpose::StaleRead => READ_ATTEMPT_MIN,
     };
     (remaining / 3).max(least).min(remaining)
+}
+
+/// Returns how much of a request's `timeout` must be left for a retry to have a fair chance of a
+/// response.
+pub(crate) fn retry_time_min(timeout: Duration) -> Duration {
+    (timeout / 8).min(RETRY_TIME_MAX)
 }
 
 #[cfg(test)]

@@ -151,6 +151,18 @@ impl Route {
         self.waits_for_leader && self.purpose != Purpose::StaleRead
     }
 
+    /// Returns whether no further attempt should begin, with `remaining` of the request's `timeout`
+    /// left.
+    ///
+    /// An attempt just before the deadline would probably get no response. It would turn a write
+    /// that was certainly not applied into one with an unknown outcome, and replace a node's reason
+    /// with a timeout. A request that has no such result to lose is tried until the deadline.
+    pub fn is_too_late(&self, remaining: Duration, timeout: Duration) -> bool {
+        let has_result =
+            self.unknown_outcome.is_none() && !matches!(self.best_error, None | Some((_, Error::TimedOut { .. })));
+        remaining.is_zero() || (has_result && remaining < policy::retry_time_min(timeout))
+    }
+
     /// Ends a round, and returns the pause before the next one; `jitter` is from 0 to 1.
     ///
     /// # Errors
@@ -428,6 +440,31 @@ mod tests {
         walk.route.end_round(0.5).unwrap();
         let error = walk.route.give_up(&walk.directory, Duration::from_secs(5));
         assert!(matches!(error, Error::OutcomeUnknown { .. }), "{error:?}");
+    }
+
+    #[test]
+    fn a_refusal_is_not_put_at_risk_by_an_attempt_just_before_the_deadline() {
+        let (timeout, little) = (Duration::from_secs(2), Duration::from_millis(2));
+        for purpose in [Purpose::Write, Purpose::RepeatableWrite, Purpose::Read] {
+            let mut walk = Walk::new(purpose, &["a:1"]);
+            assert!(!walk.route.is_too_late(little, timeout), "the first attempt is always made");
+            walk.next();
+            walk.failed("a:1", leaderless("a:1")).unwrap();
+            walk.route.end_round(0.5).unwrap();
+            assert!(!walk.route.is_too_late(timeout / 4, timeout));
+            assert!(walk.route.is_too_late(little, timeout));
+            assert!(!walk.route.is_too_late(little, little * 2), "a short timeout allows retries too");
+        }
+    }
+
+    #[test]
+    fn a_write_in_doubt_is_tried_until_the_deadline() {
+        let timeout = Duration::from_secs(2);
+        let mut walk = Walk::new(Purpose::RepeatableWrite, &["a:1"]);
+        walk.next();
+        walk.failed("a:1", unknown_outcome("a:1")).unwrap();
+        assert!(!walk.route.is_too_late(Duration::from_millis(2), timeout));
+        assert!(walk.route.is_too_late(Duration::ZERO, timeout));
     }
 
     #[test]
