@@ -81,6 +81,8 @@ const FAULTY_BOUND: Duration = Duration::from_secs(600);
 const PROGRESS_BOUND: Duration = Duration::from_secs(30);
 /// A healed cluster must reach one state within this time.
 const AGREEMENT_BOUND: Duration = Duration::from_secs(60);
+/// The time for one round trip with a write to the log, on the slowest network and disk.
+const APPEND_TIME_MAX: Duration = Duration::from_millis(100);
 /// How often the run checks whether a phase is over.
 const PHASE_INTERVAL: Duration = Duration::from_millis(50);
 /// A run that takes longer than this is considered stuck.
@@ -452,7 +454,7 @@ impl World {
                     self.phase = Phase::Over;
                 } else {
                     assert!(
-                        now.since(since) <= AGREEMENT_BOUND,
+                        now.since(since) <= AGREEMENT_BOUND + self.replay_time(),
                         "no agreement: everything has been healed since {since}, but at {now} {}\n{}",
                         unfinished.unwrap_or_default(),
                         self.describe()
@@ -462,6 +464,15 @@ impl World {
             Phase::Over => {}
         }
         self.schedule.after(PHASE_INTERVAL, Event::Phase);
+    }
+
+    /// Returns how long a node without data may need to receive the whole log. This matters only if
+    /// few appends may be in flight. The result is capped, because a log may never stop growing.
+    fn replay_time(&self) -> Duration {
+        let processes = self.nodes.iter().filter_map(|node| node.process.as_ref());
+        let entries = processes.map(|process| process.driver.core().status().commit.0).max().unwrap_or(0);
+        let round_trips = entries / self.settings.raft.inflight_messages_max as u64;
+        APPEND_TIME_MAX.saturating_mul(u32::try_from(round_trips).unwrap_or(u32::MAX)).min(AGREEMENT_BOUND)
     }
 
     /// Whether the clients still begin operations.
