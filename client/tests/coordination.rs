@@ -61,6 +61,13 @@ fn line(ahead: impl Fn() -> Vec<wire::OperationOutcome> + Send + Sync + 'static)
     })
 }
 
+/// The revocation need not be the last request, because it can overtake a request that the client
+/// has abandoned.
+fn assert_lease_revoked(script: &Script) {
+    let seen = script.seen.lock().unwrap();
+    assert!(seen.iter().any(|request| matches!(request, Request::LeaseRevoke(revoke) if revoke.id == 70)), "{seen:?}");
+}
+
 fn own() -> wire::OperationOutcome {
     // The script always grants lease 70 (hexadecimal 46), and its revision is always 7.
     found(vec![pair("backup/@0000000000000046", 7)])
@@ -426,10 +433,14 @@ async fn whoever_does_not_want_to_wait_any_longer_leaves_the_line() {
     });
     let (address, script) = cluster.start(Script { decide: Some(decide), ..Script::default() });
     let client = cluster.client(&[&address], DEADLINE);
-    let taken = client.lock_unless(Lock::new("backup"), tokio::time::sleep(SHORT)).await.unwrap();
-    assert!(taken.is_none());
-    let seen = script.seen.lock().unwrap();
-    assert!(matches!(seen.last(), Some(Request::LeaseRevoke(revoke)) if revoke.id == 70), "{seen:?}");
+    let waiting = async {
+        while !script.seen.lock().unwrap().iter().any(|request| matches!(request, Request::Get(_))) {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    let taken = tokio::time::timeout(DEADLINE, client.lock_unless(Lock::new("backup"), waiting)).await.unwrap();
+    assert!(taken.unwrap().is_none());
+    assert_lease_revoked(&script);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -445,8 +456,7 @@ async fn whoever_gives_up_while_entering_the_line_leaves_nothing_behind() {
     };
     let taken = client.lock_unless(Lock::new("backup").ttl(MINUTE), entering).await.unwrap();
     assert!(taken.is_none());
-    let seen = script.seen.lock().unwrap();
-    assert!(matches!(seen.last(), Some(Request::LeaseRevoke(revoke)) if revoke.id == 70), "{seen:?}");
+    assert_lease_revoked(&script);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
