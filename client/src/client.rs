@@ -644,8 +644,17 @@ async fn call(
     request: &Request,
     given_up: impl Future<Output = Duration>,
 ) -> Result<Response, Failure> {
-    if let Some(excess) = connected.limits.excess(request) {
-        return Err(Failure::Excess(excess));
+    let mut given_up = std::pin::pin!(given_up);
+    let excess = connected.limits.read().excess(request);
+    if let Some(excess) = excess {
+        // The limit may have been raised since the connection was established.
+        tokio::select! {
+            () = Box::pin(connected.refresh_limits()) => {}
+            _ = &mut given_up => return Err(Failure::Excess(excess)),
+        }
+        if let Some(excess) = connected.limits.read().excess(request) {
+            return Err(Failure::Excess(excess));
+        }
     }
     match connected.connection.call_by_reference(request, given_up).await {
         Ok(Response::Error(error)) => Err(Failure::Node(error)),

@@ -135,6 +135,7 @@ pub mod internal {
     pub use protocol::internal::formats;
     pub use protocol::internal::health;
     pub use protocol::internal::session;
+    pub use protocol::internal::settings;
     pub use protocol::internal::{access_limits, migration, successor};
     pub use transport::NewFolder;
     pub use transport::internal::{check_link, end_tunnels, look_up};

@@ -16,14 +16,14 @@ mod maintenance;
 mod migration;
 mod peer;
 pub mod proto;
-mod reception;
 mod request;
 mod session;
+mod settings;
 
 pub use call_error::CallError;
 pub use error_reason::ErrorReason;
+pub use peer::reception::Reception;
 pub use peer::{InboundPermit, PeerSet, Verdict};
-pub use reception::Reception;
 pub use request::{Request, Response};
 
 /// What the other crates of raftkv need, but users do not. It may change in any release.
@@ -32,10 +32,10 @@ pub mod internal {
     pub use crate::kv::range::successor;
     pub use crate::kv::request::milliseconds;
     pub use crate::kv::value::{condition_failed, header};
+    pub use crate::peer::reception::PeerResponse;
     pub use crate::proto::packages::control::v1 as control;
     pub use crate::proto::packages::operations::v1 as operations;
     pub use crate::proto::packages::replica;
-    pub use crate::reception::PeerResponse;
     pub use crate::request::Source;
 
     pub mod access_limits {
@@ -60,5 +60,9 @@ pub mod internal {
 
     pub mod session {
         pub use crate::session::*;
+    }
+
+    pub mod settings {
+        pub use crate::settings::*;
     }
 }

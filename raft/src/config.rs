@@ -62,6 +62,20 @@ impl Config {
     }
 }
 
+/// The timeouts of a running node.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "internal")]
+pub struct Timing {
+    /// See [`Config::election_timeout`].
+    pub election_timeout: Duration,
+    /// See [`Config::heartbeat_interval`].
+    pub heartbeat_interval: Duration,
+    /// The lowest election timeout that any voter may be using. Lease reads are correct only if this
+    /// bound holds.
+    pub election_timeout_min: Duration,
+}
+
 /// The contents of storage when the node starts (the persistent state of Raft, Figure 2). A new
 /// node passes [`Restored::new`].
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -310,6 +310,10 @@ impl Leader {
         Ok(target)
     }
 
+    pub(crate) fn abandon_transfer(&mut self) {
+        self.transfer = None;
+    }
+
     /// Returns the target of a pending transfer.
     pub(crate) fn transfer_target(&self) -> Option<NodeId> {
         self.transfer.map(|transfer| transfer.target)

@@ -17,10 +17,15 @@
 //!   leader serves no more lease reads in its term, even if the leadership transfer fails: the
 //!   message may still be in transit.
 //!
+//! If the election timeout changes while the group runs, voters use different timeouts for a while.
+//! The lease then follows from the lowest of them, which the caller has to provide ([`Timing`]).
+//!
 //! A leader that was paused compares its lease with the time of the current step, so it notices
 //! that the lease has expired. The only danger that remains is a clock that stands still while
 //! other clocks run.
 
+#[cfg(doc)]
+use crate::config::Timing;
 use crate::state::Core;
 use crate::{Instant, leader::Leader};
 use alloc::collections::VecDeque;
@@ -73,7 +78,7 @@ impl Leader {
         if !core.config.lease_reads || self.lease.void || self.transfer_target().is_some() || !core.knows_commit() {
             return false;
         }
-        let duration = duration(core.config.election_timeout);
+        let duration = duration(core.election_timeout_min);
         core.membership().has_quorum(|id| {
             id == core.id()
                 || self.progress(id).filter(|progress| progress.counts()).is_some_and(|progress| {

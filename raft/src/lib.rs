@@ -59,6 +59,8 @@ pub use actions::{
 #[doc(hidden)]
 #[allow(deprecated, reason = "the released path")]
 pub use compat::Marks;
+#[doc(hidden)]
+pub use config::Timing;
 pub use config::{Config, Restored};
 pub use event::Event;
 pub use log::LogView;

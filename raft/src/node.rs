@@ -8,6 +8,7 @@
 //! only one place.
 
 use crate::candidate::{Candidate, Tally};
+use crate::config::Timing;
 use crate::follower::{Append, Follower};
 use crate::invariants::{self, Before};
 use crate::leader::Leader;
@@ -75,6 +76,39 @@ impl Node {
     pub fn shrink_cache(&mut self, up_to: crate::LogIndex, bytes_max: usize) {
         let evictable = self.core.handed_out.min(self.core.writes.durable_index());
         self.core.log.evict(evictable.min(up_to), bytes_max);
+    }
+
+    /// Returns the timeouts in effect.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn timing(&self) -> Timing {
+        let Config { election_timeout, heartbeat_interval, .. } = self.core.config;
+        Timing { election_timeout, heartbeat_interval, election_timeout_min: self.core.election_timeout_min }
+    }
+
+    /// Changes the timeouts. The election timer restarts, and a leader's next heartbeat is due at once.
+    #[doc(hidden)]
+    pub fn set_timing(&mut self, now: Instant, timing: Timing) {
+        assert!(timing.election_timeout_min <= timing.election_timeout, "this node is below the bound: {timing:?}");
+        let core = &mut self.core;
+        core.now = core.now.max(now);
+        core.config.election_timeout = timing.election_timeout;
+        core.config.heartbeat_interval = timing.heartbeat_interval;
+        core.election_timeout_min = timing.election_timeout_min;
+        match &mut self.role {
+            RoleState::Leader(leader) => leader.heartbeat_at = core.now,
+            RoleState::Follower(_) | RoleState::Candidate(_) if core.is_alone() => {}
+            RoleState::Follower(_) | RoleState::Candidate(_) => core.postpone_election(),
+        }
+    }
+
+    /// Abandons a pending transfer of leadership before its timeout, so that the leader accepts proposals
+    /// again. The target may still start an election, as it may after the timeout.
+    #[doc(hidden)]
+    pub fn abandon_transfer(&mut self) {
+        if let RoleState::Leader(leader) = &mut self.role {
+            leader.abandon_transfer();
+        }
     }
 
     /// Sets the payload of the first entry of this term, in case this node wins the election that

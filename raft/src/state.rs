@@ -20,6 +20,8 @@ use crate::{
 #[derive(Debug, Clone)]
 pub(crate) struct Core {
     pub(crate) config: Config,
+    /// The lowest election timeout that any voter may use, which bounds the lease (`lease.rs`).
+    pub(crate) election_timeout_min: core::time::Duration,
     pub(crate) configurations: Configurations,
     /// The ID of this node's loss, until the node is repaired. See `repair.rs`.
     pub(crate) repair: Option<RepairId>,
@@ -77,6 +79,7 @@ impl Core {
         let mut random = Random::new(seed);
         let mut core = Core {
             config,
+            election_timeout_min: config.election_timeout,
             configurations: Configurations::restored(membership, applied, memberships),
             repair,
             repaired_requested: false,

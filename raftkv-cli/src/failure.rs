@@ -258,7 +258,7 @@ impl Failure {
         let failure = Failure::from(error.clone());
         if matches!(error, Error::CompactedRevision { .. }) {
             return failure.with_next(
-                "retry; if compaction keeps overtaking the scan, raise `cluster.compact_revisions` or `cluster.compact_age`; see \"Compaction\" in docs/operations/storage.md",
+                "retry; if compaction keeps overtaking the scan, raise `cluster.compact_revisions` or `cluster.compact_age` with `raftkv-cli settings set`; see \"Compaction\" in docs/operations/storage.md",
             );
         }
         failure

@@ -27,6 +27,7 @@ use commands::arguments::{Arguments, Command};
 use commands::cluster::cert::CertCommand;
 use commands::cluster::leader::LeaderCommand;
 use commands::cluster::member::MemberCommand;
+use commands::cluster::settings::SettingsCommand;
 use commands::coordination::lease::LeaseCommand;
 use commands::local::context::ContextCommand;
 use commands::{access, cluster, coordination, global_options, kv, local};
@@ -91,6 +92,10 @@ async fn run(command: Command, globals: Globals) -> Result<(), Failure> {
         Command::Audit(arguments) => cluster::audit::run(arguments, globals).await,
         Command::Dashboard(arguments) => cluster::dashboard::run(arguments, globals).await,
         Command::Leader { command } => cluster::leader::run(command.unwrap_or(LeaderCommand::Show), globals).await,
+        Command::Settings { command } => {
+            cluster::settings::run(command.unwrap_or(SettingsCommand::List), globals).await
+        }
+        Command::LogLevel(arguments) => cluster::log_level::run(arguments, globals).await,
         Command::Member { command } => cluster::member::run(command.unwrap_or(MemberCommand::List), globals).await,
         Command::Token { command } => access::token::run(command.unwrap_or(TokenCommand::List), globals).await,
         Command::User { command } => access::user::run(command.unwrap_or(UserCommand::List), globals).await,

@@ -67,6 +67,7 @@ pub mod http {
 pub mod internal {
     pub use crate::api::fuzzing;
     pub use crate::config::api::api_name;
+    pub use crate::config::cluster_settings::RecordedSettings;
     pub use crate::config::environment::{check_environment, host_name, is_named_after};
     pub use crate::node::certificates::credentials_of;
     pub use crate::node::disk::quarantine::set_aside;

@@ -10,8 +10,8 @@
 //! files are in `OUT/UNFINISHED.tmp`, so a crash leaves nothing that looks complete.
 
 use crate::config::{
-    ClusterConfig, Configuration, FILE_NAME, LimitsConfig, MemberConfig, NodeConfig, check_address, check_new_address,
-    is_new_node_name,
+    ClusterConfig, Configuration, FILE_NAME, LimitsConfig, MemberConfig, NodeConfig, RetentionConfig, check_address,
+    check_new_address, is_new_node_name,
 };
 use anyhow::{Context, bail};
 use raft::NodeId;
@@ -92,6 +92,8 @@ pub struct Founding {
     pub api_names: Vec<String>,
     /// The endpoints in `admin/env`. If there are none, the file lists the nodes' addresses.
     pub endpoints: Vec<String>,
+    /// The section `[retention]` of every node.
+    pub retention: RetentionConfig,
 }
 
 impl Founding {
@@ -118,6 +120,7 @@ impl Founding {
             lifetime: LEAF_VALIDITY,
             api_names: Vec::new(),
             endpoints: Vec::new(),
+            retention: RetentionConfig::default(),
         }
     }
 
@@ -279,7 +282,7 @@ fn write_all(
                 &issued.with_context(|| format!("cannot issue {name}.crt of {}", node.name))?,
             )?;
         }
-        let config = node_config(cluster, node, member);
+        let config = Configuration { retention: founding.retention.clone(), ..node_config(cluster, node, member) };
         config.check().map_err(|(key, problem)| anyhow::anyhow!("{key}: {problem}"))?;
         let text = config_text(&config)? + &api_section(&founding.api_names);
         Configuration::parse(&text, Path::new(FILE_NAME))?;
@@ -357,12 +360,13 @@ pub fn joining_files(
     members: &[MemberConfig],
     node: u64,
 ) -> anyhow::Result<Vec<(String, String)>> {
-    joining_files_for(cluster, members, node, false)
+    joining_files_for(cluster, &RetentionConfig::default(), members, node, false)
 }
 
 /// Like [`joining_files`], for a node that may have a certificate for its HTTPS port.
 pub(crate) fn joining_files_for(
     cluster: &ClusterConfig,
+    retention: &RetentionConfig,
     members: &[MemberConfig],
     node: u64,
     has_https_certificate: bool,
@@ -395,6 +399,7 @@ pub(crate) fn joining_files_for(
             etcd_progress_interval_ms: None,
         },
     );
+    let config = Configuration { retention: retention.clone(), ..config };
     config.check().map_err(|(key, problem)| anyhow::anyhow!("{key}: {problem}"))?;
     Ok(vec![(FILE_NAME.to_owned(), config_text(&config)?)])
 }

@@ -2,7 +2,7 @@
 
 use crate::world::World;
 use raft::{Body, LogIndex, LogPosition, Message, NodeId};
-use raftkv_replica::internal::driver::{Input, WriteOutcome, WriteRefusal, WriteRequest};
+use raftkv_replica::internal::driver::{FileSettings, Input, WriteOutcome, WriteRefusal, WriteRequest};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 use storage::internal::{BatchDecoder, Command, EncodedCommand, Put};
@@ -120,7 +120,8 @@ fn the_leader_declines_what_it_would_refuse_and_what_was_encoded_with_other_limi
     assert_eq!(refusal(&refused), not_leader(leader));
     assert!(kept.try_recv().unwrap().is_ok());
 
-    world.adjust(follower, |driver| driver.with_limits_digest(1));
+    let (now, file) = (world.now, FileSettings { delete_keys_max: 1, ..FileSettings::default() });
+    world.adjust(follower, |driver| driver.with_settings(now, file, Default::default()));
     let declined = submit(&mut world, follower, &Command::KeepLeaseAlive { id: 1 });
     relay(&mut world, follower);
     relay(&mut world, leader);

@@ -9,6 +9,7 @@ mod forwarding;
 mod freshness;
 mod lost_logs;
 mod membership;
+mod settings;
 mod space;
 mod time;
 mod world;

@@ -186,7 +186,7 @@ fn a_state_that_came_as_a_snapshot_brings_its_time() {
     for node in &mut world.nodes {
         node.facts.time_ms = time_ms + HOUR_MS;
         let facts = node.facts;
-        node.driver.handle(world.now, Input::StateReplaced { facts });
+        node.driver.handle(world.now, Input::StateReplaced { facts, settings: node.settings.clone() });
     }
     assert!(time_of_a_write(&mut world, leader) >= time_ms + HOUR_MS);
 }

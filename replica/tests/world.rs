@@ -2,23 +2,25 @@
 
 #![allow(dead_code, reason = "each test binary uses a part of it")]
 
-use protocol::internal::replica::ReplicaMessage;
+use protocol::internal::replica::{ReplicaMessage, replica_message};
+use protocol::internal::settings::{Setting, SettingValues};
 use raft::{
     Changed, Config, Entry, EntryKind, Instant, LogIndex, LogPosition, Membership, Message, Node, NodeId, Restored,
     Role,
 };
 use raftkv_replica::internal::directory::{DirectoryMember, MemberDirectory};
 use raftkv_replica::internal::driver::{
-    ApplyEntries, ApplyJob, ChangeRefusal, ChangeReport, ChangeRequest, Driver, DriverConfig, EntryWaiters, Host,
-    Input, MemberEdit, PersistJob, ReadRefusal, ReadWaiter, RestoredDisk, SpaceLimits, StateFacts, TransferRefusal,
-    WriteOutcome, WriteRefusal, WriteRequest,
+    ApplyEntries, ApplyJob, ChangeRefusal, ChangeReport, ChangeRequest, Driver, DriverConfig, EntryWaiters,
+    FileSettings, Host, Input, MemberEdit, PersistJob, ReadRefusal, ReadWaiter, RestoredDisk, SpaceLimits, StateFacts,
+    TransferRefusal, WriteOutcome, WriteRefusal, WriteRequest,
 };
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
-use storage::internal::{BatchDecoder, Command, EncodedCommand, Outcome, Put};
+use storage::internal::{BatchDecoder, Command, EncodedCommand, Outcome, Put, StoredSettings};
 use storage::state::{FORMAT_WITH_TRANSACTIONS, STATE_FORMAT, STATE_FORMAT_OLDEST, Tally, Work};
 use transport::InboundPermit;
 
@@ -117,6 +119,7 @@ pub(crate) struct TestNode {
     pub(crate) applied: Vec<Entry>,
     /// The facts that a real state machine would report.
     pub(crate) facts: StateFacts,
+    pub(crate) settings: Arc<StoredSettings>,
     /// Expiry times, set by a test. Each `Expire` command removes one of them.
     ends_ms: BTreeSet<u64>,
     /// Log entries that were on disk when the node started.
@@ -195,7 +198,15 @@ fn start_node(
     };
     let disk = RestoredDisk { applied: LogIndex::ZERO, log_bytes: 0, facts: NEW_STATE };
     let driver = Driver::new(node, host.clone(), config, disk, now);
-    TestNode { driver, host, applied: Vec::new(), facts: NEW_STATE, ends_ms: BTreeSet::new(), on_disk }
+    TestNode {
+        driver,
+        host,
+        applied: Vec::new(),
+        facts: NEW_STATE,
+        settings: Arc::default(),
+        ends_ms: BTreeSet::new(),
+        on_disk,
+    }
 }
 
 impl TestNode {
@@ -208,6 +219,9 @@ impl TestNode {
             let command = item.unwrap().command;
             if let Command::RaiseFormat { to } = command {
                 facts.format = to;
+            }
+            if let Command::ReplaceSettings(settings) = &command {
+                self.settings = settings.clone().into();
             }
             if let Command::Expire { .. } = command {
                 if self.ends_ms.first().is_some_and(|end| *end <= facts.time_ms) {
@@ -245,7 +259,17 @@ impl World {
 
     /// Creates three members, and brings the newest format into effect.
     pub(crate) fn in_newest_format() -> World {
-        let start = |id| start_node(id, 3, false, SpaceLimits::default(), Instant::ORIGIN, Vec::new(), STATE_FORMAT);
+        World::with_settings(SettingValues::default())
+    }
+
+    /// Like [`in_newest_format`](World::in_newest_format), with these values in the members' files.
+    pub(crate) fn with_settings(values: SettingValues) -> World {
+        let (now, file) = (Instant::ORIGIN, FileSettings { values, ..FileSettings::default() });
+        let start = |id| {
+            let lease_reads = values.of(Setting::LeaseReads) != 0;
+            let node = start_node(id, 3, lease_reads, SpaceLimits::default(), now, Vec::new(), STATE_FORMAT);
+            TestNode { driver: node.driver.with_settings(now, file, Arc::default()), ..node }
+        };
         let mut world = World { nodes: (1..=3).map(start).collect(), ..World::new() };
         world.hear_formats(STATE_FORMAT);
         world.until("the newest format", |world| world.nodes.iter().all(|node| node.facts.format == STATE_FORMAT));
@@ -253,8 +277,15 @@ impl World {
         world
     }
 
-    /// Removes the messages that are not part of Raft from a node's outbox.
+    /// Removes the messages that are not part of Raft from a node's outbox, and drops its probes.
     pub(crate) fn take_replica_messages(&mut self, node: usize) -> Vec<(NodeId, ReplicaMessage)> {
+        let mut messages = self.take_with_probes(node);
+        messages.retain(|(_, message)| !matches!(message.body, Some(replica_message::Body::Probe(_))));
+        messages
+    }
+
+    /// Removes all messages that are not part of Raft from a node's outbox.
+    pub(crate) fn take_with_probes(&mut self, node: usize) -> Vec<(NodeId, ReplicaMessage)> {
         self.nodes[node].driver.flush(self.now);
         self.nodes[node].host.0.borrow_mut().to_replicas.drain(..).collect()
     }
@@ -362,7 +393,10 @@ impl World {
         let node = &mut self.nodes[node];
         entries.iter().filter(|entry| entry.kind == EntryKind::Command).for_each(|entry| node.follow(entry));
         node.applied.extend(entries);
-        node.driver.handle(self.now, Input::Applied { index, flushed: LogIndex::ZERO, facts: node.facts });
+        node.driver.handle(
+            self.now,
+            Input::Applied { index, flushed: LogIndex::ZERO, facts: node.facts, settings: node.settings.clone() },
+        );
         true
     }
 
@@ -371,7 +405,7 @@ impl World {
         for node in &mut self.nodes {
             node.ends_ms.insert(time_ms);
             node.facts.next_expiry_ms = node.ends_ms.first().copied();
-            node.driver.handle(self.now, Input::StateReplaced { facts: node.facts });
+            node.driver.handle(self.now, Input::StateReplaced { facts: node.facts, settings: node.settings.clone() });
         }
     }
 

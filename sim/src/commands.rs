@@ -21,7 +21,7 @@ pub(crate) enum Generator {
     Client(u64, Draw),
     /// The administrator sends the request of the first such generator that returns one.
     Administrator(fn(&mut Administrator, &Model) -> Option<Kind>),
-    /// The leader proposes it without a request.
+    /// The leader creates it.
     Leader,
 }
 
@@ -63,6 +63,7 @@ commands! {
     Command::RevokeCertificates { .. } => "revoke certificates", Generator::Administrator(Administrator::revocation);
     Command::RaiseFormat { .. } => "raise the format", Generator::Leader;
     Command::Expire { .. } => "expire", Generator::Leader;
+    Command::ReplaceSettings(_) => "replace the settings", Generator::Leader;
 }
 
 counters!(MIGRATION_COMMANDS, counter_of_migration(MigrationCommand<'_>) {
@@ -119,6 +120,7 @@ counters!(OUTCOMES, counter_of_outcome(Outcome) {
     Outcome::RevocationsFull => Some("outcome: too many revocations"),
     Outcome::Migrated => Some("outcome: migrated"),
     Outcome::MigrationRefused => Some("outcome: migration refused"),
+    Outcome::SettingsReplaced => Some("outcome: settings replaced"),
     Outcome::AnswersFull { .. } => Some("outcome: too many responses"),
     // The service rejects such a command before it reaches the log.
     Outcome::Invalid { .. } => None,

@@ -63,11 +63,13 @@ pub enum FaultKind {
     MembershipChanges,
     /// Nodes are upgraded one at a time, and sometimes downgraded.
     Upgrades,
+    /// Settings and leader priorities are changed.
+    SettingChanges,
 }
 
 impl FaultKind {
     /// All kinds.
-    pub const ALL: [FaultKind; 26] = [
+    pub const ALL: [FaultKind; 27] = [
         FaultKind::Loss,
         FaultKind::Duplicates,
         FaultKind::Reordering,
@@ -94,6 +96,7 @@ impl FaultKind {
         FaultKind::Divergence,
         FaultKind::MembershipChanges,
         FaultKind::Upgrades,
+        FaultKind::SettingChanges,
     ];
 
     /// The name under which runs with this fault are counted.
@@ -126,6 +129,7 @@ impl FaultKind {
             FaultKind::Divergence => "runs with diverging states",
             FaultKind::MembershipChanges => "runs with membership changes",
             FaultKind::Upgrades => "runs with upgrades",
+            FaultKind::SettingChanges => "runs with changes of settings",
         }
     }
 
@@ -147,6 +151,7 @@ impl FaultKind {
             | FaultKind::Transfers
             | FaultKind::DiskErrors
             | FaultKind::MembershipChanges => 6,
+            FaultKind::SettingChanges => 2,
             FaultKind::Upgrades => 8,
             FaultKind::BitRot => 12,
             FaultKind::DiskLoss | FaultKind::FullDisk | FaultKind::LowSpace => 15,
@@ -155,6 +160,9 @@ impl FaultKind {
         Some(Duration::from_secs(seconds))
     }
 }
+
+/// The kinds of planned maintenance.
+const MAINTENANCE: [FaultKind; 3] = [FaultKind::Transfers, FaultKind::MembershipChanges, FaultKind::SettingChanges];
 
 /// The kinds of faults in one run.
 #[derive(Debug, Clone)]
@@ -170,7 +178,7 @@ impl FaultPlan {
         // that the rest of the simulator is sound.
         let per_mille = *random.pick(&[0, 150, 300, 300, 500, 700]);
         if per_mille == 0 && nodes > 1 && random.chance(800) {
-            return FaultPlan { on: vec![*random.pick(&[FaultKind::Transfers, FaultKind::MembershipChanges])] };
+            return FaultPlan { on: vec![*random.pick(&MAINTENANCE)] };
         }
         let alone = |kind: FaultKind| {
             matches!(
@@ -190,7 +198,7 @@ impl FaultPlan {
 
     /// Whether the run has one kind of planned maintenance and no failures.
     pub(crate) fn is_maintenance(&self) -> bool {
-        matches!(self.on[..], [FaultKind::Transfers | FaultKind::MembershipChanges])
+        matches!(self.on[..], [kind] if MAINTENANCE.contains(&kind))
     }
 
     /// All kinds that can happen.

@@ -9,9 +9,11 @@ use crate::environment::network::NetworkSettings;
 use crate::environment::random::Random;
 use crate::faults::{FaultKind, FaultPlan};
 use crate::workload::LIMITS;
+use protocol::internal::milliseconds;
+use protocol::internal::settings::{Setting, SettingValues};
 use raft::{Membership, NodeId};
 use replica::internal::directory::{DirectoryMember, MemberDirectory};
-use replica::internal::driver::{DriverSizes, SpaceLimits};
+use replica::internal::driver::{DriverSizes, FileSettings, SpaceLimits};
 use replica::internal::recovery::Provisioned;
 use replica::internal::requests::RequestLimits;
 use replica::internal::watch::WatchSizes;
@@ -69,6 +71,8 @@ pub struct Settings {
     pub log_retained_bytes: u64,
     /// Limits on history and on the size of the state.
     pub space: SpaceLimits,
+    /// Whether history gives way when space runs short.
+    pub compacts_early: bool,
     /// Whether two clients change users and roles, and switch access control on and off.
     pub access: bool,
     /// The number of watching clients.
@@ -144,6 +148,7 @@ impl Settings {
                 keep_revisions: if random.chance(200) { Some(*random.pick(&[20, 200])) } else { None },
                 keep_age: if random.chance(200) { Some(Duration::from_secs(*random.pick(&[3, 20]))) } else { None },
             },
+            compacts_early: random.chance(300),
             access: random.chance(250),
             watchers: random.index(5),
             administers: migrates || random.chance(250),
@@ -183,6 +188,21 @@ impl Settings {
             network: Settings::draw_network(random, &faults),
             faults,
         }
+    }
+
+    /// Returns the values of the nodes' files that settings in the cluster can override.
+    pub(crate) fn in_file(&self) -> FileSettings {
+        let values = SettingValues::default()
+            .with(Setting::ElectionTimeout, milliseconds(self.raft.election_timeout))
+            .with(Setting::HeartbeatInterval, milliseconds(self.raft.heartbeat_interval))
+            .with(Setting::Quota, self.space.quota_bytes.unwrap_or(0))
+            .with(Setting::CompactRevisions, self.space.keep_revisions.unwrap_or(0))
+            .with(Setting::CompactAge, self.space.keep_age.map_or(0, milliseconds))
+            .with(Setting::CompactEarly, self.compacts_early.into())
+            .with(Setting::CompactAgeMin, 2000)
+            .with(Setting::LeasesMax, self.limits.leases_max.into())
+            .with(Setting::LeaseKeysMax, self.limits.lease_keys_max.into());
+        FileSettings { values, delete_keys_max: self.delete_keys_max, ignores_cluster_timeouts: false }
     }
 
     /// Returns the total number of nodes in the run.

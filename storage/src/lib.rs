@@ -17,7 +17,7 @@ pub use compat::command;
 /// What the other crates of raftkv need, but users do not. It may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::format::FORMAT_WITH_FORWARDING;
+    pub use crate::format::{FORMAT_WITH_FORWARDING, FORMAT_WITH_SETTINGS};
     pub use crate::payload::*;
     pub use crate::state::durable::{seal_with, unseal_with};
     pub use crate::state::engine::disk_reads::DiskReads;

@@ -1,11 +1,13 @@
 //! The requests of `protocol/proto/operations.proto`. They are not part of the public API.
 
 use super::status::{Member, MemberStatus, PROBE_TIMEOUT, Status};
-use crate::client::Client;
+use crate::client::{Client, unexpected_response};
 use crate::error::Error;
+use crate::routing::policy::Purpose;
 use prost::Message;
 pub use protocol::internal::operations::*;
 use tokio::task::JoinSet;
+use transport::Response;
 use transport::proto::client as wire;
 
 impl Client {
@@ -16,6 +18,25 @@ impl Client {
     #[doc(hidden)]
     pub async fn operate<T: Message + Default>(&self, address: &str, kind: request::Kind) -> Result<T, Error> {
         self.control_at(address, &Request { kind: Some(kind) }).await
+    }
+
+    /// Returns the settings of the leader, or those of another node if the leader does not respond. The
+    /// second result says whether they are the leader's.
+    ///
+    /// # Errors
+    /// [`Error::Unsupported`] from a node of an older version.
+    #[doc(hidden)]
+    pub async fn settings(&self) -> Result<(Settings, bool), Error> {
+        let (address, response) =
+            self.call(Purpose::StaleRead, transport::Request::Status(wire::StatusRequest::default())).await?;
+        let Response::Status(status) = response else { return Err(unexpected_response(Purpose::Read, &address)) };
+        let ask = async |address: &str| self.operate(address, request::Kind::Settings(Empty {})).await;
+        if let Some(leader) = status.members.iter().find(|it| it.id == status.leader && it.id != status.node)
+            && let Ok(Ok(settings)) = tokio::time::timeout(PROBE_TIMEOUT, ask(&leader.client_address)).await
+        {
+            return Ok((settings, true));
+        }
+        Ok((ask(&address).await?, status.leader == status.node))
     }
 
     /// Completes the result of [`cluster_status`](Client::cluster_status) with the reports of the nodes.

@@ -77,5 +77,5 @@ fn connected(
     };
     tracing::debug!(%endpoint, node = hello.node, name = hello.name, version = hello.version, path, "connected");
     let limits = Limits { key_bytes_max: hello.key_bytes_max, value_bytes_max: hello.value_bytes_max };
-    Connected { connection, limits, relay }
+    Connected { connection, limits: limits.into(), relay }
 }

@@ -8,7 +8,7 @@
 use crate::routing::dial::Dial;
 use crate::routing::directory::Address;
 use crate::routing::limits::Limits;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use transport::{ClientConnection, ConnectError};
@@ -16,7 +16,7 @@ use transport::{ClientConnection, ConnectError};
 /// A connection that has completed its Hello exchange, with the limits that the node reported.
 pub(crate) struct Connected {
     pub(crate) connection: ClientConnection,
-    pub(crate) limits: Limits,
+    pub(crate) limits: RwLock<Limits>,
     /// The connection that carries this one, if it is relayed.
     pub(super) relay: Option<Arc<Connected>>,
 }

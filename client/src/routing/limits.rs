@@ -1,10 +1,14 @@
 //! Before a request is sent, checks it against the size limits that a node has reported.
 
+use super::endpoint::Connected;
 use crate::error::Part;
+use prost::Message;
+use protocol::internal::operations::{self, Empty, Settings, request::Kind};
+use protocol::internal::settings::Setting;
 use transport::Request;
 use transport::proto::client as wire;
 
-/// The limits that a node reported when the connection was established.
+/// The limits that a node has last reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Limits {
     pub(crate) key_bytes_max: u64,
@@ -20,6 +24,17 @@ pub struct Excess {
     pub bytes: u64,
     /// The limit.
     pub limit: u64,
+}
+
+impl Connected {
+    /// Asks the node for its current limits. A node that does not report them cannot change them either.
+    pub(crate) async fn refresh_limits(&self) {
+        let reply = self.connection.maintain(&operations::Request { kind: Some(Kind::Settings(Empty {})) }).await;
+        let settings = reply.ok().and_then(|reply| Settings::decode(reply).ok()).unwrap_or_default();
+        if let Some((key, value)) = settings.value(Setting::KeyBytesMax).zip(settings.value(Setting::ValueBytesMax)) {
+            *self.limits.write() = Limits { key_bytes_max: key.in_effect(), value_bytes_max: value.in_effect() };
+        }
+    }
 }
 
 impl Limits {

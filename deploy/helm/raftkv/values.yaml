@@ -41,8 +41,10 @@ persistence:
   size: 8Gi
   storageClass: ""
 
-# Settings of raftkv as environment variables. The settings from cluster.key_bytes_max to
-# cluster.lease_reads must be equal on all nodes, so a rolling upgrade cannot change them.
+# Settings of raftkv as environment variables. Changing one restarts the pods. After the installation,
+# change the quota, the retention, the limits, the sizes and the timeouts with `raftkv-cli settings set`,
+# which needs no restart and overrides these variables. Never change a variable for a size, a timeout or
+# lease reads in an upgrade, because the first restarted pod could not connect to the others.
 settings:
   RAFTKV_CLUSTER_COMPACT_AGE: 24h
 

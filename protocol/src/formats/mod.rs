@@ -7,12 +7,14 @@
 //! | `pairs` | key-value pairs and watch events as JSON |
 //! | `transaction`, `outcome` | transactions, and their results, as JSON |
 //! | `printable` | bytes as human-readable text |
+//! | `quantity` | sizes, durations, counts and switches as people type them |
 //! | `size` | sizes as human-readable text |
 //! | `time` | points in time as Unix seconds and as text |
 
 mod outcome;
 mod pairs;
 mod printable;
+mod quantity;
 mod size;
 mod time;
 mod transaction;
@@ -20,6 +22,8 @@ mod transaction;
 pub use outcome::{asked_parts, branch, outcome_json};
 pub use pairs::{Parts, event_json, key_field, pair_json, value_field, write_event, write_line};
 pub use printable::{affects_terminal, columns_of, printable};
+#[doc(hidden)]
+pub use quantity::{parse_count, parse_duration, parse_size, parse_switch};
 #[doc(hidden)]
 pub use size::human_bytes;
 pub use time::{date, expiry, unix_seconds};

@@ -2,9 +2,14 @@
 
 use super::{Kind, Level, Observation, Problem, leader, statuses};
 use crate::formats::{date, human_bytes};
+use crate::settings::{PRIORITY_DEFAULT, Setting};
 
 /// A backup that is older than this many seconds suggests that the backup job has stopped working.
 const BACKUP_AGE_MAX: u64 = 2 * 24 * 3600;
+/// Another leader is recommended if it would commit this many times as fast, and save at least
+/// [`COMMIT_GAIN_US_MIN`]. Smaller differences also occur between the equal machines of one rack.
+const COMMIT_FACTOR: u64 = 3;
+const COMMIT_GAIN_US_MIN: u64 = 20_000;
 
 /// Finds the reason why no write can be committed. For a write, a leader must be known in the newest
 /// term, and a majority of the voters must respond and not be under repair.
@@ -73,7 +78,10 @@ pub(super) fn refusal(all: &[Observation]) -> Option<Problem> {
         let (used, quota) = (human_bytes(status.state_bytes), human_bytes(status.quota_bytes));
         (
             format!("it uses {used} of {quota} (cluster.quota_mib)"),
-            format!("raftkv-cli del --prefix PREFIX, then raftkv-cli compact {revision}"),
+            format!(
+                "raftkv-cli settings set quota_mib SIZE; or raftkv-cli del --prefix PREFIX, then raftkv-cli compact \
+                 {revision}"
+            ),
         )
     } else {
         let nodes = if full_disks.is_empty() { "a voter".to_owned() } else { full_disks.join(", ") };
@@ -94,6 +102,55 @@ pub(super) fn held_leases(all: &[Observation]) -> Option<Problem> {
         let next = "stop all members of etcd; if this warning remains, run raftkv-cli migrate --finish";
         Problem::of_cluster(Kind::LeasesHeld, Level::Warning, message, next)
     })
+}
+
+/// Finds a voter that would commit several times as fast as the leader.
+pub(super) fn slow_leader(all: &[Observation]) -> Option<Problem> {
+    let (leader, _) = leader(all)?;
+    let report = leader.report.as_ref()?;
+    let candidates = all.iter().filter(|one| one.is_voter() && !one.is_under_repair());
+    let timed = candidates.filter_map(|one| Some((one.report.as_ref()?.commit_us?, one)));
+    let (best_us, best) = timed.min_by_key(|(commit_us, _)| *commit_us)?;
+    let leader_us = report.commit_us?;
+    if leader_us < best_us.saturating_mul(COMMIT_FACTOR).max(best_us.saturating_add(COMMIT_GAIN_US_MIN)) {
+        return None;
+    }
+    let (own, other) = (leader.member.as_ref()?, best.member.as_ref()?);
+    let message = format!(
+        "the leader, {}, needs about {} ms for a commit, but {} would need {} ms",
+        leader.title(),
+        leader_us.div_ceil(1000),
+        best.title(),
+        best_us.div_ceil(1000)
+    );
+    let priority = |id| report.settings.as_ref().map_or(PRIORITY_DEFAULT, |settings| settings.priority(id));
+    let next = if priority(own.id) > priority(other.id) {
+        format!("raftkv-cli member update {} --priority 0, unless it must be the leader", own.name)
+    } else {
+        format!(
+            "raftkv-cli leader transfer {}; to keep leadership away: raftkv-cli member update {} --priority 0",
+            other.name, own.name
+        )
+    };
+    Some(Problem::of_cluster(Kind::SlowLeader, Level::Warning, message, next))
+}
+
+/// Reports that a leader has recently compacted history that the retention would have kept.
+pub(super) fn early_compaction(all: &[Observation]) -> Option<Problem> {
+    let reports = all.iter().filter_map(|one| one.report.as_ref());
+    let (ago_ms, report) = reports.filter_map(|it| Some((it.compacted_early_ms?, it))).min_by_key(|(ago, _)| *ago)?;
+    let age_min = report.settings.as_ref()?.value(Setting::CompactAgeMin)?.in_effect();
+    let when = match ago_ms / 60_000 {
+        0 => "within the last minute".to_owned(),
+        minutes => format!("{minutes} min ago"),
+    };
+    let message = format!(
+        "history was compacted early {when}, because the disk or the quota was nearly used up; revisions may stay \
+         readable for only {}",
+        Setting::CompactAgeMin.show(age_min)
+    );
+    let next = "add disk space or raise the quota; if less history is enough: raftkv-cli settings set compact_age AGE";
+    Some(Problem::of_cluster(Kind::CompactsEarly, Level::Warning, message, next))
 }
 
 pub(super) fn old_backup(stored: u64, now: u64) -> Option<Problem> {

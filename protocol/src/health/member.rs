@@ -1,6 +1,6 @@
 //! The problems of a single node.
 
-use super::{Kind, Level, Observation, Problem, leader, statuses};
+use super::{Kind, Level, Observation, Problem, leader, settings, statuses};
 use crate::formats::human_bytes;
 use crate::internal::operations::{Peer, Report};
 use crate::proto::client::StatusReply;
@@ -15,6 +15,8 @@ const APPLY_WAIT_MS_MAX: u64 = 20_000;
 const STALLED_MS_MAX: u64 = 10_000;
 /// A second snapshot can follow from a change of the leader, but a third is a pattern.
 const SNAPSHOT_ATTEMPTS_MAX: u32 = 2;
+/// A disk is slow if each of its latest writes has taken this long.
+const SYNC_US_SLOW: u64 = 250_000;
 
 /// A kind of problem, its description, and the next step.
 type Finding = (Kind, String, Option<String>);
@@ -55,6 +57,12 @@ fn fault(one: &Observation, all: &[Observation], is_outage: bool) -> Option<Find
     let report = one.report.as_ref().unwrap_or(&no_report);
     let peers = leader(all).and_then(|(leader, _)| leader.report.as_ref()).map(|report| &report.peers);
     let peer = peers.and_then(|peers| peers.iter().find(|peer| peer.id == member.id)).unwrap_or(&no_peer);
+    // A node that is still connected has only a warning about its file.
+    if (status.leader == 0 || peer.silent_ms.is_some())
+        && let Some((message, next)) = settings::conflict(one, all)
+    {
+        return Some(finding(Kind::SettingsConflict, message, next));
+    }
     if (peer.needs_snapshot || peer.behind_ms > WAIT_MS_MAX) && report.snapshot_attempts > SNAPSHOT_ATTEMPTS_MAX {
         return Some(snapshot_loop(report));
     }
@@ -203,6 +211,18 @@ fn warnings(one: &Observation, works: bool) -> Vec<Finding> {
         };
         let next = format!("raftkv-cli compact {}, delete keys, or add disk space", status.revision);
         found.push(finding(Kind::DiskLow, message, next));
+    }
+    if report.sync_us >= SYNC_US_SLOW && report.disk_wait_ms <= WAIT_MS_MAX {
+        let message = format!(
+            "its disk is slow: each of its latest writes took at least {} ms, and its clients wait for them",
+            report.sync_us / 1000
+        );
+        let next = "check its disk and the programs that share it; see \"Writes are slow or elections are frequent\" in docs/operations/troubleshooting.md";
+        found.push(finding(Kind::DiskSlow, message, next));
+    }
+    if report.settings.as_ref().is_some_and(|settings| settings.ignores_cluster_timeouts) {
+        let next = "when the settings are fixed, remove elections.ignore_cluster_timeouts from its configuration, and restart it";
+        found.push(finding(Kind::TimeoutsIgnored, "it ignores the timeouts that are set in the cluster", next));
     }
     if let Some(error) = &report.access_log_error {
         let message = format!("it cannot write its access log: {error}");

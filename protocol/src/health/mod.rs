@@ -7,6 +7,7 @@
 mod cluster;
 mod divergence;
 mod member;
+mod settings;
 #[cfg(test)]
 mod tests;
 
@@ -59,6 +60,12 @@ pub enum Kind {
     BackupOld,
     LeasesHeld,
     Stalled,
+    SettingsConflict,
+    SettingsDiffer,
+    TimeoutsIgnored,
+    DiskSlow,
+    SlowLeader,
+    CompactsEarly,
 }
 
 /// One thing that is wrong.
@@ -134,6 +141,8 @@ pub fn assess(all: &[Observation], now: u64) -> Verdict {
     let last_backup = all.iter().filter_map(|one| one.report.as_ref()?.last_backup).max();
     problems.extend(last_backup.and_then(|stored| cluster::old_backup(stored, now)));
     problems.extend(cluster::held_leases(all));
+    problems.extend(cluster::slow_leader(all).into_iter().chain(cluster::early_compaction(all)));
+    problems.extend(settings::differences(all));
     problems.extend(failure.clone());
     problems.sort_by_key(|problem| std::cmp::Reverse(problem.level));
     let level = problems.first().map_or(Level::Ok, |worst| worst.level);

@@ -1,7 +1,9 @@
 //! The definition of the command line and its help text.
 
 use crate::commands::access::{auth, login, role, token, user};
-use crate::commands::cluster::{audit, bench, cert, dashboard, doctor, leader, member, receipt, snapshot, status};
+use crate::commands::cluster::{
+    audit, bench, cert, dashboard, doctor, leader, log_level, member, receipt, settings, snapshot, status,
+};
 use crate::commands::coordination::{elect, lease, lock};
 use crate::commands::kv::{compact, del, export, get, history, import, migrate, put, scan, ttl, txn, watch};
 use crate::commands::local::{completions, context, man, shell};
@@ -124,6 +126,17 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: Option<leader::LeaderCommand>,
     },
+    /// Show and change the settings of the whole cluster
+    ///
+    /// A change takes effect on all nodes without a restart. A value that is out of range, or that
+    /// would stop the cluster from working, is rejected with exit code 2.
+    ///
+    /// Without a subcommand, lists the settings.
+    Settings {
+        #[command(subcommand)]
+        command: Option<settings::SettingsCommand>,
+    },
+    LogLevel(log_level::LogLevelArguments),
     /// Manage certificates
     ///
     /// Without a subcommand, lists the certificates of the nodes.

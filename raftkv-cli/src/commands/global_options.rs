@@ -53,6 +53,8 @@ pub(crate) fn uses_selected_cluster(command: &Command) -> bool {
         | Command::Dashboard(_)
         | Command::Member { .. }
         | Command::Leader { .. }
+        | Command::Settings { .. }
+        | Command::LogLevel(_)
         | Command::Token { .. }
         | Command::Role { .. }
         | Command::Auth { .. }

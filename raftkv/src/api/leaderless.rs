@@ -10,9 +10,9 @@ use tokio::time::timeout;
 const TIMEOUTS: u32 = 3;
 
 /// Waits until the node has had no leader for too long.
-pub(super) async fn leaderless(mut role: watch::Receiver<Option<Changed>>, election_timeout: Duration) {
+pub(super) async fn leaderless(mut role: watch::Receiver<Option<Changed>>, election_timeout: impl Fn() -> Duration) {
     while role.wait_for(|changed| !has_leader(changed)).await.is_ok() {
-        if timeout(TIMEOUTS * election_timeout, role.wait_for(has_leader)).await.is_err() {
+        if timeout(TIMEOUTS * election_timeout(), role.wait_for(has_leader)).await.is_err() {
             return;
         }
     }

@@ -4,6 +4,7 @@ use crate::api::diagnostics::Diagnostics;
 use crate::api::http::metrics_page;
 use crate::clock::wall_clock_ms;
 use crate::config::check_address;
+use crate::log_output;
 use crate::maintenance::{Maintenance, check_root, pending_record};
 use crate::node::certificates::clients::ClientCertificates;
 use axum::http::HeaderMap;
@@ -13,6 +14,7 @@ use prost::Message;
 use protocol::internal::operations::request::Kind;
 use protocol::internal::operations::{self as wire};
 use replica::internal::requests::{Refused, error};
+use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -23,7 +25,8 @@ use transport::proto::client::{ErrorCode, Member};
 /// The metrics come from the disk in part, and the disk may be the problem.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Reports on the node's health, tests its links, and lists the certificates of its clients.
+/// Reports on the node's health and settings, tests its links, lists the certificates of its clients, and
+/// changes its log level.
 pub(crate) struct Operations {
     pub(crate) clients: Arc<ClientCertificates>,
     pub(crate) maintenance: Arc<Maintenance>,
@@ -35,7 +38,8 @@ pub(crate) struct Operations {
 impl Operations {
     pub(crate) async fn answer(self: Arc<Self>, client: Identity, request: Kind) -> Result<Bytes, Refused> {
         let Diagnostics { pipeline, health, .. } = &*self.diagnostics;
-        if !matches!(request, Kind::Report(_) | Kind::Share(_) | Kind::Enrol(_) | Kind::LostLog(_)) {
+        if !matches!(request, Kind::Report(_) | Kind::Settings(_) | Kind::Share(_) | Kind::Enrol(_) | Kind::LostLog(_))
+        {
             let allowed = check_root(pipeline, &client);
             pending_record(pipeline, &client, "maintain", None).iter().for_each(|it| it.finish_with(&allowed));
             allowed?;
@@ -52,6 +56,15 @@ impl Operations {
             Kind::LostLog(timestamp) => {
                 self.maintenance.accept_lost_log(&client, timestamp)?;
                 Vec::new()
+            }
+            Kind::Settings(_) => pipeline.node().settings.list().encode_to_vec(),
+            Kind::LogLevel(change) => {
+                let details =
+                    change.filter.as_ref().map(|it| json!({ "level": it, "duration_ms": change.duration_ms }));
+                let record = pending_record(pipeline, &client, "change_log_level", details);
+                let result = log_output::level::change(change);
+                record.iter().for_each(|record| record.finish_with(&result));
+                result?.encode_to_vec()
             }
             Kind::Diagnose(_) => self.diagnose().await.encode_to_vec(),
             Kind::BackupStored(_) => {

@@ -77,6 +77,11 @@ impl ClientService for QuicApi {
         Some(self.local.to_string())
     }
 
+    fn size_limits(&self) -> Option<(usize, usize)> {
+        let limits = self.pipeline.service().limits();
+        usize::try_from(limits.key_bytes_max).ok().zip(usize::try_from(limits.value_bytes_max).ok())
+    }
+
     fn check_transaction_parts(&self, parts: usize) -> Result<(), Box<wire::Error>> {
         self.pipeline.check_transaction_parts(parts)
     }

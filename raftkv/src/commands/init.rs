@@ -10,7 +10,7 @@ use std::time::Duration;
 use transport::{Algorithm, ClusterId};
 
 /// Without a limit, the history would eventually fill any disk.
-pub(super) const HISTORY_KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
+const HISTORY_KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(clap::Args)]
 #[command(
@@ -96,11 +96,20 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         ..ClusterSettings::default()
     };
     let mut founding = options.founding(settings);
-    founding.cluster.compact_age = Some(HISTORY_KEPT_FOR);
+    limit_history(&mut founding);
     founding.write(&options.dir, &options.nodes).map_err(|error| Failure::new(USAGE, error))?;
     options.print_next_steps(&founding.cluster.id);
-    tell("Old revisions stay readable for one day; cluster.compact_age in each raftkv.toml sets this.");
+    tell(
+        "Old revisions stay readable for one day, unless space runs short; to change that: raftkv-cli settings set compact_age AGE",
+    );
     Ok(())
+}
+
+/// Sets the retention of a new cluster. The defaults of the file keep all history, as existing clusters
+/// expect.
+pub(super) fn limit_history(founding: &mut Founding) {
+    founding.cluster.compact_age = Some(HISTORY_KEPT_FOR);
+    founding.retention.compact_early = true;
 }
 
 impl BootstrapArguments {

@@ -1,8 +1,8 @@
 //! The released types for the configuration, which each have only a part of it at their top level.
 
 use crate::config::{
-    AccessLogConfig, ApiConfig, ClusterConfig, ConfigError, Configuration, GivenSizes, LoggingConfig, MemberConfig,
-    NodeConfig, ResourcesConfig, StorageConfig, TlsConfig,
+    AccessLogConfig, ApiConfig, ClusterConfig, ConfigError, Configuration, ElectionsConfig, GivenSizes, LoggingConfig,
+    MemberConfig, NodeConfig, ResourcesConfig, RetentionConfig, StorageConfig, TlsConfig,
 };
 use crate::node::certificates::credentials_of;
 use raft::{Membership, NodeId};
@@ -133,6 +133,8 @@ pub struct Settings {
     pub resources: ResourcesConfig,
     /// The section `[access_log]`.
     pub access_log: AccessLogConfig,
+    retention: RetentionConfig,
+    elections: ElectionsConfig,
     given_sizes: GivenSizes,
 }
 
@@ -148,8 +150,28 @@ impl Settings {
     }
 
     fn of(whole: Configuration) -> Settings {
-        let Configuration { cluster, node, tls, api, storage, logging, resources, access_log, given_sizes } = whole;
-        Settings { config: Config { cluster, node, tls, storage, logging }, api, resources, access_log, given_sizes }
+        let Configuration {
+            cluster,
+            node,
+            tls,
+            api,
+            storage,
+            logging,
+            resources,
+            access_log,
+            retention,
+            elections,
+            given_sizes,
+        } = whole;
+        Settings {
+            config: Config { cluster, node, tls, storage, logging },
+            api,
+            resources,
+            access_log,
+            retention,
+            elections,
+            given_sizes,
+        }
     }
 }
 
@@ -161,6 +183,8 @@ impl From<Config> for Settings {
             api: ApiConfig::default(),
             resources: ResourcesConfig::default(),
             access_log: AccessLogConfig::default(),
+            retention: RetentionConfig::default(),
+            elections: ElectionsConfig::default(),
             given_sizes: GivenSizes::default(),
         }
     }
@@ -168,9 +192,21 @@ impl From<Config> for Settings {
 
 impl From<Settings> for Configuration {
     fn from(settings: Settings) -> Configuration {
-        let Settings { config, api, resources, access_log, given_sizes } = settings;
+        let Settings { config, api, resources, access_log, retention, elections, given_sizes } = settings;
         let Config { cluster, node, tls, storage, logging } = config;
-        Configuration { cluster, node, tls, api, storage, logging, resources, access_log, given_sizes }
+        Configuration {
+            cluster,
+            node,
+            tls,
+            api,
+            storage,
+            logging,
+            resources,
+            access_log,
+            retention,
+            elections,
+            given_sizes,
+        }
     }
 }
 

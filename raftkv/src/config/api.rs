@@ -135,7 +135,7 @@ impl ApiConfig {
         let Some(operations) = self.etcd_transaction_operations_max else { return Ok(()) };
         let most = config.cluster.limits.transaction_operations_max;
         within("api.etcd_transaction_operations_max", operations.into(), 1, most.into()).map_err(|(key, problem)| {
-            (key, format!("{problem}; to allow more, raise cluster.limits.transaction_operations_max"))
+            (key, format!("{problem}; to allow more, raise cluster.limits.transaction_operations_max in this configuration, even if it is set in the cluster"))
         })
     }
 }

@@ -5,11 +5,14 @@
 //! the file. The names are derived from the fields of the sections, so every setting has one.
 
 use super::{AccessLogConfig, ApiConfig, ClusterConfig, LimitsConfig, LoggingConfig, NodeConfig};
-use super::{ResourcesConfig, StorageConfig, TlsConfig};
+use super::{ElectionsConfig, ResourcesConfig, RetentionConfig, StorageConfig, TlsConfig};
 use crate::provision::NodeSpec;
 use anyhow::{Context, anyhow, bail};
+use protocol::internal::formats::{parse_count, parse_duration, parse_size, parse_switch};
+use protocol::internal::{milliseconds, settings};
 use serde::de::{DeserializeOwned, Deserializer, Error as _, Visitor};
 use std::ffi::OsString;
+use std::time::Duration;
 use toml::Value;
 use toml_edit::{DocumentMut, Item};
 
@@ -31,6 +34,8 @@ const OTHER_VARIABLES: &[&str] = &[
     "TIMEOUT",
 ];
 const OTHER_PREFIXES: &[&str] = &["BACKUP_", "EVENT_", "LOCK_"];
+/// Existing scripts may have variables that begin like these sections, such as `RAFTKV_RETENTION_DAYS`.
+const SHARED_SECTIONS: &[&str] = &["retention", "elections"];
 
 /// A setting that an environment variable can set.
 struct Setting {
@@ -41,8 +46,8 @@ struct Setting {
     check: fn(Value) -> Result<(), String>,
 }
 
-/// The settings that are set in an environment.
-pub(super) struct Environment(Vec<(Setting, Value)>);
+/// The settings that are set in an environment. A setting without a value removes its key from the file.
+pub(super) struct Environment(Vec<(Setting, Option<Value>)>);
 
 impl Environment {
     /// Reads the variables. An empty variable counts as not set.
@@ -58,7 +63,11 @@ impl Environment {
                 Some(setting) => {
                     let text = text.to_str().with_context(|| format!("{name} is not valid UTF-8"))?;
                     // A variable that is filled from a file often ends with a line break.
-                    let value = setting.parse(text.trim()).map_err(|cause| anyhow!("{name}: {cause}"))?;
+                    let value = Some(text.trim()).filter(|text| !setting.is_removed_by(text));
+                    let value = value
+                        .map(|text| setting.parse(text))
+                        .transpose()
+                        .map_err(|cause| anyhow!("{name}: {cause}"))?;
                     found.push((setting, value));
                 }
             }
@@ -68,14 +77,17 @@ impl Environment {
 
     /// Returns the variable that sets a key such as `node.id`.
     pub(super) fn variable_of(&self, key: &str) -> Option<&str> {
-        let sets_key = |(setting, _): &&(Setting, Value)| format!("{}.{}", setting.section, setting.key) == key;
+        let sets_key = |(setting, _): &&(Setting, Option<Value>)| format!("{}.{}", setting.section, setting.key) == key;
         self.0.iter().find(sets_key).map(|(setting, _)| setting.variable.as_str())
     }
 
     /// Returns the configuration with the values of the variables.
     pub(super) fn apply(&self, mut document: DocumentMut, host_name: &str) -> anyhow::Result<String> {
         for (Setting { section, key, .. }, value) in &self.0 {
-            table(&mut document, section)?.insert(key, Item::Value(value.to_string().parse()?));
+            match value {
+                Some(value) => table(&mut document, section)?.insert(key, Item::Value(value.to_string().parse()?)),
+                None => table(&mut document, section)?.remove(key),
+            };
         }
         table(&mut document, "tls")?;
         if !table(&mut document, "node")?.contains_key("id") {
@@ -168,6 +180,8 @@ fn all_settings() -> impl Iterator<Item = Setting> {
         settings_of::<LoggingConfig>("logging"),
         settings_of::<ResourcesConfig>("resources"),
         settings_of::<AccessLogConfig>("access_log"),
+        settings_of::<RetentionConfig>("retention"),
+        settings_of::<ElectionsConfig>("elections"),
     ];
     sections.into_iter().flatten().filter(|setting| setting.key != "limits")
 }
@@ -205,7 +219,39 @@ impl Setting {
                 Err(error) => first_error = first_error.or(Some(error)),
             }
         }
-        Err(first_error.unwrap_or_default())
+        // Other spellings come last, so that they never change the meaning of a value that the file accepts.
+        if check(&Value::Boolean(true)).is_ok() {
+            return parse_switch(text).map(Value::Boolean);
+        }
+        if check(&Value::Integer(1)).is_ok() {
+            let too_large = || format!("{text} is too large");
+            let number = Value::Integer(self.number(text)?.try_into().map_err(|_| too_large())?);
+            return check(&number).map(|()| number).map_err(|_| too_large());
+        }
+        let lower = Value::from(text.to_ascii_lowercase());
+        check(&lower).map(|()| lower).map_err(|_| first_error.unwrap_or_default())
+    }
+
+    /// Reads a number that may have a unit, and converts it to the unit in the name of this setting.
+    fn number(&self, text: &str) -> Result<u64, String> {
+        const MIB: u64 = 1 << 20;
+        if self.key.ends_with("_mib") {
+            let bytes = parse_size(text, MIB)?;
+            // Zero disables some of these settings, so it must not be the result of rounding.
+            if (1..MIB).contains(&bytes) { Err(format!("{text} is less than 1 MiB")) } else { Ok(bytes / MIB) }
+        } else if self.key.contains("_bytes") {
+            parse_size(text, 1)
+        } else if self.key.ends_with("_ms") {
+            parse_duration(text, Some(Duration::from_millis(1))).map(milliseconds)
+        } else {
+            parse_count(text)
+        }
+    }
+
+    /// Whether `text` means "none", as it does for this setting in `raftkv-cli settings set`.
+    fn is_removed_by(&self, text: &str) -> bool {
+        let of_cluster = settings::Setting::from_name(self.key).ok();
+        of_cluster.is_some_and(|setting| setting.parse(text).is_ok_and(|value| setting.show(value) == "none"))
     }
 }
 
@@ -223,7 +269,10 @@ fn refuse_typo(name: &str) -> anyhow::Result<()> {
     let upper = name.to_ascii_uppercase();
     let distances = all_settings().map(|setting| (strsim::damerau_levenshtein(&upper, &setting.variable), setting));
     let Some((edits, similar)) = distances.min_by_key(|(edits, _)| *edits) else { return Ok(()) };
-    if edits <= TYPO_EDITS_MAX || all_settings().any(|setting| upper.starts_with(&prefix_of(setting.section))) {
+    let is_reserved = |setting: Setting| {
+        !SHARED_SECTIONS.contains(&setting.section) && upper.starts_with(&prefix_of(setting.section))
+    };
+    if edits <= TYPO_EDITS_MAX || all_settings().any(is_reserved) {
         bail!(
             "the environment variable {name} is not a setting; did you mean {}? See \"Settings from the environment\" in \
              docs/operations/containers.md",
@@ -280,7 +329,11 @@ mod tests {
             for (key, value) in pair.iter().filter(|_| !line.starts_with('[') && section != "cluster.members") {
                 let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
                 let name = prefix_of(section) + &key.to_ascii_uppercase();
-                assert_eq!(&Environment::read([(name.into(), text.into())]).unwrap().0[0].1, value, "{line}");
+                assert_eq!(
+                    Environment::read([(name.into(), text.into())]).unwrap().0[0].1.as_ref(),
+                    Some(value),
+                    "{line}"
+                );
                 count += 1;
             }
         }
@@ -301,6 +354,26 @@ mod tests {
         assert_eq!((config.cluster.id.as_str(), config.cluster.limits.leases_max), ("123", 7));
         assert_eq!((config.node.data_dir.to_str(), config.logging.level.as_str()), (Some("a \"b\"\n[c]"), "info"));
         assert_eq!(api.names, ["a.example", "10.0.0.9"]);
+    }
+
+    #[test]
+    fn variables_take_values_as_people_type_them() {
+        let variables = [
+            ("RAFTKV_RESOURCES_MEMORY_MIB", "8GiB"),
+            ("RAFTKV_STORAGE_LOG_RETAINED_MIB", "8 gb"),
+            ("RAFTKV_CLUSTER_VALUE_BYTES_MAX", "1.5Mi"),
+            ("RAFTKV_CLUSTER_ELECTION_TIMEOUT_MS", "2s"),
+            ("RAFTKV_CLUSTER_LEASE_READS", "TRUE"),
+            ("RAFTKV_CLUSTER_LIMITS_LEASES_MAX", "200,000"),
+            ("RAFTKV_CLUSTER_COMPACT_AGE", "12 Hours"),
+            ("RAFTKV_CLUSTER_QUOTA_MIB", "none"),
+        ];
+        let Configuration { cluster, resources, storage, .. } =
+            settings(&SAMPLE.replace("# quota_mib", "quota_mib"), &variables, "n1").unwrap();
+        assert_eq!((resources.memory_mib, storage.log_retained_mib), (Some(8192), 7629));
+        assert_eq!((cluster.value_bytes_max, cluster.election_timeout_ms), (3 << 19, 2000));
+        assert_eq!((cluster.lease_reads, cluster.limits.leases_max, cluster.quota_mib), (true, 200_000, None));
+        assert_eq!(cluster.compact_age, Some(Duration::from_secs(12 * 3600)));
     }
 
     #[test]
@@ -334,17 +407,24 @@ mod tests {
             ("RAFTKV_LOGING_LEVEL", "debug", "did you mean RAFTKV_LOGGING_LEVEL"),
             ("raftkv_logging_level", "debug", "did you mean RAFTKV_LOGGING_LEVEL"),
             ("RAFTKV_RESOURCES_MEMORY", "512", "did you mean RAFTKV_RESOURCES_MEMORY_MIB"),
-            ("RAFTKV_RESOURCES_MEMORY_MIB", "1Gi", "RAFTKV_RESOURCES_MEMORY_MIB: invalid type"),
-            ("RAFTKV_CLUSTER_LEASE_READS", "yes", "expected a boolean"),
+            ("RAFTKV_RESOURCES_MEMORY_MIB", "1 gig", "RAFTKV_RESOURCES_MEMORY_MIB: \"1 gig\" is not a size"),
+            ("RAFTKV_RESOURCES_DISK_RESERVE_MIB", "100kB", "less than 1 MiB"),
+            ("RAFTKV_CLUSTER_LIMITS_LEASES_MAX", "5,000,000,000", "too large"),
+            ("RAFTKV_CLUSTER_LEASE_READS", "maybe", "neither true nor false"),
             ("RAFTKV_CLUSTER_MEMBERS", "a,b", "NAME=HOST:PORT"),
             ("RAFTKV_API_NAMES", "https://kv:1", "without a scheme"),
         ] {
             let error = settings(SAMPLE, &[(name, text)], "n1").unwrap_err().to_string();
             assert!(error.contains(expected), "{name}: {error}");
         }
-        for name in
-            ["RAFTKV_API", "RAFTKV_CA", "RAFTKV_BACKUP_TO", "RAFTKV_API_SERVICE_HOST", "RAFTKV_NODE_PORT_7420_UDP"]
-        {
+        for name in [
+            "RAFTKV_RETENTION_DAYS",
+            "RAFTKV_API",
+            "RAFTKV_CA",
+            "RAFTKV_BACKUP_TO",
+            "RAFTKV_API_SERVICE_HOST",
+            "RAFTKV_NODE_PORT_7420_UDP",
+        ] {
             settings(SAMPLE, &[(name, "x")], "n1").unwrap();
         }
     }

@@ -4,10 +4,11 @@
 //! connect, and reject each other if the digests differ. Settings that only the leader uses are not
 //! part of the digest, so they can be changed one node at a time. All other sections are local to
 //! the node. Relative paths are relative to the file. An unknown key is an error that suggests a
-//! similar known key.
+//! similar known key. Most of `[cluster]` can be overridden while the cluster runs (`cluster_settings.rs`).
 
 mod access_log;
 pub(crate) mod api;
+pub(crate) mod cluster_settings;
 pub(crate) mod environment;
 mod file;
 mod limits;
@@ -19,6 +20,7 @@ pub use crate::compat::config::{Config, Settings};
 pub use access_log::AccessLogConfig;
 pub use api::ApiConfig;
 pub(crate) use api::api_name;
+pub use cluster_settings::{ElectionsConfig, RetentionConfig};
 pub use limits::LimitsConfig;
 pub use replica::internal::address::{check_address, check_new_address, is_new_node_name, is_node_name};
 pub use replica::internal::error::ConfigError;
@@ -51,6 +53,12 @@ pub const FILE_NAME: &str = "raftkv.toml";
 pub struct Configuration {
     /// Settings that all nodes share.
     pub cluster: ClusterConfig,
+    /// How far history gives way when space runs short.
+    #[serde(default, skip_serializing_if = "RetentionConfig::is_default")]
+    pub retention: RetentionConfig,
+    /// The way out of timeouts that prevent elections.
+    #[serde(default, skip_serializing_if = "ElectionsConfig::is_default")]
+    pub elections: ElectionsConfig,
     /// The node's identity and addresses.
     pub node: NodeConfig,
     /// The node's certificates and keys.
@@ -367,6 +375,8 @@ impl Configuration {
             logging: LoggingConfig::default(),
             resources: ResourcesConfig::default(),
             access_log: AccessLogConfig::default(),
+            retention: RetentionConfig::default(),
+            elections: ElectionsConfig::default(),
             given_sizes: GivenSizes::default(),
         }
     }
@@ -493,6 +503,7 @@ impl Configuration {
         within("cluster.election_timeout_ms", cluster.election_timeout_ms, 50, 60_000)?;
         within("cluster.heartbeat_interval_ms", cluster.heartbeat_interval_ms, 5, cluster.election_timeout_ms / 3)?;
         cluster.limits.check()?;
+        self.retention.check()?;
         within("storage.log_segment_mib", self.storage.log_segment_mib, 1, 1024)?;
         within("storage.log_retained_mib", self.storage.log_retained_mib, 4, 1 << 20)?;
         within("storage.block_cache_mib", self.storage.block_cache_mib, 8, 1 << 20)?;

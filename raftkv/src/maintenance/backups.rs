@@ -4,7 +4,7 @@
 //! those files. A checkpoint is kept for a while after the client's connection has closed, so that
 //! the download can resume.
 
-use crate::config::ClusterConfig;
+use crate::config::cluster_settings::RecordedSettings;
 use crate::node::blocking::blocking;
 use crate::node::failure::FailureReporter;
 use backup::{Contents, Source};
@@ -39,7 +39,7 @@ pub(crate) struct Downloads {
     state: Arc<SharedState>,
     failures: FailureReporter,
     /// The settings and the node name that the header of a snapshot file records.
-    cluster: ClusterConfig,
+    settings: RecordedSettings,
     node_name: String,
 }
 
@@ -76,7 +76,7 @@ impl Downloads {
         folder: PathBuf,
         state: Arc<SharedState>,
         failures: FailureReporter,
-        cluster: ClusterConfig,
+        settings: RecordedSettings,
         node_name: String,
     ) -> Downloads {
         Downloads {
@@ -85,7 +85,7 @@ impl Downloads {
             open: Mutex::default(),
             state,
             failures,
-            cluster,
+            settings,
             node_name,
         }
     }
@@ -122,7 +122,7 @@ impl Downloads {
             self.failures.report(NodeFailure::State(cause));
             error(ErrorCode::Corrupt, message)
         })?;
-        let source = Source::new(&checkpoint.folder, contents(&self.cluster, &self.node_name, summary, check));
+        let source = Source::new(&checkpoint.folder, contents(&self.settings, &self.node_name, summary, check));
         let source =
             source.map_err(|cause| error(ErrorCode::Internal, format!("cannot list the snapshot: {cause}")))?;
         let snapshot = wire::Snapshot { id, header: Bytes::copy_from_slice(source.header()), blocks: source.blocks() };
@@ -140,10 +140,10 @@ impl Downloads {
     }
 }
 
-fn contents(cluster: &ClusterConfig, node_name: &str, summary: Summary, checked: bool) -> Contents {
+fn contents(settings: &RecordedSettings, node_name: &str, summary: Summary, checked: bool) -> Contents {
     let Summary { revision, compacted, format, keys_estimate, leases, sessions, users } = summary;
     Contents {
-        cluster: cluster.id.clone(),
+        cluster: settings.cluster.id.clone(),
         node: node_name.to_owned(),
         created: date(unix_seconds(SystemTime::now())),
         revision,
@@ -154,6 +154,6 @@ fn contents(cluster: &ClusterConfig, node_name: &str, summary: Summary, checked:
         sessions,
         users,
         checked,
-        settings: serde_json::to_value(cluster).expect("strings and numbers are always JSON"),
+        settings: settings.to_json(),
     }
 }

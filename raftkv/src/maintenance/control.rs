@@ -7,6 +7,7 @@ use bytes::Bytes;
 use prost::Message;
 use protocol::internal::control::request::Kind;
 use protocol::internal::control::{self as wire};
+use protocol::internal::settings::Setting;
 use replica::internal::control;
 use replica::internal::requests::{ReadLevel, Refused, error};
 use transport::proto::client::ErrorCode;
@@ -32,24 +33,28 @@ pub(super) async fn answer(
     }
     let status = pipeline.node().reporter.ask().await;
     let status = status.ok_or_else(|| error(ErrorCode::Unavailable, "the node is stopping"))?;
-    Ok(wire::NodeSettings { capacity_bytes: status.capacity_bytes(), ..settings }.encode_to_vec())
+    let (limits, values) = (pipeline.service().limits(), pipeline.node().settings.values());
+    let settings = wire::NodeSettings {
+        key_bytes_max: limits.key_bytes_max,
+        value_bytes_max: limits.value_bytes_max,
+        leases_max: limits.leases_max,
+        lease_keys_max: limits.lease_keys_max,
+        step_bytes_max: limits.step_bytes_max(),
+        capacity_bytes: status.capacity_bytes(),
+        compacts: values.optional(Setting::CompactRevisions).or(values.optional(Setting::CompactAge)).is_some(),
+        ..settings
+    };
+    Ok(settings.encode_to_vec())
 }
 
 fn name_of(client: &Identity) -> Option<&str> {
     if let Subject::Client(name) = &client.subject { Some(name) } else { None }
 }
 
-/// Returns the settings that a migration compares with etcd, except for the node's capacity.
+/// Returns the settings that a migration compares with etcd, except for those that can change at any time.
 pub(super) fn node_settings(config: &Configuration) -> wire::NodeSettings {
     let api = &config.api;
-    let limits = config.requests();
     wire::NodeSettings {
-        key_bytes_max: limits.key_bytes_max,
-        value_bytes_max: limits.value_bytes_max,
-        leases_max: limits.leases_max,
-        lease_keys_max: limits.lease_keys_max,
-        step_bytes_max: limits.step_bytes_max(),
-        capacity_bytes: 0,
         format_max: config.node.format_max,
         api_port: config.node.listen_api.map(|address| address.port().into()),
         port_after_migration: api.listen_after_migration.map(|address| address.port().into()),
@@ -60,6 +65,6 @@ pub(super) fn node_settings(config: &Configuration) -> wire::NodeSettings {
         allows_anonymous: api.insecure_allow_anonymous,
         has_etcd_metrics: api.etcd_metrics,
         has_client_ca: config.tls.api_client_ca.is_some(),
-        compacts: config.cluster.compact_revisions.is_some() || config.cluster.compact_age.is_some(),
+        ..wire::NodeSettings::default()
     }
 }

@@ -49,6 +49,7 @@ impl Monitor {
         sleep(FIRST_DELAY).await;
         loop {
             *self.health.leader_link_error.lock() = self.caller.leader().and_then(|id| links.dial_error(id));
+            self.caller.node().inbox.push(Input::SyncTime(self.health.expected_sync_time()));
             let is_informed = |(leader, at): (NodeId, Instant)| {
                 self.caller.leader() == Some(leader) && at.elapsed() < SHARED_VALID_FOR
             };
@@ -94,6 +95,8 @@ impl Monitor {
         let others = all.iter().filter(|one| one.is_voter() && !one.member.as_ref().is_some_and(|it| self.is_own(it)));
         let room = others.filter_map(|one| one.report.as_ref()?.disk_room_bytes).min();
         node.inbox.push(Input::OthersDiskRoom(room));
+        let is_low = |one: &Observation| one.is_voter() && one.report.as_ref().is_some_and(|report| report.is_disk_low);
+        node.inbox.push(Input::DiskLow(all.iter().any(is_low)));
         self.health.history.lock().record(verdict, all, now_ms);
     }
 

@@ -23,6 +23,7 @@ pub(crate) use access::{check_root, pending_record};
 pub(crate) use backups::Downloads;
 
 use crate::config::Configuration;
+use crate::config::cluster_settings::RecordedSettings;
 use crate::metrics::Metrics;
 use crate::node::blocking::blocking;
 use crate::node::certificates::Certificates;
@@ -113,7 +114,7 @@ impl Maintenance {
                 recovered.outgoing.clone(),
                 node.shared.clone(),
                 node.failures.clone(),
-                config.cluster.clone(),
+                RecordedSettings::of(config),
                 own.name.clone(),
             )),
             invitations: Arc::new(Invitations {
@@ -213,7 +214,7 @@ impl Maintenance {
         Ok(reply.into())
     }
 
-    /// Handles a request about alarms or the migration from etcd.
+    /// Handles a request about alarms, settings or the migration from etcd.
     pub(crate) async fn control(self: Arc<Self>, client: Identity, request: Bytes) -> Result<Bytes, Refused> {
         let reply = control::answer(self.pipeline(), self.settings, &client, request).await?;
         self.has_controlled.notify_one();

@@ -2,6 +2,7 @@
 
 use protocol::internal::control::request::Kind as Control;
 use protocol::internal::control::{cut_over, step};
+use protocol::internal::settings::Setting;
 use serde_json::{Value, json};
 use transport::proto::admin::{audit_request, request::Kind};
 
@@ -24,6 +25,15 @@ pub(super) fn of_control(request: &Control) -> (&'static str, Option<Value>) {
         Control::RaiseAlarm(alarm) => ("raise_alarm", Some(json!({ "alarm": alarm.kind }))),
         Control::DisarmAlarm(alarm) => ("disarm_alarm", Some(json!({ "alarm": alarm.kind }))),
         Control::Revoke(revocation) => ("revoke_certificates", Some(json!({ "subject": revocation.subject }))),
+        Control::ChangeSetting(change) => {
+            let setting = Setting::from_id(change.id);
+            let value = setting.zip(change.value).map(|(setting, value)| setting.show(value));
+            let action = if change.value.is_some() { "set_setting" } else { "unset_setting" };
+            (action, Some(json!({ "setting": setting.map(Setting::name), "value": value })))
+        }
+        Control::ChangePriority(change) => {
+            ("set_priority", Some(json!({ "member": change.member, "priority": change.priority })))
+        }
         Control::Claim(_) => ("start_migration", Some(json!({}))),
         Control::Step(it) if matches!(it.kind, Some(step::Kind::Finish(_))) => ("finish_migration", Some(json!({}))),
         Control::CutOver(request) => {

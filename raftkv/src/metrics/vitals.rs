@@ -1,11 +1,16 @@
 //! What the node's threads report about their own condition, for the verdict on its health.
 
 use parking_lot::Mutex;
+use replica::internal::driver::Measurements;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 /// Older attempts to fetch a snapshot are not counted.
 const SNAPSHOT_WINDOW: Duration = Duration::from_secs(600);
+/// Durable writes are timed in periods of at least this length.
+const SYNC_PERIOD: Duration = Duration::from_secs(1);
+/// A disk counts as slow only if it had no fast write in this many periods, so one stall is not enough.
+const SYNC_PERIODS: usize = 4;
 
 /// The condition of the disk, and of snapshot transfers to this node.
 #[derive(Default)]
@@ -13,6 +18,9 @@ pub(crate) struct Vitals {
     pub(crate) log: DiskActivity,
     pub(crate) probe: DiskActivity,
     pub(crate) disk: Mutex<DiskCondition>,
+    pub(crate) of_driver: Mutex<Measurements>,
+    /// The start of each of the latest periods with durable writes, and the fastest write in it.
+    syncs: Mutex<VecDeque<(Instant, Duration)>>,
     snapshots: Mutex<Snapshots>,
 }
 
@@ -58,6 +66,24 @@ impl Vitals {
     /// How long the oldest unfinished write to the disk has taken so far.
     pub(crate) fn disk_wait(&self) -> Duration {
         self.log.wait().max(self.probe.wait())
+    }
+
+    /// Records a durable write that has just finished.
+    pub(crate) fn record_sync(&self, began: Instant) {
+        let (time, mut syncs) = (began.elapsed(), self.syncs.lock());
+        match syncs.back_mut().filter(|(start, _)| began.duration_since(*start) < SYNC_PERIOD) {
+            Some((_, fastest)) => *fastest = time.min(*fastest),
+            None => syncs.push_back((began, time)),
+        }
+        if syncs.len() > SYNC_PERIODS {
+            syncs.pop_front();
+        }
+    }
+
+    /// How long each of the latest durable writes has taken at least, or zero if there were too few.
+    pub(crate) fn sync_time(&self) -> Duration {
+        let syncs = self.syncs.lock();
+        syncs.iter().map(|(_, fastest)| *fastest).min().filter(|_| syncs.len() == SYNC_PERIODS).unwrap_or_default()
     }
 
     pub(crate) fn begin_snapshot(&self) {

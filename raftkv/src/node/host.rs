@@ -24,7 +24,7 @@ use raft::{
     RepairId, Role, Term,
 };
 use replica::internal::data_loss::RepairMarker;
-use replica::internal::driver::{ApplyEntries, ApplyJob, Host, Input, PersistJob, ReadWaiter};
+use replica::internal::driver::{ApplyEntries, ApplyJob, Host, Input, Measurements, PersistJob, ReadWaiter};
 use replica::internal::failure::NodeFailure;
 use replica::internal::linked_members::{LinkedMembers, REMOVED_LINK_GRACE};
 use replica::internal::marker::InstallIntent;
@@ -119,6 +119,10 @@ impl Host for ThreadHost {
 
     fn awaited(&mut self, follower: NodeId, index: LogIndex) {
         self.commit_notifications.awaited(follower, index);
+    }
+
+    fn measured(&mut self, measurements: Measurements) {
+        *self.metrics.vitals.of_driver.lock() = measurements;
     }
 
     fn report_lost_log(&mut self, peer: NodeId, timestamp: u64) {

@@ -22,12 +22,12 @@ use crate::service::host::ServerHost;
 use crate::service::leader_wait::LeaderWait;
 use crate::service::local_node::LocalNode;
 use crate::service::pipeline::Pipeline;
+use crate::service::settings::LiveSettings;
 use raft::{Changed, NodeId};
 use replica::internal::directory::MemberDirectory;
 use replica::internal::members::Members;
 use replica::internal::service::Service;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::watch;
 use transport::Credentials;
 
@@ -92,7 +92,7 @@ impl Handles {
             draining: Draining::default(),
             reporter,
             failures,
-            election_timeout: Duration::from_millis(config.cluster.election_timeout_ms),
+            settings: LiveSettings { file: config.file_settings(), state: recovered.shared.clone() },
             runtime: tokio::runtime::Handle::current(),
         });
         let service = Service::new(config.requests(), Arc::new(ServerHost::new(config, node.clone(), leader_wait)));

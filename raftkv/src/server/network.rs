@@ -152,9 +152,11 @@ fn start_links(
 ) -> Result<PeerLinks, StartError> {
     let (node, metrics, audit) = (handles.node(), handles.metrics.clone(), recovered.audit.clone());
     let (inbox, to_driver) = (node.inbox.clone(), node.inbox.clone());
+    let settings = node.settings.clone();
     let judge = IncarnationChecker {
         directories: recovered.directories.clone(),
         role: handles.role.clone(),
+        settings: Box::new(move || settings.list()),
         inbox: node.inbox.clone(),
         failures: node.failures.clone(),
     };
@@ -285,4 +287,5 @@ pub(super) fn snapshot_client(config: &Configuration, credentials: &Credentials)
         bytes_per_second: None,
         timeout: SNAPSHOT_TIMEOUT,
     })
+    .with_settings(config.listed_settings())
 }

@@ -34,7 +34,7 @@ impl ShuttingDown for Stopping {
             let _ = answer.send(outcome);
         });
         self.0.inbox.push(Input::TransferLeadership { target: None, waiter });
-        match tokio::time::timeout(2 * self.0.config.raft().election_timeout, outcome).await {
+        match tokio::time::timeout(2 * self.0.pipeline.node().settings.election_timeout(), outcome).await {
             Ok(Ok(Ok(leader))) => tracing::info!(%leader, "leadership was transferred"),
             // This node is the only voter.
             Ok(Ok(Err(TransferRefusal::NobodyElse))) => {}

@@ -16,6 +16,7 @@ use crate::node::threads::watches::{Gatherer, WatchNotifier};
 use crate::node::threads::worker::{JobReceiver, queue};
 use flume::{Receiver, Sender, unbounded};
 use parking_lot::Mutex;
+use protocol::internal::settings::Setting;
 use raft::{Changed, Load, Node};
 use replica::internal::apply_worker::ApplyWorker;
 use replica::internal::directory::MemberDirectory;
@@ -105,10 +106,9 @@ pub(super) fn start(
         (recovered, handles.node(), handles.clock);
     let on_disk = RestoredDisk { applied: restored.applied, log_bytes: log.bytes(), facts: state.facts() };
     let node = Node::new(config.raft(), restored, clock.now(), rand::random());
-    let limits = handles.pipeline.service().with_delete_keys_max(config.api.delete_keys_max()).limits_digest();
     let driver = Driver::new(node, host, driver_config(config, handles.first_timestamp), on_disk, clock.now())
         .with_sizes(DriverSizes::of_server())
-        .with_limits_digest(limits);
+        .with_settings(clock.now(), server.settings.file, Arc::new(shared.with_settings(Clone::clone)));
 
     let failures = &server.failures;
     let reporting = || (server.inbox.clone(), failures.clone(), handles.metrics.clone());
@@ -135,8 +135,9 @@ pub(super) fn start(
     let log = LogWriter::new(log, opened_state, server.inbox.clone(), handles.metrics.clone());
     threads.push(failures.spawn("log", move || jobs.log.run(log))?);
     let (space, stop) = unbounded();
-    let (turn, quota_bytes) = (space::reclaim_delay(config.node.id), config.cluster.space_limits().quota_bytes);
+    let (turn, settings) = (space::reclaim_delay(config.node.id), server.settings.clone());
     let ((inbox, reporter, metrics), state, stopped) = (reporting(), shared.clone(), stop.clone());
+    let quota_bytes = move || settings.values().optional(Setting::Quota);
     let sample = move || space::run(&state, quota_bytes, &stopped, &inbox, &reporter, &metrics);
     threads.push(failures.spawn("space", sample)?);
     let disk = DiskThread {

@@ -4,7 +4,8 @@ use super::leader_wait::LeaderWait;
 use super::local_node::LocalNode;
 use super::long_reads::{LongReads, report_damage};
 use super::passwords::Passwords;
-use crate::config::{ClusterConfig, Configuration, MemberConfig};
+use crate::config::cluster_settings::RecordedSettings;
+use crate::config::{Configuration, MemberConfig};
 use crate::node::blocking::blocking;
 use crate::node::threads::watches::WatchHub;
 use crate::node::watch_event::SharedEvent;
@@ -38,7 +39,7 @@ pub(crate) struct ServerHost {
     long_reads: Arc<LongReads>,
     passwords: Passwords,
     /// The settings that a new member receives.
-    cluster: ClusterConfig,
+    inherited: RecordedSettings,
 }
 
 impl ServerHost {
@@ -51,7 +52,7 @@ impl ServerHost {
             leader_wait,
             long_reads: Arc::new(long_reads),
             passwords: Passwords::default(),
-            cluster: config.cluster.clone(),
+            inherited: RecordedSettings::of(config),
         }
     }
 }
@@ -150,9 +151,15 @@ impl ServiceHost for ServerHost {
                 client: member.client_address.clone(),
             })
             .collect();
-        match joining_files_for(&self.cluster, &members, request.node, request.https) {
+        match joining_files_for(
+            &self.inherited.cluster,
+            &self.inherited.retention,
+            &members,
+            request.node,
+            request.https,
+        ) {
             Ok(files) => Response::NodeConfig(wire::NodeConfigReply {
-                cluster: self.cluster.id.clone(),
+                cluster: self.inherited.cluster.id.clone(),
                 files: files.into_iter().map(|(path, text)| wire::NodeFile { path, text }).collect(),
             }),
             Err(cause) => Response::error(ErrorCode::Invalid, format!("{cause:#}")),

@@ -1,6 +1,7 @@
 //! The handles through which the APIs and the maintenance tasks reach the running node.
 
 use super::draining::Draining;
+use super::settings::LiveSettings;
 use crate::clock::Freshness;
 use crate::node::applied::AppliedEntries;
 use crate::node::failure::FailureReporter;
@@ -12,7 +13,6 @@ use crate::node::threads::watches::WatchHub;
 use replica::internal::members::Members;
 use replica::internal::shared_state::SharedState;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The queues to the threads of this node, and what these threads publish.
 pub(crate) struct LocalNode {
@@ -37,7 +37,7 @@ pub(crate) struct LocalNode {
     pub(crate) reporter: Arc<StatusReporter>,
     /// Reports a failure that stops the node.
     pub(crate) failures: FailureReporter,
-    pub(crate) election_timeout: Duration,
+    pub(crate) settings: LiveSettings,
     /// The runtime that serves clients.
     pub(crate) runtime: tokio::runtime::Handle,
 }

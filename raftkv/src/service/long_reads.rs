@@ -100,16 +100,19 @@ impl LongReads {
 
     /// Returns the response, or `None` if the budget runs out first.
     fn try_answer(&self, query: &Query, sender: &Permissions, budget: ReadBudget) -> Option<Response> {
-        Some(match query.answer(&self.limits, &self.shared.reader().with_budget(budget), sender) {
-            Ok(response) => response,
-            Err(QueryError::Read(ReadError::GivenUp)) => return None,
-            Err(QueryError::Refused(refused)) => Response::Error(*refused),
-            Err(QueryError::Read(cause)) => {
-                let refused = read_failed(&cause);
-                report_damage(cause, &self.failures);
-                Response::Error(*refused)
-            }
-        })
+        Some(
+            match query.answer(&self.limits.in_effect(&self.shared), &self.shared.reader().with_budget(budget), sender)
+            {
+                Ok(response) => response,
+                Err(QueryError::Read(ReadError::GivenUp)) => return None,
+                Err(QueryError::Refused(refused)) => Response::Error(*refused),
+                Err(QueryError::Read(cause)) => {
+                    let refused = read_failed(&cause);
+                    report_damage(cause, &self.failures);
+                    Response::Error(*refused)
+                }
+            },
+        )
     }
 }
 

@@ -11,3 +11,4 @@ pub(crate) mod local_node;
 pub(crate) mod long_reads;
 pub(crate) mod passwords;
 pub(crate) mod pipeline;
+pub(crate) mod settings;

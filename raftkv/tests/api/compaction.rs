@@ -121,7 +121,9 @@ async fn an_export_and_a_scan_go_on_though_compactions_overtake_them() {
     const KEYS: u64 = 512;
     let cluster = start_with(1, "compact_revisions = 10").await;
     let node = &cluster.nodes[0];
-    let client = cluster.client();
+    // All writes begin at once, so the last one waits for all others.
+    let client = client::Client::builder().endpoints([node.client_address()]).credentials(cluster.credentials());
+    let client = client.timeout(crate::common::DEADLINE).build().unwrap();
     let revision = put_texts(&client, KEYS, 0).await;
     // Both the export and the scan read slowly: each has only its first key so far.
     let mut export = cluster.cli_at(&cluster.endpoints()).arg("export").stdout(Stdio::piped()).spawn().unwrap();

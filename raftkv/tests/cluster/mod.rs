@@ -1,4 +1,4 @@
-//! Tests how nodes start, stop, join and are reached, and the verdict on their health.
+//! Tests how nodes start, stop, join and are reached, their settings, and the verdict on their health.
 
 mod draining;
 mod embedded;
@@ -6,3 +6,4 @@ mod health;
 mod lifecycle;
 mod membership;
 mod one_address;
+mod settings;

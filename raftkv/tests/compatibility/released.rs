@@ -159,6 +159,15 @@ async fn forwarded_commands_of_format_7_are_replayed() {
     opens_whole("format-7-forwarded", 7).await;
 }
 
+/// The settings and a priority are in a row of the flushed state.
+#[tokio::test(flavor = "multi_thread")]
+async fn settings_of_format_7_are_kept() {
+    let cluster = opens_whole("format-7-settings", 7).await;
+    cluster.sh(r"raftkv-cli settings -o plain | grep -P 'quota_mib\t8GiB\tcluster'");
+    assert_eq!(cluster.sh("raftkv-cli settings get election_timeout_ms"), "2s");
+    assert!(cluster.sh("raftkv-cli member list -o json").contains(r#""priority":70"#));
+}
+
 /// This directory also has the cluster's keys, and a receipt that was issued when it was written.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_audited_log_of_format_5_goes_on() {

@@ -137,6 +137,16 @@ test("a lease is shown with its keys and its remaining time, until it is revoked
   await expect(row).toBeHidden();
 });
 
+test("the settings are listed with their sources, and follow a change", async ({ page }) => {
+  await open(page, "#settings");
+  const row = page.getByRole("table", { name: "Settings of the cluster" }).getByRole("row", { name: "sessions_max" });
+  await expect(row).toContainText(/10000\s*default\s*Maximum number of client sessions/);
+  cluster.cli("settings", "set", "sessions_max", "20,000");
+  await expect(row).toContainText(/20000\s*cluster/);
+  cluster.cli("settings", "unset", "sessions_max");
+  await expect(row).toContainText("default");
+});
+
 test("a lock is shown with its holder and its queue, also on a read-only dashboard", async ({ page }) => {
   test.setTimeout(40_000);
   await open(page, "#leases", await cluster.dashboard("--read-only"));

@@ -85,7 +85,7 @@ impl<H: ServiceHost> Service<H> {
     /// The limits on requests.
     #[must_use]
     pub fn limits(&self) -> &RequestLimits {
-        self.0.limits()
+        self.0.configured_limits()
     }
 
     /// The permissions of this requester, for as long as its request lasts.

@@ -5,6 +5,8 @@
 
 use parking_lot::RwLock;
 use raft::LogPosition;
+use std::sync::Arc;
+use storage::internal::StoredSettings;
 use storage::state::{Engine, RocksEngine, StateMachine, StateReader};
 
 /// The state's position at one moment.
@@ -26,8 +28,8 @@ impl Published {
     }
 }
 
-/// The current state reader and its position, shared between the apply thread and readers.
-pub struct SharedState<E: Engine = RocksEngine>(RwLock<(StateReader<E>, Published)>);
+/// The current state reader, its position and its settings, shared between the apply thread and readers.
+pub struct SharedState<E: Engine = RocksEngine>(RwLock<(StateReader<E>, Published, Arc<StoredSettings>)>);
 
 // Released versions have these traits, which the locks of parking_lot would remove.
 impl<E: Engine> std::panic::RefUnwindSafe for SharedState<E> {}
@@ -37,7 +39,7 @@ impl<E: Engine> SharedState<E> {
     /// Shares `machine` with readers.
     #[must_use]
     pub fn of(machine: &StateMachine<E>) -> SharedState<E> {
-        SharedState(RwLock::new((machine.reader(), Published::of(machine))))
+        SharedState(RwLock::new((machine.reader(), Published::of(machine), machine.settings().clone())))
     }
 
     /// The current reader.
@@ -52,6 +54,12 @@ impl<E: Engine> SharedState<E> {
         self.0.read().0.is_guarded()
     }
 
+    /// Calls `read` with the settings that are stored in the cluster.
+    #[doc(hidden)]
+    pub fn with_settings<T>(&self, read: impl FnOnce(&StoredSettings) -> T) -> T {
+        read(&self.0.read().2)
+    }
+
     /// The current position.
     #[must_use]
     pub fn published(&self) -> Published {
@@ -60,11 +68,13 @@ impl<E: Engine> SharedState<E> {
 
     /// Publishes the position of `machine` after it has applied more entries.
     pub fn publish(&self, machine: &StateMachine<E>) {
-        self.0.write().1 = Published::of(machine);
+        let (_, published, settings) = &mut *self.0.write();
+        *published = Published::of(machine);
+        settings.clone_from(machine.settings());
     }
 
     /// Switches readers to `machine`, which has replaced the state.
     pub fn replace(&self, machine: &StateMachine<E>) {
-        *self.0.write() = (machine.reader(), Published::of(machine));
+        *self.0.write() = (machine.reader(), Published::of(machine), machine.settings().clone());
     }
 }

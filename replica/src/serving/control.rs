@@ -1,12 +1,14 @@
-//! Executes the requests about alarms and the migration from etcd (`protocol/proto/control.proto`).
+//! Executes the requests about alarms, settings and the migration from etcd (`protocol/proto/control.proto`).
 //! The caller must have checked the sender's permission.
 
 use super::requests::{ReadLevel, Refused, control_reply, error, write_refused};
 use super::service::{Service, ServiceHost};
-use crate::consensus::driver::{Input, WriteOutcome, WriteRefusal, WriteRequest};
+use crate::consensus::driver::{Input, SettingsEdit, SettingsRefusal, WriteOutcome, WriteRefusal, WriteRequest};
 use futures_channel::oneshot;
 use protocol::internal::control::{self as wire, request::Kind};
+use protocol::internal::settings::{PRIORITY_MAX, Setting};
 use protocol::proto::client::ErrorCode;
+use raft::NodeId;
 use storage::internal::Outcome;
 use storage::state::{Engine, StateReader};
 use xxhash_rust::xxh3::xxh3_64;
@@ -17,6 +19,9 @@ use xxhash_rust::xxh3::xxh3_64;
 /// When the request is invalid, or was not applied.
 pub async fn execute(service: &Service<impl ServiceHost>, request: &Kind) -> Result<wire::Reply, Refused> {
     let host = service.host();
+    if let Some(edit) = settings_edit(request)? {
+        return change_settings(&**host, edit).await;
+    }
     let Some(command) = service.limits().control(request)? else {
         service.readable(ReadLevel::Linearizable, None).await?;
         let reader = host.state().reader();
@@ -35,12 +40,50 @@ pub async fn execute(service: &Service<impl ServiceHost>, request: &Kind) -> Res
             let succeeded = matches!(outcome, Outcome::AlarmSet | Outcome::CertificatesRevoked | Outcome::Migrated);
             Ok(control_reply(&host.state().reader(), succeeded, index.0))
         }
-        // The commands are idempotent, so the client can retry in these cases.
-        Err(refusal @ (WriteRefusal::OutcomeUnknown | WriteRefusal::NotLeader { .. })) => {
-            Err(error(ErrorCode::Unavailable, refusal.to_string()))
-        }
-        Err(refusal) => Err(write_refused(&refusal, &host.members().view().members)),
+        Err(refusal) => Err(refused(&**host, &refusal)),
     }
+}
+
+/// Returns the change that a request asks for, if the request is about the settings.
+fn settings_edit(request: &Kind) -> Result<Option<SettingsEdit>, Refused> {
+    let invalid = |cause: String| error(ErrorCode::Invalid, cause);
+    if let Kind::ChangePriority(wire::PriorityChange { member, priority }) = *request {
+        if priority > PRIORITY_MAX {
+            return Err(invalid(format!("the priority {priority} is out of range; use 0 to {PRIORITY_MAX}")));
+        }
+        return Ok(Some(SettingsEdit::Priority(NodeId(member), priority)));
+    }
+    let Kind::ChangeSetting(wire::SettingChange { id, value }) = *request else { return Ok(None) };
+    let unknown = || error(ErrorCode::Unsupported, "the leader's version does not have this setting");
+    let setting = Setting::from_id(id).ok_or_else(unknown)?;
+    setting.check(value.unwrap_or(setting.default_value())).map_err(invalid)?;
+    Ok(Some(value.map_or(SettingsEdit::Unset(setting), |value| SettingsEdit::Set(setting, value))))
+}
+
+async fn change_settings(host: &impl ServiceHost, edit: SettingsEdit) -> Result<wire::Reply, Refused> {
+    let (sender, result) = oneshot::channel();
+    // The client may have disconnected.
+    host.submit(Input::ChangeSettings { edit, waiter: Box::new(|result| drop(sender.send(result))) });
+    match result.await.unwrap_or(Err(SettingsRefusal::Write(WriteRefusal::Stopping))) {
+        Ok(index) => Ok(control_reply(&host.state().reader(), true, index.0)),
+        Err(SettingsRefusal::Invalid(cause)) => Err(error(ErrorCode::Invalid, cause)),
+        Err(busy @ SettingsRefusal::Busy) => Err(error(ErrorCode::Unavailable, busy.to_string())),
+        // A retry cannot succeed until an operator has upgraded that member.
+        Err(SettingsRefusal::Write(WriteRefusal::FormatPending(pending)))
+            if pending.holders.iter().any(|holder| holder.knows.is_some()) =>
+        {
+            Err(error(ErrorCode::Unsupported, pending.to_string()))
+        }
+        Err(SettingsRefusal::Write(refusal)) => Err(refused(host, &refusal)),
+    }
+}
+
+fn refused(host: &impl ServiceHost, refusal: &WriteRefusal) -> Refused {
+    // The commands are idempotent, so the client can retry in these cases.
+    if matches!(refusal, WriteRefusal::OutcomeUnknown | WriteRefusal::NotLeader { .. }) {
+        return error(ErrorCode::Unavailable, refusal.to_string());
+    }
+    write_refused(refusal, &host.members().view().members)
 }
 
 fn with_notes(mut reply: wire::Reply, reader: &StateReader<impl Engine>) -> wire::Reply {

@@ -116,7 +116,7 @@ pub struct Service<H> {
 }
 
 impl<H: ServiceHost> Service<H> {
-    /// Creates a service that enforces `limits` on all requests.
+    /// Creates a service that enforces `limits` on all requests, unless others are set in the cluster.
     pub fn new(limits: RequestLimits, host: Arc<H>) -> Service<H> {
         Service { limits, delete_keys_max: requests::KEYS_MAX, host }
     }
@@ -132,20 +132,15 @@ impl<H: ServiceHost> Service<H> {
         &self.host
     }
 
-    /// The limits on requests.
+    /// The limits on requests that are in effect.
     #[must_use]
-    pub fn limits(&self) -> &RequestLimits {
-        &self.limits
+    pub fn limits(&self) -> RequestLimits {
+        self.limits.in_effect(self.host.state())
     }
 
-    /// A digest of the limits on writes, for [`Driver::with_limits_digest`](crate::consensus::driver::Driver::with_limits_digest).
-    #[must_use]
-    pub fn limits_digest(&self) -> u64 {
-        // Nodes connect only if their limits on keys and values are equal. Commands that open sessions are
-        // not forwarded in batches.
-        let RequestLimits { transaction_operations_max, leases_max, lease_keys_max, .. } = self.limits;
-        let limits = format!("{transaction_operations_max} {leases_max} {lease_keys_max} {}", self.delete_keys_max);
-        xxhash_rust::xxh3::xxh3_64(limits.as_bytes())
+    /// The limits that apply unless others are set in the cluster.
+    pub(crate) fn configured_limits(&self) -> &RequestLimits {
+        &self.limits
     }
 
     /// The permissions of this requester, for as long as its request lasts.
@@ -167,7 +162,7 @@ impl<H: ServiceHost> Service<H> {
 
     /// `input` makes the input for a command on keys or leases.
     fn dispatch(&self, requester: Requester<'_>, request: Request, answer: impl Answer, input: WriteInput) {
-        let (limits, sender) = (&self.limits, self.permissions(requester));
+        let (limits, sender) = (self.limits(), self.permissions(requester));
         match request {
             Request::Put(request) => self.write(sender, limits.put(&request), answer, input),
             Request::Delete(request) => {
@@ -211,7 +206,7 @@ impl<H: ServiceHost> Service<H> {
                 self.run_query(Permissions::of(requester), Query::AccessShow(request), answer);
             }
             Request::AccessChange(request) => {
-                access_change::begin(&self.host, self.limits, Permissions::of(requester), request, answer);
+                access_change::begin(&self.host, limits, Permissions::of(requester), request, answer);
             }
         }
     }
@@ -221,8 +216,9 @@ impl<H: ServiceHost> Service<H> {
     /// # Errors
     /// When either end is too long.
     pub fn check_range(&self, range: &wire::KeyRange) -> Result<(), Refused> {
-        self.limits.check_key(&range.start, true)?;
-        range.end.as_ref().map_or(Ok(()), |end| self.limits.check_key(end, true))
+        let limits = self.limits();
+        limits.check_key(&range.start, true)?;
+        range.end.as_ref().map_or(Ok(()), |end| limits.check_key(end, true))
     }
 
     /// Calls `then` with `Ok` once the state is as fresh as requested, or with the reason why the
@@ -313,9 +309,9 @@ impl<H: ServiceHost> Service<H> {
     /// waiter.
     pub fn gets(&self, requester: Requester<'_>, gets: impl Iterator<Item = (wire::GetRequest, impl Answer)>) {
         let (mut together, mut their_level) = (Vec::with_capacity(gets.size_hint().0), ReadLevel::Linearizable);
+        let limits = self.limits();
         for (request, answer) in gets {
-            let level = self
-                .limits
+            let level = limits
                 .check_key(&request.key, false)
                 .and_then(|()| check_asked(request.revision))
                 .and_then(|()| ReadLevel::of(request.level(), request.age_ms_max));

@@ -499,6 +499,7 @@ fn fits(request: &Request, outcome: &Outcome) -> bool {
         | Outcome::AlarmsFull
         | Outcome::CertificatesRevoked
         | Outcome::RevocationsFull
+        | Outcome::SettingsReplaced
         | Outcome::Migrated
         | Outcome::MigrationRefused
         | Outcome::Invalid { .. } => false,

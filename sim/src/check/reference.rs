@@ -191,6 +191,7 @@ impl Reference {
     }
 
     fn check_restrictions(&self, entry: &Entry) {
+        assert_eq!(**self.machine.settings(), self.model.settings, "the settings differ after entry {}", entry.index);
         let (found, expected) = (self.machine.reader().restrictions(), &self.model.restrictions);
         let migration = found.migration.as_ref().map(|it| (it.phase, it.steps, &it.next_key, found.cut_over.stage));
         let expected_migration = expected.migration.as_ref().map(|it| (it.phase, it.steps, &it.next_key, it.stage));

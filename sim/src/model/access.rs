@@ -113,6 +113,7 @@ impl Model {
             | Command::SetAlarm { .. }
             | Command::RevokeCertificates { .. }
             | Command::Migrate(_)
+            | Command::ReplaceSettings(_)
             | Command::RaiseFormat { .. }
             | Command::Expire { .. } => {
                 if !access.is_root(user) {

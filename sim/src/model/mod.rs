@@ -30,7 +30,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use storage::internal::{
     BatchDecoder, BatchItem, Command, Condition, EndedCredentials, KeyRange, LeaseBinding, Outcome, Put, RangeLimits,
-    Thresholds,
+    StoredSettings, Thresholds,
 };
 use storage::state::{KeyValue, LeaseStatus, STATE_FORMAT_OLDEST};
 use transactions::{Budget, moved};
@@ -128,6 +128,7 @@ pub struct Model {
     /// The changes whose result a migration has copied. No watch may skip one of them silently.
     pub(crate) hidden_changes: Vec<Change>,
     pub(crate) restrictions: Restrictions,
+    pub(crate) settings: StoredSettings,
     /// The log's commands, in order.
     pub(crate) done: Vec<AppliedCommand>,
 }
@@ -232,6 +233,10 @@ impl Model {
             Command::SetAlarm { alarm, is_active } => self.restrictions.set_alarm(*alarm, *is_active, &self.thresholds),
             Command::RevokeCertificates { subject, time } => self.restrictions.revoke(subject, *time, &self.thresholds),
             Command::Migrate(command) => self.migrate(command),
+            Command::ReplaceSettings(settings) => {
+                self.settings.clone_from(settings);
+                Ok(Outcome::SettingsReplaced)
+            }
         };
         done.unwrap_or_else(|refusal| {
             self.roll_back(self.revision + 1);
@@ -469,6 +474,7 @@ fn kind(item: &BatchItem<'_>) -> Kind {
         | Command::DeleteUser { .. }
         | Command::SetAlarm { .. }
         | Command::RevokeCertificates { .. }
+        | Command::ReplaceSettings(_)
         | Command::Migrate(_) => Kind::Other,
     }
 }

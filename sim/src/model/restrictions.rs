@@ -69,7 +69,8 @@ impl Restrictions {
             | Command::DeleteUser { .. }
             | Command::SetAlarm { .. }
             | Command::RevokeCertificates { .. }
-            | Command::Migrate(_) => None,
+            | Command::Migrate(_)
+            | Command::ReplaceSettings(_) => None,
         }
     }
 }

@@ -27,6 +27,7 @@
 //!     damage.rs         disks that lose data
 //!     divergence.rs     states that differ, and their comparison
 //!     operator.rs       membership changes
+//!     settings.rs       changes of settings and leader priorities
 //!     upgrade.rs        rolling upgrades and downgrades
 //! ```
 //!
@@ -482,7 +483,7 @@ impl World {
 
     /// Returns what a healed cluster has not achieved yet.
     fn unfinished(&self) -> Option<&'static str> {
-        let goals: [(&dyn Fn() -> bool, _); 7] = [
+        let goals: [(&dyn Fn() -> bool, _); 8] = [
             (&|| self.agrees(), "the nodes still have different states"),
             (&|| self.watchers_have_all(), "a watcher still misses events"),
             (&|| self.has_space(), "writes are still refused for disk space"),
@@ -490,6 +491,7 @@ impl World {
             (&|| self.is_audit_complete(), "a key or a checkpoint is still missing"),
             (&|| !self.awaits_promotion(), "a learner is still not promoted"),
             (&|| self.knows_removals(), "a node is still wrong about its removal"),
+            (&|| self.is_leader_placed(), "a voter with a higher priority is still not the leader"),
         ];
         goals.into_iter().find(|(is_reached, _)| !is_reached()).map(|(_, failure)| failure)
     }

@@ -244,7 +244,7 @@ impl CommandOutcome {
         };
         convert_outcome!(outcome, Outcome => CommandOutcome,
             Outcome::Restricted(_) => CommandOutcome::AccessOutdated { revision: access_revision },
-            Outcome::AlarmSet | Outcome::CertificatesRevoked | Outcome::Migrated => of_control(true),
+            Outcome::AlarmSet | Outcome::CertificatesRevoked | Outcome::Migrated | Outcome::SettingsReplaced => of_control(true),
             Outcome::AlarmInactive | Outcome::AlarmsFull | Outcome::RevocationsFull | Outcome::MigrationRefused => {
                 of_control(false)
             }

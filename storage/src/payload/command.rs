@@ -2,10 +2,11 @@
 
 use super::{
     AccessChange, Alarm, EndedCredentials, KeyRange, LeaseBinding, LeaseLimits, MigrationCommand, Put, RangeLimits,
-    SessionCall, Transaction, VALUES_IN_MEMORY_MAX, WorkKind,
+    SessionCall, StoredSettings, Transaction, VALUES_IN_MEMORY_MAX, WorkKind,
 };
 use crate::format::{
-    FORMAT_WITH_ACCESS, FORMAT_WITH_CONTROL, FORMAT_WITH_TRANSACTIONS, FORMAT_WITH_USER_DELETION, STATE_FORMAT_OLDEST,
+    FORMAT_WITH_ACCESS, FORMAT_WITH_CONTROL, FORMAT_WITH_SETTINGS, FORMAT_WITH_TRANSACTIONS, FORMAT_WITH_USER_DELETION,
+    STATE_FORMAT_OLDEST,
 };
 
 /// The number of responses that a session may store without counting as growth. A client needs
@@ -117,6 +118,8 @@ pub enum Command<'a> {
     },
     /// Advances a migration from etcd. Requires format 6 or 7.
     Migrate(MigrationCommand<'a>),
+    /// Replaces all settings that are stored in the cluster. Requires format 7.
+    ReplaceSettings(Box<StoredSettings>),
 }
 
 /// A command in a batch.
@@ -152,6 +155,7 @@ impl Command<'_> {
             Command::ChangeAccess(_) => FORMAT_WITH_ACCESS,
             Command::SetAlarm { .. } | Command::RevokeCertificates { .. } => FORMAT_WITH_CONTROL,
             Command::Migrate(command) => command.format(),
+            Command::ReplaceSettings(_) => FORMAT_WITH_SETTINGS,
             Command::DeleteUser { .. } => FORMAT_WITH_USER_DELETION,
         }
     }
@@ -160,7 +164,13 @@ impl Command<'_> {
     /// leader checks the sender's permission before it proposes the command.
     #[must_use]
     pub fn is_control(&self) -> bool {
-        matches!(self, Command::SetAlarm { .. } | Command::RevokeCertificates { .. } | Command::Migrate(_))
+        matches!(
+            self,
+            Command::SetAlarm { .. }
+                | Command::RevokeCertificates { .. }
+                | Command::Migrate(_)
+                | Command::ReplaceSettings(_)
+        )
     }
 
     /// The cost of applying the command, as far as it is known in advance.
@@ -195,7 +205,10 @@ impl Command<'_> {
             Command::Transaction { transaction, .. } => transaction.values_in_memory(),
             Command::RevokeLease { .. } | Command::Expire { .. } => VALUES_IN_MEMORY_MAX,
             // This keeps two such commands out of the same entry.
-            Command::SetAlarm { .. } | Command::RevokeCertificates { .. } | Command::Migrate(_) => VALUES_IN_MEMORY_MAX,
+            Command::SetAlarm { .. }
+            | Command::RevokeCertificates { .. }
+            | Command::Migrate(_)
+            | Command::ReplaceSettings(_) => VALUES_IN_MEMORY_MAX,
             Command::RaiseFormat { .. }
             | Command::GrantLease { .. }
             | Command::KeepLeaseAlive { .. }
@@ -227,7 +240,8 @@ impl Command<'_> {
             | Command::Compact { .. }
             | Command::CloseSession { .. }
             | Command::SetAlarm { .. }
-            | Command::RevokeCertificates { .. } => false,
+            | Command::RevokeCertificates { .. }
+            | Command::ReplaceSettings(_) => false,
         }
     }
 
@@ -241,7 +255,8 @@ impl Command<'_> {
             | Command::CloseSession { .. }
             | Command::SetAlarm { .. }
             | Command::RevokeCertificates { .. }
-            | Command::Migrate(_) => true,
+            | Command::Migrate(_)
+            | Command::ReplaceSettings(_) => true,
             Command::Put(_)
             | Command::DeleteRange { .. }
             | Command::RaiseFormat { .. }

@@ -1,10 +1,10 @@
 //! The parts and the encoding of the commands with which an administrator raises alarms, revokes
-//! certificates and migrates from etcd (`docs/decisions/0022-migration.md`). They share one kind in the
-//! log, which is followed by a subkind and two numbers.
+//! certificates, changes settings and migrates from etcd (`docs/decisions/0022-migration.md`). They share
+//! one kind in the log, which is followed by a subkind and two numbers.
 
 use super::decode::Reader;
 use super::encode::{length_u32, put_bytes};
-use super::{Command, DecodeError, InvalidCommand, KIND_CONTROL, UnknownFeature};
+use super::{Command, DecodeError, InvalidCommand, KIND_CONTROL, StoredSettings, UnknownFeature};
 use crate::format::{FORMAT_WITH_CONTROL, FORMAT_WITH_CUT_OVER};
 use bytes::{BufMut, BytesMut};
 
@@ -26,6 +26,7 @@ const ABANDON: u8 = 15;
 const OPEN: u8 = 16;
 const RELEASE_LEASES: u8 = 17;
 const HOLD_LEASES: u8 = 18;
+const REPLACE_SETTINGS: u8 = 19;
 
 /// A command of a migration from etcd. It changes nothing unless its preconditions hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -214,6 +215,11 @@ pub(super) fn put_revocation(out: &mut BytesMut, subject: &[u8], time: u64) {
     put_bytes(out, subject);
 }
 
+pub(super) fn put_settings(out: &mut BytesMut, settings: &StoredSettings) {
+    put_start(out, REPLACE_SETTINGS, [0, 0]);
+    settings.encode(out);
+}
+
 fn put_start(out: &mut BytesMut, kind: u8, numbers: [u64; 2]) {
     out.put_u8(kind);
     numbers.into_iter().for_each(|number| out.put_u64(number));
@@ -346,6 +352,9 @@ pub(super) fn decode_control<'a>(reader: &mut Reader<'a>) -> Result<Command<'a>,
         CHANGE_NOTES if (first, second) == (0, 0) => {
             let notes = decode_list(reader, |reader| Ok((reader.prefixed()?, reader.prefixed()?)))?;
             return Ok(Command::Migrate(MigrationCommand::ChangeNotes(notes)));
+        }
+        REPLACE_SETTINGS if (first, second) == (0, 0) => {
+            return Ok(Command::ReplaceSettings(Box::new(StoredSettings::decode(reader)?)));
         }
         START_COPY => MigrationStep::StartCopy { revision: reader.u64()? },
         COPY => MigrationStep::Copy {

@@ -1,7 +1,7 @@
 //! Encodes commands.
 
 use super::access::put_access_change;
-use super::control::{put_alarm, put_revocation};
+use super::control::{put_alarm, put_revocation, put_settings};
 use super::decode::{BatchDecoder, decode_item};
 use super::{
     BATCH_HEADER_BYTES, BATCH_VERSION, BatchItem, CONDITION_ABSENT, CONDITION_MOD_REVISION, CONDITION_NONE,
@@ -326,7 +326,10 @@ fn kind(command: &Command<'_>) -> u8 {
         Command::CloseSession { .. } => KIND_CLOSE_SESSION,
         Command::ChangeAccess(_) => KIND_CHANGE_ACCESS,
         Command::DeleteUser { .. } => KIND_DELETE_USER,
-        Command::SetAlarm { .. } | Command::RevokeCertificates { .. } | Command::Migrate(_) => KIND_CONTROL,
+        Command::SetAlarm { .. }
+        | Command::RevokeCertificates { .. }
+        | Command::Migrate(_)
+        | Command::ReplaceSettings(_) => KIND_CONTROL,
     }
 }
 
@@ -371,6 +374,7 @@ fn put_body(out: &mut BytesMut, command: &Command<'_>) {
         Command::SetAlarm { alarm, is_active } => put_alarm(out, *alarm, *is_active),
         Command::RevokeCertificates { subject, time } => put_revocation(out, subject, *time),
         Command::Migrate(command) => command.encode(out),
+        Command::ReplaceSettings(settings) => put_settings(out, settings),
     }
 }
 

@@ -12,6 +12,7 @@
 //! | `access` | users and roles |
 //! | `control` | alarms, revocations, and the migration from etcd |
 //! | `forwarded` | the tags by which a follower recognizes its commands |
+//! | `settings` | the settings that are stored in the cluster |
 //! | `transaction` | compares and operations, and the rules for a valid transaction |
 //! | `user_deletion` | the credentials that end with their user |
 //! | `encode`, `decode` | the encoding |
@@ -37,6 +38,7 @@ mod control;
 mod decode;
 mod encode;
 mod forwarded;
+mod settings;
 mod transaction;
 mod user_deletion;
 
@@ -46,6 +48,7 @@ pub use control::{Alarm, AlarmKind, CopiedLeases, CopiedPair, CutOverStep, Migra
 pub use decode::BatchDecoder;
 pub use encode::{BatchEncoder, EncodedCommand};
 pub use forwarded::ForwardTag;
+pub use settings::StoredSettings;
 pub use transaction::{
     Compare, CompareTarget, NESTING_MAX, Operation, RangeRead, Relation, SortBy, Transaction, TransactionError,
 };

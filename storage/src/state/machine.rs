@@ -39,6 +39,7 @@ use super::tables::session::Sessions;
 use super::tables::thresholds::Thresholds;
 use super::work::Work;
 use crate::format::{STATE_FORMAT, STATE_FORMAT_OLDEST};
+use crate::payload::StoredSettings;
 use crate::state::tables::meta::ClusterMeta;
 use bytes::Bytes;
 use raft::{Entry, LogPosition, Membership};
@@ -92,6 +93,7 @@ impl<E: Engine> StateMachine<E> {
                     sessions: Sessions::new(),
                     access: AccessControl::default(),
                     restrictions: Arc::default(),
+                    settings: Arc::default(),
                 };
                 Ok(StateMachine {
                     reader: StateReader::new(
@@ -163,6 +165,13 @@ impl<E: Engine> StateMachine<E> {
     #[must_use]
     pub fn time_ms(&self) -> u64 {
         self.cluster_meta.time_ms
+    }
+
+    /// The settings that are stored in the cluster.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn settings(&self) -> &Arc<StoredSettings> {
+        &self.in_memory.settings
     }
 
     /// The earliest time at which a lease or a session expires, in milliseconds of the cluster's
@@ -403,8 +412,15 @@ impl<E: Engine> StateMachine<E> {
         let access = AccessControl::new(Access::load(&engine)?);
         let current = access.current.clone();
         let restrictions = Arc::new(Restrictions::load(&engine)?);
-        let in_memory =
-            InMemory { leases: Leases::load(&engine)?, sessions: Sessions::load(&engine)?, access, restrictions };
+        let settings = engine.load(Table::Meta, meta::SETTINGS)?.map(|row| meta::decode_settings(&row));
+        let settings = Arc::new(settings.transpose()?.unwrap_or_default());
+        let in_memory = InMemory {
+            leases: Leases::load(&engine)?,
+            sessions: Sessions::load(&engine)?,
+            access,
+            restrictions,
+            settings,
+        };
         let reader = StateReader::new(engine, progress.revision, cluster_meta, current);
         reader.publish_restrictions(&in_memory.restrictions);
         // An engine does not remember which rows it has dropped. Watches rely on that limit, and

@@ -205,6 +205,8 @@ pub enum Outcome {
     Migrated,
     /// The preconditions of a migration's command do not hold. Nothing was changed.
     MigrationRefused,
+    /// The settings of the cluster were replaced.
+    SettingsReplaced,
     /// The command is invalid. Nothing was changed.
     Invalid {
         /// The reason. After a truncated command, the rest of the entry could not be read.

@@ -13,7 +13,9 @@ use super::machine::StateMachine;
 use super::read::reader::progress;
 use super::tables::meta::{self, Progress};
 use super::tables::{access, layout, lease, session};
+use crate::payload::StoredSettings;
 use raft::{LogPosition, Membership};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 /// A summary of a checkpoint.
@@ -109,6 +111,11 @@ impl<E: Engine> StateMachine<E> {
         batch.put(Table::Meta, meta::MEMBERSHIP, &start.membership.encode());
         if start.cluster != self.cluster() {
             Audit::forget(&mut batch);
+        }
+        if !self.settings().priorities.is_empty() {
+            // The IDs may belong to other machines from now on.
+            let settings = StoredSettings { priorities: BTreeMap::new(), ..StoredSettings::clone(self.settings()) };
+            batch.put(Table::Meta, meta::SETTINGS, &settings.to_row());
         }
         if start.compact {
             batch.put(Table::Meta, meta::COMPACTED, &revision.to_be_bytes());

@@ -98,6 +98,13 @@ pub trait ClientService: Send + Sync + 'static {
         None
     }
 
+    /// Returns the current maximum sizes of a key and of a value, if they can change while the listener
+    /// runs. They then replace the sizes in [`ClientLimits`].
+    #[doc(hidden)]
+    fn size_limits(&self) -> Option<(usize, usize)> {
+        None
+    }
+
     /// Checks the number of compares and operations in a transaction before it is decoded. By
     /// default, accepts any number.
     ///
@@ -239,6 +246,26 @@ pub(crate) struct ListenerShared {
     /// Whether the listener is draining. Each stream of requests has a receiver until the stream
     /// has ended.
     pub(crate) draining: watch::Sender<bool>,
+}
+
+impl ListenerShared {
+    /// Returns the limits with the current sizes of keys and values.
+    pub(crate) fn current_limits(&self) -> ClientLimits {
+        let sizes = self.service.size_limits();
+        sizes.map_or(self.limits, |(key_bytes_max, value_bytes_max)| ClientLimits {
+            key_bytes_max,
+            value_bytes_max,
+            ..self.limits
+        })
+    }
+
+    /// Returns the permits that a request of this size takes. If the limit on values was raised, a request
+    /// may exceed a whole budget. It then takes the whole budget.
+    pub(crate) fn permits_for(&self, bytes: usize) -> usize {
+        bytes.min(
+            self.limits.frame_bytes_max().max(self.limits.request_bytes_max.min(self.limits.request_bytes_total_max)),
+        )
+    }
 }
 
 /// Serves connections of members that arrive at the peer port.

@@ -1,8 +1,7 @@
 //! The listening half of the peer links: admits connections and receives messages.
 
 use crate::peer::convert::{self, MalformedMessage};
-use crate::peer::introduction::{Introduction, IntroductionReply};
-use crate::peer::outgoing::settings_differ;
+use crate::peer::introduction::{Compared, Introduction, IntroductionReply, compare_settings};
 use crate::peer::roster::Roster;
 use crate::peer::snapshot::SnapshotSource;
 use crate::peer::snapshot::serve::SnapshotSession;
@@ -130,10 +129,13 @@ async fn hello(
     let introduction = Introduction::decode(body.clone()).map_err(|cause| protocol(cause.to_string()))?;
     let hello = wire::Hello::decode(body).map_err(|cause| protocol(cause.to_string()))?;
     let shared = &incoming.shared;
-    if hello.settings_digest != shared.settings_digest {
-        let reason = settings_differ(shared.settings_digest, hello.settings_digest);
-        return Err(Refusal::new(RefusalCode::SettingsDiffer, reason));
+    let settings = shared.introductions.as_ref().and_then(|introductions| introductions.settings());
+    if let Some((introductions, settings)) = shared.introductions.as_ref().zip(introduction.settings.as_ref()) {
+        introductions.heard_settings(peer, settings);
     }
+    let ours = Compared { node: shared.id.0, digest: shared.settings_digest, settings: settings.as_ref() };
+    let theirs = Compared { node: peer.0, digest: hello.settings_digest, settings: introduction.settings.as_ref() };
+    compare_settings(&ours, &theirs).map_err(|reason| Refusal::new(RefusalCode::SettingsDiffer, reason))?;
     // A connection for a snapshot has no address and carries no messages.
     let verdict = match shared.introductions.as_ref().filter(|_| !hello.address.is_empty()) {
         Some(introductions) => introductions.judge(peer, introduction.incarnation).await.map_err(|cause| {
@@ -152,7 +154,7 @@ async fn hello(
     let byte_permits = incoming.roster.enter(peer, &hello.address)?;
     let registration = Registration { roster: incoming.roster.clone(), peer, byte_permits };
     let mut out = BytesMut::new();
-    put_extended_frame(&mut out, kind::HELLO_REPLY, &reply, &IntroductionReply::from(verdict));
+    put_extended_frame(&mut out, kind::HELLO_REPLY, &reply, &IntroductionReply::new(verdict, settings));
     send.write_all(&out).await.map_err(|cause| protocol(cause.to_string()))?;
     if verdict == Verdict::Replaced {
         // The peer closes the connection when it has read the reply, or the Hello times out.

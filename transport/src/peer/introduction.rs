@@ -1,10 +1,12 @@
-//! Lets a node check a peer's data directory when the peer connects. The caller defines the rules.
+//! Lets a node check a peer's data directory and settings when the peer connects. The caller defines the
+//! rules for data directories.
 //!
-//! The fields for this check are appended to the fields of `Hello` and `HelloReply`, in the same
+//! The fields for these checks are appended to the fields of `Hello` and `HelloReply`, in the same
 //! frames. Older versions skip the appended fields.
 
 use futures_util::future::BoxFuture;
 use protocol::Verdict;
+use protocol::internal::operations::Settings;
 use raft::NodeId;
 use std::io;
 
@@ -18,27 +20,70 @@ pub trait Introductions: Send + Sync + 'static {
 
     /// Receives a peer's verdict on this node. Must not block.
     fn judged(&self, by: NodeId, verdict: Verdict);
+
+    /// Returns the settings of this node. Without them, only the digests of the settings are compared.
+    #[doc(hidden)]
+    fn settings(&self) -> Option<Settings> {
+        None
+    }
+
+    /// Receives the settings of a peer that tries to connect. Must not block.
+    #[doc(hidden)]
+    fn heard_settings(&self, _peer: NodeId, _settings: &Settings) {}
+}
+
+/// One side of a comparison of settings.
+pub(crate) struct Compared<'a> {
+    pub(crate) node: u64,
+    pub(crate) digest: u64,
+    /// An older version sends only the digest.
+    pub(crate) settings: Option<&'a Settings>,
+}
+
+/// Checks that the settings of two nodes allow them to connect, and otherwise returns the reason.
+pub(crate) fn compare_settings(ours: &Compared<'_>, theirs: &Compared<'_>) -> Result<(), String> {
+    const ADVICE: &str = "give every node the same settings, then restart the changed nodes";
+    if ours.digest == theirs.digest {
+        return Ok(());
+    }
+    let Some((own, other)) = ours.settings.zip(theirs.settings) else {
+        return Err(format!(
+            "cluster-wide settings differ (digests {:016x} and {:016x}): {ADVICE}",
+            ours.digest, theirs.digest
+        ));
+    };
+    let Some(conflict) = own.conflict(other) else { return Ok(()) };
+    let [our_file, their_file] = [ours, theirs].map(|side| format!("the file of node {}", side.node));
+    Err(format!("cluster-wide settings differ ({}): {ADVICE}", conflict.describe(&our_file, &their_file)))
 }
 
 /// The fields that are appended to `Hello`.
-#[derive(Clone, Copy, PartialEq, prost::Message)]
+#[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Introduction {
     #[prost(fixed64, optional, tag = "7")]
     pub(crate) incarnation: Option<u64>,
+    #[prost(message, optional, tag = "9")]
+    pub(crate) settings: Option<Settings>,
 }
 
 /// The fields that are appended to `HelloReply`.
-#[derive(Clone, Copy, PartialEq, prost::Message)]
+#[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct IntroductionReply {
     #[prost(bool, tag = "7")]
     is_replaced: bool,
     #[prost(bool, tag = "8")]
     is_new: bool,
+    #[prost(message, optional, tag = "9")]
+    pub(crate) settings: Option<Settings>,
 }
 
-impl From<Verdict> for IntroductionReply {
-    fn from(verdict: Verdict) -> IntroductionReply {
-        IntroductionReply { is_replaced: verdict == Verdict::Replaced, is_new: verdict == Verdict::AcceptedByNewNode }
+impl IntroductionReply {
+    pub(crate) fn new(verdict: Verdict, settings: Option<Settings>) -> IntroductionReply {
+        IntroductionReply {
+            is_replaced: verdict == Verdict::Replaced,
+            is_new: verdict == Verdict::AcceptedByNewNode,
+            settings,
+        }
     }
 }
 

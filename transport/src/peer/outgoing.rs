@@ -7,7 +7,7 @@
 //! single message.
 
 use crate::peer::convert;
-use crate::peer::introduction::{Introduction, IntroductionReply};
+use crate::peer::introduction::{Compared, Introduction, IntroductionReply, compare_settings};
 use crate::peer::{Inbound, PeerLimits, SendError, Shared, kind};
 use crate::quic::dial::{self, TimeLimit};
 use crate::quic::error::{ConnectError, Refusal, RefusalCode};
@@ -373,7 +373,8 @@ pub(crate) async fn check_and_greet(
         format_max: shared.format_max,
     };
     let incarnation = shared.introductions.as_ref().and_then(|introductions| introductions.incarnation());
-    let (reply, verdict) = greet(connection, &hello, Introduction { incarnation }, address, peer).await?;
+    let settings = shared.introductions.as_ref().and_then(|introductions| introductions.settings());
+    let (reply, verdict) = greet(connection, &hello, Introduction { incarnation, settings }, address, peer).await?;
     if let Some(introductions) = &shared.introductions {
         introductions.judged(peer, verdict);
     }
@@ -408,23 +409,17 @@ pub(crate) async fn greet(
     let reply = dial::hello_reply(address, &mut FrameReader::new(receive), kind::HELLO_REPLY).await?;
     let malformed =
         |cause: prost::DecodeError| ConnectError::Protocol { address: address.to_owned(), reason: cause.to_string() };
-    let verdict = IntroductionReply::decode(reply.body.clone()).map_err(malformed)?.into();
+    let appended = IntroductionReply::decode(reply.body.clone()).map_err(malformed)?;
     let reply = wire::HelloReply::decode(reply.body).map_err(malformed)?;
-    if reply.settings_digest != hello.settings_digest {
-        return Err(ConnectError::Refused {
-            address: address.to_owned(),
-            code: RefusalCode::SettingsDiffer,
-            reason: settings_differ(hello.settings_digest, reply.settings_digest),
-        });
-    }
+    let ours = Compared { node: hello.node, digest: hello.settings_digest, settings: introduction.settings.as_ref() };
+    let theirs = Compared { node: peer.0, digest: reply.settings_digest, settings: appended.settings.as_ref() };
+    compare_settings(&ours, &theirs).map_err(|reason| ConnectError::Refused {
+        address: address.to_owned(),
+        code: RefusalCode::SettingsDiffer,
+        reason,
+    })?;
     debug!(%peer, agent = reply.agent, "peer responded");
-    Ok((reply, verdict))
-}
-
-pub(crate) fn settings_differ(ours: u64, theirs: u64) -> String {
-    format!(
-        "cluster-wide settings differ (digests {ours:016x} and {theirs:016x}): give every node the same settings, then restart the changed nodes"
-    )
+    Ok((reply, appended.into()))
 }
 
 /// Runs the streams of one connection until it ends.

@@ -5,7 +5,7 @@ use crate::connection::connect;
 use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
 use crate::failure::{Code, Failure};
-use crate::output::Output;
+use crate::output::{Output, print_stderr};
 use clap::Subcommand;
 use client::{Client, Error, Member};
 use serde_json::json;
@@ -18,7 +18,8 @@ pub(crate) enum LeaderCommand {
     Show,
     /// Transfer leadership to another node, for example before maintenance
     Transfer {
-        /// The name or ID of the new leader. The default is the voter with the most complete log
+        /// The name or ID of the new leader. The default is the healthy voter with the highest priority
+        /// that is closest to a majority
         member: Option<String>,
     },
 }
@@ -43,7 +44,9 @@ pub(crate) async fn run(command: LeaderCommand, globals: &Globals) -> Result<(),
                 Some(member) => Some(find(&client, &member, globals).await?.id),
                 None => None,
             };
-            client.transfer_leadership(target).await.map_err(transfer_failure)?
+            let leader = client.transfer_leadership(target).await.map_err(transfer_failure)?;
+            warn_if_outranked(&client, leader).await;
+            leader
         }
     };
     let member = member_of(&client, leader).await;
@@ -63,6 +66,20 @@ fn transfer_failure(error: Error) -> Failure {
         return error.into();
     };
     Failure::from(error).with_next(next)
+}
+
+/// Warns if the priorities will undo a transfer.
+async fn warn_if_outranked(client: &Client, leader: u64) {
+    let Some((settings, _)) = client.settings().await.ok().filter(|(it, _)| !it.priorities.is_empty()) else { return };
+    let members = client.member_list().await.unwrap_or_default();
+    let best = members.iter().filter(|member| member.kind == "voter").max_by_key(|member| settings.priority(member.id));
+    if let Some(best) = best.filter(|best| settings.priority(best.id) > settings.priority(leader)) {
+        print_stderr(&format!(
+            "warning: {0} has a higher priority, so it becomes the leader again while it is healthy; to prevent \
+             that: raftkv-cli member update {0} --priority 0",
+            best.name
+        ));
+    }
 }
 
 async fn member_of(client: &Client, id: u64) -> Option<Member> {

@@ -34,9 +34,15 @@ impl Scope {
     /// Fails if a key does not fit this cluster.
     pub(super) fn check(&self, pair: &Pair) -> Result<(), Failure> {
         let (problem, next) = if pair.key.len() as u64 > self.key_bytes_max {
-            ("is too long for this cluster", "raise cluster.key_bytes_max on every node, or delete the key")
+            (
+                "is too long for this cluster",
+                "raise cluster.key_bytes_max with raftkv-cli settings set, or delete the key",
+            )
         } else if pair.value.len() as u64 > self.value_bytes_max {
-            ("has too long a value for this cluster", "raise cluster.value_bytes_max on every node, or delete the key")
+            (
+                "has too long a value for this cluster",
+                "raise cluster.value_bytes_max with raftkv-cli settings set, or delete the key",
+            )
         } else if pair.lease.cast_signed() < 0 {
             ("has a negative lease ID, which raftkv does not support", "stop the program that chooses such IDs")
         } else {

@@ -35,7 +35,7 @@ impl EtcdApi {
     /// Returns a future with the error that ends a stream with this metadata.
     pub(super) fn end_of_stream(&self, metadata: &HeaderMap) -> BoxFuture<'static, Status> {
         let (node, needs_leader) = (self.node().clone(), needs_leader(metadata));
-        let leaderless = leaderless(self.role.clone(), self.election_timeout());
+        let leaderless = leaderless(self.role.clone(), self.node().settings.timeout_reader());
         Box::pin(async move {
             tokio::select! {
                 biased;
@@ -51,7 +51,7 @@ impl EtcdApi {
     }
 
     fn election_timeout(&self) -> Duration {
-        self.node().election_timeout
+        self.node().settings.election_timeout()
     }
 }
 

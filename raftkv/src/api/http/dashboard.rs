@@ -47,6 +47,7 @@ const FILES: &[(&str, &[u8])] = files![
     "keys.js",
     "leases.js",
     "locks.js",
+    "settings.js",
     "style.css",
     "tables.js",
     "text.js",

@@ -148,6 +148,7 @@ impl HttpApi {
             .route("/raft/members", get(cluster::members))
             .route("/raft/health", get(health::verdict))
             .route("/raft/history", get(health::history))
+            .route("/raft/settings", get(cluster::settings))
             .route("/raft/log", get(cluster::log))
             .route("/raft/events", get(node::events))
             .route("/raft/propose", post(transactions::propose))

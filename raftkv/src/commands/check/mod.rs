@@ -5,6 +5,7 @@
 
 mod data;
 mod disk;
+mod members;
 mod ports;
 mod report;
 
@@ -24,7 +25,8 @@ use storage::identity::{DataDirectory, DirectoryError};
 #[derive(clap::Args)]
 #[command(after_help = "The command changes nothing, and the node may be running. If root runs it, it switches to the
 owner of the data directory. It exits with code 0 if there are only warnings, and otherwise with the
-code that `raftkv start` uses for the first error.
+code that `raftkv start` uses for the first error. A setting that would keep the node from connecting
+to the members that are running is an error too, with code 2.
 
 Example:
   raftkv check --dir n1
@@ -55,6 +57,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     check_configuration(&config, &arguments.node, &mut report.section("configuration"));
     check_certificates(&config, &mut report.section("certificates"));
     ports::check(&config, running, &mut report.section("ports"));
+    members::check(&config, &mut report.section("members"));
     if disk::check(&config, running.is_none(), &mut report.section("disk")) {
         data::check(&config, running, &mut report.section("data"));
     }

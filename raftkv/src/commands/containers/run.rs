@@ -1,7 +1,7 @@
 //! `raftkv run`: creates a cluster's files if they do not exist, and runs one of its nodes.
 
 use super::{host, setting};
-use crate::commands::init::{EntranceArguments, HISTORY_KEPT_FOR};
+use crate::commands::init::{EntranceArguments, limit_history};
 use crate::commands::node::NodeArguments;
 use crate::commands::start::run_node;
 use crate::commands::{Failure, quoted, tell};
@@ -100,7 +100,7 @@ fn create_once(Arguments { dir, nodes, cluster, entrance }: &Arguments) -> anyho
     }
     let cluster = cluster.clone().map_or_else(|| setting("RAFTKV_CLUSTER_ID"), |cluster| Ok(Some(cluster)))?;
     let mut founding = entrance.founding(cluster.as_ref(), ClusterSettings::default());
-    founding.cluster.compact_age = Some(HISTORY_KEPT_FOR);
+    limit_history(&mut founding);
     if founding.endpoints.is_empty() && !nodes[0].host.starts_with("127.") && !nodes[0].host.starts_with('[') {
         // The host name of a container means nothing outside it, but a published port is on this address.
         founding.endpoints.push(format!("127.0.0.1:{}", nodes[0].port));

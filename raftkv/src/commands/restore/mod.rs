@@ -15,6 +15,7 @@ use old_ca::OldCa;
 use raft::{HardState, LogPosition, Membership, NodeId};
 use raftkv::StartError;
 use raftkv::config::ClusterConfig;
+use raftkv::internal::RecordedSettings;
 use raftkv::provision::ClusterSettings;
 use replica::internal::exit::{CORRUPTION, OTHER, UNSAFE, USAGE};
 use std::fs::{self, File};
@@ -93,8 +94,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         );
         return Err(Failure::new(USAGE, cause));
     }
-    let settings: ClusterConfig = serde_json::from_value(contents.settings.clone())
+    let RecordedSettings { cluster: settings, retention } = RecordedSettings::from_json(contents.settings.clone())
         .context("the backup contains settings from a newer version of raftkv")?;
+    founding.retention = retention;
     let old_addresses: Vec<String> = settings.members.iter().map(|member| member.client.clone()).collect();
     founding.cluster = ClusterConfig { id: cluster.clone(), ..settings };
     let record = record(&contents, arguments);

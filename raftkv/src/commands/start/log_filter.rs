@@ -83,8 +83,17 @@ pub(crate) fn parse(filter: &str) -> anyhow::Result<EnvFilter> {
     // A later directive replaces this one.
     let default = if misspelled_level(filter).is_some() { "info" } else { "warn" };
     let directives = [default].into_iter().chain(directives(filter)).collect::<Vec<_>>().join(",");
-    EnvFilter::try_new(with_current_paths(&directives))
-        .with_context(|| format!("logging.level: `{filter}` is not a level or filter; {USE_A_LEVEL}"))
+    EnvFilter::try_new(with_current_paths(&directives)).with_context(|| format!("logging.level: {}", expected(filter)))
+}
+
+/// Like [`parse`], but an empty filter and a misspelled level are errors too.
+pub(crate) fn parse_strictly(filter: &str) -> Option<EnvFilter> {
+    parse(filter).ok().filter(|_| directives(filter).next().is_some() && misspelled_level(filter).is_none())
+}
+
+/// Returns the error message for an invalid filter.
+pub(crate) fn expected(filter: &str) -> String {
+    format!("`{filter}` is not a level or filter; {USE_A_LEVEL}")
 }
 
 /// Returns a warning if a filter has a word that is neither a level nor a crate. Released versions

@@ -23,6 +23,9 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{fmt, reload};
 use transport::CredentialsError;
 
 /// How often a clock that is behind is checked.
@@ -194,7 +197,7 @@ async fn terminal_closed(hang_ups: &mut HangUps) {
             return;
         }
         tracing::info!(
-            "the node keeps running after SIGHUP: certificates are reloaded automatically, and a changed configuration needs a restart"
+            "the node keeps running after SIGHUP: certificates are reloaded automatically, and a changed configuration needs a restart; `raftkv-cli settings` and `raftkv-cli log-level` need none"
         );
     }
 }
@@ -260,11 +263,17 @@ fn start_logging(config: &Configuration) -> Result<(), Failure> {
         super::tell(&format!("warning: {warning}"));
     }
     log_output::start().context("cannot start the thread that writes the log")?;
-    let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| LogOutput);
+    let (filter, handle) = reload::Layer::new(filter);
+    let (subscriber, lines) = (tracing_subscriber::registry().with(filter), fmt::layer().with_writer(|| LogOutput));
     match config.logging.format {
-        LogFormat::Text => subscriber.with_ansi(false).init(),
-        LogFormat::Json => subscriber.json().init(),
+        LogFormat::Text => subscriber.with(lines.with_ansi(false)).init(),
+        LogFormat::Json => subscriber.with(lines.json()).init(),
     }
+    let configured = config.logging.level.clone();
+    log_output::level::allow_changes(configured.clone(), move |text| {
+        let filter = if text == configured { log_filter::parse(text).ok() } else { log_filter::parse_strictly(text) };
+        handle.reload(filter.ok_or_else(|| log_filter::expected(text))?).map_err(|cause| cause.to_string())
+    });
     Ok(())
 }
 

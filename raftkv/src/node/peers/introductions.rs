@@ -5,6 +5,8 @@ use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use protocol::internal::operations::Settings;
+use protocol::internal::settings::SettingValues;
 use raft::{Changed, NodeId, Term};
 use replica::internal::driver::Input;
 use replica::internal::failure::NodeFailure;
@@ -38,6 +40,8 @@ impl Directories {
 pub(crate) struct IncarnationChecker {
     pub(crate) directories: Directories,
     pub(crate) role: watch::Receiver<Option<Changed>>,
+    /// Lists the settings that this node sends to its peers.
+    pub(crate) settings: Box<dyn Fn() -> Settings + Send + Sync>,
     pub(crate) inbox: Inbox,
     pub(crate) failures: FailureReporter,
 }
@@ -51,6 +55,16 @@ impl Introductions for IncarnationChecker {
         let (incarnations, term) =
             (self.directories.incarnations.clone(), self.role.borrow().map_or(Term(0), |role| role.term));
         Box::pin(blocking(move || incarnations.lock().judge(peer, incarnation, term)))
+    }
+
+    fn settings(&self) -> Option<Settings> {
+        Some((self.settings)())
+    }
+
+    fn heard_settings(&self, peer: NodeId, settings: &Settings) {
+        let values =
+            settings.known().fold(SettingValues::default(), |all, (setting, it)| all.with(setting, it.in_file));
+        self.inbox.push(Input::PeerFile { peer, values: Box::new(values) });
     }
 
     fn judged(&self, by: NodeId, verdict: Verdict) {

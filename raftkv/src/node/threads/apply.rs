@@ -96,7 +96,8 @@ impl StateWriter {
     fn install(&mut self, position: LogPosition, done: Box<dyn FnOnce() + Send>) -> Result<(), NodeFailure> {
         self.state.switch_to_received(position).map_err(NodeFailure::Install)?;
         self.note_peers()?;
-        self.driver.push(Input::StateReplaced { facts: StateFacts::of(self.state.machine()) });
+        let machine = self.state.machine();
+        self.driver.push(Input::StateReplaced { facts: StateFacts::of(machine), settings: machine.settings().clone() });
         self.watches.notify(false);
         self.applied.notify();
         self.watches.access_changed();
@@ -138,7 +139,7 @@ impl StateWriter {
         if facts.format != format {
             tracing::info!(format = facts.format, "the format was raised because every member supports the new format");
         }
-        self.driver.push(Input::Applied { index, flushed, facts });
+        self.driver.push(Input::Applied { index, flushed, facts, settings: self.state.machine().settings().clone() });
         Ok(())
     }
 

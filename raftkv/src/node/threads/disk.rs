@@ -138,7 +138,8 @@ impl DiskThread {
                 File::create(&path).and_then(|file| fs::remove_file(&path).map(|()| file))?
             }
         };
+        let began = Instant::now();
         file.write_all(b"probe")?;
-        file.sync_data()
+        file.sync_data().inspect(|()| self.metrics.vitals.record_sync(began))
     }
 }

@@ -107,6 +107,7 @@ impl<L: LogStore> LogWriter<L> {
                 let began = Instant::now();
                 log.write(gathered).inspect(|_| {
                     metrics.log_write_seconds.observe_since(began);
+                    metrics.vitals.record_sync(began);
                     metrics.log_write_entries.observe_count(entries);
                     metrics.log_waiting.dec_by(entries as i64);
                 })

@@ -41,7 +41,7 @@ pub(crate) fn reclaim_delay(node: u64) -> Duration {
 /// full speed, so that a reclaim step in progress finishes soon.
 pub(crate) fn run(
     shared: &Arc<SharedState>,
-    quota_bytes: Option<u64>,
+    quota_bytes: impl Fn() -> Option<u64>,
     stop: &Receiver<Infallible>,
     driver: &Inbox,
     failures: &FailureReporter,
@@ -49,7 +49,7 @@ pub(crate) fn run(
 ) {
     let mut background_errors = 0;
     loop {
-        match sample(shared, quota_bytes, &mut background_errors, metrics) {
+        match sample(shared, quota_bytes(), &mut background_errors, metrics) {
             Ok(sample) => driver.push(Input::Space(sample)),
             Err(error) => return failures.report(NodeFailure::State(error)),
         }
@@ -193,7 +193,7 @@ mod tests {
         let (failures, mut failed) = FailureReporter::new();
         let (stop, stopped) = flume::unbounded();
         let thread = std::thread::spawn(move || {
-            run(&shared, None, &stopped, &inbox, &failures, &Metrics::new(Clock::start(), 0))
+            run(&shared, || None, &stopped, &inbox, &failures, &Metrics::new(Clock::start(), 0))
         });
         let failure = tokio::time::timeout(Duration::from_secs(60), failed.recv()).await;
         drop(stop);

@@ -14,7 +14,11 @@ use protocol::internal::health::{Kind, Level};
 use replica::internal::marker::Marker;
 use report::Commits;
 use std::sync::Arc;
+use std::time::Duration;
 use storage::wal::disk::Disk;
+
+/// A healthy disk finishes even a large write within this time.
+const HANGING_AFTER: Duration = Duration::from_secs(1);
 
 /// The latest verdict, its history, and the facts that this node contributes to the next verdict.
 pub(crate) struct Health {
@@ -66,6 +70,12 @@ impl Health {
             is_own || matches!(problem.kind, Kind::NoWorkingMajority | Kind::Diverged)
         })?;
         Some(problem.message.clone())
+    }
+
+    /// Returns how long a write to the disk can be expected to take. A write that hangs counts too.
+    pub(crate) fn expected_sync_time(&self) -> Duration {
+        let (usual, current) = (self.metrics.vitals.sync_time(), self.metrics.vitals.disk_wait());
+        if current >= HANGING_AFTER { current.max(usual) } else { usual }
     }
 
     pub(crate) fn last_backup(&self) -> Option<u64> {

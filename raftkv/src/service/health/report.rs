@@ -65,7 +65,7 @@ impl Health {
         let vitals = &self.metrics.vitals;
         let mut commits = self.commits.lock();
         commits.record(&driver);
-        let silence_max = SILENCE_MIN.max(node.election_timeout);
+        let silence_max = SILENCE_MIN.max(node.settings.election_timeout());
         let peer = |peer: &PeerProgress| Peer {
             id: peer.id.0,
             matched: peer.matched.0,
@@ -78,6 +78,7 @@ impl Health {
         let (disk, (snapshot_attempts, snapshot_error)) = (vitals.disk.lock().clone(), vitals.snapshots());
         let (write_buckets, read_buckets) = self.pipeline.times().buckets();
         let restriction = node.shared.reader().restrictions().strictest();
+        let measured = *vitals.of_driver.lock();
         Some(Report {
             now_ms: wall_clock_ms(),
             disk_wait_ms: milliseconds(vitals.disk_wait()),
@@ -99,10 +100,18 @@ impl Health {
             peers: driver.peers.iter().map(peer).collect(),
             write_buckets,
             read_buckets,
+            settings: Some(node.settings.list()),
+            sync_us: microseconds(vitals.sync_time()),
+            commit_us: measured.commit_time.map(microseconds),
+            compacted_early_ms: measured.since_early_compaction.map(milliseconds),
         })
     }
 }
 
 fn milliseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn microseconds(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }

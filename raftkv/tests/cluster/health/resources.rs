@@ -70,7 +70,7 @@ fn init_sets_a_history_retention_and_says_so() {
     let folder = tempfile::tempdir().unwrap();
     let init = Command::new(RAFTKV).args(["init", "--node", "n1=127.0.0.1", "--dir"]).arg(folder.path()).output();
     let init = init.unwrap();
-    assert!(stderr(&init).contains("cluster.compact_age"), "{}", stderr(&init));
+    assert!(stderr(&init).contains("settings set compact_age"), "{}", stderr(&init));
     let configuration = std::fs::read_to_string(folder.path().join("n1/raftkv.toml")).unwrap();
     assert!(configuration.contains("compact_age = "), "{configuration}");
 }

@@ -88,3 +88,27 @@ async fn members() {
     transcript.check("member");
     assert!(cluster.nodes[3].wait().success(), "{}", cluster.nodes[3].log());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn settings_priorities_and_the_log_level() {
+    let cluster = Cluster::start(1).await;
+    let mut transcript = Transcript::of(&cluster);
+    for line in [
+        "settings set quota_mib 8 GiB",
+        "settings set compact_age 90m -o json",
+        "settings get quota_mib",
+        "settings list",
+        "settings unset compact_age",
+        "settings get compact_age -o json",
+        "settings set qouta 8GiB",
+        "settings set election_timeout_ms 200ms",
+        "member update n1 --priority 70 --dry-run",
+        "member update n1 --priority 70",
+        "member list",
+        "log-level --reset",
+        "log-level -o json",
+    ] {
+        transcript.run(cluster.cli_at(&cluster.endpoints()), &line.split(' ').collect::<Vec<_>>());
+    }
+    transcript.check("settings");
+}

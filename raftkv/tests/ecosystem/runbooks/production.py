@@ -14,6 +14,7 @@ from .common import (
     DEPLOY,
     MONITORING,
     SECURITY,
+    SETTINGS,
     SIZING,
     STORAGE,
     ca_key,
@@ -54,11 +55,10 @@ def follow_checklist(cluster):
 
 
 def limit_resources(cluster):
-    STORAGE.steps("Decide how much history", 3)
-    _, quota, _ = STORAGE.steps("Choose a quota", 3)
+    cluster.run(STORAGE.block("compact_age"))
+    cluster.run(STORAGE.block("compact_early"))
+    cluster.run(STORAGE.block("quota_mib").replace("4GiB", str(QUOTA_MIB)))
     for machine in cluster.machines:
-        configure(machine, STORAGE.block("compact_age", "toml"))
-        configure(machine, f"[cluster]\n{code(quota, 'quota_mib')} = {QUOTA_MIB}")
         configure(machine, SIZING.block("memory_mib", "toml"))
     restart_nodes(cluster, cluster.machines)
     for machine in cluster.machines:
@@ -164,11 +164,22 @@ def recover_from_full_store(cluster):
 
 
 def change_settings(cluster):
+    assert "500000" in cluster.run(SETTINGS.block("settings list"))
+    cluster.run(SETTINGS.block("election_timeout_ms"))
+    assert "PRIORITY" in cluster.run(SETTINGS.block("--priority"))
+    assert "debug" in cluster.run(MONITORING.block("log-level"))
+    cluster.run("raftkv-cli log-level --reset")
+    # A faster machine writes more during the benchmark, and no machine may reach this quota.
+    cluster.run(STORAGE.block("quota_mib"))
+
+    ignore, repair, _ = SETTINGS.steps("ignore_cluster_timeouts", 3)
+    line = code(ignore, "ignore_cluster_timeouts =")
     for machine in cluster.machines:
-        machine.run("systemctl stop raftkv")
-        configure(machine, f"[cluster]\n{SIZING.code('election_timeout_ms')} = 2000")
-        # A faster machine writes more during the benchmark, and no machine may reach this quota.
-        configure(machine, "[cluster]\nquota_mib = 4096")
+        configure(machine, f"[elections]\n{line}")
+    restart_nodes(cluster, cluster.machines)
+    assert "ignores the timeouts" in cluster.expect(0, "raftkv-cli status")
+    cluster.run(code(repair, "settings set"))
     for machine in cluster.machines:
-        machine.run("systemctl start raftkv")
-    cluster.wait_for_voters(*cluster.machines)
+        machine.run(f"sed -i '/{line}/d' /etc/raftkv/raftkv.toml")
+    restart_nodes(cluster, cluster.machines)
+    assert "ignores the timeouts" not in cluster.expect(0, "raftkv-cli status")

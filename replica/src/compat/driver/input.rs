@@ -7,6 +7,7 @@ use super::{
 use crate::consensus::driver::{self as current, Input as Current};
 use protocol::InboundPermit;
 use raft::{Entry, LogIndex, LogMark, LogPosition, Membership, Message, NodeId};
+use std::sync::Arc;
 use storage::command::EncodedCommand;
 
 /// An event for the driver.
@@ -129,11 +130,9 @@ macro_rules! convert_input {
             $from::Message { from, message, permit } => $to::Message { from, message, permit },
             $from::Unreachable { peer } => $to::Unreachable { peer },
             $from::PeerFormat { peer, format_max } => $to::PeerFormat { peer, format_max },
-            $from::StateReplaced { facts } => $to::StateReplaced { facts },
             $from::Read(value) => $to::Read(value),
             $from::LeaseRead(value) => $to::LeaseRead(value),
             $from::Durable { mark, hard_state_sequence, log_bytes } => $to::Durable { mark, hard_state_sequence, log_bytes },
-            $from::Applied { index, flushed, facts } => $to::Applied { index, flushed, facts },
             $from::Flushed { index } => $to::Flushed { index },
             $from::Loaded { peer, entries } => $to::Loaded { peer, entries },
             $from::SnapshotSent { peer, position } => $to::SnapshotSent { peer, position },
@@ -159,6 +158,11 @@ impl Input {
 
     pub(super) fn into_current(self) -> Current {
         convert_input!(self, Input => Current,
+            // A released host does not report the settings in the state, so its configuration applies.
+            Input::Applied { index, flushed, facts } => {
+                Current::Applied { index, flushed, facts, settings: Arc::default() }
+            }
+            Input::StateReplaced { facts } => Current::StateReplaced { facts, settings: Arc::default() },
             Input::Write(WriteRequest { command, waiter }) => {
                 Current::Write(current::WriteRequest { command, source: None, waiter: waiter_to_current(waiter) })
             }
@@ -168,6 +172,8 @@ impl Input {
     /// Converts an input that comes from the service or from a worker.
     pub(in crate::compat) fn of(input: Current) -> Input {
         convert_input!(input, Current => Input,
+            Current::Applied { index, flushed, facts, .. } => Input::Applied { index, flushed, facts },
+            Current::StateReplaced { facts, .. } => Input::StateReplaced { facts },
             Current::Write(current::WriteRequest { command, waiter, .. }) => {
                 Input::Write(WriteRequest { command, waiter: waiter_to_released(waiter) })
             }

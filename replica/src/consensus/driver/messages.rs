@@ -46,6 +46,8 @@ impl<H: Host> Driver<H> {
             Some(replica_message::Body::Writes(writes)) => self.on_forwarded(now, from, term, &writes),
             Some(replica_message::Body::Declined(declined)) => self.on_declined(term, &declined),
             Some(replica_message::Body::Backlog(backlog)) => self.on_backlog(now, from, backlog),
+            Some(replica_message::Body::Probe(probe)) => self.on_probe(now, from, probe),
+            Some(replica_message::Body::ProbeReply(reply)) => self.on_probe_reply(now, from, reply),
             None => self.dropped_messages += 1,
         }
     }

@@ -41,10 +41,11 @@ pub use interface::facts::StateFacts;
 pub use interface::host::Host;
 pub use interface::input::{Input, WriteRequest};
 pub use interface::jobs::{ApplyEntries, ApplyJob, EntryWaiters, PersistJob};
-pub use interface::status::DriverStatus;
+pub use interface::status::{DriverStatus, Measurements};
 pub use interface::waiting::{ReadRefusal, ReadWaiter, WriteOutcome, WriteRefusal, WriteWaiter};
 pub use limits::compaction::{SpaceLimits, SpaceSample};
 pub use limits::cost_limits::Cost;
+pub use limits::settings::{FileSettings, SettingsEdit, SettingsRefusal, SettingsWaiter};
 pub use membership::{
     ChangeBusy, ChangeRefusal, ChangeReport, ChangeRequest, ChangeWaiter, MemberEdit, NewMember, Quorum,
     TransferRefusal, TransferWaiter,
@@ -61,7 +62,10 @@ use limits::batching::BatchTimer;
 use limits::compaction::Space;
 use limits::cost_limits::CostLimits;
 use limits::log_retention::LogRetention;
+use limits::settings::Settings;
 use membership::MembershipChanges;
+use membership::placement::Placement;
+use membership::probes::Probes;
 use raft::{Actions, Changed, DropReason, Event, Instant, LogIndex, LogRange, Node, Role};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -128,8 +132,9 @@ pub struct Driver<H> {
     incoming: Incoming,
     /// See [`Input::Draining`].
     is_draining: bool,
-    /// See [`Driver::with_limits_digest`].
-    limits_digest: u64,
+    settings: Settings,
+    probes: Probes,
+    placement: Placement,
     /// Set until the membership in effect is known to be committed.
     membership_open: bool,
     /// When this node last accepted a notice that it has lost entries.
@@ -188,7 +193,9 @@ impl<H: Host> Driver<H> {
             outgoing,
             incoming: Incoming::default(),
             is_draining: false,
-            limits_digest: 0,
+            settings: Settings::default(),
+            probes: Probes::default(),
+            placement: Placement::default(),
             membership_open: false,
             loss_noticed_at: None,
         };
@@ -200,13 +207,6 @@ impl<H: Host> Driver<H> {
     #[must_use]
     pub fn with_sizes(self, sizes: DriverSizes) -> Driver<H> {
         Driver { sizes, cost_limits: CostLimits::new(&sizes), ..self }
-    }
-
-    /// Sets a digest of this node's limits on requests. A leader declines the encoded commands of
-    /// followers with another digest.
-    #[must_use]
-    pub fn with_limits_digest(self, limits_digest: u64) -> Driver<H> {
-        Driver { limits_digest, ..self }
     }
 
     /// When [`Driver::flush`] must be called even if nothing arrives.
@@ -236,7 +236,10 @@ impl<H: Host> Driver<H> {
                 self.log_bytes = log_bytes;
                 self.step(now, Event::Durable { mark, hard_state_sequence });
             }
-            Input::Applied { index, flushed, facts } => self.on_applied(now, index, flushed, facts),
+            Input::Applied { index, flushed, facts, settings } => {
+                self.follow_settings(now, settings);
+                self.on_applied(now, index, flushed, facts);
+            }
             Input::Flushed { index } => self.flushed = self.flushed.max(index),
             Input::Loaded { peer, entries } => self.step(now, Event::Loaded { peer, entries }),
             Input::SnapshotSent { peer, position } => self.step(now, Event::SnapshotSent { peer, position }),
@@ -256,8 +259,16 @@ impl<H: Host> Driver<H> {
             }
             Input::TransferLeadership { target, waiter } => self.on_transfer_request(now, target, waiter),
             Input::ChangeMembership(request) => self.on_change_request(now, request),
-            Input::PeerFormat { peer, format_max } => self.formats.record_peer_format(peer, format_max),
-            Input::StateReplaced { facts } => self.update_facts(now, facts),
+            Input::ChangeSettings { edit, waiter } => self.on_settings_edit(now, edit, waiter),
+            Input::PeerFormat { peer, format_max } => {
+                self.formats.record_peer_format(peer, format_max);
+                self.probes.forget_report(peer);
+            }
+            Input::PeerFile { peer, values } => drop(self.settings.peer_files.insert(peer, *values)),
+            Input::StateReplaced { facts, settings } => {
+                self.follow_settings(now, settings);
+                self.update_facts(now, facts);
+            }
             Input::Space(sample) => self.on_space(now, sample),
             Input::Draining => self.is_draining = true,
             Input::Repaired => self.step(now, Event::Repaired),
@@ -266,6 +277,8 @@ impl<H: Host> Driver<H> {
             Input::SignedVote { from, vote } => self.hear_vote(from, &vote),
             Input::OwnDiskRoom(bytes) => self.space.quota.own_room = bytes,
             Input::OthersDiskRoom(bytes) => self.space.quota.others_room = bytes,
+            Input::DiskLow(is_low) => self.space.is_disk_low = is_low,
+            Input::SyncTime(time) => self.probes.sync_time = time,
             Input::RetainLog(bytes) => self.retain_log_up_to(bytes),
             Input::ChangeAudit { edit, waiter } => self.on_audit_edit(now, *edit, waiter),
             Input::ProposeRecord { payload, waiter } => waiter(self.propose_record(now, payload)),
@@ -291,7 +304,11 @@ impl<H: Host> Driver<H> {
         if !self.batched_lease_reads.is_empty() {
             let reads = std::mem::take(&mut self.batched_lease_reads);
             let token = self.register_reads(reads);
-            self.step(now, Event::LeaseRead { token });
+            // Another voter may already use a lower election timeout than this node knows of.
+            self.step(
+                now,
+                if self.has_settled_settings() { Event::LeaseRead { token } } else { Event::Read { token } },
+            );
         }
         if self.node.next_deadline().is_some_and(|deadline| deadline <= now) {
             self.step(now, Event::Wake);
@@ -307,6 +324,9 @@ impl<H: Host> Driver<H> {
             self.complete_membership_changes(now);
             self.raise_format(now);
             self.compact_log();
+            self.send_probes(now);
+            self.place_leader(now);
+            self.host.measured(self.measurements(now));
         }
     }
 
@@ -373,6 +393,7 @@ impl<H: Host> Driver<H> {
             });
         }
         if let Some(changed) = actions.changed.take() {
+            self.placement.on_leader(now, changed.leader);
             self.on_role_change(changed);
             self.begin_certificate(changed);
             self.host.changed(changed);

@@ -49,7 +49,12 @@ impl TimestampEchoes {
     pub(super) fn of_message(&self, now: Instant, peer: NodeId, doubt: Duration) -> Timestamps {
         let heard = self.peers.get(&peer).map_or(0, |peer| peer.heard);
         let doubt_nanos = u64::try_from(doubt.as_nanos()).unwrap_or(u64::MAX);
-        Timestamps { sent: self.first.wrapping_add(now.as_nanos()), heard, doubt_nanos }
+        Timestamps { sent: self.timestamp(now), heard, doubt_nanos }
+    }
+
+    /// Returns this node's timestamp for an instant.
+    pub(super) fn timestamp(&self, now: Instant) -> u64 {
+        self.first.wrapping_add(now.as_nanos())
     }
 
     /// A message arrived with these timestamps. Returns a moment after which it was sent, if known.

@@ -35,9 +35,11 @@ pub use writes::{Asked, Write, first_answer, write_reply};
 
 use crate::cluster::members::Standing;
 use crate::consensus::driver::{ReadRefusal, WriteRefusal};
+use crate::consensus::shared_state::SharedState;
 use crate::serving::access::Permissions;
 use bytes::Bytes;
 use protocol::Response;
+use protocol::internal::settings::Setting;
 use protocol::proto::client as wire;
 use raft::NodeId;
 use std::collections::BTreeMap;
@@ -107,6 +109,29 @@ impl ReadLevel {
 }
 
 impl RequestLimits {
+    /// Replaces the limits that are set in the cluster.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_effect(self, state: &SharedState<impl Engine>) -> RequestLimits {
+        state.with_settings(|stored| {
+            if stored.values.is_empty() {
+                return self;
+            }
+            let value = |setting: Setting| stored.values.get(&setting.id()).copied();
+            let count = |setting: Setting| u32::try_from(value(setting)?).ok();
+            RequestLimits {
+                key_bytes_max: value(Setting::KeyBytesMax).unwrap_or(self.key_bytes_max),
+                value_bytes_max: value(Setting::ValueBytesMax).unwrap_or(self.value_bytes_max),
+                transaction_operations_max: count(Setting::TransactionOperationsMax)
+                    .map_or(self.transaction_operations_max, |count| count as usize),
+                leases_max: count(Setting::LeasesMax).unwrap_or(self.leases_max),
+                lease_keys_max: count(Setting::LeaseKeysMax).unwrap_or(self.lease_keys_max),
+                sessions_max: count(Setting::SessionsMax).unwrap_or(self.sessions_max),
+                session_answers_max: count(Setting::SessionAnswersMax).unwrap_or(self.session_answers_max),
+            }
+        })
+    }
+
     /// Limits for deletes and for transactions that can write. In a session, every node stores what
     /// they return, so they may return as much as one put may write. This also bounds how long
     /// others wait.

@@ -257,6 +257,7 @@ pub fn write_reply(done: WriteOutcome, asked: Asked) -> Response {
         | Outcome::AlarmsFull
         | Outcome::CertificatesRevoked
         | Outcome::RevocationsFull
+        | Outcome::SettingsReplaced
         | Outcome::Migrated
         | Outcome::MigrationRefused => {
             unreachable!("a {} cannot have the outcome {outcome:?}", asked.name())
@@ -289,13 +290,13 @@ fn outcome_refused(outcome: &Outcome, asked: Asked) -> Refused {
         }
         Outcome::LeaseUnknown { id } => lease_unknown(*id),
         Outcome::LeasesFull { leases_max } => too_many(format!(
-            "there are {leases_max} leases, and no more are allowed; revoke some, or raise `cluster.limits.leases_max`"
+            "there are {leases_max} leases, and no more are allowed; revoke some, or raise `cluster.limits.leases_max` with `raftkv-cli settings set`"
         )),
         Outcome::LeaseFull { id, keys_max } => too_many(format!(
-            "lease {id} has {keys_max} keys, which is the limit; grant another lease, or raise `cluster.limits.lease_keys_max`"
+            "lease {id} has {keys_max} keys, which is the limit; grant another lease, or raise `cluster.limits.lease_keys_max` with `raftkv-cli settings set`"
         )),
         Outcome::SessionsFull { sessions_max } => too_many(format!(
-            "there are {sessions_max} sessions, and no more are allowed; close some, or raise `cluster.limits.sessions_max`"
+            "there are {sessions_max} sessions, and no more are allowed; close some, or raise `cluster.limits.sessions_max` with `raftkv-cli settings set`"
         )),
         Outcome::AnswersFull { answers_max } => too_many(format!(
             "the session has reached its limit of {answers_max} stored responses; wait for responses and acknowledge them before sending more writes"

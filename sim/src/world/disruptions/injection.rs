@@ -61,6 +61,7 @@ impl World {
             FaultKind::Divergence => self.diverge(node),
             FaultKind::MembershipChanges => self.change_members(),
             FaultKind::Upgrades => self.upgrade(),
+            FaultKind::SettingChanges => self.change_settings(),
             FaultKind::Loss
             | FaultKind::Duplicates
             | FaultKind::Reordering

@@ -1,8 +1,10 @@
-//! Everything that disturbs a running cluster: faults, lost disks, membership changes and upgrades.
+//! Everything that disturbs a running cluster: faults, lost disks, membership changes, settings and
+//! upgrades.
 
 pub(crate) mod damage;
 pub(crate) mod divergence;
 pub(crate) mod injection;
 pub(crate) mod operator;
+mod settings;
 mod unnoticed_losses;
 pub(crate) mod upgrade;

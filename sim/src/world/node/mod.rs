@@ -392,7 +392,9 @@ impl Node {
         };
         let log_reader = log.reader();
         self.process = Some(Process {
-            driver: Driver::new(core, host.clone(), driver_config, on_disk, local).with_sizes(settings.driver_sizes),
+            driver: Driver::new(core, host.clone(), driver_config, on_disk, local)
+                .with_sizes(settings.driver_sizes)
+                .with_settings(local, settings.in_file(), machine.settings().clone()),
             host,
             inbox: VecDeque::new(),
             turn: None,

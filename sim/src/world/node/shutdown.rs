@@ -141,7 +141,11 @@ impl World {
     fn begin_step(&mut self, node: usize, step: Step) {
         let process = self.nodes[node].process.as_mut().expect("events of earlier generations are dropped");
         let shutdown = process.shutdown.as_mut().expect("the shutdown has begun");
-        let limit = if let Step::HandOver = step { 2 * self.settings.raft.election_timeout } else { DRAIN_TIME_MAX };
+        let limit = if let Step::HandOver = step {
+            2 * process.driver.core().timing().election_timeout
+        } else {
+            DRAIN_TIME_MAX
+        };
         shutdown.waiting = Some((step, self.schedule.now() + limit));
         match step {
             Step::HandOver => {

@@ -72,6 +72,7 @@ impl World {
         }
         self.push(node, Input::OwnDiskRoom(Some(room.bytes)));
         self.push(node, Input::OthersDiskRoom(others_room));
+        self.push(node, Input::DiskLow(room.is_low));
     }
 
     /// Checks the entries that a leader has created in `term` while it knew of a full disk.
@@ -87,7 +88,7 @@ impl World {
     /// Whether the leader accepts writes again, unless a quota may prevent that.
     pub(crate) fn has_space(&self) -> bool {
         let leader = self.leader().and_then(|leader| self.nodes[leader].process.as_ref());
-        self.settings.space.quota_bytes.is_some() || leader.is_none_or(|leader| !leader.driver.status().is_full)
+        leader.map(|leader| leader.driver.status()).is_none_or(|status| status.quota_bytes.is_some() || !status.is_full)
     }
 }
 

@@ -3,6 +3,7 @@
 
 use crate::environment::network::{Copy, Delivery};
 use crate::environment::schedule::Time;
+use crate::faults::FaultKind;
 use crate::world::node::host::HostRequest;
 use crate::world::node::{LogJob, Node, StateJob, index_of};
 use crate::world::{AtNode, Event, InProcess, WireMessage, World};
@@ -95,6 +96,9 @@ impl World {
         self.trace.note(now, 1, node as u64);
         self.checks.stepped(node, *generation, process.driver.core());
         let host = process.host.clone();
+        if self.settings.faults.is_on(FaultKind::SettingChanges) {
+            self.check_lease_bound();
+        }
         while let Some(request) = host.next().filter(|_| self.nodes[node].process.is_some()) {
             if let (HostRequest::Persist(job), Some(term)) = (&request, full_in) {
                 self.check_no_growth(node, term, &job.entries);
@@ -187,6 +191,7 @@ impl World {
             Some(Body::Writes(writes)) if writes.batch.is_empty() => "forwarding: a follower asked about its commands",
             Some(Body::Writes(_)) => "forwarding: a batch of commands was sent",
             Some(Body::Declined(_)) => "forwarding: the leader declined commands",
+            Some(Body::Probe(_) | Body::ProbeReply(_)) => "leadership: a probe or its reply was sent",
             Some(Body::Backlog(_)) | None => "admission: a follower reported its backlog",
         });
         let (is_linked, to) = (self.accepts_peer(from, to), index_of(to));

@@ -162,13 +162,14 @@ impl World {
             process.service.host().watches.wake_all();
         }
         let (flushed, facts) = (process.flushed, StateFacts::of(&process.machine));
+        let settings = process.machine.settings().clone();
         let applied_ever = &mut self.nodes[node].applied_ever;
         *applied_ever = (*applied_ever).max(index);
         self.trace.note(now, 2, index.0);
         if facts.format != format {
             self.counters.count("upgrade: a node applied a format upgrade");
         }
-        self.push(node, Input::Applied { index, flushed, facts });
+        self.push(node, Input::Applied { index, flushed, facts, settings });
         self.notify_watches(node);
         Ok(())
     }
@@ -204,7 +205,8 @@ impl World {
         process.flushed = install.position.index;
         note_peers(process)?;
         let facts = StateFacts::of(&process.machine);
-        self.push(node, Input::StateReplaced { facts });
+        let settings = process.machine.settings().clone();
+        self.push(node, Input::StateReplaced { facts, settings });
         self.notify_watches(node);
         self.add_log_job(node, LogJob::Install(install));
         Ok(())

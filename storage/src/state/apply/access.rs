@@ -52,7 +52,10 @@ impl<'a, E: Engine> Run<'a, E> {
         match command {
             // The leader proposes these commands on its own behalf.
             Command::RaiseFormat { .. } | Command::Expire { .. } | Command::Compact { .. } => Ok(user),
-            Command::SetAlarm { .. } | Command::RevokeCertificates { .. } | Command::Migrate(_) => Ok(None),
+            Command::SetAlarm { .. }
+            | Command::RevokeCertificates { .. }
+            | Command::Migrate(_)
+            | Command::ReplaceSettings(_) => Ok(None),
             Command::Put(_)
             | Command::DeleteRange { .. }
             | Command::Transaction { .. }

@@ -1,9 +1,10 @@
-//! Changes alarms and the revocations of certificates.
+//! Changes alarms, the revocations of certificates, and the settings of the cluster.
 
 use super::Run;
-use crate::payload::Alarm;
+use crate::payload::{Alarm, StoredSettings};
 use crate::state::engine::Engine;
 use crate::state::outcome::Outcome;
+use crate::state::tables::meta::SETTINGS;
 use crate::state::tables::restrictions::{ALARMS, REVOKED};
 use std::sync::Arc;
 
@@ -31,5 +32,11 @@ impl<E: Engine> Run<'_, E> {
         alarms.extend(is_active.then_some(alarm));
         self.writer.meta(ALARMS, &self.restrictions.encode_alarms());
         Outcome::AlarmSet
+    }
+
+    pub(super) fn replace_settings(&mut self, settings: &StoredSettings) -> Outcome {
+        *self.settings = Arc::new(settings.clone());
+        self.writer.meta(SETTINGS, &settings.to_row());
+        Outcome::SettingsReplaced
     }
 }

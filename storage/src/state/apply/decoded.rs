@@ -82,7 +82,8 @@ impl<'a> DecodedRun<'a> {
                 | Command::DeleteUser { .. }
                 | Command::SetAlarm { .. }
                 | Command::RevokeCertificates { .. }
-                | Command::Migrate(_) => {}
+                | Command::Migrate(_)
+                | Command::ReplaceSettings(_) => {}
             }
         }
         keys.sort_unstable();

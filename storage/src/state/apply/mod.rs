@@ -70,7 +70,7 @@ use super::tables::restrictions::Restrictions;
 use super::tables::session::Sessions;
 use super::tables::thresholds::Thresholds;
 use super::work::{self, Work, rows_of};
-use crate::payload::{BatchItem, Command, InvalidCommand, WorkKind};
+use crate::payload::{BatchItem, Command, InvalidCommand, StoredSettings, WorkKind};
 use change::{Change, Stop};
 use decoded::DecodedEntry;
 use overlay::{CowBytes, Overlay, Superseded};
@@ -116,6 +116,7 @@ pub(crate) struct InMemory {
     pub(crate) sessions: Sessions,
     pub(crate) access: AccessControl,
     pub(crate) restrictions: Arc<Restrictions>,
+    pub(crate) settings: Arc<StoredSettings>,
 }
 
 /// A run that is being applied.
@@ -146,6 +147,7 @@ pub(crate) struct Run<'a, E: Engine> {
     sessions: &'a mut Sessions,
     access: &'a mut AccessControl,
     restrictions: &'a mut Arc<Restrictions>,
+    settings: &'a mut Arc<StoredSettings>,
     /// Whether a migration has started or continued to copy keys in this run.
     has_copied: bool,
     /// Whether a large delete has changed keys that the overlay lacks, so that the run must end.
@@ -168,7 +170,7 @@ impl<'a, E: Engine> Run<'a, E> {
         thresholds: Thresholds,
         run: &DecodedRun<'a>,
     ) -> Result<Run<'a, E>, StateError> {
-        let InMemory { leases, sessions, access, restrictions } = in_memory;
+        let InMemory { leases, sessions, access, restrictions, settings } = in_memory;
         let bytes_hint = run.payload_bytes + run.commands.len() * BATCH_BYTES_PER_COMMAND;
         let mut started = Run {
             engine,
@@ -190,6 +192,7 @@ impl<'a, E: Engine> Run<'a, E> {
             sessions,
             access,
             restrictions,
+            settings,
             has_copied: false,
             has_bypassed_overlay: false,
             is_last_of_entry: false,
@@ -405,6 +408,7 @@ impl<'a, E: Engine> Run<'a, E> {
             Command::SetAlarm { alarm, is_active } => Ok(self.set_alarm(*alarm, *is_active)),
             Command::RevokeCertificates { subject, time } => Ok(self.revoke_certificates(subject, *time)),
             Command::Migrate(command) => self.migrate(command).map(|()| Outcome::Migrated),
+            Command::ReplaceSettings(settings) => Ok(self.replace_settings(settings)),
         }
     }
 

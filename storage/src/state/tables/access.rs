@@ -248,7 +248,8 @@ impl Access {
             | Command::DeleteUser { .. }
             | Command::SetAlarm { .. }
             | Command::RevokeCertificates { .. }
-            | Command::Migrate(_) => self.may_govern(user),
+            | Command::Migrate(_)
+            | Command::ReplaceSettings(_) => self.may_govern(user),
         }
     }
 
@@ -412,7 +413,8 @@ pub(crate) fn named_leases(command: &Command<'_>, visit: &mut impl FnMut(u64)) {
         | Command::DeleteUser { .. }
         | Command::SetAlarm { .. }
         | Command::RevokeCertificates { .. }
-        | Command::Migrate(_) => {}
+        | Command::Migrate(_)
+        | Command::ReplaceSettings(_) => {}
     }
 }
 

@@ -9,6 +9,7 @@
 //! | `membership` | the last applied membership, as in its log entry; missing until first set |
 //! | `progress` | applied index (8), its term (8), revision (8), state hash (16) |
 //! | `compacted` | the oldest revision that can be read (8) |
+//! | `settings` | the settings of the cluster, as in their command; missing until first set |
 //! | `lease…` | leases: see `lease.rs` |
 //! | `session…` | sessions: see `session.rs` |
 //! | `access…` | users and roles: see `access.rs` |
@@ -25,6 +26,7 @@
 //! of `bootstrap`.
 
 use super::layout::LayoutError;
+use crate::payload::StoredSettings;
 use crate::state::engine::Table;
 use crate::state::error::CorruptRow;
 use bytes::Bytes;
@@ -49,6 +51,7 @@ pub(crate) const BOOTSTRAP: &[u8] = b"bootstrap";
 pub(crate) const MEMBERSHIP: &[u8] = b"membership";
 pub(crate) const PROGRESS: &[u8] = b"progress";
 pub(crate) const TIME: &[u8] = b"time";
+pub(crate) const SETTINGS: &[u8] = b"settings";
 pub(crate) const COMPACTED: &[u8] = b"compacted";
 
 const PROGRESS_BYTES: usize = 40;
@@ -144,6 +147,11 @@ pub(crate) fn take_u32(rest: &mut &[u8]) -> Result<u32, LayoutError> {
     let (number, after) = rest.split_first_chunk::<4>().ok_or(short)?;
     *rest = after;
     Ok(u32::from_be_bytes(*number))
+}
+
+pub(crate) fn decode_settings(row: &[u8]) -> Result<StoredSettings, CorruptRow> {
+    let malformed = || CorruptRow::new(Table::Meta, SETTINGS, LayoutError::Short { bytes: row.len() });
+    StoredSettings::from_row(row).ok_or_else(malformed)
 }
 
 #[cfg(test)]

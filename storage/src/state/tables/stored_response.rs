@@ -119,6 +119,7 @@ impl Encoder {
             | Of::RevocationsFull
             | Of::Migrated
             | Of::MigrationRefused
+            | Of::SettingsReplaced
             | Of::Invalid { .. } => {
                 unreachable!("no session keeps {outcome:?}: the command was not applied, or has no session")
             }

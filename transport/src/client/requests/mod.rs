@@ -279,7 +279,7 @@ async fn read_requests(
             Some(envelope) => envelope,
             None => reader.envelope(frame_bytes_max).await,
         };
-        match envelope {
+        match envelope.or_else(|error| reconsider(&shared.listener, error)) {
             Ok(None) => return Ok(()),
             Ok(Some(envelope)) => {
                 let responder = admit(shared, replies, envelope.request, envelope.length as usize).await;
@@ -301,12 +301,12 @@ async fn read_requests(
                 };
                 dispatch(shared, gets, frame, responder);
             }
-            Err(FrameError::TooLarge { request, length, limit, .. }) => {
+            Err(FrameError::TooLarge { request, length, .. }) => {
                 if length > SKIPPED_BYTES_MAX {
                     return Err(StreamError::FarTooLarge { length });
                 }
                 let responder = admit(shared, replies, request, 0).await;
-                responder.answer(too_large(length, limit, shared));
+                responder.answer(too_large(length, shared));
                 reader.skip_body(length).await?;
             }
             Err(other) => return Err(other.into()),
@@ -314,9 +314,20 @@ async fn read_requests(
     }
 }
 
-fn too_large(length: u64, limit: usize, shared: &ConnectionShared) -> Response {
-    let limits = &shared.listener.limits;
-    let (key, value) = (limits.key_bytes_max, limits.value_bytes_max);
+/// Accepts a frame that exceeds only the limit that the listener has started with.
+fn reconsider(listener: &ListenerShared, error: FrameError) -> Result<Option<Envelope>, FrameError> {
+    if let FrameError::TooLarge { kind, request, length, .. } = error
+        && let Ok(length) = u32::try_from(length)
+        && length as usize <= listener.current_limits().frame_bytes_max()
+    {
+        return Ok(Some(Envelope { length, kind, request }));
+    }
+    Err(error)
+}
+
+fn too_large(length: u64, shared: &ConnectionShared) -> Response {
+    let limits = shared.listener.current_limits();
+    let (key, value, limit) = (limits.key_bytes_max, limits.value_bytes_max, limits.frame_bytes_max());
     Response::Error(wire::Error {
         code: ErrorCode::TooLarge.into(),
         message: format!(
@@ -333,7 +344,7 @@ fn too_large(length: u64, limit: usize, shared: &ConnectionShared) -> Response {
 /// Waits for the permits of one request.
 async fn admit(shared: &Arc<ConnectionShared>, replies: &Arc<Replies>, request: u64, body_bytes: usize) -> Responder {
     const NEVER_CLOSED: &str = "the semaphore is never closed";
-    let charged = u32::try_from(body_bytes + REQUEST_OVERHEAD_BYTES).unwrap_or(u32::MAX);
+    let charged = u32::try_from(shared.listener.permits_for(body_bytes + REQUEST_OVERHEAD_BYTES)).unwrap_or(u32::MAX);
     for (semaphore, permits) in
         [(&*shared.requests, 1), (&shared.request_bytes, charged), (&shared.listener.request_bytes, charged)]
     {

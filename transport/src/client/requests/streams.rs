@@ -24,7 +24,7 @@ pub(super) async fn serve_stream(
     receive: RecvStream,
 ) {
     let mut reader = FrameReader::new(receive);
-    let limits = &shared.listener.limits;
+    let limits = shared.listener.current_limits();
     match reader.envelope(limits.frame_bytes_max()).await {
         Ok(Some(envelope)) if envelope.kind == kind::ADMIN => serve_admin(shared, send, reader, envelope).await,
         // The limit on values may be smaller than a certificate.
@@ -54,14 +54,14 @@ pub(super) async fn serve_stream(
 
 async fn serve_admin(shared: Arc<ConnectionShared>, send: SendStream, mut reader: FrameReader, envelope: Envelope) {
     let (listener, length) = (&shared.listener, envelope.length as usize);
-    let bytes_max = listener.limits.frame_bytes_max() + admin::STEP_EXCESS_BYTES_MAX;
+    let bytes_max = listener.current_limits().frame_bytes_max() + admin::STEP_EXCESS_BYTES_MAX;
     if length > bytes_max {
         let text = format!("a maintenance request can have at most {bytes_max} bytes");
         return refuse_stream(send, envelope.request, stream_error(ErrorCode::TooLarge, text)).await;
     }
     let slot = shared.admin.clone().acquire_owned().await.expect("the semaphore is never closed");
     let is_large = length > REQUEST_BYTES_MAX;
-    let charged = u32::try_from(if is_large { length.min(listener.limits.frame_bytes_max()) } else { 0 });
+    let charged = u32::try_from(if is_large { listener.permits_for(length) } else { 0 });
     let charged = charged.expect("the length of a frame has 32 bits");
     let _memory =
         (shared.request_bytes.acquire_many(charged).await, listener.request_bytes.acquire_many(charged).await);

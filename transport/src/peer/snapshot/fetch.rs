@@ -19,6 +19,7 @@ use crate::quic::tls::{Credentials, Protocol};
 use crate::quic::{self, Endpoint};
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
+use protocol::internal::operations::Settings;
 use protocol::proto::peer as wire;
 use quinn::Connection;
 use raft::{LogPosition, NodeId};
@@ -138,13 +139,22 @@ pub enum FetchError {
 #[derive(Debug, Clone)]
 pub struct SnapshotClient {
     config: FetchConfig,
+    settings: Option<Settings>,
 }
 
 impl SnapshotClient {
     /// Creates a client. Each fetch has a connection of its own.
     #[must_use]
     pub fn new(config: FetchConfig) -> SnapshotClient {
-        SnapshotClient { config }
+        SnapshotClient { config, settings: None }
+    }
+
+    /// Sends these settings in addition to their digest, so that the files of the two nodes may differ in
+    /// a setting that the cluster overrides.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_settings(self, settings: Settings) -> SnapshotClient {
+        SnapshotClient { settings: Some(settings), ..self }
     }
 
     /// Fetches a snapshot at least as new as `at_least` from node `peer` into `directory`, which
@@ -203,7 +213,8 @@ impl SnapshotClient {
         let endpoint = quic::dialler(remote).map_err(|cause| ConnectError::socket(address, &cause))?;
         let config = quic::dial_config(Protocol::Peer, &self.config.credentials);
         let connection = dial::handshake(&endpoint, config, address, remote).await?;
-        greet(&connection, hello, Introduction::default(), address, peer).await?;
+        greet(&connection, hello, Introduction { incarnation: None, settings: self.settings.clone() }, address, peer)
+            .await?;
         Ok((endpoint, connection))
     }
 }

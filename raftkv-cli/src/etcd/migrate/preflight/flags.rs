@@ -28,7 +28,7 @@ impl Preflight {
         let line = line.filter(|line| line.len() > 1 && value(line, "config-file").is_none());
         let retention = line.as_ref().and_then(|line| value(line, "auto-compaction-retention"));
         let text = "etcd is not known to compact its history automatically, but old revisions will expire here; if \
-                    programs read them, remove cluster.compact_age and cluster.compact_revisions";
+                    programs read them, set compact_age and compact_revisions to none with raftkv-cli settings set";
         self.warn_of_nodes(nodes, |it| it.compacts && matches!(retention, None | Some("0")), text);
         let Some(line) = line else {
             return self.warning("etcd's settings are not on its command line, so they were not checked; compare them with the table in docs/migration.md");
@@ -41,7 +41,7 @@ impl Preflight {
             format!("etcd has --max-txn-ops={operations}; set api.etcd_transaction_operations_max to that value");
         self.warn_of_nodes(nodes, |it| u64::from(it.etcd_operations_max) < operations, &text);
         let is_set = |flag| value(&line, flag).is_some_and(|text| !["0", "false", ""].contains(&text));
-        let text = "etcd compacts its history automatically; set cluster.compact_age or cluster.compact_revisions";
+        let text = "etcd compacts its history automatically; set cluster.compact_age or cluster.compact_revisions with raftkv-cli settings set";
         self.warn_of_nodes(nodes, |it| !it.compacts && is_set("auto-compaction-retention"), text);
         if value(&line, "auth-token").is_some_and(|text| text.starts_with("jwt")) {
             self.warning("etcd issues JWTs, which this cluster does not accept; programs with a password log in again, but others fail");

@@ -1,4 +1,4 @@
-// Keeps the dashboard up to date, and shows the cluster, its keys or its leases.
+// Keeps the dashboard up to date, and shows the cluster, its keys, its leases or its settings.
 
 import { access, get, isUnknownRoute, listen, messageOf, Problem } from "./api.js";
 import { Browser } from "./browser.js";
@@ -9,6 +9,7 @@ import { byId, setText } from "./dom.js";
 import { drawHealth, getHealth } from "./health.js";
 import { History } from "./history.js";
 import { Leases } from "./leases.js";
+import { refreshSettings } from "./settings.js";
 import { drawEvents, drawLog, drawMembers } from "./tables.js";
 import { number } from "./text.js";
 
@@ -84,6 +85,10 @@ async function pollLeases() {
 	await sleep(Math.min(LEASES_COOLDOWN * (performance.now() - began), 5 * INTERVAL));
 }
 
+async function pollSettings() {
+	if (!byId("settings").hidden) await refreshSettings();
+}
+
 /** @param {number} milliseconds */
 const sleep = (milliseconds) => new Promise((resolve) => setTimeout(resolve, milliseconds));
 
@@ -107,7 +112,7 @@ function restartUpdates() {
 		}
 	};
 	// The polls are independent, so that a member that hangs does not delay the verdict.
-	for (const poll of [pollHealth, pollMembers, pollHistory, pollLeases]) void repeat(poll);
+	for (const poll of [pollHealth, pollMembers, pollHistory, pollLeases, pollSettings]) void repeat(poll);
 }
 
 /** @param {{ term: number, leader: number | null }} state */
@@ -124,9 +129,9 @@ function onCommit({ index }) {
 }
 
 function navigate() {
-	const current = ["keys", "leases"].find((page) => location.hash.startsWith(`#${page}`)) ?? "overview";
+	const current = ["keys", "leases", "settings"].find((page) => location.hash.startsWith(`#${page}`)) ?? "overview";
 	const isChanged = !byId(`to-${current}`).hasAttribute("aria-current");
-	for (const page of ["overview", "keys", "leases"]) {
+	for (const page of ["overview", "keys", "leases", "settings"]) {
 		byId(page).hidden = page !== current;
 		if (page === current) byId(`to-${page}`).setAttribute("aria-current", "page");
 		else byId(`to-${page}`).removeAttribute("aria-current");

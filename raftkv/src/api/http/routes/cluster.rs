@@ -1,4 +1,5 @@
-//! `/raft/members` and `/raft/log`: the cluster as this node sees it, and the latest log entries.
+//! `/raft/members`, `/raft/settings` and `/raft/log`: the cluster as this node sees it, and the latest
+//! log entries.
 
 use crate::api::http::HttpApi;
 use crate::api::http::limits::{LOG_BYTES_MAX, LOG_ENTRIES_MAX, STATUS_TIMEOUT};
@@ -11,6 +12,7 @@ use futures_util::future::join_all;
 use raft::{Entry, EntryKind, LogIndex, LogRange};
 use replica::internal::access::Requester;
 use serde::Serialize;
+use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use storage::internal::{BatchDecoder, Command};
@@ -88,6 +90,13 @@ pub(crate) async fn members(State(api): State<Arc<HttpApi>>, uri: Uri) -> Result
     Parameters::of(&uri)?.finish()?;
     let members: Vec<wire::Member> = api.caller.node().members.view().members.values().cloned().collect();
     Ok(Json(join_all(members.into_iter().map(|member| api.member_status(member))).await))
+}
+
+/// Lists the settings of the cluster. Those that are not set in the cluster come from this node's file.
+pub(crate) async fn settings(State(api): State<Arc<HttpApi>>, uri: Uri) -> Result<Json<Vec<Value>>, Problem> {
+    Parameters::of(&uri)?.finish()?;
+    let settings = api.caller.node().settings.list();
+    Ok(Json(settings.known().map(|(setting, value)| value.to_json(setting)).collect()))
 }
 
 impl HttpApi {
@@ -187,6 +196,7 @@ fn name(command: &Command<'_>) -> &'static str {
         Command::SetAlarm { .. } => "alarm",
         Command::RevokeCertificates { .. } => "revoke certificates",
         Command::Migrate(_) => "migrate",
+        Command::ReplaceSettings(_) => "change settings",
     }
 }
 

@@ -53,7 +53,7 @@ pub(crate) async fn watch(
         connection.spawn(api.caller.pipeline().serve_watch(client.requester(), request.clone(), Events(events)));
     };
     let StartedResponse { first, rest } = begin(watch).await?;
-    let leaderless = Box::pin(leaderless(api.role.clone(), api.caller.node().election_timeout));
+    let leaderless = Box::pin(leaderless(api.role.clone(), api.caller.node().settings.timeout_reader()));
     let body = body_of(first, Some(Rest { events: rest, leaderless, _slot: slot }), next);
     let response_headers = [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-cache")];
     Ok((response_headers, body).into_response())

@@ -18,6 +18,8 @@ use std::path::Path;
 
 /// The possible numbers of pods.
 const REPLICAS: RangeInclusive<i64> = 1..=7;
+/// A key of the ConfigMap `NAME-founders`. Releases of earlier versions lack it, and so keep their retention.
+const COMPACT_EARLY: &str = "compact-early";
 
 #[derive(clap::Subcommand)]
 #[command(after_help = "The chart in deploy/helm/raftkv runs these commands.

@@ -217,7 +217,7 @@ fn create_node(arguments: &Arguments, issuer: &Issuer, id: u64, situation: &Situ
     };
     let (cluster, joining, is_alone) = (issuer.cluster(), situation.members.is_some(), members.len() == 1);
     let members = toml::Value::try_from(members)?;
-    let configuration = toml::toml! {
+    let mut configuration = toml::toml! {
         [cluster]
         id = cluster
         joining = joining
@@ -228,6 +228,9 @@ fn create_node(arguments: &Arguments, issuer: &Issuer, id: u64, situation: &Situ
         listen_http = "127.0.0.1:7422"
         [tls]
     };
+    if arguments.sizes.join(super::COMPACT_EARLY).try_exists()? {
+        configuration.insert("retention".to_owned(), toml::toml! { compact_early = true }.into());
+    }
     pki::internal::atomic_file::replace(&unfinished.join(FILE_NAME), &configuration.to_string())
         .with_context(cannot_write)?;
     match &arguments.restore {

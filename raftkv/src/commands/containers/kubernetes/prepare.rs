@@ -44,7 +44,11 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
             create_secrets(&server, name, *installed || has_data).await?;
         }
         // This comes last, because no pod starts without this ConfigMap.
-        report(name, "founders", record(&server, name, "founders", &replicas.to_string()).await?);
+        let mut data = json!({ "founders": replicas.to_string() });
+        if !has_data {
+            data[super::COMPACT_EARLY] = "true".into();
+        }
+        report(name, "founders", create_record(&server, name, "founders", data).await?);
         Ok(())
     })
 }
@@ -75,9 +79,11 @@ async fn inspect(server: &ApiServer, Arguments { name, certificates, .. }: &Argu
 
 /// Creates the ConfigMap `NAME-KEY` with one key. Returns `false` if it exists.
 pub(super) async fn record(server: &ApiServer, name: &str, key: &str, value: &str) -> anyhow::Result<bool> {
-    server
-        .create("configmaps", &json!({ "metadata": metadata(name, key), "immutable": true, "data": { key: value } }))
-        .await
+    create_record(server, name, key, json!({ key: value })).await
+}
+
+async fn create_record(server: &ApiServer, name: &str, suffix: &str, data: serde_json::Value) -> anyhow::Result<bool> {
+    server.create("configmaps", &json!({ "metadata": metadata(name, suffix), "immutable": true, "data": data })).await
 }
 
 async fn create_secrets(server: &ApiServer, name: &str, is_installed: bool) -> anyhow::Result<()> {

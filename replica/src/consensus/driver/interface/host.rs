@@ -2,7 +2,7 @@
 
 #[cfg(doc)]
 use crate::consensus::driver::Input;
-use crate::consensus::driver::{ApplyJob, PersistJob, ReadWaiter};
+use crate::consensus::driver::{ApplyJob, Measurements, PersistJob, ReadWaiter};
 use bytes::Bytes;
 use protocol::internal::replica::ReplicaMessage;
 use raft::{Changed, Instant, LogIndex, LogPosition, Membership, Message, NodeId, RepairId};
@@ -61,4 +61,6 @@ pub trait Host {
     fn send_to_replica(&mut self, to: NodeId, message: ReplicaMessage) -> bool;
     /// Reports that a client of this follower waits until the follower knows that `index` is committed.
     fn awaited(&mut self, _follower: NodeId, _index: LogIndex) {}
+    /// Called about twice a second.
+    fn measured(&mut self, _measurements: Measurements) {}
 }

@@ -2,16 +2,19 @@
 
 use crate::consensus::driver::{AuditEdit, AuditWaiter, ReadRefusal, RecordWaiter, WriteRefusal};
 use crate::consensus::driver::{
-    ChangeRequest, DriverStatus, ReadWaiter, SpaceSample, StateFacts, TransferWaiter, WriteWaiter,
+    ChangeRequest, DriverStatus, ReadWaiter, SettingsEdit, SettingsWaiter, SpaceSample, StateFacts, TransferWaiter,
+    WriteWaiter,
 };
 use bytes::Bytes;
 use proof::SignedVote;
 use protocol::InboundPermit;
 use protocol::internal::Source;
 use protocol::internal::replica::ReplicaMessage;
+use protocol::internal::settings::SettingValues;
 use raft::{Entry, LogIndex, LogMark, LogPosition, Membership, Message, NodeId, RepairId};
 use std::sync::Arc;
-use storage::internal::EncodedCommand;
+use std::time::Duration;
+use storage::internal::{EncodedCommand, StoredSettings};
 
 /// An event for the driver.
 pub enum Input {
@@ -49,10 +52,19 @@ pub enum Input {
         /// The newest format it supports; zero if it announces none.
         format_max: u32,
     },
+    /// A peer announces the settings in its file as it connects.
+    PeerFile {
+        /// The peer.
+        peer: NodeId,
+        /// The values in its file.
+        values: Box<SettingValues>,
+    },
     /// A snapshot has replaced the state.
     StateReplaced {
         /// The driver's view of the new state.
         facts: StateFacts,
+        /// The settings in that state.
+        settings: Arc<StoredSettings>,
     },
     /// A client asks for a linearizable read.
     Read(ReadWaiter),
@@ -76,6 +88,8 @@ pub enum Input {
         flushed: LogIndex,
         /// The driver's view of the state after these entries.
         facts: StateFacts,
+        /// The settings in that state.
+        settings: Arc<StoredSettings>,
     },
     /// RocksDB has flushed, as requested.
     Flushed {
@@ -121,13 +135,20 @@ pub enum Input {
     },
     /// An operator requests a leadership transfer.
     TransferLeadership {
-        /// The new leader. `None`: the voter that is furthest along.
+        /// The new leader. `None` lets the driver choose (`membership/placement.rs`).
         target: Option<NodeId>,
         /// Called exactly once.
         waiter: TransferWaiter,
     },
     /// An operator requests a membership change.
     ChangeMembership(ChangeRequest),
+    /// An operator changes a setting or a leader priority.
+    ChangeSettings {
+        /// The change.
+        edit: SettingsEdit,
+        /// Called exactly once.
+        waiter: SettingsWaiter,
+    },
     /// The state's size and revisions, sampled about once a second.
     Space(SpaceSample),
     /// The node has durably recorded that it is repaired, as
@@ -153,6 +174,10 @@ pub enum Input {
     OwnDiskRoom(Option<u64>),
     /// How many bytes may still be written to the fullest disk of another voter.
     OthersDiskRoom(Option<u64>),
+    /// Whether the disk of a voter is nearly full.
+    DiskLow(bool),
+    /// How long each of the latest writes to this node's disk has taken at least.
+    SyncTime(Duration),
     /// The volume is smaller than it seemed, so at most this many bytes of log may be retained.
     RetainLog(u64),
     /// Asks to change the audit settings.

@@ -1,7 +1,8 @@
 //! What a driver reports about itself.
 
 use crate::consensus::driver::{Driver, Host};
-use raft::{LogIndex, Membership, NodeId, PeerProgress, RepairId, Role, Term};
+use raft::{Instant, LogIndex, Membership, NodeId, PeerProgress, RepairId, Role, Term};
+use std::time::Duration;
 
 /// The driver's part of a node's status.
 #[derive(Debug, Clone)]
@@ -42,7 +43,23 @@ pub struct DriverStatus {
     pub peers: Vec<PeerProgress>,
 }
 
+/// What the driver contributes to the verdict on the cluster's health, in addition to its status.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Measurements {
+    /// How long a commit would take if this node were the leader. `None` until that was measured.
+    pub commit_time: Option<Duration>,
+    /// The time since this node has last compacted early, if that was recently.
+    pub since_early_compaction: Option<Duration>,
+}
+
 impl<H: Host> Driver<H> {
+    pub(in crate::consensus::driver) fn measurements(&self, now: Instant) -> Measurements {
+        Measurements {
+            commit_time: self.reliable_commit_time(now),
+            since_early_compaction: self.space.since_early_compaction(now),
+        }
+    }
+
     /// The driver's part of the node's status.
     #[must_use]
     pub fn status(&self) -> DriverStatus {

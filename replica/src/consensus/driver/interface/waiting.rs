@@ -37,7 +37,7 @@ pub enum WriteRefusal {
     Overloaded,
     /// The write would add data, and the state has reached its quota. The write was not applied.
     #[error(
-        "the state uses {} MiB, and the quota of the cluster is {} MiB: writes that add data are refused; delete keys and compact, or raise cluster.quota_mib",
+        "the state uses {} MiB, and the quota of the cluster is {} MiB: writes that add data are refused; delete keys and compact, or raise cluster.quota_mib with raftkv-cli settings set",
         bytes >> 20,
         bytes_max >> 20
     )]

@@ -8,22 +8,33 @@
 //! records are old enough. If both a count and an age are configured, a revision is kept if either
 //! setting keeps it.
 //!
-//! A compaction costs a log entry and a flush on every node. It is therefore proposed only when it
-//! discards at least a tenth of the retained history. Between compactions, the history can thus be
-//! up to a tenth longer than configured.
+//! A compaction costs a log entry and a flush on every node. It is therefore proposed only ten to twenty
+//! times per retention period. Between compactions, the history can be up to a tenth longer than
+//! configured.
+//!
+//! With *early compaction*, history gives way when the quota or the disk of a voter is nearly used up.
+//! The leader then discards half of the history at a time, and leaves the nodes some time to free
+//! the space. Once writes are refused, it discards everything at once. In both cases, revisions stay
+//! readable for the minimum age.
 //!
 //! Ages are measured by the driver's monotonic clock, so setting the wall clock discards nothing.
 
 use super::quota::Quota;
+use super::revision_times::RevisionTimes;
 use crate::consensus::driver::{Driver, Host};
-use raft::{Instant, Role, Term};
-use std::collections::VecDeque;
+use raft::{Instant, Term};
 use std::time::Duration;
 use storage::internal::Command;
 use storage::state::FORMAT_WITH_TRANSACTIONS;
 
-/// The number of compactions, and of recorded revisions, per retention period.
-const STEPS: u32 = 10;
+/// The number of compactions while as many revisions are written as are kept.
+const STEPS: u64 = 10;
+/// The time between two early compactions. The last node begins to free space after 14 seconds.
+const EARLY_INTERVAL: Duration = Duration::from_secs(20);
+/// That time while writes are refused.
+const EARLY_INTERVAL_WHEN_FULL: Duration = Duration::from_secs(5);
+/// How long an early compaction is reported.
+const EARLY_REPORTED_FOR: Duration = Duration::from_secs(3600);
 
 /// How much history is kept, and how much space the state may take. `None` means no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -47,65 +58,82 @@ pub struct SpaceSample {
     pub compacted: u64,
 }
 
+/// The limits on space, and how far history may give way to them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(in crate::consensus::driver) struct Retention {
+    pub(in crate::consensus::driver) limits: SpaceLimits,
+    /// How long a revision stays readable when space runs short. `None` disables early compaction.
+    pub(in crate::consensus::driver) keep_age_min: Option<Duration>,
+}
+
 /// The driver's view of space and history.
 #[derive(Debug)]
 pub(in crate::consensus::driver) struct Space {
     pub(in crate::consensus::driver) quota: Quota,
+    /// Whether the disk of a voter is nearly full.
+    pub(in crate::consensus::driver) is_disk_low: bool,
     compaction: Compaction,
 }
 
 impl Space {
     pub(in crate::consensus::driver) fn new(limits: SpaceLimits) -> Space {
-        let SpaceLimits { quota_bytes, keep_revisions, keep_age } = limits;
-        let compaction = Compaction { keep_revisions, keep_age, samples: VecDeque::new(), last_proposed: None };
-        Space { quota: Quota::new(quota_bytes), compaction }
+        let compaction = Compaction { retention: Retention { limits, keep_age_min: None }, ..Compaction::default() };
+        Space { quota: Quota::new(limits.quota_bytes), is_disk_low: false, compaction }
+    }
+
+    pub(in crate::consensus::driver) fn set_retention(&mut self, retention: Retention) {
+        if std::mem::replace(&mut self.compaction.retention, retention) != retention {
+            self.quota.set_limit(retention.limits.quota_bytes);
+            // The operator has reacted, so the old warning would only mislead.
+            self.compaction.early_at = None;
+        }
+    }
+
+    /// Returns the time since this node's last early compaction, if that was recently.
+    pub(in crate::consensus::driver) fn since_early_compaction(&self, now: Instant) -> Option<Duration> {
+        self.compaction.early_at.map(|at| now.since(at)).filter(|since| *since < EARLY_REPORTED_FOR)
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Compaction {
-    keep_revisions: Option<u64>,
-    keep_age: Option<Duration>,
-    /// Records of the newest revision at a point in time, oldest first.
-    samples: VecDeque<(Instant, u64)>,
+    retention: Retention,
+    times: RevisionTimes,
     /// The last proposed revision, and the term of that proposal.
     last_proposed: Option<(u64, Term)>,
+    /// When this node has last proposed an early compaction.
+    early_at: Option<Instant>,
 }
 
 impl Compaction {
-    fn record_sample(&mut self, now: Instant, revision: u64) {
-        let Some(age) = self.keep_age else { return };
-        if self.samples.back().is_some_and(|(at, _)| now.since(*at) < age / STEPS) {
-            return;
-        }
-        self.samples.push_back((now, revision));
-        // Of all records that are old enough, only the last is needed.
-        while self.samples.get(1).is_some_and(|(at, _)| now.since(*at) >= age) {
-            self.samples.pop_front();
-        }
-    }
-
     /// The revision to compact to, if it is worth a log entry.
     fn due(&self, now: Instant, sample: &SpaceSample, term: Term) -> Option<u64> {
-        let by_number = self.keep_revisions.map(|keep| sample.revision.saturating_sub(keep));
-        let by_age = self.keep_age.map(|age| {
-            let old_enough = self.samples.iter().take_while(|(at, _)| now.since(*at) >= age);
-            old_enough.last().map_or(0, |(_, revision)| *revision)
-        });
-        let target = match (by_number, by_age) {
-            (Some(number), Some(age)) => number.min(age),
-            (Some(target), None) | (None, Some(target)) => target,
-            (None, None) => return None,
-        };
-        let last_proposed =
-            self.last_proposed.filter(|(_, asked_in)| *asked_in == term).map_or(0, |(revision, _)| revision);
-        let gained = target.saturating_sub(sample.compacted.max(last_proposed));
-        let least = match (self.keep_revisions, self.keep_age) {
-            // The records are already a tenth of the retention period apart.
+        let SpaceLimits { keep_revisions, keep_age, .. } = self.retention.limits;
+        let by_number = keep_revisions.map(|keep| sample.revision.saturating_sub(keep));
+        let by_age = keep_age.map(|age| self.times.revision_before(now, age));
+        let target = by_number.into_iter().chain(by_age).min()?;
+        let gained = target.saturating_sub(self.compacted(sample, term));
+        let least = match (keep_revisions, keep_age) {
+            // The records are already far enough apart.
             (_, Some(_)) => 1,
-            (keep, None) => keep.map_or(1, |keep| keep / u64::from(STEPS)).max(1),
+            (keep, None) => keep.map_or(1, |keep| keep / STEPS).max(1),
         };
         (gained >= least).then_some(target)
+    }
+
+    /// The revision to compact to while space is short, if an early compaction is due.
+    fn due_early(&self, now: Instant, sample: &SpaceSample, term: Term, is_full: bool) -> Option<u64> {
+        let allowed = self.times.revision_before(now, self.retention.keep_age_min?);
+        let compacted = self.compacted(sample, term);
+        let target = if is_full { allowed } else { allowed.min(compacted.midpoint(sample.revision)) };
+        let interval = if is_full { EARLY_INTERVAL_WHEN_FULL } else { EARLY_INTERVAL };
+        (target > compacted && self.early_at.is_none_or(|at| now.since(at) >= interval)).then_some(target)
+    }
+
+    /// The revision up to which the history is compacted, or soon will be.
+    fn compacted(&self, sample: &SpaceSample, term: Term) -> u64 {
+        let last_proposed = self.last_proposed.filter(|(_, asked_in)| *asked_in == term);
+        sample.compacted.max(last_proposed.map_or(0, |(revision, _)| revision))
     }
 }
 
@@ -114,18 +142,35 @@ impl<H: Host> Driver<H> {
     pub(in crate::consensus::driver) fn on_space(&mut self, now: Instant, sample: SpaceSample) {
         self.space.quota.sampled(sample.bytes);
         self.retention.state_bytes = sample.bytes;
-        self.space.compaction.record_sample(now, sample.revision);
-        let status = self.node.status();
-        let (leads, term) = (status.role == Role::Leader, status.term);
-        if !leads || self.formats.in_effect < FORMAT_WITH_TRANSACTIONS {
+        self.space.compaction.times.record(now, sample.revision);
+        // A leader that is still applying older entries may not know the retention in effect.
+        if !self.has_settled_settings() || self.formats.in_effect < FORMAT_WITH_TRANSACTIONS {
             return;
         }
-        let Some(revision) = self.space.compaction.due(now, &sample, term) else { return };
-        tracing::info!(revision, oldest = sample.compacted, newest = sample.revision, "compacting old revisions");
+        let (Space { quota, is_disk_low, compaction }, term) = (&self.space, self.node.status().term);
+        let is_full = quota.refusal().is_some();
+        let is_short = is_full || *is_disk_low || quota.is_nearly_used();
+        let regular = compaction.due(now, &sample, term);
+        let early =
+            compaction.due_early(now, &sample, term, is_full).filter(|early| is_short && Some(*early) > regular);
+        let Some(revision) = early.or(regular) else { return };
         // The next sample shows whether the compaction was applied. If the proposal is rejected, it
         // is repeated at that sample.
-        if self.propose_internal(now, &Command::Compact { revision }).is_some() {
-            self.space.compaction.last_proposed = Some((revision, term));
+        if self.propose_internal(now, &Command::Compact { revision }).is_none() {
+            return;
+        }
+        self.space.compaction.last_proposed = Some((revision, term));
+        let SpaceSample { compacted: oldest, revision: newest, .. } = sample;
+        if early.is_some() {
+            self.space.compaction.early_at = Some(now);
+            tracing::warn!(
+                revision,
+                oldest,
+                newest,
+                "compacting early, because the disk or the quota is nearly used up"
+            );
+        } else {
+            tracing::info!(revision, oldest, newest, "compacting old revisions");
         }
     }
 }
@@ -164,23 +209,36 @@ mod tests {
         let mut compacted = 0;
         // One revision a second.
         for second in 0..1000 {
-            kept.record_sample(at(second), second);
+            kept.times.record(at(second), second);
             if let Some(target) = kept.due(at(second), &sample(second, compacted), TERM) {
                 assert!(target + 100 <= second, "{target} at {second}");
                 assert!(target + 111 >= second, "{target} at {second}");
                 compacted = target;
                 due_at.push(second);
             }
-            assert!(kept.samples.len() <= 12, "{} samples", kept.samples.len());
         }
-        assert_eq!(due_at.first(), Some(&110), "at revision 0 nothing could be discarded");
-        assert!(due_at.windows(2).all(|pair| pair[1] - pair[0] >= 10), "{due_at:?}");
+        assert!((90..=180).contains(&due_at.len()), "ten to twenty compactions in each of nine periods: {due_at:?}");
+    }
+
+    #[test]
+    fn history_gives_way_by_halves_but_keeps_the_minimum_age() {
+        let mut kept = compaction(None, Some(Duration::from_secs(86_400)));
+        kept.times.record(at(0), 900);
+        assert_eq!(kept.due_early(at(300), &sample(1000, 0), TERM, true), None, "it is switched off");
+        kept.retention.keep_age_min = Some(Duration::from_secs(300));
+        assert_eq!(kept.due_early(at(299), &sample(1000, 0), TERM, true), None);
+        assert_eq!(kept.due_early(at(300), &sample(1000, 0), TERM, false), Some(500));
+        assert_eq!(kept.due_early(at(300), &sample(1000, 850), TERM, false), Some(900));
+        assert_eq!(kept.due_early(at(300), &sample(1000, 0), TERM, true), Some(900));
+        kept.early_at = Some(at(295));
+        assert_eq!(kept.due_early(at(300), &sample(1000, 500), TERM, false), None, "the space is still being freed");
+        assert_eq!(kept.due_early(at(300), &sample(1000, 500), TERM, true), Some(900));
     }
 
     #[test]
     fn with_number_and_age_what_either_keeps_is_kept() {
         let mut kept = compaction(Some(10), Some(Duration::from_secs(100)));
-        kept.record_sample(at(0), 50);
+        kept.times.record(at(0), 50);
         assert_eq!(kept.due(at(99), &sample(1000, 0), TERM), None, "nothing is known that is old enough");
         assert_eq!(kept.due(at(100), &sample(1000, 0), TERM), Some(50));
         assert_eq!(kept.due(at(100), &sample(55, 0), TERM), Some(45));

@@ -1,4 +1,5 @@
-//! The limits on what a leader accepts, and on the log and the history that a node keeps.
+//! The limits on what a leader accepts, and on the log and the history that a node keeps, and
+//! the settings that change them.
 
 pub(super) mod admission;
 pub(super) mod backlog;
@@ -7,3 +8,5 @@ pub(super) mod compaction;
 pub(super) mod cost_limits;
 pub(super) mod log_retention;
 pub(super) mod quota;
+mod revision_times;
+pub(super) mod settings;

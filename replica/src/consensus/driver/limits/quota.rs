@@ -22,6 +22,8 @@ use crate::consensus::driver::WriteRefusal;
 const COPIES_ON_DISK: u64 = 2;
 /// Writes are accepted again once the state is below this share of the quota, in percent.
 const RESUME_PERCENT: u64 = 95;
+/// The quota is nearly used up from this share on, in percent.
+const NEARLY_USED_PERCENT: u64 = 80;
 
 /// Tracks the estimated size of the state, and whether it has exceeded the quota.
 #[derive(Debug, Clone, Copy)]
@@ -39,6 +41,17 @@ pub(crate) struct Quota {
 impl Quota {
     pub(crate) fn new(bytes_max: Option<u64>) -> Quota {
         Quota { bytes_max, bytes: 0, is_full: false, own_room: None, others_room: None }
+    }
+
+    /// Replaces the limit.
+    pub(crate) fn set_limit(&mut self, bytes_max: Option<u64>) {
+        if std::mem::replace(&mut self.bytes_max, bytes_max) != bytes_max {
+            self.is_full = bytes_max.is_some_and(|bytes_max| self.bytes > bytes_max);
+        }
+    }
+
+    pub(crate) fn is_nearly_used(&self) -> bool {
+        self.bytes_max.is_some_and(|bytes_max| self.bytes >= bytes_max / 100 * NEARLY_USED_PERCENT)
     }
 
     /// Takes a new sample of the state's size.

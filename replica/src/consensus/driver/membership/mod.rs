@@ -17,6 +17,9 @@
 //! Invariants: each waiter is called exactly once. "Not the leader" is returned only if it is
 //! certain that the change will never take effect.
 
+pub(super) mod placement;
+pub(super) mod probes;
+
 use super::{Driver, Host, ORPHAN_TIMEOUT};
 use crate::cluster::address::{check_new_address, is_new_node_name};
 use crate::cluster::directory::{DirectoryMember, MemberDirectory};
@@ -265,10 +268,20 @@ struct PendingChange {
 
 struct PendingTransfer {
     target: NodeId,
-    /// The operator named the target, so another leader counts as a failure.
-    named: bool,
+    choice: Choice,
     requested_at: Instant,
     waiter: TransferWaiter,
+}
+
+/// How the target of a transfer was chosen.
+#[derive(Debug, PartialEq, Eq)]
+enum Choice {
+    /// The operator named the target, so another leader counts as a failure.
+    Named,
+    /// Any voter will do, except for those that have already failed to take over.
+    AnyExcept(Vec<NodeId>),
+    /// The target has a higher priority than this leader.
+    ByPriority,
 }
 
 /// Operators' requests in progress.
@@ -276,7 +289,7 @@ struct PendingTransfer {
 pub(super) struct MembershipChanges {
     /// The change that the core is asked for in the current step.
     requested_change: Option<(Membership, ChangeReport, ChangeWaiter)>,
-    requested_transfer: Option<(bool, TransferWaiter)>,
+    requested_transfer: Option<(Choice, TransferWaiter)>,
     changes: Vec<PendingChange>,
     transfers: Vec<PendingTransfer>,
     /// Members whose address has just changed, and when. Their last response may have come from the
@@ -327,8 +340,16 @@ impl<H: Host> Driver<H> {
     }
 
     pub(super) fn on_transfer_request(&mut self, now: Instant, target: Option<NodeId>, waiter: TransferWaiter) {
+        match target {
+            Some(_) => self.start_transfer(now, target, Choice::Named, waiter),
+            None => self.start_transfer(now, self.successor(now, &[]), Choice::AnyExcept(Vec::new()), waiter),
+        }
+    }
+
+    /// Without a target, the core chooses the voter with the most complete log.
+    fn start_transfer(&mut self, now: Instant, target: Option<NodeId>, choice: Choice, waiter: TransferWaiter) {
         self.propose_batch(now);
-        self.membership_changes.requested_transfer = Some((target.is_some(), waiter));
+        self.membership_changes.requested_transfer = Some((choice, waiter));
         self.step(now, Event::TransferLeadership { target });
         assert!(
             self.membership_changes.requested_transfer.is_none(),
@@ -461,7 +482,7 @@ impl<H: Host> Driver<H> {
     }
 
     pub(super) fn on_transfer_result(&mut self, now: Instant, answer: Result<NodeId, TransferError>) {
-        let (named, waiter) = self
+        let (choice, waiter) = self
             .membership_changes
             .requested_transfer
             .take()
@@ -470,7 +491,7 @@ impl<H: Host> Driver<H> {
             Ok(target) => {
                 return self.membership_changes.transfers.push(PendingTransfer {
                     target,
-                    named,
+                    choice,
                     requested_at: now,
                     waiter,
                 });
@@ -497,7 +518,12 @@ impl<H: Host> Driver<H> {
         for transfer in std::mem::take(&mut self.membership_changes.transfers) {
             match self.outcome_of_transfer(&transfer, now) {
                 None => self.membership_changes.transfers.push(transfer),
-                Some(outcome) => (transfer.waiter)(outcome),
+                Some(outcome) => {
+                    if outcome.is_err() {
+                        self.placement.add_setback(now, transfer.target);
+                    }
+                    (transfer.waiter)(outcome);
+                }
             }
         }
     }
@@ -527,7 +553,7 @@ impl<H: Host> Driver<H> {
         let waited = now.since(transfer.requested_at);
         let target = transfer.target;
         match status.leader {
-            Some(leader) if leader != status.id && transfer.named && leader != target => {
+            Some(leader) if leader != status.id && transfer.choice == Choice::Named && leader != target => {
                 Some(Err(TransferRefusal::WentElsewhere { target, leader }))
             }
             Some(leader) if leader != status.id => Some(Ok(leader)),

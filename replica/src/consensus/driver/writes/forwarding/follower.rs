@@ -141,7 +141,7 @@ impl<H: Host> Driver<H> {
             process: pending.process,
             first,
             oldest: pending.lock().first_key_value().map_or(first, |(number, _)| *number),
-            limits_digest: self.limits_digest,
+            limits_digest: self.settings.limits_digest,
             batch: if batch.is_empty() { bytes::Bytes::new() } else { batch.take() },
         };
         self.host.send_to_replica(leader, ReplicaMessage { term: term.0, body: Some(Body::Writes(writes)) })

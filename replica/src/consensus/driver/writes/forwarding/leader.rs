@@ -83,10 +83,10 @@ impl<H: Host> Driver<H> {
         if senders.len() >= self.sizes.senders_max && !senders.contains_key(&process) {
             return self.send_declined(from, term, process, vec![Numbers { first: oldest, end }]);
         }
-        if limits_digest != self.limits_digest && !senders.contains_key(&process) {
+        if limits_digest != self.settings.limits_digest && !senders.contains_key(&process) {
             tracing::info!(
                 peer = %from,
-                "a follower has other limits than this leader, so forwarding its writes costs more; give all nodes the same `cluster.limits` and `api.delete_keys_max`"
+                "a follower has other limits than this leader, so forwarding its writes costs more; if this lasts, give all nodes the same `api.delete_keys_max`, and set the limits with `raftkv-cli settings set`"
             );
         }
         let new = || Sender {
@@ -106,8 +106,9 @@ impl<H: Host> Driver<H> {
         }
         // The follower has checked the commands against its own limits, so these must equal the leader's.
         // A member that is being removed may never apply the entry.
-        let is_acceptable =
-            limits_digest == self.limits_digest && self.node.status().membership.contains(from) && !self.is_draining;
+        let is_acceptable = limits_digest == self.settings.limits_digest
+            && self.node.status().membership.contains(from)
+            && !self.is_draining;
         let missed = std::mem::replace(&mut sender.next, end);
         sender.decline(missed, if is_acceptable { first } else { end });
         let source = sender.source.clone();

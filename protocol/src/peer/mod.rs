@@ -1,6 +1,8 @@
 //! The values that pass between a node and the layer that links it to its peers, apart from the
 //! Raft messages.
 
+pub(crate) mod reception;
+
 use raft::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;

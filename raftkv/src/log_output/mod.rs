@@ -4,6 +4,8 @@
 //! The node must keep running despite these failures. Lines therefore wait in a bounded queue, and
 //! lines that do not fit or cannot be written are dropped and counted.
 
+pub mod level;
+
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::collections::VecDeque;
 use std::io::{self, Write};

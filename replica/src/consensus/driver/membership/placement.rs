@@ -1,0 +1,213 @@
+//! Chooses the voter to which the leader transfers leadership.
+//!
+//! Elections ignore priorities, so any voter leads if nobody else can. Afterwards, the leader moves
+//! leadership to a voter with a higher priority once that voter has been *fit* for a while: it has
+//! kept up with the log, reaches a majority, and has reported that it can lead (`probes.rs`).
+//!
+//! A voter that keeps losing leadership, or fails to take over, would make leadership flap. Every
+//! node counts these *setbacks*, and from the second setback on, each one doubles the time for which
+//! the voter must be fit.
+//!
+//! No write is accepted during a transfer, and the core waits a whole election timeout for its target.
+//! If the driver has chosen the target, it gives up sooner, and tries another voter if it must hand over.
+
+use super::{Choice, PendingTransfer, TransferRefusal};
+use crate::consensus::driver::{Driver, Host};
+use raft::{Instant, LogIndex, NodeId, PeerProgress, Replication, Role};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How long a voter without setbacks must be fit.
+const FIT_TIME_MIN: Duration = Duration::from_secs(5);
+/// The time for which a voter must be fit doubles at most this often.
+const DOUBLINGS_MAX: u32 = 6;
+/// A voter's setbacks are forgotten when it has had none for this long.
+const SETBACKS_KEPT_FOR: Duration = Duration::from_secs(900);
+/// Voters are equally close if their commit times differ by less than this, or than a quarter.
+const COMMIT_TIME_NOISE: Duration = Duration::from_millis(2);
+/// A voter that has been silent for longer than this, and than two heartbeats, may be hanging.
+const SILENCE_MAX: Duration = Duration::from_millis(500);
+/// How long a chosen voter may take to take over, in addition to [`COMMITS_PER_TRANSFER`] of its commits.
+/// A transfer that is abandoned too early causes an election, because the target still starts one.
+const PATIENCE: Duration = Duration::from_secs(1);
+const COMMITS_PER_TRANSFER: u32 = 4;
+
+/// What a node remembers about the voters as leaders.
+#[derive(Debug, Default)]
+pub(in crate::consensus::driver) struct Placement {
+    /// The last leader that this node has known.
+    leader: Option<NodeId>,
+    /// The number of setbacks of each voter, and the time of the last setback.
+    setbacks: BTreeMap<NodeId, (u32, Instant)>,
+    /// On a leader: since when each voter has been fit without interruption.
+    fit_since: BTreeMap<NodeId, Instant>,
+    /// The commit index at the last two checks, older first. A voter that keeps up has the older one.
+    commits: [LogIndex; 2],
+}
+
+impl Placement {
+    /// Called when the role, the term or the leader has changed.
+    pub(in crate::consensus::driver) fn on_leader(&mut self, now: Instant, leader: Option<NodeId>) {
+        self.fit_since.clear();
+        if let Some(new) = leader
+            && let Some(old) = self.leader.replace(new).filter(|old| *old != new)
+        {
+            self.add_setback(now, old);
+        }
+    }
+
+    /// Called when an operator has changed priorities, and expects that to take effect soon.
+    pub(in crate::consensus::driver) fn forget_setbacks(&mut self) {
+        self.setbacks.clear();
+    }
+
+    pub(super) fn add_setback(&mut self, now: Instant, voter: NodeId) {
+        self.setbacks.retain(|_, (_, at)| now.since(*at) < SETBACKS_KEPT_FOR);
+        let (count, at) = self.setbacks.entry(voter).or_insert((0, now));
+        *count = count.saturating_add(1);
+        *at = now;
+        self.fit_since.remove(&voter);
+    }
+
+    fn has_been_fit_long_enough(&self, now: Instant, voter: NodeId) -> bool {
+        let setbacks = self.setbacks.get(&voter).filter(|(_, at)| now.since(*at) < SETBACKS_KEPT_FOR);
+        let doublings = setbacks.map_or(0, |(count, _)| count - 1).min(DOUBLINGS_MAX);
+        self.fit_since.get(&voter).is_some_and(|since| now.since(*since) >= FIT_TIME_MIN * (1 << doublings))
+    }
+}
+
+impl<H: Host> Driver<H> {
+    /// Transfers leadership if a voter with a higher priority has been fit for long enough.
+    pub(in crate::consensus::driver) fn place_leader(&mut self, now: Instant) {
+        self.give_up_on_slow_target(now);
+        let status = self.node.status();
+        self.placement.commits = [self.placement.commits[1], status.commit];
+        let own = self.settings.priority(status.id);
+        let is_fit = |peer: &PeerProgress| {
+            self.probes.report(now, peer.id).is_some_and(|report| report.can_lead && report.commit_time.is_some())
+        };
+        let fit: Vec<PeerProgress> = self.voters_that_keep_up().filter(is_fit).collect();
+        let since = |peer: &PeerProgress| (peer.id, self.placement.fit_since.get(&peer.id).copied().unwrap_or(now));
+        self.placement.fit_since = fit.iter().map(since).collect();
+        let is_quiet = status.role == Role::Leader
+            && status.membership == status.membership_committed
+            && !status.membership.is_joint()
+            && self.membership_changes.transfers.is_empty();
+        // The leader waits for the best voter, instead of passing leadership on in several steps.
+        let Some(target) = self.best_of(now, &fit).filter(|best| is_quiet && self.settings.priority(*best) > own)
+        else {
+            return;
+        };
+        let is_awake = fit.iter().any(|peer| peer.id == target && self.has_just_responded(peer));
+        if is_awake && self.placement.has_been_fit_long_enough(now, target) {
+            tracing::info!(%target, "transferring leadership to a member with a higher priority");
+            let waiter = Box::new(move |result: Result<NodeId, TransferRefusal>| {
+                if let Err(refusal) = result {
+                    tracing::warn!(%target, ?refusal, "a member with a higher priority has not taken over");
+                }
+            });
+            self.start_transfer(now, Some(target), Choice::ByPriority, waiter);
+        }
+    }
+
+    /// Ends a transfer whose chosen target is overdue, or redirects it to another voter.
+    fn give_up_on_slow_target(&mut self, now: Instant) {
+        let ([transfer], Role::Leader) = (&self.membership_changes.transfers[..], self.node.status().role) else {
+            return;
+        };
+        let target = transfer.target;
+        let commit_time = self.commit_time_of(now, target).unwrap_or_default();
+        if now.since(transfer.requested_at) < PATIENCE.saturating_add(commit_time.saturating_mul(COMMITS_PER_TRANSFER))
+        {
+            return;
+        }
+        let next = match &transfer.choice {
+            Choice::Named => return,
+            Choice::ByPriority => None,
+            Choice::AnyExcept(failed) => {
+                let failed = [&failed[..], &[target]].concat();
+                let Some(next) = self.successor(now, &failed) else { return };
+                Some((next, Choice::AnyExcept(failed)))
+            }
+        };
+        let PendingTransfer { waiter, .. } = self.membership_changes.transfers.remove(0);
+        self.node.abandon_transfer();
+        self.placement.add_setback(now, target);
+        match next {
+            Some((next, choice)) => self.start_transfer(now, Some(next), choice, waiter),
+            None => waiter(Err(TransferRefusal::TimedOut { target })),
+        }
+    }
+
+    /// Whether this node would wait longer than usual before it transfers leadership to a voter.
+    #[must_use]
+    pub fn has_had_setbacks(&self, voter: NodeId) -> bool {
+        self.placement.setbacks.get(&voter).is_some_and(|(count, _)| *count > 1)
+    }
+
+    /// Chooses the next leader for a transfer that names none.
+    pub(super) fn successor(&self, now: Instant, excluded: &[NodeId]) -> Option<NodeId> {
+        // A voter that has just restarted has not reported yet, and is often the best choice.
+        let may_lead = |peer: &PeerProgress| {
+            let has_objected = self.probes.report(now, peer.id).is_some_and(|report| !report.can_lead);
+            self.has_just_responded(peer) && !has_objected && !excluded.contains(&peer.id)
+        };
+        self.best_of(now, &self.voters_that_keep_up().filter(may_lead).collect::<Vec<_>>())
+    }
+
+    fn has_just_responded(&self, peer: &PeerProgress) -> bool {
+        peer.silent_for <= SILENCE_MAX.max(2 * self.node.timing().heartbeat_interval)
+    }
+
+    /// Prefers the highest priority, then the fastest commits, and then the most complete log.
+    fn best_of(&self, now: Instant, voters: &[PeerProgress]) -> Option<NodeId> {
+        let highest = voters.iter().map(|peer| self.settings.priority(peer.id)).max()?;
+        let preferred = || voters.iter().filter(|peer| self.settings.priority(peer.id) == highest);
+        let commit_time = |peer: &PeerProgress| self.commit_time_of(now, peer.id).unwrap_or(Duration::MAX);
+        let fastest = preferred().map(commit_time).min()?;
+        let close = preferred().filter(|peer| commit_time(peer) - fastest <= COMMIT_TIME_NOISE.max(fastest / 4));
+        close.max_by_key(|peer| (peer.matched, Reverse(peer.silent_for))).map(|peer| peer.id)
+    }
+
+    /// Returns the other voters that respond and have all entries that were committed a moment ago.
+    fn voters_that_keep_up(&self) -> impl Iterator<Item = PeerProgress> {
+        let voters = self.node.status().membership.voters();
+        self.node.peer_progress().filter(move |peer| {
+            voters.contains(&peer.id)
+                && self.is_responsive(peer)
+                && peer.replication == Replication::Replicate
+                && peer.repair.is_none()
+                && !peer.lost
+                && peer.matched >= self.placement.commits[0]
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const VOTER: NodeId = NodeId(2);
+
+    fn at(seconds: u64) -> Instant {
+        Instant::ORIGIN + Duration::from_secs(seconds)
+    }
+
+    /// Returns how many seconds the voter must be fit from `start` on.
+    fn wait_from(placement: &mut Placement, start: u64) -> u64 {
+        placement.fit_since.insert(VOTER, at(start));
+        (0..).find(|seconds| placement.has_been_fit_long_enough(at(start + seconds), VOTER)).unwrap()
+    }
+
+    #[test]
+    fn a_voter_that_keeps_losing_leadership_waits_longer_each_time() {
+        let mut placement = Placement::default();
+        let lose = |_| {
+            [Some(VOTER), None, Some(NodeId(1))].into_iter().for_each(|leader| placement.on_leader(at(0), leader));
+            wait_from(&mut placement, 0)
+        };
+        assert_eq!((0..8).map(lose).collect::<Vec<_>>(), [5, 10, 20, 40, 80, 160, 320, 320]);
+        assert_eq!(wait_from(&mut placement, SETBACKS_KEPT_FOR.as_secs()), 5);
+    }
+}

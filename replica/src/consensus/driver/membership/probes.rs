@@ -1,0 +1,167 @@
+//! Measures how fast each voter would commit if it were the leader.
+//!
+//! Followers exchange no Raft messages, so every voter sends a *probe* to every other voter once a
+//! second. The reply gives the round-trip time. Only the shortest of the recent round trips counts,
+//! because the others include the waits of a busy machine. A probe also carries the sender's own
+//! result, and says whether the sender can lead. `placement.rs` chooses leaders from these reports.
+
+use crate::consensus::driver::{Driver, Host};
+use protocol::internal::replica::{Probe, ProbeReply, ReplicaMessage, replica_message::Body};
+use raft::{Instant, NodeId, Role};
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+use storage::internal::FORMAT_WITH_SETTINGS;
+
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// A report or a reply counts for this long, so that a single lost probe changes nothing.
+const VALID_FOR: Duration = Duration::from_millis(3500);
+/// The number of round trips that are kept for each peer.
+const ROUND_TRIPS_MAX: usize = 5;
+/// A probe reports a result only after this many round trips, because the first ones of a node are slow.
+const ROUND_TRIPS_MIN: usize = 3;
+/// A node cannot lead if every write to its disk takes this share of the election timeout.
+const SYNCS_PER_TIMEOUT_MIN: u32 = 4;
+
+/// The results of the probes.
+#[derive(Debug, Default)]
+pub(in crate::consensus::driver) struct Probes {
+    peers: BTreeMap<NodeId, Peer>,
+    sent_at: Option<Instant>,
+    /// How long each of the latest writes to this node's disk has taken at least.
+    pub(in crate::consensus::driver) sync_time: Duration,
+}
+
+#[derive(Debug, Default)]
+struct Peer {
+    round_trips: VecDeque<Duration>,
+    replied_at: Option<Instant>,
+    report: Option<(Instant, Report)>,
+}
+
+/// What a voter has said about itself.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Report {
+    pub(super) commit_time: Option<Duration>,
+    pub(super) can_lead: bool,
+}
+
+impl Probes {
+    /// Forgets what a peer has reported, because it has connected again and may have restarted.
+    pub(in crate::consensus::driver) fn forget_report(&mut self, peer: NodeId) {
+        self.peers.entry(peer).or_default().report = None;
+    }
+
+    /// Returns a peer's latest report, unless it is too old.
+    pub(super) fn report(&self, now: Instant, peer: NodeId) -> Option<Report> {
+        let (at, report) = self.peers.get(&peer)?.report?;
+        (now.since(at) <= VALID_FOR).then_some(report)
+    }
+
+    /// Returns the round-trip time to a peer, however long ago it was measured.
+    fn round_trip(&self, peer: NodeId) -> Option<Duration> {
+        self.peers.get(&peer)?.round_trips.iter().copied().min()
+    }
+
+    /// Returns the round-trip time to a peer that still replies, and has replied often enough.
+    fn current_round_trip(&self, now: Instant, id: NodeId, replies_min: usize) -> Option<Duration> {
+        let peer = self.peers.get(&id)?;
+        let is_current = now.since(peer.replied_at?) <= VALID_FOR && peer.round_trips.len() >= replies_min;
+        self.round_trip(id).filter(|_| is_current)
+    }
+}
+
+impl<H: Host> Driver<H> {
+    /// Probes the other voters, if that is due.
+    pub(in crate::consensus::driver) fn send_probes(&mut self, now: Instant) {
+        let is_due = self.probes.sent_at.is_none_or(|at| now.since(at) >= PROBE_INTERVAL);
+        if !is_due || self.formats.in_effect < FORMAT_WITH_SETTINGS {
+            return;
+        }
+        self.probes.sent_at = Some(now);
+        let status = self.node.status();
+        let voters = status.membership.voters();
+        self.probes.peers.retain(|peer, _| voters.contains(peer));
+        if !voters.contains(&status.id) {
+            return;
+        }
+        let probe = Probe {
+            sent: self.timestamp_echoes.timestamp(now),
+            commit_micros: self
+                .commit_time(now, ROUND_TRIPS_MIN)
+                .map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX)),
+            can_lead: self.can_lead(now),
+        };
+        for peer in voters.iter().filter(|voter| **voter != status.id) {
+            self.host.send_to_replica(*peer, ReplicaMessage { term: status.term.0, body: Some(Body::Probe(probe)) });
+        }
+    }
+
+    pub(in crate::consensus::driver) fn on_probe(&mut self, now: Instant, from: NodeId, probe: Probe) {
+        let commit_time = probe.commit_micros.map(Duration::from_micros);
+        self.probes.peers.entry(from).or_default().report =
+            Some((now, Report { commit_time, can_lead: probe.can_lead }));
+        let body = Some(Body::ProbeReply(ProbeReply { sent: probe.sent }));
+        self.host.send_to_replica(from, ReplicaMessage { term: self.node.status().term.0, body });
+    }
+
+    pub(in crate::consensus::driver) fn on_probe_reply(&mut self, now: Instant, from: NodeId, reply: ProbeReply) {
+        let Some(sent_at) = self.timestamp_echoes.instant_of(now, reply.sent) else { return };
+        let peer = self.probes.peers.entry(from).or_default();
+        if peer.round_trips.len() == ROUND_TRIPS_MAX {
+            peer.round_trips.pop_front();
+        }
+        peer.round_trips.push_back(now.since(sent_at));
+        peer.replied_at = Some(now);
+    }
+
+    /// Returns how long a commit would take if this node were the leader. The result is based on all
+    /// round trips that are kept, so it is reliable enough to show to an operator.
+    pub(in crate::consensus::driver) fn reliable_commit_time(&self, now: Instant) -> Option<Duration> {
+        self.commit_time(now, ROUND_TRIPS_MAX)
+    }
+
+    /// Returns the voter that would be the slowest leader, among the voters that were ever measured.
+    pub(in crate::consensus::driver) fn slowest_commit(&self, now: Instant) -> Option<(NodeId, Duration)> {
+        let status = self.node.status();
+        let of_voter = |voter: &NodeId| {
+            Some((
+                *voter,
+                if *voter == status.id { self.commit_time(now, 1) } else { self.commit_time_of(now, *voter) }?,
+            ))
+        };
+        status.membership.voters().iter().filter_map(of_voter).max_by_key(|(_, time)| *time)
+    }
+
+    /// Returns the commit time that a peer has reported. If there is no current report, the way through
+    /// this node serves as an estimate.
+    pub(super) fn commit_time_of(&self, now: Instant, peer: NodeId) -> Option<Duration> {
+        let through_this_node = || Some(self.probes.round_trip(peer)? + self.commit_time(now, 1)?);
+        self.probes.report(now, peer).and_then(|report| report.commit_time).or_else(through_this_node)
+    }
+
+    /// Estimates a commit as one write to the disk, and one round trip to the closest majority.
+    fn commit_time(&self, now: Instant, replies_min: usize) -> Option<Duration> {
+        let status = self.node.status();
+        let voters = status.membership.voters();
+        let distance = |voter: &NodeId| {
+            if *voter == status.id {
+                Some(Duration::ZERO)
+            } else {
+                self.probes.current_round_trip(now, *voter, replies_min)
+            }
+        };
+        let mut distances: Vec<Duration> = voters.iter().filter_map(distance).collect();
+        distances.sort_unstable();
+        Some(*distances.get(voters.len() / 2)? + self.probes.sync_time)
+    }
+
+    fn can_lead(&self, now: Instant) -> bool {
+        let (status, timeout) = (self.node.status(), self.config.election_timeout);
+        status.role != Role::Candidate
+            && status.repair.is_none()
+            && !status.installing_snapshot
+            && !self.is_draining
+            && self.probes.sync_time * SYNCS_PER_TIMEOUT_MIN < timeout
+            && self.freshness.fresh_at().is_some_and(|at| now.since(at) <= timeout.max(PROBE_INTERVAL))
+    }
+}
