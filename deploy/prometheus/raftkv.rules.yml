@@ -210,3 +210,13 @@ groups:
             The cluster rejects writes that add data when raftkv_disk_room_bytes reaches 0 on a voter. Compact,
             delete unneeded keys, or add disk space.
             See "Disk reserve" in docs/operations/storage.md.
+
+      - alert: RaftkvNearLimit
+        expr: max by (job, member) (raftkv_health_problem{kind="near_limit"})
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: The clients of node {{ $labels.member }} use at least 80% of a limit on connections or watches.
+          description: >-
+            `raftkv-cli status` names the limit, and shows a user with the role root the largest holder.
+            See "A client uses up a limit" in docs/operations/troubleshooting.md.

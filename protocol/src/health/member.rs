@@ -2,7 +2,7 @@
 
 use super::{Kind, Level, Observation, Problem, leader, settings, statuses};
 use crate::formats::human_bytes;
-use crate::internal::operations::{Peer, Report};
+use crate::internal::operations::{Peer, Report, Shortage};
 use crate::proto::client::StatusReply;
 
 /// A member with more than this many committed entries to apply is lagging, not just busy.
@@ -228,7 +228,20 @@ fn warnings(one: &Observation, works: bool) -> Vec<Finding> {
         let message = format!("it cannot write its access log: {error}");
         found.push(finding(Kind::AccessLogFails, message, "check access_log.path in its configuration"));
     }
+    for Shortage { description, limit, used, holder, held } in &report.shortages {
+        let message = format!("it has {used} {description} with a limit of {limit}, and the largest holder has {held}");
+        found.push(finding(Kind::NearLimit, message, advice_on_shortage(holder.as_deref())));
+    }
     found
+}
+
+/// Only the advice names the holder, because every user can read the messages in the history.
+pub(super) fn advice_on_shortage(holder: Option<&str>) -> String {
+    let step = holder.map_or_else(
+        || "run raftkv-cli status as a user with the role root to see the largest holder".to_owned(),
+        |holder| format!("check whether {holder} leaks them"),
+    );
+    format!("{step}; see \"A client uses up a limit\" in docs/operations/troubleshooting.md")
 }
 
 fn finding(kind: Kind, message: impl Into<String>, next: impl Into<String>) -> Finding {

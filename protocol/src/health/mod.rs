@@ -66,6 +66,7 @@ pub enum Kind {
     DiskSlow,
     SlowLeader,
     CompactsEarly,
+    NearLimit,
 }
 
 /// One thing that is wrong.
@@ -109,6 +110,13 @@ impl Verdict {
     #[must_use]
     pub fn failure(&self) -> Option<&Problem> {
         self.problems.first().filter(|problem| problem.level == Level::Failed)
+    }
+
+    /// Removes the names and addresses of clients, which only root may see.
+    pub fn hide_callers(&mut self) {
+        for problem in self.problems.iter_mut().filter(|problem| problem.kind == Kind::NearLimit) {
+            problem.next = Some(member::advice_on_shortage(None));
+        }
     }
 }
 

@@ -47,7 +47,11 @@ impl Operations {
         let reply = match request {
             Kind::Report(_) => {
                 let stopping = || error(ErrorCode::Unavailable, "the node is stopping");
-                health.report().await.ok_or_else(stopping)?.encode_to_vec()
+                let mut report = health.report().await.ok_or_else(stopping)?;
+                if check_root(pipeline, &client).is_err() {
+                    report.shortages.iter_mut().for_each(|shortage| shortage.holder = None);
+                }
+                report.encode_to_vec()
             }
             Kind::Share(observations) => {
                 self.maintenance.accept_observations(&client, &observations.all)?;

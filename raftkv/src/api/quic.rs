@@ -11,7 +11,9 @@ use futures_util::future::BoxFuture;
 use protocol::internal::Source;
 use protocol::internal::maintenance::MaintenanceRequest;
 use replica::internal::access::Requester;
+use replica::internal::requests::error;
 use replica::internal::service::{Answer, Interest};
+use replica::internal::shares::{Holder, Slot};
 use replica::internal::watch::WatchSink;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -64,6 +66,11 @@ impl ClientService for QuicApi {
 
     fn until_revoked(&self, certificate: &[u8]) -> BoxFuture<'static, String> {
         self.clients.until_revoked(certificate)
+    }
+
+    fn admit_connection(&self, client: &Identity, address: SocketAddr) -> Result<Box<dyn Send>, String> {
+        let slot = self.pipeline.node().limits.native_connections.take(&Holder::at(name(client), address.ip()));
+        Ok(Box::new(slot.map_err(|used_up| used_up.to_string())?))
     }
 
     fn relay_target(&self, address: &str) -> Option<String> {
@@ -121,7 +128,13 @@ impl ClientService for QuicApi {
     }
 
     fn watch(&self, client: &Identity, request: wire::WatchRequest, responder: WatchResponder) {
-        self.pipeline.watch(requester(client), request, QuicWatch(responder));
+        let node = self.pipeline.node();
+        match node.limits.native_watches.take(&Holder::on_connection(name(client), responder.address())) {
+            Ok(slot) => self.pipeline.watch(requester(client), request, QuicWatch { responder, _slot: slot }),
+            Err(used_up) => {
+                node.runtime.spawn(responder.send_error(*error(wire::ErrorCode::TooMany, used_up.to_string())));
+            }
+        }
     }
 }
 
@@ -134,6 +147,13 @@ fn requester(client: &Identity) -> Requester<'_> {
     match &client.subject {
         Subject::Client(name) => Requester::User(name),
         Subject::Node(_) => Requester::Unnamed,
+    }
+}
+
+fn name(client: &Identity) -> Option<Arc<str>> {
+    match &client.subject {
+        Subject::Client(name) => Some(name.as_str().into()),
+        Subject::Node(_) => None,
     }
 }
 
@@ -167,7 +187,10 @@ impl ScanSink for ScanResponder {
     }
 }
 
-struct QuicWatch(WatchResponder);
+struct QuicWatch {
+    responder: WatchResponder,
+    _slot: Slot,
+}
 
 impl WatchSink<SharedEvent> for QuicWatch {
     type Frame = WatchFrame;
@@ -179,7 +202,7 @@ impl WatchSink<SharedEvent> for QuicWatch {
         events: impl Iterator<Item = &'e SharedEvent> + Clone,
         with_previous: bool,
     ) -> WatchFrame {
-        self.0.reply(through, events.map(SharedEvent::native), with_previous)
+        self.responder.reply(through, events.map(SharedEvent::native), with_previous)
     }
 
     fn part<'e>(
@@ -188,19 +211,19 @@ impl WatchSink<SharedEvent> for QuicWatch {
         events: impl Iterator<Item = &'e SharedEvent> + Clone,
         with_previous: bool,
     ) -> WatchFrame {
-        self.0.part(through, events.map(SharedEvent::native), with_previous)
+        self.responder.part(through, events.map(SharedEvent::native), with_previous)
     }
 
     fn send(&mut self, frame: WatchFrame) -> impl Future<Output = Result<(), AnswerClosed>> + Send {
-        self.0.send(frame)
+        self.responder.send(frame)
     }
 
     fn closed(&self) -> impl Future<Output = ()> + Send {
-        self.0.closed()
+        self.responder.closed()
     }
 
     async fn refuse(self, error: wire::Error) {
         // A client that is gone does not need the error.
-        let _ = self.0.send_error(error).await;
+        let _ = self.responder.send_error(error).await;
     }
 }

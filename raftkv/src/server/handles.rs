@@ -8,6 +8,7 @@ use crate::node::applied::AppliedEntries;
 use crate::node::certificates::Certificates;
 use crate::node::certificates::clients::ClientCertificates;
 use crate::node::disk::data_directory::Recovered;
+use crate::node::disk::descriptors::Descriptors;
 use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
 use crate::node::peers::commit_notifications::CommitNotifications;
@@ -23,6 +24,7 @@ use crate::service::leader_wait::LeaderWait;
 use crate::service::local_node::LocalNode;
 use crate::service::pipeline::Pipeline;
 use crate::service::settings::LiveSettings;
+use crate::service::shared_limits::SharedLimits;
 use raft::{Changed, NodeId};
 use replica::internal::directory::MemberDirectory;
 use replica::internal::members::Members;
@@ -93,6 +95,7 @@ impl Handles {
             reporter,
             failures,
             settings: LiveSettings { file: config.file_settings(), state: recovered.shared.clone() },
+            limits: SharedLimits::new(Descriptors::of_process(&config.storage).api_connections),
             runtime: tokio::runtime::Handle::current(),
         });
         let service = Service::new(config.requests(), Arc::new(ServerHost::new(config, node.clone(), leader_wait)));

@@ -10,7 +10,6 @@ use crate::api::status_page;
 use crate::config::{ApiConfig, Configuration, MemoryPlan, check_new_address};
 use crate::maintenance::{Downloads, Maintenance};
 use crate::node::disk::data_directory::Recovered;
-use crate::node::disk::descriptors::Descriptors;
 use crate::node::peers::introductions::IncarnationChecker;
 use crate::node::peers::snapshots::LocalSnapshots;
 use crate::node::threads::driver::DriverThread;
@@ -25,8 +24,8 @@ use std::time::Duration;
 use storage::wal::LogReader;
 use tokio::sync::oneshot;
 use transport::{
-    ClientLimits, ClientListener, Credentials, FetchConfig, Inbound, InboundHandler, PeerConfig, PeerLimits, PeerLinks,
-    SnapshotClient, VoteHandler,
+    ClientLimits, ClientListener, Credentials, FetchConfig, HANDSHAKES_MAX, Inbound, InboundHandler, PeerConfig,
+    PeerLimits, PeerLinks, SnapshotClient, VoteHandler,
 };
 
 /// Larger snapshots are not fetched.
@@ -199,7 +198,11 @@ fn cause_of(error: &transport::StartError) -> String {
 }
 
 fn start_listener(config: &Configuration, handles: &Handles, api: QuicApi) -> Result<ClientListener, StartError> {
+    let shared = &handles.node().limits;
     let limits = ClientLimits {
+        // The API decides about connections and watches once it knows their callers.
+        connections_max: shared.native_connections.pool.capacity() + HANDSHAKES_MAX,
+        watches_total_max: 2 * shared.native_watches.pool.capacity(),
         key_bytes_max: bytes(config.cluster.key_bytes_max),
         value_bytes_max: bytes(config.cluster.value_bytes_max),
         ..ClientLimits::default()
@@ -272,7 +275,7 @@ async fn start_api(
             native: Some(native.tcp_entrance()),
         },
         handler,
-        Descriptors::of_process(&config.storage).api_connections,
+        handles.node().limits.https_connections.clone(),
         handles.memory.read_ahead,
     )))
 }

@@ -2,6 +2,7 @@
 
 use super::draining::Draining;
 use super::settings::LiveSettings;
+use super::shared_limits::SharedLimits;
 use crate::clock::Freshness;
 use crate::node::applied::AppliedEntries;
 use crate::node::failure::FailureReporter;
@@ -38,6 +39,7 @@ pub(crate) struct LocalNode {
     /// Reports a failure that stops the node.
     pub(crate) failures: FailureReporter,
     pub(crate) settings: LiveSettings,
+    pub(crate) limits: SharedLimits,
     /// The runtime that serves clients.
     pub(crate) runtime: tokio::runtime::Handle,
 }

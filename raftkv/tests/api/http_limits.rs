@@ -9,38 +9,32 @@ use hyper::Request;
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
-/// The number of requests that share one connection.
-const PER_CONNECTION: usize = 256;
-
 fn get(path: &str) -> Request<Body> {
     Request::get(path).body(Body::empty()).unwrap()
 }
 
-/// Opens the maximum number of streams. The next stream is rejected until these streams are closed.
-async fn fill(cluster: &Cluster, path: &str, most: usize) {
+/// Opens the maximum number of streams. Only another connection gets a further stream until these are closed.
+async fn fill(cluster: &Cluster, path: &str, limit: &str, most: usize) {
     let node = &cluster.nodes[0];
-    let open = async |count| {
-        let mut connection = http2(cluster, node).await;
-        let answers = (0..count).map(|_| connection.send_request(get(&url(node, path)))).collect::<Vec<_>>();
-        join_all(answers).await.into_iter().map(Result::unwrap).collect::<Vec<_>>()
-    };
-    let mut opened = Vec::new();
-    while opened.len() < most {
-        opened.extend(open(PER_CONNECTION.min(most - opened.len())).await);
-    }
+    let connection = http2(cluster, node).await;
+    let open = async || connection.clone().send_request(get(&url(node, path))).await.unwrap();
+    let opened = join_all((0..most).map(|_| open())).await;
     assert!(opened.iter().all(|answer| answer.status() == 200), "{path}: {:?}", opened.last());
-    let refused = request(cluster, node, get(path)).await;
-    assert_eq!((refused.status.as_u16(), &refused.json()["code"]), (503, &"unavailable".into()), "{refused:?}");
-    drop(opened);
-    eventually("a free place", async || (open(1).await[0].status() == 200).then_some(())).await;
+    assert_eq!(open().await.status(), 503);
+    let other = http2(cluster, node).await.send_request(get(&url(node, path))).await.unwrap();
+    assert_eq!(other.status(), 200);
+    drop((opened, other));
+    let unused = format!("raftkv_shared_limit_used{{limit=\"{limit}\"}} 0");
+    let metrics = async || String::from_utf8(request(cluster, node, get("/metrics")).await.body.into()).unwrap();
+    eventually("the release of all slots", async || metrics().await.contains(&unused).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_serves_so_many_streams_and_so_much_at_once() {
     let cluster = Cluster::start(1).await;
     let node = &cluster.nodes[0];
-    fill(&cluster, "/raft/events", 256).await;
-    fill(&cluster, "/v1/watch?prefix=a", 4096).await;
+    fill(&cluster, "/raft/events", "event_streams", 256).await;
+    fill(&cluster, "/v1/watch?prefix=a", "http_watches", 4096).await;
 
     // Only the header is sent.
     let json = Request::post("/v1/txn").header("content-length", (48 << 20) + 1).body(Body::empty()).unwrap();

@@ -1,4 +1,4 @@
-//! Tests how nodes start, stop, join and are reached, their settings, and the verdict on their health.
+//! Tests how nodes start, stop, join and are reached, their settings and limits, and the verdict on their health.
 
 mod draining;
 mod embedded;
@@ -7,3 +7,4 @@ mod lifecycle;
 mod membership;
 mod one_address;
 mod settings;
+mod shared_limits;

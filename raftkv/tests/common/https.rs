@@ -70,11 +70,16 @@ pub async fn http2(cluster: &Cluster, node: &TestNode) -> http2::SendRequest<Bod
 
 /// Like [`http2`], with the certificate in this directory, if one is given.
 pub async fn http2_with(cluster: &Cluster, node: &TestNode, client: Option<&Path>) -> http2::SendRequest<Body> {
+    try_http2(cluster, node, client).await.expect("the node has closed the connection")
+}
+
+/// Like [`http2_with`], for a connection that the node may close after the TLS handshake.
+pub async fn try_http2(cluster: &Cluster, node: &TestNode, client: Option<&Path>) -> Option<http2::SendRequest<Body>> {
     let io = connect(node, http2_tls(&cluster.out(), client)).await;
-    let (sender, connection) = http2::handshake(TokioExecutor::new(), io).await.unwrap();
+    let (sender, connection) = http2::handshake(TokioExecutor::new(), io).await.ok()?;
     // The connection closes when its sender and the last response are dropped.
     tokio::spawn(connection);
-    sender
+    Some(sender)
 }
 
 /// Opens a connection for gRPC, with the admin's certificate or without one.

@@ -4,8 +4,11 @@
 //! `scripts/setup prometheus` downloads Prometheus.
 
 use crate::common::faults::Injection;
+use crate::common::https::{http2, url};
 use crate::common::prometheus::{Prometheus, RULES, path, read};
 use crate::common::{Cluster, RAFTKV, TestNode, eventually, stderr, tool};
+use axum::body::Body;
+use futures_util::future::join_all;
 use raft::Membership;
 use raftkv::config::FILE_NAME;
 use std::fs;
@@ -63,6 +66,11 @@ async fn each_alert_fires_in_its_trouble() {
     sees("RaftkvCertificateExpires").await;
     sees("RaftkvDiskNearlyFull").await;
     sees("RaftkvBackupOld").await;
+    let mut connection = http2(&cluster, &cluster.nodes[0]).await;
+    let events = || hyper::Request::get(url(&cluster.nodes[0], "/raft/events")).body(Body::empty()).unwrap();
+    let streams = join_all((0..256).map(|_| connection.send_request(events()))).await;
+    sees("RaftkvNearLimit").await;
+    drop((streams, connection));
     for _ in 0..8 {
         let transfer = cluster.cli(&["leader", "transfer"]);
         assert!(transfer.status.success(), "{}", stderr(&transfer));

@@ -8,4 +8,5 @@ pub mod login;
 pub mod requests;
 pub mod runtime;
 pub mod service;
+pub mod shares;
 pub mod watch;

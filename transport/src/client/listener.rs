@@ -91,6 +91,13 @@ pub trait ClientService: Send + Sync + 'static {
         Box::pin(std::future::pending())
     }
 
+    /// Decides whether a client may keep a new connection, and returns a value that is dropped when the
+    /// connection ends. The error is the reason for the client. By default, accepts every connection.
+    #[doc(hidden)]
+    fn admit_connection(&self, _client: &Identity, _address: SocketAddr) -> Result<Box<dyn Send>, String> {
+        Ok(Box::new(()))
+    }
+
     /// Returns where to send the datagrams of a client that wants to reach this address through this
     /// node, if the address is that of a member. By default, nothing is relayed.
     #[doc(hidden)]
@@ -411,13 +418,13 @@ async fn run(
 
 /// A connection that was accepted.
 enum Admitted {
-    Client(Box<Greeted>),
+    Client(Box<Greeted>, Box<dyn Send>),
     EnrollingClient(Box<EnrollingClient>, OwnedSemaphorePermit),
 }
 
 async fn serve(shared: Arc<ListenerShared>, admitted: Admitted) {
     match admitted {
-        Admitted::Client(greeted) => requests::serve_connection(shared, *greeted).await,
+        Admitted::Client(greeted, _slot) => requests::serve_connection(shared, *greeted).await,
         Admitted::EnrollingClient(enrolling_client, _slot) => enrolling_client.serve(&*shared.service).await,
     }
 }
@@ -438,13 +445,13 @@ async fn greet(shared: Arc<ListenerShared>, connection: Connection) -> Result<Ad
             Ok(client) => hello(&shared, &connection, client).await,
             Err(refusal) => Err(refusal),
         };
-    outcome.map(|greeted| Admitted::Client(Box::new(greeted))).map_err(|refusal| {
+    outcome.map_err(|refusal| {
         refusal.close(&connection);
         refusal.reason
     })
 }
 
-async fn hello(shared: &ListenerShared, connection: &Connection, client: Identity) -> Result<Greeted, Refusal> {
+async fn hello(shared: &ListenerShared, connection: &Connection, client: Identity) -> Result<Admitted, Refusal> {
     let protocol = |reason: String| Refusal::new(RefusalCode::Protocol, reason);
     let (send, receive) = connection.accept_bi().await.map_err(|cause| protocol(cause.to_string()))?;
     let mut reader = FrameReader::new(receive);
@@ -452,7 +459,10 @@ async fn hello(shared: &ListenerShared, connection: &Connection, client: Identit
     let Some(Frame { kind: kind::HELLO, body, .. }) = frame else {
         return Err(protocol("the first frame is not Hello".to_owned()));
     };
-    reply_to_hello(shared, connection, client, (send, reader), body).await
+    let slot = shared.service.admit_connection(&client, quic::plain(connection.remote_address()));
+    let slot = slot.map_err(|reason| Refusal::new(RefusalCode::NotTaken, reason))?;
+    let greeted = reply_to_hello(shared, connection, client, (send, reader), body).await?;
+    Ok(Admitted::Client(Box::new(greeted), slot))
 }
 
 async fn reply_to_hello(

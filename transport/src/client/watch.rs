@@ -15,6 +15,7 @@ use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 use protocol::proto::client as wire;
 use std::future::Future;
+use std::net::SocketAddr;
 
 /// Pieces of at least this many bytes are shared between streams; smaller ones are copied.
 const SHARED_BYTES_MIN: usize = 4 << 10;
@@ -66,9 +67,17 @@ pub struct WatchFrame(Vec<Bytes>);
 /// failure, because a watch has no normal end.
 pub struct WatchResponder {
     pub(crate) stream: ResponseStream,
+    pub(crate) address: Option<SocketAddr>,
 }
 
 impl WatchResponder {
+    /// Returns the client's end of the connection.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn address(&self) -> Option<SocketAddr> {
+        self.address
+    }
+
     /// Encodes a reply with these events. It tells the client that everything up to and including
     /// `revision` has been sent. Encoding is separate from [`send`](WatchResponder::send), so that
     /// the caller can release the events before it waits for the client.

@@ -35,8 +35,8 @@ pub enum RefusalCode {
     Protocol,
     /// The Hello took too long.
     HelloTimeout,
-    /// For streams: the receiver read nothing for too long. For connections between nodes: the node
-    /// cannot accept another connection.
+    /// For streams: the receiver read nothing for too long. For connections: the node cannot accept
+    /// another connection.
     NotTaken,
     /// A code that this version does not know.
     Unknown(u32),

@@ -2,7 +2,7 @@
 //!
 //! | limit | when it is exceeded |
 //! |---|---|
-//! | [`CALLS_MAX`], [`ANONYMOUS_CALLS_MAX`], the memory budget for requests | `too many requests` |
+//! | [`CALLS_MAX`], [`ANONYMOUS_CALLS_MAX`], the shared limit on streams, the memory budget for requests | `too many requests` |
 //! | `node.etcd_request_bytes_max` | `request is too large`; gRPC's own error if the request is far above the limit |
 //! | [`SMALL_BYTES_MAX`] for a login, `MemberAdd` or `MemberUpdate`, [`STREAMED_BYTES_MAX`] on a stream | gRPC's own error |
 //! | [`REQUEST_TIMEOUT`] | `request timed out` |
@@ -35,6 +35,7 @@ use futures_util::stream::{Stream, StreamExt, iter};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use prost::Message;
+use protocol::internal::Source;
 use std::convert::Infallible;
 use std::io::Read;
 use std::sync::Arc;
@@ -44,11 +45,11 @@ use tonic::codec::CompressionEncoding;
 use tonic::{Code, Status};
 use tower::Service;
 
-/// The maximum number of concurrent calls from all clients, including open streams and calls whose
-/// response has not been read yet.
+/// The maximum number of concurrent calls from all clients, including calls whose response has not
+/// been read yet. Streams that have no end have a limit of their own.
 const CALLS_MAX: usize = 1 << 15;
-/// The maximum number of concurrent unauthenticated calls. They are counted separately, so that
-/// they cannot lock out users.
+/// The maximum number of concurrent logins. They are counted separately, so that they cannot lock
+/// out users.
 const ANONYMOUS_CALLS_MAX: usize = 2048;
 /// Requests and responses up to this size are limited only by [`CALLS_MAX`], so they still succeed
 /// while large messages use up the memory budget.
@@ -232,34 +233,50 @@ impl EtcdApi {
     /// Handles a call from a client that must log in first. As in etcd, a watch stream still opens
     /// and each watch on it is rejected, because client libraries would reopen a failed stream
     /// forever.
-    pub(in crate::api) async fn refuse(&self, why: Status, mut request: Request) -> Response {
+    pub(in crate::api) async fn refuse(
+        &self,
+        why: Status,
+        source: Option<Arc<Source>>,
+        mut request: Request,
+    ) -> Response {
         if service_and_method(request.uri().path()) != (watch_server::SERVICE_NAME, "Watch") {
             return why.into_http();
         }
         request.extensions_mut().insert(NotAdmitted(why));
-        Box::pin(self.serve(ApiClient::default(), Arc::default(), request)).await
+        Box::pin(self.serve(ApiClient { source, ..ApiClient::default() }, Arc::default(), request)).await
+    }
+
+    /// Handles a call that has a stream of requests.
+    async fn open_stream(&self, request: Request) -> Result<Response, Status> {
+        let (limits, is_admitted) = (&self.node().limits, request.extensions().get::<NotAdmitted>().is_none());
+        let limit = if is_admitted { &limits.etcd_streams } else { &limits.denied_streams };
+        let slot = limit.take(&self.client.holder()).map_err(|_| too_many_requests())?;
+        let (head, body) = request.into_parts();
+        self.check_leader(&head.headers).await?;
+        let uri = head.uri.clone();
+        let (service, method) = service_and_method(uri.path());
+        self.check_open(service).await?;
+        let answer = if service == lease_server::SERVICE_NAME {
+            self.serve_keep_alives(head.headers, body).await
+        } else {
+            Box::pin(self.dispatch(service, method, Request::from_parts(head, body), STREAMED_BYTES_MAX)).await?
+        };
+        Ok(hold_slot(slot, answer))
     }
 
     async fn answer_call(&self, request: Request) -> Result<Response, Status> {
         let limits = &self.limits;
+        if has_request_stream(request.uri().path()) {
+            return self.open_stream(request).await;
+        }
         let is_login = LOGIN_PATHS.contains(&request.uri().path());
-        let is_anonymous = is_login || request.extensions().get::<NotAdmitted>().is_some();
-        let slots = if is_anonymous { &limits.anonymous_calls } else { &limits.calls };
+        let slots = if is_login { &limits.anonymous_calls } else { &limits.calls };
         let slot = slots.clone().try_acquire_owned().map_err(|_| too_many_requests())?;
         let (head, body) = request.into_parts();
         self.check_leader(&head.headers).await?;
         let uri = head.uri.clone();
         let (service, method) = service_and_method(uri.path());
         self.check_open(service).await?;
-        if (service, method) == (lease_server::SERVICE_NAME, "LeaseKeepAlive") {
-            return Ok(hold_slot(slot, self.serve_keep_alives(head.headers, body).await));
-        }
-        if has_request_stream(uri.path()) {
-            return Ok(hold_slot(
-                slot,
-                Box::pin(self.dispatch(service, method, Request::from_parts(head, body), STREAMED_BYTES_MAX)).await?,
-            ));
-        }
         // These two membership requests contain a list, which takes more memory once it is decoded.
         let is_small = is_login || matches!(method, "MemberAdd" | "MemberUpdate");
         let bytes_max = if is_small { SMALL_BYTES_MAX } else { limits.request_bytes_max + EXCESS_BYTES_MAX };
@@ -291,7 +308,11 @@ impl EtcdApi {
                 let answer =
                     Box::pin(self.dispatch(service, method, Request::from_parts(head, message.into()), bytes_max))
                         .await?;
-                if matches!(method, "RangeStream" | "Observe" | "Snapshot") {
+                if method == "Observe" {
+                    let slot = self.node().limits.etcd_streams.take(&self.client.holder());
+                    return Ok(hold_slot(slot.map_err(|_| too_many_requests())?, answer));
+                }
+                if matches!(method, "RangeStream" | "Snapshot") {
                     return Ok(hold_slot(slot, answer));
                 }
                 answer.into_body().collect().await.map_err(|error| Status::internal(error.to_string()))?.to_bytes()
@@ -412,7 +433,7 @@ pub(super) fn trailers_of(status: &Status) -> Frame<Bytes> {
 }
 
 /// Holds a call's slot until its response ends.
-fn hold_slot(slot: OwnedSemaphorePermit, answer: Response) -> Response {
+pub(crate) fn hold_slot(slot: impl Send + 'static, answer: Response) -> Response {
     answer.map(|body| {
         Body::new(body.map_frame(move |frame| {
             let _slot = &slot;

@@ -15,11 +15,17 @@ use tokio::time::timeout;
 use tonic::service::Routes;
 use tonic_health::server::health_reporter;
 
+/// A request of the health service contains only the name of a service.
+const REQUEST_BYTES_MAX: usize = 1024;
+
 pub(super) fn router(api: Arc<EtcdApi>) -> Router {
-    // As in etcd, the service reports "serving" as long as the process responds.
+    Router::new().route("/health", get(health)).route("/version", get(version)).with_state(api)
+}
+
+/// Returns the gRPC health service. As in etcd, it reports "serving" as long as the process responds.
+pub(crate) fn health_service() -> Router {
     let (_, service) = health_reporter();
-    let service = Routes::new(service).into_axum_router().reset_fallback();
-    Router::new().route("/health", get(health)).route("/version", get(version)).with_state(api).merge(service)
+    Routes::new(service.max_decoding_message_size(REQUEST_BYTES_MAX)).into_axum_router().reset_fallback()
 }
 
 #[derive(Serialize)]

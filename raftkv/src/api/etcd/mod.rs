@@ -38,7 +38,10 @@ mod watch;
 
 pub(super) use call::deadline::with_deadline;
 pub(super) use errors::{invalid_auth_token, user_empty};
-pub(super) use grpc::{SMALL_BYTES_MAX, has_request_stream, is_call, is_grpc, may_stay_unread, unknown_service};
+pub(super) use grpc::{
+    SMALL_BYTES_MAX, has_request_stream, hold_slot, is_call, is_grpc, may_stay_unread, unknown_service,
+};
+pub(super) use health::health_service;
 pub(super) use json::{JSON_PREFIX, JsonAnswer, JsonCalls, refused, with_current_prefix};
 pub(crate) use metrics::GrpcMetrics;
 pub(super) use watch::priority::WatchPriority;
@@ -72,9 +75,6 @@ const PROGRESS_INTERVAL_MS: u64 = 5_000;
 /// The maximum number of concurrent password checks. Other logins wait in their calls, so no hash
 /// is computed for a client that disconnects in the meantime.
 const LOGINS_MAX: usize = 2;
-/// The maximum number of concurrent watches. Each watch with pending events holds a reply of about
-/// 32 KiB.
-const WATCHES_MAX: usize = 1 << 16;
 
 /// State that the services share.
 pub(crate) struct Shared {
@@ -95,7 +95,6 @@ pub(crate) struct Shared {
     /// The maximum number of comparisons in a transaction, and of operations in each branch. A
     /// nested transaction shares this limit with the transactions that enclose it.
     operations_max: usize,
-    watch_slots: Arc<Semaphore>,
     keep_alive_bytes: Arc<Semaphore>,
     login_slots: Arc<Semaphore>,
     progress_interval_ms: u64,
@@ -143,7 +142,6 @@ impl EtcdApi {
             metrics: diagnostics.grpc.clone(),
             limits: CallLimits::new(config.etcd_request_bytes_max(), memory.per_protocol),
             operations_max: api.etcd_operations_max() as usize,
-            watch_slots: Arc::new(Semaphore::new(WATCHES_MAX)),
             keep_alive_bytes: Arc::new(Semaphore::new(memory.keep_alives)),
             login_slots: Arc::new(Semaphore::new(LOGINS_MAX)),
             progress_interval_ms: node.etcd_progress_interval_ms.unwrap_or(PROGRESS_INTERVAL_MS),

@@ -35,8 +35,10 @@ const MONITORING_PATHS: [&str; 6] =
     ["/metrics", "/raft/events", "/raft/health", "/raft/history", "/raft/members", "/raft/status"];
 /// The client of a connection, and its login.
 pub(crate) struct Connection {
-    client: ApiClient,
+    pub(super) client: ApiClient,
     address: SocketAddr,
+    /// Set if the connection exceeds its client's share, so that it serves only probes.
+    pub(super) excess: Option<Problem>,
     /// Set if the client's certificate was already revoked when it connected.
     pub(super) revoked: Option<String>,
     /// Whether the client has a trusted certificate that does not name it.
@@ -59,7 +61,16 @@ impl Connection {
         let certificate = client.name.as_deref().map(str::to_owned);
         client.source = Some(Arc::new(Source { certificate, address: Some(address) }));
         let (login, priority) = Default::default();
-        Connection { client, address, revoked: None, has_unnamed_certificate, has_common_name: false, login, priority }
+        Connection {
+            client,
+            address,
+            excess: None,
+            revoked: None,
+            has_unnamed_certificate,
+            has_common_name: false,
+            login,
+            priority,
+        }
     }
 
     /// Returns the user of a token. `user_at` returns that user if the token is valid at a given
@@ -180,6 +191,9 @@ impl HttpApi {
         if is_host_refused || !is_same_origin(head, client.is_plaintext) {
             let detail = "cross-origin requests are not allowed; without TLS, the host must be localhost or 127.0.0.1";
             return Err(Refusal::Problem(Problem::new(StatusCode::FORBIDDEN, "permission", detail)));
+        }
+        if let Some(problem) = &connection.excess {
+            return Err(Refusal::Problem(problem.clone()));
         }
         if let Some(reason) = &connection.revoked {
             return Err(Refusal::Problem(Problem::new(StatusCode::UNAUTHORIZED, "permission", reason)));

@@ -2,7 +2,7 @@
 //!
 //! | limit | when it is exceeded |
 //! |---|---|
-//! | [`CONNECTIONS_MAX`] | a new connection is closed immediately |
+//! | the shared limit on connections | 503 except for probes, or the connection is closed |
 //! | [`HANDSHAKE_TIMEOUT`], [`HEADER_TIMEOUT`] | the connection is closed |
 //! | [`HEADER_BYTES_MAX`]; 100 fields over HTTP/1.1 | 431; 414 for a URI above 65,534 bytes |
 //! | [`STREAMS_MAX`] | a new request waits in the client, or is rejected |
@@ -12,7 +12,7 @@
 //! | the memory budget for responses | 503 |
 //! | [`WRITE_TIMEOUT`] | the connection is closed |
 //! | [`CALL_TIMEOUT`](crate::service::caller::CALL_TIMEOUT) | 503; 504 if the outcome is unknown |
-//! | [`EVENT_STREAMS_MAX`], [`WATCHES_MAX`] | 503 |
+//! | the shared limits on event streams, watches and health checks | 503 |
 //! | [`STATUS_TIMEOUT`] | the member is shown without a status |
 //! | [`LOG_ENTRIES_MAX`], [`LOG_BYTES_MAX`] | older entries are omitted |
 //! | [`GRACE`] | the connection is closed |
@@ -22,8 +22,8 @@
 
 use std::time::Duration;
 
-/// The maximum number of concurrent connections.
-pub(super) const CONNECTIONS_MAX: usize = 4096;
+/// How long a connection beyond its caller's share may last. That is enough for a probe or an error.
+pub(super) const EXCESS_TIME_MAX: Duration = Duration::from_secs(3);
 /// The time allowed for the TLS handshake.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time allowed for the header of a request, and for the next request on an HTTP/1.1
@@ -43,10 +43,6 @@ pub(super) const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) const LOGIN_BYTES_MAX: usize = 16 << 20;
 /// How long a client may go without reading any of a pending response.
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The maximum number of open event streams.
-pub(super) const EVENT_STREAMS_MAX: usize = 256;
-/// The maximum number of concurrent watches. Each watch holds up to two batches of about 32 KiB.
-pub(super) const WATCHES_MAX: usize = 4096;
 /// The time allowed for another member to report its status.
 pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of log entries in one response.

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | this module | the router and the shared state |
 //! | `connection`, `limits` | accepting connections, and the limits on them |
-//! | `access` | authentication |
+//! | `access`, `health_checks` | authentication, and the limit on requests that need none |
 //! | `parameters`, `body`, `stream` | query parameters, and request and response bodies |
 //! | `routes::keys` | `/v1/kv/KEY` |
 //! | `routes::{ranges, watches, transactions, sessions, leases}` | the other routes under `/v1/` |
@@ -18,6 +18,7 @@ mod access;
 mod body;
 pub(crate) mod connection;
 mod dashboard;
+mod health_checks;
 mod limits;
 mod parameters;
 mod problem;
@@ -25,7 +26,9 @@ pub(crate) mod routes;
 mod stream;
 
 use crate::api::diagnostics::Diagnostics;
-use crate::api::etcd::{EtcdApi, JsonCalls, is_call, unknown_service, with_current_prefix, with_deadline};
+use crate::api::etcd::{
+    EtcdApi, JsonCalls, health_service, is_call, unknown_service, with_current_prefix, with_deadline,
+};
 use crate::api::memory_budget::MemoryBudget;
 use crate::config::{ApiConfig, Configuration};
 use crate::maintenance::Downloads;
@@ -42,7 +45,7 @@ use connection::listener::Handler;
 use connection::refusals::RefusalLog;
 use connection::unread;
 use futures_util::future::{BoxFuture, FutureExt};
-use limits::{EVENT_STREAMS_MAX, LOGIN_BYTES_MAX, WATCHES_MAX};
+use limits::LOGIN_BYTES_MAX;
 use problem::Problem;
 use raft::Changed;
 use routes::cluster;
@@ -57,7 +60,7 @@ use routes::sessions;
 use routes::transactions;
 use routes::watches;
 use std::sync::Arc;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tower::Service as _;
 use transport::Credentials;
 
@@ -78,8 +81,6 @@ pub(crate) struct HttpApi {
     login_budget: MemoryBudget,
     /// The memory budget for values that clients have not read yet.
     response_budget: MemoryBudget,
-    event_streams: Arc<Semaphore>,
-    watch_slots: Arc<Semaphore>,
     diagnostics: Arc<Diagnostics>,
     for_etcd: EtcdApi,
     etcd_json: JsonCalls,
@@ -109,8 +110,6 @@ impl HttpApi {
             request_budget: MemoryBudget::new(budget_bytes),
             login_budget: MemoryBudget::new(LOGIN_BYTES_MAX),
             response_budget: MemoryBudget::new(budget_bytes),
-            event_streams: Arc::new(Semaphore::new(EVENT_STREAMS_MAX)),
-            watch_slots: Arc::new(Semaphore::new(WATCHES_MAX)),
         }
     }
 
@@ -136,13 +135,17 @@ impl HttpApi {
             Ok(client) => {
                 self.for_etcd.serve(client, connection.priority.clone(), Request::from_parts(head, body)).await
             }
-            Err(Refusal::Etcd(why)) => Box::pin(self.for_etcd.refuse(why, Request::from_parts(head, body))).await,
+            Err(Refusal::Etcd(why)) => {
+                let source = connection.client.source.clone();
+                Box::pin(self.for_etcd.refuse(why, source, Request::from_parts(head, body))).await
+            }
             Err(refusal @ Refusal::Problem(_)) => refusal.answer(&head),
         }
     }
 
     fn router(api: Arc<HttpApi>) -> Router {
-        let for_all = api.for_etcd.open_routes();
+        let health_service = health_service().route_layer(from_fn_with_state(api.clone(), health_checks::limit));
+        let for_all = api.for_etcd.open_routes().merge(health_service);
         let for_clients = Router::new()
             .route("/raft/status", get(node::status))
             .route("/raft/members", get(cluster::members))

@@ -1,5 +1,6 @@
 //! Errors as `application/problem+json` (RFC 9457), with the same messages as the command line.
 
+use crate::service::shared_limits::ShareUsedUp;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
@@ -92,6 +93,12 @@ impl Problem {
     pub(super) fn unexpected_response() -> Problem {
         let detail = "the response does not match the request";
         Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", detail)
+    }
+}
+
+impl From<ShareUsedUp> for Problem {
+    fn from(used_up: ShareUsedUp) -> Problem {
+        Problem::unavailable(used_up.to_string())
     }
 }
 

@@ -16,6 +16,7 @@ use replica::internal::migration::is_barred;
 use replica::internal::requests::{ReadLevel, error};
 use replica::internal::service::{Answer, Interest, Service};
 use replica::internal::shared_state::SharedState;
+use replica::internal::shares::Holder;
 use sessions::UserSessions;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -56,6 +57,11 @@ impl ApiClient {
     pub(crate) fn requester(&self) -> Requester<'_> {
         let is_allowed = |name: &&str| !self.barred_by.as_ref().is_some_and(|state| is_barred(&state.reader(), name));
         self.name.as_deref().filter(is_allowed).map_or(Requester::Unnamed, Requester::User)
+    }
+
+    /// Returns the caller that a shared limit counts.
+    pub(crate) fn holder(&self) -> Holder {
+        Holder::on_connection(self.name.clone(), self.source.as_ref().and_then(|source| source.address))
     }
 
     pub(crate) fn sender(&self) -> Sender<'_> {

@@ -56,8 +56,12 @@ struct Event {
 }
 
 impl Assessment {
-    pub(crate) fn json(&self) -> Value {
-        let mut object = json!(self.verdict);
+    pub(crate) fn json(&self, shows_callers: bool) -> Value {
+        let mut verdict = self.verdict.clone();
+        if !shows_callers {
+            verdict.hide_callers();
+        }
+        let mut object = json!(verdict);
         object["since"] = self.since.into();
         for (position, since) in self.problems_since.iter().enumerate() {
             object["problems"][position]["since"] = (*since).into();
@@ -165,7 +169,7 @@ mod tests {
         record(&mut history, 100, 0, 0);
         record(&mut history, 110, 500, 6_000);
         record(&mut history, 120, 7, 16_000);
-        let health = history.latest().unwrap().json();
+        let health = history.latest().unwrap().json(true);
         assert_eq!((&health["since"], &health["problems"][1]["since"]), (&json!(110), &json!(110)));
         record(&mut history, 130, 17, 0);
         let past = history.json(0);

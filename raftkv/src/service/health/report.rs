@@ -103,6 +103,7 @@ impl Health {
             settings: Some(node.settings.list()),
             sync_us: microseconds(vitals.sync_time()),
             commit_us: measured.commit_time.map(microseconds),
+            shortages: node.limits.shortages(),
             compacted_early_ms: measured.since_early_compaction.map(milliseconds),
         })
     }

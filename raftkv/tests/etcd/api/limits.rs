@@ -115,19 +115,25 @@ async fn each_page_of_a_list_counts_the_rest_at_its_revision() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_opens_streams_without_end_is_refused() {
-    const CALLS_MAX: usize = 1 << 15;
+    const STREAMS_MAX: usize = 1 << 15;
     const PER_CONNECTION: usize = 4096;
     let cluster = Cluster::start(1).await;
+    let connect = async || grpc(&cluster, &cluster.nodes[0], true).await;
+    let open = async |channel: &Channel| WatchClient::new(channel.clone()).watch(tokio_stream::empty()).await;
     let mut streams = Vec::new();
-    while streams.len() < CALLS_MAX {
-        let client = WatchClient::new(grpc(&cluster, &cluster.nodes[0], true).await);
-        let opened = (0..PER_CONNECTION).map(async |_| client.clone().watch(tokio_stream::empty()).await.unwrap());
+    while streams.len() < STREAMS_MAX {
+        let channel = connect().await;
+        let opened = (0..PER_CONNECTION).map(async |_| open(&channel).await.unwrap());
         streams.extend(timeout(DEADLINE, join_all(opened)).await.unwrap());
     }
-    let kv = KvClient::new(grpc(&cluster, &cluster.nodes[0], true).await);
+    // A further connection gets a part of the reserve.
+    let channel = connect().await;
+    let reserve = timeout(DEADLINE, join_all((0..PER_CONNECTION).map(|_| open(&channel)))).await.unwrap();
+    assert_eq!(reserve.iter().filter(|opened| opened.is_ok()).count(), STREAMS_MAX / 16);
     let too_many = (Code::ResourceExhausted, "etcdserver: too many requests".to_owned());
-    assert_eq!(refusal(kv.clone().range(get("k")).await), too_many);
-    cluster.client().put(("k", "other ports are served")).await.unwrap();
+    assert_eq!(refusal(open(&channel).await), too_many);
+    KvClient::new(channel.clone()).range(get("k")).await.unwrap();
+    open(&connect().await).await.unwrap();
     drop(streams);
-    eventually("a free place", async || kv.clone().range(get("k")).await.ok()).await;
+    eventually("a free slot", async || open(&channel).await.ok()).await;
 }

@@ -103,7 +103,8 @@ async fn serve_watch(shared: Arc<ConnectionShared>, send: SendStream, mut reader
         (Ok(request), (Ok(connection_slot), Ok(listener_slot))) => {
             let unread = shared.listener.unread.clone();
             let stream = ResponseStream::new(send, envelope.request, unread, vec![connection_slot, listener_slot]);
-            return shared.listener.service.watch(&shared.client, request, WatchResponder { stream });
+            let responder = WatchResponder { stream, address: shared.source.address };
+            return shared.listener.service.watch(&shared.client, request, responder);
         }
         (Err(cause), _) => (ErrorCode::Invalid, format!("the watch request cannot be decoded: {cause}")),
         (Ok(_), slots) => {

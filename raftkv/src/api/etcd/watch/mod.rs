@@ -169,8 +169,8 @@ impl WatchStream {
         let keys = KeyRange { start: &range.start, end: range.end.as_deref() };
         self.api.permit(|access, user| access.may(user, Right::Read, keys)).map_err(|error| reason(&error))?;
         let id = responder.choose_id(create.watch_id).ok_or("mvcc: duplicate watch ID provided on the WatchStream")?;
-        let slot =
-            self.api.watch_slots.clone().try_acquire_owned().map_err(|_| too_many_requests().message().to_owned())?;
+        let slot = self.api.node().limits.etcd_watches.take(&self.api.client.holder());
+        let slot = slot.map_err(|_| too_many_requests().message().to_owned())?;
         let from = u64::try_from(create.start_revision).ok().filter(|from| *from > 0).unwrap_or(newest + 1);
         let without = |filter: FilterType| create.filters.contains(&filter.into());
         let request = wire::WatchRequest {

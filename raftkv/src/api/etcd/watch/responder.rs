@@ -7,10 +7,10 @@ use crate::api::etcd::{EtcdApi, signed};
 use crate::node::threads::watches::Progress;
 use etcd_api::etcdserverpb::WatchResponse;
 use futures_util::future::AbortHandle;
+use replica::internal::shares::Slot;
 use replica::internal::watch::StreamProgress;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
-use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 use transport::proto::client as wire;
 use wire::ErrorCode;
@@ -36,7 +36,7 @@ pub(super) struct RunningWatch {
     pub(super) from: u64,
     /// `None` if the watch filters out all events.
     pub(super) subtask: Option<(AbortHandle, ProgressCell)>,
-    pub(super) _slot: OwnedSemaphorePermit,
+    pub(super) _slot: Slot,
 }
 
 impl Responder {

@@ -9,11 +9,12 @@ use super::slow_readers::UnreadResponses;
 use crate::api::etcd::{has_request_stream, may_stay_unread};
 use crate::api::http::access::Connection;
 use crate::api::http::limits::{
-    CONNECTIONS_MAX, GRACE, HANDSHAKE_TIMEOUT, HEADER_BYTES_MAX, HEADER_TIMEOUT, STREAMS_MAX, WRITE_TIMEOUT,
+    EXCESS_TIME_MAX, GRACE, HANDSHAKE_TIMEOUT, HEADER_BYTES_MAX, HEADER_TIMEOUT, STREAMS_MAX, WRITE_TIMEOUT,
 };
 use crate::api::subtasks::Subtasks;
 use crate::node::certificates::clients::ClientCertificates;
 use crate::service::caller::ApiClient;
+use crate::service::shared_limits::{CONNECTIONS_MAX, SharedLimit};
 use axum::body::Body;
 use axum::http::Request;
 use axum::response::Response;
@@ -23,6 +24,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
+use replica::internal::shares::{Holder, Slot};
 use rustix::net::sockopt;
 use rustls::pki_types::CertificateDer;
 use std::convert::Infallible;
@@ -34,7 +36,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_io_timeout::TimeoutStream;
 use tokio_rustls::TlsAcceptor;
 use transport::internal::TcpEntrance;
@@ -77,13 +79,13 @@ struct Shared {
     read_ahead: Budget,
     handler: Handler,
     limits: ConnectionLimits,
+    connections: Arc<SharedLimit>,
     refusals: Arc<RefusalLog>,
 }
 
 /// The connection limits. They are fields so that tests can lower them.
 #[derive(Clone, Copy)]
 struct ConnectionLimits {
-    connections: usize,
     handshake: Duration,
     header: Duration,
     write: Duration,
@@ -92,36 +94,31 @@ struct ConnectionLimits {
 
 impl Default for ConnectionLimits {
     fn default() -> ConnectionLimits {
-        ConnectionLimits {
-            connections: CONNECTIONS_MAX,
-            handshake: HANDSHAKE_TIMEOUT,
-            header: HEADER_TIMEOUT,
-            write: WRITE_TIMEOUT,
-            grace: GRACE,
-        }
+        ConnectionLimits { handshake: HANDSHAKE_TIMEOUT, header: HEADER_TIMEOUT, write: WRITE_TIMEOUT, grace: GRACE }
     }
 }
 
 impl ApiListener {
-    /// Serves a port that is already bound, and a second port as soon as that is bound. Their
-    /// connections may use up to `descriptors` file descriptors.
+    /// Serves a port that is already bound, and a second port as soon as that is bound.
     pub(crate) fn start(
         listener: TcpListener,
         second: BoxFuture<'static, TcpListener>,
         tls: watch::Receiver<Arc<rustls::ServerConfig>>,
         rules: ClientRules,
         handler: Handler,
-        descriptors: usize,
+        connections: Arc<SharedLimit>,
         read_ahead_bytes: usize,
     ) -> ApiListener {
-        if descriptors < CONNECTIONS_MAX {
+        let limit = connections.pool.limit();
+        if limit < CONNECTIONS_MAX {
             tracing::warn!(
-                "the limit on open files allows only {descriptors} connections to the HTTPS port; raise the limit (`ulimit -n`, LimitNOFILE)"
+                "the limit on open files allows only {limit} connections to the HTTPS port; raise the limit (`ulimit -n`, LimitNOFILE)"
             );
         }
-        let limits = ConnectionLimits { connections: descriptors.min(CONNECTIONS_MAX), ..ConnectionLimits::default() };
+        let limits = ConnectionLimits::default();
         let read_ahead = Budget::new(read_ahead_bytes);
-        let shared = Shared { tls, rules: Arc::new(rules), read_ahead, handler, limits, refusals: Arc::default() };
+        let shared =
+            Shared { tls, rules: Arc::new(rules), read_ahead, handler, limits, connections, refusals: Arc::default() };
         ApiListener::start_with(listener, second, shared)
     }
 
@@ -147,13 +144,11 @@ async fn accept(
     mut stopped: oneshot::Receiver<()>,
 ) {
     let mut second: Option<TcpListener> = None;
-    let most = shared.limits.connections;
     let (mut connections, ending) = (JoinSet::new(), GracefulShutdown::new());
     loop {
         let accepted = tokio::select! {
             biased;
             _ = &mut stopped => break,
-            // A connection has ended, which frees its slot.
             Some(_) = connections.join_next() => continue,
             bound = &mut binding, if second.is_none() => {
                 second = Some(bound);
@@ -163,17 +158,14 @@ async fn accept(
             Some(accepted) = OptionFuture::from(second.as_ref().map(TcpListener::accept)) => accepted,
         };
         match accepted {
-            Ok(_) if connections.len() >= most => {
-                tracing::warn!(
-                    "the HTTPS port has reached its limit of {most} connections and rejects new connections"
-                );
-            }
             Ok((stream, address)) => {
-                connections.spawn(serve(stream, address, shared.clone(), ending.watcher()));
+                if let Ok(slot) = shared.connections.take(&Holder::unidentified(address.ip())) {
+                    connections.spawn(serve(stream, address, slot, shared.clone(), ending.watcher()));
+                }
             }
             Err(error) => {
                 tracing::warn!(%error, "the HTTPS port cannot accept a connection");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                sleep(ACCEPT_PAUSE).await;
             }
         }
     }
@@ -283,24 +275,39 @@ async fn until<T>(deadline: Instant, work: impl Future<Output = io::Result<T>>) 
     timeout_at(deadline, work).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-async fn serve(stream: TcpStream, address: SocketAddr, shared: Shared, watcher: Watcher) {
+async fn serve(stream: TcpStream, address: SocketAddr, mut slot: Slot, shared: Shared, watcher: Watcher) {
     let deadline = Instant::now() + shared.limits.handshake;
     let first = match until(deadline, first_bytes(&stream)).await {
         Ok(first) => first,
         Err(error) => return shared.refusals.log_handshake(address, &error),
     };
     if let Some(native) = shared.rules.native.clone().filter(|_| TcpEntrance::is_for(first[0])) {
+        // An excess tunnel keeps the slot of its handshake. The client port learns its name, and decides.
+        let _is_within_share = slot.pass_to(&Holder::tunnel(address.ip()));
         // The tunnel has a task of its own, because it must outlive this port while the client port drains.
         drop(watcher);
         let ended = tokio::spawn(native.serve(stream, address)).await;
         return tracing::debug!(?ended, "a tunnel to the client port has ended");
     }
-    let Established { stream, is_http2, client, revoked } =
-        match until(deadline, establish(stream, first, address, &shared)).await {
-            Ok(established) => established,
-            Err(error) => return shared.refusals.log_handshake(address, &error),
-        };
+    let mut established = match until(deadline, establish(stream, first, address, &shared)).await {
+        Ok(established) => established,
+        Err(error) => return shared.refusals.log_handshake(address, &error),
+    };
+    let holder = Holder::at(established.client.client.name.clone(), address.ip());
+    match shared.connections.pass(&mut slot, &holder) {
+        Ok(()) => {}
+        // A gRPC client turns to another node if the connection fails, but not if its calls fail. A client
+        // without a certificate may be a probe.
+        Err(_) if established.is_http2 && established.client.client.name.is_some() => return,
+        Err(used_up) => established.client.excess = Some(used_up.into()),
+    }
+    serve_http(established, shared, watcher).await;
+}
+
+async fn serve_http(established: Established, shared: Shared, watcher: Watcher) {
+    let Established { stream, is_http2, client, revoked } = established;
     let Shared { handler, limits, read_ahead: budget, .. } = shared;
+    let is_excess = client.excess.is_some();
     let client = Arc::new(client);
     let unread = UnreadResponses::default();
     let counted = is_http2.then(|| unread.clone());
@@ -326,11 +333,15 @@ async fn serve(stream: TcpStream, address: SocketAddr, shared: Shared, watcher: 
             Ok::<_, Infallible>(answer.await.map(count))
         }
     });
-    let connection =
-        http(is_http2, limits.header, streams).serve_connection(TokioIo::new(stream), service).into_owned();
+    let connection = {
+        let mut builder = http(is_http2, limits.header, streams);
+        builder.http1().keep_alive(!is_excess);
+        builder.serve_connection(TokioIo::new(stream), service).into_owned()
+    };
     tokio::select! {
         biased;
         reason = revoked => tracing::debug!(reason, "a connection to the HTTPS port was closed"),
+        () = sleep(EXCESS_TIME_MAX), if is_excess => {}
         never = reading_ahead => match never {},
         never = running_streams => match never {},
         ended = watcher.watch(connection) => {
@@ -397,6 +408,11 @@ mod tests {
 
     impl Port {
         async fn open(router: Router, limits: ConnectionLimits) -> Port {
+            Port::open_for(CONNECTIONS_MAX, router, limits).await
+        }
+
+        async fn open_for(connections: usize, router: Router, limits: ConnectionLimits) -> Port {
+            let connections = SharedLimit::new("connections", "connections", connections);
             let cluster = ClusterId::new("test").unwrap();
             let authority = Authority::create(cluster.clone()).unwrap();
             let validity = Validity::lasting(LEAF_VALIDITY);
@@ -413,8 +429,15 @@ mod tests {
             let address = listener.local_addr().unwrap();
             let handler = Arc::new(move |connection, request| crate::api::http::route(&router, connection, request));
             let rules = Arc::new(ClientRules { plaintext: false, cluster, certificates: None, native: None });
-            let shared =
-                Shared { tls, rules, read_ahead: Budget::new(64 << 20), handler, limits, refusals: Arc::default() };
+            let shared = Shared {
+                tls,
+                rules,
+                read_ahead: Budget::new(64 << 20),
+                handler,
+                limits,
+                connections,
+                refusals: Arc::default(),
+            };
             let client =
                 Credentials::from_pem(authority.certificate_pem(), &client.certificate_pem, &client.key_pem).unwrap();
             Port { listener: ApiListener::start_with(listener, Box::pin(pending()), shared), address, client }
@@ -476,7 +499,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_further_connection_is_closed_until_there_is_a_place() {
-        let port = Port::open(Router::new(), ConnectionLimits { connections: 2, ..ConnectionLimits::default() }).await;
+        let port = Port::open_for(2, Router::new(), ConnectionLimits::default()).await;
         let _first = port.dial("h2").await;
         let second = port.dial("http/1.1").await;
         assert_eq!(rest_of(&mut TcpStream::connect(port.address).await.unwrap()).await, b"");

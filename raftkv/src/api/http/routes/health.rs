@@ -3,23 +3,31 @@
 use crate::api::http::HttpApi;
 use crate::api::http::parameters::Parameters;
 use crate::api::http::problem::Problem;
+use crate::service::caller::ApiClient;
 use axum::Json;
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use axum::http::Uri;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
+use storage::state::Access;
 use tokio::time::{Instant, sleep};
 
 /// A node has its first verdict within this time after its start.
 const FIRST_VERDICT_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(crate) async fn verdict(State(api): State<Arc<HttpApi>>, uri: Uri) -> Result<Json<Value>, Problem> {
+pub(crate) async fn verdict(
+    State(api): State<Arc<HttpApi>>,
+    Extension(client): Extension<ApiClient>,
+    uri: Uri,
+) -> Result<Json<Value>, Problem> {
     Parameters::of(&uri)?.finish()?;
+    let permissions = api.caller.service().permissions(client.requester());
+    let is_root = permissions.check(&api.caller.node().shared.reader(), Access::may_govern).is_ok();
     let deadline = Instant::now() + FIRST_VERDICT_TIMEOUT;
     while Instant::now() < deadline {
         if let Some(assessment) = api.diagnostics.health.assessment() {
-            return Ok(Json(assessment.json()));
+            return Ok(Json(assessment.json(is_root)));
         }
         sleep(FIRST_VERDICT_TIMEOUT / 100).await;
     }

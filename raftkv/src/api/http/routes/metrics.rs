@@ -8,16 +8,18 @@ use crate::config::MemoryPlan;
 use crate::metrics::process::ProcessFacts;
 use crate::metrics::{Labels, Metrics, PREFIX};
 use crate::node::status::NodeStatus;
+use crate::service::shared_limits::SharedLimits;
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, header};
 use prometheus_client::encoding::prometheus_text;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
-use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 use raft::Role;
 use replica::internal::driver::DriverStatus;
+use replica::internal::shares::Pool;
 use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -52,6 +54,7 @@ pub(crate) async fn metrics_page(diagnostics: &Diagnostics, headers: &HeaderMap)
     scrape.of_peers(&driver, &diagnostics.metrics);
     scrape.of_links(&diagnostics.links.counts());
     scrape.of_requests(diagnostics, &driver);
+    scrape.of_limits(&node.limits);
     scrape.of_state(&status, &disk);
     scrape.of_rocksdb(&disk.rocks);
     scrape.of_health(diagnostics);
@@ -261,6 +264,19 @@ impl Scrape {
             "Number of revisions by which the slowest watch is behind",
             node.watches.backlog(node.shared.reader().revision()),
         );
+    }
+
+    fn of_limits(&mut self, limits: &SharedLimits) {
+        let each = |value: fn(&Pool) -> usize| {
+            limits.all().into_iter().map(move |limit| (limit.name.to_owned(), value(&limit.pool) as f64))
+        };
+        self.gauges("shared_limit_max", "Each limit that the callers of the node share", "limit", each(Pool::limit));
+        self.gauges("shared_limit_used", "The part of each shared limit that is in use", "limit", each(Pool::used));
+        let refusals = Family::<Labels, Counter>::default();
+        for limit in limits.all() {
+            refusals.get_or_create(&vec![("limit", limit.name.to_owned())]).inc_by(limit.refusals());
+        }
+        self.0.register("shared_limit_refusals", "Number of refusals because a caller had used up its share", refusals);
     }
 
     fn of_state(&mut self, status: &NodeStatus, disk: &FromDisk) {

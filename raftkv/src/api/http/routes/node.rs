@@ -4,20 +4,22 @@ use crate::api::http::HttpApi;
 use crate::api::http::parameters::Parameters;
 use crate::api::http::problem::Problem;
 use crate::node::status::{NodeStatus, role_name};
+use crate::service::caller::ApiClient;
 use axum::Json;
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use futures_util::stream::{Stream, unfold};
 use raft::{Changed, LogIndex, Term};
 use replica::internal::driver::DriverStatus;
 use replica::internal::members::Standing;
+use replica::internal::shares::Slot;
 use serde_json::json;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::watch;
 use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
 
 /// The minimum interval between reports of the commit index.
@@ -64,14 +66,11 @@ pub(crate) async fn is_ready(State(api): State<Arc<HttpApi>>) -> (StatusCode, &'
 /// current state.
 pub(crate) async fn events(
     State(api): State<Arc<HttpApi>>,
+    Extension(client): Extension<ApiClient>,
     uri: Uri,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, Problem> {
     Parameters::of(&uri)?.finish()?;
-    let slot = api
-        .event_streams
-        .clone()
-        .try_acquire_owned()
-        .map_err(|_| Problem::unavailable("this node has reached its limit of event streams; try another node"))?;
+    let slot = api.caller.node().limits.event_streams.take(&client.holder())?;
     let mut role = api.role.clone();
     role.mark_changed();
     let mut ticks = interval(COMMIT_INTERVAL);
@@ -91,7 +90,7 @@ struct Feed {
     /// The newest term whose leader was reported.
     announced: Option<Term>,
     waiting: VecDeque<Event>,
-    _slot: OwnedSemaphorePermit,
+    _slot: Slot,
 }
 
 impl Feed {

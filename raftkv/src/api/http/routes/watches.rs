@@ -21,11 +21,12 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use protocol::kv::Watch;
+use replica::internal::shares::Slot;
 use replica::internal::watch::WatchSink;
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 use transport::proto::client as wire;
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -44,11 +45,7 @@ pub(crate) async fn watch(
         progress_interval_ms: u64::try_from(PROGRESS_INTERVAL.as_millis()).expect("it is a short time"),
         ..request(&uri, &headers)?.to_wire()
     };
-    let slot = api
-        .watch_slots
-        .clone()
-        .try_acquire_owned()
-        .map_err(|_| Problem::unavailable("this node has reached its limit of HTTP watches; try another node"))?;
+    let slot = api.caller.node().limits.http_watches.take(&client.holder())?;
     let watch = |events| {
         connection.spawn(api.caller.pipeline().serve_watch(client.requester(), request.clone(), Events(events)));
     };
@@ -83,7 +80,7 @@ struct Rest {
     /// Ends the watch when the node is cut off, which a client could not distinguish from a range
     /// without changes.
     leaderless: BoxFuture<'static, ()>,
-    _slot: OwnedSemaphorePermit,
+    _slot: Slot,
 }
 
 async fn next(rest: Option<Rest>) -> Option<(Result<Bytes, Aborted>, Option<Rest>)> {
