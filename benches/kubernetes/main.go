@@ -5,6 +5,8 @@
 // It runs the phases that its arguments name, in order. A name may end with its own duration, as in
 // "queue:50s". For each phase it prints the line "started" when the measurement begins, and one line
 // of JSON when the measurement ends, so that the caller can attribute the store's work to the phase.
+//
+// With -role, it instead plays one part of the scenario `neighbours`: the victim or a neighbour.
 package main
 
 import (
@@ -13,7 +15,6 @@ import (
 	"flag"
 	"fmt"
 	"maps"
-	"math"
 	"os"
 	"runtime/debug"
 	"slices"
@@ -22,7 +23,6 @@ import (
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 )
 
 const (
@@ -48,13 +48,14 @@ type result struct {
 
 // A load holds the clients and the settings that all phases share.
 type load struct {
-	endpoints          []string
-	files              transport.TLSInfo
-	clients            []*clientv3.Client
-	objects, leases    *resource
-	nodes              int
-	duration           time.Duration
-	compactionInterval time.Duration
+	endpoints            []string
+	files                transport.TLSInfo
+	clients              []*clientv3.Client
+	objects, leases      *resource
+	nodes                int
+	duration             time.Duration
+	compactionInterval   time.Duration
+	probeWithCertificate bool
 }
 
 func main() {
@@ -75,6 +76,8 @@ func run() error {
 	flag.StringVar(&l.files.KeyFile, "key", "", "the client key")
 	duration := flag.Duration("duration", time.Minute, "the duration of each sustained phase")
 	flag.DurationVar(&l.compactionInterval, "compaction", 15*time.Second, "the interval between compactions")
+	role := flag.String("role", "", "play the victim or the neighbour of this name, instead of running phases")
+	flag.BoolVar(&l.probeWithCertificate, "probe-with-cert", false, "present the client certificate in the victim's probes")
 	flag.Parse()
 	phases := map[string]func(context.Context) (result, error){
 		"create": l.create, "update": l.update, "paced": l.updateOnSchedule, "get": l.get, "list": l.list,
@@ -82,8 +85,8 @@ func run() error {
 		"keep-alive": l.keepAlive, "mutex": l.mutex, "queue": l.queue,
 	}
 	names := strings.Join(slices.Sorted(maps.Keys(phases)), ", ")
-	if *endpoints == "" || flag.NArg() == 0 || *objects < 1 || *leases < 1 || l.nodes < 1 {
-		return fmt.Errorf("usage: -endpoints LIST [OPTION...] PHASE[:DURATION]...; the phases are %s", names)
+	if *endpoints == "" || (flag.NArg() == 0) == (*role == "") || *objects < 1 || *leases < 1 || l.nodes < 1 {
+		return fmt.Errorf("usage: -endpoints LIST [OPTION...] {PHASE[:DURATION]... | -role NAME}; the phases are %s", names)
 	}
 	l.endpoints = strings.Split(*endpoints, ",")
 	l.objects = newResource("pods", *objects, objectBytes)
@@ -91,13 +94,15 @@ func run() error {
 
 	// The generator shares the CPUs with the store, so it trades memory for fewer collections.
 	debug.SetGCPercent(800)
-	for range apiServers {
-		client, err := l.connect(l.endpoints)
-		if err != nil {
-			return err
-		}
+	if *role != "" {
+		l.duration = *duration
+		return l.play(context.Background(), *role)
+	}
+	if err := l.connectAPIServers(); err != nil {
+		return err
+	}
+	for _, client := range l.clients {
 		defer client.Close()
-		l.clients = append(l.clients, client)
 	}
 
 	for _, argument := range flag.Args() {
@@ -121,23 +126,6 @@ func run() error {
 		}
 	}
 	return nil
-}
-
-func (l *load) connect(endpoints []string) (*clientv3.Client, error) {
-	config := clientv3.Config{
-		Endpoints:          endpoints,
-		DialTimeout:        10 * time.Second,
-		MaxCallRecvMsgSize: math.MaxInt32,
-		Logger:             zap.NewNop(),
-	}
-	if l.files.TrustedCAFile != "" {
-		tls, err := l.files.ClientConfig()
-		if err != nil {
-			return nil, err
-		}
-		config.TLS = tls
-	}
-	return clientv3.New(config)
 }
 
 // start tells the caller that a measurement begins, and returns the time.

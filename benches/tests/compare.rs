@@ -116,8 +116,9 @@ fn both_stores_serve_the_go_client_and_a_distant_client() {
             "1",
             "--scenarios-only",
             "--scenarios",
-            "kubernetes-updates,fan-out,keep-alive,mutex,queue,distance",
+            "kubernetes-updates,fan-out,keep-alive,mutex,queue,distance,neighbours",
         ])
+        .args(["--neighbours", "logins"])
         .args(["--kubernetes-seconds", "2", "--seconds", "1", "--queue-seconds", "1", "--dir"])
         .arg(folder.path())
         .output()
@@ -134,6 +135,8 @@ fn both_stores_serve_the_go_client_and_a_distant_client() {
         "| handovers of a mutex/s |",
         "| rounds of a queue/s |",
         "| one put from the CLI",
+        "| logins | etcd with TLS |",
+        "| logins | raftkv |",
     ] {
         assert!(table.contains(row), "no {row} in\n{table}");
     }

@@ -1,10 +1,12 @@
 //! The command line.
 
+use crate::neighbours::Neighbour;
 use crate::results::Store;
 use crate::scenarios::Scenario;
 use crate::target::Endpoints;
 use crate::workload::Operation;
 use anyhow::Context;
+use clap::ValueEnum;
 use std::path::PathBuf;
 
 /// The number of clients that share a connection, unless `--connections` is given.
@@ -67,6 +69,9 @@ pub(crate) struct Arguments {
     /// Run only the scenarios
     #[arg(long, requires = "scenarios")]
     pub(crate) scenarios_only: bool,
+    /// The careless clients of the `neighbours` scenario [default: all]
+    #[arg(long, value_delimiter = ',', requires = "scenarios")]
+    pub(crate) neighbours: Vec<Neighbour>,
     /// Duration of the `soak` scenario, in seconds
     #[arg(long, default_value_t = 3600, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub(crate) soak_seconds: u64,
@@ -142,6 +147,11 @@ impl Arguments {
             }
         }
         stores
+    }
+
+    /// Returns the neighbours that the `neighbours` scenario runs.
+    pub(crate) fn neighbours(&self) -> &[Neighbour] {
+        if self.neighbours.is_empty() { Neighbour::value_variants() } else { &self.neighbours }
     }
 
     /// Returns how many connections this number of clients shares.

@@ -31,6 +31,8 @@ pub(crate) struct EtcdSettings {
     pub(crate) endpoints: Endpoints,
     /// Whether clients and peers use mutual TLS.
     pub(crate) tls: bool,
+    /// Replaces etcd's default limit on the size of a request.
+    pub(crate) request_bytes_max: Option<usize>,
 }
 
 /// Three running members.
@@ -60,7 +62,8 @@ impl Etcd {
         let mut etcd = Etcd { processes: Vec::new(), client_ports, endpoints: settings.endpoints, tls };
         for number in 0..NODES {
             let name = member_name(number);
-            let arguments = etcd.arguments(number, &folder.join(&name));
+            let mut arguments = etcd.arguments(number, &folder.join(&name));
+            arguments.extend(settings.request_bytes_max.map(|bytes| format!("--max-request-bytes={bytes}")));
             let log = folder.join(format!("{name}.log"));
             etcd.processes.push(Supervised::start(&format!("etcd {name}"), &settings.program, &arguments, log)?);
         }

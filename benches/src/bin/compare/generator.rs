@@ -101,9 +101,7 @@ impl<T: Target> load::Client for Client<T> {
             }
         };
         let Err(failure) = outcome else { return Ok(Some(0)) };
-        let mut failures = self.failures.lock();
-        failures.count += 1;
-        failures.first.get_or_insert_with(|| format!("{failure:#}"));
+        self.failures.lock().add(&failure);
         Ok(None)
     }
 }

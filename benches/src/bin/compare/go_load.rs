@@ -3,6 +3,7 @@
 
 use crate::counts::{Counts, Traced, Tracer};
 use crate::cpu::CpuClock;
+use crate::etcd::TlsFiles;
 use crate::memory::status_number;
 use crate::say;
 use crate::scenarios::Members;
@@ -14,7 +15,7 @@ use std::process::Stdio;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 
-const PROGRAM: &str = "kubernetes-load";
+pub(crate) const PROGRAM: &str = "kubernetes-load";
 
 /// The generator's options, and the phases that it runs on a new cluster.
 pub(crate) struct Load {
@@ -87,22 +88,28 @@ impl Load {
 
     fn command(&self, members: &impl Members) -> anyhow::Result<Command> {
         let (ports, tls) = members.etcd_endpoints();
-        let endpoints: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
-        let mut command = Command::new(find()?);
-        command.args(["-endpoints", &endpoints.join(",")]);
+        let mut command = command(ports, tls)?;
         command.args(self.options.iter().map(|(name, value)| format!("-{name}={value}")));
-        if let Some(tls) = tls {
-            command.arg("-ca").arg(tls.authority).arg("-cert").arg(tls.certificate).arg("-key").arg(tls.key);
-        }
         let phase =
             |(name, seconds): &(&str, Option<u64>)| seconds.map_or((*name).to_owned(), |it| format!("{name}:{it}s"));
-        command.args(self.phases.iter().map(phase)).stdout(Stdio::piped()).kill_on_drop(true);
+        command.args(self.phases.iter().map(phase));
         Ok(command)
     }
 }
 
+/// Returns the command that connects the generator to these ports, with its stdout piped.
+pub(crate) fn command(ports: &[u16], tls: Option<TlsFiles>) -> anyhow::Result<Command> {
+    let endpoints: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+    let mut command = Command::new(find()?);
+    command.args(["-endpoints", &endpoints.join(",")]).stdout(Stdio::piped()).kill_on_drop(true);
+    if let Some(tls) = tls {
+        command.arg("-ca").arg(tls.authority).arg("-cert").arg(tls.certificate).arg("-key").arg(tls.key);
+    }
+    Ok(command)
+}
+
 /// Sets `VmHWM` to the current resident memory, as described in `proc_pid_clear_refs(5)`.
-fn reset_peak_memory(process: u32) -> anyhow::Result<()> {
+pub(crate) fn reset_peak_memory(process: u32) -> anyhow::Result<()> {
     std::fs::write(format!("/proc/{process}/clear_refs"), "5").context("cannot reset the peak memory of a node")
 }
 

@@ -22,6 +22,7 @@ mod growth;
 mod machine;
 mod measurement;
 mod memory;
+mod neighbours;
 mod raftkv;
 mod raftkv_etcd;
 mod raftkv_http;
@@ -94,7 +95,7 @@ fn measure(arguments: &Arguments) -> anyhow::Result<()> {
     let table = if arguments.memory {
         report::memory(&results)
     } else {
-        report::markdown(&results) + &Scorecard::of(&results).markdown()
+        report::markdown(&results) + &Scorecard::of(&results).markdown() + &neighbours::markdown(&results.neighbours)
     };
     let mut out = std::io::stdout().lock();
     out.write_all(table.as_bytes()).and_then(|()| out.flush()).context("cannot write the table")?;
@@ -142,8 +143,15 @@ async fn run(arguments: &Arguments) -> anyhow::Result<Results> {
         etcd_endpoints: arguments.etcd_endpoints,
         raftkv_endpoints: arguments.raftkv_endpoints,
     };
-    let mut results =
-        Results { machine, versions, settings, cells: Vec::new(), memory: Vec::new(), scores: Vec::new() };
+    let mut results = Results {
+        machine,
+        versions,
+        settings,
+        cells: Vec::new(),
+        memory: Vec::new(),
+        scores: Vec::new(),
+        neighbours: Vec::new(),
+    };
     let workload = Arc::new(Workload::new(arguments.keys, arguments.value_bytes));
     for round in 1..=arguments.rounds {
         for store in stores.iter().filter(|_| !arguments.scenarios_only) {
@@ -157,9 +165,8 @@ async fn run(arguments: &Arguments) -> anyhow::Result<Results> {
         }
         for scenario in &arguments.scenarios {
             say(&format!("round {round} of {}: {scenario:?}\n", arguments.rounds));
-            for score in
-                (Stage { arguments, programs: &programs, folder: folder.path() }).run_scenario(*scenario).await?
-            {
+            let stage = Stage { arguments, programs: &programs, folder: folder.path() };
+            for score in stage.run_scenario(*scenario, &mut results.neighbours).await? {
                 say(&format!("  {}: {:.1}; {}: {:.1}\n", score.name, score.ours, score.against, score.theirs));
                 results.scores.push(score);
             }
@@ -216,6 +223,7 @@ impl Turn<'_> {
                     program: program.clone(),
                     endpoints: self.arguments.etcd_endpoints,
                     tls: self.store == Store::EtcdTls,
+                    request_bytes_max: None,
                 };
                 let nodes = Etcd::start(data, &settings).await?;
                 if self.arguments.memory {

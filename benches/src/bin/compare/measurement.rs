@@ -2,14 +2,22 @@
 //! clients.
 
 use load::Timings;
+use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// The operations that failed. Failures during the warm-up count as well, because they show that the store
 /// was not ready yet.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Failures {
     pub(crate) count: u64,
     pub(crate) first: Option<String>,
+}
+
+impl Failures {
+    pub(crate) fn add(&mut self, failure: &anyhow::Error) {
+        self.count += 1;
+        self.first.get_or_insert_with(|| format!("{failure:#}"));
+    }
 }
 
 /// The CPU time used during the window, summed over threads and cores.

@@ -283,6 +283,7 @@ mod tests {
             cells,
             memory: Vec::new(),
             scores: Vec::new(),
+            neighbours: Vec::new(),
         }
     }
 

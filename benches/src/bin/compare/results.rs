@@ -4,6 +4,7 @@
 use crate::machine::Machine;
 use crate::measurement::Measurement;
 use crate::memory::Memory;
+use crate::neighbours::Trial;
 use crate::scorecard::Score;
 use crate::target::Endpoints;
 use crate::workload::Operation;
@@ -134,6 +135,8 @@ pub(crate) struct Results {
     pub(crate) memory: Vec<(Store, Memory)>,
     /// The results of `--scenarios`, for each round.
     pub(crate) scores: Vec<Score>,
+    /// The results of the scenario `neighbours`, for each neighbour and store in each round.
+    pub(crate) neighbours: Vec<Trial>,
 }
 
 impl Results {

@@ -63,6 +63,8 @@ pub(crate) enum Scenario {
     Mutex,
     /// A queue with 16 clients, each of which puts a key, gets the first key, and deletes its key
     Queue,
+    /// The latency and the failures of a well-behaved client next to each of `--neighbours`
+    Neighbours,
 }
 
 /// Access to the individual nodes of a store that serves etcd's API.

@@ -5,7 +5,9 @@ use crate::arguments::Arguments;
 use crate::distance::{self, Protocol};
 use crate::etcd::{Etcd, EtcdSettings};
 use crate::growth::Rates;
+use crate::neighbours::{self, Trial};
 use crate::raftkv::Raftkv;
+use crate::results::Store;
 use crate::scenarios::{ATTEMPT, Members, Scenario, TIMEOUT, failover, range, restart};
 use crate::scorecard::Goal::{AtLeast, AtMost};
 use crate::scorecard::Score;
@@ -34,8 +36,8 @@ pub(crate) struct Stage<'a> {
 }
 
 impl Stage<'_> {
-    /// Runs one round.
-    pub(crate) async fn run_scenario(&self, scenario: Scenario) -> anyhow::Result<Vec<Score>> {
+    /// Runs one round. The scenario `neighbours` has no scores, and adds its results to `trials`.
+    pub(crate) async fn run_scenario(&self, scenario: Scenario, trials: &mut Vec<Trial>) -> anyhow::Result<Vec<Score>> {
         let arguments = self.arguments;
         let rates = async |nodes, keys| self.raftkv(nodes, async |it| growth::rates(it, keys, arguments).await).await;
         let of_rates = |name: &str, against, [puts, gets]: [f64; 2], ours: Rates, theirs: Rates| {
@@ -113,6 +115,10 @@ impl Stage<'_> {
             Scenario::KeepAlive => self.traffic(Traffic::KeepAlive).await?,
             Scenario::Mutex => self.traffic(Traffic::Mutex).await?,
             Scenario::Queue => self.traffic(Traffic::Queue).await?,
+            Scenario::Neighbours => {
+                trials.extend(self.neighbours().await?);
+                Vec::new()
+            }
             Scenario::Soak => {
                 let [ours, disk] = self.raftkv(3, async |it| soak(it, self.folder, arguments).await).await?;
                 let name = format!("longest wait in {} s at half of peak, ms", arguments.soak_seconds);
@@ -167,12 +173,42 @@ impl Stage<'_> {
         Ok(Score::new("nodes of the largest Kubernetes cluster", AtLeast(2.0), ours, theirs))
     }
 
-    async fn etcd<T>(&self, work: impl AsyncFnOnce(&mut Etcd) -> anyhow::Result<T>) -> anyhow::Result<T> {
-        let settings = EtcdSettings {
-            program: self.programs.etcd.clone().context(BOTH)?,
-            endpoints: Endpoints::Leader,
-            tls: false,
+    async fn neighbours(&self) -> anyhow::Result<Vec<Trial>> {
+        let seconds = self.arguments.seconds;
+        let mut trials = Vec::new();
+        let mut record = |trial: Trial| {
+            say(&neighbours::progress(&trial));
+            trials.push(trial);
         };
+        for &neighbour in self.arguments.neighbours() {
+            if self.programs.etcd.is_some() {
+                let settings = neighbour.adapt(self.etcd_settings()?);
+                let store = if settings.tls { Store::EtcdTls } else { Store::Etcd };
+                record(
+                    self.etcd_with(settings, async |it| neighbours::run(it, store, neighbour, seconds).await).await?,
+                );
+            }
+            if self.programs.raftkv.is_some() {
+                record(self.raftkv(3, async |it| neighbours::run(it, Store::Raftkv, neighbour, seconds).await).await?);
+            }
+        }
+        Ok(trials)
+    }
+
+    fn etcd_settings(&self) -> anyhow::Result<EtcdSettings> {
+        let program = self.programs.etcd.clone().context(BOTH)?;
+        Ok(EtcdSettings { program, endpoints: Endpoints::Leader, tls: false, request_bytes_max: None })
+    }
+
+    async fn etcd<T>(&self, work: impl AsyncFnOnce(&mut Etcd) -> anyhow::Result<T>) -> anyhow::Result<T> {
+        self.etcd_with(self.etcd_settings()?, work).await
+    }
+
+    async fn etcd_with<T>(
+        &self,
+        settings: EtcdSettings,
+        work: impl AsyncFnOnce(&mut Etcd) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
         let data = self.data()?;
         work(&mut Etcd::start(data.path(), &settings).await?).await.context("etcd")
     }
