@@ -11,7 +11,7 @@ import (
 // Each node is probed at this interval.
 const probeInterval = 500 * time.Millisecond
 
-// A prober requests /health as a kubelet does: on a new connection each time, and without a
+// A prober requests /livez and /readyz as a kubelet does: on a new connection each time, and without a
 // certificate unless the store demands one.
 type prober struct {
 	client *http.Client
@@ -25,11 +25,16 @@ func (l *load) newProber() (prober, error) {
 }
 
 func (p prober) probe(endpoint string) error {
-	response, err := p.client.Get(p.scheme + endpoint + "/health")
-	if err != nil {
-		return err
+	for _, path := range []string{"/livez", "/readyz"} {
+		response, err := p.client.Get(p.scheme + endpoint + path)
+		if err == nil {
+			err = consume(response)
+		}
+		if err != nil {
+			return err
+		}
 	}
-	return consume(response)
+	return nil
 }
 
 // consume reads a whole response, and fails unless its status is 200.

@@ -13,6 +13,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 pub const KEYS: &str = ".raftkv/tokens/";
 /// The first part of each token.
 const MARK: &str = "raftkv";
+/// Precedes the hash of a token that can read only metrics and health. An older node therefore rejects such
+/// a token, and does not mistake it for one with all permissions.
+const METRICS_MARK: &str = "metrics:";
 const ID_BYTES: usize = 6;
 const SECRET_BYTES: usize = 32;
 
@@ -74,6 +77,20 @@ impl TokenRow {
     #[must_use]
     pub fn is_of(&self, secret: &str) -> bool {
         self.sha256 == hash(secret)
+    }
+
+    /// Restricts the token to metrics and health. [`is_of`](TokenRow::is_of) rejects it afterwards.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_metrics(self) -> TokenRow {
+        TokenRow { sha256: format!("{METRICS_MARK}{}", self.sha256), ..self }
+    }
+
+    /// Returns the row without the restriction of [`for_metrics`](TokenRow::for_metrics), if it has that.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn as_metrics_token(&self) -> Option<TokenRow> {
+        Some(TokenRow { sha256: self.sha256.strip_prefix(METRICS_MARK)?.to_owned(), ..self.clone() })
     }
 }
 

@@ -36,7 +36,7 @@ pub mod internal {
     pub use crate::proto::packages::control::v1 as control;
     pub use crate::proto::packages::operations::v1 as operations;
     pub use crate::proto::packages::replica;
-    pub use crate::request::Source;
+    pub use crate::request::source::{CallerKey, Source};
 
     pub mod access_limits {
         pub use crate::access_limits::*;

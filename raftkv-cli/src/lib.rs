@@ -95,6 +95,11 @@ async fn run(command: Command, globals: Globals) -> Result<(), Failure> {
         Command::Settings { command } => {
             cluster::settings::run(command.unwrap_or(SettingsCommand::List), globals).await
         }
+        Command::Top(arguments) => commands::usage::top::run(arguments, globals).await,
+        Command::Du(arguments) => commands::usage::du::run(arguments, globals).await,
+        Command::Quota { command } => {
+            commands::usage::quota::run(command.unwrap_or(commands::usage::quota::QuotaCommand::List), globals).await
+        }
         Command::LogLevel(arguments) => cluster::log_level::run(arguments, globals).await,
         Command::Member { command } => cluster::member::run(command.unwrap_or(MemberCommand::List), globals).await,
         Command::Token { command } => access::token::run(command.unwrap_or(TokenCommand::List), globals).await,

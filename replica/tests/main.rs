@@ -4,6 +4,7 @@
 
 mod backlog;
 mod batches;
+mod fairness;
 mod format;
 mod forwarding;
 mod freshness;

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 use storage::internal::{BatchDecoder, Command, EncodedCommand, Outcome, Put, StoredSettings};
-use storage::state::{FORMAT_WITH_TRANSACTIONS, STATE_FORMAT, STATE_FORMAT_OLDEST, Tally, Work};
+use storage::state::{FORMAT_WITH_TRANSACTIONS, LeaseStatus, STATE_FORMAT, STATE_FORMAT_OLDEST, Tally, Work};
 use transport::InboundPermit;
 
 /// A driver's requests that have not been executed yet, and its latest reports.
@@ -43,6 +43,8 @@ pub(crate) struct Asked {
     pub(crate) is_repaired: bool,
     /// Set by a test that reports the steps of a snapshot itself.
     pub(crate) expects_snapshot: bool,
+    /// The only lease in the state.
+    pub(crate) lease: Option<LeaseStatus>,
 }
 
 /// The reading of all wall clocks until a test sets them.
@@ -106,6 +108,10 @@ impl Host for SharedHost {
     fn send_to_replica(&mut self, to: NodeId, message: ReplicaMessage) -> bool {
         self.0.borrow_mut().to_replicas.push_back((to, message));
         true
+    }
+
+    fn renewable_lease(&mut self, id: u64, _user: Option<&str>) -> Option<(LeaseStatus, u64)> {
+        self.0.borrow().lease.filter(|lease| lease.id == id).map(|lease| (lease, 1))
     }
 
     fn repaired(&mut self) {

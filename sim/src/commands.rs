@@ -121,6 +121,7 @@ counters!(OUTCOMES, counter_of_outcome(Outcome) {
     Outcome::Migrated => Some("outcome: migrated"),
     Outcome::MigrationRefused => Some("outcome: migration refused"),
     Outcome::SettingsReplaced => Some("outcome: settings replaced"),
+    Outcome::QuotaExceeded { .. } => Some("outcome: quota exceeded"),
     Outcome::AnswersFull { .. } => Some("outcome: too many responses"),
     // The service rejects such a command before it reaches the log.
     Outcome::Invalid { .. } => None,

@@ -166,6 +166,9 @@ impl Settings {
                 expired_max: *random.pick(&[1, 1_000]),
                 expired_keys_max: *random.pick(&[1, 10_000]),
                 large_write_bytes: *random.pick(&[100, 32 << 10]),
+                window_bytes_min: *random.pick(&[1, 16 << 10]),
+                window_bytes_max: *random.pick(&[300, 2_000, 17 << 20]),
+                stall_time: Duration::from_micros(*random.pick(&[20, 500, 100_000])),
                 senders_max: *random.pick(&[1, 4096, 4096, 4096]),
                 declined_max: *random.pick(&[1, 4096]),
                 ..if random.chance(500) {
@@ -237,6 +240,11 @@ impl Settings {
             directory: MemberDirectory { id_max: if joining { 0 } else { founders }, members },
             joining,
         }
+    }
+
+    /// Whether a single large value or a full window can reach the core's limit on uncommitted entries.
+    pub(crate) fn may_overflow_core(&self) -> bool {
+        self.raft.uncommitted_bytes_max as u64 <= self.driver_sizes.window_bytes_max + 2 * self.limits.value_bytes_max
     }
 
     fn draw_network(random: &mut Random, faults: &FaultPlan) -> NetworkSettings {

@@ -18,7 +18,7 @@
 //! | 4 | transactions, leases, sessions, compaction; time by the leader's monotonic clock |
 //! | 5 | users and roles; auditing |
 //! | 6 | alarms; migration from etcd |
-//! | 7 | the cut-over of a migration; its notes; copies that advance; deleting a user with its credentials; history in revision order; forwarded commands; cluster settings |
+//! | 7 | the cut-over of a migration; its notes; copies that advance; deleting a user with its credentials; history in revision order; forwarded commands; cluster settings; quotas; owners of leases and sessions |
 //!
 //! [`Command::RaiseFormat`]: crate::payload::Command::RaiseFormat
 
@@ -57,3 +57,5 @@ pub const FORMAT_WITH_FORWARDING: u32 = 7;
 
 /// The first format with settings and leader priorities in the state, and with probes between voters.
 pub const FORMAT_WITH_SETTINGS: u32 = 7;
+/// The first format in which leases and sessions have owners.
+pub const FORMAT_WITH_OWNERS: u32 = 7;

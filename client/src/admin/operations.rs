@@ -20,6 +20,17 @@ impl Client {
         self.control_at(address, &Request { kind: Some(kind) }).await
     }
 
+    /// Returns the next sizes of the folders below a prefix.
+    ///
+    /// # Errors
+    /// [`Error::Unsupported`] from a node of an older version.
+    #[doc(hidden)]
+    pub async fn folders(&self, request: FoldersRequest) -> Result<Folders, Error> {
+        let (address, _) =
+            self.call(Purpose::StaleRead, transport::Request::Status(wire::StatusRequest::default())).await?;
+        self.operate(&address, request::Kind::Folders(request)).await
+    }
+
     /// Returns the settings of the leader, or those of another node if the leader does not respond. The
     /// second result says whether they are the leader's.
     ///

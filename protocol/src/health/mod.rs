@@ -10,6 +10,7 @@ mod member;
 mod settings;
 #[cfg(test)]
 mod tests;
+pub mod usage;
 
 pub use crate::internal::operations::Observation;
 

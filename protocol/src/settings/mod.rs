@@ -4,8 +4,10 @@
 //! the files. This module combines both, and compares the files of two nodes.
 
 mod catalog;
+mod quotas;
 
 pub use catalog::Setting;
+pub use quotas::{QUOTA_SUBJECT_BYTES_MAX, QUOTAS_MAX, is_quota_exceeded};
 
 use crate::internal::operations::{SettingValue, Settings};
 use serde_json::{Value, json};

@@ -8,6 +8,7 @@ use crate::commands::coordination::{elect, lease, lock};
 use crate::commands::kv::{compact, del, export, get, history, import, migrate, put, scan, ttl, txn, watch};
 use crate::commands::local::{completions, context, man, shell};
 use crate::commands::tips;
+use crate::commands::usage::{du, quota, top};
 use crate::connection::globals::Globals;
 use crate::connection::settings::GivenFlags;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -110,6 +111,18 @@ pub(crate) enum Command {
     Health(status::HealthArguments),
     Doctor(doctor::DoctorArguments),
     Dashboard(dashboard::DashboardArguments),
+    Top(top::TopArguments),
+    Du(du::DuArguments),
+    /// Limit the data under a prefix, or what a user may do
+    ///
+    /// Callers share the cluster fairly without any quota. A quota adds a fixed maximum. These
+    /// commands need the role root.
+    ///
+    /// Without a subcommand, lists the quotas.
+    Quota {
+        #[command(subcommand)]
+        command: Option<quota::QuotaCommand>,
+    },
     /// Manage the members of the cluster
     ///
     /// Without a subcommand, lists the members. A change is rejected with exit code 8 if too few

@@ -39,6 +39,9 @@ const MODES: &[(&str, &str, &str)] = &[
     ("cert rotate-ca", "--finish", "--ca-dir --valid-for"),
     ("cert rotate-ca", "--abort", "--ca-dir --valid-for"),
     ("token create", "--login", "--ttl"),
+    ("token create", "--metrics", "--ttl"),
+    ("quota set", "--prefix", "--bytes --keys"),
+    ("quota set", "--user", "--rate --leases --watches --connections"),
     ("user password", "--remove", ""),
 ];
 

@@ -55,6 +55,9 @@ pub(crate) fn uses_selected_cluster(command: &Command) -> bool {
         | Command::Leader { .. }
         | Command::Settings { .. }
         | Command::LogLevel(_)
+        | Command::Top(_)
+        | Command::Du(_)
+        | Command::Quota { .. }
         | Command::Token { .. }
         | Command::Role { .. }
         | Command::Auth { .. }

@@ -9,6 +9,7 @@ pub(crate) mod global_options;
 pub(crate) mod kv;
 pub(crate) mod local;
 pub(crate) mod tips;
+pub(crate) mod usage;
 
 #[cfg(test)]
 mod combinations;

@@ -1,7 +1,6 @@
 //! The parts of the server from which the APIs report on a node.
 
 use crate::api::etcd::GrpcMetrics;
-use crate::config::MemoryPlan;
 use crate::metrics::Metrics;
 use crate::node::certificates::Certificates;
 use crate::service::health::Health;
@@ -15,7 +14,6 @@ pub(crate) struct Diagnostics {
     pub(crate) pipeline: Pipeline,
     pub(crate) health: Arc<Health>,
     pub(crate) certificates: Arc<Certificates>,
-    pub(crate) memory: MemoryPlan,
     pub(crate) log: LogReader,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) links: Arc<PeerLinks>,

@@ -5,10 +5,10 @@
 
 pub(crate) mod diagnostics;
 pub(crate) mod etcd;
+mod folders;
 pub mod fuzzing;
 pub(crate) mod http;
 mod leaderless;
-mod memory_budget;
 pub(crate) mod operations;
 pub(crate) mod quic;
 pub(crate) mod status_page;

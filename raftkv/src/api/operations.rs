@@ -1,16 +1,20 @@
 //! Handles the requests of `protocol/proto/operations.proto`.
 
 use crate::api::diagnostics::Diagnostics;
+use crate::api::folders;
 use crate::api::http::metrics_page;
+use crate::api::quic::requester;
 use crate::clock::wall_clock_ms;
 use crate::config::check_address;
 use crate::log_output;
 use crate::maintenance::{Maintenance, check_root, pending_record};
 use crate::node::certificates::clients::ClientCertificates;
+use crate::service::pipeline::Sender;
 use axum::http::HeaderMap;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message;
+use protocol::internal::Source;
 use protocol::internal::operations::request::Kind;
 use protocol::internal::operations::{self as wire};
 use replica::internal::requests::{Refused, error};
@@ -25,7 +29,7 @@ use transport::proto::client::{ErrorCode, Member};
 /// The metrics come from the disk in part, and the disk may be the problem.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Reports on the node's health and settings, tests its links, lists the certificates of its clients, and
+/// Reports on the node's health, load, settings and quotas, tests its links, lists the certificates of its clients, and
 /// changes its log level.
 pub(crate) struct Operations {
     pub(crate) clients: Arc<ClientCertificates>,
@@ -36,12 +40,19 @@ pub(crate) struct Operations {
 }
 
 impl Operations {
-    pub(crate) async fn answer(self: Arc<Self>, client: Identity, request: Kind) -> Result<Bytes, Refused> {
+    pub(crate) async fn answer(
+        self: Arc<Self>,
+        client: Identity,
+        source: Arc<Source>,
+        request: Kind,
+    ) -> Result<Bytes, Refused> {
         let Diagnostics { pipeline, health, .. } = &*self.diagnostics;
-        if !matches!(request, Kind::Report(_) | Kind::Settings(_) | Kind::Share(_) | Kind::Enrol(_) | Kind::LostLog(_))
-        {
+        if !matches!(
+            request,
+            Kind::Report(_) | Kind::Settings(_) | Kind::Folders(_) | Kind::Share(_) | Kind::Enrol(_) | Kind::LostLog(_)
+        ) {
             let allowed = check_root(pipeline, &client);
-            pending_record(pipeline, &client, "maintain", None).iter().for_each(|it| it.finish_with(&allowed));
+            pending_record(pipeline, &client, &source, "maintain", None).iter().for_each(|it| it.finish_with(&allowed));
             allowed?;
         }
         let reply = match request {
@@ -65,10 +76,16 @@ impl Operations {
             Kind::LogLevel(change) => {
                 let details =
                     change.filter.as_ref().map(|it| json!({ "level": it, "duration_ms": change.duration_ms }));
-                let record = pending_record(pipeline, &client, "change_log_level", details);
+                let record = pending_record(pipeline, &client, &source, "change_log_level", details);
                 let result = log_output::level::change(change);
                 record.iter().for_each(|record| record.finish_with(&result));
                 result?.encode_to_vec()
+            }
+            Kind::Quotas(_) => pipeline.node().accounts.quotas().encode_to_vec(),
+            Kind::Load(_) => pipeline.node().measure_load().await.encode_to_vec(),
+            Kind::Folders(request) => {
+                let sender = Sender { requester: requester(&client), source: Some(&source) };
+                folders::page(pipeline, sender, &request).await?.encode_to_vec()
             }
             Kind::Diagnose(_) => self.diagnose().await.encode_to_vec(),
             Kind::BackupStored(_) => {
@@ -76,7 +93,7 @@ impl Operations {
                 Vec::new()
             }
             Kind::ClientCertificates(_) => self.clients.list().encode_to_vec(),
-            Kind::Enrol(request) => return self.maintenance.enrol_for_member(&client, request).await,
+            Kind::Enrol(request) => return self.maintenance.enrol_for_member(&client, &source, request).await,
         };
         Ok(reply.into())
     }
@@ -103,7 +120,7 @@ impl Operations {
             }
         }
         let (links, metrics) =
-            tokio::join!(join_all(checks), timeout(METRICS_TIMEOUT, metrics_page(&self.diagnostics, &headers)));
+            tokio::join!(join_all(checks), timeout(METRICS_TIMEOUT, metrics_page(&self.diagnostics, &headers, true)));
         let metrics = metrics.ok().flatten().map(|(_, text)| text).unwrap_or_default();
         wire::Diagnosis { links, configuration: self.configuration.clone(), metrics }
     }

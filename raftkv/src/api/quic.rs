@@ -6,18 +6,21 @@ use crate::node::certificates::clients::ClientCertificates;
 use crate::node::peers::commit_notifications::CommitNotifications;
 use crate::node::watch_event::SharedEvent;
 use crate::service::pipeline::scans::ScanSink;
-use crate::service::pipeline::{Origin, Pipeline};
+use crate::service::pipeline::watches::{WatchRefusal, WatchSlot};
+use crate::service::pipeline::{Origin, Pipeline, Sender};
 use futures_util::future::BoxFuture;
 use protocol::internal::Source;
 use protocol::internal::maintenance::MaintenanceRequest;
 use replica::internal::access::Requester;
 use replica::internal::requests::error;
 use replica::internal::service::{Answer, Interest};
-use replica::internal::shares::{Holder, Slot};
+use replica::internal::shares::Holder;
 use replica::internal::watch::WatchSink;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Instant;
+use transport::internal::Budget;
 use transport::proto::admin;
 use transport::proto::client as wire;
 use transport::{
@@ -39,11 +42,11 @@ pub(crate) struct QuicApi {
 }
 
 impl QuicApi {
-    fn submit_forwarded(&self, requester: Requester<'_>, request: Request, responder: Responder) {
+    fn submit_forwarded(&self, requester: Requester<'_>, request: Request, answer: QuicAnswer) {
         if request.is_write() {
             self.commit_notifications.suspend(Instant::now());
         }
-        self.forwarded.submit(Origin::Member, requester, request, QuicAnswer(responder));
+        self.forwarded.submit(Origin::Member, Sender { requester, source: None }, request, answer);
     }
 }
 
@@ -64,13 +67,23 @@ impl ClientService for QuicApi {
         client.node_id().is_some_and(|id| !self.pipeline.node().members.view().peers.admits(id))
     }
 
-    fn until_revoked(&self, certificate: &[u8]) -> BoxFuture<'static, String> {
-        self.clients.until_revoked(certificate)
+    fn until_revoked(&self, certificate: &[u8], address: Option<SocketAddr>) -> BoxFuture<'static, String> {
+        self.clients.until_revoked(certificate, address)
     }
 
-    fn admit_connection(&self, client: &Identity, address: SocketAddr) -> Result<Box<dyn Send>, String> {
-        let slot = self.pipeline.node().limits.native_connections.take(&Holder::at(name(client), address.ip()));
+    fn admit_connection(&self, client: &Identity, source: &Source) -> Result<Box<dyn Send>, String> {
+        let node = self.pipeline.node();
+        if client.node_id().is_none() {
+            node.accounts.connect(source).map_err(|refused| refused.message)?;
+        }
+        let address = source.address().expect("a connection has an address").ip();
+        let slot = node.limits.native_connections.take(&Holder::at(source.name().cloned(), address));
         Ok(Box::new(slot.map_err(|used_up| used_up.to_string())?))
+    }
+
+    fn memory(&self) -> Option<(Budget, Arc<AtomicUsize>)> {
+        let memory = &self.pipeline.node().memory;
+        Some((memory.requests.clone(), memory.quic_responses.clone()))
     }
 
     fn relay_target(&self, address: &str) -> Option<String> {
@@ -95,47 +108,55 @@ impl ClientService for QuicApi {
 
     fn call(&self, client: &Identity, request: Request, responder: Responder) {
         if client.node_id().is_some() {
-            self.submit_forwarded(requester(client), request, responder);
-        } else {
-            self.pipeline.submit(Origin::Client, requester(client), request, QuicAnswer(responder));
+            return self.submit_forwarded(requester(client), request, QuicAnswer(responder, None));
         }
+        let source = responder.source().clone();
+        self.pipeline.submit(Origin::Client, sender(client, &source), request, QuicAnswer(responder, None));
     }
 
     fn gets(&self, client: &Identity, gets: Vec<(wire::GetRequest, Responder)>) {
-        let gets = gets.into_iter().map(|(request, responder)| (request, QuicAnswer(responder)));
-        self.pipeline.submit_gets(origin(client), requester(client), gets);
+        let Some(source) = gets.first().map(|(_, responder)| responder.source().clone()) else { return };
+        let gets = gets.into_iter().map(|(request, responder)| (request, QuicAnswer(responder, None)));
+        self.pipeline.submit_gets(origin(client), sender(client, &source), gets);
     }
 
     fn call_of_user(&self, user: &str, request: Request, responder: Responder) {
-        self.submit_forwarded(Requester::User(user), request, responder);
+        let source = Source::new(Some(user.into()), responder.source().address());
+        self.submit_forwarded(Requester::User(user), request, QuicAnswer(responder, Some(Arc::new(source))));
     }
 
-    fn maintain(&self, client: &Identity, request: MaintenanceRequest) -> AdminReply {
-        let client = client.clone();
+    fn maintain(&self, client: &Identity, source: &Arc<Source>, request: MaintenanceRequest) -> AdminReply {
+        let (client, source) = (client.clone(), source.clone());
         match request {
-            MaintenanceRequest::Admin(request) => Box::pin(self.maintenance.clone().answer(client, request)),
-            MaintenanceRequest::Control(request) => Box::pin(self.maintenance.clone().control(client, request)),
-            MaintenanceRequest::Operation(request) => Box::pin(self.operations.clone().answer(client, request)),
+            MaintenanceRequest::Admin(request) => Box::pin(self.maintenance.clone().answer(client, source, request)),
+            MaintenanceRequest::Control(request) => Box::pin(self.maintenance.clone().control(client, source, request)),
+            MaintenanceRequest::Operation(request) => Box::pin(self.operations.clone().answer(client, source, request)),
         }
     }
 
-    fn enrol(&self, request: admin::EnrolRequest) -> AdminReply {
-        Box::pin(self.maintenance.clone().enrol(request))
+    fn enrol_from(&self, address: SocketAddr, request: admin::EnrolRequest) -> AdminReply {
+        Box::pin(self.maintenance.clone().enrol(address, request))
     }
 
     fn scan(&self, client: &Identity, request: wire::ScanRequest, responder: ScanResponder) {
-        self.pipeline.scan(requester(client), request, responder);
+        let source = responder.source().clone();
+        self.pipeline.scan(sender(client, &source), request, responder);
     }
 
     fn watch(&self, client: &Identity, request: wire::WatchRequest, responder: WatchResponder) {
-        let node = self.pipeline.node();
-        match node.limits.native_watches.take(&Holder::on_connection(name(client), responder.address())) {
-            Ok(slot) => self.pipeline.watch(requester(client), request, QuicWatch { responder, _slot: slot }),
-            Err(used_up) => {
-                node.runtime.spawn(responder.send_error(*error(wire::ErrorCode::TooMany, used_up.to_string())));
-            }
-        }
+        let (node, source) = (self.pipeline.node(), responder.source().clone());
+        let (sender, key) = (sender(client, &source), request.range.as_ref().map_or(&[][..], |range| &range.start));
+        let refused = match self.pipeline.admit_watch(sender, &node.limits.native_watches, key) {
+            Ok(slot) => return self.pipeline.watch(sender, request, QuicWatch { responder, _slot: slot }),
+            Err(WatchRefusal::Shared(used_up)) => error(wire::ErrorCode::TooMany, used_up.to_string()),
+            Err(WatchRefusal::Quota(refused)) => refused,
+        };
+        node.runtime.spawn(responder.send_error(*refused));
     }
+}
+
+fn sender<'a>(client: &'a Identity, source: &'a Arc<Source>) -> Sender<'a> {
+    Sender { requester: requester(client), source: Some(source) }
 }
 
 fn origin(client: &Identity) -> Origin {
@@ -143,21 +164,15 @@ fn origin(client: &Identity) -> Origin {
 }
 
 /// Returns the user that a certificate names. A member's certificate names no user.
-fn requester(client: &Identity) -> Requester<'_> {
+pub(super) fn requester(client: &Identity) -> Requester<'_> {
     match &client.subject {
         Subject::Client(name) => Requester::User(name),
         Subject::Node(_) => Requester::Unnamed,
     }
 }
 
-fn name(client: &Identity) -> Option<Arc<str>> {
-    match &client.subject {
-        Subject::Client(name) => Some(name.as_str().into()),
-        Subject::Node(_) => None,
-    }
-}
-
-struct QuicAnswer(Responder);
+/// The second field replaces the source of the connection, for a request that a member forwards for a user.
+struct QuicAnswer(Responder, Option<Arc<Source>>);
 
 impl Answer for QuicAnswer {
     fn send(self, response: Response) {
@@ -170,7 +185,7 @@ impl Answer for QuicAnswer {
     }
 
     fn source(&self) -> Option<Arc<Source>> {
-        Some(self.0.source().clone())
+        Some(self.1.as_ref().unwrap_or(self.0.source()).clone())
     }
 }
 
@@ -189,7 +204,7 @@ impl ScanSink for ScanResponder {
 
 struct QuicWatch {
     responder: WatchResponder,
-    _slot: Slot,
+    _slot: WatchSlot,
 }
 
 impl WatchSink<SharedEvent> for QuicWatch {

@@ -112,7 +112,7 @@ async fn health(State(diagnostics): State<Arc<Diagnostics>>) -> Result<&'static 
 }
 
 async fn metrics(State(diagnostics): State<Arc<Diagnostics>>, headers: HeaderMap) -> Result<MetricsPage, Refusal> {
-    metrics_page(&diagnostics, &headers).await.ok_or(STOPPING)
+    metrics_page(&diagnostics, &headers, false).await.ok_or(STOPPING)
 }
 
 /// Fetches the status from the status page at `address`. Returns `None` if the node does not

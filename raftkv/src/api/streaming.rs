@@ -3,6 +3,7 @@
 
 use crate::service::caller::{CALL_TIMEOUT, RETRY_INTERVAL};
 use crate::service::pipeline::scans::ScanSink;
+use protocol::internal::settings::is_quota_exceeded;
 use replica::internal::forwarding::is_transient;
 use replica::internal::requests::error;
 use std::fmt;
@@ -55,7 +56,11 @@ pub(crate) async fn begin<T>(start: impl Fn(Parts<T>)) -> Result<StartedResponse
         start(Parts(parts));
         match rest.recv().await {
             Some(Ok(first)) => return Ok(StartedResponse { first, rest }),
-            Some(Err(refused)) if is_transient(&refused) && Instant::now() + RETRY_INTERVAL < deadline => {
+            Some(Err(refused))
+                if is_transient(&refused)
+                    && !is_quota_exceeded(&refused)
+                    && Instant::now() + RETRY_INTERVAL < deadline =>
+            {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
             Some(Err(refused)) => return Err(refused),

@@ -39,6 +39,8 @@ use storage::state::{STATE_FORMAT, STATE_FORMAT_OLDEST};
 
 /// The limit on uncommitted bytes. It is raised if two values of the maximum size need more.
 const UNCOMMITTED_BYTES_MAX: usize = 16 << 20;
+/// The driver admits up to 1 MiB more than that or than the largest request. The rest is for renewals.
+const UNCOMMITTED_RESERVE_BYTES: usize = 3 << 20;
 
 const COMPACT_AGE_MIN: Duration = Duration::from_secs(60);
 const COMPACT_AGE_MAX: Duration = Duration::from_secs(3660 * 24 * 3600);
@@ -445,7 +447,7 @@ impl Configuration {
             cache_bytes_max: inflight_bytes_max,
             // Writing the pending entries must take less than an election timeout, so further
             // proposals are rejected.
-            uncommitted_bytes_max: UNCOMMITTED_BYTES_MAX.max(2 * value_bytes_max),
+            uncommitted_bytes_max: UNCOMMITTED_BYTES_MAX.max(2 * value_bytes_max) + UNCOMMITTED_RESERVE_BYTES,
             lease_reads: self.cluster.lease_reads,
             ..defaults
         }

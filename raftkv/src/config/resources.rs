@@ -9,6 +9,8 @@ use std::path::Path;
 const MIB: u64 = 1 << 20;
 const VOLUME_MIB_MIN: u64 = 64;
 const MEMORY_MIB_MIN: u64 = 128;
+/// A delete needs about 300 bytes for each key.
+const DELETED_KEYS_PER_MIB: u64 = 1600;
 /// Up to this size, the consumers that do not follow the memory need a large share of it.
 const MEMORY_MIB_SMALL: u64 = 1024;
 /// More memory rarely helps, so a node uses more only on request. Above this size, only the block
@@ -45,13 +47,21 @@ pub(crate) struct GivenSizes {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct MemoryPlan {
     pub(crate) total: usize,
+    /// The memory limit of the process's cgroup.
+    pub(crate) kernel_limit: Option<u64>,
     pub(crate) block_cache: usize,
     /// The size of each of the two write buffers.
     pub(crate) write_buffer: usize,
-    /// The budget of each of the three protocols for requests, and also for responses.
-    pub(crate) per_protocol: usize,
-    /// The budget for batches of lease keep-alives.
-    pub(crate) keep_alives: usize,
+    /// What a caller that is alone gets of the budget for requests, and of each budget for responses.
+    pub(crate) in_flight: usize,
+    /// The most bytes of writes in the log that are not applied yet.
+    pub(crate) window: usize,
+    /// The size of the recent events that all watches share.
+    pub(crate) watch_events: usize,
+    /// The numbers of concurrent scans in key order, of other scans, and of password hashes.
+    pub(crate) scans: usize,
+    pub(crate) sorted_scans: usize,
+    pub(crate) password_hashes: usize,
     /// The budget for messages that are read ahead on gRPC streams.
     pub(crate) read_ahead: usize,
 }
@@ -89,29 +99,25 @@ impl MemoryPlan {
         let usual = bytes(memory_mib.min(MEMORY_MIB_DEFAULT_MAX));
         MemoryPlan {
             total: bytes(memory_mib),
+            kernel_limit: cgroup_limit(Path::new("/")),
             block_cache: bytes(storage.block_cache_mib),
             write_buffer: bytes(storage.write_buffer_mib),
-            per_protocol: usual / 16,
-            keep_alives: usual / 32,
+            in_flight: usual / 16,
+            window: (usual / 32).min(17 << 20),
+            watch_events: (usual / 32).min(16 << 20),
+            // A scan in key order holds up to 2 MiB, another scan up to 64 MiB, and a hash 46 MiB.
+            scans: (usual >> 23).min(128),
+            sorted_scans: (usual >> 28).clamp(1, 8),
+            password_hashes: (usual >> 29).clamp(1, 2),
             read_ahead: usual / 64,
         }
     }
+}
 
-    /// Returns the name and the size of each part.
-    pub(crate) fn parts(&self) -> [(&'static str, usize); 10] {
-        [
-            ("block_cache", self.block_cache),
-            ("write_buffers", 2 * self.write_buffer),
-            ("quic_requests", self.per_protocol),
-            ("quic_responses", self.per_protocol),
-            ("http_requests", self.per_protocol),
-            ("http_responses", self.per_protocol),
-            ("grpc_requests", self.per_protocol),
-            ("grpc_responses", self.per_protocol),
-            ("keep_alives", self.keep_alives),
-            ("read_ahead", self.read_ahead),
-        ]
-    }
+/// Returns the most keys whose deletion takes no more than half of this memory. Nodes with about the same
+/// memory get the same result, because a leader declines the batches of a follower with another limit.
+pub(super) fn delete_keys_within(memory_mib: u64) -> u32 {
+    u32::try_from((1 << memory_mib.ilog2()) * DELETED_KEYS_PER_MIB).unwrap_or(u32::MAX)
 }
 
 /// Shrinks the log and the write buffers to fit volumes of these sizes. The log then takes less than
@@ -174,7 +180,9 @@ mod tests {
             GivenSizes::default().complete(&mut storage, memory_mib);
             let plan = MemoryPlan::new(memory_mib, &storage);
             let bytes_max = if memory_mib <= MEMORY_MIB_SMALL { plan.total / 3 * 2 } else { plan.total / 4 * 3 };
-            assert!(plan.parts().iter().map(|(_, bytes)| bytes).sum::<usize>() < bytes_max, "{plan:?}");
+            let storage_bytes = plan.block_cache + 2 * plan.write_buffer;
+            let buffers = 3 * plan.in_flight + plan.window + plan.watch_events + plan.read_ahead;
+            assert!(storage_bytes + buffers < bytes_max, "{plan:?}");
             assert_eq!(storage.block_cache_mib == 1024, memory_mib == 4096);
         }
         let mut storage = StorageConfig::default();

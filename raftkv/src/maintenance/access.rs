@@ -1,10 +1,12 @@
 //! The permission check and the access log for maintenance requests that expose or change the whole cluster.
 
 use super::peers::member_of;
-use crate::service::pipeline::Pipeline;
 use crate::service::pipeline::access_records::PendingRecord;
+use crate::service::pipeline::{Pipeline, Sender};
+use protocol::internal::Source;
 use replica::internal::access::Requester;
 use replica::internal::requests::Refused;
+use std::sync::Arc;
 use storage::state::Access;
 use transport::{Identity, Subject};
 
@@ -19,6 +21,7 @@ pub(crate) fn check_root(pipeline: &Pipeline, client: &Identity) -> Result<(), R
 pub(crate) fn pending_record(
     pipeline: &Pipeline,
     client: &Identity,
+    source: &Arc<Source>,
     action: &'static str,
     details: Option<serde_json::Value>,
 ) -> Option<Box<PendingRecord>> {
@@ -26,7 +29,7 @@ pub(crate) fn pending_record(
     PendingRecord::new(
         pipeline.access_log(),
         pipeline.node().shared.is_guarded(),
-        Requester::User(user),
+        Sender { requester: Requester::User(user), source: Some(source) },
         action,
         details,
     )

@@ -5,11 +5,13 @@ use crate::config::Configuration;
 use crate::service::pipeline::Pipeline;
 use bytes::Bytes;
 use prost::Message;
+use protocol::internal::Source;
 use protocol::internal::control::request::Kind;
 use protocol::internal::control::{self as wire};
 use protocol::internal::settings::Setting;
 use replica::internal::control;
 use replica::internal::requests::{ReadLevel, Refused, error};
+use std::sync::Arc;
 use transport::proto::client::ErrorCode;
 use transport::{Identity, Subject};
 
@@ -17,16 +19,17 @@ pub(super) async fn answer(
     pipeline: &Pipeline,
     settings: wire::NodeSettings,
     client: &Identity,
+    source: &Arc<Source>,
     request: Bytes,
 ) -> Result<Vec<u8>, Refused> {
     pipeline.service().readable(ReadLevel::Linearizable, None).await?;
     let allowed = check_root(pipeline, client);
-    allowed.inspect_err(|error| pipeline.log_if_denied(name_of(client), "maintain", error))?;
+    allowed.inspect_err(|error| pipeline.log_if_denied(name_of(client), source.address(), "maintain", error))?;
     let invalid = |cause| error(ErrorCode::Invalid, format!("the request cannot be decoded: {cause}"));
     let request = wire::Request::decode(request).map_err(invalid)?.kind.ok_or_else(super::unsupported)?;
     if !matches!(request, Kind::Settings(_)) {
         let (action, details) = super::records::of_control(&request);
-        let record = pending_record(pipeline, client, action, details);
+        let record = pending_record(pipeline, client, source, action, details);
         let result = control::execute(pipeline.service(), &request).await;
         record.iter().for_each(|record| record.finish_with(&result));
         return Ok(result?.encode_to_vec());

@@ -19,6 +19,7 @@ use replica::internal::access::Requester;
 use replica::internal::driver::WriteRefusal;
 use replica::internal::promotion;
 use replica::internal::requests::{Refused, error, write_refused};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use transport::proto::admin::{EnrolReply, EnrolRequest};
@@ -61,7 +62,11 @@ pub(super) async fn forward(invitations: &Invitations, request: &EnrolRequest) -
     }
 }
 
-pub(super) async fn enrol(invitations: &Invitations, request: EnrolRequest) -> Result<Bytes, Refused> {
+pub(super) async fn enrol(
+    invitations: &Invitations,
+    address: Option<SocketAddr>,
+    request: EnrolRequest,
+) -> Result<Bytes, Refused> {
     let members = &invitations.peers.members;
     if !invitations.caller.leads() {
         return Err(write_refused(
@@ -98,7 +103,7 @@ pub(super) async fn enrol(invitations: &Invitations, request: EnrolRequest) -> R
     tracing::info!(name = invitation.row.token.name, invited_by = invitation.row.user, "a token was used");
     let details = serde_json::json!({ "name": invitation.row.token.name, "is_node": invitation.row.member.is_some() });
     let access_log = invitations.caller.pipeline().access_log();
-    access_log.record(Some(&invitation.row.user), "issue_certificate", "ok", &details);
+    access_log.record(Some(&invitation.row.user), address, "issue_certificate", "ok", &details);
     reply.endpoints = members.view().members.values().map(|member| member.client_address.clone()).collect();
     Ok(reply.encode_to_vec().into())
 }

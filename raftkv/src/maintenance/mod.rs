@@ -40,6 +40,7 @@ use consistency::{Checker, Comparisons};
 use invitations::Invitations;
 use peers::Peers;
 use prost::Message;
+use protocol::internal::Source;
 use protocol::internal::control::NodeSettings;
 use protocol::internal::health::Observation;
 use protocol::internal::maintenance::unsupported;
@@ -49,6 +50,7 @@ use replica::internal::marker::Marker;
 use replica::internal::moves::MovesNote;
 use replica::internal::removal::RefusalNote;
 use replica::internal::requests::{ReadLevel, Refused, error};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use storage::wal::LogReader;
 use storage::wal::LogStore;
@@ -156,9 +158,14 @@ impl Maintenance {
         tasks
     }
 
-    pub(crate) async fn answer(self: Arc<Self>, client: Identity, request: wire::Request) -> Result<Bytes, Refused> {
+    pub(crate) async fn answer(
+        self: Arc<Self>,
+        client: Identity,
+        source: Arc<Source>,
+        request: wire::Request,
+    ) -> Result<Bytes, Refused> {
         let (action, details) = records::of_admin(request.kind.as_ref());
-        let record = pending_record(self.pipeline(), &client, action, details);
+        let record = pending_record(self.pipeline(), &client, &source, action, details);
         let result = self.route(client, request).await;
         record.iter().for_each(|record| record.finish_with(&result));
         result
@@ -215,8 +222,13 @@ impl Maintenance {
     }
 
     /// Handles a request about alarms, settings or the migration from etcd.
-    pub(crate) async fn control(self: Arc<Self>, client: Identity, request: Bytes) -> Result<Bytes, Refused> {
-        let reply = control::answer(self.pipeline(), self.settings, &client, request).await?;
+    pub(crate) async fn control(
+        self: Arc<Self>,
+        client: Identity,
+        source: Arc<Source>,
+        request: Bytes,
+    ) -> Result<Bytes, Refused> {
+        let reply = control::answer(self.pipeline(), self.settings, &client, &source, request).await?;
         self.has_controlled.notify_one();
         Ok(reply.into())
     }
@@ -226,23 +238,32 @@ impl Maintenance {
     }
 
     /// Issues certificates in exchange for a token, or has the leader issue them.
-    pub(crate) async fn enrol(self: Arc<Self>, request: wire::EnrolRequest) -> Result<Bytes, Refused> {
+    pub(crate) async fn enrol(
+        self: Arc<Self>,
+        address: SocketAddr,
+        request: wire::EnrolRequest,
+    ) -> Result<Bytes, Refused> {
         match invitations::forward(&self.invitations, &request).await {
             Some(result) => result,
-            None => self.enrol_here(request).await,
+            None => self.enrol_here(Some(address), request).await,
         }
     }
 
     /// Handles an enrolment that another member has forwarded. It is not forwarded again.
-    pub(crate) async fn enrol_for_member(&self, sender: &Identity, request: Bytes) -> Result<Bytes, Refused> {
+    pub(crate) async fn enrol_for_member(
+        &self,
+        sender: &Identity,
+        source: &Source,
+        request: Bytes,
+    ) -> Result<Bytes, Refused> {
         self.peers.member(sender)?;
         let request = Message::decode(request).map_err(|cause| error(ErrorCode::Invalid, cause.to_string()))?;
-        self.enrol_here(request).await
+        self.enrol_here(source.address(), request).await
     }
 
-    async fn enrol_here(&self, request: wire::EnrolRequest) -> Result<Bytes, Refused> {
-        let result = invitations::enrol(&self.invitations, request).await;
-        result.inspect_err(|error| self.pipeline().log_if_denied(None, "use_token", error))
+    async fn enrol_here(&self, address: Option<SocketAddr>, request: wire::EnrolRequest) -> Result<Bytes, Refused> {
+        let result = invitations::enrol(&self.invitations, address, request).await;
+        result.inspect_err(|error| self.pipeline().log_if_denied(None, address, "use_token", error))
     }
 
     fn pipeline(&self) -> &Pipeline {

@@ -1,7 +1,7 @@
 //! Describes maintenance requests for the access log.
 
 use protocol::internal::control::request::Kind as Control;
-use protocol::internal::control::{cut_over, step};
+use protocol::internal::control::{Quota, cut_over, step};
 use protocol::internal::settings::Setting;
 use serde_json::{Value, json};
 use transport::proto::admin::{audit_request, request::Kind};
@@ -33,6 +33,10 @@ pub(super) fn of_control(request: &Control) -> (&'static str, Option<Value>) {
         }
         Control::ChangePriority(change) => {
             ("set_priority", Some(json!({ "member": change.member, "priority": change.priority })))
+        }
+        Control::ChangeQuotas(change) => {
+            let describe = |quota: &Quota| json!({ "subject": String::from_utf8_lossy(&quota.subject), "limit": quota.kind().name(), "max": quota.max });
+            ("change_quotas", Some(json!({ "quotas": change.quotas.iter().map(describe).collect::<Value>() })))
         }
         Control::Claim(_) => ("start_migration", Some(json!({}))),
         Control::Step(it) if matches!(it.kind, Some(step::Kind::Finish(_))) => ("finish_migration", Some(json!({}))),

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
+use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -50,15 +51,29 @@ impl AccessLog {
             error: Mutex::default(),
         };
         let configuration = toml::from_str::<Value>(&config.text()).ok();
-        log.record(None, "start", "ok", &json!({ "version": crate::internal::VERSION, "settings": configuration }));
+        log.record(
+            None,
+            None,
+            "start",
+            "ok",
+            &json!({ "version": crate::internal::VERSION, "settings": configuration }),
+        );
         log
     }
 
     /// Records an action. `details` is an object, and must contain neither values nor secrets.
-    pub(crate) fn record(&self, user: Option<&str>, action: &str, outcome: &str, details: &Value) {
+    pub(crate) fn record(
+        &self,
+        user: Option<&str>,
+        address: Option<SocketAddr>,
+        action: &str,
+        outcome: &str,
+        details: &Value,
+    ) {
         let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
         let line = json!({
-            "time": time, "node": self.node, "user": user, "action": action, "outcome": outcome, "details": details
+            "time": time, "node": self.node, "user": user, "address": address,
+            "action": action, "outcome": outcome, "details": details
         });
         let (line, mut queue) = (format!("{line}\n"), self.queue.lock());
         if queue.len() + line.len() > QUEUE_BYTES_MAX {
@@ -70,9 +85,9 @@ impl AccessLog {
     }
 
     /// Records that a client was denied, at a limited rate.
-    pub(crate) fn denied(&self, user: Option<&str>, action: &str, reason: &str) {
+    pub(crate) fn denied(&self, user: Option<&str>, address: Option<SocketAddr>, action: &str, reason: &str) {
         if let Some(suppressed) = self.denials.admit() {
-            self.record(user, action, "denied", &json!({ "reason": reason, "suppressed": suppressed }));
+            self.record(user, address, action, "denied", &json!({ "reason": reason, "suppressed": suppressed }));
         }
     }
 

@@ -24,6 +24,7 @@ use raft::{
     RepairId, Role, Term,
 };
 use replica::internal::data_loss::RepairMarker;
+use replica::internal::driver::renewable_lease;
 use replica::internal::driver::{ApplyEntries, ApplyJob, Host, Input, Measurements, PersistJob, ReadWaiter};
 use replica::internal::failure::NodeFailure;
 use replica::internal::linked_members::{LinkedMembers, REMOVED_LINK_GRACE};
@@ -31,6 +32,7 @@ use replica::internal::marker::InstallIntent;
 use replica::internal::members::{Members, Standing};
 use replica::internal::shared_state::SharedState;
 use std::sync::Arc;
+use storage::state::LeaseStatus;
 use tokio::sync::{mpsc, watch};
 use transport::PeerTransport;
 
@@ -119,6 +121,10 @@ impl Host for ThreadHost {
 
     fn awaited(&mut self, follower: NodeId, index: LogIndex) {
         self.commit_notifications.awaited(follower, index);
+    }
+
+    fn renewable_lease(&mut self, id: u64, user: Option<&str>) -> Option<(LeaseStatus, u64)> {
+        renewable_lease(&self.shared.reader(), id, user)
     }
 
     fn measured(&mut self, measurements: Measurements) {

@@ -24,7 +24,10 @@ use crate::service::leader_wait::LeaderWait;
 use crate::service::local_node::LocalNode;
 use crate::service::pipeline::Pipeline;
 use crate::service::settings::LiveSettings;
-use crate::service::shared_limits::SharedLimits;
+use crate::service::sharing::accounts::Accounts;
+use crate::service::sharing::limits::SharedLimits;
+use crate::service::sharing::load::LoadMeter;
+use crate::service::sharing::memory::Memory;
 use raft::{Changed, NodeId};
 use replica::internal::directory::MemberDirectory;
 use replica::internal::members::Members;
@@ -42,7 +45,6 @@ pub(super) struct Handles {
     pub(super) role: watch::Receiver<Option<Changed>>,
     pub(super) inline: InlineJobs,
     pub(super) commit_notifications: CommitNotifications,
-    pub(super) memory: MemoryPlan,
     pub(super) pipeline: Pipeline,
     pub(super) health: Arc<Health>,
     pub(super) certificates: Arc<Certificates>,
@@ -87,7 +89,7 @@ impl Handles {
             shared: recovered.shared.clone(),
             freshness,
             has_gone_back: recovered.has_gone_back,
-            watches: Arc::new(new_hub(&recovered.shared)),
+            watches: Arc::new(new_hub(&recovered.shared, memory.watch_events)),
             applied: Arc::new(AppliedEntries::new(recovered.shared.clone())),
             members,
             removal,
@@ -95,7 +97,10 @@ impl Handles {
             reporter,
             failures,
             settings: LiveSettings { file: config.file_settings(), state: recovered.shared.clone() },
-            limits: SharedLimits::new(Descriptors::of_process(&config.storage).api_connections),
+            limits: SharedLimits::new(Descriptors::of_process(&config.storage).api_connections, &memory),
+            memory: Memory::new(memory),
+            accounts: Arc::new(Accounts::new(recovered.shared.clone())),
+            load: LoadMeter::default(),
             runtime: tokio::runtime::Handle::current(),
         });
         let service = Service::new(config.requests(), Arc::new(ServerHost::new(config, node.clone(), leader_wait)));
@@ -106,7 +111,6 @@ impl Handles {
             clock,
             first_timestamp,
             metrics,
-            memory,
             role,
             inline: InlineJobs::default(),
             commit_notifications: CommitNotifications::default(),

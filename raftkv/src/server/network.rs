@@ -77,7 +77,6 @@ pub(super) async fn listen(
         pipeline: handles.pipeline.clone(),
         health: handles.health.clone(),
         certificates: handles.certificates.clone(),
-        memory: handles.memory,
         log,
         metrics: handles.metrics.clone(),
         links: links.clone(),
@@ -134,7 +133,7 @@ fn peer_limits(config: &Configuration, memory: &MemoryPlan) -> PeerLimits {
     let largest = bytes(2 * config.cluster.value_bytes_max + 4 * config.cluster.key_bytes_max) + (2 << 20);
     PeerLimits {
         frame_bytes_max: defaults.frame_bytes_max.max(largest),
-        inbound_bytes_max: defaults.inbound_bytes_max.min(memory.per_protocol).max(2 * largest),
+        inbound_bytes_max: defaults.inbound_bytes_max.min(memory.in_flight).max(2 * largest),
         ..defaults
     }
 }
@@ -181,7 +180,7 @@ fn start_links(
         format_max: config.node.format_max,
         agent: agent(),
         credentials: handles.credentials().clone(),
-        limits: peer_limits(config, &handles.memory),
+        limits: peer_limits(config, &node.memory.plan),
         snapshots: Some(Arc::new(snapshots)),
     };
     PeerLinks::start_with_introductions(peers, handler, votes, Some(Arc::new(judge))).map_err(|error| {
@@ -207,10 +206,9 @@ fn start_listener(config: &Configuration, handles: &Handles, api: QuicApi) -> Re
         value_bytes_max: bytes(config.cluster.value_bytes_max),
         ..ClientLimits::default()
     };
-    // The largest request must fit, with its overhead.
-    let budget_bytes = handles.memory.per_protocol.max(limits.frame_bytes_max() + 4096);
+    // The largest response must fit, with its overhead.
+    let budget_bytes = handles.node().memory.plan.in_flight.max(limits.frame_bytes_max() + 4096);
     let limits = ClientLimits {
-        request_bytes_total_max: budget_bytes,
         unread_bytes_max: budget_bytes,
         reply_bytes_max: limits.reply_bytes_max.min(budget_bytes),
         ..limits
@@ -273,10 +271,11 @@ async fn start_api(
             cluster: credentials.identity().cluster.clone(),
             certificates: Some(handles.clients.clone()),
             native: Some(native.tcp_entrance()),
+            accounts: Some(handles.node().accounts.clone()),
         },
         handler,
         handles.node().limits.https_connections.clone(),
-        handles.memory.read_ahead,
+        handles.node().memory.read_ahead.clone(),
     )))
 }
 

@@ -47,11 +47,11 @@ impl ServerHost {
         let long_reads =
             LongReads::new(config.requests(), node.shared.clone(), node.failures.clone(), node.runtime.clone());
         ServerHost {
+            passwords: Passwords::new(node.memory.password_hashes.clone()),
             node,
             watch_reads: Arc::new(Semaphore::new(WATCH_READS_MAX)),
             leader_wait,
             long_reads: Arc::new(long_reads),
-            passwords: Passwords::default(),
             inherited: RecordedSettings::of(config),
         }
     }

@@ -2,7 +2,10 @@
 
 use super::draining::Draining;
 use super::settings::LiveSettings;
-use super::shared_limits::SharedLimits;
+use super::sharing::accounts::Accounts;
+use super::sharing::limits::{LimitUse, SharedLimits};
+use super::sharing::load::LoadMeter;
+use super::sharing::memory::Memory;
 use crate::clock::Freshness;
 use crate::node::applied::AppliedEntries;
 use crate::node::failure::FailureReporter;
@@ -11,6 +14,8 @@ use crate::node::peers::removal::Removal;
 use crate::node::status::StatusReporter;
 use crate::node::threads::reads::ReadQueue;
 use crate::node::threads::watches::WatchHub;
+use protocol::internal::operations::Load;
+use protocol::internal::settings::Setting;
 use replica::internal::members::Members;
 use replica::internal::shared_state::SharedState;
 use std::sync::Arc;
@@ -40,11 +45,32 @@ pub(crate) struct LocalNode {
     pub(crate) failures: FailureReporter,
     pub(crate) settings: LiveSettings,
     pub(crate) limits: SharedLimits,
+    pub(crate) memory: Memory,
+    pub(crate) accounts: Arc<Accounts>,
+    pub(crate) load: LoadMeter,
     /// The runtime that serves clients.
     pub(crate) runtime: tokio::runtime::Handle,
 }
 
 impl LocalNode {
+    /// Measures the load of this node for a second.
+    pub(crate) async fn measure_load(&self) -> Load {
+        self.load.measure(&self.accounts, &self.shared.reader()).await
+    }
+
+    /// Returns the use of the shared limits. Only a leader includes the limits of the whole cluster, so that
+    /// each shortage is reported once.
+    pub(crate) fn limit_uses(&self, leads: bool) -> Vec<LimitUse> {
+        let (mut uses, values) = (self.limits.uses(), self.settings.values());
+        if leads {
+            self.shared.reader().with_usage(|usage| {
+                uses.push(LimitUse::of_owners("leases", &usage.leases, values.of(Setting::LeasesMax)));
+                uses.push(LimitUse::of_owners("sessions", &usage.sessions, values.of(Setting::SessionsMax)));
+            });
+        }
+        uses
+    }
+
     /// Whether the state may still be older than what this node served before it crashed.
     pub(crate) fn is_replaying(&self) -> bool {
         self.has_gone_back && self.freshness.age().is_none()

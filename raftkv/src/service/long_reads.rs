@@ -8,9 +8,11 @@
 //! reads run at a time in each stage, so expensive reads wait only for each other. A read is
 //! canceled when its client disconnects.
 //!
-//! There is no fairness between clients that send many expensive reads. A read that waits too long
+//! Callers take turns in each stage. A read that waits too long
 //! is rejected, and its client is told to try another node.
 
+use super::sharing::background;
+use super::sharing::turns::Turns;
 use crate::node::failure::FailureReporter;
 use replica::internal::access::Permissions;
 use replica::internal::failure::NodeFailure;
@@ -21,7 +23,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use storage::state::{ReadBudget, ReadError};
-use tokio::sync::Semaphore;
 use transport::Response;
 use transport::proto::client::ErrorCode;
 
@@ -46,7 +47,7 @@ pub(crate) struct LongReads {
     failures: FailureReporter,
     runtime: tokio::runtime::Handle,
     /// The free slots and the time budget of each stage, in order.
-    stages: [(Arc<Semaphore>, Duration); 2],
+    stages: [(Turns, Duration); 2],
 }
 
 impl LongReads {
@@ -58,7 +59,7 @@ impl LongReads {
         failures: FailureReporter,
         runtime: tokio::runtime::Handle,
     ) -> LongReads {
-        let stages = [FIRST_TIME_MAX, TIME_MAX].map(|time_max| (Arc::new(Semaphore::new(BACKGROUND_MAX)), time_max));
+        let stages = [FIRST_TIME_MAX, TIME_MAX].map(|time_max| (Turns::new(BACKGROUND_MAX), time_max));
         LongReads { limits, shared, failures, runtime, stages }
     }
 
@@ -72,17 +73,17 @@ impl LongReads {
 
     async fn answer_in_background(self: Arc<Self>, query: Query, sender: Permissions, answer: impl Answer) {
         let query = Arc::new((query, sender));
+        let caller = answer.source().map(|source| source.key()).unwrap_or_default();
         for (slots, time_max) in &self.stages {
             if !answer.interest()() {
                 return;
             }
-            let Ok(turn) = tokio::time::timeout(SLOT_WAIT_MAX, slots.clone().acquire_owned()).await else {
+            let Ok(turn) = tokio::time::timeout(SLOT_WAIT_MAX, slots.take(caller)).await else {
                 let text = "this node is busy with other expensive reads; retry in a moment";
                 return answer.send(Response::error(ErrorCode::Unavailable, text));
             };
-            let turn = turn.expect("the semaphore is never closed");
             let (long_reads, query, interest) = (self.clone(), query.clone(), answer.interest());
-            let answering = tokio::task::spawn_blocking({
+            let answering = background::spawn({
                 let budget = budget_of(interest, *time_max);
                 move || {
                     let _turn = turn;

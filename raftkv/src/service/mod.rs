@@ -12,4 +12,4 @@ pub(crate) mod long_reads;
 pub(crate) mod passwords;
 pub(crate) mod pipeline;
 pub(crate) mod settings;
-pub(crate) mod shared_limits;
+pub(crate) mod sharing;

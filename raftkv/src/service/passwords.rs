@@ -5,14 +5,14 @@
 //! time, and the others wait. A request is rejected if [`WAITING_MAX`] passwords are already
 //! waiting or being hashed.
 
+use super::sharing::background;
+use super::sharing::memory::PASSWORD_HASH_BYTES;
 use argon2::{Argon2, Params, PasswordHasher, PasswordVerifier};
 use replica::internal::requests::{Refused, error};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 use transport::proto::client::ErrorCode;
 
-/// The maximum number of hashes that are computed concurrently.
-const THREADS_MAX: usize = 2;
 /// The maximum number of passwords that are waiting or being hashed.
 const WAITING_MAX: usize = 256;
 /// The longest password, in bytes.
@@ -25,13 +25,12 @@ pub(crate) struct Passwords {
     threads: Arc<Semaphore>,
 }
 
-impl Default for Passwords {
-    fn default() -> Passwords {
-        Passwords { waiting: Arc::new(Semaphore::new(WAITING_MAX)), threads: Arc::new(Semaphore::new(THREADS_MAX)) }
-    }
-}
-
 impl Passwords {
+    /// `threads` has a permit for each hash that may be computed concurrently.
+    pub(crate) fn new(threads: Arc<Semaphore>) -> Passwords {
+        Passwords { waiting: Arc::new(Semaphore::new(WAITING_MAX)), threads }
+    }
+
     /// Hashes a password with a new salt, and passes the hash to `then`.
     pub(crate) fn hash<F>(&self, password: String, then: F) -> impl Future<Output = ()> + Send + use<F>
     where
@@ -74,7 +73,7 @@ impl Passwords {
             return then(Err(error(ErrorCode::Unavailable, text)));
         };
         let _thread = self.threads.acquire().await.expect("the semaphore is never closed");
-        let computed = tokio::task::spawn_blocking(move || compute(password.as_bytes())).await;
+        let computed = background::spawn(move || compute(password.as_bytes())).await;
         then(match computed {
             Ok(Ok(found)) => Ok(found),
             Ok(Err(cause)) => Err(error(ErrorCode::Internal, format!("the password cannot be hashed: {cause}"))),
@@ -87,7 +86,9 @@ impl Passwords {
 /// larger size is used because glibc reliably returns only blocks above 32 MiB to the system, and
 /// would keep many smaller blocks.
 fn hasher() -> Argon2<'static> {
-    Params::new(46 << 10, 1, 1, None).expect("these are within Argon2's bounds").into()
+    Params::new(u32::try_from(PASSWORD_HASH_BYTES >> 10).expect("it is far below 4 TiB"), 1, 1, None)
+        .expect("these are within Argon2's bounds")
+        .into()
 }
 
 #[cfg(test)]
@@ -109,7 +110,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_password_is_known_by_its_hash() {
-        let passwords = Passwords::default();
+        let passwords = Passwords::new(Arc::new(Semaphore::new(2)));
         let hash = hashed(&passwords, "secret").await.unwrap();
         assert!(hash.starts_with("$argon2id$") && !hash.contains("secret"), "{hash}");
         assert_ne!(hash, hashed(&passwords, "secret").await.unwrap(), "each has its own salt");
@@ -121,7 +122,7 @@ mod tests {
 
     #[tokio::test]
     async fn guesses_beyond_the_limit_are_refused() {
-        let passwords = Passwords::default();
+        let passwords = Passwords::new(Arc::new(Semaphore::new(2)));
         let _all = passwords.waiting.acquire_many(u32::try_from(WAITING_MAX).unwrap()).await.unwrap();
         assert_eq!(hashed(&passwords, "secret").await.unwrap_err().code(), ErrorCode::Unavailable);
     }

@@ -6,5 +6,6 @@ mod health;
 mod lifecycle;
 mod membership;
 mod one_address;
+mod quotas;
 mod settings;
 mod shared_limits;

@@ -76,6 +76,11 @@ impl Prometheus {
         eventually(alert, async || self.query(&firing).filter(|found| !found.is_empty())).await;
     }
 
+    /// Returns the active alerts with their annotations, as JSON.
+    pub fn alerts(&self) -> Option<String> {
+        Some(self.ask("alerts")?.to_string())
+    }
+
     pub fn query(&self, expression: &str) -> Option<Vec<Value>> {
         let escaped: String = expression.bytes().map(|byte| format!("%{byte:02X}")).collect();
         let mut data = self.ask(&format!("query?query={escaped}"))?;

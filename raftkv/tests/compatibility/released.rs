@@ -168,6 +168,14 @@ async fn settings_of_format_7_are_kept() {
     assert!(cluster.sh("raftkv-cli member list -o json").contains(r#""priority":70"#));
 }
 
+/// The quotas, the size of their prefix and the owner of a lease are in rows of the flushed state.
+#[tokio::test(flavor = "multi_thread")]
+async fn quotas_of_format_7_are_kept() {
+    let cluster = opens_whole("format-7-quotas", 7).await;
+    assert_eq!(cluster.sh("raftkv-cli quota"), "prefix\tk/\tkeys\t2\t2\nuser\tadmin\tleases\t1\t5");
+    cluster.says("raftkv-cli put k/c three", 5, "may have 2 keys");
+}
+
 /// This directory also has the cluster's keys, and a receipt that was issued when it was written.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_audited_log_of_format_5_goes_on() {

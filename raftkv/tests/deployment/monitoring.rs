@@ -70,6 +70,7 @@ async fn each_alert_fires_in_its_trouble() {
     let events = || hyper::Request::get(url(&cluster.nodes[0], "/raft/events")).body(Body::empty()).unwrap();
     let streams = join_all((0..256).map(|_| connection.send_request(events()))).await;
     sees("RaftkvNearLimit").await;
+    eventually("the holder", async || prometheus.alerts().filter(|text| text.contains("is admin at 127."))).await;
     drop((streams, connection));
     for _ in 0..8 {
         let transfer = cluster.cli(&["leader", "transfer"]);

@@ -137,6 +137,22 @@ test("a lease is shown with its keys and its remaining time, until it is revoked
   await expect(row).toBeHidden();
 });
 
+test("the load names a caller, and the sizes lead from folder to folder", async ({ page }) => {
+  cluster.cli("put", "sized/<b>/a", "12345");
+  cluster.cli("put", "sized/b", "1");
+  await open(page, "#load");
+  await expect(page.getByRole("table", { name: "Callers of all nodes" })).toContainText("127.0.0.1");
+  expect(await violations(page)).toEqual([]);
+
+  await page.getByRole("link", { name: "Sizes" }).click();
+  const folders = page.getByRole("table", { name: "Keys and bytes by folder" });
+  await folders.getByRole("link", { name: "sized/" }).click();
+  await expect(folders.getByRole("row", { name: "<b>/" })).toContainText(/1\s*16 B/);
+  await expect(page.getByText("In total: 2 keys, 24 B.")).toBeVisible();
+  expect(await violations(page)).toEqual([]);
+  cluster.cli("del", "--prefix", "sized/", "--yes");
+});
+
 test("the settings are listed with their sources, and follow a change", async ({ page }) => {
   await open(page, "#settings");
   const row = page.getByRole("table", { name: "Settings of the cluster" }).getByRole("row", { name: "sessions_max" });

@@ -28,8 +28,8 @@ impl Published {
     }
 }
 
-/// The current state reader, its position and its settings, shared between the apply thread and readers.
-pub struct SharedState<E: Engine = RocksEngine>(RwLock<(StateReader<E>, Published, Arc<StoredSettings>)>);
+/// The current state reader, its position, its settings and its format, shared between the apply thread and readers.
+pub struct SharedState<E: Engine = RocksEngine>(RwLock<(StateReader<E>, Published, Arc<StoredSettings>, u32)>);
 
 // Released versions have these traits, which the locks of parking_lot would remove.
 impl<E: Engine> std::panic::RefUnwindSafe for SharedState<E> {}
@@ -39,7 +39,12 @@ impl<E: Engine> SharedState<E> {
     /// Shares `machine` with readers.
     #[must_use]
     pub fn of(machine: &StateMachine<E>) -> SharedState<E> {
-        SharedState(RwLock::new((machine.reader(), Published::of(machine), machine.settings().clone())))
+        SharedState(RwLock::new((
+            machine.reader(),
+            Published::of(machine),
+            machine.settings().clone(),
+            machine.format(),
+        )))
     }
 
     /// The current reader.
@@ -60,6 +65,11 @@ impl<E: Engine> SharedState<E> {
         read(&self.0.read().2)
     }
 
+    /// The format in effect.
+    pub(crate) fn format(&self) -> u32 {
+        self.0.read().3
+    }
+
     /// The current position.
     #[must_use]
     pub fn published(&self) -> Published {
@@ -68,13 +78,14 @@ impl<E: Engine> SharedState<E> {
 
     /// Publishes the position of `machine` after it has applied more entries.
     pub fn publish(&self, machine: &StateMachine<E>) {
-        let (_, published, settings) = &mut *self.0.write();
+        let (_, published, settings, format) = &mut *self.0.write();
         *published = Published::of(machine);
         settings.clone_from(machine.settings());
+        *format = machine.format();
     }
 
     /// Switches readers to `machine`, which has replaced the state.
     pub fn replace(&self, machine: &StateMachine<E>) {
-        *self.0.write() = (machine.reader(), Published::of(machine), machine.settings().clone());
+        *self.0.write() = (machine.reader(), Published::of(machine), machine.settings().clone(), machine.format());
     }
 }

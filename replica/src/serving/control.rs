@@ -1,17 +1,24 @@
-//! Executes the requests about alarms, settings and the migration from etcd (`protocol/proto/control.proto`).
+//! Executes the requests about alarms, settings, quotas and the migration from etcd (`protocol/proto/control.proto`).
 //! The caller must have checked the sender's permission.
 
 use super::requests::{ReadLevel, Refused, control_reply, error, write_refused};
 use super::service::{Service, ServiceHost};
 use crate::consensus::driver::{Input, SettingsEdit, SettingsRefusal, WriteOutcome, WriteRefusal, WriteRequest};
+use bytes::Bytes;
 use futures_channel::oneshot;
 use protocol::internal::control::{self as wire, request::Kind};
-use protocol::internal::settings::{PRIORITY_MAX, Setting};
+use protocol::internal::settings::{PRIORITY_MAX, QUOTA_SUBJECT_BYTES_MAX, Setting};
 use protocol::proto::client::ErrorCode;
 use raft::NodeId;
-use storage::internal::Outcome;
+use storage::internal::{Outcome, QuotaKind};
 use storage::state::{Engine, StateReader};
 use xxhash_rust::xxh3::xxh3_64;
+
+const _: () = assert!(
+    QuotaKind::BYTES.0 == wire::QuotaKind::Bytes as u8
+        && QuotaKind::KEYS.0 == wire::QuotaKind::Keys as u8
+        && QuotaKind::LEASES.0 == wire::QuotaKind::Leases as u8
+);
 
 /// Executes a request on this node, which must be the leader unless the request only reads.
 ///
@@ -53,11 +60,33 @@ fn settings_edit(request: &Kind) -> Result<Option<SettingsEdit>, Refused> {
         }
         return Ok(Some(SettingsEdit::Priority(NodeId(member), priority)));
     }
+    if let Kind::ChangeQuotas(wire::Quotas { quotas }) = request {
+        return Ok(Some(SettingsEdit::Quotas(quotas.iter().map(quota_edit).collect::<Result<_, _>>()?)));
+    }
     let Kind::ChangeSetting(wire::SettingChange { id, value }) = *request else { return Ok(None) };
     let unknown = || error(ErrorCode::Unsupported, "the leader's version does not have this setting");
     let setting = Setting::from_id(id).ok_or_else(unknown)?;
     setting.check(value.unwrap_or(setting.default_value())).map_err(invalid)?;
     Ok(Some(value.map_or(SettingsEdit::Unset(setting), |value| SettingsEdit::Set(setting, value))))
+}
+
+fn quota_edit(quota: &wire::Quota) -> Result<(QuotaKind, Bytes, Option<u64>), Refused> {
+    let invalid = |cause: String| Err(error(ErrorCode::Invalid, cause));
+    let (kind, subject) = (quota.kind(), &quota.subject);
+    if kind == wire::QuotaKind::Unknown {
+        return Err(error(ErrorCode::Unsupported, "the leader's version does not have this kind of quota"));
+    }
+    if subject.len() > QUOTA_SUBJECT_BYTES_MAX {
+        return invalid(format!("the prefix or the name of a quota can have at most {QUOTA_SUBJECT_BYTES_MAX} bytes"));
+    }
+    if !kind.is_of_prefix() && !str::from_utf8(subject).is_ok_and(|name| !name.is_empty()) {
+        return invalid("the name of the user is empty or not UTF-8".to_owned());
+    }
+    // Such a user could not even remove the quota.
+    if quota.max == Some(0) && matches!(kind, wire::QuotaKind::Rate | wire::QuotaKind::Connections) {
+        return invalid(format!("a quota on {} must be at least 1; to lock a user out, delete the user", kind.name()));
+    }
+    Ok((QuotaKind(kind as u8), subject.clone(), quota.max))
 }
 
 async fn change_settings(host: &impl ServiceHost, edit: SettingsEdit) -> Result<wire::Reply, Refused> {

@@ -29,6 +29,7 @@ use protocol::proto::client as wire;
 use protocol::{Request, Response};
 use std::sync::Arc;
 use std::time::Duration;
+use storage::internal::{FORMAT_WITH_OWNERS, Owner};
 use storage::state::{Access, Engine, ReadError, Right};
 use wire::ErrorCode;
 
@@ -40,7 +41,7 @@ pub trait Answer: Send + Sized + 'static {
     /// Returns a function that tells whether the client still waits. It is called during long work,
     /// from other threads.
     fn interest(&self) -> Interest;
-    /// Returns the connection of the request, which the leader logs if it is overloaded.
+    /// Returns the caller, by which the cluster shares its capacity.
     #[doc(hidden)]
     fn source(&self) -> Option<Arc<Source>> {
         None
@@ -173,12 +174,16 @@ impl<H: ServiceHost> Service<H> {
                 Ok(Some(write)) => self.write(sender, Ok(write), answer, input),
                 Err(error) => self.write(sender, Err(error), answer, input),
             },
-            Request::LeaseGrant(request) => self.write(sender, limits.lease_grant(&request), answer, input),
+            Request::LeaseGrant(request) => {
+                self.write(sender, self.owned(limits.lease_grant(&request), &answer), answer, input)
+            }
             Request::LeaseKeepAlive(request) => self.write(sender, limits.lease_keep_alive(request), answer, input),
             Request::LeaseRevoke(request) => self.write(sender, limits.lease_revoke(&request), answer, input),
             Request::LeaseShow(request) => self.run_query(sender, Query::LeaseShow(request), answer),
             Request::LeaseList(request) => self.run_query(sender, Query::LeaseList(request), answer),
-            Request::SessionOpen(request) => self.write(sender, limits.session_open(request), answer, Input::Write),
+            Request::SessionOpen(request) => {
+                self.write(sender, self.owned(limits.session_open(request), &answer), answer, Input::Write)
+            }
             Request::SessionClose(request) => self.write(sender, limits.session_close(request), answer, Input::Write),
             // The state machine treats a compaction without a user as the leader's own, and checks no
             // permission. A follower may not know yet that access control is enabled.
@@ -256,6 +261,15 @@ impl<H: ServiceHost> Service<H> {
                 .await
                 .unwrap_or_else(|_| Err(error(ErrorCode::Unavailable, "the node is stopping; try another node")))
         }
+    }
+
+    /// Makes the caller the owner of the lease or the session that a write creates.
+    fn owned(&self, write: Result<Write, Refused>, answer: &impl Answer) -> Result<Write, Refused> {
+        let Some(source) = answer.source().filter(|_| self.host.state().format() >= FORMAT_WITH_OWNERS) else {
+            return write;
+        };
+        let owner = Owner::new(source.name().cloned().unwrap_or_default(), source.address());
+        write.map(|write| Write { command: write.command.owned_by(&owner), ..write })
     }
 
     fn write(&self, sender: Permissions, write: Result<Write, Refused>, answer: impl Answer, input: WriteInput) {

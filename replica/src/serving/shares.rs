@@ -10,15 +10,17 @@
 //! still free, so each newcomer leaves half of the rest to later ones. A careless program may look like
 //! many callers by opening new connections, so the narrower groups reach only a part of the reserve.
 //!
-//! Invariants: no more than the limit and the reserve are in use. Only groups that hold a slot use memory.
+//! Invariants: no slot is taken beyond the limit and the reserve. Only groups that hold a slot use memory.
 //!
 //! Not covered: a slot is never taken away from its holder.
 
 use parking_lot::Mutex;
+use protocol::internal::Source;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use storage::internal::Owner;
 
 /// The limit is this many times as large as the reserve.
 const LIMIT_PER_RESERVE: usize = 4;
@@ -54,6 +56,12 @@ impl Holder {
         }
     }
 
+    /// Returns the caller of a request. A request without a source comes from a node itself.
+    #[must_use]
+    pub fn of(source: Option<&Source>) -> Holder {
+        Holder::on_connection(source.and_then(Source::name).cloned(), source.and_then(Source::address))
+    }
+
     /// Returns the caller with this name at this address. Use it where the slots are connections.
     #[must_use]
     pub fn at(name: Option<Arc<str>>, address: IpAddr) -> Holder {
@@ -78,6 +86,31 @@ impl Holder {
         let at_address = self.address.map(|_| Holder { port: None, ..self.clone() });
         [Some(widest), at_address, self.port.map(|_| self.clone())].into_iter().flatten()
     }
+}
+
+impl From<&Owner> for Holder {
+    fn from(Owner { name, address, port }: &Owner) -> Holder {
+        Holder {
+            name: if name.is_empty() { Name::Anonymous } else { Name::Known(name.clone()) },
+            address: *address,
+            port: *port,
+        }
+    }
+}
+
+/// Returns the name that holds the most, and its count. If one address or one connection has at least half
+/// of that, returns the narrower group instead. `groups` must be in ascending order.
+pub fn largest_holder(groups: impl Iterator<Item = (Holder, u64)>) -> Option<(Holder, u64)> {
+    let (mut largest, mut total): (Option<(Holder, u64)>, u64) = (None, 0);
+    for (group, held) in groups {
+        let is_larger_name = group.address.is_none() && held > total;
+        if is_larger_name || (largest.as_ref().is_some_and(|(known, _)| known.name == group.name) && 2 * held >= total)
+        {
+            total = total.max(held);
+            largest = Some((group, held));
+        }
+    }
+    largest
 }
 
 impl fmt::Display for Holder {
@@ -151,6 +184,11 @@ impl Pool {
         self.0.lock().limit
     }
 
+    /// Changes the limit, and with it the reserve. Slots that are in use stay with their holders.
+    pub fn set_limit(&self, limit: usize) {
+        self.0.lock().limit = limit;
+    }
+
     /// Returns the number of slots, including the reserve.
     #[must_use]
     pub fn capacity(&self) -> usize {
@@ -171,16 +209,10 @@ impl Pool {
         Some(Slot { pool: self.clone(), holder: holder.clone(), grant })
     }
 
-    /// Returns the name with the most slots, and their number. If one address or one connection has at least
-    /// half of them, returns that narrower group instead.
+    /// Returns the [`largest_holder`] of slots.
     #[must_use]
-    pub fn largest_holder(&self) -> Option<(Holder, usize)> {
-        let accounts = self.0.lock();
-        let names = accounts.groups.iter().filter(|(group, _)| group.address.is_none());
-        let (name, total) = names.max_by_key(|(_, count)| count.held)?;
-        let within = accounts.groups.range(name..).take_while(|(group, _)| group.name == name.name);
-        let (group, count) = within.filter(|(_, count)| 2 * count.held >= total.held).last()?;
-        Some((group.clone(), count.held))
+    pub fn largest_holder(&self) -> Option<(Holder, u64)> {
+        largest_holder(self.0.lock().groups.iter().map(|(group, count)| (group.clone(), count.held as u64)))
     }
 }
 

@@ -338,7 +338,10 @@ impl Operation {
         // of the state at that time or later.
         let outcome =
             WriteOutcome { index: LogIndex(header.index), revision: header.revision, outcome: done.outcome.clone() };
-        (done.repeats || header.revision >= done.revision) && write_reply(outcome, asked(request)) == *answer
+        // A renewal may get its response before the commands that precede it are applied.
+        let is_renewal = matches!(request, Request::LeaseKeepAlive(_));
+        (done.repeats || is_renewal || header.revision >= done.revision)
+            && write_reply(outcome, asked(request)) == *answer
     }
 
     fn check_order_of_write(&self, command: usize, done: &AppliedCommand) {
@@ -500,6 +503,7 @@ fn fits(request: &Request, outcome: &Outcome) -> bool {
         | Outcome::CertificatesRevoked
         | Outcome::RevocationsFull
         | Outcome::SettingsReplaced
+        | Outcome::QuotaExceeded { .. }
         | Outcome::Migrated
         | Outcome::MigrationRefused
         | Outcome::Invalid { .. } => false,

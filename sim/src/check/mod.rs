@@ -14,6 +14,7 @@ pub(crate) mod audit;
 mod history;
 pub(crate) mod queries;
 mod reference;
+mod renewals;
 mod safety;
 pub(crate) mod watch;
 

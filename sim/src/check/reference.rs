@@ -7,6 +7,7 @@
 //! after the node has applied a batch of any size.
 
 use super::audit;
+use super::renewals::Renewals;
 use crate::commands::{counter_of_command, counter_of_migration, counter_of_outcome};
 use crate::counters::Counters;
 use crate::environment::schedule::Time;
@@ -16,7 +17,7 @@ use raft::{Entry, EntryKind, LogIndex, LogPosition, Membership, NodeId, Term};
 use replica::internal::promotion::promotion_key;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use storage::internal::{BatchDecoder, Command, Outcome, Thresholds};
+use storage::internal::{BatchDecoder, Command, FORMAT_WITH_OWNERS, Outcome, Thresholds};
 use storage::state::{
     Access, AuditSettings, Bootstrap, FORMAT_WITH_ACCESS, FORMAT_WITH_TRANSACTIONS, MemoryEngine, STATE_FORMAT,
     StateMachine, StateReader,
@@ -41,6 +42,7 @@ pub(crate) struct Reference {
     pub(crate) model: Model,
     /// What the entries have done.
     pub(crate) counters: Counters,
+    pub(crate) renewals: Renewals,
     thresholds: Thresholds,
     /// The nodes that have been voters.
     voters_ever: BTreeSet<NodeId>,
@@ -66,6 +68,7 @@ impl Reference {
             machine,
             model: Model::new(thresholds),
             counters: Counters::default(),
+            renewals: Renewals::default(),
             thresholds,
             voters_ever: BTreeSet::new(),
             raised_in: None,
@@ -114,6 +117,8 @@ impl Reference {
             self.follow_commands(entry, &found);
             audit::check_entry(&self.reader(), &auditing, entry, &mut self.counters);
             self.check_restrictions(entry);
+            self.check_usage(entry);
+            self.renewals.applied(entry);
             self.check_time(now, entry.term);
             self.check_deleted_users(&access, entry);
             let state_hash = self.machine.state_hash();
@@ -130,7 +135,8 @@ impl Reference {
         let items = BatchDecoder::new(&entry.payload).flatten().filter(|_| entry.kind == EntryKind::Command);
         for item in items {
             let of_sender = if item.user.is_some() { FORMAT_WITH_ACCESS } else { 0 };
-            let needed = item.command.format().max(of_sender);
+            let of_owner = if item.owner.is_some() { FORMAT_WITH_OWNERS } else { 0 };
+            let needed = item.command.format().max(of_sender).max(of_owner);
             assert!(
                 needed <= format,
                 "entry {} needs format {needed}, but {format} is in effect: {item:?}",
@@ -167,6 +173,10 @@ impl Reference {
                     self.counters.add("lease: a key deleted with its lease", *deleted);
                     self.counters.add("session: expired", *sessions);
                 }
+                (Command::OpenSession { sessions_max, .. }, Outcome::SessionOpened { .. }) => {
+                    let is_reserved = self.model.owned()[1] > u64::from(*sessions_max);
+                    self.counters.add("session: opened from the reserve", is_reserved.into());
+                }
                 (_, Outcome::Transaction { outcome, .. }) if !outcome.succeeded => {
                     self.counters.count("transaction: compares failed");
                 }
@@ -201,6 +211,25 @@ impl Reference {
             "the state differs from the model after entry {}",
             entry.index
         );
+    }
+
+    fn check_usage(&self, entry: &Entry) {
+        self.reader().with_usage(|usage| {
+            assert_eq!(
+                [usage.leases.total(), usage.sessions.total()],
+                self.model.owned(),
+                "owners after {}",
+                entry.index
+            );
+            for (prefix, size) in self.model.sizes() {
+                assert_eq!(
+                    usage.prefixes.size(&prefix),
+                    Some(size),
+                    "the size of {prefix:?} after entry {}",
+                    entry.index
+                );
+            }
+        });
     }
 
     /// A user never disappears without the revocation of its certificates. The check starts

@@ -1,9 +1,10 @@
 //! Leases, in the simplest possible form.
 
 use super::Refusal;
+use super::quotas::has_capacity;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
-use storage::internal::{LeaseBinding, LeaseLimits, Outcome};
+use storage::internal::{LeaseBinding, LeaseLimits, Outcome, Owner};
 use storage::state::LeaseStatus;
 
 /// The expiry of a lease that etcd may still renew.
@@ -19,6 +20,7 @@ struct Lease {
     of_one_key: bool,
     keys_max: u32,
     keys: BTreeSet<Bytes>,
+    owner: Option<Owner>,
 }
 
 /// All leases.
@@ -30,22 +32,33 @@ pub(super) struct Leases {
 }
 
 impl Leases {
-    pub(super) fn grant(&mut self, id: u64, ttl_ms: u64, limits: LeaseLimits, now_ms: u64) -> Result<Outcome, Refusal> {
+    pub(super) fn grant(
+        &mut self,
+        id: u64,
+        ttl_ms: u64,
+        limits: LeaseLimits,
+        owner: Option<&Owner>,
+        now_ms: u64,
+    ) -> Result<Outcome, Refusal> {
         if self.leases.contains_key(&id) {
             return Err(Outcome::LeaseExists { id });
         }
-        if self.leases.len() as u64 >= u64::from(limits.leases_max) {
+        if !has_capacity(&self.owners(), owner, limits.leases_max) {
             return Err(Outcome::LeasesFull { leases_max: limits.leases_max });
         }
         let id = if id == 0 { self.next_free() } else { id };
-        self.insert(id, ttl_ms, false, limits.keys_max, now_ms);
+        self.insert(id, ttl_ms, false, limits.keys_max, now_ms).owner = owner.cloned();
         Ok(Outcome::LeaseGranted { id, ttl_ms })
     }
 
-    fn insert(&mut self, id: u64, ttl_ms: u64, of_one_key: bool, keys_max: u32, now_ms: u64) {
+    pub(super) fn owners(&self) -> Vec<Option<&Owner>> {
+        self.leases.values().map(|lease| lease.owner.as_ref()).collect()
+    }
+
+    fn insert(&mut self, id: u64, ttl_ms: u64, of_one_key: bool, keys_max: u32, now_ms: u64) -> &mut Lease {
         let expires_at_ms = now_ms.saturating_add(ttl_ms);
-        let lease = Lease { ttl_ms, expires_at_ms, of_one_key, keys_max, keys: BTreeSet::new() };
-        self.leases.insert(id, lease);
+        let lease = Lease { ttl_ms, expires_at_ms, of_one_key, keys_max, keys: BTreeSet::new(), owner: None };
+        self.leases.entry(id).or_insert(lease)
     }
 
     fn next_free(&mut self) -> u64 {
@@ -114,7 +127,10 @@ impl Leases {
     /// Creates a lease of etcd, or gives it a new time to live.
     pub(super) fn copy(&mut self, id: u64, ttl_ms: u64, keys_max: u32, now_ms: u64) {
         let keys = self.keys(id);
-        self.leases.insert(id, Lease { ttl_ms, expires_at_ms: now_ms + ttl_ms, of_one_key: false, keys_max, keys });
+        self.leases.insert(
+            id,
+            Lease { ttl_ms, expires_at_ms: now_ms + ttl_ms, of_one_key: false, keys_max, keys, owner: None },
+        );
     }
 
     pub(super) fn hold_all(&mut self) {

@@ -12,6 +12,7 @@
 mod access;
 mod leases;
 mod migration;
+mod quotas;
 mod restrictions;
 mod sessions;
 mod transactions;
@@ -29,8 +30,8 @@ use sessions::Sessions;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use storage::internal::{
-    BatchDecoder, BatchItem, Command, Condition, EndedCredentials, KeyRange, LeaseBinding, Outcome, Put, RangeLimits,
-    StoredSettings, Thresholds,
+    BatchDecoder, BatchItem, Command, Condition, EndedCredentials, KeyRange, LeaseBinding, Outcome, Owner, Put,
+    RangeLimits, StoredSettings, Thresholds,
 };
 use storage::state::{KeyValue, LeaseStatus, STATE_FORMAT_OLDEST};
 use transactions::{Budget, moved};
@@ -185,19 +186,19 @@ impl Model {
         if self.access.is_on && user.is_none() && !is_leader_command && !item.command.is_control() {
             return (Outcome::UserMissing, false);
         }
-        let Some(call) = item.session else { return (self.command(user, &item.command), false) };
+        let Some(call) = item.session else { return (self.command(user, item.owner.as_deref(), &item.command), false) };
         match self.sessions.begin(call, user, self.time_ms) {
             Ok(()) => {}
             Err(known) => return (known.outcome, known.is_answer),
         }
-        let outcome = self.command(user, &item.command);
+        let outcome = self.command(user, item.owner.as_deref(), &item.command);
         if was_executed(&outcome) {
             self.sessions.answer(call, &outcome);
         }
         (outcome, false)
     }
 
-    fn command(&mut self, user: Option<&str>, command: &Command<'_>) -> Outcome {
+    fn command(&mut self, user: Option<&str>, owner: Option<&Owner>, command: &Command<'_>) -> Outcome {
         if let Some(Err(denied)) = user.map(|user| self.permit(user, command)) {
             return denied;
         }
@@ -206,7 +207,7 @@ impl Model {
         }
         let leases = self.leases.clone();
         let done = match command {
-            Command::Put(put) => self.put(put),
+            Command::Put(put) => self.within_quotas(|model| model.put(put)),
             Command::DeleteRange { range, limits, previous } => self.delete_range(*range, *limits, *previous),
             Command::RaiseFormat { to } => {
                 if *to == self.format + 1 {
@@ -214,8 +215,12 @@ impl Model {
                 }
                 Ok(Outcome::FormatRaised { format: self.format })
             }
-            Command::Transaction { transaction, limits } => self.transaction(transaction, *limits),
-            Command::GrantLease { id, ttl_ms, limits } => self.leases.grant(*id, *ttl_ms, *limits, self.time_ms),
+            Command::Transaction { transaction, limits } => {
+                self.within_quotas(|model| model.transaction(transaction, *limits))
+            }
+            Command::GrantLease { id, ttl_ms, limits } => self
+                .check_lease_quota(owner)
+                .and_then(|()| self.leases.grant(*id, *ttl_ms, *limits, owner, self.time_ms)),
             Command::KeepLeaseAlive { id } => self.leases.keep_alive(*id, self.time_ms),
             Command::RevokeLease { id } => self.revoke(*id),
             Command::Expire { leases_max, sessions_max, keys_max } => {
@@ -223,7 +228,7 @@ impl Model {
             }
             Command::Compact { revision } => self.compact(*revision),
             Command::OpenSession { ttl_ms, sessions_max, answers_max } => {
-                self.sessions.open(*ttl_ms, *sessions_max, *answers_max, user, self.time_ms)
+                self.sessions.open(*ttl_ms, *sessions_max, *answers_max, user, owner, self.time_ms)
             }
             Command::CloseSession { id } => Ok(self.sessions.close(*id, user)),
             Command::ChangeAccess(change) => self.access.change(change),
@@ -421,6 +426,11 @@ impl Model {
     #[must_use]
     pub fn leases(&self) -> Vec<(LeaseStatus, Vec<Bytes>)> {
         self.leases.all()
+    }
+
+    /// The numbers of the leases and of the sessions that have an owner.
+    pub(crate) fn owned(&self) -> [u64; 2] {
+        [self.leases.owners(), self.sessions.openers()].map(|all| all.into_iter().flatten().count() as u64)
     }
 
     /// All keys that have ever existed.

@@ -1,8 +1,9 @@
 //! Sessions, in the simplest possible form.
 
 use super::Refusal;
+use super::quotas::has_capacity;
 use std::collections::BTreeMap;
-use storage::internal::{Outcome, SessionCall};
+use storage::internal::{Outcome, Owner, SessionCall};
 
 #[derive(Debug)]
 struct Session {
@@ -11,6 +12,8 @@ struct Session {
     oldest: u64,
     answers_max: u32,
     owner: Option<String>,
+    /// The caller that the limit on sessions counts.
+    opener: Option<Owner>,
     answers: BTreeMap<u64, Outcome>,
 }
 
@@ -42,16 +45,22 @@ impl Sessions {
         sessions_max: u32,
         answers_max: u32,
         owner: Option<&str>,
+        opener: Option<&Owner>,
         now_ms: u64,
     ) -> Result<Outcome, Refusal> {
-        if self.sessions.len() as u64 >= u64::from(sessions_max) {
+        if !has_capacity(&self.openers(), opener, sessions_max) {
             return Err(Outcome::SessionsFull { sessions_max });
         }
         self.id_max += 1;
         let (owner, answers) = (owner.map(str::to_owned), BTreeMap::new());
-        let session = Session { ttl_ms, used_ms: now_ms, oldest: 0, answers_max, owner, answers };
+        let session =
+            Session { ttl_ms, used_ms: now_ms, oldest: 0, answers_max, owner, opener: opener.cloned(), answers };
         self.sessions.insert(self.id_max, session);
         Ok(Outcome::SessionOpened { id: self.id_max })
+    }
+
+    pub(super) fn openers(&self) -> Vec<Option<&Owner>> {
+        self.sessions.values().map(|session| session.opener.as_ref()).collect()
     }
 
     pub(super) fn close(&mut self, id: u64, user: Option<&str>) -> Outcome {

@@ -10,7 +10,8 @@ use crate::model::Model;
 use crate::settings::Settings;
 use crate::workload::ClientRequest;
 use client::Error;
-use raft::{Entry, LogIndex, LogPosition, Membership, Term};
+use raft::{Entry, LogIndex, LogPosition, Membership, Role, Term};
+use replica::internal::driver::WriteRequest;
 use storage::internal::Outcome;
 use storage::state::{MemoryEngine, StateReader};
 use transport::proto::client as wire;
@@ -90,6 +91,15 @@ impl Checks {
     /// Checks the entries that a node writes to its log, after `previous` if that is known.
     pub(crate) fn written(&mut self, node: usize, previous: Option<LogPosition>, entries: &[Entry]) {
         self.safety.written(node, previous, entries);
+    }
+
+    /// Records a write that is about to reach the driver of this core.
+    pub(crate) fn receives(&mut self, core: &raft::Node, request: &mut WriteRequest, may_overflow: bool) {
+        let status = core.status();
+        if status.role == Role::Leader {
+            let after = LogPosition { term: status.term, index: status.log_last };
+            self.reference.renewals.received(after, request, may_overflow);
+        }
     }
 
     pub(crate) fn stepped(&mut self, node: usize, generation: u64, core: &raft::Node) {

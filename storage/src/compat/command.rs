@@ -196,7 +196,7 @@ impl<'a> Iterator for BatchDecoder<'a> {
 
     fn next(&mut self) -> Option<Self::Item> {
         let unknown = |found| Err(UnknownFeature::Kind { found }.into());
-        Some(self.0.next()?.and_then(|payload::BatchItem { session, user, command }| {
+        Some(self.0.next()?.and_then(|payload::BatchItem { session, user, command, .. }| {
             let command = convert_command!(command, Current => Command,
                 Current::DeleteUser { .. } => return unknown(KIND_DELETE_USER),
                 Current::SetAlarm { .. } | Current::RevokeCertificates { .. } | Current::Migrate(_) | Current::ReplaceSettings(_) => {

@@ -1,6 +1,7 @@
 //! The released outcomes of commands, and the methods that return them.
 
 use super::convert;
+use crate::payload::QuotaKind;
 use crate::payload::{InvalidCommand, SessionCall};
 use crate::state::outcome::{AppliedEntry, Outcome};
 use crate::state::{
@@ -243,6 +244,14 @@ impl CommandOutcome {
             outcome: TransactionOutcome { succeeded, operations: Vec::new() },
         };
         convert_outcome!(outcome, Outcome => CommandOutcome,
+            Outcome::QuotaExceeded { kind, max, .. } => {
+                let count = u32::try_from(max).unwrap_or(u32::MAX);
+                match kind {
+                    QuotaKind::LEASES => CommandOutcome::LeasesFull { leases_max: count },
+                    QuotaKind::KEYS => CommandOutcome::LimitExceeded { keys_max: count, bytes_max: u64::MAX },
+                    _ => CommandOutcome::LimitExceeded { keys_max: u32::MAX, bytes_max: max },
+                }
+            }
             Outcome::Restricted(_) => CommandOutcome::AccessOutdated { revision: access_revision },
             Outcome::AlarmSet | Outcome::CertificatesRevoked | Outcome::Migrated | Outcome::SettingsReplaced => of_control(true),
             Outcome::AlarmInactive | Outcome::AlarmsFull | Outcome::RevocationsFull | Outcome::MigrationRefused => {

@@ -1,8 +1,8 @@
 //! The commands, and the properties of each command that admission and batching need.
 
 use super::{
-    AccessChange, Alarm, EndedCredentials, KeyRange, LeaseBinding, LeaseLimits, MigrationCommand, Put, RangeLimits,
-    SessionCall, StoredSettings, Transaction, VALUES_IN_MEMORY_MAX, WorkKind,
+    AccessChange, Alarm, EndedCredentials, KeyRange, LeaseBinding, LeaseLimits, MigrationCommand, Owner, Put,
+    RangeLimits, SessionCall, StoredSettings, Transaction, VALUES_IN_MEMORY_MAX, WorkKind,
 };
 use crate::format::{
     FORMAT_WITH_ACCESS, FORMAT_WITH_CONTROL, FORMAT_WITH_SETTINGS, FORMAT_WITH_TRANSACTIONS, FORMAT_WITH_USER_DELETION,
@@ -131,6 +131,8 @@ pub struct BatchItem<'a> {
     /// The user who sent the command, if access control was enabled at that time. Requires format
     /// 5.
     pub user: Option<&'a str>,
+    /// The caller that will own the new lease or session. Requires format 7.
+    pub owner: Option<Box<Owner>>,
     /// The command.
     pub command: Command<'a>,
 }

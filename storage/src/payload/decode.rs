@@ -12,9 +12,9 @@ use super::{
     Compare, CompareTarget, Condition, DecodeError, EndedCredentials, FLAG_END, FLAG_KEEP_LEASE, FLAG_KEEP_VALUE,
     FLAG_PREVIOUS, FLAG_TIME_TO_LIVE, InvalidCommand, KIND_AS_USER, KIND_CHANGE_ACCESS, KIND_CLOSE_SESSION,
     KIND_COMPACT, KIND_CONTROL, KIND_DELETE_RANGE, KIND_DELETE_USER, KIND_EXPIRE, KIND_FORWARDED, KIND_GRANT_LEASE,
-    KIND_KEEP_LEASE_ALIVE, KIND_OPEN_SESSION, KIND_PUT, KIND_RAISE_FORMAT, KIND_REVOKE_LEASE, KIND_TRANSACTION,
-    KeyRange, LeaseBinding, LeaseLimits, NESTING_MAX, Operation, Put, RangeLimits, RangeRead, Relation, SessionCall,
-    SortBy, Transaction, TransactionError, UnknownFeature, VERSION_WITHOUT_TIME,
+    KIND_KEEP_LEASE_ALIVE, KIND_OPEN_SESSION, KIND_OWNED, KIND_PUT, KIND_RAISE_FORMAT, KIND_REVOKE_LEASE,
+    KIND_TRANSACTION, KeyRange, LeaseBinding, LeaseLimits, NESTING_MAX, Operation, Owner, Put, RangeLimits, RangeRead,
+    Relation, SessionCall, SortBy, Transaction, TransactionError, UnknownFeature, VERSION_WITHOUT_TIME,
 };
 
 /// The minimum size of a compare or an operation, used to check whether a declared count is
@@ -112,12 +112,14 @@ pub(super) fn decode_item(bytes: &[u8]) -> Result<BatchItem<'_>, DecodeError> {
         }
         _ => (kind, None),
     };
-    if kind == KIND_CONTROL && (session.is_some() || user.is_some()) {
+    let owner = (kind == KIND_OWNED).then(|| Owner::decode(&mut reader).map(Box::new)).transpose()?;
+    let kind = if owner.is_some() { reader.u8()? } else { kind };
+    if kind == KIND_CONTROL && (session.is_some() || user.is_some() || owner.is_some()) {
         return Err(UnknownFeature::Kind { found: kind }.into());
     }
     let command = decode_command(kind, &mut reader)?;
     reader.finish()?;
-    Ok(BatchItem { session, user, command })
+    Ok(BatchItem { session, user, owner, command })
 }
 
 fn decode_command<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, DecodeError> {

@@ -8,11 +8,11 @@ use super::{
     CONDITION_VALUE, Command, Compare, CompareTarget, Condition, DecodeError, FLAG_END, FLAG_KEEP_LEASE,
     FLAG_KEEP_VALUE, FLAG_PREVIOUS, FLAG_TIME_TO_LIVE, ForwardTag, KIND_AS_USER, KIND_CHANGE_ACCESS,
     KIND_CLOSE_SESSION, KIND_COMPACT, KIND_CONTROL, KIND_DELETE_RANGE, KIND_DELETE_USER, KIND_EXPIRE, KIND_GRANT_LEASE,
-    KIND_KEEP_LEASE_ALIVE, KIND_OPEN_SESSION, KIND_PUT, KIND_RAISE_FORMAT, KIND_REVOKE_LEASE, KIND_TRANSACTION,
-    KeyRange, LeaseBinding, Operation, Put, RangeRead, SessionCall, TIME_BYTES, Transaction, VERSION_WITHOUT_TIME,
-    WorkKind,
+    KIND_KEEP_LEASE_ALIVE, KIND_OPEN_SESSION, KIND_OWNED, KIND_PUT, KIND_RAISE_FORMAT, KIND_REVOKE_LEASE,
+    KIND_TRANSACTION, KeyRange, LeaseBinding, Operation, Owner, Put, RangeRead, SessionCall, TIME_BYTES, Transaction,
+    VERSION_WITHOUT_TIME, WorkKind,
 };
-use crate::format::{FORMAT_WITH_ACCESS, FORMAT_WITH_FORWARDING, FORMAT_WITH_TRANSACTIONS};
+use crate::format::{FORMAT_WITH_ACCESS, FORMAT_WITH_FORWARDING, FORMAT_WITH_OWNERS, FORMAT_WITH_TRANSACTIONS};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// The longest header of a command: length, kind, session, sequence, oldest.
@@ -74,12 +74,16 @@ impl EncodedCommand {
     pub fn split(payload: &Bytes) -> Result<Vec<EncodedCommand>, DecodeError> {
         let (mut decoder, mut commands) = (BatchDecoder::new(payload), Vec::new());
         while let Some(bytes) = decoder.next_undecoded().transpose()? {
-            let BatchItem { session, user, command } = decode_item(bytes)?;
+            let BatchItem { session, user, owner, command } = decode_item(bytes)?;
             // An encoded command includes the length in front of it.
             let start = bytes.as_ptr().addr() - payload.as_ptr().addr();
             let mut encoded =
                 EncodedCommand::describe(payload.slice(start - 4..start + bytes.len()), &command, session);
-            let wrappers = [user.map(|_| FORMAT_WITH_ACCESS), encoded.tag().map(|_| FORMAT_WITH_FORWARDING)];
+            let wrappers = [
+                user.map(|_| FORMAT_WITH_ACCESS),
+                owner.map(|_| FORMAT_WITH_OWNERS),
+                encoded.tag().map(|_| FORMAT_WITH_FORWARDING),
+            ];
             encoded.format = wrappers.into_iter().flatten().fold(encoded.format, u32::max);
             commands.push(encoded);
         }
@@ -105,17 +109,30 @@ impl EncodedCommand {
     /// Returns the same command, attributed to this user.
     #[must_use]
     pub fn as_user(&self, user: &str) -> EncodedCommand {
-        // Length, kind and session stay at the front; the user and the kind of the command follow.
+        self.wrapped(KIND_AS_USER, [&length_u32(user.len()).to_be_bytes(), user.as_bytes()], FORMAT_WITH_ACCESS)
+    }
+
+    /// Returns the same command, with the owner of the lease or the session that it creates. Call this
+    /// before [`as_user`](EncodedCommand::as_user).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn owned_by(&self, owner: &Owner) -> EncodedCommand {
+        self.wrapped(KIND_OWNED, [&owner.encode(), &[]], FORMAT_WITH_OWNERS)
+    }
+
+    fn wrapped(&self, kind: u8, prefix: [&[u8]; 2], format: u32) -> EncodedCommand {
+        // Length, kind and session stay at the front; the prefix and the kind of the command follow.
         let session_bytes = if self.session.is_some() { 24 } else { 16 };
         let (header, body) = self.bytes[4..].split_at(1 + session_bytes);
-        let mut out = BytesMut::with_capacity(self.bytes.len() + 5 + user.len());
-        out.put_u32(length_u32(self.bytes.len() - 4 + 5 + user.len()));
-        out.put_u8(KIND_AS_USER);
+        let added_bytes = prefix[0].len() + prefix[1].len() + 1;
+        let mut out = BytesMut::with_capacity(self.bytes.len() + added_bytes);
+        out.put_u32(length_u32(self.bytes.len() - 4 + added_bytes));
+        out.put_u8(kind);
         out.put_slice(&header[1..]);
-        put_bytes(&mut out, user.as_bytes());
+        prefix.into_iter().for_each(|part| out.put_slice(part));
         out.put_u8(header[0]);
         out.put_slice(body);
-        EncodedCommand { bytes: out.freeze(), format: self.format.max(FORMAT_WITH_ACCESS), ..self.clone() }
+        EncodedCommand { bytes: out.freeze(), format: self.format.max(format), ..self.clone() }
     }
 
     /// The oldest format in effect that allows this command in the log.

@@ -12,6 +12,7 @@
 //! | `access` | users and roles |
 //! | `control` | alarms, revocations, and the migration from etcd |
 //! | `forwarded` | the tags by which a follower recognizes its commands |
+//! | `quotas` | quotas, and the owners of leases and sessions |
 //! | `settings` | the settings that are stored in the cluster |
 //! | `transaction` | compares and operations, and the rules for a valid transaction |
 //! | `user_deletion` | the credentials that end with their user |
@@ -38,6 +39,7 @@ mod control;
 mod decode;
 mod encode;
 mod forwarded;
+mod quotas;
 mod settings;
 mod transaction;
 mod user_deletion;
@@ -48,6 +50,7 @@ pub use control::{Alarm, AlarmKind, CopiedLeases, CopiedPair, CutOverStep, Migra
 pub use decode::BatchDecoder;
 pub use encode::{BatchEncoder, EncodedCommand};
 pub use forwarded::ForwardTag;
+pub use quotas::{Owner, QuotaKind, Quotas};
 pub use settings::StoredSettings;
 pub use transaction::{
     Compare, CompareTarget, NESTING_MAX, Operation, RangeRead, Relation, SortBy, Transaction, TransactionError,
@@ -84,6 +87,8 @@ pub(crate) const KIND_CONTROL: u8 = 14;
 pub(crate) const KIND_DELETE_USER: u8 = 15;
 /// Wraps another command, and has a [`ForwardTag`] in place of the session.
 const KIND_FORWARDED: u8 = 16;
+/// Wraps another command, and prefixes it with an [`Owner`].
+const KIND_OWNED: u8 = 17;
 
 const FLAG_PREVIOUS: u8 = 1 << 0;
 const FLAG_END: u8 = 1 << 1;

@@ -1,13 +1,13 @@
 //! The settings that are stored in the cluster (`docs/decisions/0032-cluster-settings.md`), and their
 //! encoding in the log and in the state.
 
-use super::InvalidCommand;
 use super::decode::Reader;
 use super::encode::length_u32;
+use super::{InvalidCommand, Quotas};
 use bytes::{BufMut, BytesMut};
 use std::collections::BTreeMap;
 
-/// The settings that are stored in the cluster. The state machine does not interpret them.
+/// The settings that are stored in the cluster. The state machine interprets only the quotas.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct StoredSettings {
@@ -18,6 +18,8 @@ pub struct StoredSettings {
     /// The lowest election timeout that was ever set, in milliseconds. A node with an old state may
     /// still use that timeout, so it bounds the leader's lease.
     pub election_timeout_ms_min: Option<u64>,
+    /// The quotas of prefixes and users.
+    pub quotas: Quotas,
 }
 
 impl StoredSettings {
@@ -33,6 +35,7 @@ impl StoredSettings {
             out.put_u64(*member);
             out.put_u32(*priority);
         }
+        self.quotas.encode(out);
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<StoredSettings, InvalidCommand> {
@@ -44,6 +47,7 @@ impl StoredSettings {
         for _ in 0..reader.u32()? {
             settings.priorities.insert(reader.u64()?, reader.u32()?);
         }
+        settings.quotas = Quotas::decode(reader)?;
         Ok(settings)
     }
 
@@ -71,6 +75,7 @@ mod tests {
             values: BTreeMap::from([(1, 8 << 30), (13, 500)]),
             priorities: BTreeMap::from([(3, 0)]),
             election_timeout_ms_min: Some(300),
+            quotas: Quotas::default(),
         };
         let row = settings.to_row();
         assert_eq!(StoredSettings::from_row(&row), Some(settings));

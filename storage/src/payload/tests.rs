@@ -114,7 +114,7 @@ fn every_command_can_be_decoded() {
         decoded,
         Ok(commands
             .into_iter()
-            .map(|command| owned(BatchItem { session: None, user: None, command }))
+            .map(|command| owned(BatchItem { session: None, user: None, owner: None, command }))
             .collect::<Vec<_>>())
     );
 }
@@ -137,7 +137,7 @@ fn every_command_in_a_session_can_be_decoded() {
             encoder.append_encoded(&encoded);
             let payload = encoder.take();
             let items: Vec<_> = BatchDecoder::new(&payload).collect();
-            assert_eq!(items, [Ok(BatchItem { session: Some(call), user: None, command })]);
+            assert_eq!(items, [Ok(BatchItem { session: Some(call), user: None, owner: None, command })]);
         }
     }
 }
@@ -175,7 +175,7 @@ fn a_command_can_be_sent_by_a_user() {
             encoder.append_encoded(&encoded);
             let payload = encoder.take();
             let items: Vec<_> = BatchDecoder::new(&payload).collect();
-            assert_eq!(items, [Ok(BatchItem { session, user: Some("ann"), command })]);
+            assert_eq!(items, [Ok(BatchItem { session, user: Some("ann"), owner: None, command })]);
         }
     }
 }
@@ -559,7 +559,10 @@ fn a_batch_with_a_time_has_it_after_the_version() {
     for (batch, time_ms) in [(timed, Some(0x0102_0304_0506_0708)), (plain, None)] {
         let decoder = BatchDecoder::new(&batch);
         assert_eq!(decoder.time_ms(), time_ms);
-        assert_eq!(decoder.collect::<Vec<_>>(), [Ok(BatchItem { session: None, user: None, command: raise.clone() })]);
+        assert_eq!(
+            decoder.collect::<Vec<_>>(),
+            [Ok(BatchItem { session: None, user: None, owner: None, command: raise.clone() })]
+        );
     }
 }
 

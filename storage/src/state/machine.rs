@@ -37,6 +37,7 @@ use super::tables::meta::{self, Progress};
 use super::tables::restrictions::Restrictions;
 use super::tables::session::Sessions;
 use super::tables::thresholds::Thresholds;
+use super::tables::usage::Usage;
 use super::work::Work;
 use crate::format::{STATE_FORMAT, STATE_FORMAT_OLDEST};
 use crate::payload::StoredSettings;
@@ -344,7 +345,7 @@ impl<E: Engine> StateMachine<E> {
         } = self;
         let ((entries, attestation), outcomes_before) = (Audit::begin_run(reader, entries)?, outcomes.len());
         let decoded = DecodedRun::decode(entries, *format_max)?;
-        let mut run = Run::start(reader.engine(), *progress, *cluster_meta, in_memory, *bounds, *thresholds, &decoded)?;
+        let mut run = Run::start(reader, *progress, *cluster_meta, in_memory, *bounds, *thresholds, &decoded)?;
         *run.recorded() = reader.handover().begin_run();
         run.apply(&decoded, outcomes)?;
         audit.extend(progress, &entries[..outcomes.len() - outcomes_before], attestation, run.batch());
@@ -423,6 +424,7 @@ impl<E: Engine> StateMachine<E> {
         };
         let reader = StateReader::new(engine, progress.revision, cluster_meta, current);
         reader.publish_restrictions(&in_memory.restrictions);
+        *reader.usage().lock() = Usage::load(reader.engine())?;
         // An engine does not remember which rows it has dropped. Watches rely on that limit, and
         // would mistake missing rows for revisions without changes.
         reader.release()?;

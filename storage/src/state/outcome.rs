@@ -3,7 +3,7 @@
 use super::tables::access::Denied;
 use super::tables::layout::KeyValue;
 use super::tables::restrictions::Restriction;
-use crate::payload::InvalidCommand;
+use crate::payload::{InvalidCommand, QuotaKind};
 use bytes::Bytes;
 use raft::LogIndex;
 
@@ -207,6 +207,15 @@ pub enum Outcome {
     MigrationRefused,
     /// The settings of the cluster were replaced.
     SettingsReplaced,
+    /// The command would exceed a quota. Nothing was changed.
+    QuotaExceeded {
+        /// What the quota limits.
+        kind: QuotaKind,
+        /// The prefix, or the name of the user.
+        subject: Bytes,
+        /// The maximum.
+        max: u64,
+    },
     /// The command is invalid. Nothing was changed.
     Invalid {
         /// The reason. After a truncated command, the rest of the entry could not be read.

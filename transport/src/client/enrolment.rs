@@ -142,7 +142,11 @@ impl EnrollingClient {
 
     pub(crate) async fn serve(self, service: &dyn ClientService) {
         let EnrollingClient { connection, mut send, request } = self;
-        let Ok(reply) = timeout(REPLY_TIMEOUT, service.enrol(request)).await else { return };
+        let Ok(reply) =
+            timeout(REPLY_TIMEOUT, service.enrol_from(crate::quic::plain(connection.remote_address()), request)).await
+        else {
+            return;
+        };
         let delivery = async {
             if send.write_all_chunks(&mut admin::reply_frame(1, reply)).await.is_ok() {
                 connection.closed().await;

@@ -40,6 +40,7 @@
 //! sends them to another node.
 
 use crate::client::admin::{self, AdminReply};
+use crate::client::budget::Budget;
 use crate::client::codec::kind;
 use crate::client::enrolment::{ENROLMENTS_MAX, EnrollingClient};
 use crate::client::relay::RELAYS_MAX;
@@ -57,14 +58,16 @@ use crate::quic::{self, Acceptor, Endpoint};
 use bytes::{Bytes, BytesMut};
 use futures_util::future::{BoxFuture, FutureExt};
 use pki::Certificate;
-use pki::{Identity, Role};
+use pki::{Identity, Role, Subject};
 use prost::Message as _;
+use protocol::internal::Source;
 use protocol::internal::maintenance::MaintenanceRequest;
 use protocol::proto::client as wire;
 use protocol::{Request, Response};
 use quinn::{Connection, SendStream, VarInt};
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -87,15 +90,22 @@ pub trait ClientService: Send + Sync + 'static {
     /// Returns a future that ends with a reason as soon as this certificate, in DER, is revoked. If it
     /// is revoked already, the first poll returns the reason. By default, no certificate is revoked.
     #[doc(hidden)]
-    fn until_revoked(&self, _certificate: &[u8]) -> BoxFuture<'static, String> {
+    fn until_revoked(&self, _certificate: &[u8], _address: Option<SocketAddr>) -> BoxFuture<'static, String> {
         Box::pin(std::future::pending())
     }
 
     /// Decides whether a client may keep a new connection, and returns a value that is dropped when the
     /// connection ends. The error is the reason for the client. By default, accepts every connection.
     #[doc(hidden)]
-    fn admit_connection(&self, _client: &Identity, _address: SocketAddr) -> Result<Box<dyn Send>, String> {
+    fn admit_connection(&self, _client: &Identity, _source: &Source) -> Result<Box<dyn Send>, String> {
         Ok(Box::new(()))
+    }
+
+    /// Returns the budget for requests and the counter of unread bytes, if the service owns that memory.
+    /// The budget then replaces [`ClientLimits::request_bytes_total_max`].
+    #[doc(hidden)]
+    fn memory(&self) -> Option<(Budget, Arc<AtomicUsize>)> {
+        None
     }
 
     /// Returns where to send the datagrams of a client that wants to reach this address through this
@@ -150,7 +160,7 @@ pub trait ClientService: Send + Sync + 'static {
 
     /// Handles a maintenance request of any schema. By default, accepts only those for [`admin`](Self::admin).
     #[doc(hidden)]
-    fn maintain(&self, client: &Identity, request: MaintenanceRequest) -> AdminReply {
+    fn maintain(&self, client: &Identity, _source: &Arc<Source>, request: MaintenanceRequest) -> AdminReply {
         if let MaintenanceRequest::Admin(request) = request {
             self.admin(client, request)
         } else {
@@ -162,6 +172,12 @@ pub trait ClientService: Send + Sync + 'static {
     /// it.
     fn enrol(&self, _request: protocol::proto::admin::EnrolRequest) -> AdminReply {
         admin::unsupported()
+    }
+
+    /// Like [`enrol`](Self::enrol), with the address of the program.
+    #[doc(hidden)]
+    fn enrol_from(&self, _address: SocketAddr, request: protocol::proto::admin::EnrolRequest) -> AdminReply {
+        self.enrol(request)
     }
 }
 
@@ -242,8 +258,8 @@ pub(crate) struct ListenerShared {
     enrolments: Arc<Semaphore>,
     pub(crate) limits: ClientLimits,
     pub(crate) service: Arc<dyn ClientService>,
-    /// Permits for bytes of requests, on all connections.
-    pub(crate) request_bytes: Semaphore,
+    /// The memory for the requests on all connections.
+    pub(crate) request_bytes: Budget,
     /// Permits for watches, on all connections.
     pub(crate) watches: Arc<Semaphore>,
     /// Permits for relays, on all connections.
@@ -293,7 +309,8 @@ impl ClientPort {
         hello: Bytes,
     ) -> Result<BoxFuture<'static, ()>, Refusal> {
         let shared = self.shared.upgrade().ok_or_else(|| Refusal::new(RefusalCode::Done, SHUTTING_DOWN))?;
-        let greeted = reply_to_hello(&shared, connection, member, stream, hello).await?;
+        let source = source_of(&member, connection);
+        let greeted = reply_to_hello(&shared, connection, member, source, stream, hello).await?;
         let serving = self.runtime.spawn(requests::serve_connection(shared, greeted));
         Ok(Box::pin(serving.map(drop)))
     }
@@ -330,9 +347,10 @@ impl ClientListener {
         let tunnelled =
             quic::endpoint_on(entrance.socket.clone(), credentials.endpoint_config(Protocol::Client), Some(server))
                 .map_err(|cause| StartError::Bind { address: bind, cause })?;
-        let request_bytes = Semaphore::new(limits.request_bytes_total_max.max(limits.frame_bytes_max()));
+        let own_budget = || Budget::without_reserve(limits.request_bytes_total_max.max(limits.frame_bytes_max()));
+        let (request_bytes, unread_bytes) = service.memory().unwrap_or_else(|| (own_budget(), Arc::default()));
         let watches = Arc::new(Semaphore::new(limits.watches_total_max));
-        let unread = Arc::new(Unread::new(limits.not_taken_max, limits.unread_bytes_max));
+        let unread = Arc::new(Unread::new(limits.not_taken_max, limits.unread_bytes_max, unread_bytes));
         let draining = watch::Sender::new(false);
         let shared = Arc::new(ListenerShared {
             draining: draining.clone(),
@@ -459,16 +477,26 @@ async fn hello(shared: &ListenerShared, connection: &Connection, client: Identit
     let Some(Frame { kind: kind::HELLO, body, .. }) = frame else {
         return Err(protocol("the first frame is not Hello".to_owned()));
     };
-    let slot = shared.service.admit_connection(&client, quic::plain(connection.remote_address()));
+    let source = source_of(&client, connection);
+    let slot = shared.service.admit_connection(&client, &source);
     let slot = slot.map_err(|reason| Refusal::new(RefusalCode::NotTaken, reason))?;
-    let greeted = reply_to_hello(shared, connection, client, (send, reader), body).await?;
+    let greeted = reply_to_hello(shared, connection, client, source, (send, reader), body).await?;
     Ok(Admitted::Client(Box::new(greeted), slot))
+}
+
+fn source_of(client: &Identity, connection: &Connection) -> Arc<Source> {
+    let name = match &client.subject {
+        Subject::Client(name) => name.as_str().into(),
+        Subject::Node(id) => format!("node {id}").into(),
+    };
+    Arc::new(Source::new(Some(name), Some(quic::plain(connection.remote_address()))))
 }
 
 async fn reply_to_hello(
     shared: &ListenerShared,
     connection: &Connection,
     client: Identity,
+    source: Arc<Source>,
     (mut send, reader): (SendStream, FrameReader),
     body: Bytes,
 ) -> Result<Greeted, Refusal> {
@@ -478,7 +506,8 @@ async fn reply_to_hello(
     if *draining.borrow() {
         return Err(Refusal::new(RefusalCode::Done, SHUTTING_DOWN));
     }
-    let mut revoked = shared.service.until_revoked(tls::certificate_of(connection).as_deref().unwrap_or_default());
+    let mut revoked =
+        shared.service.until_revoked(tls::certificate_of(connection).as_deref().unwrap_or_default(), source.address());
     if let Some(reason) = (&mut revoked).now_or_never() {
         return Err(Refusal::new(RefusalCode::NoIdentity, reason));
     }
@@ -486,5 +515,5 @@ async fn reply_to_hello(
     put_frame(&mut out, kind::HELLO_REPLY, 0, &shared.service.hello(&client));
     send.write_chunk(out.freeze()).await.map_err(|cause| protocol(cause.to_string()))?;
     tracing::debug!(%client, agent = hello.agent, remote = %quic::plain(connection.remote_address()), "client connected");
-    Ok(Greeted { connection: connection.clone(), client, send, reader, draining, revoked })
+    Ok(Greeted { connection: connection.clone(), client, source, send, reader, draining, revoked })
 }

@@ -1,6 +1,7 @@
 //! The client protocol: a client's connection, and the port on which a node serves clients.
 
 pub(crate) mod admin;
+pub(crate) mod budget;
 pub(crate) mod codec;
 pub(crate) mod connection;
 pub(crate) mod counting;

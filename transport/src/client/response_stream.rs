@@ -41,12 +41,12 @@ const WAIT_MAX_OVER_LIMIT: Duration = Duration::from_secs(2);
 pub(crate) struct Unread {
     not_taken_max: Duration,
     bytes_max: usize,
-    bytes: AtomicUsize,
+    bytes: Arc<AtomicUsize>,
 }
 
 impl Unread {
-    pub(crate) fn new(not_taken_max: Duration, bytes_max: usize) -> Unread {
-        Unread { not_taken_max, bytes_max, bytes: AtomicUsize::new(0) }
+    pub(crate) fn new(not_taken_max: Duration, bytes_max: usize, bytes: Arc<AtomicUsize>) -> Unread {
+        Unread { not_taken_max, bytes_max, bytes }
     }
 
     /// Counts bytes that begin to wait. [`remove`](Unread::remove) subtracts them.

@@ -13,9 +13,10 @@ use crate::quic::frame::{ENVELOPE_BYTES, put_envelope};
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
+use protocol::internal::Source;
 use protocol::proto::client as wire;
 use std::future::Future;
-use std::net::SocketAddr;
+use std::sync::Arc;
 
 /// Pieces of at least this many bytes are shared between streams; smaller ones are copied.
 const SHARED_BYTES_MIN: usize = 4 << 10;
@@ -67,15 +68,15 @@ pub struct WatchFrame(Vec<Bytes>);
 /// failure, because a watch has no normal end.
 pub struct WatchResponder {
     pub(crate) stream: ResponseStream,
-    pub(crate) address: Option<SocketAddr>,
+    pub(crate) source: Arc<Source>,
 }
 
 impl WatchResponder {
     /// Returns the client's end of the connection.
     #[doc(hidden)]
     #[must_use]
-    pub fn address(&self) -> Option<SocketAddr> {
-        self.address
+    pub fn source(&self) -> &Arc<Source> {
+        &self.source
     }
 
     /// Encodes a reply with these events. It tells the client that everything up to and including

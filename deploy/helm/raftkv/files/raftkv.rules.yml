@@ -216,7 +216,10 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: The clients of node {{ $labels.member }} use at least 80% of a limit on connections or watches.
+          summary: The clients of node {{ $labels.member }} use at least 80% of a shared limit.
           description: >-
-            `raftkv-cli status` names the limit, and shows a user with the role root the largest holder.
+            {{ range printf "raftkv_shared_limit_largest_holder{job=%q}" $labels.job | query -}}
+            The largest holder of {{ .Labels.limit }} on {{ .Labels.instance }} is {{ .Labels.holder }}.
+            {{ end -}}
+            `raftkv-cli status` names the limit, and `raftkv-cli top` shows all callers.
             See "A client uses up a limit" in docs/operations/troubleshooting.md.

@@ -45,11 +45,14 @@ pub(crate) enum TokenCommand {
         /// with this name. While access control is enabled, the user must exist
         #[arg(long)]
         login: bool,
+        /// Allow only reading /metrics and the health routes, as a scraper needs
+        #[arg(long, conflicts_with = "login")]
+        metrics: bool,
     },
     /// List the valid tokens
     ///
     /// If the output is not a terminal, each line is
-    /// `ID<tab>NAME<tab>EXPIRES<tab>CREATED BY<tab>KIND`. The kind is http, login or join.
+    /// `ID<tab>NAME<tab>EXPIRES<tab>CREATED BY<tab>KIND`. The kind is http, metrics, login or join.
     List,
     /// Revoke a token
     ///
@@ -64,13 +67,13 @@ pub(crate) enum TokenCommand {
 pub(crate) async fn run(command: TokenCommand, globals: &Globals) -> Result<(), Failure> {
     let client = connect::client(globals)?;
     match command {
-        TokenCommand::Create { name, ttl, login: false } => {
-            if client.access_status().await?.enabled && is_unknown_user(&client, &name).await {
+        TokenCommand::Create { name, ttl, login: false, metrics } => {
+            if !metrics && client.access_status().await?.enabled && is_unknown_user(&client, &name).await {
                 print_stderr(&format!("warning: there is no user `{name}`, so the token has no permissions yet"));
             }
-            create(&client, name, ttl.unwrap_or(90 * DAY), globals).await
+            create(&client, name, ttl.unwrap_or(90 * DAY), metrics, globals).await
         }
-        TokenCommand::Create { name, ttl, login: true } => {
+        TokenCommand::Create { name, ttl, login: true, .. } => {
             check_login_user(&client, &name).await?;
             let command = |token: &Invitation| format!("raftkv-cli login {token}");
             invite(&client, &name, None, ttl.unwrap_or(DAY), command, globals).await
@@ -106,8 +109,15 @@ async fn check_login_user(client: &Client, name: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn create(client: &Client, name: String, ttl: Duration, globals: &Globals) -> Result<(), Failure> {
+async fn create(
+    client: &Client,
+    name: String,
+    ttl: Duration,
+    is_for_metrics: bool,
+    globals: &Globals,
+) -> Result<(), Failure> {
     let (id, token, row) = TokenRow::create(name, ttl);
+    let row = if is_for_metrics { row.for_metrics() } else { row };
     let json = serde_json::to_vec(&row).expect("strings and numbers always serialize to JSON");
     let written = client.put(Put::new(key_of(&id), json).ttl(ttl).if_absent()).await;
     connect::close_session(client, globals).await;
@@ -166,7 +176,7 @@ async fn rows<Row: DeserializeOwned>(client: &Client, prefix: &'static str) -> R
 pub(super) async fn warn_about_tokens_of(name: &str, globals: &Globals) {
     let Ok(client) = connect::client(globals) else { return };
     let Ok(tokens) = rows::<TokenRow>(&client, KEYS).await else { return };
-    for (id, _) in tokens.iter().filter(|(_, row)| row.name == name) {
+    for (id, _) in tokens.iter().filter(|(_, row)| row.name == name && row.as_metrics_token().is_none()) {
         print_stderr(&format!(
             "warning: the token {id} would work for a new user with this name; to revoke it: raftkv-cli token revoke {id}"
         ));
@@ -174,7 +184,10 @@ pub(super) async fn warn_about_tokens_of(name: &str, globals: &Globals) {
 }
 
 async fn list(client: &Client, globals: &Globals) -> Result<(), Failure> {
-    let bearers = rows(client, KEYS).await?.into_iter().map(|(id, row)| (id, row, "http"));
+    let bearers = rows::<TokenRow>(client, KEYS).await?.into_iter().map(|(id, row)| {
+        let kind = if row.as_metrics_token().is_some() { "metrics" } else { "http" };
+        (id, row, kind)
+    });
     let unused = invitations(client).await?.into_iter().filter(|(_, row)| row.used_by.is_none());
     let invitations = unused.map(|(id, row)| (id, row.token, if row.member.is_some() { "join" } else { "login" }));
     let rows: Vec<_> = bearers.chain(invitations).collect();

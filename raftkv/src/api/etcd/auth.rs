@@ -8,7 +8,7 @@ use super::call::reply;
 use super::errors;
 use super::kv::ranges::range_of;
 use crate::clock::wall_clock_ms;
-use crate::service::caller::Sender;
+use crate::service::pipeline::Sender;
 use bytes::Bytes;
 use etcd_api::authpb::{Permission, permission};
 use etcd_api::etcdserverpb::auth_server::Auth;
@@ -76,7 +76,7 @@ impl Auth for EtcdApi {
         if !self.caller.is_guarded() {
             return Err(errors::auth_not_enabled());
         }
-        let permit = self.login_slots.clone().acquire_owned().await.expect("the semaphore is never closed");
+        let permit = self.login_turns.take(self.client.key()).await;
         let (answer, logged_in) = oneshot::channel();
         self.caller.service().log_in(name.clone(), password, wall_clock_ms(), move |token| {
             drop(permit);
@@ -87,6 +87,7 @@ impl Auth for EtcdApi {
         let token = token.map_err(|refused| {
             self.caller.pipeline().log_if_denied(
                 Some(&printable(name.as_bytes(), LOGGED_NAME_MAX)),
+                self.client.sender().address(),
                 "log_in",
                 &refused,
             );

@@ -1,6 +1,7 @@
 //! Errors with etcd's exact codes and messages, because clients match on both.
 
 use protocol::ErrorReason;
+use protocol::internal::settings::is_quota_exceeded;
 use replica::internal::forwarding::is_from_removed_node;
 use std::error::Error as _;
 use std::sync::Arc;
@@ -81,11 +82,23 @@ pub(super) fn try_another_member() -> Status {
     Status::unavailable("there is no connection available")
 }
 
+/// Returns [`too_many_requests`]. Clients compare its message, so the limit is named in a trailer.
+pub(super) fn limit_reached(reason: &str) -> Status {
+    let mut status = too_many_requests();
+    if let Ok(reason) = reason.parse() {
+        status.metadata_mut().insert("raftkv-limit", reason);
+    }
+    status
+}
+
 /// Converts a service error to the matching etcd error. An error that has no equivalent in etcd
 /// keeps its own message.
 pub(super) fn status_of(error: &wire::Error) -> Status {
+    if is_quota_exceeded(error) {
+        return Status::resource_exhausted(format!("etcdserver: {}", error.message));
+    }
     match ErrorReason::of(error) {
-        Some(ErrorReason::Overloaded) => too_many_requests(),
+        Some(ErrorReason::Overloaded) => limit_reached(&error.message),
         Some(ErrorReason::Stopping) => stopped(),
         Some(ErrorReason::DuplicateKey) => duplicate_key(),
         // A transaction that is nested too deeply for raftkv has more operations than etcd allows
@@ -103,7 +116,7 @@ fn status_of_code(error: &wire::Error) -> Status {
         ErrorCode::LeaseUnknown => lease_not_found(),
         ErrorCode::LeaseExists => lease_exists(),
         ErrorCode::NoSpace => no_space(),
-        ErrorCode::TooMany | ErrorCode::WatchOverloaded => too_many_requests(),
+        ErrorCode::TooMany | ErrorCode::WatchOverloaded => limit_reached(&error.message),
         ErrorCode::TooLarge => request_too_large(),
         ErrorCode::Permission => permission_denied(),
         ErrorCode::Corrupt => corrupt(),

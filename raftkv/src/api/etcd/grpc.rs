@@ -2,7 +2,7 @@
 //!
 //! | limit | when it is exceeded |
 //! |---|---|
-//! | [`CALLS_MAX`], [`ANONYMOUS_CALLS_MAX`], the shared limit on streams, the memory budget for requests | `too many requests` |
+//! | the shared limits on calls, logins and streams, the memory budget for requests | `too many requests` |
 //! | `node.etcd_request_bytes_max` | `request is too large`; gRPC's own error if the request is far above the limit |
 //! | [`SMALL_BYTES_MAX`] for a login, `MemberAdd` or `MemberUpdate`, [`STREAMED_BYTES_MAX`] on a stream | gRPC's own error |
 //! | [`REQUEST_TIMEOUT`] | `request timed out` |
@@ -10,12 +10,13 @@
 //!
 //! The limits on connections are those of the HTTPS port.
 
-use super::errors::{request_too_large, timed_out, too_many_requests, try_another_member};
+use super::errors::{limit_reached, request_too_large, timed_out, try_another_member};
 use super::kv::ranges::RangeAnswer;
 use super::watch::NotAdmitted;
 use super::{EtcdApi, LOGIN_PATHS, WatchPriority};
-use crate::api::memory_budget::{MemoryBudget, with_permit};
 use crate::service::caller::ApiClient;
+use crate::service::sharing::accounts::note_limit;
+use crate::service::sharing::limits::SharedLimit;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, header};
@@ -30,28 +31,27 @@ use etcd_api::etcdserverpb::watch_server;
 use etcd_api::v3electionpb::election_server::{self, ElectionServer};
 use etcd_api::v3lockpb::lock_server::{self, LockServer};
 use flate2::read::MultiGzDecoder;
-use futures_util::FutureExt;
+use futures_util::future::Either;
 use futures_util::stream::{Stream, StreamExt, iter};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use prost::Message;
-use protocol::internal::Source;
+use protocol::internal::{CallerKey, Source};
+use replica::internal::shares::Slot;
 use std::convert::Infallible;
 use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tonic::codec::CompressionEncoding;
 use tonic::{Code, Status};
 use tower::Service;
+use transport::internal::{Budget, Reservation, keeping};
 
-/// The maximum number of concurrent calls from all clients, including calls whose response has not
-/// been read yet. Streams that have no end have a limit of their own.
-const CALLS_MAX: usize = 1 << 15;
-/// The maximum number of concurrent logins. They are counted separately, so that they cannot lock
-/// out users.
-const ANONYMOUS_CALLS_MAX: usize = 2048;
-/// Requests and responses up to this size are limited only by [`CALLS_MAX`], so they still succeed
+/// The number of concurrent calls that go to whoever asks first, including calls whose response has not
+/// been read yet. Further calls, logins and streams that have no end have shared limits.
+const FIRST_CALLS_MAX: usize = 28_672;
+/// Requests and responses up to this size are limited only by the number of calls, so they succeed
 /// while large messages use up the memory budget.
 pub(crate) const SMALL_BYTES_MAX: usize = 8 << 10;
 /// The maximum size of a message on a request stream. It fits two keys of the largest configurable
@@ -80,39 +80,42 @@ const SERVICES: [&str; 8] = [
 pub(super) struct CallLimits {
     pub(super) request_bytes_max: usize,
     calls: Arc<Semaphore>,
-    anonymous_calls: Arc<Semaphore>,
-    requests: MemoryBudget,
-    answers: MemoryBudget,
+    requests: Budget,
+    answers: Budget,
 }
 
 impl CallLimits {
-    pub(super) fn new(request_bytes_max: u64, budget_bytes: usize) -> CallLimits {
+    pub(super) fn new(request_bytes_max: u64, requests: Budget, answers: Budget) -> CallLimits {
         CallLimits {
             request_bytes_max: usize::try_from(request_bytes_max).expect("it is at most 32 MiB, checked"),
-            calls: Arc::new(Semaphore::new(CALLS_MAX)),
-            anonymous_calls: Arc::new(Semaphore::new(ANONYMOUS_CALLS_MAX)),
-            requests: MemoryBudget::new(budget_bytes),
-            answers: MemoryBudget::new(budget_bytes),
+            calls: Arc::new(Semaphore::new(FIRST_CALLS_MAX)),
+            requests,
+            answers,
         }
     }
 
     /// Counts a response against the budget until the client has read it. Returns `None` if the
     /// budget is exhausted.
-    pub(super) fn hold(&self, answer: Bytes) -> Option<Bytes> {
-        if answer.len() <= SMALL_BYTES_MAX { Some(answer) } else { self.answers.hold(answer) }
+    pub(super) fn hold(&self, caller: CallerKey, answer: Bytes) -> Option<Bytes> {
+        if answer.len() <= SMALL_BYTES_MAX { Some(answer) } else { self.answers.hold(caller, answer) }
     }
 
     /// Like [`hold`](CallLimits::hold) for one of many parts of a response that could also be read
     /// again. Such parts leave half of the budget to the responses that have no such choice.
-    pub(super) fn hold_part(&self, part: Bytes) -> Option<Bytes> {
-        self.answers.hold(part).filter(|_| self.answers.is_half_free())
+    pub(super) fn hold_part(&self, caller: CallerKey, part: Bytes) -> Option<Bytes> {
+        self.answers.hold(caller, part).filter(|_| self.answers.has_plenty())
     }
 
     /// Reads the only message of a request, with its prefix.
     ///
     /// This does not wait for memory, because unread requests would fill the connection's
     /// flow-control window and block the requests that already have their memory.
-    async fn read(&self, body: Body, bytes_max: usize) -> Result<(Bytes, Option<OwnedSemaphorePermit>), Status> {
+    async fn read(
+        &self,
+        client: &ApiClient,
+        body: Body,
+        bytes_max: usize,
+    ) -> Result<(Bytes, Option<Reservation>), Status> {
         let malformed = || Status::internal("grpc: the request is not exactly one message");
         let (mut parts, mut message) = (body.into_data_stream(), BytesMut::new());
         let (mut total, mut memory) = (None, None);
@@ -121,7 +124,7 @@ impl CallLimits {
             if total.is_none()
                 && let Some(length) = announced_length(&message, bytes_max)?
             {
-                memory = self.take_for_request(length)?;
+                memory = self.take_for_request(client, length)?;
                 total = Some(PREFIX_BYTES + length);
                 message.reserve((PREFIX_BYTES + length).saturating_sub(message.len()));
             }
@@ -138,10 +141,11 @@ impl CallLimits {
     /// at most one such message.
     pub(super) fn decompress(
         &self,
+        client: &ApiClient,
         message: &[u8],
         headers: &HeaderMap,
         bytes_max: usize,
-    ) -> Result<(Bytes, Option<OwnedSemaphorePermit>), Status> {
+    ) -> Result<(Bytes, Option<Reservation>), Status> {
         match (message[0], headers.get("grpc-encoding").map(HeaderValue::as_bytes)) {
             (1, Some(b"gzip")) => {}
             (1, None | Some(b"identity")) => {
@@ -164,12 +168,19 @@ impl CallLimits {
         };
         plain[1..PREFIX_BYTES].copy_from_slice(&prefix.to_be_bytes());
         plain.shrink_to_fit();
-        Ok((plain.into(), self.take_for_request(length)?))
+        Ok((plain.into(), self.take_for_request(client, length)?))
     }
 
-    fn take_for_request(&self, bytes: usize) -> Result<Option<OwnedSemaphorePermit>, Status> {
-        (bytes > SMALL_BYTES_MAX).then(|| self.requests.try_take(bytes).ok_or_else(too_many_requests)).transpose()
+    fn take_for_request(&self, client: &ApiClient, bytes: usize) -> Result<Option<Reservation>, Status> {
+        let reason = "this client has used up its share of the node's memory for requests";
+        let take = || self.requests.try_take(client.key(), bytes).ok_or_else(|| refusal(client, reason));
+        (bytes > SMALL_BYTES_MAX).then(take).transpose()
     }
+}
+
+fn refusal(client: &ApiClient, reason: &str) -> Status {
+    note_limit(client.source.as_ref(), reason);
+    limit_reached(reason)
 }
 
 /// Whether a request is a gRPC call to one of etcd's services.
@@ -250,18 +261,22 @@ impl EtcdApi {
     async fn open_stream(&self, request: Request) -> Result<Response, Status> {
         let (limits, is_admitted) = (&self.node().limits, request.extensions().get::<NotAdmitted>().is_none());
         let limit = if is_admitted { &limits.etcd_streams } else { &limits.denied_streams };
-        let slot = limit.take(&self.client.holder()).map_err(|_| too_many_requests())?;
+        let slot = self.take_slot(limit)?;
         let (head, body) = request.into_parts();
         self.check_leader(&head.headers).await?;
         let uri = head.uri.clone();
-        let (service, method) = service_and_method(uri.path());
+        let (service, _) = service_and_method(uri.path());
         self.check_open(service).await?;
         let answer = if service == lease_server::SERVICE_NAME {
             self.serve_keep_alives(head.headers, body).await
         } else {
-            Box::pin(self.dispatch(service, method, Request::from_parts(head, body), STREAMED_BYTES_MAX)).await?
+            self.serve_watches(head, body)
         };
         Ok(hold_slot(slot, answer))
+    }
+
+    fn take_slot(&self, limit: &SharedLimit) -> Result<Slot, Status> {
+        limit.take(&self.client.holder()).map_err(|used_up| refusal(&self.client, &used_up.to_string()))
     }
 
     async fn answer_call(&self, request: Request) -> Result<Response, Status> {
@@ -270,8 +285,12 @@ impl EtcdApi {
             return self.open_stream(request).await;
         }
         let is_login = LOGIN_PATHS.contains(&request.uri().path());
-        let slots = if is_login { &limits.anonymous_calls } else { &limits.calls };
-        let slot = slots.clone().try_acquire_owned().map_err(|_| too_many_requests())?;
+        let shared = &self.node().limits;
+        let slot = match (!is_login).then(|| limits.calls.clone().try_acquire_owned()) {
+            Some(Ok(permit)) => Either::Left(permit),
+            Some(Err(_)) => Either::Right(Box::new(self.take_slot(&shared.last_calls)?)),
+            None => Either::Right(Box::new(self.take_slot(&shared.logins)?)),
+        };
         let (head, body) = request.into_parts();
         self.check_leader(&head.headers).await?;
         let uri = head.uri.clone();
@@ -280,10 +299,10 @@ impl EtcdApi {
         // These two membership requests contain a list, which takes more memory once it is decoded.
         let is_small = is_login || matches!(method, "MemberAdd" | "MemberUpdate");
         let bytes_max = if is_small { SMALL_BYTES_MAX } else { limits.request_bytes_max + EXCESS_BYTES_MAX };
-        let read = tokio::time::timeout(REQUEST_TIMEOUT, limits.read(body, bytes_max));
+        let read = tokio::time::timeout(REQUEST_TIMEOUT, limits.read(&self.client, body, bytes_max));
         let (message, _memory) = match read.await.map_err(|_| timed_out())?? {
             (message, memory) if message[0] == 0 => (message, memory),
-            (compressed, _memory) => limits.decompress(&compressed, &head.headers, bytes_max)?,
+            (compressed, _memory) => limits.decompress(&self.client, &compressed, &head.headers, bytes_max)?,
         };
         if message.len() - PREFIX_BYTES > limits.request_bytes_max {
             return Err(request_too_large());
@@ -294,7 +313,7 @@ impl EtcdApi {
             (kv_server::SERVICE_NAME, "Range") => {
                 drop(head);
                 return Ok(match self.encode_range(decode(message)?).await? {
-                    RangeAnswer::Whole(answer) => respond(iter([Ok(with_permit(answer, slot))])),
+                    RangeAnswer::Whole(answer) => respond(iter([Ok(keeping(answer, slot))])),
                     RangeAnswer::Parts(parts) => hold_slot(slot, respond(parts)),
                 });
             }
@@ -309,8 +328,7 @@ impl EtcdApi {
                     Box::pin(self.dispatch(service, method, Request::from_parts(head, message.into()), bytes_max))
                         .await?;
                 if method == "Observe" {
-                    let slot = self.node().limits.etcd_streams.take(&self.client.holder());
-                    return Ok(hold_slot(slot.map_err(|_| too_many_requests())?, answer));
+                    return Ok(hold_slot(self.take_slot(&shared.etcd_streams)?, answer));
                 }
                 if matches!(method, "RangeStream" | "Snapshot") {
                     return Ok(hold_slot(slot, answer));
@@ -320,8 +338,8 @@ impl EtcdApi {
         };
         // A write has already been applied at this point, so the error must not imply that it
         // failed.
-        let answer = limits.hold(answer).ok_or_else(timed_out)?;
-        Ok(respond(iter([Ok(with_permit(answer, slot))])))
+        let answer = limits.hold(self.client.key(), answer).ok_or_else(timed_out)?;
+        Ok(respond(iter([Ok(keeping(answer, slot))])))
     }
 
     /// Refuses calls about keys and leases during a migration. etcd may have newer data, so even a
@@ -360,7 +378,6 @@ impl EtcdApi {
         }
         let answer = match service {
             kv_server::SERVICE_NAME => call!(KvServer),
-            watch_server::SERVICE_NAME if method == "Watch" => self.serve_watches(request, bytes_max).map(Ok).boxed(),
             watch_server::SERVICE_NAME => return Err(no_method(service, method)),
             lease_server::SERVICE_NAME => call!(LeaseServer),
             cluster_server::SERVICE_NAME => call!(ClusterServer),
@@ -448,30 +465,38 @@ mod tests {
     use flate2::Compression;
     use flate2::read::GzEncoder;
 
+    fn limits_of(bytes: usize) -> CallLimits {
+        CallLimits::new(1 << 20, Budget::new(bytes), Budget::new(bytes))
+    }
+
     fn message(length: u32) -> Vec<u8> {
         [&[0][..], &length.to_be_bytes(), &vec![7; length as usize]].concat()
     }
 
     #[tokio::test]
     async fn a_request_is_one_message_however_it_is_cut() {
-        let limits = CallLimits::new(100, 1 << 28);
+        let limits = limits_of(1 << 28);
         let bytes = iter(message(9)).map(|byte| Ok::<_, Infallible>(vec![byte]));
-        assert_eq!(limits.read(Body::from_stream(bytes), 9).await.unwrap().0, message(9));
+        assert_eq!(limits.read(&ApiClient::default(), Body::from_stream(bytes), 9).await.unwrap().0, message(9));
         for malformed in [vec![], vec![0; 4], message(9)[..13].to_vec(), message(9).repeat(2)] {
-            assert_eq!(limits.read(malformed.into(), 9).await.unwrap_err().code(), Code::Internal);
+            assert_eq!(
+                limits.read(&ApiClient::default(), malformed.into(), 9).await.unwrap_err().code(),
+                Code::Internal
+            );
         }
-        let refused = limits.read(message(10)[..PREFIX_BYTES].to_vec().into(), 9).await.unwrap_err();
+        let refused =
+            limits.read(&ApiClient::default(), message(10)[..PREFIX_BYTES].to_vec().into(), 9).await.unwrap_err();
         assert_eq!(refused.message(), "grpc: received message larger than max (10 vs. 9)");
     }
 
     #[test]
     fn a_compressed_request_is_limited_by_its_uncompressed_size() {
-        let limits = CallLimits { requests: MemoryBudget::new(30_000), ..CallLimits::new(1 << 20, 1 << 28) };
+        let limits = limits_of(20_000);
         let mut compressed = vec![1, 0, 0, 0, 0];
         GzEncoder::new(&[7; 20_000][..], Compression::fast()).read_to_end(&mut compressed).unwrap();
         let decompress = |message: &[u8], encoding: &str, bytes_max| {
             let headers = HeaderMap::from_iter([("grpc-encoding".parse().unwrap(), encoding.parse().unwrap())]);
-            limits.decompress(message, &headers, bytes_max).map_err(|status| status.code())
+            limits.decompress(&ApiClient::default(), message, &headers, bytes_max).map_err(|status| status.code())
         };
         let first = decompress(&compressed, "gzip", 20_000).unwrap();
         assert_eq!(first.0, message(20_000));
@@ -485,17 +510,16 @@ mod tests {
 
     #[tokio::test]
     async fn small_calls_pass_while_large_ones_take_all_the_room() {
-        let limits = CallLimits {
-            requests: MemoryBudget::new(30_000),
-            answers: MemoryBudget::new(0),
-            ..CallLimits::new(1 << 20, 1 << 28)
-        };
-        let read = |length| limits.read(message(length).into(), 1 << 20);
+        let limits = limits_of(20_000);
+        let client = ApiClient::default();
+        let read = |length| limits.read(&client, message(length).into(), 1 << 20);
         let first = read(20_000).await.unwrap();
         assert_eq!(read(20_000).await.unwrap_err().message(), "etcdserver: too many requests");
         read(100).await.unwrap();
         drop(first);
         read(20_000).await.unwrap();
-        assert!(limits.hold(message(100).into()).is_some() && limits.hold(message(20_000).into()).is_none());
+        let hold = |length| limits.hold(client.key(), message(length).into());
+        let _unread = hold(20_000).unwrap();
+        assert!(hold(100).is_some() && hold(20_000).is_none());
     }
 }

@@ -53,6 +53,7 @@ use crate::node::certificates::Certificates;
 use crate::service::caller::{ApiClient, Caller};
 use crate::service::health::Health;
 use crate::service::local_node::LocalNode;
+use crate::service::sharing::turns::Turns;
 use axum::Router;
 use axum::http::{HeaderMap, header};
 use etcd_api::etcdserverpb::ResponseHeader;
@@ -61,7 +62,7 @@ use kv::page_counts::PageCounts;
 use raft::Changed;
 use std::ops::Deref;
 use std::sync::Arc;
-use tokio::sync::{Semaphore, watch as channel};
+use tokio::sync::watch as channel;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The API version, for clients that check it before they use a feature.
@@ -72,9 +73,6 @@ const STORAGE_VERSION: &str = "3.7.0";
 /// The default of `node.etcd_progress_interval_ms`. etcd's is ten minutes, which is too long for
 /// the lists of Kubernetes.
 const PROGRESS_INTERVAL_MS: u64 = 5_000;
-/// The maximum number of concurrent password checks. Other logins wait in their calls, so no hash
-/// is computed for a client that disconnects in the meantime.
-const LOGINS_MAX: usize = 2;
 
 /// State that the services share.
 pub(crate) struct Shared {
@@ -95,8 +93,8 @@ pub(crate) struct Shared {
     /// The maximum number of comparisons in a transaction, and of operations in each branch. A
     /// nested transaction shares this limit with the transactions that enclose it.
     operations_max: usize,
-    keep_alive_bytes: Arc<Semaphore>,
-    login_slots: Arc<Semaphore>,
+    /// Logins wait here, so that no hash is computed for a client that disconnects in the meantime.
+    login_turns: Turns,
     progress_interval_ms: u64,
     page_counts: PageCounts,
 }
@@ -127,7 +125,7 @@ impl EtcdApi {
         downloads: Arc<Downloads>,
         diagnostics: &Diagnostics,
     ) -> EtcdApi {
-        let (node, memory) = (&config.node, diagnostics.memory);
+        let (node, memory) = (&config.node, &diagnostics.pipeline.node().memory);
         let shared = Shared {
             caller,
             role,
@@ -140,10 +138,9 @@ impl EtcdApi {
             health: diagnostics.health.clone(),
             certificates: diagnostics.certificates.clone(),
             metrics: diagnostics.grpc.clone(),
-            limits: CallLimits::new(config.etcd_request_bytes_max(), memory.per_protocol),
+            limits: CallLimits::new(config.etcd_request_bytes_max(), memory.requests.clone(), memory.responses.clone()),
             operations_max: api.etcd_operations_max() as usize,
-            keep_alive_bytes: Arc::new(Semaphore::new(memory.keep_alives)),
-            login_slots: Arc::new(Semaphore::new(LOGINS_MAX)),
+            login_turns: Turns::new(memory.plan.password_hashes),
             progress_interval_ms: node.etcd_progress_interval_ms.unwrap_or(PROGRESS_INTERVAL_MS),
             page_counts: PageCounts::default(),
         };

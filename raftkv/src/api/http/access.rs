@@ -12,7 +12,8 @@ use crate::api::etcd::{
 use crate::clock::wall_clock_ms;
 use crate::node::blocking::blocking;
 use crate::service::caller::ApiClient;
-use crate::service::caller::Sender;
+use crate::service::pipeline::Sender;
+use crate::service::sharing::accounts::Accounts;
 use axum::body::Body;
 use axum::extract::{Extension, Request, State};
 use axum::http::request::Parts;
@@ -26,8 +27,10 @@ use protocol::internal::Source;
 use protocol::kv::{Get, Level};
 use replica::internal::login::TOKEN_TTL;
 use replica::internal::migration::{is_barred, login_needs_certificate};
+use replica::internal::requests::Refused;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use storage::state::Access;
 use tonic::Status;
 
 /// Routes that describe the node and show no keys.
@@ -46,6 +49,8 @@ pub(crate) struct Connection {
     /// Whether the client's name is only the common name of its certificate.
     pub(super) has_common_name: bool,
     login: Mutex<Option<Login>>,
+    /// The source of the last user that a token has named on this connection.
+    other_source: Mutex<Option<Arc<Source>>>,
     pub(super) priority: Arc<WatchPriority>,
 }
 
@@ -58,9 +63,8 @@ struct Login {
 
 impl Connection {
     pub(super) fn new(mut client: ApiClient, address: SocketAddr, has_unnamed_certificate: bool) -> Connection {
-        let certificate = client.name.as_deref().map(str::to_owned);
-        client.source = Some(Arc::new(Source { certificate, address: Some(address) }));
-        let (login, priority) = Default::default();
+        client.source = Some(Arc::new(Source::new(client.name.clone(), Some(address))));
+        let (login, other_source, priority) = Default::default();
         Connection {
             client,
             address,
@@ -69,8 +73,23 @@ impl Connection {
             has_unnamed_certificate,
             has_common_name: false,
             login,
+            other_source,
             priority,
         }
+    }
+
+    /// Returns the source of the requests with this name. A connection counts for each of its users.
+    fn source_of(&self, name: Option<&Arc<str>>, accounts: &Accounts) -> Result<Option<Arc<Source>>, Refused> {
+        if name.is_none() || name == self.client.name.as_ref() {
+            return Ok(self.client.source.clone());
+        }
+        let mut other = self.other_source.lock();
+        if other.as_ref().is_none_or(|source| source.name() != name) {
+            let source = Source::new(name.cloned(), Some(self.address));
+            accounts.connect(&source)?;
+            *other = Some(Arc::new(source));
+        }
+        Ok(other.clone())
     }
 
     /// Returns the user of a token. `user_at` returns that user if the token is valid at a given
@@ -161,14 +180,24 @@ impl HttpApi {
     /// Authenticates a request, and returns its client.
     pub(super) async fn admit(&self, connection: &Connection, head: &Parts) -> Result<ApiClient, Refusal> {
         let may_be_barred = connection.has_common_name && !self.caller.is_guarded();
-        let name = self.identify(connection, head).await.inspect_err(|refusal| self.log_denial(connection, refusal))?;
+        let mut is_monitor = false;
+        let name = self.identify(connection, head, &mut is_monitor).await;
+        let name = name.inspect_err(|refusal| self.log_denial(connection, refusal))?;
+        let source = connection.source_of(name.as_ref(), &self.caller.node().accounts);
         let barred_by = (may_be_barred && name == connection.client.name).then(|| self.caller.node().shared.clone());
         Ok(ApiClient {
             name,
-            source: connection.client.source.clone(),
+            source: source.map_err(|refused| Refusal::Problem((*refused).into()))?,
+            is_monitor,
             is_plaintext: connection.client.is_plaintext,
             barred_by,
         })
+    }
+
+    /// Whether a client may learn who holds the most of a shared limit.
+    pub(super) fn may_see_holders(&self, client: &ApiClient) -> bool {
+        let permissions = self.caller.service().permissions(client.requester());
+        client.is_monitor || permissions.check(&self.caller.node().shared.reader(), Access::may_govern).is_ok()
     }
 
     fn log_denial(&self, connection: &Connection, refusal: &Refusal) {
@@ -180,12 +209,17 @@ impl HttpApi {
         if status.code() != tonic::Code::Unavailable {
             let reason = format!("{} (from {})", status.message(), connection.address);
             let access_log = self.caller.pipeline().access_log();
-            access_log.denied(connection.client.name.as_deref(), "authenticate", &reason);
+            access_log.denied(connection.client.name.as_deref(), Some(connection.address), "authenticate", &reason);
         }
     }
 
     /// The futures of the rarer cases are boxed, because their size would add to every request.
-    async fn identify(&self, connection: &Connection, head: &Parts) -> Result<Option<Arc<str>>, Refusal> {
+    async fn identify(
+        &self,
+        connection: &Connection,
+        head: &Parts,
+        is_monitor: &mut bool,
+    ) -> Result<Option<Arc<str>>, Refusal> {
         let (client, path) = (&connection.client, head.uri.path());
         let is_host_refused = client.is_plaintext && !self.settings.insecure_allow_plaintext && may_be_rebound(head);
         if is_host_refused || !is_same_origin(head, client.is_plaintext) {
@@ -230,7 +264,13 @@ impl HttpApi {
                 self.refusals.log_missing_certificate(connection.address);
             }
         }
-        Ok(Some(Box::pin(self.check_token(&head.headers, path)).await.map_err(Refusal::Problem)?.into()))
+        let name;
+        (name, *is_monitor) = Box::pin(self.check_token(&head.headers, path)).await.map_err(Refusal::Problem)?;
+        if *is_monitor && !MONITORING_PATHS.contains(&path) {
+            let detail = format!("this token can read only {}", MONITORING_PATHS.join(", "));
+            return Err(Refusal::Problem(Problem::new(StatusCode::FORBIDDEN, "permission", detail)));
+        }
+        Ok(Some(name.into()))
     }
 
     fn admits_unnamed(&self, connection: &Connection) -> bool {
@@ -269,8 +309,8 @@ impl HttpApi {
         check()
     }
 
-    /// Checks the token of a request, and returns its name.
-    async fn check_token(&self, headers: &HeaderMap, path: &str) -> Result<String, Problem> {
+    /// Checks the token of a request, and returns its name and whether it is only for metrics.
+    async fn check_token(&self, headers: &HeaderMap, path: &str) -> Result<(String, bool), Problem> {
         let refused = |detail: &str| Err(Problem::new(StatusCode::UNAUTHORIZED, "permission", detail));
         let Some(authorization) = headers.get(header::AUTHORIZATION) else {
             return refused(
@@ -286,8 +326,11 @@ impl HttpApi {
             );
         };
         let name_in = |value: &[u8]| {
-            let row = serde_json::from_slice::<TokenRow>(value).ok().filter(|row| row.is_of(secret));
-            row.map_or_else(|| refused("this token is invalid"), |row| Ok(row.name))
+            let row = serde_json::from_slice::<TokenRow>(value).ok();
+            let for_metrics = row.as_ref().and_then(TokenRow::as_metrics_token);
+            let is_monitor = for_metrics.is_some();
+            let row = for_metrics.or(row).filter(|row| row.is_of(secret));
+            row.map_or_else(|| refused("this token is invalid"), |row| Ok((row.name, is_monitor)))
         };
         let node = self.caller.node();
         // A node refuses stale reads after a crash, but monitoring must work during an outage.

@@ -1,44 +1,58 @@
 //! Reads request bodies and holds response bodies within the memory limits.
 
 use super::HttpApi;
-use super::limits::{BODY_TIMEOUT, JSON_BYTES_MAX};
+use super::limits::BODY_TIMEOUT;
 use super::problem::Problem;
-use crate::api::memory_budget::MemoryBudget;
+use crate::service::caller::ApiClient;
+use crate::service::sharing::accounts::note_limit;
 use axum::body::{Body, HttpBody, to_bytes};
 use axum::http::StatusCode;
 use bytes::Bytes;
 use http_body_util::LengthLimitError;
+use protocol::internal::CallerKey;
 use std::error::Error;
 use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
+use transport::internal::{Budget, Reservation};
 
 impl HttpApi {
     /// Reads a value once memory is available for it.
-    pub(super) async fn value(&self, body: Body) -> Result<(Bytes, OwnedSemaphorePermit), Problem> {
+    pub(super) async fn value(&self, client: &ApiClient, body: Body) -> Result<(Bytes, Reservation), Problem> {
         let bytes_max = self.caller.service().limits().value_bytes_max;
-        self.request_budget.read(body, "value", bytes_max, BODY_TIMEOUT).await
+        self.reader(client).read(body, "value", bytes_max, BODY_TIMEOUT).await
     }
 
-    /// Reads JSON once memory is available for it.
-    pub(super) async fn json(&self, body: Body) -> Result<(String, OwnedSemaphorePermit), Problem> {
-        self.request_budget.read_json(body, JSON_BYTES_MAX).await
+    /// Reads JSON once memory is available for it. Ignores a byte order mark.
+    pub(super) async fn json(
+        &self,
+        client: &ApiClient,
+        body: Body,
+        bytes_max: u64,
+    ) -> Result<(String, Reservation), Problem> {
+        self.reader(client).read_json(body, bytes_max).await
     }
 
     /// Returns a response body that counts against the budget until the client has read it.
-    pub(super) fn answer(&self, bytes: impl Into<Bytes>) -> Result<Bytes, Problem> {
-        self.response_budget.hold(bytes.into()).ok_or_else(|| {
-            Problem::unavailable("this node holds too many responses that clients have not read yet; try another node")
+    pub(super) fn answer(&self, client: &ApiClient, bytes: impl Into<Bytes>) -> Result<Bytes, Problem> {
+        self.caller.node().memory.responses.hold(client.key(), bytes.into()).ok_or_else(|| {
+            let detail = "this node holds too many responses that clients have not read yet; try another node";
+            note_limit(client.source.as_ref(), detail);
+            Problem::unavailable(detail)
         })
+    }
+
+    fn reader(&self, client: &ApiClient) -> BodyReader<'_> {
+        BodyReader { budget: &self.caller.node().memory.requests, caller: client.key() }
     }
 }
 
-impl MemoryBudget {
-    /// Reads JSON. Ignores a byte order mark.
-    pub(super) async fn read_json(
-        &self,
-        body: Body,
-        bytes_max: u64,
-    ) -> Result<(String, OwnedSemaphorePermit), Problem> {
+/// Reads the bodies of one caller.
+struct BodyReader<'a> {
+    budget: &'a Budget,
+    caller: CallerKey,
+}
+
+impl BodyReader<'_> {
+    async fn read_json(&self, body: Body, bytes_max: u64) -> Result<(String, Reservation), Problem> {
         let (bytes, memory) = self.read(body, "JSON", bytes_max, BODY_TIMEOUT).await?;
         let mut text = String::from_utf8(bytes.into()).map_err(|_| {
             Problem::invalid("the JSON is not UTF-8; send binary keys and values as key_base64 and value_base64")
@@ -56,14 +70,15 @@ impl MemoryBudget {
         what: &str,
         bytes_max: u64,
         timeout: Duration,
-    ) -> Result<(Bytes, OwnedSemaphorePermit), Problem> {
+    ) -> Result<(Bytes, Reservation), Problem> {
         let size = body.size_hint();
         if size.lower() > bytes_max {
             let detail = format!("the {what} has {} bytes; at most {bytes_max} are allowed", size.lower());
             return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", detail));
         }
         let read = async {
-            let memory = self.take(size.upper().unwrap_or(bytes_max).min(bytes_max)).await;
+            let bytes = size.upper().unwrap_or(bytes_max).min(bytes_max);
+            let memory = self.budget.take(self.caller, usize::try_from(bytes).unwrap_or(usize::MAX)).await;
             let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
             (to_bytes(body, bytes_max).await, memory)
         };
@@ -102,7 +117,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_body_has_as_many_bytes_as_are_allowed() {
-        let memory = MemoryBudget::new(1 << 20);
+        let budget = Budget::new(1 << 20);
+        let memory = BodyReader { budget: &budget, caller: CallerKey([1, 2, 3]) };
         let read = |body| memory.read(body, "value", KIB, BODY_TIMEOUT);
         // The length of a streamed body is not known in advance.
         let in_parts = |bytes| Body::from_stream(stream::iter([Ok::<_, Infallible>(zeros(bytes))]));
@@ -114,15 +130,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_body_that_does_not_arrive_is_given_up() {
-        let memory = MemoryBudget::new(1 << 20);
+        let budget = Budget::new(1 << 20);
+        let memory = BodyReader { budget: &budget, caller: CallerKey([1, 2, 3]) };
         let body = Body::from_stream(stream::pending::<Result<Bytes, Infallible>>());
         assert_eq!(status(memory.read(body, "value", KIB, Duration::from_millis(10)).await), 408);
-        assert!(memory.try_take((1 << 20) - 1).is_some(), "its room is free again");
+        assert_eq!(budget.used(), 0, "its room is free again");
     }
 
     #[tokio::test]
     async fn a_body_waits_until_there_is_room() {
-        let memory = MemoryBudget::new(16 << 10);
+        let budget = Budget::new(16 << 10);
+        let memory = BodyReader { budget: &budget, caller: CallerKey([1, 2, 3]) };
         let read = || memory.read(zeros(10 * KIB).into(), "value", 10 * KIB, BODY_TIMEOUT);
         let first = read().await.unwrap();
         let mut second = pin!(read());

@@ -54,6 +54,7 @@ const FILES: &[(&str, &[u8])] = files![
     "uplot-license.txt",
     "uplot.css",
     "uplot.js",
+    "usage.js",
     "value.js",
 ];
 

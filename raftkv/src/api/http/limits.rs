@@ -8,13 +8,14 @@
 //! | [`STREAMS_MAX`] | a new request waits in the client, or is rejected |
 //! | `cluster.value_bytes_max`, [`JSON_BYTES_MAX`] | 413, before the body is read |
 //! | [`BODY_TIMEOUT`] | 408 |
-//! | the memory budget for requests, [`LOGIN_BYTES_MAX`] | new bodies wait until memory is available |
+//! | the memory budget for requests | new bodies wait until memory is available |
 //! | the memory budget for responses | 503 |
 //! | [`WRITE_TIMEOUT`] | the connection is closed |
 //! | [`CALL_TIMEOUT`](crate::service::caller::CALL_TIMEOUT) | 503; 504 if the outcome is unknown |
 //! | the shared limits on event streams, watches and health checks | 503 |
 //! | [`STATUS_TIMEOUT`] | the member is shown without a status |
 //! | [`LOG_ENTRIES_MAX`], [`LOG_BYTES_MAX`] | older entries are omitted |
+//! | [`LOAD_TIMEOUT`], [`FOLDERS_MAX`] | the member is named as missing; smaller folders are omitted |
 //! | [`GRACE`] | the connection is closed |
 //!
 //! Each row has a test in `connection::listener`, `connection::slow_readers` or `body`. Tests that
@@ -39,12 +40,14 @@ pub(super) const STREAMS_MAX: u32 = 5120;
 pub(super) const JSON_BYTES_MAX: u64 = 48 << 20;
 /// The time allowed for the body of a request.
 pub(super) const BODY_TIMEOUT: Duration = Duration::from_secs(60);
-/// The memory budget for the bodies of login requests from etcd clients.
-pub(super) const LOGIN_BYTES_MAX: usize = 16 << 20;
 /// How long a client may go without reading any of a pending response.
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time allowed for another member to report its status.
 pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time allowed for another member to measure its load, which takes a second.
+pub(super) const LOAD_TIMEOUT: Duration = Duration::from_secs(3);
+/// The maximum number of folders in one response.
+pub(super) const FOLDERS_MAX: usize = 1000;
 /// The maximum number of log entries in one response.
 pub(super) const LOG_ENTRIES_MAX: u64 = 500;
 /// The approximate maximum number of log bytes that are read for one response.

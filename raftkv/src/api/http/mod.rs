@@ -10,6 +10,7 @@
 //! | `routes::keys` | `/v1/kv/KEY` |
 //! | `routes::{ranges, watches, transactions, sessions, leases}` | the other routes under `/v1/` |
 //! | `routes::{node, cluster, health}` | `/raft/…`, `/livez`, `/readyz` |
+//! | `routes::usage` | `/raft/top`, `/v1/folders` |
 //! | `routes::{metrics, etcd_json}` | `/metrics`; etcd's JSON gateway under `/v3/` |
 //! | `dashboard` | the dashboard at `/` |
 //! | `problem` | errors |
@@ -29,7 +30,6 @@ use crate::api::diagnostics::Diagnostics;
 use crate::api::etcd::{
     EtcdApi, JsonCalls, health_service, is_call, unknown_service, with_current_prefix, with_deadline,
 };
-use crate::api::memory_budget::MemoryBudget;
 use crate::config::{ApiConfig, Configuration};
 use crate::maintenance::Downloads;
 use crate::service::caller::Caller;
@@ -45,7 +45,6 @@ use connection::listener::Handler;
 use connection::refusals::RefusalLog;
 use connection::unread;
 use futures_util::future::{BoxFuture, FutureExt};
-use limits::LOGIN_BYTES_MAX;
 use problem::Problem;
 use raft::Changed;
 use routes::cluster;
@@ -58,6 +57,7 @@ use routes::node;
 use routes::ranges;
 use routes::sessions;
 use routes::transactions;
+use routes::usage;
 use routes::watches;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -74,16 +74,11 @@ pub(crate) struct HttpApi {
     refusals: RefusalLog,
     /// Role, term and leader of this node.
     role: watch::Receiver<Option<Changed>>,
-    /// The memory budget for request bodies.
-    request_budget: MemoryBudget,
-    /// A separate budget for login bodies, because anybody can send them and they must not lock out
-    /// users.
-    login_budget: MemoryBudget,
-    /// The memory budget for values that clients have not read yet.
-    response_budget: MemoryBudget,
     diagnostics: Arc<Diagnostics>,
     for_etcd: EtcdApi,
     etcd_json: JsonCalls,
+    /// When a readiness probe last found the state machine in a very large delete.
+    deleting_at: parking_lot::Mutex<Option<std::time::Instant>>,
 }
 
 impl HttpApi {
@@ -96,7 +91,6 @@ impl HttpApi {
         downloads: Arc<Downloads>,
         diagnostics: Arc<Diagnostics>,
     ) -> HttpApi {
-        let budget_bytes = diagnostics.memory.per_protocol;
         let caller = Arc::new(Caller::new(pipeline, credentials, role.clone()));
         let for_etcd = EtcdApi::new(config, settings.clone(), caller.clone(), role.clone(), downloads, &diagnostics);
         HttpApi {
@@ -105,11 +99,9 @@ impl HttpApi {
             settings,
             refusals: RefusalLog::default(),
             etcd_json: JsonCalls::new(for_etcd.clone()),
+            deleting_at: parking_lot::Mutex::default(),
             for_etcd,
             role,
-            request_budget: MemoryBudget::new(budget_bytes),
-            login_budget: MemoryBudget::new(LOGIN_BYTES_MAX),
-            response_budget: MemoryBudget::new(budget_bytes),
         }
     }
 
@@ -152,6 +144,8 @@ impl HttpApi {
             .route("/raft/health", get(health::verdict))
             .route("/raft/history", get(health::history))
             .route("/raft/settings", get(cluster::settings))
+            .route("/raft/top", get(usage::top))
+            .route("/v1/folders", get(usage::folders))
             .route("/raft/log", get(cluster::log))
             .route("/raft/events", get(node::events))
             .route("/raft/propose", post(transactions::propose))

@@ -1,6 +1,6 @@
 //! Errors as `application/problem+json` (RFC 9457), with the same messages as the command line.
 
-use crate::service::shared_limits::ShareUsedUp;
+use crate::service::sharing::limits::ShareUsedUp;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;

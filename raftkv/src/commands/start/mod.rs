@@ -3,6 +3,8 @@
 pub(crate) mod log_filter;
 pub(crate) mod watchdog;
 
+mod allocator;
+
 use super::Failure;
 use super::node::NodeArguments;
 use super::start::watchdog::Watchdog;
@@ -102,7 +104,7 @@ fn launch(
         config.check_new(&node.path()).map_err(|error| Failure::new(USAGE, error))?;
     }
     if config.memory_mib() <= SMALL_MEMORY_MIB {
-        mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
+        allocator::release_at_once();
     }
     start_logging(&config)?;
     for warning in raftkv::internal::check_environment()? {

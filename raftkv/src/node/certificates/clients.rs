@@ -8,6 +8,7 @@ use protocol::internal::formats::unix_seconds;
 use protocol::internal::operations as wire;
 use replica::internal::shared_state::SharedState;
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::SystemTime;
 use storage::internal::Restrictions;
@@ -59,7 +60,7 @@ impl ClientCertificates {
     }
 
     /// Records a connection. The returned future ends with a reason once its certificate is revoked.
-    pub(crate) fn until_revoked(&self, der: &[u8]) -> BoxFuture<'static, String> {
+    pub(crate) fn until_revoked(&self, der: &[u8], address: Option<SocketAddr>) -> BoxFuture<'static, String> {
         let Some(certificate) = ClientCertificate::parse(der) else { return pending().boxed() };
         self.remember(certificate.clone());
         let (mut rules, access_log) = (self.rules.subscribe(), self.access_log.clone());
@@ -67,7 +68,7 @@ impl ClientCertificates {
             loop {
                 let refusal = rules.borrow_and_update().refusal(&certificate);
                 if let Some(reason) = refusal {
-                    access_log.denied(Some(&certificate.user), "connect", &reason);
+                    access_log.denied(Some(&certificate.user), address, "connect", &reason);
                     return reason;
                 }
                 if rules.changed().await.is_err() {

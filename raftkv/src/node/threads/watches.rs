@@ -42,8 +42,8 @@ pub(crate) type WatchHub = watch::WatchHub<SharedEvent>;
 pub(crate) type Progress = watch::Progress<SharedEvent>;
 
 /// Creates a hub for this state, without watchers.
-pub(crate) fn new_hub(shared: &SharedState) -> WatchHub {
-    WatchHub::new(shared.reader().revision(), WatchSizes::default(), SharedEvent::new)
+pub(crate) fn new_hub(shared: &SharedState, ring_bytes: usize) -> WatchHub {
+    WatchHub::new(shared.reader().revision(), WatchSizes { ring_bytes, ..WatchSizes::default() }, SharedEvent::new)
 }
 
 /// Turns applied changes into the events of the watch table.
@@ -136,7 +136,7 @@ mod tests {
         let bootstrap = Bootstrap { cluster: "test".to_owned(), membership: raft::Membership::default() };
         let engine = RocksEngine::create(&folder.path().join("db"), &RocksOptions::default()).unwrap();
         let shared = Arc::new(SharedState::of(&StateMachine::open(engine, &bootstrap).unwrap()));
-        let hub = Arc::new(new_hub(&shared));
+        let hub = Arc::new(new_hub(&shared, 1 << 20));
         let (notifier, notifications) =
             WatchNotifier::new(Arc::new(Gatherer::new(hub.clone(), shared, FailureReporter::new().0)));
         notifier.notify(false);

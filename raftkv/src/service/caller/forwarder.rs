@@ -1,7 +1,8 @@
 //! The connections and timers that [`replica::internal::forwarding`] uses to execute one request.
 
 use super::sessions::Numbered;
-use super::{CONNECT_TIMEOUT, Caller, RETRY_INTERVAL, Sender};
+use super::{CONNECT_TIMEOUT, Caller, RETRY_INTERVAL};
+use crate::service::pipeline::Sender;
 use protocol::internal::Source;
 use raft::NodeId;
 use replica::internal::access::Requester;

@@ -5,10 +5,10 @@ mod sessions;
 
 use crate::service::host::ServerHost;
 use crate::service::local_node::LocalNode;
-use crate::service::pipeline::Pipeline;
+use crate::service::pipeline::{Pipeline, Sender};
 use forwarder::{OneCall, Route};
 use parking_lot::Mutex;
-use protocol::internal::Source;
+use protocol::internal::{CallerKey, Source};
 use raft::{Changed, NodeId, Role};
 use replica::internal::access::Requester;
 use replica::internal::forwarding::execute;
@@ -47,6 +47,8 @@ pub(crate) struct ApiClient {
     pub(crate) source: Option<Arc<Source>>,
     /// Whether the client connected without TLS.
     pub(crate) is_plaintext: bool,
+    /// Whether the client has a token that can read only metrics and health.
+    pub(crate) is_monitor: bool,
     /// Set if the name is the common name of a certificate, and the client was admitted without access
     /// control. A migration may bar that name before the client's request or stream has ended.
     pub(crate) barred_by: Option<Arc<SharedState>>,
@@ -61,24 +63,17 @@ impl ApiClient {
 
     /// Returns the caller that a shared limit counts.
     pub(crate) fn holder(&self) -> Holder {
-        Holder::on_connection(self.name.clone(), self.source.as_ref().and_then(|source| source.address))
+        Holder::of(self.source.as_deref())
+    }
+
+    /// Returns the caller that a budget counts.
+    pub(crate) fn key(&self) -> CallerKey {
+        self.source.as_ref().map(|source| source.key()).unwrap_or_default()
     }
 
     pub(crate) fn sender(&self) -> Sender<'_> {
         Sender { requester: self.requester(), source: self.source.as_ref() }
     }
-}
-
-/// The identity whose permissions a request has, and the connection on which it has arrived.
-#[derive(Clone, Copy)]
-pub(crate) struct Sender<'a> {
-    requester: Requester<'a>,
-    source: Option<&'a Arc<Source>>,
-}
-
-impl Sender<'_> {
-    /// This node itself.
-    pub(crate) const NODE: Sender<'static> = Sender { requester: Requester::Node, source: None };
 }
 
 /// Executes requests for clients that do not track the leader.
@@ -155,7 +150,7 @@ impl Caller {
         let was_guarded = self.is_guarded();
         let call =
             OneCall { caller: self, requester, source, was_guarded, route, deadline: Instant::now() + CALL_TIMEOUT };
-        self.pipeline.record(requester, request, |request| execute(&call, request)).await
+        self.pipeline.record(sender, request, |request| execute(&call, request)).await
     }
 
     /// Executes a request on this node.

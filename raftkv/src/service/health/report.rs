@@ -2,8 +2,9 @@
 
 use super::Health;
 use crate::clock::wall_clock_ms;
+use crate::service::sharing::limits::LimitUse;
 use protocol::internal::operations::{Peer, Report};
-use raft::{LogIndex, NodeId, PeerProgress, Replication, Term};
+use raft::{LogIndex, NodeId, PeerProgress, Replication, Role, Term};
 use replica::internal::driver::DriverStatus;
 use replica::internal::requests::{explain, restricted};
 use std::collections::{BTreeMap, VecDeque};
@@ -103,7 +104,11 @@ impl Health {
             settings: Some(node.settings.list()),
             sync_us: microseconds(vitals.sync_time()),
             commit_us: measured.commit_time.map(microseconds),
-            shortages: node.limits.shortages(),
+            shortages: node
+                .limit_uses(driver.role == Role::Leader)
+                .into_iter()
+                .filter_map(LimitUse::shortage)
+                .collect(),
             compacted_early_ms: measured.since_early_compaction.map(milliseconds),
         })
     }

@@ -3,13 +3,17 @@
 //! A request is logged by the node to which the client is connected, because only that node always
 //! knows the client's name.
 
+use super::Sender;
 use crate::node::access_log::AccessLog;
 use crate::service::pipeline::request_times::name_of;
+use crate::service::sharing::accounts::note_refusal;
+use crate::service::sharing::load::Tally;
 use protocol::internal::Source;
 use protocol::internal::formats::key_field;
 use replica::internal::access::Requester;
 use replica::internal::service::{Answer, Interest};
 use serde_json::{Value, json};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use storage::state::OWN_KEYS;
 use transport::proto::client as wire;
@@ -24,6 +28,7 @@ const WRITES_MAX: usize = 128;
 pub(crate) struct PendingRecord {
     log: Arc<AccessLog>,
     user: Option<String>,
+    address: Option<SocketAddr>,
     action: &'static str,
     /// `None` if only a denial is logged.
     details: Option<Value>,
@@ -34,26 +39,32 @@ impl PendingRecord {
     pub(crate) fn of(
         log: &Arc<AccessLog>,
         is_guarded: bool,
-        requester: Requester<'_>,
+        sender: Sender<'_>,
         request: &Request,
     ) -> Option<Box<PendingRecord>> {
         let (action, details) = describe(request, log.has_writes);
-        PendingRecord::new(log, is_guarded, requester, action, details)
+        PendingRecord::new(log, is_guarded, sender, action, details)
     }
 
     pub(crate) fn new(
         log: &Arc<AccessLog>,
         is_guarded: bool,
-        requester: Requester<'_>,
+        sender: Sender<'_>,
         action: &'static str,
         details: Option<Value>,
     ) -> Option<Box<PendingRecord>> {
-        let user = match requester {
+        let user = match sender.requester {
             Requester::User(name) => Some(name),
             Requester::Unnamed => None,
             Requester::Node => return None,
         };
-        let record = |details| PendingRecord { log: log.clone(), user: user.map(str::to_owned), action, details };
+        let record = |details| PendingRecord {
+            log: log.clone(),
+            user: user.map(str::to_owned),
+            address: sender.address(),
+            action,
+            details,
+        };
         (is_guarded || details.is_some()).then(|| Box::new(record(details)))
     }
 
@@ -81,7 +92,7 @@ impl PendingRecord {
 
     fn fail(&self, error: &wire::Error) {
         if error.code() == ErrorCode::Permission {
-            self.log.denied(self.user.as_deref(), self.action, &error.message);
+            self.log.denied(self.user.as_deref(), self.address, self.action, &error.message);
         // The client sends the request to the leader next.
         } else if error.code() != ErrorCode::NotLeader {
             self.record(&name_of(error.code()));
@@ -90,18 +101,24 @@ impl PendingRecord {
 
     fn record(&self, outcome: &str) {
         if let Some(details) = &self.details {
-            self.log.record(self.user.as_deref(), self.action, outcome, details);
+            self.log.record(self.user.as_deref(), self.address, self.action, outcome, details);
         }
     }
 }
 
-/// Logs the outcome of a request when its response is sent.
-pub(super) struct Logged<A>(pub(super) A, pub(super) Option<Box<PendingRecord>>);
+/// Logs and counts the outcome of a request when its response is sent.
+pub(super) struct Logged<A>(pub(super) A, pub(super) Option<Box<PendingRecord>>, pub(super) Option<Box<Tally>>);
 
 impl<A: Answer> Answer for Logged<A> {
     fn send(self, response: Response) {
         if let Some(record) = self.1 {
             record.finish(&response);
+        }
+        if let Some(tally) = self.2 {
+            tally.add_response(&response);
+        }
+        if let Response::Error(error) = &response {
+            note_refusal(self.0.source().as_ref(), error);
         }
         self.0.send(response);
     }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | identify the caller | The API turns a certificate or a token into a [`Requester`]. The request's [`Answer`] knows its connection. |
 //! | check permissions | The service checks reads, and the state machine checks writes when it applies them. |
-//! | admit | The driver admits writes, and `scans` admits scans. |
+//! | admit | The caller's account checks its rate, the driver admits writes, and `scans` admits scans. |
 //! | execute | The service does this. `service/caller` first forwards a write that needs the leader. |
 //! | record | `access_records` writes the access log, and `request_times` keeps the metrics. |
 //!
@@ -13,17 +13,21 @@
 pub(crate) mod access_records;
 pub(crate) mod request_times;
 pub(crate) mod scans;
-mod watches;
+pub(crate) mod watches;
 
 use super::host::ServerHost;
 use super::local_node::LocalNode;
+use super::sharing::accounts::note_refusal;
+use super::sharing::load::{Tally, Traffic};
 use crate::node::access_log::AccessLog;
 use access_records::{Logged, PendingRecord};
+use protocol::internal::Source;
 use replica::internal::access::Requester;
 use replica::internal::requests::Refused;
 use replica::internal::service::{Answer, Service};
+use replica::internal::shares::Holder;
 use request_times::RequestTimes;
-use scans::ScanSlots;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use storage::state::{Access, Denied};
 use transport::proto::client as wire;
@@ -39,6 +43,27 @@ pub(crate) enum Origin {
     Member,
 }
 
+/// The identity whose permissions a request has, and the connection on which it has arrived.
+#[derive(Clone, Copy)]
+pub(crate) struct Sender<'a> {
+    pub(crate) requester: Requester<'a>,
+    pub(crate) source: Option<&'a Arc<Source>>,
+}
+
+impl Sender<'_> {
+    /// This node itself.
+    pub(crate) const NODE: Sender<'static> = Sender { requester: Requester::Node, source: None };
+
+    pub(crate) fn address(self) -> Option<SocketAddr> {
+        self.source?.address()
+    }
+
+    /// Returns the caller that a shared limit counts.
+    pub(crate) fn holder(self) -> Holder {
+        Holder::of(self.source.map(Arc::as_ref))
+    }
+}
+
 /// The entrance for requests. Clones share the limits and the records.
 #[derive(Clone)]
 pub(crate) struct Pipeline {
@@ -46,18 +71,11 @@ pub(crate) struct Pipeline {
     node: Arc<LocalNode>,
     access_log: Arc<AccessLog>,
     times: Arc<RequestTimes>,
-    scans: Arc<ScanSlots>,
 }
 
 impl Pipeline {
     pub(crate) fn new(service: Service<ServerHost>, node: Arc<LocalNode>, access_log: Arc<AccessLog>) -> Pipeline {
-        Pipeline {
-            service: Arc::new(service),
-            node,
-            access_log,
-            times: Arc::new(RequestTimes::new()),
-            scans: Arc::default(),
-        }
+        Pipeline { service: Arc::new(service), node, access_log, times: Arc::new(RequestTimes::new()) }
     }
 
     /// Returns an entrance to the same node, at which one request may delete this many keys.
@@ -82,17 +100,21 @@ impl Pipeline {
     }
 
     /// Executes a request on this node, and records its outcome.
-    pub(crate) fn submit(&self, origin: Origin, requester: Requester<'_>, request: Request, answer: impl Answer) {
+    pub(crate) fn submit(&self, origin: Origin, sender: Sender<'_>, request: Request, answer: impl Answer) {
         let record = match origin {
-            Origin::Client => PendingRecord::of(&self.access_log, self.node.shared.is_guarded(), requester, &request),
+            Origin::Client => PendingRecord::of(&self.access_log, self.node.shared.is_guarded(), sender, &request),
             Origin::Member => None,
         };
-        let answer = Logged(answer, record);
-        if is_timed(&request) {
+        let (tally, admitted) = self.admit(sender, &request);
+        let answer = Logged(answer, record, tally);
+        if let Err(refused) = admitted {
+            self.times.count(&refused);
+            answer.send(Response::Error(*refused));
+        } else if is_timed(&request) {
             let answer = self.times.measure(answer, request.is_write(), true);
-            self.service.call(requester, request, answer);
+            self.service.call(sender.requester, request, answer);
         } else {
-            self.service.call(requester, request, answer);
+            self.service.call(sender.requester, request, answer);
         }
     }
 
@@ -100,30 +122,57 @@ impl Pipeline {
     pub(crate) fn submit_gets(
         &self,
         origin: Origin,
-        requester: Requester<'_>,
+        sender: Sender<'_>,
         gets: impl Iterator<Item = (wire::GetRequest, impl Answer)>,
     ) {
         let may_be_denied = matches!(origin, Origin::Client) && self.node.shared.is_guarded();
-        let record = || PendingRecord::new(&self.access_log, may_be_denied, requester, "get", None);
-        let recorded = |answer| self.times.measure(Logged(answer, record()), false, true);
-        self.service.gets(requester, gets.map(|(request, answer)| (request, recorded(answer))));
+        let mut admitted = Vec::with_capacity(gets.size_hint().0);
+        for (request, answer) in gets {
+            let record = PendingRecord::new(&self.access_log, may_be_denied, sender, "get", None);
+            let tally = self.node.load.count(sender.source, || Traffic::of_read(&request.key));
+            let answer = self.times.measure(Logged(answer, record, tally), false, true);
+            match self.node.accounts.charge(sender.source) {
+                Ok(()) => admitted.push((request, answer)),
+                Err(refused) => answer.send(Response::Error(*refused)),
+            }
+        }
+        self.service.gets(sender.requester, admitted.into_iter());
+    }
+
+    /// Counts a request, and checks the rate of its user. Requests that keep or release a lease or a
+    /// session, or that find the leader, are free.
+    fn admit(&self, sender: Sender<'_>, request: &Request) -> (Option<Box<Tally>>, Result<(), Refused>) {
+        let is_free = matches!(
+            request,
+            Request::LeaseKeepAlive(_) | Request::LeaseRevoke(_) | Request::SessionClose(_) | Request::Status(_)
+        );
+        let tally = self.node.load.count(sender.source, || Traffic::of(request));
+        (tally, if is_free { Ok(()) } else { self.node.accounts.charge(sender.source) })
     }
 
     /// Records the final outcome of a request that `execute` may [attempt](Pipeline::attempt) several
     /// times, or forward to the leader.
     pub(super) async fn record<F: Future<Output = Response>>(
         &self,
-        requester: Requester<'_>,
+        sender: Sender<'_>,
         request: Request,
         execute: impl FnOnce(Request) -> F,
     ) -> Response {
-        let record = PendingRecord::of(&self.access_log, self.node.shared.is_guarded(), requester, &request);
-        let response = execute(request).await;
+        let record = PendingRecord::of(&self.access_log, self.node.shared.is_guarded(), sender, &request);
+        let (tally, admitted) = self.admit(sender, &request);
+        let response = match admitted {
+            Ok(()) => execute(request).await,
+            Err(refused) => Response::Error(*refused),
+        };
         if let Some(record) = record {
             record.finish(&response);
         }
+        if let Some(tally) = tally {
+            tally.add_response(&response);
+        }
         if let Response::Error(error) = &response {
             self.times.count(error);
+            note_refusal(sender.source, error);
         }
         response
     }
@@ -155,19 +204,25 @@ impl Pipeline {
     /// Checks the permissions for a request that its API executes itself.
     pub(crate) fn permit(
         &self,
-        requester: Requester<'_>,
+        sender: Sender<'_>,
         may: impl FnOnce(&Access, &str) -> Result<(), Denied>,
     ) -> Result<(), Refused> {
-        let sender = self.service.permissions(requester);
-        sender
+        let permissions = self.service.permissions(sender.requester);
+        permissions
             .check(&self.node.shared.reader(), may)
-            .inspect_err(|error| self.log_if_denied(sender.user(), "call", error))
+            .inspect_err(|error| self.log_if_denied(permissions.user(), sender.address(), "call", error))
     }
 
     /// Records an error in the access log if it is a denial.
-    pub(crate) fn log_if_denied(&self, user: Option<&str>, action: &str, error: &wire::Error) {
+    pub(crate) fn log_if_denied(
+        &self,
+        user: Option<&str>,
+        address: Option<SocketAddr>,
+        action: &str,
+        error: &wire::Error,
+    ) {
         if error.code() == ErrorCode::Permission {
-            self.access_log.denied(user, action, &error.message);
+            self.access_log.denied(user, address, action, &error.message);
         }
     }
 }

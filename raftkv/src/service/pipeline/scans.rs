@@ -10,17 +10,22 @@
 //! Most ranges are small. A scan is therefore first attempted with the budget of a short query, on
 //! the thread that permits the read. If that is not enough, it restarts on a background thread.
 
-use super::Pipeline;
+use super::{Pipeline, Sender};
 use crate::service::long_reads::quick_budget;
+use crate::service::sharing::accounts::{note_limit, note_refusal};
+use crate::service::sharing::background;
+use crate::service::sharing::load::{Tally, Traffic};
 use prost::Message;
-use replica::internal::access::{Permissions, Requester};
+use protocol::internal::Source;
+use replica::internal::access::Permissions;
 use replica::internal::requests::{QueryError, ReadLevel, ScanReplies, check_asked, error, is_sorted, stopping};
 use replica::internal::service::read_failed;
 use replica::internal::shared_state::SharedState;
+use replica::internal::shares::Holder;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use transport::proto::client as wire;
 use wire::ErrorCode;
@@ -36,43 +41,38 @@ pub(crate) trait ScanSink: Send + Sized + 'static {
     fn refuse(self, error: wire::Error) -> impl Future<Output = ()> + Send;
 }
 
-/// Limits the number of scans.
-pub(super) struct ScanSlots {
-    in_key_order: Arc<Semaphore>,
-    sorted: Arc<Semaphore>,
+/// The client of a scan.
+struct Scanner {
+    permissions: Permissions,
+    source: Option<Arc<Source>>,
+    tally: Option<Box<Tally>>,
 }
 
-impl Default for ScanSlots {
-    fn default() -> ScanSlots {
-        let slots = |count| Arc::new(Semaphore::new(count));
-        ScanSlots { in_key_order: slots(SCANS_MAX), sorted: slots(SORTED_MAX) }
-    }
-}
-
-/// The maximum number of concurrent scans. Further scans are rejected, and their clients try
-/// another node.
-const SCANS_MAX: usize = 128;
+/// A result up to this size needs no slot, so that a client with many long scans blocks no small one.
+const SMALL_BYTES_MAX: usize = 8 << 10;
+/// A scan that has read this much continues with a low priority.
+const FOREGROUND_BYTES_MAX: usize = 4 << 20;
 /// How often a client is told that its scan is still running, when there is nothing to send.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(500);
-/// The maximum number of concurrent scans that hold all their key-value pairs in memory.
-const SORTED_MAX: usize = 8;
-
 /// Pieces are read together until they have this size, because each read waits for a thread twice.
 const READ_BYTES: usize = 256 << 10;
 
 /// A scan with a limit this high is probably a page of a long list, so it starts in the background.
 const PAGE_PAIRS_MIN: u64 = 256;
 
-/// A scan with its next pieces, if there are any.
-type Read = Result<Option<(ScanReplies, Vec<wire::ScanReply>)>, QueryError>;
+/// A scan with its next pieces and their size, if there are any.
+type Read = Result<Option<(ScanReplies, Vec<wire::ScanReply>, usize)>, QueryError>;
 
 impl Pipeline {
     /// Starts a scan in its own task.
-    pub(crate) fn scan(&self, requester: Requester<'_>, request: wire::ScanRequest, sink: impl ScanSink) {
+    pub(crate) fn scan(&self, client: Sender<'_>, request: wire::ScanRequest, sink: impl ScanSink) {
         let service = &self.service;
-        let sender = service.permissions(requester);
+        let sender = service.permissions(client.requester);
         let range = request.range.clone().unwrap_or_default();
-        let checked = service.check_range(&range).and_then(|()| check_asked(request.revision));
+        let tally = self.node.load.count(client.source, || Traffic::of_read(&range.start));
+        let checked =
+            self.node.accounts.charge(client.source).inspect_err(|refused| note_refusal(client.source, refused));
+        let checked = checked.and_then(|()| service.check_range(&range)).and_then(|()| check_asked(request.revision));
         let level = ReadLevel::of(request.level(), request.age_ms_max);
         let (pipeline, (began, beginning)) = (self.clone(), oneshot::channel());
         match checked.and(level) {
@@ -86,9 +86,10 @@ impl Pipeline {
             }
             Err(refused) => drop(began.send(Err(refused))),
         }
+        let scanner = Scanner { permissions: sender, source: client.source.cloned(), tally };
         self.node.runtime.spawn(async move {
             match beginning.await.unwrap_or_else(|_| Err(stopping())) {
-                Ok(whole) => send_pieces(pipeline, sender, range, request, whole, sink).await,
+                Ok(whole) => send_pieces(pipeline, scanner, range, request, whole, sink).await,
                 Err(error) => sink.refuse(*error).await,
             }
         });
@@ -112,27 +113,29 @@ fn read_at_once(
 /// Reads and sends until the range ends or the client leaves. `whole` is the result, if it is known.
 async fn send_pieces(
     pipeline: Pipeline,
-    sender: Permissions,
+    Scanner { permissions: sender, source, mut tally }: Scanner,
     range: wire::KeyRange,
     request: wire::ScanRequest,
     whole: Option<wire::ScanReply>,
     mut sink: impl ScanSink,
 ) {
-    let slots = &pipeline.scans;
-    let (slots, most, which) = if is_sorted(&request) {
-        (&slots.sorted, SORTED_MAX, "scans that are not sorted by key")
-    } else {
-        (&slots.in_key_order, SCANS_MAX, "scans")
-    };
-    let Ok(_slot) = slots.clone().try_acquire_owned() else {
-        let text = format!("this node has reached its limit of {most} {which}; try again in a moment");
+    let limits = &pipeline.node.limits;
+    let limit = if is_sorted(&request) { &limits.sorted_scans } else { &limits.scans };
+    let whole_bytes = whole.as_ref().map(Message::encoded_len);
+    let needs_slot = whole_bytes.is_none_or(|bytes| bytes > SMALL_BYTES_MAX);
+    let Ok(_slot) = needs_slot.then(|| limit.take(&Holder::of(source.as_deref()))).transpose() else {
+        let which = if is_sorted(&request) { "scans that are not sorted by key" } else { "scans" };
+        let text = format!("this node has reached its limit of {} {which}; try again in a moment", limit.pool.limit());
+        note_limit(source.as_ref(), &text);
         return sink.refuse(*error(ErrorCode::Unavailable, text)).await;
     };
     if let Some(whole) = whole {
+        tally.take().zip(whole_bytes).inspect(|(tally, bytes)| tally.add_bytes(*bytes));
         return sink.send(whole).await.unwrap_or_else(|closed| tracing::debug!(%closed, "a scan was cancelled"));
     }
     let (shared, scanning) = (pipeline.node.shared.clone(), sender.clone());
-    let mut reading = read(move || ScanReplies::of_sender(&shared.reader(), &scanning, &range, &request));
+    let mut sent_bytes = 0;
+    let mut reading = read(sent_bytes, move || ScanReplies::of_sender(&shared.reader(), &scanning, &range, &request));
     loop {
         // A count, a sort, or a filter that matches nothing may take a long time, so the client
         // gets an empty reply at regular intervals.
@@ -149,8 +152,10 @@ async fn send_pieces(
             }
         };
         let pieces = match read_next {
-            Ok(Ok(Some((scan, pieces)))) => {
-                reading = read(|| Ok(scan));
+            Ok(Ok(Some((scan, pieces, bytes)))) => {
+                tally.iter().for_each(|tally| tally.add_bytes(bytes));
+                sent_bytes += bytes;
+                reading = read(sent_bytes, || Ok(scan));
                 pieces
             }
             Ok(Ok(None)) => return,
@@ -158,7 +163,7 @@ async fn send_pieces(
                 return sink.refuse(*read_failed(&**pipeline.service.host(), cause)).await;
             }
             Ok(Err(QueryError::Refused(refused))) => {
-                pipeline.log_if_denied(sender.user(), "scan", &refused);
+                pipeline.log_if_denied(sender.user(), source.and_then(|source| source.address()), "scan", &refused);
                 return sink.refuse(*refused).await;
             }
             Err(error) => return tracing::error!(%error, "a scan failed"),
@@ -172,8 +177,11 @@ async fn send_pieces(
 }
 
 /// Reads the next pieces of a scan.
-fn read(scan: impl FnOnce() -> Result<ScanReplies, QueryError> + Send + 'static) -> JoinHandle<Read> {
-    tokio::task::spawn_blocking(|| {
+fn read(
+    sent_bytes: usize,
+    scan: impl FnOnce() -> Result<ScanReplies, QueryError> + Send + 'static,
+) -> JoinHandle<Read> {
+    let read = || {
         let mut scan = scan()?;
         let (mut pieces, mut bytes) = (Vec::new(), 0);
         while bytes < READ_BYTES
@@ -182,6 +190,7 @@ fn read(scan: impl FnOnce() -> Result<ScanReplies, QueryError> + Send + 'static)
             bytes += piece.encoded_len();
             pieces.push(piece);
         }
-        Ok((!pieces.is_empty()).then_some((scan, pieces)))
-    })
+        Ok((!pieces.is_empty()).then_some((scan, pieces, bytes)))
+    };
+    if sent_bytes < FOREGROUND_BYTES_MAX { tokio::task::spawn_blocking(read) } else { background::spawn(read) }
 }

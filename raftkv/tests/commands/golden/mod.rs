@@ -39,3 +39,4 @@ mod terminal;
 mod terminal_safety;
 mod tokens;
 mod transcript;
+mod usage;

@@ -6,6 +6,7 @@ mod bursts;
 mod deadlines;
 mod elections;
 mod forwarding;
+mod large_responses;
 mod limits;
 mod maintenance;
 mod mixed_locks;

@@ -32,6 +32,9 @@ impl<H: Host> Driver<H> {
         self.admission.on_completed(now, cost.total(), cost.actual_total(work));
         self.cost_limits.on_finished(cost);
         self.cost_limits.observe(now, work);
+        self.window.on_finished(cost);
+        self.window.observe(now, cost);
+        self.renewals.on_applied(index);
         self.freshness.applied(index, self.node.log());
         self.flushed = self.flushed.max(flushed);
         self.apply_in_flight = false;
@@ -44,6 +47,8 @@ impl<H: Host> Driver<H> {
         }
         self.step(now, Event::Applied { index });
         self.update_facts(now, facts);
+        // The writes that have waited go before those that are still in the inbox.
+        self.admit_queued(now);
         let needless = self.node.peer_progress().map(|peer| peer.matched).fold(index, LogIndex::min);
         self.node.shrink_cache(needless, self.sizes.spare_cache_bytes);
     }

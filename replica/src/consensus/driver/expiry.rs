@@ -75,6 +75,11 @@ impl<H: Host> Driver<H> {
         if status.role != Role::Leader || self.next_expiry().is_none_or(|due| due > now) {
             return;
         }
+        // This command could only wait in the log, and would keep renewals from getting an early response.
+        if self.stall_begins().is_some_and(|begins| begins <= now) {
+            self.expiry.retry_at = Some(now + self.sizes.stall_time / 2);
+            return;
+        }
         let DriverSizes { expired_max, expired_keys_max, .. } = self.sizes;
         let expire = Command::Expire { leases_max: expired_max, sessions_max: expired_max, keys_max: expired_keys_max };
         match self.propose_internal(now, &expire) {

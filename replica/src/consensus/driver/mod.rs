@@ -50,6 +50,7 @@ pub use membership::{
     ChangeBusy, ChangeRefusal, ChangeReport, ChangeRequest, ChangeWaiter, MemberEdit, NewMember, Quorum,
     TransferRefusal, TransferWaiter,
 };
+pub use writes::early_renewals::renewable_lease;
 pub use writes::forwarding::PendingWrites;
 
 use audit::votes::Votes;
@@ -62,7 +63,9 @@ use limits::batching::BatchTimer;
 use limits::compaction::Space;
 use limits::cost_limits::CostLimits;
 use limits::log_retention::LogRetention;
+use limits::ranks::Ranks;
 use limits::settings::Settings;
+use limits::window::Window;
 use membership::MembershipChanges;
 use membership::placement::Placement;
 use membership::probes::Probes;
@@ -72,6 +75,7 @@ use std::time::Duration;
 use storage::internal::BatchEncoder;
 use time::ClusterClock;
 use timestamp_echoes::TimestampEchoes;
+use writes::early_renewals::Renewals;
 use writes::forwarding::{Incoming, Outgoing};
 
 /// How long a write may wait on a node that lost leadership before its outcome is reported as
@@ -126,6 +130,9 @@ pub struct Driver<H> {
     expiry: LeaseExpiry,
     admission: Admission,
     cost_limits: CostLimits,
+    ranks: Ranks,
+    window: Window,
+    renewals: Renewals,
     overload_logged_at: Option<Instant>,
     backlogs: Backlogs,
     outgoing: Outgoing,
@@ -188,6 +195,9 @@ impl<H: Host> Driver<H> {
             expiry: LeaseExpiry::default(),
             admission: Admission::new(now),
             cost_limits: CostLimits::new(&DriverSizes::default()),
+            ranks: Ranks::default(),
+            window: Window::new(&DriverSizes::default()),
+            renewals: Renewals::default(),
             overload_logged_at: None,
             backlogs: Backlogs::default(),
             outgoing,
@@ -206,7 +216,7 @@ impl<H: Host> Driver<H> {
     /// Replaces the default sizes.
     #[must_use]
     pub fn with_sizes(self, sizes: DriverSizes) -> Driver<H> {
-        Driver { sizes, cost_limits: CostLimits::new(&sizes), ..self }
+        Driver { sizes, cost_limits: CostLimits::new(&sizes), window: Window::new(&sizes), ..self }
     }
 
     /// When [`Driver::flush`] must be called even if nothing arrives.
@@ -218,6 +228,7 @@ impl<H: Host> Driver<H> {
             self.backlogs.next_deadline(),
             self.batch_due(),
             self.outgoing.due(),
+            self.early_renewals_due(),
         ];
         deadlines.into_iter().flatten().fold(self.housekeeping_at, Instant::min)
     }
@@ -295,6 +306,7 @@ impl<H: Host> Driver<H> {
         self.report_declined();
         self.apply_more(now);
         self.report_backlog(now);
+        self.answer_renewals_early(now);
         self.expire_due(now);
         if !self.batched_reads.is_empty() {
             let reads = std::mem::take(&mut self.batched_reads);
@@ -326,6 +338,8 @@ impl<H: Host> Driver<H> {
             self.compact_log();
             self.send_probes(now);
             self.place_leader(now);
+            self.ranks.decay(now);
+            self.window.follow_commit_time(now, self.commit_time(now, 1));
             self.host.measured(self.measurements(now));
         }
     }
@@ -474,6 +488,7 @@ impl<H: Host> Driver<H> {
             self.release_repeatable();
         }
         self.outgoing.release_renewals();
+        self.renewals.on_role_change();
         self.backlogs.forget_followers();
         if changed.role == Role::Leader {
             self.begin_accepting(changed.term);

@@ -33,7 +33,7 @@ impl RequestLimits {
     pub fn control(&self, request: &Kind) -> Result<Option<EncodedCommand>, Refused> {
         let command = match request {
             Kind::Settings(_) | Kind::Show(_) | Kind::ShowNotes(_) => return Ok(None),
-            Kind::ChangeSetting(_) | Kind::ChangePriority(_) => {
+            Kind::ChangeSetting(_) | Kind::ChangePriority(_) | Kind::ChangeQuotas(_) => {
                 return Err(error(ErrorCode::Internal, "only the driver can create the command that changes settings"));
             }
             Kind::RaiseAlarm(raised) => Command::SetAlarm { alarm: alarm(raised)?, is_active: true },

@@ -12,6 +12,7 @@ use super::{Excess, KEYS_MAX, Refused, RequestLimits, error, key_value, key_valu
 use crate::consensus::driver::WriteOutcome;
 use crate::serving::access::{Permissions, refused, unnamed};
 use protocol::Response;
+use protocol::internal::control::QuotaKind;
 use protocol::proto::client as wire;
 use raft::LogIndex;
 use storage::internal::{Command, Condition, EncodedCommand, LeaseBinding, Outcome, Put, SessionCall};
@@ -245,6 +246,7 @@ pub fn write_reply(done: WriteOutcome, asked: Asked) -> Response {
         | Outcome::AnswerForgotten { .. }
         | Outcome::SessionsFull { .. }
         | Outcome::AnswersFull { .. }
+        | Outcome::QuotaExceeded { .. }
         | Outcome::AccessOutdated { .. }
         | Outcome::Restricted(_)
         | Outcome::Denied(_)
@@ -313,6 +315,9 @@ fn outcome_refused(outcome: &Outcome, asked: Asked) -> Refused {
                 "the session no longer stores responses before sequence number {oldest}; write {sequence} has already received a response and was not applied again"
             ),
         ),
+        Outcome::QuotaExceeded { kind, subject, max } => {
+            QuotaKind::try_from(i32::from(kind.0)).unwrap_or_default().exceeded(subject, *max)
+        }
         Outcome::Restricted(restriction) => restricted(*restriction),
         // The service computes the change again.
         Outcome::AccessOutdated { .. } => {

@@ -132,6 +132,11 @@ impl<P> WatchHub<P> {
         self.watchers.load(Ordering::Relaxed)
     }
 
+    /// The size of the events in the ring buffer.
+    pub fn buffered_bytes(&self) -> usize {
+        self.lock().table.ring_bytes()
+    }
+
     /// Whether the revisions that were just published must be gathered.
     pub fn needs_gathering(&self) -> bool {
         fence(Ordering::SeqCst);

@@ -71,6 +71,14 @@ pub trait WatchSink<P: 'static>: Send + Sync + Sized + 'static {
     fn reply<'e>(&self, through: u64, events: impl Iterator<Item = &'e P> + Clone, with_previous: bool) -> Self::Frame;
     /// Encodes the next events of a revision that is too large for one reply.
     fn part<'e>(&self, through: u64, events: impl Iterator<Item = &'e P> + Clone, with_previous: bool) -> Self::Frame;
+    /// Whether the parts of a revision form one message, whose length must be known before its first part.
+    fn needs_length(&self) -> bool {
+        false
+    }
+
+    /// Shows such a sink a part of a large revision. After all parts, the same events are sent.
+    fn preview(&mut self, _events: &[P], _with_previous: bool) {}
+
     /// Called when the watch has started. `progress` tracks its position until it ends.
     fn begun(&mut self, _progress: Progress<P>) {}
     /// Sends a reply, and waits while the client is not ready for it.
@@ -269,6 +277,10 @@ impl<H: WatchHost> Watch<H> {
                 None => read(from, last, bounds).await?,
             };
             self.permit().map_err(End::Refused)?;
+            if part.is_within_revision() && sender.sink.needs_length() {
+                drop(slot);
+                return self.send_large_revision(watching, sender, part).await;
+            }
             let (through, is_within_revision) = (part.through(), part.is_within_revision());
             from = part.next;
             let mut changes = VecDeque::from(part.changes);
@@ -303,6 +315,50 @@ impl<H: WatchHost> Watch<H> {
             }
             return Ok(());
         }
+    }
+
+    /// Sends the revision that begins with `part` to a sink that needs its length. The revision is read
+    /// twice if it has many wanted events, so that it is never in memory as a whole.
+    async fn send_large_revision(
+        &self,
+        watching: &Watching<H::Event>,
+        sender: &mut Sender<'_, H, impl WatchSink<H::Event>>,
+        mut part: Changes,
+    ) -> Result<(), End> {
+        let (hub, revision) = (self.host.watches(), part.next.revision);
+        let bounds = PartBounds { bytes: hub.sizes.batch_bytes, revision_bytes: 4 * hub.sizes.batch_bytes };
+        let encode = |changes: Vec<Change>| take_batch(hub, &mut changes.into());
+        let (mut kept, mut bytes) = (Vec::new(), 0);
+        loop {
+            let (next, is_last) = (part.next, !part.is_within_revision());
+            bytes += part.changes.iter().map(Change::bytes).sum::<usize>();
+            let events = encode(part.changes);
+            sender.sink.preview(&events, sender.with_previous);
+            kept = if bytes <= bounds.revision_bytes { kept.into_iter().chain(events).collect() } else { Vec::new() };
+            if is_last {
+                break;
+            }
+            part = self.read(next, revision, bounds).await?;
+        }
+        let mut next = (bytes > bounds.revision_bytes).then_some(ChangePosition::start_of(revision));
+        while let Some(from) = next {
+            let part = self.read(from, revision, bounds).await?;
+            next = Some(part.next).filter(|_| part.is_within_revision());
+            kept = encode(part.changes);
+            if next.is_some() {
+                self.permit().map_err(End::Refused)?;
+                let reply = sender.part(revision - 1, std::mem::take(&mut kept).iter());
+                sender.send(reply).await?;
+            }
+        }
+        self.permit().map_err(End::Refused)?;
+        watching.have_read(revision);
+        if bytes == 0 && !sender.is_progress_due() {
+            return Ok(());
+        }
+        let reply = sender.reply(revision, kept.iter());
+        drop(kept);
+        sender.send(reply).await
     }
 
     /// Reads changes from disk, on a blocking thread and within the limit on such reads.

@@ -1,11 +1,14 @@
 //! An operator who changes the settings of the cluster and the leader priorities, and the checks of
 //! their effects.
 
+use crate::workload::user_name;
 use crate::world::World;
 use crate::world::node::{Process, index_of};
+use bytes::Bytes;
 use protocol::internal::settings::{PRIORITY_DEFAULT, Setting};
 use raft::NodeId;
 use replica::internal::driver::{Input, SettingsEdit, SettingsRefusal};
+use storage::internal::QuotaKind;
 
 /// The values that the operator chooses from. The sizes of keys and values stay the same, because the
 /// clients of the simulator expect their requests to be valid.
@@ -33,8 +36,9 @@ impl World {
         let Some(process) = &self.nodes[node].process else { return };
         let host = process.service.host().clone();
         self.trace_line(format_args!("node {}: asked to change the settings: {edit:?}", node + 1));
+        let asked = edit.clone();
         let waiter = Box::new(move |result| {
-            host.count(match (result, edit) {
+            host.count(match (result, asked) {
                 (Ok(_), SettingsEdit::Set(Setting::ElectionTimeout, _)) => "settings: election timeout changed",
                 (Ok(_), SettingsEdit::Priority(..)) => "settings: priority changed",
                 (Ok(_), _) => "settings: change done",
@@ -46,6 +50,9 @@ impl World {
     }
 
     fn draw_edit(&mut self) -> SettingsEdit {
+        if self.random.chance(300) {
+            return SettingsEdit::Quotas((0..=self.random.index(3)).map(|_| self.draw_quota()).collect());
+        }
         if self.random.chance(250) {
             let member = self.nodes[self.random.index(self.nodes.len())].id;
             return SettingsEdit::Priority(member, *self.random.pick(&[0, PRIORITY_DEFAULT, 100]));
@@ -58,6 +65,16 @@ impl World {
         } else {
             SettingsEdit::Set(setting, *self.random.pick(values))
         }
+    }
+
+    fn draw_quota(&mut self) -> (QuotaKind, Bytes, Option<u64>) {
+        let prefix = Bytes::from_static(self.random.pick(&["", "k", "k0", "k00", "k1"]).as_bytes());
+        let (kind, subject, max) = match self.random.index(3) {
+            0 => (QuotaKind::BYTES, prefix, self.random.below(3_000)),
+            1 => (QuotaKind::KEYS, prefix, self.random.below(8)),
+            _ => (QuotaKind::LEASES, user_name(self.random.index(3)).into(), self.random.below(3)),
+        };
+        (kind, subject, self.random.chance(750).then_some(max))
     }
 
     /// Checks that a leader that may use its lease does not count on a longer election timeout than a

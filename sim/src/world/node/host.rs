@@ -1,6 +1,7 @@
 //! The simulator's host for the Raft driver, that is, the driver's interface to its environment.
 //! The host records the driver's requests, and the world executes them in simulated time.
 
+use crate::world::node::engine::SimEngine;
 use bytes::Bytes;
 use protocol::internal::replica::ReplicaMessage;
 use raft::{
@@ -9,13 +10,14 @@ use raft::{
 };
 use replica::internal::audit::OwnKey;
 use replica::internal::data_loss::RepairMarker;
-use replica::internal::driver::{ApplyJob, Host, PersistJob, ReadWaiter};
+use replica::internal::driver::{ApplyJob, Host, PersistJob, ReadWaiter, renewable_lease};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
+use storage::state::{LeaseStatus, StateReader};
 
 /// One request of a driver.
 pub(crate) enum HostRequest {
@@ -30,6 +32,8 @@ pub(crate) enum HostRequest {
     InstallSnapshot(InstallSnapshot),
     Compact(LogPosition),
     Flush,
+    /// The driver has looked up a lease. Nothing remains to be done.
+    LeaseRead,
     Changed(Changed),
     Membership {
         effective: Membership,
@@ -57,12 +61,13 @@ struct Shared {
     wall_clock_ms: Cell<u64>,
     fresh_at: Cell<Option<Instant>>,
     is_disconnected: Cell<bool>,
+    reader: RefCell<Option<StateReader<SimEngine>>>,
 }
 
 impl SimHost {
     pub(crate) fn new(repair: RepairMarker, key: Arc<OwnKey>) -> SimHost {
-        let (requests, wall_clock_ms, fresh_at, is_disconnected) = Default::default();
-        SimHost(Rc::new(Shared { repair, key, requests, wall_clock_ms, fresh_at, is_disconnected }))
+        let (requests, wall_clock_ms, fresh_at, is_disconnected, reader) = Default::default();
+        SimHost(Rc::new(Shared { repair, key, requests, wall_clock_ms, fresh_at, is_disconnected, reader }))
     }
 
     /// The next request.
@@ -84,6 +89,10 @@ impl SimHost {
     /// yet.
     pub(crate) fn age(&self, now: Instant) -> Option<Duration> {
         self.0.fresh_at.get().map(|at| now.since(at))
+    }
+
+    pub(crate) fn set_reader(&self, reader: StateReader<SimEngine>) {
+        self.0.reader.replace(Some(reader));
     }
 
     fn request(&self, request: HostRequest) {
@@ -171,6 +180,11 @@ impl Host for SimHost {
 
     fn send_signed(&mut self, to: NodeId, message: Message, signed_vote: Bytes) {
         self.request(HostRequest::Send(to, message, signed_vote));
+    }
+
+    fn renewable_lease(&mut self, id: u64, user: Option<&str>) -> Option<(LeaseStatus, u64)> {
+        self.request(HostRequest::LeaseRead);
+        renewable_lease(self.0.reader.borrow().as_ref()?, id, user)
     }
 
     fn repaired(&mut self) {

@@ -12,6 +12,8 @@ use crate::world::node::{Outbox, Pending, StateJob};
 use crate::world::{AtClient, Event, InProcess, World};
 use parking_lot::Mutex;
 use protocol::Reception;
+use protocol::internal::Source;
+use protocol::internal::settings::is_quota_exceeded;
 use replica::internal::access::{Permissions, Requester};
 use replica::internal::audit::OwnKey;
 use replica::internal::driver::{Input, ReadWaiter};
@@ -21,6 +23,7 @@ use replica::internal::requests::{Query, QueryError, ReadLevel, Refused, ScanRep
 use replica::internal::service::{Answer, Interest, Service, ServiceHost};
 use replica::internal::shared_state::SharedState;
 use replica::internal::watch::WatchHub;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -183,6 +186,7 @@ fn refusal_of(error: QueryError) -> Refused {
 /// Receives the response to one request, under the request's ID.
 struct ResponseSender {
     number: u64,
+    source: Arc<Source>,
     answers: Outbox<(u64, Reply)>,
 }
 
@@ -193,6 +197,10 @@ impl Answer for ResponseSender {
 
     fn interest(&self) -> Interest {
         Arc::new(|| true)
+    }
+
+    fn source(&self) -> Option<Arc<Source>> {
+        Some(self.source.clone())
     }
 }
 
@@ -250,12 +258,16 @@ impl World {
         let service_host = process.service.host().clone();
         let user = user_name(client);
         let requester = Requester::User(&user);
+        // Pairs of clients share a name, and some pairs share an address too.
+        let port = u8::try_from(client).expect("there are few clients");
+        let address = SocketAddr::from(([10, 0, 0, port / 3], port.into()));
+        let source = Arc::new(Source::new(Some(user_name(client / 2).into()), Some(address)));
         match ask {
             ClientRequest::Call(request) if may_forward => {
-                process.service.call_or_forward(requester, request, ResponseSender { number, answers });
+                process.service.call_or_forward(requester, request, ResponseSender { number, source, answers });
             }
             ClientRequest::Call(request) => {
-                process.service.call(requester, request, ResponseSender { number, answers })
+                process.service.call(requester, request, ResponseSender { number, source, answers })
             }
             ClientRequest::Scan(scan) => {
                 let (service_host, sender) = (service_host.clone(), process.service.permissions(requester));
@@ -350,7 +362,8 @@ impl World {
             assert!(is_good, "node {}: a valid request was rejected: {ask:?}: {error:?}", node + 1);
             let frees_space =
                 matches!(ask, ClientRequest::Call(Request::Delete(_) | Request::Compact(_) | Request::LeaseRevoke(_)));
-            assert!(!frees_space || error.code() != ErrorCode::NoSpace, "node {}: needs space for {ask:?}", node + 1);
+            let lacks_space = error.code() == ErrorCode::NoSpace || is_quota_exceeded(error);
+            assert!(!frees_space || !lacks_space, "node {}: needs space for {ask:?}", node + 1);
         }
         if let Reply::Scan(replies) = &reply
             && replies.iter().map(|reply| reply.kvs.len()).sum::<usize>() > self.settings.thresholds.part_rows_max

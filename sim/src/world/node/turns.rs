@@ -78,12 +78,16 @@ impl World {
         process.turn = None;
         let local = clock.read(now);
         process.host.set_wall_clock(wall_ms);
+        process.host.set_reader(process.machine.reader());
         process.host.set_disconnected(self.network.settings.loss > 0 && self.random.chance(100));
         // A waiting batch may have been admitted before the disk was full.
         let mut full_in = process.leads_with_full_disk().filter(|_| !process.driver.has_batch());
         let mut taken = 0;
         while taken < drain_max {
-            let Some(input) = process.inbox.pop_front() else { break };
+            let Some(mut input) = process.inbox.pop_front() else { break };
+            if let Input::Write(request) | Input::ForwardableWrite(request) = &mut input {
+                self.checks.receives(process.driver.core(), request, self.settings.may_overflow_core());
+            }
             if process.note_disk_room(&input) {
                 full_in = full_in.filter(|_| process.leads_with_full_disk().is_some());
             }
@@ -132,6 +136,7 @@ impl World {
                 self.later_at_its_speed(node, delay, InProcess::Flush);
             }
             HostRequest::FetchSnapshot(fetch) => self.fetch_snapshot(node, fetch),
+            HostRequest::LeaseRead => self.counters.count("lease: a renewal was considered for an early response"),
             HostRequest::Changed(changed) => self.changed(node, changed),
             HostRequest::Membership { effective, committed } => self.follow_members(node, &effective, &committed),
             HostRequest::ReportLostLog { peer, timestamp } => self.report_lost_log(node, peer, timestamp),

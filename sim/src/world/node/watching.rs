@@ -7,6 +7,7 @@ use crate::workload::user_name;
 use crate::world::node::service::SimServiceHost;
 use crate::world::watchers::AtWatcher;
 use crate::world::{Event, Phase, World};
+use bytes::Bytes;
 use futures_channel::oneshot;
 use futures_util::FutureExt;
 use futures_util::future::Shared;
@@ -81,6 +82,8 @@ struct Sink {
     host: Arc<SimServiceHost>,
     id: StreamId,
     closed: Shared<oneshot::Receiver<()>>,
+    /// The keys that were previewed and not sent yet. An etcd client has already been told their length.
+    announced: Vec<Bytes>,
 }
 
 impl WatchSink<wire::WatchEvent> for Sink {
@@ -108,6 +111,15 @@ impl WatchSink<wire::WatchEvent> for Sink {
         wire::WatchReply { part: true, ..self.reply(through, events, with_previous) }
     }
 
+    fn needs_length(&self) -> bool {
+        self.id.1.is_multiple_of(2)
+    }
+
+    fn preview(&mut self, events: &[wire::WatchEvent], _with_previous: bool) {
+        self.host.count("watch: a part of a revision was previewed");
+        self.announced.extend(keys_of(events));
+    }
+
     fn begun(&mut self, progress: Progress<wire::WatchEvent>) {
         let id = self.id;
         self.host.in_world(move |world, node| {
@@ -118,6 +130,11 @@ impl WatchSink<wire::WatchEvent> for Sink {
     }
 
     async fn send(&mut self, reply: wire::WatchReply) -> Result<(), &'static str> {
+        if !self.announced.is_empty() {
+            let expected = self.announced.drain(..reply.events.len().min(self.announced.len()));
+            assert!(expected.eq(keys_of(&reply.events)), "a watch sends other events than it has announced");
+            assert!(reply.part || self.announced.is_empty(), "a watch omits events that it has announced");
+        }
         let id = self.id;
         self.host.wait(move |world, node| world.send_reply(node, id, reply)).await;
         self.closed.clone().now_or_never().map_or(Ok(()), |_| Err("the client is gone"))
@@ -134,6 +151,10 @@ impl WatchSink<wire::WatchEvent> for Sink {
             world.watches_of(node).streams.remove(&id);
         });
     }
+}
+
+fn keys_of(events: &[wire::WatchEvent]) -> impl Iterator<Item = Bytes> {
+    events.iter().filter_map(|event| Some(event.kv.as_ref()?.key.clone()))
 }
 
 fn reply_of(through: u64, events: Vec<wire::WatchEvent>) -> wire::WatchReply {
@@ -155,7 +176,8 @@ impl World {
         let (id, (open, closed)) = ((watcher, stream), oneshot::channel());
         let stream = Stream { from: None, progress: None, has_parts: false, arrives: Time::START, _open: open };
         process.watches.streams.insert(id, stream);
-        let mut sink = Sink { host: process.service.host().clone(), id, closed: closed.shared() };
+        let mut sink =
+            Sink { host: process.service.host().clone(), id, closed: closed.shared(), announced: Vec::new() };
         self.spawn(node, |_| async move {
             if let Some(refused) = watch.serve(&mut sink).await {
                 sink.refuse(*refused).await;

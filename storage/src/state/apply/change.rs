@@ -16,6 +16,8 @@ use super::Run;
 use super::overlay::{Slot, SlotValue, moved_keys};
 use crate::payload::{LeaseBinding, Put};
 use crate::state::tables::layout::{KeyValue, RecordHeader};
+use crate::state::tables::meta;
+use crate::state::tables::usage::{LEASE_OWNER, Size};
 use bytes::Bytes;
 use std::borrow::Cow;
 
@@ -31,6 +33,11 @@ impl Change<'_> {
     fn leases(&self) -> (u64, u64) {
         let lease = |slot: &Option<Slot<'_>>| slot.as_ref().map_or(0, |slot| slot.header.lease);
         (lease(&self.old), lease(&self.new))
+    }
+
+    fn growth(&self) -> (&[u8], Size) {
+        let size = |slot: &Option<Slot<'_>>| Size::of(&self.key, slot.as_ref().map(Slot::value_bytes));
+        (&self.key, size(&self.new) - size(&self.old))
     }
 }
 
@@ -132,9 +139,25 @@ impl<'a, E: Engine> Run<'a, E> {
         self.changes.push(change);
     }
 
+    /// Refuses the staged changes if they exceed the quota of a prefix.
+    pub(super) fn check_quotas(&self) -> Result<(), Stop> {
+        if self.settings.quotas.is_empty() {
+            return Ok(());
+        }
+        Ok(self.usage.lock().prefixes.check(&self.settings.quotas, self.changes.iter().map(Change::growth))?)
+    }
+
+    fn count_for_quotas(&self) {
+        if !self.settings.quotas.is_empty() {
+            let prefixes = &mut self.usage.lock().prefixes;
+            self.changes.iter().map(Change::growth).for_each(|(key, growth)| prefixes.add(key, growth));
+        }
+    }
+
     /// Commits the staged changes at one new revision. Creates no revision if nothing is staged.
     pub(super) fn commit(&mut self) -> Result<(), StateError> {
         if !self.changes.is_empty() {
+            self.count_for_quotas();
             self.progress.revision += 1;
             self.rewritten_bytes += std::mem::take(&mut self.staged_rewritten_bytes);
             for (number, change) in (0..).zip(self.changes.drain(..)) {
@@ -146,15 +169,21 @@ impl<'a, E: Engine> Run<'a, E> {
                 }
             }
         }
-        self.leases.commit(|key, row| match row {
+        self.leases.commit(|id, key, row| match row {
             Some(row) => self.writer.hash_meta(key, row),
-            None => self.writer.hash_meta_removed(key),
+            None => {
+                self.writer.hash_meta_removed(key);
+                if self.usage.lock().leases.remove(id) {
+                    self.writer.remove_meta(&meta::numbered(LEASE_OWNER, id));
+                }
+            }
         });
         Ok(())
     }
 
     /// Commits the staged changes without a new revision and without history, for a migration's copy.
     pub(super) fn commit_as_copy(&mut self) -> Result<(), StateError> {
+        self.count_for_quotas();
         for change in self.changes.drain(..) {
             if let Some(superseded) = &mut self.superseded {
                 // The key's earlier states belong to compacted revisions.

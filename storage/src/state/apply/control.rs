@@ -1,11 +1,15 @@
 //! Changes alarms, the revocations of certificates, and the settings of the cluster.
 
-use super::Run;
-use crate::payload::{Alarm, StoredSettings};
+use super::{Run, overlay};
+use crate::payload::{Alarm, KeyRange, StoredSettings};
 use crate::state::engine::Engine;
+use crate::state::error::StateError;
 use crate::state::outcome::Outcome;
-use crate::state::tables::meta::SETTINGS;
+use crate::state::read::walk::At;
+use crate::state::tables::meta::{self, SETTINGS};
 use crate::state::tables::restrictions::{ALARMS, REVOKED};
+use crate::state::tables::usage::Size;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 impl<E: Engine> Run<'_, E> {
@@ -34,9 +38,28 @@ impl<E: Engine> Run<'_, E> {
         Outcome::AlarmSet
     }
 
-    pub(super) fn replace_settings(&mut self, settings: &StoredSettings) -> Outcome {
+    /// Replaces the settings, and measures the prefixes that get their first quota.
+    pub(super) fn replace_settings(&mut self, settings: &StoredSettings) -> Result<Outcome, StateError> {
+        self.usage.lock().prefixes.retain(&settings.quotas);
+        for prefix in settings.quotas.prefixes() {
+            if self.usage.lock().prefixes.size(prefix).is_none() {
+                let size = self.measure(prefix)?;
+                self.usage.lock().prefixes.insert(prefix.clone(), size);
+            }
+        }
         *self.settings = Arc::new(settings.clone());
         self.writer.meta(SETTINGS, &settings.to_row());
-        Outcome::SettingsReplaced
+        Ok(Outcome::SettingsReplaced)
+    }
+
+    fn measure(&self, prefix: &[u8]) -> Result<Size, StateError> {
+        let end = prefix.iter().any(|byte| *byte != u8::MAX).then(|| meta::after(prefix));
+        let (range, mut size) = (KeyRange { start: prefix, end: end.as_deref() }, Size::default());
+        let known = self.overlay.range(range).map(|(key, slot)| (&key[..], slot));
+        overlay::merge(self.engine, range, At::Latest, known, &mut |pair| {
+            size += Size::of(pair.key, Some(pair.value.len()));
+            ControlFlow::Continue(())
+        })?;
+        Ok(size)
     }
 }

@@ -34,6 +34,7 @@ impl<'a, E: Engine> Run<'a, E> {
             }
         }
         let previous = self.stage_put(put)?;
+        self.check_quotas()?;
         Ok(Outcome::Put { revision: self.staged_revision(), previous })
     }
 

@@ -17,12 +17,15 @@ use crate::state::engine::Engine;
 use crate::state::error::StateError;
 use crate::state::range::Pair;
 use crate::state::read::walk::At;
+use crate::state::tables::usage::Size;
 use crate::state::work::rows_of;
 use std::ops::ControlFlow;
+use std::sync::atomic::Ordering;
 
 impl<E: Engine> Run<'_, E> {
     /// Deletes a range that is not empty, and commits the revision. Returns the number of keys.
     pub(super) fn delete_large(&mut self, range: KeyRange<'_>, limits: RangeLimits) -> Result<u64, Stop> {
+        self.is_deleting_many.store(true, Ordering::Relaxed);
         let (mut size, mut rows) = (RangeSize::default(), 0);
         let known = self.overlay.range(range).map(|(key, slot)| (&key[..], slot));
         overlay::merge(self.engine, range, At::Latest, known, &mut |pair| {
@@ -45,7 +48,7 @@ impl<E: Engine> Run<'_, E> {
 
     /// Deletes the first keys of the range. Returns the next key, if there is one.
     fn delete_part(&mut self, range: KeyRange<'_>, count: &mut u32) -> Result<Option<Vec<u8>>, StateError> {
-        let Run { engine, overlay, writer, leases, progress, thresholds, .. } = self;
+        let Run { engine, overlay, writer, leases, progress, thresholds, usage, settings, .. } = self;
         let (mut ahead, mut bytes, mut next) = (writer.begin_ahead()?, 0, None);
         let known = overlay.range(range).map(|(key, slot)| (&key[..], slot));
         overlay::merge(*engine, range, At::Latest, known, &mut |pair: Pair<'_>| {
@@ -56,6 +59,9 @@ impl<E: Engine> Run<'_, E> {
             bytes += pair.key.len() + pair.value.len();
             writer.delete_ahead(&mut ahead, pair, progress.revision, *count);
             *count += 1;
+            if !settings.quotas.is_empty() {
+                usage.lock().prefixes.add(pair.key, Size::default() - Size::of(pair.key, Some(pair.value.len())));
+            }
             if pair.header.lease != 0 {
                 leases.unbind(pair.header.lease);
                 leases.moved(pair.key, pair.header.lease, 0);

@@ -12,12 +12,35 @@ use super::super::error::StateError;
 use super::super::outcome::Outcome;
 use super::Run;
 use super::change::Stop;
-use crate::payload::LeaseLimits;
+use crate::payload::{LeaseLimits, Owner, QuotaKind};
+use crate::state::tables::meta;
+use crate::state::tables::usage::LEASE_OWNER;
+use bytes::Bytes;
 use std::borrow::Cow;
 
 impl<E: Engine> Run<'_, E> {
-    pub(super) fn grant_lease(&mut self, id: u64, ttl_ms: u64, limits: LeaseLimits) -> Result<Outcome, Stop> {
+    pub(super) fn grant_lease(
+        &mut self,
+        id: u64,
+        ttl_ms: u64,
+        mut limits: LeaseLimits,
+        owner: Option<&Owner>,
+    ) -> Result<Outcome, Stop> {
+        let owners = &mut self.usage.lock().leases;
+        if let Some(owner) = owner {
+            let (kind, name) = (QuotaKind::LEASES, owner.name.as_bytes());
+            if let Some(max) = self.settings.quotas.max(kind, name).filter(|max| owners.held_by(&owner.name) >= *max) {
+                return Err(Outcome::QuotaExceeded { kind, subject: Bytes::copy_from_slice(name), max }.into());
+            }
+            if owners.may_use_reserve(owner, self.leases.len(), limits.leases_max) {
+                limits.leases_max = u32::MAX;
+            }
+        }
         let id = self.leases.grant(id, ttl_ms, limits, self.cluster_meta.time_ms)?;
+        if let Some(owner) = owner {
+            owners.insert(id, owner);
+            self.writer.meta(&meta::numbered(LEASE_OWNER, id), &owner.encode());
+        }
         Ok(Outcome::LeaseGranted { id, ttl_ms })
     }
 

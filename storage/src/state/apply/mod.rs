@@ -15,7 +15,7 @@
 //! | `change` | staging, committing and rolling back changes to keys |
 //! | `rows` | writing rows to the batch and to the hash |
 //! | `access` | permission checks, and changes to users and roles |
-//! | `control` | alarms, and revocations of certificates |
+//! | `control` | alarms, revocations of certificates, and settings |
 //! | `migration`, `cut_over` | the steps of a migration from etcd |
 //! | `large_delete` | deleting a range that is too large for the overlay |
 //! | `data`, `transaction`, `range`, `leases`, `sessions` | the commands |
@@ -61,6 +61,7 @@ use super::engine::{Batch, Engine, EngineError, Table};
 use super::error::{CorruptRow, StateError};
 use super::outcome::{AppliedEntry, Outcome};
 use super::read::handover::RecordedRun;
+use super::read::reader::StateReader;
 use super::tables::access::Access;
 use super::tables::counts::KeyEvent;
 use super::tables::lease::Leases;
@@ -69,16 +70,19 @@ use super::tables::meta::{self, Progress};
 use super::tables::restrictions::Restrictions;
 use super::tables::session::Sessions;
 use super::tables::thresholds::Thresholds;
+use super::tables::usage::Usage;
 use super::work::{self, Work, rows_of};
-use crate::payload::{BatchItem, Command, InvalidCommand, StoredSettings, WorkKind};
+use crate::payload::{BatchItem, Command, InvalidCommand, Owner, StoredSettings, WorkKind};
 use change::{Change, Stop};
 use decoded::DecodedEntry;
 use overlay::{CowBytes, Overlay, Superseded};
+use parking_lot::Mutex;
 use raft::Membership;
 use rows::Writer;
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 /// The number of keys loaded at a time. The engine returns all their values at once, and values may
 /// be large.
@@ -148,6 +152,8 @@ pub(crate) struct Run<'a, E: Engine> {
     access: &'a mut AccessControl,
     restrictions: &'a mut Arc<Restrictions>,
     settings: &'a mut Arc<StoredSettings>,
+    usage: &'a Mutex<Usage>,
+    is_deleting_many: &'a AtomicBool,
     /// Whether a migration has started or continued to copy keys in this run.
     has_copied: bool,
     /// Whether a large delete has changed keys that the overlay lacks, so that the run must end.
@@ -162,7 +168,7 @@ impl<'a, E: Engine> Run<'a, E> {
     /// Loads the keys that the commands name. If a run is abandoned after this, `in_memory` must
     /// not be used any more.
     pub(crate) fn start(
-        engine: &'a E,
+        reader: &'a StateReader<E>,
         progress: Progress,
         cluster_meta: ClusterMeta,
         in_memory: &'a mut InMemory,
@@ -170,6 +176,7 @@ impl<'a, E: Engine> Run<'a, E> {
         thresholds: Thresholds,
         run: &DecodedRun<'a>,
     ) -> Result<Run<'a, E>, StateError> {
+        let engine = reader.engine();
         let InMemory { leases, sessions, access, restrictions, settings } = in_memory;
         let bytes_hint = run.payload_bytes + run.commands.len() * BATCH_BYTES_PER_COMMAND;
         let mut started = Run {
@@ -193,6 +200,8 @@ impl<'a, E: Engine> Run<'a, E> {
             access,
             restrictions,
             settings,
+            usage: reader.usage(),
+            is_deleting_many: reader.begin_run(),
             has_copied: false,
             has_bypassed_overlay: false,
             is_last_of_entry: false,
@@ -342,16 +351,17 @@ impl<'a, E: Engine> Run<'a, E> {
     /// Writes everything in one batch with the new progress. Returns the progress, and the
     /// membership if it has changed.
     pub(crate) fn finish(self) -> Result<(Progress, Option<Membership>), EngineError> {
-        let Run { progress, membership, leases, sessions, mut writer, .. } = self;
+        let Run { progress, membership, leases, sessions, usage, mut writer, .. } = self;
         leases.write(&mut writer.batch);
         sessions.write(&mut writer.batch);
+        usage.lock().prefixes.write(&mut writer.batch);
         writer.batch.put(Table::Meta, meta::PROGRESS, &progress.encode());
         writer.finish()?;
         Ok((progress, membership))
     }
 
     fn item(&mut self, item: &Result<BatchItem<'a>, InvalidCommand>) -> Result<Outcome, StateError> {
-        let BatchItem { session, user, command } = match item {
+        let BatchItem { session, user, owner, command } = match item {
             Ok(item) => item,
             Err(reason) => return Ok(Outcome::Invalid { reason: *reason }),
         };
@@ -360,14 +370,14 @@ impl<'a, E: Engine> Run<'a, E> {
             Err(missing) => return Ok(missing),
         };
         match session {
-            Some(call) => self.call(*call, command),
-            None => self.apply_command(command),
+            Some(call) => self.call(*call, owner.as_deref(), command),
+            None => self.apply_command(owner.as_deref(), command),
         }
     }
 
     /// Applies a command atomically.
-    fn apply_command(&mut self, command: &Command<'a>) -> Result<Outcome, StateError> {
-        match self.stage_command(command) {
+    fn apply_command(&mut self, owner: Option<&Owner>, command: &Command<'a>) -> Result<Outcome, StateError> {
+        match self.stage_command(owner, command) {
             Ok(outcome) => {
                 self.commit()?;
                 Ok(outcome)
@@ -380,7 +390,7 @@ impl<'a, E: Engine> Run<'a, E> {
         }
     }
 
-    fn stage_command(&mut self, command: &Command<'a>) -> Result<Outcome, Stop> {
+    fn stage_command(&mut self, owner: Option<&Owner>, command: &Command<'a>) -> Result<Outcome, Stop> {
         if let Some(user) = self.user {
             self.permit(user, command)?;
         }
@@ -392,7 +402,7 @@ impl<'a, E: Engine> Run<'a, E> {
             Command::DeleteRange { range, limits, previous } => self.delete(*range, *limits, *previous),
             Command::RaiseFormat { to } => Ok(self.raise_format(*to)),
             Command::Transaction { transaction, limits } => self.transaction(transaction, *limits),
-            Command::GrantLease { id, ttl_ms, limits } => self.grant_lease(*id, *ttl_ms, *limits),
+            Command::GrantLease { id, ttl_ms, limits } => self.grant_lease(*id, *ttl_ms, *limits, owner),
             Command::KeepLeaseAlive { id } => self.keep_lease_alive(*id),
             Command::RevokeLease { id } => self.revoke_lease(*id),
             Command::Expire { leases_max, sessions_max, keys_max } => {
@@ -400,7 +410,7 @@ impl<'a, E: Engine> Run<'a, E> {
             }
             Command::Compact { revision } => Ok(self.compact(*revision)),
             Command::OpenSession { ttl_ms, sessions_max, answers_max } => {
-                self.open_session(*ttl_ms, *sessions_max, *answers_max)
+                self.open_session(*ttl_ms, *sessions_max, *answers_max, owner)
             }
             Command::CloseSession { id } => Ok(self.close_session(*id)),
             Command::ChangeAccess(change) => Ok(self.change_access(change, None)?),
@@ -408,7 +418,7 @@ impl<'a, E: Engine> Run<'a, E> {
             Command::SetAlarm { alarm, is_active } => Ok(self.set_alarm(*alarm, *is_active)),
             Command::RevokeCertificates { subject, time } => Ok(self.revoke_certificates(subject, *time)),
             Command::Migrate(command) => self.migrate(command).map(|()| Outcome::Migrated),
-            Command::ReplaceSettings(settings) => Ok(self.replace_settings(settings)),
+            Command::ReplaceSettings(settings) => Ok(self.replace_settings(settings)?),
         }
     }
 

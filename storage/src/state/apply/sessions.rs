@@ -14,21 +14,28 @@ use super::super::error::{CorruptRow, StateError};
 use super::super::outcome::Outcome;
 use super::Run;
 use super::change::Stop;
-use crate::payload::{Command, SessionCall};
+use crate::payload::{Command, Owner, SessionCall};
 use crate::state::tables::layout::LayoutError;
+use crate::state::tables::meta;
 use crate::state::tables::session::{CallAction, response_row};
 use crate::state::tables::stored_response;
+use crate::state::tables::usage::SESSION_OWNER;
 
 impl<'a, E: Engine> Run<'a, E> {
     /// Applies a command, unless it has been applied before.
-    pub(super) fn call(&mut self, call: SessionCall, command: &Command<'a>) -> Result<Outcome, StateError> {
+    pub(super) fn call(
+        &mut self,
+        call: SessionCall,
+        owner: Option<&Owner>,
+        command: &Command<'a>,
+    ) -> Result<Outcome, StateError> {
         let called = self.sessions.call(call, self.user, self.cluster_meta.time_ms);
         self.hash_session(call.session);
         let row_key = response_row(call.session, call.sequence);
         let answer = match called {
             Err(refused) => return Ok(refused),
             Ok(CallAction::Apply) => {
-                let outcome = self.apply_command(command)?;
+                let outcome = self.apply_command(owner, command)?;
                 if matches!(outcome, Outcome::AccessOutdated { .. } | Outcome::Restricted(_)) {
                     return Ok(outcome);
                 }
@@ -46,9 +53,22 @@ impl<'a, E: Engine> Run<'a, E> {
         Ok(stored_response::decode(&answer).map_err(|cause| CorruptRow::new(Table::Meta, &row_key, cause))?)
     }
 
-    pub(super) fn open_session(&mut self, ttl_ms: u64, sessions_max: u32, answers_max: u32) -> Result<Outcome, Stop> {
+    pub(super) fn open_session(
+        &mut self,
+        ttl_ms: u64,
+        sessions_max: u32,
+        answers_max: u32,
+        owner: Option<&Owner>,
+    ) -> Result<Outcome, Stop> {
+        let owners = &mut self.usage.lock().sessions;
+        let may_exceed = owner.is_some_and(|owner| owners.may_use_reserve(owner, self.sessions.len(), sessions_max));
+        let sessions_max = if may_exceed { u32::MAX } else { sessions_max };
         let id = self.sessions.open(ttl_ms, sessions_max, answers_max, self.user, self.cluster_meta.time_ms)?;
         self.hash_session(id);
+        if let Some(owner) = owner {
+            owners.insert(id, owner);
+            self.writer.meta(&meta::numbered(SESSION_OWNER, id), &owner.encode());
+        }
         Ok(Outcome::SessionOpened { id })
     }
 
@@ -62,6 +82,9 @@ impl<'a, E: Engine> Run<'a, E> {
 
     pub(super) fn end_session(&mut self, id: u64) {
         self.sessions.end(id);
+        if self.usage.lock().sessions.remove(id) {
+            self.writer.remove_meta(&meta::numbered(SESSION_OWNER, id));
+        }
         self.hash_session(id);
     }
 

@@ -33,6 +33,7 @@ impl<'a, E: Engine> Run<'a, E> {
         let mut branches = Vec::new();
         self.choose_branches(transaction, &mut budget, &mut branches)?;
         let outcome = self.stage_transaction(transaction, &mut branches.into_iter(), &mut budget)?;
+        self.check_quotas()?;
         Ok(Outcome::Transaction { revision: self.staged_revision(), outcome })
     }
 

@@ -37,9 +37,10 @@ use crate::state::tables::restrictions::Restrictions;
 use crate::state::tables::session;
 use crate::state::tables::stored_response;
 use crate::state::tables::thresholds::Thresholds;
+use crate::state::tables::usage::Usage;
 use crate::state::work::rows_of;
 use bytes::Bytes;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use raft::LogPosition;
 use std::path::Path;
 use std::sync::Arc;
@@ -64,6 +65,9 @@ struct Shared<E> {
     pins: Pins,
     counts: KeyCounts,
     handover: Handover,
+    /// The state machine changes these figures as it applies commands.
+    usage: Mutex<Usage>,
+    is_deleting_many: AtomicBool,
     thresholds: RwLock<Thresholds>,
     /// The cluster's time in milliseconds since 1970.
     time_ms: AtomicU64,
@@ -111,6 +115,8 @@ impl<E: Engine> StateReader<E> {
                 pins,
                 counts,
                 handover: Handover::default(),
+                usage: Mutex::default(),
+                is_deleting_many: AtomicBool::new(false),
                 thresholds: RwLock::default(),
                 time_ms,
                 is_guarded,
@@ -133,6 +139,30 @@ impl<E: Engine> StateReader<E> {
 
     pub(crate) fn handover(&self) -> &Handover {
         &self.shared.handover
+    }
+
+    pub(crate) fn usage(&self) -> &Mutex<Usage> {
+        &self.shared.usage
+    }
+
+    /// Calls `read` with the figures that quotas and shared limits count. They may be ahead of the published
+    /// revision. The state machine waits meanwhile.
+    #[doc(hidden)]
+    pub fn with_usage<T>(&self, read: impl FnOnce(&Usage) -> T) -> T {
+        read(&self.shared.usage.lock())
+    }
+
+    /// Clears the flag of [`is_deleting_many`](StateReader::is_deleting_many), and returns it to the new run.
+    pub(crate) fn begin_run(&self) -> &AtomicBool {
+        self.shared.is_deleting_many.store(false, Ordering::Relaxed);
+        &self.shared.is_deleting_many
+    }
+
+    /// Whether the latest entries that the state machine has begun to apply include a very large delete.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_deleting_many(&self) -> bool {
+        self.shared.is_deleting_many.load(Ordering::Relaxed)
     }
 
     pub(crate) fn thresholds(&self) -> Thresholds {
@@ -540,6 +570,13 @@ impl StateReader<RocksEngine> {
     /// Returns the database's statistics.
     pub fn statistics(&self) -> Result<RocksStatistics, EngineError> {
         self.engine().statistics()
+    }
+
+    /// Returns the size of the blocks in the database's cache.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn block_cache_bytes(&self) -> u64 {
+        self.engine().block_cache_bytes()
     }
 
     /// Fails if the database accepts no more writes because background work has failed.

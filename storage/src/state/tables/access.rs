@@ -397,7 +397,7 @@ impl Ranges {
 }
 
 /// Calls `visit` with every lease whose keys the user must be able to write.
-pub(crate) fn named_leases(command: &Command<'_>, visit: &mut impl FnMut(u64)) {
+pub fn named_leases(command: &Command<'_>, visit: &mut impl FnMut(u64)) {
     match command {
         Command::Put(put) => lease_of(put).into_iter().for_each(visit),
         Command::KeepLeaseAlive { id } | Command::RevokeLease { id } => visit(*id),

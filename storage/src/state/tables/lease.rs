@@ -204,6 +204,10 @@ impl Leases {
         Ok(id)
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.leases.len()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.leases.is_empty()
     }
@@ -329,9 +333,9 @@ impl Leases {
     }
 
     /// Commits the changes of the current command. Calls `hash` for each lease that the command has
-    /// changed, in ascending order, with the row's key and the row, or `None` for a lease that was
+    /// changed, in ascending order, with its ID, the row's key and the row, or `None` for a lease that was
     /// removed.
-    pub(crate) fn commit(&mut self, mut hash: impl FnMut(&[u8], Option<&[u8]>)) {
+    pub(crate) fn commit(&mut self, mut hash: impl FnMut(u64, &[u8], Option<&[u8]>)) {
         self.next_before = self.next;
         if self.before.is_empty() {
             return;
@@ -341,7 +345,7 @@ impl Leases {
         changed.dedup();
         for id in &changed {
             let row = self.leases.get(id).map(Lease::encode);
-            hash(&lease_row(*id), row.as_ref().map(|row| &row[..]));
+            hash(*id, &lease_row(*id), row.as_ref().map(|row| &row[..]));
         }
         self.changed.extend(changed);
     }
@@ -433,7 +437,7 @@ mod tests {
         let mut leases = Leases::new();
         leases.grant(7, 1_000, LIMITS, 0).unwrap();
         leases.rebind(0, LeaseBinding::Lease(7), 0).unwrap();
-        leases.commit(|_, _| {});
+        leases.commit(|_, _, _| {});
         let (before, expiries, next) = (all(&leases), leases.expiries.clone(), leases.next);
         let own = leases.rebind(7, LeaseBinding::TimeToLive { ttl_ms: 5 }, 10).unwrap();
         leases.keep_alive(7, 20).unwrap();

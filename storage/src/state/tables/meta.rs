@@ -12,6 +12,7 @@
 //! | `settings` | the settings of the cluster, as in their command; missing until first set |
 //! | `lease…` | leases: see `lease.rs` |
 //! | `session…` | sessions: see `session.rs` |
+//! | `lease-owner/…`, `session-owner/…`, `usage/…` | see `usage/mod.rs` |
 //! | `access…` | users and roles: see `access.rs` |
 //! | `alarms`, `migration`, `copied-changes`, `note/…`, `revoked/…` | see `restrictions.rs` |
 //! | `cut-over` | see `cut_over.rs` |

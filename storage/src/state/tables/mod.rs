@@ -11,3 +11,4 @@ pub(crate) mod restrictions;
 pub(crate) mod session;
 pub(crate) mod stored_response;
 pub(crate) mod thresholds;
+pub(crate) mod usage;

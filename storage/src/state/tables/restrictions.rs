@@ -201,7 +201,7 @@ impl Restrictions {
 }
 
 /// Loads the rows with this prefix, by the rest of their keys.
-fn load_rows<T>(
+pub(super) fn load_rows<T>(
     engine: &impl Engine,
     prefix: &[u8],
     decode: impl Fn(&[u8]) -> Result<T, LayoutError>,

@@ -264,6 +264,10 @@ impl Sessions {
         self.expiries.first().filter(|(ends_at_ms, _)| *ends_at_ms <= now_ms).map(|(_, id)| *id)
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.sessions.len()
+    }
+
     /// Opens a session, for `owner` if access control is on.
     pub(crate) fn open(
         &mut self,

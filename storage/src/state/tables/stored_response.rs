@@ -11,6 +11,7 @@
 use super::access::Denied;
 use super::layout::{KeyValue, LayoutError};
 use super::meta::{take_u32, take_u64};
+use crate::payload::QuotaKind;
 use crate::state::outcome::{OperationOutcome, Outcome, RangeOutcome, TransactionOutcome};
 use bytes::Bytes;
 
@@ -39,6 +40,7 @@ const SESSIONS_FULL: u8 = 20;
 const FORMAT_RAISED: u8 = 21;
 const ACCESS_CHANGED: u8 = 22;
 const DENIED: u8 = 23;
+const QUOTA_EXCEEDED: u8 = 24;
 
 const DENIED_NO_USER: u8 = 1;
 const DENIED_NOT_ROOT: u8 = 2;
@@ -105,6 +107,7 @@ impl Encoder {
             Of::SessionsFull { sessions_max } => self.u8(SESSIONS_FULL).u32(*sessions_max),
             Of::FormatRaised { format } => self.u8(FORMAT_RAISED).u32(*format),
             Of::AccessChanged { revision } => self.u8(ACCESS_CHANGED).u64(*revision),
+            Of::QuotaExceeded { kind, subject, max } => self.u8(QUOTA_EXCEEDED).u8(kind.0).bytes(subject).u64(*max),
             Of::Denied(denied) => self.u8(DENIED).denied(denied),
             Of::SessionUnknown { .. }
             | Of::AnswerForgotten { .. }
@@ -227,6 +230,9 @@ impl Decoder<'_> {
             SESSIONS_FULL => Outcome::SessionsFull { sessions_max: self.u32()? },
             FORMAT_RAISED => Outcome::FormatRaised { format: self.u32()? },
             ACCESS_CHANGED => Outcome::AccessChanged { revision: self.u64()? },
+            QUOTA_EXCEEDED => {
+                Outcome::QuotaExceeded { kind: QuotaKind(self.u8()?), subject: self.bytes()?, max: self.u64()? }
+            }
             DENIED => Outcome::Denied(self.denied()?),
             _ => return Err(LayoutError::Answer),
         })

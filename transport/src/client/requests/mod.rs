@@ -2,6 +2,7 @@
 
 mod streams;
 
+use crate::client::budget::Reservation;
 use crate::client::codec::Framed;
 use crate::client::codec::{BodyError, DRAINED, kind};
 use crate::client::counting::{count_transaction_parts, field};
@@ -62,6 +63,7 @@ const REQUEST_OVERHEAD_BYTES: usize = 128;
 pub(crate) struct Greeted {
     pub(crate) connection: Connection,
     pub(crate) client: Identity,
+    pub(crate) source: Arc<Source>,
     pub(crate) send: SendStream,
     pub(crate) reader: FrameReader,
     pub(crate) draining: watch::Receiver<bool>,
@@ -135,12 +137,11 @@ impl Replies {
 
 /// Serves one connection until it ends.
 pub(crate) async fn serve_connection(listener: Arc<ListenerShared>, greeted: Greeted) {
-    let Greeted { connection, client, send, reader, draining, mut revoked } = greeted;
+    let Greeted { connection, client, source, send, reader, draining, mut revoked } = greeted;
     let limits = listener.limits;
-    let address = Some(crate::quic::plain(connection.remote_address()));
     let shared = Arc::new(ConnectionShared {
         listener,
-        source: Arc::new(Source { certificate: Some(client.to_string()), address }),
+        source,
         client,
         requests: Arc::new(Semaphore::new(limits.requests_max)),
         request_bytes: Semaphore::new(limits.request_bytes_max.max(limits.frame_bytes_max() + REQUEST_OVERHEAD_BYTES)),
@@ -345,14 +346,13 @@ fn too_large(length: u64, shared: &ConnectionShared) -> Response {
 async fn admit(shared: &Arc<ConnectionShared>, replies: &Arc<Replies>, request: u64, body_bytes: usize) -> Responder {
     const NEVER_CLOSED: &str = "the semaphore is never closed";
     let charged = u32::try_from(shared.listener.permits_for(body_bytes + REQUEST_OVERHEAD_BYTES)).unwrap_or(u32::MAX);
-    for (semaphore, permits) in
-        [(&*shared.requests, 1), (&shared.request_bytes, charged), (&shared.listener.request_bytes, charged)]
-    {
+    for (semaphore, permits) in [(&*shared.requests, 1), (&shared.request_bytes, charged)] {
         match semaphore.try_acquire_many(permits) {
             Ok(taken) => taken.forget(),
             Err(_) => semaphore.acquire_many(permits).await.expect(NEVER_CLOSED).forget(),
         }
     }
+    let memory = shared.listener.request_bytes.take(shared.source.key(), charged as usize).await;
     tokio::task::consume_budget().await;
     replies.lock().outstanding += 1;
     Responder {
@@ -360,6 +360,7 @@ async fn admit(shared: &Arc<ConnectionShared>, replies: &Arc<Replies>, request: 
         replies: replies.clone(),
         request,
         charged,
+        _memory: memory,
         unanswered: Unanswered::Read,
         answered: false,
     }
@@ -448,6 +449,7 @@ pub struct Responder {
     replies: Arc<Replies>,
     request: u64,
     charged: u32,
+    _memory: Reservation,
     unanswered: Unanswered,
     answered: bool,
 }
@@ -535,9 +537,7 @@ impl Responder {
         if was_empty {
             self.replies.wake.notify_one();
         }
-        let charged = self.charged as usize;
-        shared.request_bytes.add_permits(charged);
-        shared.listener.request_bytes.add_permits(charged);
+        shared.request_bytes.add_permits(self.charged as usize);
     }
 }
 
@@ -655,9 +655,17 @@ fn abandon_stream(shared: &ConnectionShared, replies: &Replies) {
 /// client sees as a failure.
 pub struct ScanResponder {
     stream: ResponseStream,
+    source: Arc<Source>,
 }
 
 impl ScanResponder {
+    /// Returns the connection of the scan.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn source(&self) -> &Arc<Source> {
+        &self.source
+    }
+
     /// Sends one reply, and waits until flow control allows it to be written. Only the final reply
     /// has `last` set.
     ///

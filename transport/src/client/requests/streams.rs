@@ -63,11 +63,15 @@ async fn serve_admin(shared: Arc<ConnectionShared>, send: SendStream, mut reader
     let is_large = length > REQUEST_BYTES_MAX;
     let charged = u32::try_from(if is_large { listener.permits_for(length) } else { 0 });
     let charged = charged.expect("the length of a frame has 32 bits");
-    let _memory =
-        (shared.request_bytes.acquire_many(charged).await, listener.request_bytes.acquire_many(charged).await);
+    let _memory = (
+        shared.request_bytes.acquire_many(charged).await,
+        listener.request_bytes.take(shared.source.key(), charged as usize).await,
+    );
     let Ok(Ok(frame)) = tokio::time::timeout(BODY_TIMEOUT, reader.body(envelope)).await else { return };
     let mut stream = ResponseStream::new(send, envelope.request, listener.unread.clone(), vec![slot]);
-    let reply = async { listener.service.maintain(&shared.client, MaintenanceRequest::decode(frame.body)?).await };
+    let reply = async {
+        listener.service.maintain(&shared.client, &shared.source, MaintenanceRequest::decode(frame.body)?).await
+    };
     let reply = tokio::select! {
         reply = reply => reply,
         () = stream.stopped() => return,
@@ -80,7 +84,10 @@ async fn serve_admin(shared: Arc<ConnectionShared>, send: SendStream, mut reader
 async fn serve_scan(shared: Arc<ConnectionShared>, send: SendStream, mut reader: FrameReader, envelope: Envelope) {
     let slot = shared.requests.clone().acquire_owned().await.expect("the semaphore is never closed");
     let unread = shared.listener.unread.clone();
-    let responder = ScanResponder { stream: ResponseStream::new(send, envelope.request, unread, vec![slot]) };
+    let responder = ScanResponder {
+        stream: ResponseStream::new(send, envelope.request, unread, vec![slot]),
+        source: shared.source.clone(),
+    };
     let Ok(Ok(frame)) = tokio::time::timeout(BODY_TIMEOUT, reader.body(envelope)).await else { return };
     match wire::ScanRequest::decode(frame.body) {
         Ok(_) if shared.is_removed() => drop(responder.send_error(shared.removed()).await),
@@ -103,7 +110,7 @@ async fn serve_watch(shared: Arc<ConnectionShared>, send: SendStream, mut reader
         (Ok(request), (Ok(connection_slot), Ok(listener_slot))) => {
             let unread = shared.listener.unread.clone();
             let stream = ResponseStream::new(send, envelope.request, unread, vec![connection_slot, listener_slot]);
-            let responder = WatchResponder { stream, address: shared.source.address };
+            let responder = WatchResponder { stream, source: shared.source.clone() };
             return shared.listener.service.watch(&shared.client, request, responder);
         }
         (Err(cause), _) => (ErrorCode::Invalid, format!("the watch request cannot be decoded: {cause}")),

@@ -45,7 +45,7 @@ pub(super) enum Harm {
     LostLock,
     /// The watch did not receive the event of an acknowledged put.
     LostEvent,
-    /// `/health` did not return 200 in time.
+    /// `/livez` or `/readyz` did not return 200 in time.
     Probe,
     /// A new connection to a node could not be used.
     NewConnection,

@@ -40,7 +40,7 @@ impl EtcdApi {
 
     /// Checks the client's permissions for a call that this member handles locally.
     pub(super) fn permit(&self, may: impl FnOnce(&Access, &str) -> Result<(), Denied>) -> Result<(), Status> {
-        self.caller.pipeline().permit(self.client.requester(), may).map_err(|refused| status_of(&refused))
+        self.caller.pipeline().permit(self.client.sender(), may).map_err(|refused| status_of(&refused))
     }
 
     /// Waits until this node has applied a write, and returns the response header.

@@ -155,7 +155,7 @@ impl EtcdApi {
             no_puts: wanted == EventFilter::Delete,
             ..wire::WatchRequest::default()
         };
-        self.caller.pipeline().watch(self.client.requester(), watch, FirstEvent(Some(changed)));
+        self.caller.pipeline().watch(self.client.sender(), watch, FirstEvent(Some(changed)));
         match wait.await {
             Ok(Ok(revision)) => Ok(signed(revision)),
             Ok(Err(error)) if error.code() == ErrorCode::Compacted => Ok(0),
@@ -181,7 +181,9 @@ impl Drop for Waiting<'_> {
         if self.is_resumable && (self.api.node().draining.has_begun() || self.api.node().removal.is_known()) {
             return;
         }
-        let api = self.api.clone();
+        let mut api = self.api.clone();
+        // A rate quota must not keep the key in the queue, where it would block the other programs.
+        api.client.source = None;
         self.api.node().runtime.spawn(async move {
             let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
             // If the delete fails, the key is removed when its lease expires.

@@ -51,7 +51,7 @@ impl EtcdApi {
         let scan = scan(request)?;
         loop {
             let Measured { mut answer, length, is_whole, kept } = self.measure(&scan).await?;
-            if is_whole && let Some(whole) = self.limits.hold(start_message(length, &answer)?) {
+            if is_whole && let Some(whole) = self.limits.hold(self.client.key(), start_message(length, &answer)?) {
                 return Ok(RangeAnswer::Whole(whole));
             }
             answer.kvs = Vec::new();
@@ -104,7 +104,7 @@ impl EtcdApi {
         &self,
         scan: wire::ScanRequest,
     ) -> Result<BoxStream<'static, Result<wire::ScanReply, Status>>, Status> {
-        let begun = begin(|pieces| self.caller.pipeline().scan(self.client.requester(), scan.clone(), pieces));
+        let begun = begin(|pieces| self.caller.pipeline().scan(self.client.sender(), scan.clone(), pieces));
         let StartedResponse { first, rest } = begun.await.map_err(|error| status_of(&error))?;
         let rest = unfold((!first.last).then_some(rest), |rest| async {
             let mut rest = rest?;
@@ -158,7 +158,7 @@ impl EtcdApi {
                 let kvs = std::mem::take(&mut kvs);
                 kept = kept.filter(|_| length <= KEPT_BYTES_MAX).and_then(|mut kept| {
                     let encoded = RangeResponse { kvs, ..RangeResponse::default() }.encode_to_vec();
-                    kept.push(self.limits.hold_part(encoded.into())?);
+                    kept.push(self.limits.hold_part(self.client.key(), encoded.into())?);
                     Some(kept)
                 });
             }

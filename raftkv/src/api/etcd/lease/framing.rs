@@ -20,12 +20,8 @@ const JOINED_BYTES_MAX: usize = 32 << 10;
 impl EtcdApi {
     /// Serves a call of the method `LeaseKeepAlive`.
     pub(in crate::api::etcd) async fn serve_keep_alives(&self, headers: HeaderMap, body: Body) -> Response {
-        let (api, ended) = (self.clone(), self.end_of_stream(&headers));
-        let request = move |message: Bytes| match message[0] {
-            0 => decode(message),
-            _ => decode(api.limits.decompress(&message, &headers, STREAMED_BYTES_MAX)?.0),
-        };
-        let mut requests = messages(body).map(move |message| message.and_then(&request)).fuse();
+        let ended = self.end_of_stream(&headers);
+        let mut requests = self.requests(headers, body).fuse();
         let first = requests.next().now_or_never().flatten();
         let has_request = first.is_some();
         let mut responses = joined(self.keep_alives(iter(first).chain(requests), ended)).fuse();
@@ -33,6 +29,20 @@ impl EtcdApi {
         // wait, because some clients send their first request only after they have received the headers.
         let first = if has_request { responses.next().await } else { None };
         respond(iter(first).chain(responses))
+    }
+
+    /// Decodes a stream of requests. The caller must stop after an error.
+    pub(in crate::api::etcd) fn requests<M: Message + Default>(
+        &self,
+        headers: HeaderMap,
+        body: Body,
+    ) -> impl Stream<Item = Result<M, Status>> + Unpin + use<M> {
+        let api = self.clone();
+        let request = move |message: Bytes| match message[0] {
+            0 => decode(message),
+            _ => decode(api.limits.decompress(&api.client, &message, &headers, STREAMED_BYTES_MAX)?.0),
+        };
+        messages(body).map(move |message| message.and_then(&request))
     }
 }
 

@@ -9,11 +9,11 @@ use crate::api::etcd::{EtcdApi, signed};
 use etcd_api::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use futures_util::future::{BoxFuture, FutureExt, OptionFuture, ready};
 use futures_util::stream::{BoxStream, Stream, StreamExt, iter, once, poll_fn};
+use protocol::internal::CallerKey;
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
 use std::task::Poll;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
+use transport::internal::{Budget, Reservation};
 use transport::proto::client as wire;
 use wire::ErrorCode;
 
@@ -21,41 +21,39 @@ use wire::ErrorCode;
 const KEEP_ALIVES_MAX: usize = 1024;
 /// The maximum number of requests in a batch. Within a batch, each lease is renewed only once.
 const BATCH_MAX: usize = 1 << 18;
-/// A batch up to this length does not count against the budget of all streams, so every stream makes progress.
+/// A batch up to this length does not count against the budget for requests, so every stream makes progress.
 const FREE_BATCH: usize = 16;
-/// Estimates of the memory for a renewal in progress, and for a request that waits in a batch.
-const RENEWAL_BYTES: u32 = 4096;
-const WAITING_BYTES: u32 = 64;
+/// An estimate of the memory for a renewal in progress, or for [`WAITING_PER_RENEWAL`] requests that wait.
+const RENEWAL_BYTES: usize = 4096;
+const WAITING_PER_RENEWAL: usize = 64;
 
 /// The lease IDs of requests that have arrived together.
 struct Batch {
     ids: Vec<i64>,
-    memory: OwnedSemaphorePermit,
+    memory: Vec<Reservation>,
 }
 
 impl Batch {
     /// Reserves the memory for one more request.
-    fn reserve(&mut self) -> bool {
-        let bytes = match self.ids.len() {
-            ..FREE_BATCH => return true,
-            FREE_BATCH..KEEP_ALIVES_MAX => RENEWAL_BYTES,
-            KEEP_ALIVES_MAX..BATCH_MAX => WAITING_BYTES,
-            BATCH_MAX.. => return false,
-        };
-        let more = self.memory.semaphore().clone().try_acquire_many_owned(bytes);
-        more.map(|more| self.memory.merge(more)).is_ok()
+    fn reserve(&mut self, budget: &Budget, caller: CallerKey) -> bool {
+        match self.ids.len() {
+            ..FREE_BATCH => true,
+            BATCH_MAX.. => false,
+            count @ KEEP_ALIVES_MAX.. if count % WAITING_PER_RENEWAL != 0 => true,
+            _ => budget.try_take(caller, RENEWAL_BYTES).map(|more| self.memory.push(more)).is_some(),
+        }
     }
 }
 
 fn batches(
     requests: impl Stream<Item = Result<LeaseKeepAliveRequest, Status>> + Unpin,
-    budget: Arc<Semaphore>,
+    budget: Budget,
+    caller: CallerKey,
 ) -> impl Stream<Item = Result<Batch, Status>> {
     let (mut requests, mut failure) = (requests.fuse(), None);
     poll_fn(move |context| {
-        let memory = budget.clone().try_acquire_many_owned(0).expect("the semaphore is never closed");
-        let mut batch = Batch { ids: Vec::new(), memory };
-        while failure.is_none() && batch.reserve() {
+        let mut batch = Batch { ids: Vec::new(), memory: Vec::new() };
+        while failure.is_none() && batch.reserve(&budget, caller) {
             match requests.poll_next_unpin(context) {
                 Poll::Ready(Some(Ok(request))) => batch.ids.push(request.id),
                 Poll::Ready(Some(Err(error))) => failure = Some(error),
@@ -78,10 +76,12 @@ impl EtcdApi {
         R: Stream<Item = Result<LeaseKeepAliveRequest, Status>> + Unpin,
     {
         let api = self.clone();
-        let mut answers = batches(requests, self.keep_alive_bytes.clone()).flat_map(move |batch| match batch {
-            Ok(batch) => api.clone().keep_all_alive(batch),
-            Err(error) => once(ready(Err(error))).boxed(),
-        });
+        let mut answers = batches(requests, self.node().memory.requests.clone(), self.client.key()).flat_map(
+            move |batch| match batch {
+                Ok(batch) => api.clone().keep_all_alive(batch),
+                Err(error) => once(ready(Err(error))).boxed(),
+            },
+        );
         let mut has_failed = false;
         poll_fn(move |context| {
             if has_failed {

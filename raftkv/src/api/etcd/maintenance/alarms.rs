@@ -45,7 +45,7 @@ impl EtcdApi {
         let action = if request.action() == AlarmAction::Activate { "raise_alarm" } else { "disarm_alarm" };
         let details = Some(serde_json::json!({ "alarm": alarm }));
         let record =
-            PendingRecord::new(self.caller.pipeline().access_log(), true, self.client.requester(), action, details);
+            PendingRecord::new(self.caller.pipeline().access_log(), true, self.client.sender(), action, details);
         let result = execute_on_leader(&self.caller, change).await;
         record.iter().for_each(|record| record.finish_with(&result));
         let reply = result.map_err(|refused| status_of(&refused))?;

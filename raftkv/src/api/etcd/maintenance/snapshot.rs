@@ -37,7 +37,13 @@ impl EtcdApi {
             blocking(move || Ok::<_, Status>(download.next()?.map(|responses| (iter(responses).map(Ok), download))))
         });
         let (health, user) = (self.health.clone(), self.client.name.clone());
-        self.caller.pipeline().access_log().record(user.as_deref(), "save_snapshot", "ok", &serde_json::json!({}));
+        self.caller.pipeline().access_log().record(
+            user.as_deref(),
+            self.client.sender().address(),
+            "save_snapshot",
+            "ok",
+            &serde_json::json!({}),
+        );
         // etcd's protocol has no confirmation, so a backup counts once all of it has been sent.
         let note_backup = move |response: &SnapshotResponse| {
             if response.remaining_bytes == 0 {

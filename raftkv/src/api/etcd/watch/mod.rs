@@ -10,6 +10,8 @@
 //! - Nothing is sent for a watch after it was canceled.
 //! - The fragments of a response follow each other directly. The Go client has one buffer for the
 //!   whole stream, and loses events if anything comes in between.
+//! - The events of one revision are in one message, unless the client accepts fragments. Such a message
+//!   can have any size, so it is written in parts too.
 //! - Progress notifications follow the rules of [`replica::internal::watch::StreamProgress`].
 //!
 //! Whoever sends a response holds the lock on the [`Responder`], and keeps it for as long as nothing
@@ -23,18 +25,21 @@ mod response;
 mod sink;
 
 use super::EtcdApi;
-use super::errors::{too_many_requests, try_another_member};
+use super::errors::{status_of, too_many_requests, try_another_member};
+use super::grpc::respond;
 use super::kv::ranges::range_of;
 use crate::api::subtasks::Subtasks;
+use crate::service::pipeline::watches::WatchRefusal;
+use axum::body::Body;
+use axum::http::request::Parts;
 use bytes::Bytes;
 use etcd_api::etcdserverpb::watch_create_request::FilterType;
 use etcd_api::etcdserverpb::watch_request::RequestUnion;
 use etcd_api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use futures_util::FutureExt;
-use futures_util::future::{abortable, ready};
-use outbox::Responses;
+use futures_util::future::abortable;
+use futures_util::stream::{Stream, StreamExt};
 use responder::{NO_WATCH, Responder, RunningWatch, reason};
-use response::WatchCodec;
 use sink::Sink;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -43,9 +48,7 @@ use storage::internal::KeyRange;
 use storage::state::Right;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::sleep;
-use tonic::codec::CompressionEncoding;
-use tonic::server::Grpc;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::Status;
 use transport::proto::client as wire;
 
 /// Queued responses are joined up to this size. gRPC libraries accept 4 MiB by default.
@@ -58,26 +61,16 @@ const PROGRESS_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 pub(super) struct NotAdmitted(pub(super) Status);
 
 impl EtcdApi {
-    /// Serves a call of the method `Watch`, whose requests have at most `bytes_max` bytes.
-    pub(super) async fn serve_watches(
-        &self,
-        call: axum::extract::Request,
-        bytes_max: usize,
-    ) -> axum::http::Response<tonic::body::Body> {
-        let open = tower::service_fn(|request| ready(Ok(Response::new(self.open_watch_stream(request)))));
-        let mut server =
-            Grpc::new(WatchCodec).accept_compressed(CompressionEncoding::Gzip).max_decoding_message_size(bytes_max);
-        server.streaming(open, call).await
-    }
-
-    fn open_watch_stream(&self, request: Request<Streaming<WatchRequest>>) -> Responses {
-        let ended = self.end_of_stream(request.metadata().as_ref());
+    /// Serves a call of the method `Watch`.
+    pub(super) fn serve_watches(&self, head: Parts, body: Body) -> axum::response::Response {
+        let ended = self.end_of_stream(&head.headers);
+        let requests = self.requests(head.headers, body);
         let joined_bytes_max = self.limits.request_bytes_max.min(JOINED_BYTES_MAX);
         let (outbox, responses) = outbox::new(joined_bytes_max, self.priority.clone());
         let (subtasks, running_watches) = Subtasks::new();
         let stream = WatchStream {
             api: self.clone(),
-            refusal: request.extensions().get().map(|NotAdmitted(why)| reason(why)),
+            refusal: head.extensions.get().map(|NotAdmitted(why)| reason(why)),
             responder: Arc::new(Mutex::new(Responder::new(self.clone(), outbox.clone()))),
             subtasks,
             progress_requested: Notify::new(),
@@ -87,12 +80,12 @@ impl EtcdApi {
                 biased;
                 () = outbox.closed() => {}
                 end = ended => outbox.end(end),
-                Err(end) = stream.receive(request.into_inner()) => outbox.end(end),
+                Err(end) = stream.receive(requests) => outbox.end(end),
                 never = running_watches => match never {},
                 never = stream.report_progress() => match never {},
             }
         });
-        responses
+        respond(response::encoded(responses))
     }
 }
 
@@ -107,8 +100,11 @@ struct WatchStream {
 
 impl WatchStream {
     /// Handles requests until the client closes its side of the stream. The client may keep reading.
-    async fn receive(&self, mut requests: Streaming<WatchRequest>) -> Result<(), Status> {
-        while let Some(request) = requests.message().await? {
+    async fn receive(
+        &self,
+        mut requests: impl Stream<Item = Result<WatchRequest, Status>> + Unpin,
+    ) -> Result<(), Status> {
+        while let Some(request) = requests.next().await.transpose()? {
             match request.request_union {
                 Some(RequestUnion::CreateRequest(create)) => self.create(create).await?,
                 Some(RequestUnion::CancelRequest(cancel)) => self.responder.lock().await.cancel(cancel.watch_id).await,
@@ -169,8 +165,15 @@ impl WatchStream {
         let keys = KeyRange { start: &range.start, end: range.end.as_deref() };
         self.api.permit(|access, user| access.may(user, Right::Read, keys)).map_err(|error| reason(&error))?;
         let id = responder.choose_id(create.watch_id).ok_or("mvcc: duplicate watch ID provided on the WatchStream")?;
-        let slot = self.api.node().limits.etcd_watches.take(&self.api.client.holder());
-        let slot = slot.map_err(|_| too_many_requests().message().to_owned())?;
+        let slot = self.api.caller.pipeline().admit_watch(
+            self.api.client.sender(),
+            &self.api.node().limits.etcd_watches,
+            &range.start,
+        );
+        let slot = slot.map_err(|refusal| match refusal {
+            WatchRefusal::Shared(_) => too_many_requests().message().to_owned(),
+            WatchRefusal::Quota(refused) => status_of(&refused).message().to_owned(),
+        })?;
         let from = u64::try_from(create.start_revision).ok().filter(|from| *from > 0).unwrap_or(newest + 1);
         let without = |filter: FilterType| create.filters.contains(&filter.into());
         let request = wire::WatchRequest {
@@ -186,7 +189,7 @@ impl WatchStream {
             let compacted = self.api.node().shared.reader().compacted_revision();
             let (sink, progress) = Sink::new(id, self.responder.clone(), fragment_bytes_max, compacted);
             let (watch, abort) =
-                abortable(self.api.caller.pipeline().serve_watch(self.api.client.requester(), request, sink));
+                abortable(self.api.caller.pipeline().serve_watch(self.api.client.sender(), request, sink));
             self.subtasks.spawn(watch.map(drop));
             (abort, progress)
         });

@@ -5,7 +5,7 @@
 //! few hundred responses per second, however many events they contain.
 
 use super::priority::{Behind, WatchPriority};
-use super::response::Response;
+use super::response::{Framing, Response};
 use futures_util::Stream;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -152,7 +152,7 @@ fn wake(waker: &mut Option<Waker>) {
 /// Whether both responses have events of the same watch, and end with a complete revision.
 fn may_join(first: &Response, second: &Response) -> bool {
     first.head.watch_id == second.head.watch_id
-        && [first, second].iter().all(|it| !it.events.is_empty() && !it.head.fragment)
+        && [first, second].iter().all(|it| !it.events.is_empty() && !it.head.fragment && it.framing == Framing::Whole)
 }
 
 #[cfg(test)]
@@ -173,10 +173,14 @@ mod tests {
         let shared = |revision| SharedEvent::new(wire::WatchEvent { kv: kv(revision), ..Default::default() }).0;
         let events = revisions.into_iter().map(|it| Event { shared: shared(it), with_previous: false }).collect();
         let header = Some(ResponseHeader { revision, ..ResponseHeader::default() });
-        Response { head: WatchResponse { header, watch_id, fragment, ..WatchResponse::default() }, events }
+        Response {
+            head: WatchResponse { header, watch_id, fragment, ..WatchResponse::default() },
+            events,
+            ..Response::default()
+        }
     }
 
-    fn summary(Response { head, events }: Response) -> Summary {
+    fn summary(Response { head, events, .. }: Response) -> Summary {
         let revisions = events.iter().map(|event| event.shared.revision()).collect();
         (head.watch_id, head.header.unwrap().revision, revisions, head.fragment)
     }

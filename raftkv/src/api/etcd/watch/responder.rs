@@ -1,13 +1,13 @@
 //! The state of a watch stream that determines which responses it may send.
 
 use super::outbox::Outbox;
-use super::response::{Event, Response};
+use super::response::{Event, Framing, Response};
 use crate::api::etcd::errors::{permission_denied, status_of};
 use crate::api::etcd::{EtcdApi, signed};
 use crate::node::threads::watches::Progress;
+use crate::service::pipeline::watches::WatchSlot;
 use etcd_api::etcdserverpb::WatchResponse;
 use futures_util::future::AbortHandle;
-use replica::internal::shares::Slot;
 use replica::internal::watch::StreamProgress;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -36,7 +36,7 @@ pub(super) struct RunningWatch {
     pub(super) from: u64,
     /// `None` if the watch filters out all events.
     pub(super) subtask: Option<(AbortHandle, ProgressCell)>,
-    pub(super) _slot: Slot,
+    pub(super) _slot: WatchSlot,
 }
 
 impl Responder {
@@ -79,7 +79,19 @@ impl Responder {
         let revision = through.max(events.last().map_or(0, |event| event.shared.revision()));
         self.progress.events_sent(revision);
         let head = WatchResponse { watch_id, fragment, ..WatchResponse::default() };
-        self.send(revision, Response { head, events }).await;
+        self.send(revision, Response { head, events, framing: Framing::Whole }).await;
+    }
+
+    /// Sends the next events of a message that has all events of this revision.
+    pub(super) async fn send_part(&mut self, watch_id: i64, revision: u64, events: Vec<Event>, framing: Framing) {
+        self.progress.events_sent(revision);
+        self.send(revision, Response { head: WatchResponse { watch_id, ..WatchResponse::default() }, events, framing })
+            .await;
+    }
+
+    /// Ends the stream, because a message cannot be completed. The client resumes its watches.
+    pub(super) fn abort(&self) {
+        self.outbox.end(Status::unavailable("etcdserver: the events of a revision could not be sent completely"));
     }
 
     /// Sends a progress notification, if the stream's earlier responses allow it.

@@ -4,15 +4,17 @@
 //! assembled from those bytes and from the values, which Protocol Buffers allows because the fields
 //! of a message may come in any order.
 
+use crate::api::etcd::errors::request_too_large;
 use crate::api::etcd::kv::key_value;
 use crate::node::watch_event::SharedEvent;
 use bytes::{BufMut, Bytes};
-use etcd_api::etcdserverpb::{WatchRequest, WatchResponse};
+use etcd_api::etcdserverpb::WatchResponse;
 use etcd_api::mvccpb::{self, event::EventType};
+use futures_util::stream::{Stream, StreamExt, poll_fn};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
+use std::task::Poll;
 use tonic::Status;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use transport::proto::client as wire;
 
 // The numbers of fields in `WatchResponse`, in `Event` and in `KeyValue`.
@@ -21,11 +23,26 @@ const KV: u32 = 2;
 const PREV_KV: u32 = 3;
 const VALUE: u32 = 5;
 
+/// The body is written in pieces of about this size, so a response is never copied as a whole.
+const PIECE_BYTES: usize = 32 << 10;
+
 /// A `WatchResponse` whose events are kept separately.
 #[derive(Default)]
 pub(super) struct Response {
     pub(super) head: WatchResponse,
     pub(super) events: Vec<Event>,
+    pub(super) framing: Framing,
+}
+
+/// The part of a gRPC message that a response is.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Framing {
+    #[default]
+    Whole,
+    /// The beginning of a message whose events have this many bytes.
+    First(usize),
+    /// Further events of that message. The head is not sent.
+    Continued,
 }
 
 /// An event as one watcher receives it.
@@ -36,13 +53,13 @@ pub(super) struct Event {
 
 impl From<WatchResponse> for Response {
     fn from(head: WatchResponse) -> Response {
-        Response { head, events: Vec::new() }
+        Response { head, ..Response::default() }
     }
 }
 
 impl Response {
     pub(super) fn encoded_len(&self) -> usize {
-        self.head.encoded_len() + self.events.iter().map(|event| field_len(EVENTS, event.encoded_len())).sum::<usize>()
+        self.head.encoded_len() + events_len(&self.events)
     }
 
     /// The size of the previous values that this response does not send, but keeps in memory.
@@ -51,13 +68,51 @@ impl Response {
         unsent.filter_map(|event| event.shared.decoded().previous.as_ref()).map(|kv| kv.value.len()).sum()
     }
 
-    pub(super) fn encode(&self, out: &mut impl BufMut) {
+    /// Appends everything that precedes the events.
+    fn encode_start(&self, out: &mut Vec<u8>) -> Result<(), Status> {
+        let length = match self.framing {
+            Framing::Whole => self.encoded_len(),
+            Framing::First(events_bytes) => self.head.encoded_len() + events_bytes,
+            Framing::Continued => return Ok(()),
+        };
+        out.reserve(PIECE_BYTES.min(length) + size_of::<u8>() + size_of::<u32>());
+        out.put_u8(0);
+        out.put_u32(u32::try_from(length).map_err(|_| request_too_large())?);
         self.head.encode_raw(out);
-        for event in &self.events {
-            start_field(EVENTS, event.encoded_len(), out);
-            event.pieces().into_iter().for_each(|piece| out.put_slice(piece));
-        }
+        Ok(())
     }
+}
+
+/// Returns the bytes that these events take in a message.
+pub(super) fn events_len(events: &[Event]) -> usize {
+    events.iter().map(|event| field_len(EVENTS, event.encoded_len())).sum()
+}
+
+/// Encodes responses as the body of a call, and joins those that are ready together.
+pub(super) fn encoded(
+    responses: impl Stream<Item = Result<Response, Status>> + Unpin,
+) -> impl Stream<Item = Result<Bytes, Status>> {
+    let (mut responses, mut events, mut failure) = (responses.fuse(), Vec::<Event>::new().into_iter(), None);
+    poll_fn(move |context| {
+        let mut out = Vec::new();
+        while failure.is_none() && out.len() < PIECE_BYTES {
+            if let Some(event) = events.next() {
+                start_field(EVENTS, event.encoded_len(), &mut out);
+                event.pieces().into_iter().for_each(|piece| out.put_slice(piece));
+                continue;
+            }
+            match responses.poll_next_unpin(context) {
+                Poll::Ready(Some(Ok(response))) => match response.encode_start(&mut out) {
+                    Ok(()) => events = response.events.into_iter(),
+                    Err(error) => failure = Some(error),
+                },
+                Poll::Ready(Some(Err(error))) => failure = Some(error),
+                Poll::Pending if out.is_empty() => return Poll::Pending,
+                Poll::Pending | Poll::Ready(None) => break,
+            }
+        }
+        Poll::Ready(if out.is_empty() { failure.take().map(Err) } else { Some(Ok(out.into())) })
+    })
 }
 
 impl Event {
@@ -100,47 +155,10 @@ fn field_len(field: u32, length: usize) -> usize {
     key_len(field) + encoded_len_varint(length as u64) + length
 }
 
-/// Decodes the requests and encodes the responses of a watch stream.
-pub(super) struct WatchCodec;
-
-impl Codec for WatchCodec {
-    type Encode = Response;
-    type Decode = WatchRequest;
-    type Encoder = WatchCodec;
-    type Decoder = WatchCodec;
-
-    fn encoder(&mut self) -> WatchCodec {
-        WatchCodec
-    }
-
-    fn decoder(&mut self) -> WatchCodec {
-        WatchCodec
-    }
-}
-
-impl Encoder for WatchCodec {
-    type Item = Response;
-    type Error = Status;
-
-    fn encode(&mut self, response: Response, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        out.reserve(response.encoded_len());
-        response.encode(out);
-        Ok(())
-    }
-}
-
-impl Decoder for WatchCodec {
-    type Item = WatchRequest;
-    type Error = Status;
-
-    fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<WatchRequest>, Status> {
-        WatchRequest::decode(message).map(Some).map_err(|error| Status::internal(error.to_string()))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures_util::FutureExt;
 
     #[test]
     fn a_response_built_from_pieces_decodes_like_one_encoded_as_a_whole() {
@@ -163,9 +181,14 @@ mod tests {
                 expected.push(mvccpb::Event { r#type: (bytes == 0).into(), kv: Some(key_value(kv(bytes))), prev_kv });
             }
         }
-        let (mut encoded, expected) = (Vec::new(), WatchResponse { events: expected, ..response.head.clone() });
-        response.encode(&mut encoded);
-        assert_eq!([encoded.len(), response.encoded_len()], [expected.encoded_len(); 2]);
-        assert_eq!(WatchResponse::decode(&encoded[..]), Ok(expected));
+        let (length, expected) = (response.encoded_len(), WatchResponse { events: expected, ..response.head.clone() });
+        let framing = Framing::First(events_len(&response.events));
+        let rest =
+            Response { events: response.events.split_off(3), framing: Framing::Continued, ..Response::default() };
+        let body = encoded(futures_util::stream::iter([Ok(Response { framing, ..response }), Ok(rest)]));
+        let body = body.map(Result::unwrap).collect::<Vec<_>>().now_or_never().unwrap().concat();
+        assert_eq!(body[..5], [&[0][..], &u32::try_from(length).unwrap().to_be_bytes()].concat());
+        assert_eq!([body.len() - 5, length], [expected.encoded_len(); 2]);
+        assert_eq!(WatchResponse::decode(&body[5..]), Ok(expected));
     }
 }

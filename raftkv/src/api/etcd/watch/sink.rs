@@ -1,7 +1,7 @@
 //! Converts the replies of one watch to etcd's responses.
 
 use super::responder::{ProgressCell, Responder};
-use super::response::Event;
+use super::response::{Event, Framing, events_len};
 use crate::node::threads::watches::Progress;
 use crate::node::watch_event::SharedEvent;
 use replica::internal::watch::WatchSink;
@@ -14,13 +14,13 @@ use transport::proto::client as wire;
 pub(super) struct Sink {
     id: i64,
     responder: Arc<Mutex<Responder>>,
-    /// The lock, which is kept from the first fragment of a response to the last.
+    /// The lock, which is kept from the first fragment or part of a response to the last.
     between_fragments: Option<OwnedMutexGuard<Responder>>,
     progress: ProgressCell,
     /// The maximum fragment size, if the client accepts the events of a revision in fragments.
     fragment_bytes_max: Option<usize>,
-    /// The events collected so far, if the client does not accept fragments.
-    gathered: Vec<Event>,
+    /// The large revision that is being sent as one message, and the bytes of its events that are not sent yet.
+    unsent: Option<(u64, usize)>,
     /// The oldest readable revision when the watch was created.
     compacted: u64,
     /// Whether the first reply was skipped. It only says where the watch starts, which the client
@@ -49,7 +49,7 @@ impl Sink {
             between_fragments: None,
             progress: progress.clone(),
             fragment_bytes_max,
-            gathered: Vec::new(),
+            unsent: None,
             compacted,
             has_begun: false,
         };
@@ -75,6 +75,17 @@ impl Sink {
         self.between_fragments = is_fragment.then_some(responder);
     }
 
+    async fn send_in_parts(&mut self, Reply { events, is_part, .. }: Reply, revision: u64, unsent_bytes: usize) {
+        let framing = if self.between_fragments.is_some() { Framing::Continued } else { Framing::First(unsent_bytes) };
+        let mut responder = self.lock().await;
+        // A compaction may have removed previous values since they were measured.
+        let Some(rest) = unsent_bytes.checked_sub(events_len(&events)).filter(|rest| is_part || *rest == 0) else {
+            return responder.abort();
+        };
+        responder.send_part(self.id, revision, events, framing).await;
+        (self.unsent, self.between_fragments) = is_part.then_some(((revision, rest), responder)).unzip();
+    }
+
     async fn send_in_fragments(&mut self, Reply { through, events, is_part }: Reply, bytes_max: usize) {
         let (mut fragment, mut bytes) = (Vec::new(), 0);
         for event in events {
@@ -95,6 +106,16 @@ impl Sink {
 impl WatchSink<SharedEvent> for Sink {
     type Frame = Reply;
     type Closed = Infallible;
+
+    fn needs_length(&self) -> bool {
+        self.fragment_bytes_max.is_none()
+    }
+
+    fn preview(&mut self, events: &[SharedEvent], with_previous: bool) {
+        let Some(first) = events.first() else { return };
+        let bytes = events_len(&self.reply(0, events.iter(), with_previous).events);
+        self.unsent.get_or_insert((first.revision(), 0)).1 += bytes;
+    }
 
     fn begun(&mut self, progress: Progress) {
         assert!(self.progress.set(progress).is_ok(), "a watch begins once");
@@ -118,19 +139,18 @@ impl WatchSink<SharedEvent> for Sink {
         Reply { is_part: true, ..self.reply(through, events, with_previous) }
     }
 
-    async fn send(&mut self, mut reply: Reply) -> Result<(), Infallible> {
+    async fn send(&mut self, reply: Reply) -> Result<(), Infallible> {
         if !std::mem::replace(&mut self.has_begun, true) {
             return Ok(());
         }
-        if reply.events.is_empty() && !reply.is_part && self.gathered.is_empty() && self.between_fragments.is_none() {
+        if let Some((revision, unsent_bytes)) = self.unsent {
+            Box::pin(self.send_in_parts(reply, revision, unsent_bytes)).await;
+        } else if reply.events.is_empty() && !reply.is_part && self.between_fragments.is_none() {
             self.lock().await.send_progress(self.id, reply.through).await;
         } else if let Some(bytes_max) = self.fragment_bytes_max {
             // Boxed, so that other watches do not hold memory for it.
             Box::pin(self.send_in_fragments(reply, bytes_max)).await;
-        } else if reply.is_part {
-            self.gathered.append(&mut reply.events);
         } else {
-            reply.events.splice(..0, std::mem::take(&mut self.gathered));
             self.send_events(reply.through, reply.events, false).await;
         }
         Ok(())
@@ -141,6 +161,8 @@ impl WatchSink<SharedEvent> for Sink {
     }
 
     async fn refuse(mut self, error: wire::Error) {
-        self.lock().await.fail(self.id, error).await;
+        let is_within_message = self.unsent.is_some() && self.between_fragments.is_some();
+        let mut responder = self.lock().await;
+        if is_within_message { responder.abort() } else { responder.fail(self.id, error).await }
     }
 }

@@ -11,10 +11,12 @@ use crate::api::http::access::Connection;
 use crate::api::http::limits::{
     EXCESS_TIME_MAX, GRACE, HANDSHAKE_TIMEOUT, HEADER_BYTES_MAX, HEADER_TIMEOUT, STREAMS_MAX, WRITE_TIMEOUT,
 };
+use crate::api::http::problem::Problem;
 use crate::api::subtasks::Subtasks;
 use crate::node::certificates::clients::ClientCertificates;
 use crate::service::caller::ApiClient;
-use crate::service::shared_limits::{CONNECTIONS_MAX, SharedLimit};
+use crate::service::sharing::accounts::Accounts;
+use crate::service::sharing::limits::{CONNECTIONS_MAX, SharedLimit};
 use axum::body::Body;
 use axum::http::Request;
 use axum::response::Response;
@@ -34,6 +36,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
 use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -69,6 +72,8 @@ pub(crate) struct ClientRules {
     pub(crate) certificates: Option<Arc<ClientCertificates>>,
     /// Serves the clients of the native protocol that cannot use UDP.
     pub(crate) native: Option<Arc<TcpEntrance>>,
+    /// Counts the connections of each caller.
+    pub(crate) accounts: Option<Arc<Accounts>>,
 }
 
 /// State that all connections share.
@@ -107,7 +112,7 @@ impl ApiListener {
         rules: ClientRules,
         handler: Handler,
         connections: Arc<SharedLimit>,
-        read_ahead_bytes: usize,
+        read_ahead: Arc<Semaphore>,
     ) -> ApiListener {
         let limit = connections.pool.limit();
         if limit < CONNECTIONS_MAX {
@@ -116,7 +121,7 @@ impl ApiListener {
             );
         }
         let limits = ConnectionLimits::default();
-        let read_ahead = Budget::new(read_ahead_bytes);
+        let read_ahead = Budget(read_ahead);
         let shared =
             Shared { tls, rules: Arc::new(rules), read_ahead, handler, limits, connections, refusals: Arc::default() };
         ApiListener::start_with(listener, second, shared)
@@ -241,7 +246,8 @@ async fn establish(
         let mut client = Connection::new(ApiClient { name, ..ApiClient::default() }, address, is_unnamed);
         client.has_common_name = !is_unnamed && lacks_identity(session.peer_certificates());
         let checked = shared.rules.certificates.as_ref().zip(session.peer_certificates().and_then(<[_]>::first));
-        let mut revoked = checked.map_or_else(|| pending().boxed(), |(known, own)| known.until_revoked(own));
+        let mut revoked =
+            checked.map_or_else(|| pending().boxed(), |(known, own)| known.until_revoked(own, Some(address)));
         // The connection stays open in this case, so that its requests can be told the reason.
         client.revoked = (&mut revoked).now_or_never();
         let revoked = if client.revoked.is_some() { pending().boxed() } else { revoked };
@@ -294,12 +300,15 @@ async fn serve(stream: TcpStream, address: SocketAddr, mut slot: Slot, shared: S
         Err(error) => return shared.refusals.log_handshake(address, &error),
     };
     let holder = Holder::at(established.client.client.name.clone(), address.ip());
-    match shared.connections.pass(&mut slot, &holder) {
+    let counted = shared.rules.accounts.as_ref().zip(established.client.client.source.as_ref());
+    let counted = counted.map_or(Ok(()), |(accounts, source)| accounts.connect(source));
+    let admitted = counted.map_err(|refused| Problem::from(*refused));
+    match admitted.and_then(|()| Ok(shared.connections.pass(&mut slot, &holder)?)) {
         Ok(()) => {}
         // A gRPC client turns to another node if the connection fails, but not if its calls fail. A client
         // without a certificate may be a probe.
         Err(_) if established.is_http2 && established.client.client.name.is_some() => return,
-        Err(used_up) => established.client.excess = Some(used_up.into()),
+        Err(problem) => established.client.excess = Some(problem),
     }
     serve_http(established, shared, watcher).await;
 }
@@ -412,7 +421,12 @@ mod tests {
         }
 
         async fn open_for(connections: usize, router: Router, limits: ConnectionLimits) -> Port {
-            let connections = SharedLimit::new("connections", "connections", connections);
+            let connections = SharedLimit::new(
+                "connections",
+                "connections",
+                connections,
+                Arc::new(crate::service::sharing::pressure::Pressure::new(None)),
+            );
             let cluster = ClusterId::new("test").unwrap();
             let authority = Authority::create(cluster.clone()).unwrap();
             let validity = Validity::lasting(LEAF_VALIDITY);
@@ -428,11 +442,12 @@ mod tests {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap();
             let handler = Arc::new(move |connection, request| crate::api::http::route(&router, connection, request));
-            let rules = Arc::new(ClientRules { plaintext: false, cluster, certificates: None, native: None });
+            let rules =
+                Arc::new(ClientRules { plaintext: false, cluster, certificates: None, native: None, accounts: None });
             let shared = Shared {
                 tls,
                 rules,
-                read_ahead: Budget::new(64 << 20),
+                read_ahead: Budget(Arc::new(Semaphore::new(64 << 20))),
                 handler,
                 limits,
                 connections,

@@ -32,13 +32,7 @@ const CHUNK_OVERHEAD_BYTES: usize = 128;
 
 /// The memory for the requests that were read ahead, on all connections.
 #[derive(Clone)]
-pub(crate) struct Budget(Arc<Semaphore>);
-
-impl Budget {
-    pub(crate) fn new(bytes: usize) -> Budget {
-        Budget(Arc::new(Semaphore::new(bytes)))
-    }
-}
+pub(crate) struct Budget(pub(crate) Arc<Semaphore>);
 
 /// Reads the request streams of one connection.
 pub(crate) struct ReadAhead {

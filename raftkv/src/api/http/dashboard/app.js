@@ -1,4 +1,4 @@
-// Keeps the dashboard up to date, and shows the cluster, its keys, its leases or its settings.
+// Keeps the dashboard up to date, and shows the cluster, its keys, its leases, its use or its settings.
 
 import { access, get, isUnknownRoute, listen, messageOf, Problem } from "./api.js";
 import { Browser } from "./browser.js";
@@ -12,6 +12,7 @@ import { Leases } from "./leases.js";
 import { refreshSettings } from "./settings.js";
 import { drawEvents, drawLog, drawMembers } from "./tables.js";
 import { number } from "./text.js";
+import { refreshLoad, showFolders } from "./usage.js";
 
 /** The pause between two polls, in milliseconds. */
 const INTERVAL = 1000;
@@ -19,6 +20,8 @@ const INTERVAL = 1000;
 const LEASES_COOLDOWN = 4;
 /** The number of log entries to fetch. Many entries may be merged into one row. */
 const LOG_ENTRIES = 200;
+/** The pages besides the overview. */
+const PAGES = ["keys", "leases", "load", "sizes", "settings"];
 
 const cluster = new Cluster();
 const history = new History();
@@ -85,6 +88,10 @@ async function pollLeases() {
 	await sleep(Math.min(LEASES_COOLDOWN * (performance.now() - began), 5 * INTERVAL));
 }
 
+async function pollLoad() {
+	if (!byId("load").hidden) await refreshLoad();
+}
+
 async function pollSettings() {
 	if (!byId("settings").hidden) await refreshSettings();
 }
@@ -112,7 +119,7 @@ function restartUpdates() {
 		}
 	};
 	// The polls are independent, so that a member that hangs does not delay the verdict.
-	for (const poll of [pollHealth, pollMembers, pollHistory, pollLeases, pollSettings]) void repeat(poll);
+	for (const poll of [pollHealth, pollMembers, pollHistory, pollLeases, pollLoad, pollSettings]) void repeat(poll);
 }
 
 /** @param {{ term: number, leader: number | null }} state */
@@ -129,15 +136,16 @@ function onCommit({ index }) {
 }
 
 function navigate() {
-	const current = ["keys", "leases", "settings"].find((page) => location.hash.startsWith(`#${page}`)) ?? "overview";
+	const current = PAGES.find((page) => location.hash.startsWith(`#${page}`)) ?? "overview";
 	const isChanged = !byId(`to-${current}`).hasAttribute("aria-current");
-	for (const page of ["overview", "keys", "leases", "settings"]) {
+	for (const page of ["overview", ...PAGES]) {
 		byId(page).hidden = page !== current;
 		if (page === current) byId(`to-${page}`).setAttribute("aria-current", "page");
 		else byId(`to-${page}`).removeAttribute("aria-current");
 	}
 	if (current === "keys") browser.open(location.hash);
 	else browser.close();
+	if (current === "sizes") void showFolders(location.hash);
 	if (isChanged) restartUpdates();
 }
 

@@ -74,9 +74,9 @@ export function field(name, binary) {
 }
 
 /**
- * Decodes a key or value from the API's JSON.
+ * Decodes a key, a value or a prefix from the API's JSON.
  *
- * @param {"key" | "value"} name
+ * @param {"key" | "value" | "prefix"} name
  * @param {Record<string, unknown>} json
  */
 export function fromField(name, json) {

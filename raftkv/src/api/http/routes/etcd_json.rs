@@ -7,8 +7,6 @@ use axum::body::Body;
 use axum::extract::{Extension, Path, State};
 use axum::http::{Uri, header};
 use axum::response::{IntoResponse, Response};
-use futures_util::stream::StreamExt;
-use std::convert::Infallible;
 use std::sync::Arc;
 
 pub(crate) async fn call(
@@ -18,19 +16,15 @@ pub(crate) async fn call(
     uri: Uri,
     body: Body,
 ) -> Response {
-    let (budget, bytes_max) = if LOGIN_PATHS.contains(&uri.path()) {
-        (&api.login_budget, SMALL_BYTES_MAX as u64)
-    } else {
-        (&api.request_budget, api.etcd_json.bytes_max())
-    };
-    let (text, _memory) = match budget.read_json(body, bytes_max).await {
+    let bytes_max = if LOGIN_PATHS.contains(&uri.path()) { SMALL_BYTES_MAX as u64 } else { api.etcd_json.bytes_max() };
+    let (text, _memory) = match api.json(&client, body, bytes_max).await {
         Ok(read) => read,
         Err(problem) => return refused(&problem.into_status()),
     };
-    let body = match api.etcd_json.call(client, &path, &text).await {
+    let body = match api.etcd_json.call(client.clone(), &path, &text).await {
         Err(status) => return refused(&status),
-        Ok(JsonAnswer::Many(lines)) => Body::from_stream(lines.map(Ok::<_, Infallible>)),
-        Ok(JsonAnswer::One(json)) => match api.answer(json) {
+        Ok(JsonAnswer::Parts(parts)) => Body::from_stream(parts),
+        Ok(JsonAnswer::Whole(json)) => match api.answer(&client, json) {
             Ok(json) => Body::from(json),
             Err(problem) => return problem.into_response(),
         },

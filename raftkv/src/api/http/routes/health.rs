@@ -10,7 +10,6 @@ use axum::http::Uri;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
-use storage::state::Access;
 use tokio::time::{Instant, sleep};
 
 /// A node has its first verdict within this time after its start.
@@ -22,12 +21,10 @@ pub(crate) async fn verdict(
     uri: Uri,
 ) -> Result<Json<Value>, Problem> {
     Parameters::of(&uri)?.finish()?;
-    let permissions = api.caller.service().permissions(client.requester());
-    let is_root = permissions.check(&api.caller.node().shared.reader(), Access::may_govern).is_ok();
     let deadline = Instant::now() + FIRST_VERDICT_TIMEOUT;
     while Instant::now() < deadline {
         if let Some(assessment) = api.diagnostics.health.assessment() {
-            return Ok(Json(assessment.json(is_root)));
+            return Ok(Json(assessment.json(api.may_see_holders(&client))));
         }
         sleep(FIRST_VERDICT_TIMEOUT / 100).await;
     }

@@ -74,7 +74,7 @@ pub(crate) async fn get(
     // A value can contain anything, so a browser must not interpret it as a page.
     response_headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
     response_headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    Ok((response_headers, api.answer(kv.value)?).into_response())
+    Ok((response_headers, api.answer(&client, kv.value)?).into_response())
 }
 
 /// Writes the body as the key's value.
@@ -89,7 +89,7 @@ pub(crate) async fn put(
     let ttl = parameters.parsed("ttl", ttl)?;
     parameters.finish()?;
     let (key, condition, session) = (key_of(&uri)?, condition(&headers)?, session_call(&headers)?);
-    let (value, _memory) = api.value(body).await?;
+    let (value, _memory) = api.value(&client, body).await?;
     let mut put = Put::new(key, value);
     if let Some(condition) = condition {
         put = put.only_if(condition);

@@ -4,12 +4,14 @@ use super::etcd_metrics;
 use crate::api::diagnostics::Diagnostics;
 use crate::api::http::HttpApi;
 use crate::api::http::problem::Problem;
-use crate::config::MemoryPlan;
 use crate::metrics::process::ProcessFacts;
 use crate::metrics::{Labels, Metrics, PREFIX};
 use crate::node::status::NodeStatus;
-use crate::service::shared_limits::SharedLimits;
-use axum::extract::State;
+use crate::service::caller::ApiClient;
+use crate::service::local_node::LocalNode;
+use crate::service::sharing::limits::LimitUse;
+use crate::service::sharing::memory::Part;
+use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, HeaderName, header};
 use prometheus_client::encoding::prometheus_text;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
@@ -19,7 +21,6 @@ use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 use raft::Role;
 use replica::internal::driver::DriverStatus;
-use replica::internal::shares::Pool;
 use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -37,12 +38,20 @@ const COUNTED_MAX: u64 = 100_000;
 /// A response with all metrics.
 pub(crate) type MetricsPage = ([(HeaderName, &'static str); 1], String);
 
-pub(crate) async fn metrics(State(api): State<Arc<HttpApi>>, headers: HeaderMap) -> Result<MetricsPage, Problem> {
-    metrics_page(&api.diagnostics, &headers).await.ok_or_else(Problem::stopping)
+pub(crate) async fn metrics(
+    State(api): State<Arc<HttpApi>>,
+    Extension(client): Extension<ApiClient>,
+    headers: HeaderMap,
+) -> Result<MetricsPage, Problem> {
+    metrics_page(&api.diagnostics, &headers, api.may_see_holders(&client)).await.ok_or_else(Problem::stopping)
 }
 
 /// Collects the current metrics. Returns `None` while the node is stopping.
-pub(crate) async fn metrics_page(diagnostics: &Diagnostics, headers: &HeaderMap) -> Option<MetricsPage> {
+pub(crate) async fn metrics_page(
+    diagnostics: &Diagnostics,
+    headers: &HeaderMap,
+    names_holders: bool,
+) -> Option<MetricsPage> {
     let node = diagnostics.pipeline.node();
     let status = node.reporter.ask().await?;
     let driver = node.reporter.ask_driver().await?;
@@ -54,11 +63,11 @@ pub(crate) async fn metrics_page(diagnostics: &Diagnostics, headers: &HeaderMap)
     scrape.of_peers(&driver, &diagnostics.metrics);
     scrape.of_links(&diagnostics.links.counts());
     scrape.of_requests(diagnostics, &driver);
-    scrape.of_limits(&node.limits);
+    scrape.of_limits(&node.limit_uses(driver.role == Role::Leader), names_holders);
     scrape.of_state(&status, &disk);
     scrape.of_rocksdb(&disk.rocks);
     scrape.of_health(diagnostics);
-    scrape.of_memory(&diagnostics.memory);
+    scrape.of_memory(node, &disk);
     if let Some(dropped) = disk.process.dropped_datagrams {
         scrape.counter("dropped_datagrams", "Number of datagrams dropped because a UDP buffer was full", dropped);
     }
@@ -138,9 +147,15 @@ fn of_process(process: &ProcessFacts) -> Registry {
     scrape.0
 }
 
+/// The encoder writes label values as they are, and a certificate may have any characters in its name.
+fn label_value(text: &str) -> String {
+    text.chars().filter(|it| !matches!(it, '"' | '\\') && !it.is_control()).collect()
+}
+
 /// The values whose collection may block on the disk.
 struct FromDisk {
     rocks: RocksStatistics,
+    block_cache_bytes: u64,
     process: ProcessFacts,
     leases: Option<u64>,
     sessions: Option<u64>,
@@ -150,6 +165,7 @@ impl FromDisk {
     fn read(reader: &StateReader, udp_ports: &[u16]) -> FromDisk {
         FromDisk {
             rocks: reader.statistics().unwrap_or_default(),
+            block_cache_bytes: reader.block_cache_bytes(),
             process: ProcessFacts::read(udp_ports),
             leases: count(reader, LEASES),
             sessions: count(reader, SESSIONS),
@@ -266,17 +282,23 @@ impl Scrape {
         );
     }
 
-    fn of_limits(&mut self, limits: &SharedLimits) {
-        let each = |value: fn(&Pool) -> usize| {
-            limits.all().into_iter().map(move |limit| (limit.name.to_owned(), value(&limit.pool) as f64))
-        };
-        self.gauges("shared_limit_max", "Each limit that the callers of the node share", "limit", each(Pool::limit));
-        self.gauges("shared_limit_used", "The part of each shared limit that is in use", "limit", each(Pool::used));
-        let refusals = Family::<Labels, Counter>::default();
-        for limit in limits.all() {
-            refusals.get_or_create(&vec![("limit", limit.name.to_owned())]).inc_by(limit.refusals());
+    fn of_limits(&mut self, limits: &[LimitUse], names_holders: bool) {
+        let each = |value: fn(&LimitUse) -> u64| limits.iter().map(move |it| (it.name.to_owned(), value(it) as f64));
+        self.gauges("shared_limit_max", "Each limit that the callers of the node share", "limit", each(|it| it.limit));
+        self.gauges("shared_limit_used", "The part of each shared limit that is in use", "limit", each(|it| it.used));
+        let (refusals, holders) =
+            (Family::<Labels, Counter>::default(), Family::<Labels, Gauge<u64, AtomicU64>>::default());
+        for limit in limits {
+            let label = ("limit", limit.name.to_owned());
+            if let Some((holder, held)) = limit.largest.as_ref().filter(|_| names_holders) {
+                holders.get_or_create(&vec![label.clone(), ("holder", label_value(&holder.to_string()))]).set(*held);
+            }
+            if let Some(count) = limit.refusals {
+                refusals.get_or_create(&vec![label]).inc_by(count);
+            }
         }
         self.0.register("shared_limit_refusals", "Number of refusals because a caller had used up its share", refusals);
+        self.0.register("shared_limit_largest_holder", "What the largest holder has of a nearly used limit", holders);
     }
 
     fn of_state(&mut self, status: &NodeStatus, disk: &FromDisk) {
@@ -326,10 +348,19 @@ impl Scrape {
         self.0.register("health_problem", "1 for each problem in the verdict", problems);
     }
 
-    fn of_memory(&mut self, memory: &MemoryPlan) {
-        self.gauge("memory_bytes", "The memory that the node plans with", memory.total as u64);
-        let parts = memory.parts().into_iter().map(|(name, bytes)| (name.to_owned(), bytes as f64));
-        self.gauges("memory_part_bytes", "The limit of each part of the node's memory", "part", parts);
+    fn of_memory(&mut self, node: &LocalNode, disk: &FromDisk) {
+        let plan = &node.memory.plan;
+        self.gauge("memory_bytes", "The memory that the node plans with", plan.total as u64);
+        let part = |name, limit, used: u64| Part { name, limit, used: usize::try_from(used).unwrap_or(usize::MAX) };
+        let mut parts = vec![
+            part("block_cache", plan.block_cache, disk.block_cache_bytes),
+            part("write_buffers", 2 * plan.write_buffer, disk.rocks.memtable_bytes),
+            Part { name: "watch_events", limit: plan.watch_events, used: node.watches.buffered_bytes() },
+        ];
+        parts.extend(node.memory.parts());
+        let each = |value: fn(&Part) -> usize| parts.iter().map(move |it| (it.name.to_owned(), value(it) as f64));
+        self.gauges("memory_part_bytes", "The limit of each part of the node's memory", "part", each(|it| it.limit));
+        self.gauges("memory_part_used_bytes", "The use of each part of the node's memory", "part", each(|it| it.used));
     }
 
     fn of_rocksdb(&mut self, rocks: &RocksStatistics) {

@@ -11,4 +11,5 @@ pub(crate) mod node;
 pub(crate) mod ranges;
 pub(crate) mod sessions;
 pub(crate) mod transactions;
+pub(crate) mod usage;
 pub(crate) mod watches;

@@ -25,7 +25,7 @@ pub(crate) async fn range(
 ) -> Result<Response, Problem> {
     let (scan, parts) = scan(&uri)?;
     let request = scan.to_wire();
-    let scan = |replies| api.caller.pipeline().scan(client.requester(), request.clone(), replies);
+    let scan = |replies| api.caller.pipeline().scan(client.sender(), request.clone(), replies);
     let StartedResponse { first, rest } = begin(scan).await?;
     let revision = first.header.unwrap_or_default().revision;
     let mut writer = RangeWriter { parts, is_first: true, is_complete: false };

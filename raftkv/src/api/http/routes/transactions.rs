@@ -2,6 +2,7 @@
 
 use super::sessions::session_call;
 use crate::api::http::HttpApi;
+use crate::api::http::limits::JSON_BYTES_MAX;
 use crate::api::http::parameters::Parameters;
 use crate::api::http::problem::Problem;
 use crate::service::caller::ApiClient;
@@ -17,8 +18,8 @@ use raft::{LogIndex, LogRange, Role};
 use serde_json::Value;
 use std::sync::Arc;
 use storage::wal::LogError;
-use tokio::sync::OwnedSemaphorePermit;
 use transport::Request;
+use transport::internal::Reservation;
 use transport::proto::client as wire;
 
 /// Executes a transaction, and forwards it to the leader if necessary.
@@ -32,7 +33,7 @@ pub(crate) async fn transact(
     let mut parameters = Parameters::of(&uri)?;
     let level = parameters.level()?;
     parameters.finish()?;
-    let (text, _memory) = api.transaction_json(body).await?;
+    let (text, _memory) = api.transaction_json(&client, body).await?;
     let transaction = parse_transaction(&text).map_err(|problem| Problem::invalid(problem.to_string()))?;
     if transaction == Transaction::new() {
         return Err(Problem::invalid(NOTHING_TO_DO));
@@ -42,7 +43,7 @@ pub(crate) async fn transact(
     let outcome = outcome(api.caller.call(client.sender(), request).await)?;
     // A read is not in the log.
     let outcome = TransactionOutcome { index: outcome.index.filter(|_| is_write), ..outcome };
-    api.json_answer(&outcome_json(&transaction, &outcome), is_write)
+    api.json_answer(&client, &outcome_json(&transaction, &outcome), is_write)
 }
 
 /// Proposes one operation on this node, which must be the leader.
@@ -54,7 +55,7 @@ pub(crate) async fn propose(
     body: Body,
 ) -> Result<Response, Problem> {
     Parameters::of(&uri)?.finish()?;
-    let (text, _memory) = api.transaction_json(body).await?;
+    let (text, _memory) = api.transaction_json(&client, body).await?;
     let operation = parse_operation(&text).map_err(|problem| Problem::invalid(problem.to_string()))?;
     let transaction = operation.nested().unwrap_or_else(|| Transaction::new().then(operation));
     let request = request(transaction.clone(), &headers)?;
@@ -66,7 +67,7 @@ pub(crate) async fn propose(
     let outcome = outcome(api.caller.call_as_leader(client.sender(), request).await)?;
     let mut answer = outcome_json(&transaction, &outcome);
     answer["term"] = api.term_of(outcome.index).await.into();
-    api.json_answer(&answer, true)
+    api.json_answer(&client, &answer, true)
 }
 
 /// The request for a transaction, in the session that the headers name.
@@ -83,8 +84,8 @@ pub(crate) fn outcome(response: transport::Response) -> Result<TransactionOutcom
 
 impl HttpApi {
     /// Reads a transaction, and checks the number of its parts before they take any memory.
-    async fn transaction_json(&self, body: Body) -> Result<(String, OwnedSemaphorePermit), Problem> {
-        let (text, memory) = self.json(body).await?;
+    async fn transaction_json(&self, client: &ApiClient, body: Body) -> Result<(String, Reservation), Problem> {
+        let (text, memory) = self.json(client, body, JSON_BYTES_MAX).await?;
         self.caller
             .pipeline()
             .check_transaction_parts(count_json_parts(&text))
@@ -92,9 +93,9 @@ impl HttpApi {
         Ok((text, memory))
     }
 
-    fn json_answer(&self, json: &Value, is_write: bool) -> Result<Response, Problem> {
+    fn json_answer(&self, client: &ApiClient, json: &Value, is_write: bool) -> Result<Response, Problem> {
         let kind = [(header::CONTENT_TYPE, "application/json")];
-        match self.answer(json.to_string()) {
+        match self.answer(client, json.to_string()) {
             Ok(body) => Ok((kind, body).into_response()),
             // Clients may retry after a 503, so a write that was applied must not return it.
             Err(_) if is_write => {

@@ -15,13 +15,13 @@ use crate::api::streaming::{ClientDisconnected, Part, Parts, StartedResponse, be
 use crate::api::subtasks::Subtasks;
 use crate::node::watch_event::SharedEvent;
 use crate::service::caller::ApiClient;
+use crate::service::pipeline::watches::{WatchRefusal, WatchSlot};
 use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, HeaderName, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use protocol::kv::Watch;
-use replica::internal::shares::Slot;
 use replica::internal::watch::WatchSink;
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -45,9 +45,14 @@ pub(crate) async fn watch(
         progress_interval_ms: u64::try_from(PROGRESS_INTERVAL.as_millis()).expect("it is a short time"),
         ..request(&uri, &headers)?.to_wire()
     };
-    let slot = api.caller.node().limits.http_watches.take(&client.holder())?;
+    let key = request.range.as_ref().map_or(&[][..], |range| &range.start);
+    let slot = match api.caller.pipeline().admit_watch(client.sender(), &api.caller.node().limits.http_watches, key) {
+        Ok(slot) => slot,
+        Err(WatchRefusal::Shared(used_up)) => return Err(used_up.into()),
+        Err(WatchRefusal::Quota(refused)) => return Err((*refused).into()),
+    };
     let watch = |events| {
-        connection.spawn(api.caller.pipeline().serve_watch(client.requester(), request.clone(), Events(events)));
+        connection.spawn(api.caller.pipeline().serve_watch(client.sender(), request.clone(), Events(events)));
     };
     let StartedResponse { first, rest } = begin(watch).await?;
     let leaderless = Box::pin(leaderless(api.role.clone(), api.caller.node().settings.timeout_reader()));
@@ -80,7 +85,7 @@ struct Rest {
     /// Ends the watch when the node is cut off, which a client could not distinguish from a range
     /// without changes.
     leaderless: BoxFuture<'static, ()>,
-    _slot: Slot,
+    _slot: WatchSlot,
 }
 
 async fn next(rest: Option<Rest>) -> Option<(Result<Bytes, Aborted>, Option<Rest>)> {

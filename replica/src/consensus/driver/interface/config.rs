@@ -41,6 +41,12 @@ pub struct DriverSizes {
     pub expired_keys_max: u32,
     /// A larger write counts as large: see `limits/cost_limits.rs`.
     pub large_write_bytes: u64,
+    /// The lower bound of the narrow window: see `limits/window.rs`.
+    pub window_bytes_min: u64,
+    /// The upper bound of both windows. It must be below the core's limit on uncommitted entries.
+    pub window_bytes_max: u64,
+    /// An apply job that takes longer counts as stalled: see `writes/early_renewals.rs`.
+    pub stall_time: Duration,
     /// The most processes that may forward commands in one term. None can be forgotten, because a
     /// duplicate of its messages would then be accepted again.
     pub senders_max: usize,
@@ -69,6 +75,9 @@ impl Default for DriverSizes {
             expired_max: 1_000,
             expired_keys_max: 10_000,
             large_write_bytes: 32 << 10,
+            window_bytes_min: 16 << 10,
+            window_bytes_max: 17 << 20,
+            stall_time: Duration::from_millis(100),
             senders_max: 4096,
             declined_max: 4096,
         }

@@ -20,7 +20,8 @@
 //! Invariants: the bytes of an accepted write are subtracted from the pending bytes exactly once. A
 //! write of any size is accepted when no other write is pending.
 //!
-//! Not covered: fairness between clients, and the time that requests spend on the network.
+//! Not covered: the time that requests spend on the network. `ranks.rs` and `window.rs` provide the
+//! fairness between clients.
 
 use raft::Instant;
 use std::time::Duration;

@@ -64,6 +64,11 @@ impl Backlogs {
         self.waiting_since.and(self.paused_until)
     }
 
+    /// Returns when the current apply job has begun, if there is one.
+    pub(crate) fn job_began(&self) -> Option<Instant> {
+        self.job.map(|job| job.began)
+    }
+
     pub(crate) fn is_paused(&self, now: Instant) -> bool {
         self.paused_until.is_some_and(|until| now < until)
     }

@@ -20,8 +20,8 @@
 //! If there are no recent commands of a kind, only a few commands of that kind are admitted until
 //! the first of them has been applied.
 //!
-//! The limits are shared by all clients, so a client with many slow commands delays other commands
-//! of the same kind. Commands that revoke leases have their own limit, so that no range read delays
+//! The limits are shared by all clients, but each [`Rank`] has its own queues, and a better rank goes
+//! first. Commands that revoke leases have their own limit, so that no range read delays
 //! the release of a lock.
 //!
 //! *Large* writes, of more than 32 KiB, have a limit as well, whatever their kind.
@@ -29,9 +29,12 @@
 //! the disk. Among the large commands that the other limits admit, the oldest goes first, because a
 //! very large command would otherwise starve while smaller commands overtake it.
 //!
+//! All other commands wait here only while the window (`window.rs`) is full.
+//!
 //! Invariants: the cost of a command that entered the log is subtracted from the totals exactly
 //! once. Commands in one queue stay in order.
 
+use super::ranks::Rank;
 use crate::consensus::driver::DriverSizes;
 use crate::consensus::driver::WriteRequest;
 use raft::Instant;
@@ -48,6 +51,13 @@ pub(crate) const LIMIT_TIME: Duration = Duration::from_millis(500);
 /// client learns for certain that it was not applied.
 const WAIT_TIME_MAX: Duration = Duration::from_millis(800);
 
+/// The same for a command that only waits for the window. Admission refuses most of those at once.
+const WINDOW_WAIT_TIME_MAX: Duration = Duration::from_secs(2);
+/// The work of any command in addition to its bytes, expressed in bytes.
+const COMMAND_WEIGHT: u64 = 256;
+/// The most estimated work that counts for a command's weight. An estimate is shared by all callers and
+/// starts out high, so it would make a caller that takes a single lock look heavy.
+const EXPECTED_WEIGHT_MAX: u64 = 16 << 10;
 /// The most bytes of large commands that wait here. They use part of the memory for requests.
 const WAITING_BYTES_MAX: u64 = 128 << 20;
 
@@ -80,12 +90,20 @@ pub struct Cost {
     commands: [u64; KINDS],
     /// The part of `bytes` in large commands.
     large: u64,
+    /// What the commands count for in the window and in the ranks, in bytes.
+    pub(super) weight: u64,
+    /// When the last command has entered the log, and the weight of the log including that command.
+    pub(super) entered: Option<(Instant, u64)>,
 }
 
 impl Cost {
     /// Returns the estimated total, for admission control.
     pub(crate) fn total(self) -> u64 {
         self.bytes.saturating_add(self.expected)
+    }
+
+    pub(crate) fn weight(self) -> u64 {
+        self.weight
     }
 
     /// Returns the actual total, given the work that applying the commands took.
@@ -99,6 +117,8 @@ impl AddAssign for Cost {
         self.bytes = self.bytes.saturating_add(other.bytes);
         self.expected = self.expected.saturating_add(other.expected);
         self.large = self.large.saturating_add(other.large);
+        self.weight += other.weight;
+        self.entered = other.entered.or(self.entered);
         for (count, more) in self.commands.iter_mut().zip(other.commands) {
             *count += more;
         }
@@ -119,30 +139,33 @@ pub(crate) struct CostLimits {
     queues: Vec<Queue>,
     /// Bytes of large commands in all queues.
     waiting_bytes: u64,
+    /// The number of commands in all queues.
+    waiting: usize,
 }
 
-/// The queued commands of one kind. Large commands have their own queue, so that small commands do
+/// The queued commands of one rank and kind. Large commands have their own queue, so that small commands do
 /// not wait behind them.
 struct Queue {
+    rank: Rank,
     /// The index of the kind; `None` for commands of known cost.
     kind: Option<usize>,
     is_large: bool,
     /// The queued commands, with their arrival times.
     waiting: VecDeque<(Instant, WriteRequest)>,
+    bytes: u64,
 }
 
-/// The result of trying to queue a command.
-pub(crate) enum Queued {
-    Waiting,
-    /// It has no limit.
-    Unlimited(WriteRequest),
-    /// The queue is full.
-    Refused(WriteRequest),
+impl Queue {
+    /// Whether only the window keeps these commands waiting.
+    fn is_ordinary(&self) -> bool {
+        self.kind.is_none() && !self.is_large
+    }
 }
 
 /// The first command of a queue.
 struct Head {
     queue: usize,
+    rank: Rank,
     since: Instant,
     cost: Cost,
 }
@@ -161,15 +184,17 @@ impl CostLimits {
             KindLimit::new(RANGES_IN_LOG_MAX, RANGES_EXPECTED),
             KindLimit::new(LEASES_IN_LOG_MAX, LEASES_EXPECTED),
         ];
-        let each_kind = || (0..KINDS).map(Some);
-        let small = each_kind().map(|kind| (kind, false));
-        let large = each_kind().chain([None]).map(|kind| (kind, true));
-        let queue = |(kind, is_large)| Queue { kind, is_large, waiting: VecDeque::new() };
+        let mut queues = Vec::new();
+        for (rank, is_large) in (0..=Rank::LAST.0).flat_map(|rank| [(Rank(rank), false), (Rank(rank), true)]) {
+            let each_kind = (0..KINDS).map(Some).chain([None]);
+            queues.extend(each_kind.map(|kind| Queue { rank, kind, is_large, waiting: VecDeque::new(), bytes: 0 }));
+        }
         CostLimits {
             kinds,
             large_bytes: sizes.large_write_bytes,
             large_in_log: 0,
-            queues: small.chain(large).map(queue).collect(),
+            queues,
+            waiting: 0,
             waiting_bytes: 0,
         }
     }
@@ -184,24 +209,43 @@ impl CostLimits {
         if cost.bytes > self.large_bytes {
             cost.large = cost.bytes;
         }
+        cost.weight = cost.bytes + COMMAND_WEIGHT + cost.expected.min(EXPECTED_WEIGHT_MAX);
         cost
     }
 
-    /// Queues a command if its kind has a limit.
-    pub(crate) fn enqueue(&mut self, now: Instant, request: WriteRequest) -> Queued {
+    /// Whether a command must be queued even if the window has capacity.
+    pub(crate) fn is_limited(cost: Cost) -> bool {
+        cost.large > 0 || cost.commands != [0; KINDS]
+    }
+
+    /// Returns the bytes of the commands that wait only for the window, and would enter before a new command
+    /// of this rank.
+    pub(crate) fn bytes_ahead_of(&self, rank: Rank) -> u64 {
+        if self.waiting == 0 {
+            return 0;
+        }
+        self.queues.iter().filter(|queue| queue.is_ordinary() && queue.rank <= rank).map(|queue| queue.bytes).sum()
+    }
+
+    /// Queues a command. Returns it if the queue is full.
+    pub(crate) fn enqueue(&mut self, now: Instant, rank: Rank, request: WriteRequest) -> Option<WriteRequest> {
         let bytes = request.command.bytes_len() as u64;
         let (kind, is_large) = (request.command.work_kind().index(), bytes > self.large_bytes);
-        let Some(queue) = self.queues.iter_mut().find(|queue| (queue.kind, queue.is_large) == (kind, is_large)) else {
-            return Queued::Unlimited(request);
-        };
         if is_large {
-            if self.waiting_bytes + bytes > WAITING_BYTES_MAX {
-                return Queued::Refused(request);
+            // A flood must not take the capacity that light callers need.
+            let bytes_max =
+                if rank == Rank::LAST { WAITING_BYTES_MAX } else { WAITING_BYTES_MAX + WAITING_BYTES_MAX / 4 };
+            if self.waiting_bytes + bytes > bytes_max {
+                return Some(request);
             }
             self.waiting_bytes += bytes;
         }
+        let queue = self.queues.iter_mut().find(|it| (it.rank, it.kind, it.is_large) == (rank, kind, is_large));
+        let queue = queue.expect("there is a queue for every command");
         queue.waiting.push_back((now, request));
-        Queued::Waiting
+        queue.bytes += bytes;
+        self.waiting += 1;
+        None
     }
 
     /// Dequeues a command that may enter the log: its kind is below its limit, given the work that
@@ -210,13 +254,16 @@ impl CostLimits {
         &mut self,
         now: Instant,
         limit_bytes: u64,
-        mut admits: impl FnMut(Cost) -> bool,
+        mut admits: impl FnMut(Rank, Cost) -> bool,
     ) -> Option<WriteRequest> {
+        if self.waiting == 0 {
+            return None;
+        }
         let mut heads: Vec<Head> =
             (0..self.queues.len()).filter_map(|queue| self.head(now, limit_bytes, queue)).collect();
-        heads.retain(|head| admits(head.cost));
-        let large =
-            heads.iter().filter(|head| head.cost.large > 0).min_by_key(|head| head.since).map(|head| head.queue);
+        heads.retain(|head| admits(head.rank, head.cost));
+        heads.sort_by_key(|head| (head.rank, head.since));
+        let large = heads.iter().find(|head| head.cost.large > 0).map(|head| head.queue);
         let large_max = limit_bytes.max(LARGE_IN_LOG_MIN * self.large_bytes);
         let has_capacity = |Head { queue, cost, .. }: &&Head| {
             let is_turn = large == Some(*queue);
@@ -228,18 +275,20 @@ impl CostLimits {
 
     /// The first command of a queue, if its kind is below its limit.
     fn head(&self, now: Instant, limit_bytes: u64, queue: usize) -> Option<Head> {
-        let Queue { kind, waiting, .. } = &self.queues[queue];
+        let Queue { rank, kind, waiting, .. } = &self.queues[queue];
         let (since, request) = waiting.front()?;
         let has_capacity = kind.is_none_or(|kind| self.kinds[kind].has_capacity(now, limit_bytes));
-        has_capacity.then(|| Head { queue, since: *since, cost: self.cost(now, &request.command) })
+        has_capacity.then(|| Head { queue, rank: *rank, since: *since, cost: self.cost(now, &request.command) })
     }
 
     fn take(&mut self, queue: usize) -> WriteRequest {
-        let Queue { is_large, waiting, .. } = &mut self.queues[queue];
+        let Queue { is_large, waiting, bytes, .. } = &mut self.queues[queue];
         let (_, request) = waiting.pop_front().expect("only a queue that has commands is named");
+        *bytes -= request.command.bytes_len() as u64;
         if *is_large {
             self.waiting_bytes -= request.command.bytes_len() as u64;
         }
+        self.waiting -= 1;
         request
     }
 
@@ -271,16 +320,21 @@ impl CostLimits {
 
     /// Dequeues a command that has waited too long.
     pub(crate) fn overdue(&mut self, now: Instant) -> Option<WriteRequest> {
-        self.pop_if(|since| now.since(since) > WAIT_TIME_MAX)
+        self.pop_if(|queue, since| {
+            now.since(since) > if queue.is_ordinary() { WINDOW_WAIT_TIME_MAX } else { WAIT_TIME_MAX }
+        })
     }
 
     /// Dequeues any waiting command.
     pub(crate) fn pop(&mut self) -> Option<WriteRequest> {
-        self.pop_if(|_| true)
+        self.pop_if(|_, _| true)
     }
 
-    fn pop_if(&mut self, condition: impl Fn(Instant) -> bool) -> Option<WriteRequest> {
-        let is_match = |queue: &Queue| queue.waiting.front().is_some_and(|(since, _)| condition(*since));
+    fn pop_if(&mut self, condition: impl Fn(&Queue, Instant) -> bool) -> Option<WriteRequest> {
+        if self.waiting == 0 {
+            return None;
+        }
+        let is_match = |queue: &Queue| queue.waiting.front().is_some_and(|(since, _)| condition(queue, *since));
         let queue = self.queues.iter().position(is_match)?;
         Some(self.take(queue))
     }
@@ -353,16 +407,13 @@ mod tests {
     }
 
     fn enqueue(cost_limits: &mut CostLimits, now: Instant, request: WriteRequest) {
-        assert!(
-            matches!(cost_limits.enqueue(now, request), Queued::Waiting),
-            "its kind is limited, and the queue has room"
-        );
+        assert!(cost_limits.enqueue(now, Rank::LAST, request).is_none(), "the queue has room");
     }
 
     /// Admits every command that may enter the log.
     fn enter(cost_limits: &mut CostLimits, now: Instant, limit_bytes: u64) -> VecDeque<(Instant, Cost)> {
         let mut entered = VecDeque::new();
-        while let Some(request) = cost_limits.next(now, limit_bytes, |_| true) {
+        while let Some(request) = cost_limits.next(now, limit_bytes, |_, _| true) {
             let cost = cost_limits.cost(now, &request.command);
             cost_limits.on_appended(cost);
             entered.push_back((now, cost));
@@ -415,7 +466,7 @@ mod tests {
         cost_limits.on_finished(entered[1].1);
         assert_eq!(entered[1].1.commands, [0, 1, 0]);
         assert_eq!(enter(&mut cost_limits, now, 0).len(), 1, "the next delete");
-        assert!(cost_limits.next(now, u64::MAX, |_| false).is_none(), "what is not admitted does not enter");
+        assert!(cost_limits.next(now, u64::MAX, |_, _| false).is_none(), "what is not admitted does not enter");
         assert_eq!(enter(&mut cost_limits, now, u64::MAX).len(), 1);
     }
 
@@ -423,7 +474,7 @@ mod tests {
     fn of_large_writes_there_is_no_more_in_the_log_than_gets_done_in_time() {
         let (mut cost_limits, now) = (CostLimits::new(&DriverSizes::default()), Instant::ORIGIN);
         let put = |bytes: usize| request(&Command::Put(Put::new(b"k", &vec![7; bytes])));
-        assert!(matches!(cost_limits.enqueue(now, put(30 << 10)), Queued::Unlimited(_)), "a small put has no limit");
+        assert!(!CostLimits::is_limited(cost_limits.cost(now, &put(30 << 10).command)), "a small put has no limit");
         (0..20).for_each(|_| enqueue(&mut cost_limits, now, put(1 << 20)));
         let entered = enter(&mut cost_limits, now, 5 << 20);
         assert_eq!(entered.len(), 4, "each has a header, so a fifth is over");
@@ -474,7 +525,7 @@ mod tests {
         let (mut cost_limits, now) = (CostLimits::new(&DriverSizes::default()), Instant::ORIGIN);
         let put = || request(&Command::Put(Put::new(b"k", &vec![7; 30 << 20])));
         (0..4).for_each(|_| enqueue(&mut cost_limits, now, put()));
-        assert!(matches!(cost_limits.enqueue(now, put()), Queued::Refused(_)));
+        assert!(cost_limits.enqueue(now, Rank::LAST, put()).is_some());
         enqueue(&mut cost_limits, now, swap());
         assert!(cost_limits.pop().is_some(), "the small one");
         assert!(cost_limits.pop().is_some());

@@ -8,5 +8,7 @@ pub(super) mod compaction;
 pub(super) mod cost_limits;
 pub(super) mod log_retention;
 pub(super) mod quota;
+pub(super) mod ranks;
 mod revision_times;
 pub(super) mod settings;
+pub(super) mod window;

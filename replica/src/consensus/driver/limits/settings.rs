@@ -13,14 +13,15 @@
 
 use super::compaction::{Retention, SpaceLimits};
 use crate::consensus::driver::{Driver, Host, WriteRefusal};
+use bytes::Bytes;
 use protocol::internal::formats::human_bytes;
 use protocol::internal::operations;
-use protocol::internal::settings::{HEARTBEATS_PER_TIMEOUT_MIN, PRIORITY_DEFAULT, Setting, SettingValues};
+use protocol::internal::settings::{HEARTBEATS_PER_TIMEOUT_MIN, PRIORITY_DEFAULT, QUOTAS_MAX, Setting, SettingValues};
 use raft::{Instant, LogIndex, LogPosition, NodeId, Role, Timing};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use storage::internal::{Command, FORMAT_WITH_SETTINGS, StoredSettings};
+use storage::internal::{Command, FORMAT_WITH_SETTINGS, QuotaKind, StoredSettings};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// An election takes two round trips and two writes to the disk. A lower timeout must leave time for
@@ -71,7 +72,7 @@ impl FileSettings {
 }
 
 /// A change that an operator requests. The caller has checked the range of the value.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SettingsEdit {
     /// Overrides the files.
     Set(Setting, u64),
@@ -79,6 +80,8 @@ pub enum SettingsEdit {
     Unset(Setting),
     /// Changes the leader priority of a member.
     Priority(NodeId, u32),
+    /// Sets the maximum of each of these quotas, or removes the quota.
+    Quotas(Vec<(QuotaKind, Bytes, Option<u64>)>),
 }
 
 /// Why a change was not made, or may not have been made.
@@ -232,6 +235,11 @@ impl<H: Host> Driver<H> {
                 Some(_) => self.check_files_match(setting).and_then(|()| self.check_workable(now, setting, &stored)),
                 None => Ok(()),
             },
+            SettingsEdit::Quotas(quotas) => {
+                quotas.into_iter().for_each(|(kind, subject, max)| stored.quotas.set(kind, subject, max));
+                let too_many = || format!("a cluster can have at most {QUOTAS_MAX} quotas; remove some first");
+                (stored.quotas.iter().count() <= QUOTAS_MAX).then_some(()).ok_or_else(too_many)
+            }
             SettingsEdit::Priority(member, priority) => {
                 stored.priorities.insert(member.0, priority);
                 status.membership.contains(member).then_some(()).ok_or_else(|| format!("node {member} is not a member"))

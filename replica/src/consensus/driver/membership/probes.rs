@@ -140,7 +140,7 @@ impl<H: Host> Driver<H> {
     }
 
     /// Estimates a commit as one write to the disk, and one round trip to the closest majority.
-    fn commit_time(&self, now: Instant, replies_min: usize) -> Option<Duration> {
+    pub(in crate::consensus::driver) fn commit_time(&self, now: Instant, replies_min: usize) -> Option<Duration> {
         let status = self.node.status();
         let voters = status.membership.voters();
         let distance = |voter: &NodeId| {

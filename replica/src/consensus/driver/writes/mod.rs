@@ -3,13 +3,16 @@
 //! All reasons to reject a write *before it enters the log* are checked here, in this order:
 //! whether this node is the leader, whether the command's format is in effect, whether there is
 //! space (`quota.rs`), and whether the write can complete in time (`admission.rs`,
-//! `cost_limits.rs`). The Raft core decides last; a write that it rejects never enters the log
-//! either.
+//! `cost_limits.rs`, `window.rs`). The Raft core decides last; a write that it rejects never enters
+//! the log either. A renewal of a lease neither waits nor is rejected because of the load.
 
+pub(super) mod early_renewals;
 pub(super) mod forwarding;
 
-use super::limits::cost_limits::{Cost, LIMIT_TIME, Queued};
+use super::limits::cost_limits::{Cost, CostLimits, LIMIT_TIME};
+use super::limits::ranks::Rank;
 use super::{Driver, EntryWaiters, Host, ORPHAN_TIMEOUT, WriteRefusal, WriteRequest};
+use protocol::internal::CallerKey;
 use raft::{Event, Instant, LogIndex, LogPosition, ProposeError, Role, Term};
 use std::time::Duration;
 use storage::internal::{Command, EncodedCommand, VALUES_IN_MEMORY_MAX};
@@ -19,19 +22,33 @@ const OVERLOAD_LOG_INTERVAL: Duration = Duration::from_secs(10);
 impl<H: Host> Driver<H> {
     /// Accepts or rejects a write.
     pub(super) fn on_write(&mut self, now: Instant, request: WriteRequest) {
+        self.on_write_of(now, request.source.as_ref().map(|source| source.key()), request);
+    }
+
+    /// A write without a caller comes from a node itself.
+    fn on_write_of(&mut self, now: Instant, caller: Option<CallerKey>, request: WriteRequest) {
         if let Err(refusal) = self.check_write(&request.command) {
             return (request.waiter)(Err(refusal));
         }
-        let request = match self.cost_limits.enqueue(now, request) {
-            Queued::Waiting => return self.admit_queued(now),
-            Queued::Refused(request) => return self.refuse_for_load(now, request),
-            Queued::Unlimited(request) => request,
-        };
         let cost = self.cost_limits.cost(now, &request.command);
-        if self.admission.admits(now, cost.total()) {
-            self.add_to_batch(now, request);
-        } else {
-            self.refuse_for_load(now, request);
+        let rank = caller.map_or(Rank::FIRST, |caller| self.ranks.record(now, caller, cost.weight()));
+        if request.command.is_renewal() {
+            return self.add_to_batch(now, request, cost);
+        }
+        if !CostLimits::is_limited(cost) {
+            let bytes_ahead = self.cost_limits.bytes_ahead_of(rank);
+            if !self.admission.admits(now, bytes_ahead + cost.total()) {
+                return self.refuse_for_load(now, request);
+            }
+            if bytes_ahead == 0 && self.window.admits(cost, self.ranks.must_yield(rank)) {
+                return self.add_to_batch(now, request, cost);
+            }
+        }
+        match self.cost_limits.enqueue(now, rank, request) {
+            Some(request) => self.refuse_for_load(now, request),
+            None if CostLimits::is_limited(cost) => self.admit_queued(now),
+            // Only the end of an apply job makes the window accept more.
+            None => {}
         }
     }
 
@@ -39,13 +56,14 @@ impl<H: Host> Driver<H> {
     /// may no longer enter the log.
     pub(super) fn admit_queued(&mut self, now: Instant) {
         loop {
-            let (cost_limits, admission) = (&mut self.cost_limits, &mut self.admission);
+            let Driver { cost_limits, admission, window, ranks, .. } = self;
             let limit_bytes = admission.capacity_in(LIMIT_TIME);
-            let Some(request) = cost_limits.next(now, limit_bytes, |cost| admission.admits(now, cost.total())) else {
-                break;
-            };
+            let admits =
+                |rank, cost: Cost| window.admits(cost, ranks.must_yield(rank)) && admission.admits(now, cost.total());
+            let Some(request) = cost_limits.next(now, limit_bytes, admits) else { break };
+            let cost = cost_limits.cost(now, &request.command);
             match self.check_write(&request.command) {
-                Ok(()) => self.add_to_batch(now, request),
+                Ok(()) => self.add_to_batch(now, request, cost),
                 Err(refusal) => (request.waiter)(Err(refusal)),
             }
         }
@@ -62,10 +80,8 @@ impl<H: Host> Driver<H> {
     fn refuse_for_load(&mut self, now: Instant, request: WriteRequest) {
         if self.overload_logged_at.is_none_or(|at| now.since(at) >= OVERLOAD_LOG_INTERVAL) {
             self.overload_logged_at = Some(now);
-            let source = request.source.as_deref();
             tracing::info!(
-                certificate = source.and_then(|source| source.certificate.as_deref()),
-                address = source.and_then(|source| source.address).map(tracing::field::display),
+                caller = request.source.as_deref().map(tracing::field::display),
                 bytes = request.command.bytes_len(),
                 "a write was rejected because the cluster is overloaded"
             );
@@ -84,8 +100,8 @@ impl<H: Host> Driver<H> {
     }
 
     /// Adds a write to the next entry.
-    fn add_to_batch(&mut self, now: Instant, request: WriteRequest) {
-        let WriteRequest { command, waiter, .. } = request;
+    fn add_to_batch(&mut self, now: Instant, request: WriteRequest, mut cost: Cost) {
+        let WriteRequest { command, mut waiter, .. } = request;
         let bytes = command.bytes_len();
         // An entry is applied as a whole, so the values of all its commands are in memory together.
         let values_in_memory = self.batch_values_in_memory.saturating_add(command.values_in_memory());
@@ -97,7 +113,7 @@ impl<H: Host> Driver<H> {
         if command.is_growth() {
             self.space.quota.add_usage(bytes as u64);
         }
-        let cost = self.cost_limits.cost(now, &command);
+        self.window.on_appended(now, &mut cost);
         self.admission.on_accepted(now, cost.total());
         self.cost_limits.on_appended(cost);
         self.batch_cost += cost;
@@ -107,6 +123,9 @@ impl<H: Host> Driver<H> {
         self.incoming.on_batched(&command);
         if command.is_repeatable() {
             self.batch_repeatable.push(self.batch_waiters.len());
+        }
+        if command.is_renewal() {
+            waiter = self.renewals.on_batched(self.batch_waiters.len(), waiter);
         }
         self.batch_waiters.push(waiter);
         if command.ends_entry() {
@@ -128,6 +147,7 @@ impl<H: Host> Driver<H> {
     fn release_capacity(&mut self, now: Instant, cost: Cost) {
         self.admission.release_capacity(now, cost.total());
         self.cost_limits.on_finished(cost);
+        self.window.on_finished(cost);
     }
 
     /// Proposes an internal command of the leader as a separate entry. Returns its position, or
@@ -192,6 +212,7 @@ impl<H: Host> Driver<H> {
         let repeatable = std::mem::take(&mut self.batch_repeatable);
         let cost = std::mem::take(&mut self.batch_cost);
         self.batch_values_in_memory = 0;
+        self.renewals.on_proposal(answer.as_ref().ok().copied());
         self.announce_waiting_followers(answer.as_ref().ok().map(|position| position.index));
         match answer {
             Ok(position) => {

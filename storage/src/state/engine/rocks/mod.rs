@@ -163,6 +163,10 @@ impl RocksEngine {
         })
     }
 
+    pub(in crate::state) fn block_cache_bytes(&self) -> u64 {
+        self.database().block_cache_bytes()
+    }
+
     /// Fails with the cause if no more writes are accepted because a flush or a RocksDB compaction
     /// has failed.
     pub fn check_background_work(&self) -> Result<(), EngineError> {

@@ -23,6 +23,8 @@ pub(in crate::consensus::driver) struct Outgoing {
     unsent: Vec<WriteRequest>,
     timer: BatchTimer,
     batch: BatchEncoder,
+    /// The keys of the callers of the commands in the batch.
+    callers: Vec<u32>,
     next_number: u64,
     /// Whether a renewal may be among the pending writes.
     has_renewals: bool,
@@ -36,6 +38,7 @@ impl Outgoing {
             unsent: Vec::new(),
             timer: BatchTimer::default(),
             batch: BatchEncoder::new(),
+            callers: Vec::new(),
             next_number: 0,
             has_renewals: false,
             pending: PendingWrites::new(process),
@@ -105,12 +108,13 @@ impl<H: Host> Driver<H> {
         self.outgoing.has_renewals |= unsent.iter().any(|request| request.command.is_renewal());
         let mut unsent = unsent.into_iter().peekable();
         while unsent.peek().is_some() {
-            let Outgoing { batch, next_number, pending, .. } = &mut self.outgoing;
+            let Outgoing { batch, callers, next_number, pending, .. } = &mut self.outgoing;
             let (first, bytes_max) = (*next_number, self.sizes.entry_bytes_max);
             while let Some(request) = unsent
                 .next_if(|request| batch.is_empty() || batch.bytes_len() + request.command.bytes_len() <= bytes_max)
             {
                 batch.append_forwarded(&request.command, ForwardTag { process: pending.process, number: *next_number });
+                callers.extend(request.source.as_ref().map(|source| source.key()).unwrap_or_default().0);
                 pending.lock().insert(*next_number, Pending { request, term, sent_at: now });
                 *next_number += 1;
             }
@@ -136,13 +140,14 @@ impl<H: Host> Driver<H> {
 
     /// Sends the batch, which may be empty. Returns false if it was certainly not sent.
     fn send_writes(&mut self, leader: NodeId, term: Term, first: u64) -> bool {
-        let Outgoing { batch, pending, .. } = &mut self.outgoing;
+        let Outgoing { batch, callers, pending, .. } = &mut self.outgoing;
         let writes = Writes {
             process: pending.process,
             first,
             oldest: pending.lock().first_key_value().map_or(first, |(number, _)| *number),
             limits_digest: self.settings.limits_digest,
             batch: if batch.is_empty() { bytes::Bytes::new() } else { batch.take() },
+            callers: std::mem::take(callers),
         };
         self.host.send_to_replica(leader, ReplicaMessage { term: term.0, body: Some(Body::Writes(writes)) })
     }

@@ -2,8 +2,8 @@
 
 use crate::consensus::driver::{Driver, Host, WriteRefusal, WriteRequest};
 use parking_lot::Mutex;
-use protocol::internal::Source;
 use protocol::internal::replica::{Declined, Numbers, ReplicaMessage, Writes, replica_message::Body};
+use protocol::internal::{CallerKey, Source};
 use raft::{Instant, LogIndex, NodeId, Term};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -91,7 +91,7 @@ impl<H: Host> Driver<H> {
         }
         let new = || Sender {
             node: from,
-            source: Arc::new(Source { certificate: Some(format!("node {from}")), address: None }),
+            source: Arc::new(Source::new(Some(format!("node {from}").into()), None)),
             next: oldest,
             declined: VecDeque::new(),
             unreported: 0,
@@ -112,6 +112,7 @@ impl<H: Host> Driver<H> {
         let missed = std::mem::replace(&mut sender.next, end);
         sender.decline(missed, if is_acceptable { first } else { end });
         let source = sender.source.clone();
+        let mut callers = writes.callers.as_chunks().0.iter().copied().map(CallerKey);
         for (command, number) in commands.into_iter().zip(first..).filter(|_| is_acceptable) {
             let refused = self.incoming.refused.clone();
             let waiter = Box::new(move |result: Result<_, WriteRefusal>| {
@@ -119,7 +120,8 @@ impl<H: Host> Driver<H> {
                     refused.lock().push(ForwardTag { process, number });
                 }
             });
-            self.on_write(now, WriteRequest { command, source: Some(source.clone()), waiter });
+            let caller = callers.next().filter(|caller| *caller != CallerKey::default()).unwrap_or(source.key());
+            self.on_write_of(now, Some(caller), WriteRequest { command, source: Some(source.clone()), waiter });
         }
         self.report_declined_to(process);
     }

@@ -32,8 +32,8 @@ use rocksdb::checkpoint::Checkpoint;
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use rocksdb::{
     BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB,
-    DBCompressionType, DBPinnableSlice, DBRawIterator, FlushOptions, LiveFile, Options, ReadOptions, ReadTier,
-    WriteBatch, WriteOptions,
+    DBCompressionType, DBPinnableSlice, DBRawIterator, FlushOptions, LiveFile, LruCacheOptions, Options, ReadOptions,
+    ReadTier, WriteBatch, WriteOptions,
 };
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -47,6 +47,10 @@ const LEVEL0_FILES: [i32; 3] = [8, 24, 48];
 /// the other tables would accumulate meanwhile, until flushes had to wait. RocksDB runs a second
 /// automatic compaction only under pressure, for example when a table has 12 files at level 0.
 const THROTTLED_JOBS: u32 = 1;
+/// The filter of a file with small rows has several megabytes. A shard that is smaller than that
+/// cannot keep it, and every lookup would read it again.
+const CACHE_SHARD_BYTES_MIN: usize = 8 << 20;
+const CACHE_SHARDS_MAX: usize = 64;
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 const BLOCK_BYTES: usize = 8 << 10;
 /// Files are written back to disk in pieces of this size, so that no large write-back delays the
@@ -186,6 +190,11 @@ impl Database {
         })
     }
 
+    /// All column families share one cache.
+    pub(super) fn block_cache_bytes(&self) -> u64 {
+        self.db.property_int_value("rocksdb.block-cache-usage").ok().flatten().unwrap_or(0)
+    }
+
     /// Fails with the cause if RocksDB accepts no more writes because a flush or a compaction has
     /// failed. RocksDB reports this only to writers, so this writes an empty batch.
     pub(super) fn check_background_work(&self) -> Result<(), EngineError> {
@@ -264,7 +273,7 @@ impl Database {
     }
 
     pub(super) fn open_as(directory: &Path, options: &RocksOptions, access: &Access) -> Result<Database, EngineError> {
-        let cache = Cache::new_lru_cache(options.block_cache_bytes.max(8 << 20));
+        let cache = block_cache(options.block_cache_bytes.max(8 << 20));
         let (horizon, throttle) = (Horizon::default(), Throttle::default());
         let family = |table| {
             let mut family = table_options(table, options, &cache);
@@ -357,6 +366,13 @@ fn database_options(options: &RocksOptions) -> Options {
     database.set_keep_log_file_num(INFO_LOG_FILES_MAX);
     database.set_stats_dump_period_sec(0);
     database
+}
+
+fn block_cache(bytes: usize) -> Cache {
+    let mut options = LruCacheOptions::default();
+    options.set_capacity(bytes);
+    options.set_num_shard_bits(clamp_i32((bytes / CACHE_SHARD_BYTES_MIN).clamp(1, CACHE_SHARDS_MAX).ilog2()));
+    Cache::new_lru_cache_opts(&options)
 }
 
 /// The layout of a table's files, whether RocksDB writes them or they are ingested.

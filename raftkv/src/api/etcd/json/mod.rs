@@ -5,28 +5,25 @@
 //! the call is then handled like any external gRPC call. Bytes are encoded as base64, and 64-bit
 //! numbers as strings.
 
+mod responses;
+
 use super::EtcdApi;
 use super::errors::request_too_large;
+use super::grpc::start_message;
 use crate::service::caller::ApiClient;
 use axum::body::Body;
-use axum::http::uri::PathAndQuery;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use futures_util::stream::{BoxStream, StreamExt, iter, once};
+use futures_util::stream::{BoxStream, StreamExt, iter, unfold};
 use prost::Message;
-use prost_reflect::{
-    DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions,
-};
+use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, MethodDescriptor};
 use protocol::internal::formats::count_json_parts;
+use responses::Transcoder;
 use serde_json::value::RawValue;
 use serde_json::{Deserializer, json};
 use std::collections::HashMap;
-use std::convert::Infallible;
-use std::future::ready;
 use std::sync::Arc;
-use tonic::client::Grpc;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder, Streaming};
-use tonic::{Code, Request, Status};
+use tonic::{Code, Status};
 
 /// The prefix of all gateway paths.
 pub(crate) const JSON_PREFIX: &str = "/v3/";
@@ -99,9 +96,9 @@ pub(crate) struct JsonCalls {
 
 /// The response to a call.
 pub(crate) enum JsonAnswer {
-    One(Vec<u8>),
-    /// One line for each message.
-    Many(BoxStream<'static, Vec<u8>>),
+    Whole(Vec<u8>),
+    /// One large message, or one line for each message of a stream. An error means that a message is incomplete.
+    Parts(BoxStream<'static, Result<Vec<u8>, Status>>),
 }
 
 impl JsonCalls {
@@ -122,18 +119,32 @@ impl JsonCalls {
             // This counts each compare as half a part. The exact number is checked later.
             self.api.check_transaction_parts(count_json_parts(text))?;
         }
-        let messages = read(method, text)?;
-        let full_name = format!("/{}/{}", method.parent_service().full_name(), method.name());
-        let full_name = PathAndQuery::try_from(full_name).expect("names of services are paths");
-        let (request, api) = (Request::new(iter(messages)), self.api.clone());
-        let services = tower::service_fn(move |call: axum::http::Request<tonic::body::Body>| {
-            let (api, client) = (api.clone(), client.clone());
-            async move { Ok::<_, Infallible>(api.serve(client, Arc::default(), call.map(Body::new)).await) }
-        });
-        let mut services = Grpc::new(services).max_decoding_message_size(usize::MAX);
-        services.ready().await.unwrap_or_else(|never| match never {});
-        let answers = services.streaming(request, full_name, JsonCodec { answer: method.output() }).await?.into_inner();
-        if method.is_server_streaming() { stream(answers).await } else { one(answers).await }
+        let encode = |message: &DynamicMessage| start_message(message.encoded_len(), message);
+        let body = read(method, text)?.iter().map(encode).collect::<Result<Vec<_>, _>>()?.concat();
+        let request = axum::http::Request::post(format!("/{}/{}", method.parent_service().full_name(), method.name()));
+        let request = request.body(Body::from(body)).expect("names of services are paths");
+        let (head, body) = self.api.serve(client, Arc::default(), request).await.into_parts();
+        if let Some(status) = Status::from_header_map(&head.headers).filter(|status| status.code() != Code::Ok) {
+            return Err(status);
+        }
+        // An error before the first message becomes the whole response.
+        let mut transcoder = Transcoder::new(method, body);
+        let Some(first) = transcoder.next().await? else { return Ok(JsonAnswer::Whole(Vec::new())) };
+        if method.is_server_streaming() || transcoder.is_within_message() {
+            let rest = unfold(Some(transcoder), next_part);
+            return Ok(JsonAnswer::Parts(iter([Ok(first)]).chain(rest).boxed()));
+        }
+        // An error may come after the message.
+        transcoder.next().await.map(|_| JsonAnswer::Whole(first))
+    }
+}
+
+async fn next_part(transcoder: Option<Transcoder>) -> Option<(Result<Vec<u8>, Status>, Option<Transcoder>)> {
+    let mut transcoder = transcoder?;
+    match transcoder.next().await.transpose()? {
+        Ok(json) => Some((Ok(json), Some(transcoder))),
+        Err(status) if transcoder.is_within_message() => Some((Err(status), None)),
+        Err(status) => Some((Ok(error_line(&status)), None)),
     }
 }
 
@@ -181,49 +192,9 @@ fn read(method: &MethodDescriptor, text: &str) -> Result<Vec<DynamicMessage>, St
     Ok(messages)
 }
 
-async fn one(mut answers: Streaming<DynamicMessage>) -> Result<JsonAnswer, Status> {
-    let answer = answers.message().await?.ok_or_else(|| Status::internal("the call returned no response"))?;
-    // An error may come after the message.
-    answers.message().await?;
-    let mut json = Vec::new();
-    write(&answer, &mut json);
-    Ok(JsonAnswer::One(json))
-}
-
-async fn stream(mut answers: Streaming<DynamicMessage>) -> Result<JsonAnswer, Status> {
-    // An error before the first message becomes the whole response.
-    let Some(first) = answers.message().await? else { return Ok(JsonAnswer::One(Vec::new())) };
-    let answers = once(ready(Ok(first))).chain(answers);
-    let lines = answers.map(|answer| match answer {
-        Ok(answer) => line(|out| {
-            out.extend(b"{\"result\":");
-            write(&answer, out);
-            out.push(b'}');
-        }),
-        Err(status) => error_line(&status),
-    });
-    Ok(JsonAnswer::Many(lines.boxed()))
-}
-
 /// Returns the line that ends a stream with an error.
 pub(super) fn error_line(status: &Status) -> Vec<u8> {
-    line(|out| out.extend(json!({ "error": error_json(status) }).to_string().into_bytes()))
-}
-
-fn line(write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
-    let mut out = Vec::new();
-    write(&mut out);
-    out.push(b'\n');
-    out
-}
-
-/// Writes a message as JSON, with the field names of the proto files. Fields with default values
-/// are omitted.
-fn write(message: &DynamicMessage, out: &mut Vec<u8>) {
-    let options = SerializeOptions::new().use_proto_field_name(true);
-    message
-        .serialize_with_options(&mut serde_json::Serializer::new(out), &options)
-        .expect("every message of these services can be written as JSON");
+    format!("{}\n", json!({ "error": error_json(status) })).into_bytes()
 }
 
 fn error_json(status: &Status) -> serde_json::Value {
@@ -248,51 +219,6 @@ pub(crate) fn refused(status: &Status) -> Response {
     (code, [(header::CONTENT_TYPE, "application/json")], error_json(status).to_string()).into_response()
 }
 
-/// Encodes and decodes messages whose type is known only at run time.
-struct JsonCodec {
-    answer: MessageDescriptor,
-}
-
-impl Codec for JsonCodec {
-    type Encode = DynamicMessage;
-    type Decode = DynamicMessage;
-    type Encoder = MessageEncoder;
-    type Decoder = MessageDecoder;
-
-    fn encoder(&mut self) -> MessageEncoder {
-        MessageEncoder
-    }
-
-    fn decoder(&mut self) -> MessageDecoder {
-        MessageDecoder { message: self.answer.clone() }
-    }
-}
-
-struct MessageEncoder;
-
-impl Encoder for MessageEncoder {
-    type Item = DynamicMessage;
-    type Error = Status;
-
-    fn encode(&mut self, message: DynamicMessage, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        message.encode(out).map_err(|error| Status::internal(error.to_string()))
-    }
-}
-
-struct MessageDecoder {
-    message: MessageDescriptor,
-}
-
-impl Decoder for MessageDecoder {
-    type Item = DynamicMessage;
-    type Error = Status;
-
-    fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<DynamicMessage>, Status> {
-        let message = DynamicMessage::decode(self.message.clone(), bytes);
-        message.map(Some).map_err(|error| Status::internal(error.to_string()))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -303,7 +229,7 @@ mod tests {
         let range = &methods["kv/range"];
         let written = |text| {
             let mut out = Vec::new();
-            write(&read(range, text).unwrap()[0], &mut out);
+            responses::write(&read(range, text).unwrap()[0], &mut out);
             String::from_utf8(out).unwrap()
         };
         assert_eq!(written(""), "{}");

@@ -1,5 +1,7 @@
 //! The requests that have a single response, and their responses.
 
+pub(crate) mod source;
+
 use crate::proto::client as wire;
 
 /// A request with a single reply. Scans and watches have many replies, and streams of their own.
@@ -192,15 +194,4 @@ fn can_write(transaction: &wire::Transaction) -> bool {
         Some(Kind::Transaction(transaction)) => can_write(transaction),
         Some(Kind::Range(_)) | None => false,
     })
-}
-
-/// The connection on which a request has arrived. It tells clients apart, even if they share a user or
-/// have none.
-#[derive(Debug, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
-pub struct Source {
-    /// The name in the client's certificate.
-    pub certificate: Option<String>,
-    /// The client's end of the connection. It is unknown for a command that a member has forwarded.
-    pub address: Option<std::net::SocketAddr>,
 }

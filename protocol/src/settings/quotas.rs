@@ -1,0 +1,67 @@
+//! The kinds of quotas, and how people read them (`docs/operations/quotas.md`).
+
+use crate::formats::{human_bytes, quoted};
+use crate::internal::control::QuotaKind;
+use crate::proto::client::{Error, ErrorCode};
+
+/// The maximum number of quotas in a cluster.
+pub const QUOTAS_MAX: usize = 1024;
+/// The maximum length of a quota's prefix or user name.
+pub const QUOTA_SUBJECT_BYTES_MAX: usize = 1024;
+/// Every message about an exceeded quota begins with these words.
+const EXCEEDED: &str = "quota exceeded: ";
+
+impl QuotaKind {
+    /// Returns the name in the options and the output of `raftkv-cli quota`.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            QuotaKind::Unknown => "unknown",
+            QuotaKind::Bytes => "bytes",
+            QuotaKind::Keys => "keys",
+            QuotaKind::Rate => "rate",
+            QuotaKind::Leases => "leases",
+            QuotaKind::Watches => "watches",
+            QuotaKind::Connections => "connections",
+        }
+    }
+
+    /// Whether the subject of such a quota is a prefix. Otherwise it is a user.
+    #[must_use]
+    pub fn is_of_prefix(self) -> bool {
+        matches!(self, QuotaKind::Bytes | QuotaKind::Keys)
+    }
+
+    /// Formats an amount of this kind.
+    #[must_use]
+    pub fn show(self, amount: u64) -> String {
+        if self == QuotaKind::Bytes { human_bytes(amount) } else { amount.to_string() }
+    }
+
+    /// Returns the error for a request that would exceed a quota of this kind.
+    #[must_use]
+    pub fn exceeded(self, subject: &[u8], max: u64) -> Box<Error> {
+        let (subject, max) = (quoted(subject), self.show(max));
+        let (cause, remedy) = match self {
+            QuotaKind::Bytes => (format!("the keys and values under {subject} may have {max}"), "delete keys"),
+            QuotaKind::Keys => (format!("the prefix {subject} may have {max} keys"), "delete keys"),
+            QuotaKind::Rate => (format!("user {subject} may send {max} requests per second to a node"), "retry later"),
+            QuotaKind::Leases => (format!("user {subject} may have {max} leases"), "revoke some"),
+            QuotaKind::Watches | QuotaKind::Connections | QuotaKind::Unknown => {
+                (format!("user {subject} may have {max} {} on a node", self.name()), "close some")
+            }
+        };
+        let is_transient = matches!(self, QuotaKind::Rate | QuotaKind::Connections);
+        Box::new(Error {
+            code: if is_transient { ErrorCode::Unavailable } else { ErrorCode::TooMany }.into(),
+            message: format!("{EXCEEDED}{cause}; {remedy}, or raise the quota with `raftkv-cli quota set`"),
+            ..Error::default()
+        })
+    }
+}
+
+/// Whether an error comes from [`QuotaKind::exceeded`].
+#[must_use]
+pub fn is_quota_exceeded(error: &Error) -> bool {
+    error.message.starts_with(EXCEEDED)
+}

@@ -1,0 +1,28 @@
+//! Runs long computations of single callers with a low priority, so that they do not delay short requests
+//! on a machine with few cores.
+
+use std::sync::LazyLock;
+use tokio::runtime::{Builder, Runtime};
+use tokio::task::JoinHandle;
+
+/// This gives a thread about a tenth of the usual share of a busy core, and all of an idle core.
+const NICE_INCREMENT: i32 = 10;
+
+/// Only its blocking threads are used. An unprivileged thread cannot raise its priority again, so these
+/// threads cannot belong to the node's runtime.
+static THREADS: LazyLock<Option<Runtime>> = LazyLock::new(|| {
+    let lower_priority = || {
+        if let Err(error) = rustix::process::nice(NICE_INCREMENT) {
+            tracing::debug!(%error, "cannot lower the priority of a background thread");
+        }
+    };
+    Builder::new_current_thread().thread_name("background").on_thread_start(lower_priority).build().ok()
+});
+
+/// Like [`tokio::task::spawn_blocking`], with a low priority.
+pub(crate) fn spawn<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    match &*THREADS {
+        Some(threads) => threads.spawn_blocking(work),
+        None => tokio::task::spawn_blocking(work),
+    }
+}

@@ -1,0 +1,208 @@
+//! Measures which callers and which prefixes cause the load of a node, for `raftkv-cli top`.
+//!
+//! Requests are counted only during a measurement, so they cost nothing more while nobody looks.
+
+use super::accounts::{Account, Accounts, account_of};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use prost::Message;
+use protocol::internal::Source;
+use protocol::internal::operations::{CallerLoad, Load, PrefixLoad};
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+use storage::state::StateReader;
+use tokio::time::{Instant, sleep};
+use transport::proto::client as wire;
+use transport::{Request, Response};
+
+const MEASURED_TIME: Duration = Duration::from_secs(1);
+/// When this many prefixes are counted, the less busy half of them is forgotten.
+const PREFIXES_MAX: usize = 4096;
+/// A prefix consists of at most this many folders and bytes.
+const PREFIX_FOLDERS_MAX: usize = 2;
+const PREFIX_BYTES_MAX: usize = 128;
+
+/// The measurements of one node.
+#[derive(Default)]
+pub(crate) struct LoadMeter {
+    is_measuring: AtomicBool,
+    prefixes: Arc<Mutex<HashMap<Bytes, PrefixLoad>>>,
+    /// The last result and its time. The lock is held during a measurement.
+    last: tokio::sync::Mutex<Option<(Instant, Load)>>,
+}
+
+/// What is counted of a request.
+pub(crate) struct Traffic<'a> {
+    key: Option<&'a [u8]>,
+    is_write: bool,
+    bytes: usize,
+}
+
+/// Counts the responses to one request.
+pub(crate) struct Tally {
+    account: Arc<Account>,
+    prefix: Option<Bytes>,
+    prefixes: Arc<Mutex<HashMap<Bytes, PrefixLoad>>>,
+}
+
+/// Ends a measurement even if its client has left.
+struct Measuring<'a>(&'a AtomicBool);
+
+impl Drop for Measuring<'_> {
+    fn drop(&mut self) {
+        self.0.store(false, Relaxed);
+    }
+}
+
+impl LoadMeter {
+    /// Counts a request if a measurement is in progress.
+    pub(crate) fn count<'a>(
+        &self,
+        source: Option<&Arc<Source>>,
+        traffic: impl FnOnce() -> Traffic<'a>,
+    ) -> Option<Box<Tally>> {
+        let account = account_of(source.filter(|_| self.is_measuring.load(Relaxed)))?.clone();
+        let Traffic { key, is_write, bytes } = traffic();
+        account.requests.fetch_add(1, Relaxed);
+        account.bytes_in.fetch_add(bytes as u64, Relaxed);
+        let prefix = key.map(|key| Bytes::copy_from_slice(prefix_of(key)));
+        if let Some(prefix) = &prefix {
+            let mut prefixes = self.prefixes.lock();
+            if prefixes.len() >= PREFIXES_MAX {
+                let mut all: Vec<_> = prefixes.drain().collect();
+                all.sort_unstable_by_key(|(_, load)| load.reads + load.writes);
+                prefixes.extend(all.drain(PREFIXES_MAX / 2..));
+            }
+            let load = prefixes.entry(prefix.clone()).or_default();
+            *(if is_write { &mut load.writes } else { &mut load.reads }) += 1;
+            load.bytes += bytes as u64;
+        }
+        Some(Box::new(Tally { account, prefix, prefixes: self.prefixes.clone() }))
+    }
+
+    /// Measures for a second, or shares the measurement that is in progress.
+    pub(crate) async fn measure(&self, accounts: &Accounts, reader: &StateReader) -> Load {
+        let asked_at = Instant::now();
+        let mut last = self.last.lock().await;
+        if let Some((_, load)) = last.as_ref().filter(|(at, _)| *at >= asked_at) {
+            return load.clone();
+        }
+        self.prefixes.lock().clear();
+        accounts
+            .all()
+            .iter()
+            .flat_map(|(_, account)| traffic_of(account))
+            .for_each(|counter| counter.store(0, Relaxed));
+        self.is_measuring.store(true, Relaxed);
+        let measuring = Measuring(&self.is_measuring);
+        sleep(MEASURED_TIME).await;
+        drop(measuring);
+
+        let prefixes = std::mem::take(&mut *self.prefixes.lock());
+        let prefixes = prefixes.into_iter().map(|(prefix, load)| PrefixLoad { prefix, ..load }).collect();
+        let callers = accounts.all().into_iter().map(|((name, address), account)| {
+            let [requests, bytes_in, bytes_out, refusals] = traffic_of(&account).map(|counter| counter.load(Relaxed));
+            let [connections, watches] = [&account.held.connections, &account.held.watches].map(|it| it.load(Relaxed));
+            let caller = caller(name.as_deref().unwrap_or_default(), address);
+            CallerLoad { requests, bytes_in, bytes_out, refusals, connections, watches, ..caller }
+        });
+        let load = Load::combine([Load { callers: callers.chain(lease_holders(reader)).collect(), prefixes }]);
+        last.insert((Instant::now(), load)).1.clone()
+    }
+}
+
+impl Tally {
+    pub(crate) fn add_response(&self, response: &Response) {
+        #[expect(clippy::wildcard_enum_match_arm, reason = "the other responses have no keys or values")]
+        self.add_bytes(match response {
+            Response::Get(reply) => reply.encoded_len(),
+            Response::Put(reply) => reply.encoded_len(),
+            Response::Delete(reply) => reply.encoded_len(),
+            Response::Transaction(reply) => reply.encoded_len(),
+            Response::LeaseShow(reply) => reply.encoded_len(),
+            Response::LeaseList(reply) => reply.encoded_len(),
+            _ => 0,
+        });
+    }
+
+    pub(crate) fn add_bytes(&self, bytes: usize) {
+        self.account.bytes_out.fetch_add(bytes as u64, Relaxed);
+        if let Some(prefix) = &self.prefix
+            && let Some(load) = self.prefixes.lock().get_mut(prefix)
+        {
+            load.bytes += bytes as u64;
+        }
+    }
+}
+
+impl<'a> Traffic<'a> {
+    pub(crate) fn of(request: &'a Request) -> Traffic<'a> {
+        #[expect(clippy::wildcard_enum_match_arm, reason = "the other requests have no keys or values")]
+        let (key, bytes) = match request {
+            Request::Get(get) => return Traffic::of_read(&get.key),
+            Request::Put(put) => (Some(&put.key[..]), put.encoded_len()),
+            Request::Delete(delete) => (start_of(delete.range.as_ref()), delete.encoded_len()),
+            Request::Transaction(it) => (it.transaction.as_ref().and_then(first_key), it.encoded_len()),
+            _ => (None, 0),
+        };
+        Traffic { key, is_write: request.is_write(), bytes }
+    }
+
+    /// Describes a get, a scan or a watch that begins at this key.
+    pub(crate) fn of_read(key: &'a [u8]) -> Traffic<'a> {
+        Traffic { key: Some(key), is_write: false, bytes: key.len() }
+    }
+}
+
+fn start_of(range: Option<&wire::KeyRange>) -> Option<&[u8]> {
+    range.map(|range| &range.start[..])
+}
+
+fn first_key(transaction: &wire::Transaction) -> Option<&[u8]> {
+    use wire::operation::Kind;
+    transaction.success.iter().chain(&transaction.failure).find_map(|operation| match operation.kind.as_ref()? {
+        Kind::Put(put) => Some(&put.key[..]),
+        Kind::Delete(delete) => start_of(delete.range.as_ref()),
+        Kind::Range(scan) => start_of(scan.range.as_ref()),
+        Kind::Transaction(inner) => first_key(inner),
+    })
+}
+
+/// Returns the first folders of a key. A slash at the very beginning ends no folder.
+fn prefix_of(key: &[u8]) -> &[u8] {
+    let slashes = key.iter().enumerate().take(PREFIX_BYTES_MAX).skip(1).filter(|(_, byte)| **byte == b'/');
+    &key[..slashes.take(PREFIX_FOLDERS_MAX).last().map_or(0, |(position, _)| position + 1)]
+}
+
+fn traffic_of(account: &Account) -> [&AtomicU64; 4] {
+    [&account.requests, &account.bytes_in, &account.bytes_out, &account.refusals]
+}
+
+fn caller(name: &str, address: Option<IpAddr>) -> CallerLoad {
+    let address = address.map(|address| address.to_string()).unwrap_or_default();
+    CallerLoad { name: name.to_owned(), address, ..CallerLoad::default() }
+}
+
+fn lease_holders(reader: &StateReader) -> Vec<CallerLoad> {
+    reader.with_usage(|usage| {
+        let at_addresses = usage.leases.groups().filter(|(group, _)| group.address.is_some() && group.port.is_none());
+        at_addresses.map(|(group, leases)| CallerLoad { leases, ..caller(&group.name, group.address) }).collect()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_counts_for_its_first_two_folders() {
+        for (key, prefix) in
+            [("/registry/pods/a/b", "/registry/pods/"), ("a/b/c", "a/b/"), ("a/b", "a/"), ("a", ""), ("", "")]
+        {
+            assert_eq!(prefix_of(key.as_bytes()), prefix.as_bytes());
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! Responses that are larger than the buffers of a small node arrive complete.
+
+use super::put;
+use crate::common::https::{grpc, request};
+use crate::common::{Cluster, DEADLINE};
+use etcd_api::etcdserverpb::kv_client::KvClient;
+use etcd_api::etcdserverpb::watch_client::WatchClient;
+use etcd_api::etcdserverpb::watch_request::RequestUnion;
+use etcd_api::etcdserverpb::{DeleteRangeRequest, PutRequest, WatchCreateRequest, WatchRequest};
+use futures_util::stream::iter;
+use hyper::Request;
+use tokio::time::timeout;
+
+const KEYS: u8 = 120;
+const VALUE_BYTES: usize = 99_999;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_list_in_json_and_a_large_revision_of_a_watch_are_streamed_whole() {
+    let mut cluster = Cluster::provision(1);
+    cluster.nodes[0].set("resources", "memory_mib", 128);
+    cluster.start_all().await;
+    let channel = grpc(&cluster, &cluster.nodes[0], true).await;
+    let mut kv = KvClient::new(channel.clone());
+    for number in 0..KEYS {
+        let (key, value) = (vec![b'a', number].into(), vec![number; VALUE_BYTES].into());
+        kv.put(PutRequest { key, value, ..put("", "") }).await.unwrap();
+    }
+
+    let list = Request::post("/v3/kv/range").body(r#"{"key": "YQ==", "range_end": "Yg=="}"#.into()).unwrap();
+    let list = request(&cluster, &cluster.nodes[0], list).await.json();
+    let lengths = list["kvs"].as_array().unwrap().iter().map(|kv| kv["value"].as_str().unwrap().len());
+    assert!(lengths.eq([VALUE_BYTES / 3 * 4; KEYS as usize]));
+    assert_eq!((list["count"].as_str(), list["header"]["revision"].as_str()), (Some("120"), Some("121")));
+
+    let create = WatchCreateRequest { key: "a".into(), range_end: "b".into(), prev_kv: true, ..Default::default() };
+    let requests = iter([WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }]);
+    let mut watches = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
+    let mut stream = watches.watch(requests).await.unwrap().into_inner();
+    assert!(stream.message().await.unwrap().unwrap().created);
+    kv.delete_range(DeleteRangeRequest { key: "a".into(), range_end: "b".into(), ..Default::default() }).await.unwrap();
+    kv.put(put("a", "later")).await.unwrap();
+
+    let mut next = async || timeout(DEADLINE, stream.message()).await.unwrap().unwrap().unwrap();
+    let deleted = next().await;
+    assert!(!deleted.fragment && deleted.events.len() == usize::from(KEYS), "{} events", deleted.events.len());
+    for (number, event) in (0..).zip(deleted.events) {
+        assert!(event.prev_kv.unwrap().value == vec![number; VALUE_BYTES]);
+    }
+    assert_eq!(next().await.events[0].kv.as_ref().unwrap().value, "later");
+}

@@ -1,0 +1,189 @@
+//! Responds to renewals as soon as they are committed, while the state machine is busy with a long command.
+//!
+//! A delete of millions of keys takes seconds. A client that hears nothing about its renewal for that long
+//! gives up its lock, or does not send the next renewal. The outcome of a committed renewal is already
+//! determined, and the leader can predict it from the applied state if no committed entry that is still
+//! unapplied can end the lease or take away the permission to renew it. These entries are the *hazards*.
+//! Whenever there is a doubt, the renewal waits until it is applied.
+//!
+//! The state that the leader reads may include any of the committed entries, because the apply thread keeps
+//! running. Hazards therefore count even if they follow the renewal.
+//!
+//! Invariant: either this module or the apply thread calls the waiter of a renewal, and both have the same
+//! outcome. The header of an early response has the revision of the state at that time.
+
+use crate::consensus::driver::{Driver, Host, WriteOutcome, WriteWaiter};
+use parking_lot::Mutex;
+use raft::{Entry, EntryKind, Instant, LogIndex, LogPosition, LogRange};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use storage::internal::{BatchDecoder, BatchItem, Command, Outcome, named_leases};
+use storage::state::{AuditRecord, Engine, LeaseStatus, Right, StateReader};
+
+/// The driver's thread checks the permissions for a lease's keys only up to this total size.
+const KEYS_BYTES_MAX: usize = 16 << 10;
+
+/// A renewal's position in its entry, and its waiter unless that has been called.
+type Renewal = (usize, Arc<Mutex<Option<WriteWaiter>>>);
+
+/// The renewals that this leader has accepted and not applied.
+#[derive(Default)]
+pub(in crate::consensus::driver) struct Renewals {
+    batched: Vec<Renewal>,
+    proposed: VecDeque<(LogPosition, Vec<Renewal>)>,
+    hazards: Hazards,
+}
+
+/// What the entries after the last applied entry can do to leases.
+#[derive(Default)]
+struct Hazards {
+    /// The last entry that was examined.
+    through: LogIndex,
+    affects_all: bool,
+    /// The leases that are revoked or granted.
+    replaced: BTreeSet<u64>,
+    /// The users who attach keys to each lease. Another user may lack the permission for those keys.
+    attaching: BTreeMap<u64, BTreeSet<Option<String>>>,
+    /// The latest cluster time at which leases expire.
+    expiry_ms: u64,
+}
+
+impl Renewals {
+    /// Records a renewal at this position of the batch. Returns the waiter for the apply thread.
+    pub(super) fn on_batched(&mut self, position: usize, waiter: WriteWaiter) -> WriteWaiter {
+        let shared = Arc::new(Mutex::new(Some(waiter)));
+        self.batched.push((position, shared.clone()));
+        Box::new(move |result| {
+            let waiter = shared.lock().take();
+            if let Some(waiter) = waiter {
+                waiter(result);
+            }
+        })
+    }
+
+    /// Records the position of the batch, if the core has accepted it.
+    pub(super) fn on_proposal(&mut self, position: Option<LogPosition>) {
+        if !self.batched.is_empty() {
+            self.proposed.extend(position.zip(Some(std::mem::take(&mut self.batched))));
+        }
+    }
+
+    pub(in crate::consensus::driver) fn on_applied(&mut self, index: LogIndex) {
+        while self.proposed.pop_front_if(|(position, _)| position.index <= index).is_some() {}
+        if self.hazards.through > LogIndex::ZERO {
+            self.hazards = Hazards::default();
+        }
+    }
+
+    /// Leaves all proposed renewals to the apply thread, because their entries may be replaced.
+    pub(in crate::consensus::driver) fn on_role_change(&mut self) {
+        self.proposed.clear();
+    }
+}
+
+impl Hazards {
+    fn examine(&mut self, entry: &Entry) {
+        if entry.kind != EntryKind::Command || matches!(AuditRecord::of(entry), Ok(Some(_))) {
+            return;
+        }
+        let batch = BatchDecoder::new(&entry.payload);
+        let time_ms = batch.time_ms().unwrap_or(u64::MAX);
+        for item in batch {
+            match item {
+                Ok(item) => self.examine_command(&item, time_ms),
+                Err(_) => self.affects_all = true,
+            }
+        }
+    }
+
+    fn examine_command(&mut self, BatchItem { user, command, .. }: &BatchItem<'_>, time_ms: u64) {
+        match command {
+            Command::RevokeLease { id } | Command::GrantLease { id, .. } => drop(self.replaced.insert(*id)),
+            Command::Expire { .. } => self.expiry_ms = self.expiry_ms.max(time_ms),
+            Command::Put(_) | Command::Transaction { .. } => named_leases(command, &mut |id| {
+                self.attaching.entry(id).or_default().insert(user.map(str::to_owned));
+            }),
+            Command::ChangeAccess(_) | Command::DeleteUser { .. } | Command::Migrate(_) => self.affects_all = true,
+            Command::DeleteRange { .. }
+            | Command::KeepLeaseAlive { .. }
+            | Command::RaiseFormat { .. }
+            | Command::Compact { .. }
+            | Command::OpenSession { .. }
+            | Command::CloseSession { .. }
+            | Command::SetAlarm { .. }
+            | Command::RevokeCertificates { .. }
+            | Command::ReplaceSettings(_) => {}
+        }
+    }
+
+    /// Whether a renewal by this user certainly succeeds, if it would succeed in the state that has this lease.
+    fn spare(&self, lease: &LeaseStatus, user: Option<&str>) -> bool {
+        let is_shared = |users: &BTreeSet<Option<String>>| users.iter().any(|other| other.as_deref() != user);
+        // The lease of a single key ends with any write to that key.
+        !lease.of_one_key
+            && lease.ends_at_ms > self.expiry_ms
+            && !self.replaced.contains(&lease.id)
+            && !self.attaching.get(&lease.id).is_some_and(is_shared)
+    }
+}
+
+/// Returns a lease that this user may renew in this state, and the revision of the state. Returns `None`
+/// if that cannot be determined cheaply.
+pub fn renewable_lease(reader: &StateReader<impl Engine>, id: u64, user: Option<&str>) -> Option<(LeaseStatus, u64)> {
+    let access = reader.access();
+    if !access.is_on() || access.is_root(user?) {
+        return Some((reader.lease(id).ok()??, reader.revision()));
+    }
+    let (user, lease) = (user?, reader.lease_with_keys(id, KEYS_BYTES_MAX).ok()??);
+    access.may_ask(user).ok()?;
+    lease.keys?.iter().try_for_each(|key| access.may_use(user, Right::Write, key)).ok()?;
+    Some((lease.status, lease.revision))
+}
+
+impl<H: Host> Driver<H> {
+    /// Returns when the current apply job begins to count as stalled.
+    pub(in crate::consensus::driver) fn stall_begins(&self) -> Option<Instant> {
+        Some(self.backlogs.job_began()? + self.sizes.stall_time)
+    }
+
+    /// Returns when committed renewals are due for an early response, if there are any.
+    pub(in crate::consensus::driver) fn early_renewals_due(&self) -> Option<Instant> {
+        let (oldest, _) = self.renewals.proposed.front()?;
+        self.stall_begins().filter(|_| oldest.index <= self.apply_waiting.last)
+    }
+
+    /// Responds to the committed renewals whose outcome is certain, if that is due.
+    pub(in crate::consensus::driver) fn answer_renewals_early(&mut self, now: Instant) {
+        if self.early_renewals_due().is_none_or(|due| due > now) {
+            return;
+        }
+        let (Renewals { proposed, hazards, .. }, log) = (&mut self.renewals, self.node.log());
+        let committed = self.apply_waiting.last;
+        let unexamined = LogRange { first: hazards.through.max(self.applied).next(), last: committed };
+        if !unexamined.is_empty() {
+            match log.entries(unexamined) {
+                Some(entries) => entries.for_each(|entry| hazards.examine(entry)),
+                None => hazards.affects_all = true,
+            }
+            hazards.through = committed;
+        }
+        while let Some((LogPosition { index, .. }, renewals)) = proposed.pop_front_if(|(it, _)| it.index <= committed) {
+            let entry = log.entries(LogRange { first: index, last: index }).and_then(|mut entries| entries.next());
+            let Some(entry) = entry.filter(|_| !hazards.affects_all) else { continue };
+            let items: Vec<_> = BatchDecoder::new(&entry.payload).collect();
+            for (position, waiter) in renewals {
+                if let Ok(BatchItem { user, command: Command::KeepLeaseAlive { id }, .. }) = items[position]
+                    && let Some((lease, revision)) = self.host.renewable_lease(id, user)
+                    && hazards.spare(&lease, user)
+                    && let Some(waiter) = waiter.lock().take()
+                {
+                    waiter(Ok(WriteOutcome {
+                        index,
+                        revision,
+                        outcome: Outcome::LeaseKeptAlive { ttl_ms: lease.ttl_ms },
+                    }));
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Light callers and renewals do not wait behind heavy callers.
+
+use crate::world::World;
+use protocol::internal::Source;
+use raftkv_replica::internal::driver::{DriverSizes, Input, WriteOutcome, WriteRefusal, WriteRequest};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, channel};
+use std::time::Duration;
+use storage::internal::{Command, EncodedCommand, Outcome, Put};
+use storage::state::LeaseStatus;
+
+type Response = Receiver<Result<WriteOutcome, WriteRefusal>>;
+
+fn cluster(sizes: DriverSizes) -> (World, usize) {
+    let mut world = World::in_newest_format();
+    let leader = world.elect();
+    world.pass(Duration::from_secs(1));
+    world.adjust(leader, |driver| driver.with_sizes(sizes));
+    (world, leader)
+}
+
+fn send(world: &mut World, node: usize, caller: &str, command: &Command<'_>) -> Response {
+    let (respond, response) = channel();
+    let request = WriteRequest {
+        command: EncodedCommand::of(command, None),
+        source: Some(Arc::new(Source::new(Some(caller.into()), None))),
+        waiter: Box::new(move |result| drop(respond.send(result))),
+    };
+    world.nodes[node].driver.handle(world.now, Input::Write(request));
+    world.nodes[node].driver.flush(world.now);
+    response
+}
+
+/// Commits the proposed entries, and applies none of them.
+fn commit(world: &mut World) {
+    while (0..world.nodes.len()).fold(false, |is_busy, node| is_busy | world.persist(node) | world.deliver(node)) {}
+}
+
+#[test]
+fn a_light_caller_and_a_renewal_overtake_a_flood() {
+    let (mut world, leader) = cluster(DriverSizes { window_bytes_max: 4 << 10, ..DriverSizes::default() });
+    let put = Command::Put(Put::new(b"key", &[7; 1000]));
+    let flood: Vec<Response> = (0..100).map(|_| send(&mut world, leader, "heavy", &put)).collect();
+    let light = send(&mut world, leader, "light", &put);
+    let renewal = send(&mut world, leader, "heavy", &Command::KeepLeaseAlive { id: 1 });
+    world.settle();
+
+    let index = |response: &Response| response.try_recv().unwrap().unwrap().index;
+    let flood: Vec<_> = flood.iter().map(index).collect();
+    assert!(flood.is_sorted(), "the writes of one caller stay in order");
+    assert!(index(&light) < flood[20] && index(&renewal) < flood[20]);
+}
+
+/// Commits a long delete, the `other` command and a renewal. Returns the response that the renewal gets before
+/// anything is applied.
+fn renew_during_a_stall(other: &Command<'_>) -> Option<Outcome> {
+    let sizes = DriverSizes::default();
+    let (mut world, leader) = cluster(sizes);
+    let lease = LeaseStatus { id: 1, ttl_ms: 5000, ends_at_ms: u64::MAX, keys: 1, of_one_key: false };
+    world.nodes[leader].host.0.borrow_mut().lease = Some(lease);
+    let _stalled = world.write(leader, "stands for the delete");
+    world.nodes[leader].driver.flush(world.now);
+    commit(&mut world);
+    let _other = send(&mut world, leader, "other", other);
+    let renewal = send(&mut world, leader, "holder", &Command::KeepLeaseAlive { id: 1 });
+
+    let wait = |world: &mut World| {
+        world.now = world.now + sizes.stall_time;
+        world.nodes[leader].driver.flush(world.now);
+    };
+    wait(&mut world);
+    assert!(renewal.try_recv().is_err(), "the renewal is not committed yet");
+    commit(&mut world);
+    wait(&mut world);
+    renewal.try_recv().ok().map(|result| result.unwrap().outcome)
+}
+
+#[test]
+fn a_committed_renewal_is_answered_during_a_stall_unless_its_lease_may_end() {
+    assert_eq!(renew_during_a_stall(&Command::RevokeLease { id: 2 }), Some(Outcome::LeaseKeptAlive { ttl_ms: 5000 }));
+    assert_eq!(renew_during_a_stall(&Command::RevokeLease { id: 1 }), None);
+}
