@@ -6,7 +6,7 @@ use raftkv_replica::internal::driver::{DriverSizes, Input, WriteOutcome, WriteRe
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
-use storage::internal::{Command, EncodedCommand, Outcome, Put};
+use storage::internal::{BatchDecoder, Command, EncodedCommand, Outcome, Put};
 use storage::state::LeaseStatus;
 
 type Response = Receiver<Result<WriteOutcome, WriteRefusal>>;
@@ -49,6 +49,38 @@ fn a_light_caller_and_a_renewal_overtake_a_flood() {
     let flood: Vec<_> = flood.iter().map(index).collect();
     assert!(flood.is_sorted(), "the writes of one caller stay in order");
     assert!(index(&light) < flood[20] && index(&renewal) < flood[20]);
+}
+
+#[test]
+fn a_flood_of_renewals_lets_a_light_caller_pass_and_still_precedes_an_expiry() {
+    let (mut world, leader) = cluster(DriverSizes { window_bytes_min: 1 << 10, ..DriverSizes::default() });
+    for _ in 0..70 {
+        world.pass(Duration::from_millis(100));
+        for node in 0..world.nodes.len() {
+            let probes = world.take_with_probes(node);
+            world.deliver_replica_messages(node, &probes);
+        }
+    }
+    let (put, renew) = (Command::Put(Put::new(b"key", b"value")), Command::KeepLeaseAlive { id: 1 });
+    let flood = |world: &mut World| (0..200).map(|_| send(world, leader, "heavy", &renew)).collect::<Vec<_>>();
+    let index = |response: &Response| response.try_recv().unwrap().unwrap().index;
+    let _known = (flood(&mut world), send(&mut world, leader, "light", &put));
+    world.settle();
+
+    let (renewals, light) = (flood(&mut world), send(&mut world, leader, "light", &put));
+    world.settle();
+    assert!(index(&light) < index(&renewals[100]));
+
+    world.let_something_end_at(world.nodes[leader].facts.time_ms + 1);
+    let renewals = flood(&mut world);
+    world.now = world.now + Duration::from_millis(50);
+    world.nodes[leader].driver.flush(world.now);
+    world.settle();
+    let is_expiry = |entry: &&raft::Entry| {
+        BatchDecoder::new(&entry.payload).flatten().any(|item| matches!(item.command, Command::Expire { .. }))
+    };
+    let expiry = world.nodes[leader].applied.iter().rfind(is_expiry).unwrap().index;
+    assert!(renewals.iter().all(|renewal| index(renewal) < expiry));
 }
 
 /// Commits a long delete, the `other` command and a renewal. Returns the response that the renewal gets before

@@ -41,14 +41,21 @@ impl QuotaKind {
     /// Returns the error for a request that would exceed a quota of this kind.
     #[must_use]
     pub fn exceeded(self, subject: &[u8], max: u64) -> Box<Error> {
+        let count = move |one: &str, many: &str| format!("{max} {}", if max == 1 { one } else { many });
         let (subject, max) = (quoted(subject), self.show(max));
         let (cause, remedy) = match self {
             QuotaKind::Bytes => (format!("the keys and values under {subject} may have {max}"), "delete keys"),
-            QuotaKind::Keys => (format!("the prefix {subject} may have {max} keys"), "delete keys"),
-            QuotaKind::Rate => (format!("user {subject} may send {max} requests per second to a node"), "retry later"),
-            QuotaKind::Leases => (format!("user {subject} may have {max} leases"), "revoke some"),
-            QuotaKind::Watches | QuotaKind::Connections | QuotaKind::Unknown => {
-                (format!("user {subject} may have {max} {} on a node", self.name()), "close some")
+            QuotaKind::Keys => (format!("the prefix {subject} may have {}", count("key", "keys")), "delete keys"),
+            QuotaKind::Rate => (
+                format!("user {subject} may send {} per second to a node", count("request", "requests")),
+                "retry later",
+            ),
+            QuotaKind::Leases => (format!("user {subject} may have {}", count("lease", "leases")), "revoke some"),
+            QuotaKind::Watches => {
+                (format!("user {subject} may have {} on a node", count("watch", "watches")), "close some")
+            }
+            QuotaKind::Connections | QuotaKind::Unknown => {
+                (format!("user {subject} may have {} on a node", count("connection", "connections")), "close some")
             }
         };
         let is_transient = matches!(self, QuotaKind::Rate | QuotaKind::Connections);

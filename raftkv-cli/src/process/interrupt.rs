@@ -121,6 +121,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_signal_between_two_waits_is_not_missed_and_is_of_its_command() {
+        // A supervisor in another test would receive the signal too.
+        let _children = crate::process::supervise::CHILDREN.lock().await;
         let soon = Duration::from_millis(1);
         assert!(tokio::time::timeout(soon, interrupted()).await.is_err(), "no signal has arrived yet");
         kill_process(getpid(), Signal::INT).unwrap();

@@ -56,6 +56,8 @@ mod tests {
 
     #[tokio::test]
     async fn signals_of_a_process_are_received() {
+        // A supervisor in another test would receive the signal too.
+        let _children = crate::process::supervise::CHILDREN.lock().await;
         let mut signals = SentSignals::listen(&[Signal::USR1, Signal::USR2]).unwrap();
         for signal in [Signal::USR2, Signal::USR1, Signal::USR1] {
             kill_process(getpid(), signal).unwrap();

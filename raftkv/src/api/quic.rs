@@ -108,21 +108,20 @@ impl ClientService for QuicApi {
 
     fn call(&self, client: &Identity, request: Request, responder: Responder) {
         if client.node_id().is_some() {
-            return self.submit_forwarded(requester(client), request, QuicAnswer(responder, None));
+            return self.submit_forwarded(requester(client), request, QuicAnswer(responder));
         }
         let source = responder.source().clone();
-        self.pipeline.submit(Origin::Client, sender(client, &source), request, QuicAnswer(responder, None));
+        self.pipeline.submit(Origin::Client, sender(client, &source), request, QuicAnswer(responder));
     }
 
     fn gets(&self, client: &Identity, gets: Vec<(wire::GetRequest, Responder)>) {
         let Some(source) = gets.first().map(|(_, responder)| responder.source().clone()) else { return };
-        let gets = gets.into_iter().map(|(request, responder)| (request, QuicAnswer(responder, None)));
+        let gets = gets.into_iter().map(|(request, responder)| (request, QuicAnswer(responder)));
         self.pipeline.submit_gets(origin(client), sender(client, &source), gets);
     }
 
     fn call_of_user(&self, user: &str, request: Request, responder: Responder) {
-        let source = Source::new(Some(user.into()), responder.source().address());
-        self.submit_forwarded(Requester::User(user), request, QuicAnswer(responder, Some(Arc::new(source))));
+        self.submit_forwarded(Requester::User(user), request, QuicAnswer(responder));
     }
 
     fn maintain(&self, client: &Identity, source: &Arc<Source>, request: MaintenanceRequest) -> AdminReply {
@@ -171,8 +170,7 @@ pub(super) fn requester(client: &Identity) -> Requester<'_> {
     }
 }
 
-/// The second field replaces the source of the connection, for a request that a member forwards for a user.
-struct QuicAnswer(Responder, Option<Arc<Source>>);
+struct QuicAnswer(Responder);
 
 impl Answer for QuicAnswer {
     fn send(self, response: Response) {
@@ -185,7 +183,7 @@ impl Answer for QuicAnswer {
     }
 
     fn source(&self) -> Option<Arc<Source>> {
-        Some(self.1.as_ref().unwrap_or(self.0.source()).clone())
+        Some(self.0.source().clone())
     }
 }
 

@@ -47,7 +47,7 @@ pub struct ApiConfig {
     /// in etcd.
     pub etcd_transaction_operations_max: Option<u32>,
     /// The maximum number of keys that one request may delete. 1,000 to 100,000,000. `None` means
-    /// 2,500,000, or fewer on a node whose memory is too small for that.
+    /// 2,500,000, or fewer if the memory limit of the node's cgroup is too low for that.
     pub delete_keys_max: Option<u32>,
     /// Whether `/metrics` also has the metrics of etcd. Default false.
     pub etcd_metrics: bool,
@@ -82,10 +82,9 @@ impl ApiConfig {
         self.delete_keys_max.unwrap_or(DELETE_KEYS_MAX)
     }
 
-    /// Lowers the default of `delete_keys_max` if such a delete would not fit into this memory.
-    pub(super) fn fit_deletes_to(&mut self, memory_mib: u64) {
-        let fitting = super::resources::delete_keys_within(memory_mib);
-        self.delete_keys_max = self.delete_keys_max.or((fitting < DELETE_KEYS_MAX).then_some(fitting));
+    /// Lowers the default of `delete_keys_max` if the kernel would end the process during such a delete.
+    pub(crate) fn delete_keys_within(&self, memory: &super::MemoryPlan) -> u32 {
+        self.delete_keys_max.unwrap_or(DELETE_KEYS_MAX.min(memory.deleted_keys_max()))
     }
 
     pub(crate) fn https(&self) -> HttpsOptions {

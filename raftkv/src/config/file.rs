@@ -119,7 +119,6 @@ impl Configuration {
             let StorageConfig { log_segment_mib, log_retained_mib, write_buffer_mib, .. } = *storage;
             tracing::info!(log_segment_mib, log_retained_mib, write_buffer_mib, "sizes were reduced to fit the volume");
         }
-        self.api.fit_deletes_to(memory_mib);
         let plan = MemoryPlan::new(memory_mib, storage);
         if plan.block_cache + 2 * plan.write_buffer > plan.total / 2 {
             tracing::warn!(

@@ -9,8 +9,9 @@ use std::path::Path;
 const MIB: u64 = 1 << 20;
 const VOLUME_MIB_MIN: u64 = 64;
 const MEMORY_MIB_MIN: u64 = 128;
-/// A delete needs about 300 bytes for each key.
-const DELETED_KEYS_PER_MIB: u64 = 1600;
+/// A delete needs about 300 bytes for each key, and the caches grow with the memory.
+const DELETED_KEYS_PER_MIB: u64 = 2200;
+const BESIDES_DELETE_MIB: u64 = 80;
 /// Up to this size, the consumers that do not follow the memory need a large share of it.
 const MEMORY_MIB_SMALL: u64 = 1024;
 /// More memory rarely helps, so a node uses more only on request. Above this size, only the block
@@ -112,12 +113,13 @@ impl MemoryPlan {
             read_ahead: usual / 64,
         }
     }
-}
 
-/// Returns the most keys whose deletion takes no more than half of this memory. Nodes with about the same
-/// memory get the same result, because a leader declines the batches of a follower with another limit.
-pub(super) fn delete_keys_within(memory_mib: u64) -> u32 {
-    u32::try_from((1 << memory_mib.ilog2()) * DELETED_KEYS_PER_MIB).unwrap_or(u32::MAX)
+    /// Returns the most keys that one request can delete within the memory limit of the cgroup.
+    pub(super) fn deleted_keys_max(&self) -> u32 {
+        let keys =
+            |limit: u64| (limit / MIB).max(MEMORY_MIB_MIN).saturating_sub(BESIDES_DELETE_MIB) * DELETED_KEYS_PER_MIB;
+        self.kernel_limit.and_then(|limit| u32::try_from(keys(limit)).ok()).unwrap_or(u32::MAX)
+    }
 }
 
 /// Shrinks the log and the write buffers to fit volumes of these sizes. The log then takes less than

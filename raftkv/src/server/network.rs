@@ -71,7 +71,7 @@ pub(super) async fn listen(
 ) -> Result<Listeners, StartError> {
     let api = config.api.clone();
     // Native clients keep the lower limit, because they split a large delete into steps.
-    let api_pipeline = handles.pipeline.with_delete_keys_max(api.delete_keys_max());
+    let api_pipeline = handles.pipeline.with_delete_keys_max(api.delete_keys_within(&handles.node().memory.plan));
     let downloads = maintenance.downloads();
     let diagnostics = Arc::new(Diagnostics {
         pipeline: handles.pipeline.clone(),

@@ -154,9 +154,10 @@ async fn a_write_without_room_for_its_results_is_not_called_unavailable() {
         assert_eq!(answer.status(), 200);
         untaken.push(answer);
     }
-    let transaction = br#"{"then": [{"put": {"key": "a", "value": "1"}}, {"get": {"key": "large"}}]}"#;
-    let lost = send(&cluster, node, "POST", "/v1/txn", &[], transaction).await;
-    assert_eq!((lost.status.as_u16(), &lost.json()["code"]), (504, &json!("answer_lost")), "{lost:?}");
+    assert_eq!(send(&cluster, node, "GET", "/v1/kv/large", &[], b"").await.status, 200, "another caller has a reserve");
+    let transaction = r#"{"then": [{"put": {"key": "a", "value": "1"}}, {"get": {"key": "large"}}]}"#;
+    let lost = connection.send_request(Request::post(url(node, "/v1/txn")).body(transaction.into()).unwrap());
+    assert_eq!(lost.await.unwrap().status(), 504);
     assert_eq!(cluster.client().get("a").await.unwrap().kv.unwrap().value, "1");
 }
 

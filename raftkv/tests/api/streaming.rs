@@ -97,6 +97,12 @@ async fn scans_that_nobody_reads_do_not_take_all_threads() {
         // Other requests on the same connection do not wait for the scans.
         client.put(("beside", "v")).await.unwrap();
     }
+    // Further connections from the same address get half of the reserve of 32.
+    for _ in 0..16 {
+        let mut scan = cluster.client().scan(Scan::new(Range::all())).await.unwrap();
+        scan.next().await.unwrap().unwrap();
+        unread.push(scan);
+    }
     let refused = cluster.cli(&["scan", "--prefix", "k/", "--timeout", "3s"]);
     assert_eq!(refused.status.code(), Some(5), "{}", stderr(&refused));
     assert!(stderr(&refused).contains("scans; try again"), "{}", stderr(&refused));
@@ -120,6 +126,10 @@ async fn of_scans_that_hold_all_their_pairs_there_are_few() {
         scan.next().await.unwrap().unwrap();
         unread.push(scan);
     }
+    // Another connection gets the reserve.
+    let mut scan = cluster.client().scan(Scan::new(Range::all()).sort_by(SortBy::ModRevision)).await.unwrap();
+    scan.next().await.unwrap().unwrap();
+    unread.push(scan);
     let refused = cluster.cli(&["scan", "--prefix", "k/", "--sort", "value", "--timeout", "3s"]);
     assert_eq!(refused.status.code(), Some(5), "{}", stderr(&refused));
     assert!(stderr(&refused).contains("limit of 8 scans that are not sorted by key"), "{}", stderr(&refused));

@@ -7,7 +7,9 @@ use etcd_api::etcdserverpb::kv_client::KvClient;
 use etcd_api::etcdserverpb::lease_client::LeaseClient;
 use etcd_api::etcdserverpb::watch_client::WatchClient;
 use etcd_api::etcdserverpb::watch_request::RequestUnion;
-use etcd_api::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest, WatchCreateRequest, WatchRequest};
+use etcd_api::etcdserverpb::{
+    DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, WatchCreateRequest, WatchRequest,
+};
 use futures_util::future::join_all;
 use futures_util::stream::iter;
 use hyper::Request;
@@ -44,7 +46,7 @@ async fn a_quota_on_data_is_exact_on_every_api_and_survives_a_restart() {
     assert_eq!(cluster.sh("raftkv-cli du"), "team/\t11\t100");
 
     cluster.sh("raftkv-cli quota set --prefix team/ --keys 1; raftkv-cli put team/old 1; raftkv-cli del team/old");
-    cluster.says("raftkv-cli put team/old 1", 5, "may have 1 keys");
+    cluster.says("raftkv-cli put team/old 1", 5, "may have 1 key;");
     cluster.sh("raftkv-cli quota unset --prefix team/; raftkv-cli put team/old 1");
     cluster.settled().await;
 }
@@ -71,16 +73,31 @@ async fn the_quotas_of_a_user_limit_only_that_user() {
     for _ in 0..2 {
         reasons.push(timeout(DEADLINE, stream.message()).await.unwrap().unwrap().unwrap().cancel_reason);
     }
-    assert_eq!(reasons.iter().filter(|reason| reason.contains("may have 1 watches")).count(), 1, "{reasons:?}");
+    assert_eq!(reasons.iter().filter(|reason| reason.contains("may have 1 watch ")).count(), 1, "{reasons:?}");
 
     cluster.sh("raftkv-cli quota set --user admin --rate 1");
     let kv = KvClient::new(channel);
     let get = async |_| kv.clone().range(RangeRequest { key: "a".into(), ..RangeRequest::default() }).await.err();
     let refusals: Vec<_> = join_all((0..50).map(get)).await.into_iter().flatten().collect();
-    assert!(refusals.len() > 25 && refusals[0].message().contains("1 requests per second"), "{refusals:?}");
+    assert!(refusals.len() > 25 && refusals[0].message().contains("1 request per second"), "{refusals:?}");
+    let release = DeleteRangeRequest { key: "lock".into(), ..DeleteRangeRequest::default() };
+    kv.clone().delete_range(release).await.unwrap();
     node.logs("\"admin\" at 127.").await;
     cluster.sh("raftkv-cli quota unset --user admin rate");
     assert!(get(0).await.is_none());
+}
+
+/// A follower forwards each write as a request if its limits differ from those of the leader.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lease_belongs_to_its_client_even_if_a_follower_forwards_the_request() {
+    let mut cluster = Cluster::provision(3);
+    (1000..).zip(&mut cluster.nodes).for_each(|(keys, node)| node.set("api", "delete_keys_max", keys));
+    cluster.start_all().await;
+    let follower = (cluster.agreed_leader().await + 1) % 3;
+    cluster.sh("raftkv-cli quota set --user admin --leases 1");
+    let mut leases = LeaseClient::new(grpc(&cluster, &cluster.nodes[follower], true).await);
+    leases.lease_grant(grant()).await.unwrap();
+    assert!(leases.lease_grant(grant()).await.unwrap_err().message().contains("may have 1 lease;"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -91,7 +108,7 @@ async fn a_quota_on_connections_refuses_the_next_connection() {
     let other = "raftkv-cli --cert other/client.crt --key other/client.key";
     let watch = cluster.spawn(&format!("{other} watch a"), "watch.log");
     cluster.until(r"raftkv-cli quota | grep -P 'connections\t1\t1'").await;
-    cluster.says(&format!("{other} --timeout 1s put a 1"), 5, "may have 1 connections");
+    cluster.says(&format!("{other} --timeout 1s put a 1"), 5, "may have 1 connection ");
     drop(watch);
     cluster.until(&format!("{other} put a 1")).await;
 }
@@ -120,7 +137,7 @@ async fn leaked_leases_leave_a_lock_to_another_program_and_the_verdict_names_the
 async fn top_names_the_busiest_caller_and_prefix_only_to_root() {
     let mut cluster = Cluster::start(3).await;
     let follower = (cluster.agreed_leader().await + 1) % 3;
-    cluster.sh("raftkv-cli role add writer; raftkv-cli role grant writer readwrite --prefix busy/
+    cluster.sh("raftkv-cli role add writer; raftkv-cli role grant writer read-write --prefix busy/
         raftkv-cli user add busy --role writer; raftkv-cli user certificate busy --ca-dir out/ca --out busy
         raftkv-cli auth enable --become-root");
     let busy = "raftkv-cli --cert busy/client.crt --key busy/client.key";

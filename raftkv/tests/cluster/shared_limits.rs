@@ -129,7 +129,8 @@ async fn leaked_etcd_watches_leave_watches_to_another_program_of_the_same_user()
         (stream, reasons)
     };
     let (_leaked, reasons) = watch(65_537).await;
-    assert_eq!(reasons, ["etcdserver: too many requests"]);
+    assert!(reasons.len() == 1 && reasons[0].starts_with("etcdserver: too many requests"), "{reasons:?}");
+    assert!(reasons[0].contains("65536 etcd watches"), "{reasons:?}");
     let (mut other, reasons) = watch(1).await;
     assert!(reasons.is_empty(), "{reasons:?}");
     cluster.client().put(("a", "1")).await.unwrap();

@@ -101,6 +101,8 @@ fn required_arguments(command: &str, help: &str) -> String {
         "migrate" => "--abort",
         "member add" => "n2 --token",
         "member update" => "n1 --peer 127.0.0.1:1",
+        "quota set" => "--user web --rate 1",
+        "quota unset" => "--user web",
         "role grant" => "web read key",
         "role revoke" => "web key",
         "del" | "watch" | "cert revoke" => "1",

@@ -76,6 +76,12 @@ impl<E: Engine> SharedState<E> {
         self.0.read().1
     }
 
+    /// Whether all members tell callers apart, and record the owners of leases.
+    #[must_use]
+    pub fn has_owners(&self) -> bool {
+        self.format() >= storage::internal::FORMAT_WITH_OWNERS
+    }
+
     /// Publishes the position of `machine` after it has applied more entries.
     pub fn publish(&self, machine: &StateMachine<E>) {
         let (_, published, settings, format) = &mut *self.0.write();

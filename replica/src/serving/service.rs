@@ -29,7 +29,7 @@ use protocol::proto::client as wire;
 use protocol::{Request, Response};
 use std::sync::Arc;
 use std::time::Duration;
-use storage::internal::{FORMAT_WITH_OWNERS, Owner};
+use storage::internal::Owner;
 use storage::state::{Access, Engine, ReadError, Right};
 use wire::ErrorCode;
 
@@ -265,7 +265,7 @@ impl<H: ServiceHost> Service<H> {
 
     /// Makes the caller the owner of the lease or the session that a write creates.
     fn owned(&self, write: Result<Write, Refused>, answer: &impl Answer) -> Result<Write, Refused> {
-        let Some(source) = answer.source().filter(|_| self.host.state().format() >= FORMAT_WITH_OWNERS) else {
+        let Some(source) = answer.source().filter(|_| self.host.state().has_owners()) else {
             return write;
         };
         let owner = Owner::new(source.name().cloned().unwrap_or_default(), source.address());

@@ -193,7 +193,7 @@ impl Pool {
     #[must_use]
     pub fn capacity(&self) -> usize {
         let limit = self.limit();
-        limit + limit / LIMIT_PER_RESERVE
+        limit + limit.div_ceil(LIMIT_PER_RESERVE)
     }
 
     /// Returns the number of slots in use.
@@ -257,7 +257,7 @@ impl Accounts {
                 if has_precedence && self.all.held - self.all.reserved < self.limit {
                     return Some(Grant::Ordinary);
                 }
-                let reach = self.limit / LIMIT_PER_RESERVE * REACH_QUARTERS[level] / 4;
+                let reach = (self.limit.div_ceil(LIMIT_PER_RESERVE) * REACH_QUARTERS[level]).div_ceil(4);
                 if count.reserved + self.all.reserved < reach {
                     return Some(Grant::Reserved { level });
                 }

@@ -3,6 +3,8 @@
 use crate::quic::frame::{ENVELOPE_BYTES, Frame, KIND_AT, put_frame};
 use bytes::BytesMut;
 use prost::Message as _;
+use protocol::internal::Source;
+use protocol::internal::replica::ForwardedRequest;
 use protocol::proto::client as wire;
 use protocol::{Request, Response};
 
@@ -129,13 +131,26 @@ impl Framed for Request {
     }
 }
 
-/// Encodes a request that a member forwards for a user.
-pub(crate) fn encode_of_user(message: &Request, user: &str, out: &mut BytesMut, request: u64) {
+/// The client for which a member forwards a request.
+#[derive(Clone, Copy)]
+pub(crate) struct OnBehalf<'a> {
+    /// The user whose permissions apply.
+    pub(crate) user: Option<&'a str>,
+    pub(crate) caller: Option<&'a Source>,
+}
+
+/// Encodes a request that a member forwards for a client.
+pub(crate) fn encode_forwarded(message: &Request, client: OnBehalf<'_>, out: &mut BytesMut, request: u64) {
     let mut frame = BytesMut::new();
     message.encode(&mut frame, request);
-    let body = frame.split_off(ENVELOPE_BYTES).freeze();
-    let kind = frame[KIND_AT].into();
-    put_frame(out, kind::OF_USER, request, &wire::RequestOfUser { user: user.to_owned(), kind, body });
+    let forwarded = ForwardedRequest {
+        user: client.user.map(str::to_owned),
+        body: frame.split_off(ENVELOPE_BYTES).freeze(),
+        kind: frame[KIND_AT].into(),
+        caller_name: client.caller.and_then(Source::name).map(ToString::to_string),
+        caller_address: client.caller.and_then(Source::address).map(|it| it.to_string()).unwrap_or_default(),
+    };
+    put_frame(out, kind::OF_USER, request, &forwarded);
 }
 
 pub(crate) fn encoded_len(request: &Request) -> usize {

@@ -15,7 +15,7 @@
 
 use crate::client::admin::{self, AdminError};
 use crate::client::codec::{DRAINED, kind};
-use crate::client::codec::{Framed, encode_of_user, encoded_len};
+use crate::client::codec::{Framed, OnBehalf, encode_forwarded, encoded_len};
 use crate::client::relay;
 use crate::client::watch_stream::{WatchError, WatchStream};
 use crate::quic;
@@ -328,7 +328,23 @@ impl ClientConnection {
     /// # Errors
     /// The same as for `call_within`.
     pub async fn call_of_user(&self, user: &str, request: Request, timeout: Duration) -> Result<Response, CallError> {
-        self.send_and_wait_until(&request, Some(user), sleep_for(timeout)).await
+        self.call_on_behalf(Some(user), None, &request, timeout).await
+    }
+
+    /// Like [`call_of_user`](ClientConnection::call_of_user), and also names the connection of the client.
+    /// Without a user, the request needs format 7.
+    ///
+    /// # Errors
+    /// The same as for `call_within`.
+    #[doc(hidden)]
+    pub async fn call_on_behalf(
+        &self,
+        user: Option<&str>,
+        caller: Option<&protocol::internal::Source>,
+        request: &Request,
+        timeout: Duration,
+    ) -> Result<Response, CallError> {
+        self.send_and_wait_until(request, Some(&OnBehalf { user, caller }), sleep_for(timeout)).await
     }
 
     /// Like [`call`](ClientConnection::call), but stops waiting when `given_up` completes. That
@@ -359,7 +375,7 @@ impl ClientConnection {
     async fn send_and_wait_until(
         &self,
         request: &Request,
-        user: Option<&str>,
+        user: Option<&OnBehalf<'_>>,
         given_up: impl Future<Output = Duration>,
     ) -> Result<Response, CallError> {
         let mut call = Call { inner: &self.inner, number: None };
@@ -409,7 +425,7 @@ impl ClientConnection {
     async fn send_and_wait(
         &self,
         request: &Request,
-        user: Option<&str>,
+        user: Option<&OnBehalf<'_>>,
         call: &mut Call<'_>,
     ) -> Result<Response, CallError> {
         let inner = &self.inner;
@@ -590,7 +606,7 @@ impl Inner {
     fn enqueue(
         &self,
         request: &Request,
-        user: Option<&str>,
+        user: Option<&OnBehalf<'_>>,
         charged: usize,
     ) -> Result<(u64, ResponseReceiver), CallError> {
         let (sender, receiver) = oneshot::channel();
@@ -602,7 +618,7 @@ impl Inner {
         state.newest += 1;
         let (number, before) = (state.newest, state.out.len());
         match user {
-            Some(user) => encode_of_user(request, user, &mut state.out, number),
+            Some(user) => encode_forwarded(request, *user, &mut state.out, number),
             None => request.encode(&mut state.out, number),
         }
         let bytes = state.out.len() - before;

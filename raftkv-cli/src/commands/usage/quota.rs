@@ -33,7 +33,7 @@ pub(crate) enum QuotaCommand {
     /// Set quotas for a prefix or a user
     ///
     /// Other quotas of the prefix or the user stay as they are. A quota below the current use removes
-    /// nothing, and deletes are always possible.
+    /// nothing, and a quota on a prefix never blocks a delete.
     #[command(after_help = "Examples:
   raftkv-cli quota set --prefix team-a/ --bytes 1GiB --keys 100000
   raftkv-cli quota set --user ci --rate 500 --leases 100")]
@@ -137,7 +137,8 @@ async fn set(client: &Client, subject: &Subject, amounts: &Amounts, globals: &Gl
         Some(Quota { kind: kind.into(), subject: subject.name(), max: Some(max?), used: None })
     };
     let quotas = wanted.into_iter().filter_map(quota).collect();
-    settings::send(client, Control::ChangeQuotas(Quotas { quotas })).await?;
+    let sent = settings::send(client, Control::ChangeQuotas(Quotas { quotas })).await;
+    sent.map_err(|it| if it.code == Code::Usage { it.with_next("raftkv-cli quota set --help") } else { it })?;
 
     if let Some(prefix) = &subject.prefix {
         warn_if_pattern(prefix);

@@ -107,14 +107,16 @@ impl Forwarder for OneCall<'_> {
         // Members that run an older version do not support users, but access control is then
         // disabled.
         let is_guarded = self.caller.is_guarded() || matches!(request, Request::AccessChange(_));
+        let user = match self.requester() {
+            Requester::User(user) => Some(user).filter(|_| is_guarded),
+            Requester::Unnamed | Requester::Node => None,
+        };
+        let caller = self.source.filter(|_| request.is_write() && self.caller.node().shared.has_owners());
         let call = async {
-            match self.requester() {
-                Requester::User(user) if is_guarded => {
-                    leader.connection.call_of_user(user, request.clone(), remaining).await
-                }
-                Requester::User(_) | Requester::Unnamed | Requester::Node => {
-                    leader.connection.call_within(request.clone(), remaining).await
-                }
+            if user.is_some() || caller.is_some() {
+                leader.connection.call_on_behalf(user, caller.map(Arc::as_ref), request, remaining).await
+            } else {
+                leader.connection.call_within(request.clone(), remaining).await
             }
         };
         let replaced = async {

@@ -131,7 +131,7 @@ impl Pipeline {
             let record = PendingRecord::new(&self.access_log, may_be_denied, sender, "get", None);
             let tally = self.node.load.count(sender.source, || Traffic::of_read(&request.key));
             let answer = self.times.measure(Logged(answer, record, tally), false, true);
-            match self.node.accounts.charge(sender.source) {
+            match self.node.accounts.charge(sender.source, || false) {
                 Ok(()) => admitted.push((request, answer)),
                 Err(refused) => answer.send(Response::Error(*refused)),
             }
@@ -147,7 +147,7 @@ impl Pipeline {
             Request::LeaseKeepAlive(_) | Request::LeaseRevoke(_) | Request::SessionClose(_) | Request::Status(_)
         );
         let tally = self.node.load.count(sender.source, || Traffic::of(request));
-        (tally, if is_free { Ok(()) } else { self.node.accounts.charge(sender.source) })
+        (tally, if is_free { Ok(()) } else { self.node.accounts.charge(sender.source, || only_deletes(request)) })
     }
 
     /// Records the final outcome of a request that `execute` may [attempt](Pipeline::attempt) several
@@ -230,4 +230,13 @@ impl Pipeline {
 /// Whether the time of a request is recorded.
 fn is_timed(request: &Request) -> bool {
     matches!(request, Request::Get(_) | Request::Transaction(_)) || request.is_write()
+}
+
+/// Whether a request is a delete, or a transaction that deletes one range if its comparisons hold.
+fn only_deletes(request: &Request) -> bool {
+    let Request::Transaction(wire::TransactionRequest { transaction: Some(transaction), .. }) = request else {
+        return matches!(request, Request::Delete(_));
+    };
+    transaction.failure.is_empty()
+        && matches!(transaction.success[..], [wire::Operation { kind: Some(wire::operation::Kind::Delete(_)) }])
 }

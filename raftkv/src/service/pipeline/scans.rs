@@ -70,8 +70,11 @@ impl Pipeline {
         let sender = service.permissions(client.requester);
         let range = request.range.clone().unwrap_or_default();
         let tally = self.node.load.count(client.source, || Traffic::of_read(&range.start));
-        let checked =
-            self.node.accounts.charge(client.source).inspect_err(|refused| note_refusal(client.source, refused));
+        let checked = self
+            .node
+            .accounts
+            .charge(client.source, || false)
+            .inspect_err(|refused| note_refusal(client.source, refused));
         let checked = checked.and_then(|()| service.check_range(&range)).and_then(|()| check_asked(request.revision));
         let level = ReadLevel::of(request.level(), request.age_ms_max);
         let (pipeline, (began, beginning)) = (self.clone(), oneshot::channel());

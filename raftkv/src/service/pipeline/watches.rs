@@ -32,7 +32,7 @@ impl Pipeline {
     ) -> Result<WatchSlot, WatchRefusal> {
         let (accounts, source) = (&self.node.accounts, sender.source);
         self.node.load.count(source, || Traffic::of_read(key));
-        let counted = accounts.charge(source).and_then(|()| accounts.watch(source));
+        let counted = accounts.charge(source, || false).and_then(|()| accounts.watch(source));
         let counted =
             counted.inspect_err(|refused| note_limit(source, &refused.message)).map_err(WatchRefusal::Quota)?;
         let shared = limit.take(&sender.holder()).inspect_err(|used_up| note_limit(source, &used_up.to_string()));

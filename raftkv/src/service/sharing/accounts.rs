@@ -138,15 +138,20 @@ impl Accounts {
         count(account, |held| &held.watches, self.quota(QuotaKind::Watches, source)).map(Some)
     }
 
-    /// Charges a request to the rate of its user.
-    pub(crate) fn charge(&self, source: Option<&Arc<Source>>) -> Result<(), Refused> {
+    /// Charges a request to the rate of its user. A request that may release a lock can overdraw the rate, so
+    /// that the user's other requests do not keep it from doing so.
+    pub(crate) fn charge(
+        &self,
+        source: Option<&Arc<Source>>,
+        may_release: impl FnOnce() -> bool,
+    ) -> Result<(), Refused> {
         let Some((kind, name, rate)) = source.and_then(|source| self.quota(QuotaKind::Rate, source)) else {
             return Ok(());
         };
         let Some(account) = account_of(source) else { return Ok(()) };
         let (now, mut paid_until) = (Instant::now(), account.user.paid_until.lock());
         let next = paid_until.unwrap_or(now).max(now) + Duration::from_nanos(1_000_000_000 / rate.max(1));
-        if next > now + BURST_TIME {
+        if next > now + BURST_TIME && (next > now + 2 * BURST_TIME || !may_release()) {
             return Err(kind.exceeded(name.as_bytes(), rate));
         }
         *paid_until = Some(next);

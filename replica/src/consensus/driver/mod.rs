@@ -133,6 +133,8 @@ pub struct Driver<H> {
     ranks: Ranks,
     window: Window,
     renewals: Renewals,
+    /// Renewals of heavy callers that wait for the window.
+    held_renewals: VecDeque<WriteRequest>,
     overload_logged_at: Option<Instant>,
     backlogs: Backlogs,
     outgoing: Outgoing,
@@ -198,6 +200,7 @@ impl<H: Host> Driver<H> {
             ranks: Ranks::default(),
             window: Window::new(&DriverSizes::default()),
             renewals: Renewals::default(),
+            held_renewals: VecDeque::new(),
             overload_logged_at: None,
             backlogs: Backlogs::default(),
             outgoing,
@@ -367,7 +370,7 @@ impl<H: Host> Driver<H> {
         for waiter in self.batch_waiters.drain(..) {
             waiter(Err(WriteRefusal::Stopping));
         }
-        while let Some(request) = self.cost_limits.pop() {
+        while let Some(request) = self.pop_queued() {
             (request.waiter)(Err(WriteRefusal::Stopping));
         }
         for entry in self.proposed.drain(..) {

@@ -18,6 +18,7 @@ use parking_lot::{Mutex, MutexGuard};
 use pki::{Identity, Role};
 use prost::Message as _;
 use protocol::internal::Source;
+use protocol::internal::replica::ForwardedRequest;
 use protocol::proto::client as wire;
 use protocol::proto::client::ErrorCode;
 use protocol::{Request, Response};
@@ -361,6 +362,7 @@ async fn admit(shared: &Arc<ConnectionShared>, replies: &Arc<Replies>, request: 
         request,
         charged,
         _memory: memory,
+        forwarded_for: None,
         unanswered: Unanswered::Read,
         answered: false,
     }
@@ -368,8 +370,11 @@ async fn admit(shared: &Arc<ConnectionShared>, replies: &Arc<Replies>, request: 
 
 fn dispatch(shared: &Arc<ConnectionShared>, gets: &Gets<'_>, frame: Frame, mut responder: Responder) {
     let (frame, user) = match frame.kind {
-        kind::OF_USER => match unpack_forwarded(&shared.client, frame) {
-            Ok((frame, user)) => (frame, Some(user)),
+        kind::OF_USER => match unpack_forwarded(shared, frame) {
+            Ok((frame, user, caller)) => {
+                responder.forwarded_for = Some(Arc::new(caller));
+                (frame, user)
+            }
             Err((code, text)) => return responder.answer(Response::error(code, text)),
         },
         _ => (frame, None),
@@ -421,17 +426,22 @@ fn check_counts(listener: &ListenerShared, frame: &Frame) -> Result<(), Box<wire
     Err(Box::new(stream_error(ErrorCode::TooLarge, text)))
 }
 
-/// Unpacks a request that a member forwards, and returns it with the name of its user.
-fn unpack_forwarded(client: &Identity, frame: Frame) -> Result<(Frame, String), (ErrorCode, String)> {
-    if client.role() != Role::Node {
+/// Unpacks a request that a member forwards, and returns it with its user and its caller.
+fn unpack_forwarded(
+    shared: &ConnectionShared,
+    frame: Frame,
+) -> Result<(Frame, Option<String>, Source), (ErrorCode, String)> {
+    if shared.client.role() != Role::Node {
         let text = "only a member can forward a request on behalf of a user";
         return Err((ErrorCode::Permission, text.to_owned()));
     }
     let request = frame.request;
-    let wire::RequestOfUser { user, kind, body } = wire::RequestOfUser::decode(frame.body)
+    let ForwardedRequest { user, kind, body, caller_name, caller_address } = ForwardedRequest::decode(frame.body)
         .map_err(|cause| (ErrorCode::Invalid, format!("the forwarded request cannot be decoded: {cause}")))?;
     let kind = u8::try_from(kind).map_err(|_| (ErrorCode::Invalid, format!("unknown frame kind {kind}")))?;
-    Ok((Frame { kind, request, body }, user))
+    let name = caller_name.as_deref().or(user.as_deref()).map(Arc::from);
+    let caller = Source::new(name, caller_address.parse().ok().or(shared.source.address()));
+    Ok((Frame { kind, request, body }, user, caller))
 }
 
 /// The kind of request, which determines the error that is sent if a responder is dropped without a
@@ -450,6 +460,8 @@ pub struct Responder {
     request: u64,
     charged: u32,
     _memory: Reservation,
+    /// The client of the member that has forwarded the request.
+    forwarded_for: Option<Arc<Source>>,
     unanswered: Unanswered,
     answered: bool,
 }
@@ -480,7 +492,7 @@ impl Responder {
     #[doc(hidden)]
     #[must_use]
     pub fn source(&self) -> &Arc<Source> {
-        &self.connection.source
+        self.forwarded_for.as_ref().unwrap_or(&self.connection.source)
     }
 
     /// Sends the reply. Never blocks. A reply to a client that has disconnected is dropped.

@@ -18,7 +18,9 @@ use etcd_api::etcdserverpb::{
     TxnRequest, TxnResponse,
 };
 use etcd_api::mvccpb::KeyValue;
+use protocol::internal::Source;
 use replica::internal::watch::WatchSink;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tonic::{Request, Status};
@@ -115,7 +117,8 @@ impl EtcdApi {
         name: &[u8],
         entry: &QueueEntry,
     ) -> Result<Option<ResponseHeader>, Status> {
-        let mut waiting = Waiting { api: self, key: Some(entry.key.clone()), is_resumable: entry.is_resumable };
+        let api = &self.without_rate();
+        let mut waiting = Waiting { api, key: Some(entry.key.clone()), is_resumable: entry.is_resumable };
         let key = Bytes::from(prefix(name));
         loop {
             let last_before = RangeRequest {
@@ -128,16 +131,25 @@ impl EtcdApi {
                 keys_only: true,
                 ..RangeRequest::default()
             };
-            let before = self.answer_range(last_before).await?;
+            let before = api.answer_range(last_before).await?;
             let Some(last) = before.kvs.into_iter().next() else { break };
             let revision = before.header.unwrap_or_default().revision;
             let only = range_of(last.key, Bytes::new())?;
-            self.wait_for_change(only, revision, EventFilter::Delete).await?;
+            api.wait_for_change(only, revision, EventFilter::Delete).await?;
         }
-        let own = self.answer_range(get(&entry.key)).await?;
+        let own = api.answer_range(get(&entry.key)).await?;
         waiting.key = None;
         // A key that was created again belongs to a later call, which has its own turn.
         Ok(own.header.filter(|_| own.kvs.first().is_some_and(|kv| kv.create_revision == entry.created)))
+    }
+
+    /// Returns the same caller without its account. A rate quota must neither take a caller's place in a queue
+    /// away, nor keep its key there, where it would block other programs.
+    fn without_rate(&self) -> EtcdApi {
+        let mut api = self.clone();
+        api.client.source =
+            api.client.source.map(|source| Arc::new(Source::new(source.name().cloned(), source.address())));
+        api
     }
 
     /// Waits until a key in this range changes after this revision. Returns the revision of the
@@ -181,9 +193,7 @@ impl Drop for Waiting<'_> {
         if self.is_resumable && (self.api.node().draining.has_begun() || self.api.node().removal.is_known()) {
             return;
         }
-        let mut api = self.api.clone();
-        // A rate quota must not keep the key in the queue, where it would block the other programs.
-        api.client.source = None;
+        let api = self.api.clone();
         self.api.node().runtime.spawn(async move {
             let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
             // If the delete fails, the key is removed when its lease expires.

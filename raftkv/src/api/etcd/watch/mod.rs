@@ -171,7 +171,7 @@ impl WatchStream {
             &range.start,
         );
         let slot = slot.map_err(|refusal| match refusal {
-            WatchRefusal::Shared(_) => too_many_requests().message().to_owned(),
+            WatchRefusal::Shared(used_up) => format!("{}: {used_up}", too_many_requests().message()),
             WatchRefusal::Quota(refused) => status_of(&refused).message().to_owned(),
         })?;
         let from = u64::try_from(create.start_revision).ok().filter(|from| *from > 0).unwrap_or(newest + 1);

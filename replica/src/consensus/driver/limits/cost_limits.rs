@@ -92,6 +92,8 @@ pub struct Cost {
     large: u64,
     /// What the commands count for in the window and in the ranks, in bytes.
     pub(super) weight: u64,
+    /// The part of `weight` in renewals.
+    pub(super) renewals: u64,
     /// When the last command has entered the log, and the weight of the log including that command.
     pub(super) entered: Option<(Instant, u64)>,
 }
@@ -118,6 +120,7 @@ impl AddAssign for Cost {
         self.expected = self.expected.saturating_add(other.expected);
         self.large = self.large.saturating_add(other.large);
         self.weight += other.weight;
+        self.renewals += other.renewals;
         self.entered = other.entered.or(self.entered);
         for (count, more) in self.commands.iter_mut().zip(other.commands) {
             *count += more;
@@ -210,6 +213,7 @@ impl CostLimits {
             cost.large = cost.bytes;
         }
         cost.weight = cost.bytes + COMMAND_WEIGHT + cost.expected.min(EXPECTED_WEIGHT_MAX);
+        cost.renewals = if command.is_renewal() { cost.weight } else { 0 };
         cost
     }
 

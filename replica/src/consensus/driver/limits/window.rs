@@ -33,6 +33,8 @@ const CROWDED_TIME: Duration = Duration::from_secs(6);
 #[derive(Debug)]
 pub(crate) struct Window {
     in_log: u64,
+    /// The part of `in_log` in renewals.
+    renewals: u64,
     bytes_max: u64,
     wide: Size,
     narrow: Size,
@@ -54,6 +56,7 @@ impl Window {
         let size = |bytes_min: u64| Size { bytes: bytes_max.min(2 * bytes_min), bytes_min: bytes_max.min(bytes_min) };
         Window {
             in_log: 0,
+            renewals: 0,
             bytes_max,
             wide: size(WIDE_BYTES_MIN),
             narrow: size(sizes.window_bytes_min),
@@ -66,13 +69,21 @@ impl Window {
     /// Whether a write may enter the log.
     pub(crate) fn admits(&self, cost: Cost, must_yield: bool) -> bool {
         let size = if must_yield && self.commit_time.is_some() { &self.narrow } else { &self.wide };
+        // Renewals may exceed the window, and must not keep all other writes out of it.
+        let in_log = self.in_log - self.renewals;
         // The log of a cluster in use is rarely empty, so a very large write must not wait for that.
-        self.in_log < size.bytes && (self.in_log + cost.weight <= self.bytes_max || self.in_log <= self.bytes_max / 16)
+        in_log < size.bytes && (in_log + cost.weight <= self.bytes_max || in_log <= self.bytes_max / 16)
+    }
+
+    /// Whether a renewal of a caller that must yield may enter the log. Only other renewals can delay it.
+    pub(crate) fn admits_heavy_renewal(&self) -> bool {
+        self.commit_time.is_none() || self.renewals < self.narrow.bytes
     }
 
     /// Records that a write enters the log, and notes in its cost what it has found there.
     pub(crate) fn on_appended(&mut self, now: Instant, cost: &mut Cost) {
         self.in_log += cost.weight;
+        self.renewals += cost.renewals;
         self.is_crowded |= self.in_log > CROWDED_BYTES;
         cost.entered = Some((now, self.in_log));
     }
@@ -86,6 +97,7 @@ impl Window {
             self.in_log
         );
         self.in_log -= cost.weight;
+        self.renewals -= cost.renewals;
     }
 
     /// Adapts both sizes to the time that the last of some applied writes has taken.

@@ -33,6 +33,9 @@ impl<H: Host> Driver<H> {
         let cost = self.cost_limits.cost(now, &request.command);
         let rank = caller.map_or(Rank::FIRST, |caller| self.ranks.record(now, caller, cost.weight()));
         if request.command.is_renewal() {
+            if self.ranks.must_yield(rank) && !self.window.admits_heavy_renewal() {
+                return self.held_renewals.push_back(request);
+            }
             return self.add_to_batch(now, request, cost);
         }
         if !CostLimits::is_limited(cost) {
@@ -52,9 +55,30 @@ impl<H: Host> Driver<H> {
         }
     }
 
+    /// Admits the renewals that wait behind a flood of renewals, as far as the window allows, or all of them.
+    /// They are never refused for load, and all of them precede the next expiry.
+    pub(super) fn admit_renewals(&mut self, now: Instant, all: bool) {
+        while let Some(request) = self.held_renewals.pop_front_if(|_| all || self.window.admits_heavy_renewal()) {
+            let cost = self.cost_limits.cost(now, &request.command);
+            match self.check_write(&request.command) {
+                Ok(()) => self.add_to_batch(now, request, cost),
+                Err(refusal) => (request.waiter)(Err(refusal)),
+            }
+        }
+    }
+
+    /// Removes any write that waits outside the log.
+    pub(super) fn pop_queued(&mut self) -> Option<WriteRequest> {
+        self.cost_limits.pop().or_else(|| self.held_renewals.pop_front())
+    }
+
     /// Admits queued writes while there is capacity. Rejects writes that have waited too long or
     /// may no longer enter the log.
     pub(super) fn admit_queued(&mut self, now: Instant) {
+        if !self.held_renewals.is_empty() {
+            // During a stall, nobody gains from a short log, and committed renewals get early responses.
+            self.admit_renewals(now, self.stall_begins().is_some_and(|begins| begins <= now));
+        }
         loop {
             let Driver { cost_limits, admission, window, ranks, .. } = self;
             let limit_bytes = admission.capacity_in(LIMIT_TIME);
@@ -68,7 +92,7 @@ impl<H: Host> Driver<H> {
             }
         }
         let leads = self.node.status().role == Role::Leader;
-        while let Some(request) = if leads { self.cost_limits.overdue(now) } else { self.cost_limits.pop() } {
+        while let Some(request) = if leads { self.cost_limits.overdue(now) } else { self.pop_queued() } {
             match self.check_write(&request.command) {
                 Ok(()) => self.refuse_for_load(now, request),
                 Err(refusal) => (request.waiter)(Err(refusal)),
@@ -93,7 +117,7 @@ impl<H: Host> Driver<H> {
     /// because the follower that forwarded it would send it again.
     pub(super) fn begin_accepting(&mut self, term: Term) {
         assert!(self.batch.is_empty(), "{} commands of an earlier term wait in term {term}", self.batch.count());
-        while let Some(request) = self.cost_limits.pop() {
+        while let Some(request) = self.pop_queued() {
             (request.waiter)(Err(WriteRefusal::NotLeader { leader: None }));
         }
         self.incoming.begin_term(term);

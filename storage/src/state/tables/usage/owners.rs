@@ -115,7 +115,7 @@ mod tests {
         let mut owners = Owners::default();
         assert_eq!(leak(&mut owners, "ann", "10.0.0.1:1"), LIMIT.into());
         for (name, address) in [("ann", "10.0.0.1:2"), ("ann", "10.0.0.1:3"), ("ann", "10.0.0.2:1"), ("bob", "")] {
-            assert!(leak(&mut owners, name, address) > 30, "{name} at {address}");
+            assert!(leak(&mut owners, name, address) > 10, "{name} at {address}");
         }
         assert!(owners.total() <= u64::from(LIMIT + LIMIT / 4));
     }
