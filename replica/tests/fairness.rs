@@ -65,8 +65,6 @@ fn a_flood_of_renewals_lets_a_light_caller_pass_and_still_precedes_an_expiry() {
     let flood = |world: &mut World| (0..200).map(|_| send(world, leader, "heavy", &renew)).collect::<Vec<_>>();
     let index = |response: &Response| response.try_recv().unwrap().unwrap().index;
     let _known = (flood(&mut world), send(&mut world, leader, "light", &put));
-    world.settle();
-
     let (renewals, light) = (flood(&mut world), send(&mut world, leader, "light", &put));
     world.settle();
     assert!(index(&light) < index(&renewals[100]));

@@ -50,7 +50,10 @@ impl Transcoder {
     /// Returns the next text, or `None` if the call has ended successfully.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<u8>>, Status> {
         let mut json = Vec::new();
-        if self.large.is_none() {
+        if self.large.is_some() {
+            // Megabytes may be ready, and other requests must not wait until all of them are converted.
+            tokio::task::yield_now().await;
+        } else {
             if !self.fill(PREFIX_BYTES).await? {
                 return Ok(None);
             }

@@ -36,6 +36,9 @@ pub trait Base: Engine {
     /// Writes rows of `history` or `changes`. Their keys must be in ascending order. The rows are
     /// durable after the next flush at the latest.
     fn ingest(&self, table: Table, rows: &[&Row]) -> Result<(), EngineError>;
+
+    /// Announces the size of the largest row of `current` that the next write has.
+    fn expect_rows_up_to(&self, _bytes: usize) {}
 }
 
 /// Writes rows in one batch.
@@ -187,6 +190,7 @@ impl<B: Base> Layered<B> {
             Step::History => (self.base.ingest(Table::History, &rows.sorted(Table::History)), Some(Step::Publish)),
             Step::Publish => {
                 let [current, meta] = [Table::Current, Table::Meta].map(|table| rows.sorted(table));
+                self.base.expect_rows_up_to(current.iter().map(|row| row.bytes()).max().unwrap_or(0));
                 (write_rows(&self.base, &[(Table::Current, &current), (Table::Meta, &meta)]), Some(Step::Sync))
             }
             Step::Sync => (self.base.flush(true), None),

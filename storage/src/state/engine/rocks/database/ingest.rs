@@ -56,6 +56,10 @@ impl Base for Database {
         }
         self.ingest_file(table, others, u64::MAX).map(drop)
     }
+
+    fn expect_rows_up_to(&self, bytes: usize) {
+        self.level0.follow(&self.db, self.family(Table::Current), bytes);
+    }
 }
 
 impl Database {

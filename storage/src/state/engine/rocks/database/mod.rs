@@ -22,6 +22,7 @@
 //! directory is removed when the last user drops the engine.
 
 mod ingest;
+mod level0;
 
 use super::{RocksOptions, RocksStatistics};
 use crate::state::engine::throttle::Throttle;
@@ -39,9 +40,6 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-/// The numbers of level-0 files at which RocksDB starts to compact them, slows writers down, and
-/// stops them.
-const LEVEL0_FILES: [i32; 3] = [8, 24, 48];
 /// Additional threads for throttled RocksDB compactions, which mostly sleep. A compaction of
 /// `history` can occupy its thread for a minute. If there were no other thread, the level-0 files of
 /// the other tables would accumulate meanwhile, until flushes had to wait. RocksDB runs a second
@@ -102,6 +100,7 @@ pub(in crate::state) struct Database {
     horizon: Horizon,
     /// The throttle of RocksDB compactions.
     throttle: Throttle,
+    level0: level0::Level0,
 }
 
 /// A span of keys, both ends inclusive. It always has two ends, because RocksDB flushes all tables
@@ -329,6 +328,7 @@ impl Database {
             write,
             horizon,
             throttle,
+            level0: level0::Level0::new(options.write_buffer_bytes),
         })
     }
 
@@ -411,7 +411,7 @@ fn table_options(table: Table, options: &RocksOptions, cache: &Cache) -> Options
     family.set_write_buffer_size(options.write_buffer_bytes.clamp(1 << 20, 1 << 30));
     family.set_target_file_size_base(FILE_BYTES);
     family.set_max_compaction_bytes(MERGE_BYTES);
-    let [compact, slow_down, stop] = LEVEL0_FILES;
+    let [compact, slow_down, stop] = level0::USUAL_FILES;
     family.set_level_zero_file_num_compaction_trigger(compact);
     family.set_level_zero_slowdown_writes_trigger(slow_down);
     family.set_level_zero_stop_writes_trigger(stop);
@@ -632,7 +632,7 @@ mod tests {
         let parent = tempfile::tempdir().unwrap();
         let engine =
             Database::open_as(&parent.path().join("state"), &RocksOptions::default(), &Access::Create).unwrap();
-        let [compact, slow_down, _] = LEVEL0_FILES;
+        let [compact, slow_down, _] = level0::USUAL_FILES;
         // At this speed, the compaction of `history` would take about a minute.
         engine.throttle_merges(1000);
         for file in 0..compact {
