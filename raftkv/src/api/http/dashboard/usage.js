@@ -82,7 +82,8 @@ function explain(error, subject) {
 
 /** @param {Caller} caller */
 function callerRow(caller) {
-	const name = caller.name === null ? (caller.address ? "without a name" : "others") : h("bdi", {}, visible(caller.name));
+	const name =
+		caller.name === null ? (caller.address ? "without a name" : "others") : h("bdi", {}, visible(caller.name));
 	return row(
 		name,
 		cell("Address", "", caller.address ?? "–"),
@@ -137,10 +138,12 @@ function path(prefix) {
  * @param {Node | string} title
  * @param {...Node} cells
  */
-const row = (title, ...cells) => h("tr", { role: "row" }, h("th", { role: "rowheader", scope: "row" }, title), ...cells);
+const row = (title, ...cells) =>
+	h("tr", { role: "row" }, h("th", { role: "rowheader", scope: "row" }, title), ...cells);
 
 /**
  * @param {string} name
  * @param {string} prefix
  */
-const link = (name, prefix) => h("a", { href: `#sizes/${escaped(prefix)}` }, h("code", {}, h("bdi", {}, display(name))));
+const link = (name, prefix) =>
+	h("a", { href: `#sizes/${escaped(prefix)}` }, h("code", {}, h("bdi", {}, display(name))));
