@@ -72,8 +72,8 @@ impl AccessLog {
     ) {
         let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
         let line = json!({
-            "time": time, "node": self.node, "user": user, "address": address,
-            "action": action, "outcome": outcome, "details": details
+            "time": time, "node": self.node, "user": user,
+            "action": action, "outcome": outcome, "details": details, "address": address
         });
         let (line, mut queue) = (format!("{line}\n"), self.queue.lock());
         if queue.len() + line.len() > QUEUE_BYTES_MAX {
