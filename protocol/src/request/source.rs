@@ -25,6 +25,9 @@ impl CallerKey {
     pub const LEVELS: usize = 3;
 }
 
+// Released types that hold a source have this trait, which the attachment would remove.
+impl std::panic::RefUnwindSafe for Source {}
+
 impl Source {
     /// Creates the source of a client with the name of its user or certificate, and its end of the connection.
     #[must_use]
