@@ -45,18 +45,34 @@ type neighbourReport struct {
 
 func (l *load) neighbours() map[string]neighbour {
 	return map[string]neighbour{
-		"connections":     {start: l.leakConnections},
-		"watch-leak":      {start: l.leakWatches},
-		"lease-leak":      {start: l.leakLeases},
-		"large-delete":    {prepare: l.prepareLargeDelete, start: l.deleteAll},
-		"stalled-watches": {prepare: l.prepareStalledWatches, start: l.deleteAll},
-		"writers-16k":     {start: l.floodWrites(16_000), isFlood: true},
-		"small-writes":    {start: l.floodWrites(100), isFlood: true},
-		"json-lists":      {prepare: l.prepareLists, start: l.floodJSONLists, isFlood: true},
-		"unpaged-lists":   {prepare: l.prepareLists, start: l.floodLists, isFlood: true},
-		"health-calls":    {start: l.floodHealthCalls, isFlood: true},
-		"logins":          {prepare: l.enableAuth, start: l.floodLogins, isFlood: true},
+		"connections":       {start: l.leakConnections},
+		"watch-leak":        {start: l.leakWatches},
+		"lease-leak":        {start: l.leakLeases},
+		"large-delete":      {prepare: l.prepareLargeDelete, start: l.deleteAll},
+		"stalled-watches":   {prepare: l.prepareStalledWatches, start: l.deleteAll},
+		"writers-16k":       {start: l.floodWrites(16_000), isFlood: true},
+		"small-writes":      {start: l.floodWrites(100), isFlood: true},
+		"json-lists":        {prepare: l.prepareLists, start: l.floodJSONLists, isFlood: true},
+		"unpaged-lists":     {prepare: l.prepareLists, start: l.floodLists, isFlood: true},
+		"health-calls":      {start: l.floodHealthCalls, isFlood: true},
+		"renewals":          {start: l.floodRenewals, isFlood: true},
+		"large-gets":        {prepare: l.prepareLargeValues, start: l.floodLargeGets, isFlood: true},
+		"transaction-lists": {prepare: l.prepareLists, start: l.floodTransactionLists, isFlood: true},
+		"combined":          {prepare: l.prepareLists, start: l.combine, isFlood: true},
+		"logins":            {prepare: l.enableAuth, start: l.floodLogins, isFlood: true},
 	}
+}
+
+// combine starts the neighbours that need the most memory, one after the other.
+func (l *load) combine(ctx context.Context, achieved *tally) error {
+	for _, start := range []func(context.Context, *tally) error{
+		l.leakWatches, l.leakConnections, l.floodJSONLists, l.floodLists, l.floodTransactionLists, l.floodWrites(16_000),
+	} {
+		if err := start(ctx, achieved); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (l *load) playNeighbour(ctx context.Context, name string) (neighbourReport, error) {

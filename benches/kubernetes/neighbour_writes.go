@@ -20,3 +20,16 @@ func (l *load) floodWrites(valueBytes int) func(context.Context, *tally) error {
 		return nil
 	}
 }
+
+// floodRenewals renews one lease without a pause. Renewals bypass the admission of writes.
+func (l *load) floodRenewals(ctx context.Context, achieved *tally) error {
+	lease, err := l.clients[0].Grant(ctx, leakedLeaseSeconds)
+	if err != nil {
+		return err
+	}
+	achieved.flood(floodWriters, func(worker int) error {
+		_, err := l.clients[worker%len(l.clients)].KeepAliveOnce(ctx, lease.ID)
+		return err
+	})
+	return nil
+}

@@ -35,6 +35,14 @@ pub(crate) enum Neighbour {
     UnpagedLists,
     /// Makes 256 logins with a password at once; etcd runs with mutual TLS
     Logins,
+    /// Makes 1,000 renewals of one lease at once
+    Renewals,
+    /// Gets a value of 1 MB 1,000 times at once from the leader
+    LargeGets,
+    /// Lists 25 MB twelve times at once from the leader in transactions
+    TransactionLists,
+    /// Leaks watches and connections, and then runs the three kinds of lists and the writers of 16 kB together
+    Combined,
 }
 
 impl Neighbour {
@@ -51,7 +59,10 @@ impl Neighbour {
             Neighbour::LargeDelete | Neighbour::StalledWatches => "deleted keys",
             Neighbour::WatchLeak => "watches",
             Neighbour::LeaseLeak => "leases",
-            Neighbour::JsonLists | Neighbour::UnpagedLists => "lists",
+            Neighbour::JsonLists | Neighbour::UnpagedLists | Neighbour::TransactionLists => "lists",
+            Neighbour::Renewals => "renewals",
+            Neighbour::LargeGets => "gets",
+            Neighbour::Combined => "operations",
             Neighbour::HealthCalls => "calls",
             Neighbour::Logins => "logins",
         }
