@@ -36,6 +36,60 @@ fn commit(world: &mut World) {
     while (0..world.nodes.len()).fold(false, |is_busy, node| is_busy | world.persist(node) | world.deliver(node)) {}
 }
 
+fn measure_commit_time(world: &mut World) {
+    for _ in 0..70 {
+        world.pass(Duration::from_millis(100));
+        for node in 0..world.nodes.len() {
+            let probes = world.take_with_probes(node);
+            world.deliver_replica_messages(node, &probes);
+        }
+    }
+}
+
+#[test]
+fn the_release_of_a_lock_overtakes_the_flood_of_its_own_connection() {
+    let (mut world, leader) = cluster(DriverSizes { window_bytes_max: 256 << 10, ..DriverSizes::default() });
+    let put = Command::Put(Put::new(b"key", &[7; 30_000]));
+    let flood: Vec<Response> = (0..100).map(|_| send(&mut world, leader, "heavy", &put)).collect();
+    let release = send(&mut world, leader, "heavy", &Command::RevokeLease { id: 1 });
+    world.settle();
+    let index = |response: &Response| response.try_recv().unwrap().unwrap().index;
+    assert!(index(&release) < index(&flood[20]));
+}
+
+#[test]
+fn after_a_slow_write_a_heavy_caller_rests_only_while_a_light_caller_writes() {
+    let (small, oversized) = (Command::Put(Put::new(b"key", b"value")), Command::Put(Put::new(b"key", &[7; 9000])));
+    for has_neighbour in [true, false] {
+        let (mut world, leader) = cluster(DriverSizes { entry_bytes_max: 4000, ..DriverSizes::default() });
+        measure_commit_time(&mut world);
+        let is_done = |world: &mut World, response: &Response, ms| {
+            world.now = world.now + Duration::from_millis(ms);
+            world.nodes[leader].driver.flush(world.now);
+            world.settle();
+            response.try_recv().is_ok_and(|result| result.is_ok())
+        };
+        let write = |world: &mut World, caller, command| {
+            let response = send(world, leader, caller, command);
+            (is_done(world, &response, 0), response)
+        };
+        let light = if has_neighbour { "light" } else { "heavy" };
+        assert!(write(&mut world, "heavy", &oversized).0 && write(&mut world, light, &small).0);
+        // This write takes 10 ms more than the target.
+        let slow = send(&mut world, leader, "heavy", &oversized);
+        assert!(is_done(&mut world, &slow, 14));
+
+        assert!(write(&mut world, light, &small).0);
+        let ((small_passed, small), (large_passed, large)) =
+            (write(&mut world, "heavy", &small), write(&mut world, "heavy", &oversized));
+        assert_eq!((small_passed, large_passed), (!has_neighbour, !has_neighbour));
+        if has_neighbour {
+            assert!(is_done(&mut world, &small, 40) && !is_done(&mut world, &large, 100));
+            assert!(is_done(&mut world, &large, 400));
+        }
+    }
+}
+
 #[test]
 fn a_light_caller_and_a_renewal_overtake_a_flood() {
     let (mut world, leader) = cluster(DriverSizes { window_bytes_max: 4 << 10, ..DriverSizes::default() });
@@ -54,13 +108,7 @@ fn a_light_caller_and_a_renewal_overtake_a_flood() {
 #[test]
 fn a_flood_of_renewals_lets_a_light_caller_pass_and_still_precedes_an_expiry() {
     let (mut world, leader) = cluster(DriverSizes { window_bytes_min: 1 << 10, ..DriverSizes::default() });
-    for _ in 0..70 {
-        world.pass(Duration::from_millis(100));
-        for node in 0..world.nodes.len() {
-            let probes = world.take_with_probes(node);
-            world.deliver_replica_messages(node, &probes);
-        }
-    }
+    measure_commit_time(&mut world);
     let (put, renew) = (Command::Put(Put::new(b"key", b"value")), Command::KeepLeaseAlive { id: 1 });
     let flood = |world: &mut World| (0..200).map(|_| send(world, leader, "heavy", &renew)).collect::<Vec<_>>();
     let index = |response: &Response| response.try_recv().unwrap().unwrap().index;

@@ -145,6 +145,26 @@ fn a_follower_without_a_leader_releases_renewals_soon_and_other_writes_later() {
 }
 
 #[test]
+fn a_follower_keeps_waiting_for_a_write_behind_a_long_apply_job() {
+    let (mut world, leader, follower) = cluster();
+    let _long = world.write(leader, "stands for a large delete");
+    let write = put(&mut world, follower, "a");
+    world.nodes[follower].driver.flush(world.now);
+    let messages = world.take_replica_messages(follower);
+    world.deliver_replica_messages(follower, &messages);
+    for _ in 0..150 {
+        world.now = world.now + Duration::from_millis(100);
+        for node in 0..world.nodes.len() {
+            world.nodes[node].driver.flush(world.now);
+        }
+        while (0..world.nodes.len()).fold(false, |is_busy, node| is_busy | world.persist(node) | world.deliver(node)) {}
+    }
+    assert!(write.try_recv().is_err());
+    world.settle();
+    assert!(write.try_recv().unwrap().is_ok());
+}
+
+#[test]
 fn a_snapshot_makes_the_outcome_of_a_write_unknown() {
     let (mut world, leader, follower) = cluster();
     let outcome = put(&mut world, follower, "a");

@@ -34,6 +34,9 @@ impl<H: Host> Driver<H> {
         self.cost_limits.observe(now, work);
         self.window.on_finished(cost);
         self.window.observe(now, cost);
+        if let Some(target) = self.window.narrow_target() {
+            self.rests.observe(now, cost, target);
+        }
         self.renewals.on_applied(index);
         self.freshness.applied(index, self.node.log());
         self.flushed = self.flushed.max(flushed);

@@ -64,6 +64,7 @@ use limits::compaction::Space;
 use limits::cost_limits::CostLimits;
 use limits::log_retention::LogRetention;
 use limits::ranks::Ranks;
+use limits::rests::Rests;
 use limits::settings::Settings;
 use limits::window::Window;
 use membership::MembershipChanges;
@@ -132,6 +133,7 @@ pub struct Driver<H> {
     cost_limits: CostLimits,
     ranks: Ranks,
     window: Window,
+    rests: Rests,
     renewals: Renewals,
     /// Renewals of heavy callers that wait for the window.
     held_renewals: VecDeque<WriteRequest>,
@@ -199,6 +201,7 @@ impl<H: Host> Driver<H> {
             cost_limits: CostLimits::new(&DriverSizes::default()),
             ranks: Ranks::default(),
             window: Window::new(&DriverSizes::default()),
+            rests: Rests::new(&DriverSizes::default()),
             renewals: Renewals::default(),
             held_renewals: VecDeque::new(),
             overload_logged_at: None,
@@ -219,7 +222,13 @@ impl<H: Host> Driver<H> {
     /// Replaces the default sizes.
     #[must_use]
     pub fn with_sizes(self, sizes: DriverSizes) -> Driver<H> {
-        Driver { sizes, cost_limits: CostLimits::new(&sizes), window: Window::new(&sizes), ..self }
+        Driver {
+            sizes,
+            cost_limits: CostLimits::new(&sizes),
+            window: Window::new(&sizes),
+            rests: Rests::new(&sizes),
+            ..self
+        }
     }
 
     /// When [`Driver::flush`] must be called even if nothing arrives.
@@ -232,6 +241,7 @@ impl<H: Host> Driver<H> {
             self.batch_due(),
             self.outgoing.due(),
             self.early_renewals_due(),
+            self.rests.next_end(),
         ];
         deadlines.into_iter().flatten().fold(self.housekeeping_at, Instant::min)
     }

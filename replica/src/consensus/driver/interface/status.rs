@@ -50,6 +50,8 @@ pub struct Measurements {
     pub commit_time: Option<Duration>,
     /// The time since this node has last compacted early, if that was recently.
     pub since_early_compaction: Option<Duration>,
+    /// The size of the writes that this node has admitted and not applied yet.
+    pub window_bytes: u64,
 }
 
 impl<H: Host> Driver<H> {
@@ -57,6 +59,7 @@ impl<H: Host> Driver<H> {
         Measurements {
             commit_time: self.reliable_commit_time(now),
             since_early_compaction: self.space.since_early_compaction(now),
+            window_bytes: self.window.in_log(),
         }
     }
 

@@ -94,6 +94,9 @@ pub struct Cost {
     pub(super) weight: u64,
     /// The part of `weight` in renewals.
     pub(super) renewals: u64,
+    /// The bytes of the largest command whose caller must rest, and when the first of them has entered the log.
+    pub(super) largest_yielding: u64,
+    pub(super) yielding_since: Option<Instant>,
     /// When the last command has entered the log, and the weight of the log including that command.
     pub(super) entered: Option<(Instant, u64)>,
 }
@@ -106,6 +109,11 @@ impl Cost {
 
     pub(crate) fn weight(self) -> u64 {
         self.weight
+    }
+
+    /// Returns the same cost for a write that enters the log now, and whose caller must or need not rest.
+    pub(crate) fn of_caller(self, now: Instant, must_rest: bool) -> Cost {
+        if must_rest { Cost { largest_yielding: self.bytes, yielding_since: Some(now), ..self } } else { self }
     }
 
     /// Returns the actual total, given the work that applying the commands took.
@@ -121,6 +129,8 @@ impl AddAssign for Cost {
         self.large = self.large.saturating_add(other.large);
         self.weight += other.weight;
         self.renewals += other.renewals;
+        self.largest_yielding = self.largest_yielding.max(other.largest_yielding);
+        self.yielding_since = self.yielding_since.or(other.yielding_since);
         self.entered = other.entered.or(self.entered);
         for (count, more) in self.commands.iter_mut().zip(other.commands) {
             *count += more;
@@ -259,7 +269,7 @@ impl CostLimits {
         now: Instant,
         limit_bytes: u64,
         mut admits: impl FnMut(Rank, Cost) -> bool,
-    ) -> Option<WriteRequest> {
+    ) -> Option<(Rank, WriteRequest)> {
         if self.waiting == 0 {
             return None;
         }
@@ -273,8 +283,8 @@ impl CostLimits {
             let is_turn = large == Some(*queue);
             cost.large == 0 || (is_turn && (self.large_in_log == 0 || self.large_in_log + cost.large <= large_max))
         };
-        let queue = heads.iter().find(has_capacity)?.queue;
-        Some(self.take(queue))
+        let Head { queue, rank, .. } = *heads.iter().find(has_capacity)?;
+        Some((rank, self.take(queue)))
     }
 
     /// The first command of a queue, if its kind is below its limit.
@@ -417,7 +427,7 @@ mod tests {
     /// Admits every command that may enter the log.
     fn enter(cost_limits: &mut CostLimits, now: Instant, limit_bytes: u64) -> VecDeque<(Instant, Cost)> {
         let mut entered = VecDeque::new();
-        while let Some(request) = cost_limits.next(now, limit_bytes, |_, _| true) {
+        while let Some((_, request)) = cost_limits.next(now, limit_bytes, |_, _| true) {
             let cost = cost_limits.cost(now, &request.command);
             cost_limits.on_appended(cost);
             entered.push_back((now, cost));

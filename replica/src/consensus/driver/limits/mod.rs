@@ -9,6 +9,7 @@ pub(super) mod cost_limits;
 pub(super) mod log_retention;
 pub(super) mod quota;
 pub(super) mod ranks;
+pub(super) mod rests;
 mod revision_times;
 pub(super) mod settings;
 pub(super) mod window;

@@ -19,6 +19,8 @@ use std::time::Duration;
 const LIGHT_FACTOR: u64 = 4;
 /// A light caller is expected to write again for this long. That covers the renewals of short leases.
 const PROTECTION_TIME: Duration = Duration::from_secs(10);
+/// Heavy callers rest only this long after a light write, so that a rare write costs them little.
+const RESTING_TIME: Duration = Duration::from_secs(1);
 /// Beyond this number of groups, new groups count as heavy.
 const GROUPS_MAX: usize = 1 << 16;
 
@@ -39,12 +41,16 @@ pub(crate) struct Ranks {
     heaviest_name: u64,
     /// The best rank of a light caller that is expected to write again.
     protected: Option<Rank>,
+    /// When a caller of each light rank has last written.
+    written_at: [Option<Instant>; CallerKey::LEVELS],
 }
 
 #[derive(Debug, Default)]
 struct Group {
     weight: u64,
     heaviest_member: u64,
+    /// For a connection, the part of `weight` in writes that may release a lock.
+    releases: u64,
     /// For a connection, the rank and the time of its last write, if that write was light.
     light: Option<(Rank, Instant)>,
 }
@@ -73,6 +79,9 @@ impl Ranks {
         }
         compare(0, member_weight.unwrap_or(0), &mut self.heaviest_name);
         let light = (rank < Rank::LAST).then_some((rank, now));
+        if let Some(written_at) = self.written_at.get_mut(rank.0) {
+            *written_at = Some(now);
+        }
         if light.is_some() || was_light {
             self.groups.entry(connection).or_default().light = light;
             self.protected = self.protected.into_iter().chain(light.map(|(rank, _)| rank)).min();
@@ -80,9 +89,22 @@ impl Ranks {
         rank
     }
 
+    /// Returns the rank of a recorded write that may release a lock. It overtakes the other writes of a heavy
+    /// connection, unless that connection is heavy because of such writes. Nobody must yield to it.
+    pub(crate) fn record_release(&mut self, caller: CallerKey, weight: u64, rank: Rank) -> Rank {
+        let Some(group) = self.groups.get_mut(&caller.connection()) else { return rank };
+        group.releases += weight;
+        if group.releases * LIGHT_FACTOR < group.weight { rank.min(Rank(Rank::LAST.0 - 1)) } else { rank }
+    }
+
     /// Whether the writes of this rank must keep the log short for a lighter caller.
     pub(crate) fn must_yield(&self, rank: Rank) -> bool {
         self.protected.is_some_and(|protected| protected < rank)
+    }
+
+    /// Whether the writes of this rank must also rest, because a lighter caller has just written.
+    pub(crate) fn must_rest(&self, now: Instant, rank: Rank) -> bool {
+        self.must_yield(rank) && self.written_at[..rank.0].iter().flatten().any(|at| now.since(*at) <= RESTING_TIME)
     }
 
     /// Lets the past count for a quarter less. The driver calls this twice a second.
@@ -91,6 +113,7 @@ impl Ranks {
         self.heaviest_name = decayed(self.heaviest_name);
         self.groups.retain(|_, group| {
             group.weight = decayed(group.weight);
+            group.releases = decayed(group.releases);
             group.heaviest_member = decayed(group.heaviest_member);
             group.light.take_if(|(_, at)| now.since(*at) > PROTECTION_TIME);
             group.weight > 0 || group.light.is_some()

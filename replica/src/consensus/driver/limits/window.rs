@@ -75,6 +75,16 @@ impl Window {
         in_log < size.bytes && (in_log + cost.weight <= self.bytes_max || in_log <= self.bytes_max / 16)
     }
 
+    /// Returns the weight of the writes in the log.
+    pub(crate) fn in_log(&self) -> u64 {
+        self.in_log
+    }
+
+    /// Returns the time that a write should take in the narrow window, once that window applies.
+    pub(crate) fn narrow_target(&self) -> Option<Duration> {
+        self.commit_time.map(|time| time.saturating_mul(2).saturating_add(NARROW_EXTRA_TIME))
+    }
+
     /// Whether a renewal of a caller that must yield may enter the log. Only other renewals can delay it.
     pub(crate) fn admits_heavy_renewal(&self) -> bool {
         self.commit_time.is_none() || self.renewals < self.narrow.bytes
@@ -105,7 +115,7 @@ impl Window {
         let Some((entered_at, bytes)) = cost.entered else { return };
         let (time, commits) = (now.since(entered_at), self.commit_time.unwrap_or_default().saturating_mul(2));
         self.wide.adapt(bytes, time, commits.saturating_add(LIMIT_TIME), self.bytes_max);
-        self.narrow.adapt(bytes, time, commits.saturating_add(NARROW_EXTRA_TIME), self.wide.bytes);
+        self.narrow.adapt(bytes, time, self.narrow_target().unwrap_or(NARROW_EXTRA_TIME), self.wide.bytes);
     }
 
     /// Follows the commit time that the probes have measured.

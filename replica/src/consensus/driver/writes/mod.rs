@@ -3,7 +3,7 @@
 //! All reasons to reject a write *before it enters the log* are checked here, in this order:
 //! whether this node is the leader, whether the command's format is in effect, whether there is
 //! space (`quota.rs`), and whether the write can complete in time (`admission.rs`,
-//! `cost_limits.rs`, `window.rs`). The Raft core decides last; a write that it rejects never enters
+//! `cost_limits.rs`, `window.rs`, `rests.rs`). The Raft core decides last; a write that it rejects never enters
 //! the log either. A renewal of a lease neither waits nor is rejected because of the load.
 
 pub(super) mod early_renewals;
@@ -31,7 +31,10 @@ impl<H: Host> Driver<H> {
             return (request.waiter)(Err(refusal));
         }
         let cost = self.cost_limits.cost(now, &request.command);
-        let rank = caller.map_or(Rank::FIRST, |caller| self.ranks.record(now, caller, cost.weight()));
+        let mut rank = caller.map_or(Rank::FIRST, |caller| self.ranks.record(now, caller, cost.weight()));
+        if let Some(caller) = caller.filter(|_| request.command.may_release()) {
+            rank = self.ranks.record_release(caller, cost.weight(), rank);
+        }
         if request.command.is_renewal() {
             if self.ranks.must_yield(rank) && !self.window.admits_heavy_renewal() {
                 return self.held_renewals.push_back(request);
@@ -43,14 +46,16 @@ impl<H: Host> Driver<H> {
             if !self.admission.admits(now, bytes_ahead + cost.total()) {
                 return self.refuse_for_load(now, request);
             }
-            if bytes_ahead == 0 && self.window.admits(cost, self.ranks.must_yield(rank)) {
+            let cost = cost.of_caller(now, self.ranks.must_rest(now, rank));
+            if bytes_ahead == 0 && self.window.admits(cost, self.ranks.must_yield(rank)) && self.rests.admits(now, cost)
+            {
                 return self.add_to_batch(now, request, cost);
             }
         }
         match self.cost_limits.enqueue(now, rank, request) {
             Some(request) => self.refuse_for_load(now, request),
             None if CostLimits::is_limited(cost) => self.admit_queued(now),
-            // Only the end of an apply job makes the window accept more.
+            // Only the end of an apply job or of a rest makes the window accept more.
             None => {}
         }
     }
@@ -79,13 +84,17 @@ impl<H: Host> Driver<H> {
             // During a stall, nobody gains from a short log, and committed renewals get early responses.
             self.admit_renewals(now, self.stall_begins().is_some_and(|begins| begins <= now));
         }
+        self.rests.forget_ended(now);
         loop {
-            let Driver { cost_limits, admission, window, ranks, .. } = self;
+            let Driver { cost_limits, admission, window, ranks, rests, .. } = self;
             let limit_bytes = admission.capacity_in(LIMIT_TIME);
-            let admits =
-                |rank, cost: Cost| window.admits(cost, ranks.must_yield(rank)) && admission.admits(now, cost.total());
-            let Some(request) = cost_limits.next(now, limit_bytes, admits) else { break };
-            let cost = cost_limits.cost(now, &request.command);
+            let admits = |rank, cost: Cost| {
+                window.admits(cost, ranks.must_yield(rank))
+                    && rests.admits(now, cost.of_caller(now, ranks.must_rest(now, rank)))
+                    && admission.admits(now, cost.total())
+            };
+            let Some((rank, request)) = cost_limits.next(now, limit_bytes, admits) else { break };
+            let cost = cost_limits.cost(now, &request.command).of_caller(now, ranks.must_rest(now, rank));
             match self.check_write(&request.command) {
                 Ok(()) => self.add_to_batch(now, request, cost),
                 Err(refusal) => (request.waiter)(Err(refusal)),

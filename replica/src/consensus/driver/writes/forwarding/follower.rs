@@ -29,6 +29,8 @@ pub(in crate::consensus::driver) struct Outgoing {
     /// Whether a renewal may be among the pending writes.
     has_renewals: bool,
     pending: PendingWrites,
+    /// When this node was last found to be busy with one long apply job.
+    stalled_at: Option<Instant>,
 }
 
 impl Outgoing {
@@ -42,6 +44,7 @@ impl Outgoing {
             next_number: 0,
             has_renewals: false,
             pending: PendingWrites::new(process),
+            stalled_at: None,
         }
     }
 
@@ -186,9 +189,14 @@ impl<H: Host> Driver<H> {
 
     /// Gives up on the writes that have waited too long, and asks the leader about the others.
     pub(in crate::consensus::driver) fn check_forwarded(&mut self, now: Instant) {
+        if self.stall_begins().is_some_and(|begins| begins <= now) {
+            self.outgoing.stalled_at = Some(now);
+        }
+        // Every write that follows a large delete waits for it too.
+        let was_stalled = self.outgoing.stalled_at.is_some_and(|at| now.since(at) <= ORPHAN_TIMEOUT);
         self.outgoing.give_up(|pending| {
-            let timeout = if pending.request.command.ends_entry() { LARGE_DELETE_TIMEOUT } else { ORPHAN_TIMEOUT };
-            now.since(pending.sent_at) > timeout
+            let is_slow = was_stalled || pending.request.command.ends_entry();
+            now.since(pending.sent_at) > if is_slow { LARGE_DELETE_TIMEOUT } else { ORPHAN_TIMEOUT }
         });
         let Some((leader, term)) = self.forwarding_target(now) else { return };
         let is_late = |pending: &Pending| pending.term == term && now.since(pending.sent_at) >= PROBE_AFTER;
