@@ -88,6 +88,24 @@ async fn only_a_member_passes_on_requests_of_users() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_connection_is_idle_without_requests_and_an_eviction_lets_its_last_request_finish() {
+    let (_listener, connection, service) = connected(ClientLimits::default()).await;
+    let activity = service.activities.lock().unwrap()[0].clone();
+    connection.call(get("other")).await.unwrap();
+    until("the connection is idle", || activity.idle_since().is_some()).await;
+    let evict = async {
+        until("the request is kept", || service.kept.lock().unwrap().len() == 1).await;
+        assert_eq!(activity.idle_since(), None);
+        activity.evict();
+        service.kept.lock().unwrap().remove(0).answer(Response::Put(wire::PutReply::default()));
+    };
+    assert!(matches!(tokio::join!(connection.call(put("keep", 1)), evict).0, Ok(Response::Put(_))));
+    until("the connection is closed", || connection.is_closed()).await;
+    let Err(CallError::NotSent { cause }) = connection.call(put("k", 1)).await else { panic!("it was sent") };
+    assert!(cause.contains("too many connections"), "{cause}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn answers_come_in_any_order() {
     let (_listener, connection, service) = connected(ClientLimits::default()).await;
     let connection = Arc::new(connection);

@@ -20,7 +20,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Instant;
-use transport::internal::Budget;
+use transport::internal::{Activity, Budget};
 use transport::proto::admin;
 use transport::proto::client as wire;
 use transport::{
@@ -71,13 +71,19 @@ impl ClientService for QuicApi {
         self.clients.until_revoked(certificate, address)
     }
 
-    fn admit_connection(&self, client: &Identity, source: &Source) -> Result<Box<dyn Send>, String> {
+    fn admit_connection(
+        &self,
+        client: &Identity,
+        source: &Source,
+        activity: &Activity,
+    ) -> Result<Box<dyn Send>, String> {
         let node = self.pipeline.node();
         if client.node_id().is_none() {
             node.accounts.connect(source).map_err(|refused| refused.message)?;
         }
         let address = source.address().expect("a connection has an address").ip();
-        let slot = node.limits.native_connections.take(&Holder::at(source.name().cloned(), address));
+        let slot =
+            node.limits.native_connections.admit(Holder::at(source.name().cloned(), address), activity, &mut None);
         Ok(Box::new(slot.map_err(|used_up| used_up.to_string())?))
     }
 
@@ -175,6 +181,10 @@ struct QuicAnswer(Responder);
 impl Answer for QuicAnswer {
     fn send(self, response: Response) {
         self.0.answer(response);
+    }
+
+    fn send_holding(self, response: Response, _until_encoded: Box<dyn Send>, until_sent: Box<dyn Send>) {
+        self.0.answer_holding(response, until_sent);
     }
 
     fn interest(&self) -> Interest {

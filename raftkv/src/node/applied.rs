@@ -11,6 +11,8 @@ use replica::internal::shared_state::SharedState;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering, fence};
+use std::time::{Duration, Instant};
+use storage::state::StateReader;
 use tokio::sync::oneshot;
 
 /// The requests that wait for a log index to be applied.
@@ -19,6 +21,8 @@ pub(crate) struct AppliedEntries {
     inner: Mutex<Inner>,
     /// The number of waiting requests, which can be read without the lock.
     count: AtomicUsize,
+    /// When the last very large delete has ended.
+    deleted_many_at: Mutex<Option<Instant>>,
 }
 
 #[derive(Default)]
@@ -30,12 +34,32 @@ struct Inner {
 
 impl AppliedEntries {
     pub(crate) fn new(shared: Arc<SharedState>) -> AppliedEntries {
-        AppliedEntries { shared, inner: Mutex::default(), count: AtomicUsize::new(0) }
+        AppliedEntries {
+            shared,
+            inner: Mutex::default(),
+            count: AtomicUsize::new(0),
+            deleted_many_at: Mutex::default(),
+        }
     }
 
     /// Whether the entry at `index` has been applied.
     pub(crate) fn has_reached(&self, index: LogIndex) -> bool {
         self.last() >= index
+    }
+
+    /// Whether a very large delete is being applied, or has ended within this time. All nodes wait for it alike.
+    pub(crate) fn has_deleted_many_within(&self, time: Duration) -> bool {
+        let ended_at = self.deleted_many_at.lock();
+        self.shared.reader().is_deleting_many() || ended_at.is_some_and(|at| at.elapsed() <= time)
+    }
+
+    /// Records the end of a very large delete, if the entries that were just applied contain one.
+    pub(crate) fn follow_deletes(&self, reader: &StateReader) {
+        if reader.is_deleting_many() {
+            let mut ended_at = self.deleted_many_at.lock();
+            *ended_at = Some(Instant::now());
+            reader.end_deleting_many();
+        }
     }
 
     /// Waits until the entry at `index` has been applied.

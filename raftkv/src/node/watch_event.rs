@@ -36,6 +36,12 @@ impl SharedEvent {
         &self.0.event
     }
 
+    /// The size of the key-value pairs that a watcher receives.
+    pub(crate) fn bytes(&self, with_previous: bool) -> usize {
+        let wire::WatchEvent { kv, previous, .. } = &self.0.event;
+        kv.iter().chain(previous.iter().filter(|_| with_previous)).map(Message::encoded_len).sum()
+    }
+
     /// The revision of the change.
     pub(crate) fn revision(&self) -> u64 {
         self.0.event.kv.as_ref().map_or(0, |kv| kv.mod_revision)

@@ -83,13 +83,14 @@ impl Handles {
             reads.clone(),
             recovered.shared.clone(),
         ));
+        let memory = Memory::new(memory);
         let node = Arc::new(LocalNode {
             inbox,
             reads,
             shared: recovered.shared.clone(),
             freshness,
             has_gone_back: recovered.has_gone_back,
-            watches: Arc::new(new_hub(&recovered.shared, memory.watch_events)),
+            watches: Arc::new(new_hub(&recovered.shared, memory.plan.watch_events)),
             applied: Arc::new(AppliedEntries::new(recovered.shared.clone())),
             members,
             removal,
@@ -98,7 +99,7 @@ impl Handles {
             failures,
             settings: LiveSettings { file: config.file_settings(), state: recovered.shared.clone() },
             limits: SharedLimits::new(Descriptors::of_process(&config.storage).api_connections, &memory),
-            memory: Memory::new(memory),
+            memory,
             accounts: Arc::new(Accounts::new(recovered.shared.clone())),
             load: LoadMeter::default(),
             runtime: tokio::runtime::Handle::current(),

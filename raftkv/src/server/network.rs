@@ -200,7 +200,7 @@ fn start_listener(config: &Configuration, handles: &Handles, api: QuicApi) -> Re
     let shared = &handles.node().limits;
     let limits = ClientLimits {
         // The API decides about connections and watches once it knows their callers.
-        connections_max: shared.native_connections.pool.capacity() + HANDSHAKES_MAX,
+        connections_max: shared.native_connections.limit.pool.capacity() + HANDSHAKES_MAX,
         watches_total_max: 2 * shared.native_watches.pool.capacity(),
         key_bytes_max: bytes(config.cluster.key_bytes_max),
         value_bytes_max: bytes(config.cluster.value_bytes_max),

@@ -44,10 +44,9 @@ pub(crate) struct ServerHost {
 
 impl ServerHost {
     pub(crate) fn new(config: &Configuration, node: Arc<LocalNode>, leader_wait: LeaderWait) -> ServerHost {
-        let long_reads =
-            LongReads::new(config.requests(), node.shared.clone(), node.failures.clone(), node.runtime.clone());
+        let long_reads = LongReads::new(config.requests(), node.clone());
         ServerHost {
-            passwords: Passwords::new(node.memory.password_hashes.clone()),
+            passwords: Passwords::new(node.memory.password_hashes.clone(), node.memory.pressure.clone()),
             node,
             watch_reads: Arc::new(Semaphore::new(WATCH_READS_MAX)),
             leader_wait,
@@ -116,7 +115,20 @@ impl ServiceHost for ServerHost {
     }
 
     fn answer_query(&self, query: Query, sender: Permissions, answer: impl Answer) {
-        self.long_reads.clone().answer(query, sender, answer);
+        self.long_reads.answer(query, sender, answer);
+    }
+
+    fn expects_large_get(&self, answer: &impl Answer) -> bool {
+        self.long_reads.responses.has_backlog(answer)
+    }
+
+    fn answer_large_get(
+        &self,
+        response: Option<Response>,
+        read: impl Fn() -> Response + Send + Sync + 'static,
+        answer: impl Answer,
+    ) {
+        self.long_reads.send_or_repeat(response, answer, move |_| Some(read()));
     }
 
     fn answer_status(&self, request: wire::StatusRequest, answer: impl Answer) {

@@ -8,91 +8,130 @@
 //! reads run at a time in each stage, so expensive reads wait only for each other. A read is
 //! canceled when its client disconnects.
 //!
-//! Callers take turns in each stage. A read that waits too long
-//! is rejected, and its client is told to try another node.
+//! A get or a transaction also restarts there if it had to wait for the memory of its response
+//! (`sharing/responses.rs`). Callers take turns in each stage. A read that waits too long is rejected, and
+//! its client is told to try another node.
 
+use super::local_node::LocalNode;
+use super::sharing::accounts::note_limit;
 use super::sharing::background;
+use super::sharing::pressure::Pressure;
+use super::sharing::responses::{Dropped, LargeResponses, caller_of};
 use super::sharing::turns::Turns;
 use crate::node::failure::FailureReporter;
 use replica::internal::access::Permissions;
 use replica::internal::failure::NodeFailure;
-use replica::internal::requests::{Query, QueryError, RequestLimits, error, read_failed};
-use replica::internal::service::{Answer, Interest};
-use replica::internal::shared_state::SharedState;
+use replica::internal::requests::{Query, QueryError, Refused, RequestLimits, error, read_failed};
+use replica::internal::service::Answer;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use storage::state::{ReadBudget, ReadError};
+use tokio::time::timeout;
 use transport::Response;
 use transport::proto::client::ErrorCode;
 
 /// The budget on a read thread, in rows, which lasts about a millisecond. A long row counts as
 /// several rows.
 const QUICK_ROWS: u64 = 2_000;
-/// The maximum number of concurrent background reads in each stage.
+/// The maximum number of concurrent background reads in each stage. A small node allows fewer.
 const BACKGROUND_MAX: usize = 2;
-/// How long a read waits for a free slot.
+/// How long a read waits for a free slot, or for memory.
 const SLOT_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Enough for a few hundred thousand keys, or for many deleted rows in a busy range.
 const FIRST_TIME_MAX: Duration = Duration::from_millis(100);
 /// The maximum duration of one read.
 const TIME_MAX: Duration = Duration::from_secs(30);
-/// The number of rows between checks of the elapsed time and of whether the client still waits.
+/// The number of rows between checks of the elapsed time, of the free memory, and of whether the client still waits.
 const ROWS_BETWEEN_CHECKS: u64 = 1_024;
+
+/// A read that may keep all its rows continues only while this much memory is free.
+const FREE_BYTES_MIN: usize = 16 << 20;
 
 /// Executes read-only transactions, and moves the expensive ones to background threads.
 pub(crate) struct LongReads {
     limits: RequestLimits,
-    shared: Arc<SharedState>,
-    failures: FailureReporter,
-    runtime: tokio::runtime::Handle,
+    node: Arc<LocalNode>,
+    pub(super) responses: LargeResponses,
     /// The free slots and the time budget of each stage, in order.
     stages: [(Turns, Duration); 2],
 }
 
+/// Performs a read, and returns `None` if the budget runs out first.
+type Read = Arc<dyn Fn(ReadBudget) -> Option<Response> + Send + Sync>;
+
 impl LongReads {
-    /// Creates an executor for queries on `shared` within these limits. Long queries run on the
-    /// runtime's blocking threads.
-    pub(crate) fn new(
-        limits: RequestLimits,
-        shared: Arc<SharedState>,
-        failures: FailureReporter,
-        runtime: tokio::runtime::Handle,
-    ) -> LongReads {
-        let stages = [FIRST_TIME_MAX, TIME_MAX].map(|time_max| (Turns::new(BACKGROUND_MAX), time_max));
-        LongReads { limits, shared, failures, runtime, stages }
+    /// Creates an executor for queries within these limits.
+    pub(crate) fn new(limits: RequestLimits, node: Arc<LocalNode>) -> LongReads {
+        // A transaction holds its whole result, like a scan that is not in key order.
+        let count = BACKGROUND_MAX.min(node.memory.plan.sorted_scans);
+        let stages = [FIRST_TIME_MAX, TIME_MAX].map(|time_max| (Turns::new(count), time_max));
+        LongReads { limits, responses: LargeResponses::new(node.memory.responses.clone()), node, stages }
     }
 
     /// Responds to a query, immediately or later. Blocks the calling thread only briefly.
-    pub(crate) fn answer(self: Arc<Self>, query: Query, sender: Permissions, answer: impl Answer) {
-        match self.try_answer(&query, &sender, quick_budget()) {
-            Some(response) => answer.send(response),
-            None => drop(self.runtime.clone().spawn(self.answer_in_background(query, sender, answer))),
+    pub(crate) fn answer(self: &Arc<Self>, query: Query, sender: Permissions, answer: impl Answer) {
+        let (response, long_reads) = (self.try_answer(&query, &sender, quick_budget()), self.clone());
+        self.send_or_repeat(response, answer, move |budget| long_reads.try_answer(&query, &sender, budget));
+    }
+
+    /// Sends the response if there is one and it gets its memory. Otherwise repeats the read in the background.
+    pub(crate) fn send_or_repeat(
+        self: &Arc<Self>,
+        response: Option<Response>,
+        answer: impl Answer,
+        read: impl Fn(ReadBudget) -> Option<Response> + Send + Sync + 'static,
+    ) {
+        let sent = match response {
+            Some(response) => self.responses.send(response, answer, None),
+            None => Err(Dropped { answer, bytes: 0 }),
+        };
+        if let Err(dropped) = sent {
+            self.node.runtime.spawn(self.clone().answer_in_background(Arc::new(read), dropped));
         }
     }
 
-    async fn answer_in_background(self: Arc<Self>, query: Query, sender: Permissions, answer: impl Answer) {
-        let query = Arc::new((query, sender));
-        let caller = answer.source().map(|source| source.key()).unwrap_or_default();
-        for (slots, time_max) in &self.stages {
-            if !answer.interest()() {
-                return;
-            }
-            let Ok(turn) = tokio::time::timeout(SLOT_WAIT_MAX, slots.take(caller)).await else {
+    async fn answer_in_background(
+        self: Arc<Self>,
+        read: Read,
+        Dropped { mut answer, mut bytes }: Dropped<impl Answer>,
+    ) {
+        let (caller, mut stage) = (caller_of(&answer), 0);
+        while let Some((slots, time_max)) = self.stages.get(stage) {
+            let Ok(reserved) = timeout(SLOT_WAIT_MAX, self.responses.reserve(caller, bytes)).await else {
+                let text = "this client has used up its share of the node's memory for responses; retry in a moment";
+                note_limit(answer.source().as_ref(), text);
+                return answer.send(Response::error(ErrorCode::Unavailable, text));
+            };
+            let Ok(turn) = timeout(SLOT_WAIT_MAX, slots.take(caller)).await else {
                 let text = "this node is busy with other expensive reads; retry in a moment";
                 return answer.send(Response::error(ErrorCode::Unavailable, text));
             };
-            let (long_reads, query, interest) = (self.clone(), query.clone(), answer.interest());
-            let answering = background::spawn({
-                let budget = budget_of(interest, *time_max);
-                move || {
-                    let _turn = turn;
-                    long_reads.try_answer(&query.0, &query.1, budget)
+            if !answer.interest()() {
+                return;
+            }
+            let (began, interest, time_max) = (Instant::now(), answer.interest(), *time_max);
+            let budget = budget_of(self.node.memory.pressure.clone(), move || interest() && began.elapsed() < time_max);
+            let read = read.clone();
+            let long_reads = self.clone();
+            let attempt = background::spawn(move || {
+                let _turn = turn;
+                match read(budget) {
+                    Some(response) => long_reads.responses.send(response, answer, reserved),
+                    // Nothing else ends a read of a waiting client before its time.
+                    None if began.elapsed() < time_max => {
+                        answer.send(Response::Error(*short_of_memory()));
+                        Ok(())
+                    }
+                    None => Err(Dropped { answer, bytes: 0 }),
                 }
             });
-            match answering.await {
-                Ok(Some(response)) => return answer.send(response),
-                Ok(None) => {}
+            match attempt.await {
+                Ok(Ok(())) => return,
+                Ok(Err(dropped)) => {
+                    stage += usize::from(dropped.bytes == 0);
+                    (answer, bytes) = (dropped.answer, bytes.max(dropped.bytes));
+                }
                 Err(error) => return tracing::error!(%error, "a read failed, so no response was sent"),
             }
         }
@@ -102,14 +141,17 @@ impl LongReads {
     /// Returns the response, or `None` if the budget runs out first.
     fn try_answer(&self, query: &Query, sender: &Permissions, budget: ReadBudget) -> Option<Response> {
         Some(
-            match query.answer(&self.limits.in_effect(&self.shared), &self.shared.reader().with_budget(budget), sender)
-            {
+            match query.answer(
+                &self.limits.in_effect(&self.node.shared),
+                &self.node.shared.reader().with_budget(budget),
+                sender,
+            ) {
                 Ok(response) => response,
                 Err(QueryError::Read(ReadError::GivenUp)) => return None,
                 Err(QueryError::Refused(refused)) => Response::Error(*refused),
                 Err(QueryError::Read(cause)) => {
                     let refused = read_failed(&cause);
-                    report_damage(cause, &self.failures);
+                    report_damage(cause, &self.node.failures);
                     Response::Error(*refused)
                 }
             },
@@ -123,14 +165,21 @@ pub(super) fn quick_budget() -> ReadBudget {
     ReadBudget::while_it(move |rows| passed.fetch_add(rows, Ordering::Relaxed) <= QUICK_ROWS).short()
 }
 
-/// Returns a budget that lasts until the client disconnects or the time runs out.
-fn budget_of(interest: Interest, time_max: Duration) -> ReadBudget {
-    let (begun, passed) = (Instant::now(), AtomicU64::new(0));
+/// Returns a budget that lasts while memory is free and the condition holds.
+pub(super) fn budget_of(pressure: Arc<Pressure>, condition: impl Fn() -> bool + Send + Sync + 'static) -> ReadBudget {
+    let passed = AtomicU64::new(0);
     ReadBudget::while_it(move |rows| {
         let before = passed.fetch_add(rows, Ordering::Relaxed);
         let is_check_due = (before + rows) / ROWS_BETWEEN_CHECKS > before / ROWS_BETWEEN_CHECKS;
-        !is_check_due || (interest() && begun.elapsed() < time_max)
+        !is_check_due || (condition() && pressure.has_free(FREE_BYTES_MIN))
     })
+}
+
+pub(super) fn short_of_memory() -> Refused {
+    error(
+        ErrorCode::Unavailable,
+        "this node has too little free memory for this read; read it in pages, or try another node",
+    )
 }
 
 fn takes_too_long() -> Response {

@@ -7,14 +7,19 @@
 
 use super::sharing::background;
 use super::sharing::memory::PASSWORD_HASH_BYTES;
+use super::sharing::pressure::Pressure;
 use argon2::{Argon2, Params, PasswordHasher, PasswordVerifier};
 use replica::internal::requests::{Refused, error};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::Semaphore;
+use tokio::time::timeout;
 use transport::proto::client::ErrorCode;
 
 /// The maximum number of passwords that are waiting or being hashed.
 const WAITING_MAX: usize = 256;
+/// How long a hash waits for free memory.
+const MEMORY_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The longest password, in bytes.
 const BYTES_MAX: usize = 1 << 10;
 
@@ -23,12 +28,13 @@ const BYTES_MAX: usize = 1 << 10;
 pub(crate) struct Passwords {
     waiting: Arc<Semaphore>,
     threads: Arc<Semaphore>,
+    pressure: Arc<Pressure>,
 }
 
 impl Passwords {
     /// `threads` has a permit for each hash that may be computed concurrently.
-    pub(crate) fn new(threads: Arc<Semaphore>) -> Passwords {
-        Passwords { waiting: Arc::new(Semaphore::new(WAITING_MAX)), threads }
+    pub(crate) fn new(threads: Arc<Semaphore>, pressure: Arc<Pressure>) -> Passwords {
+        Passwords { waiting: Arc::new(Semaphore::new(WAITING_MAX)), threads, pressure }
     }
 
     /// Hashes a password with a new salt, and passes the hash to `then`.
@@ -73,6 +79,11 @@ impl Passwords {
             return then(Err(error(ErrorCode::Unavailable, text)));
         };
         let _thread = self.threads.acquire().await.expect("the semaphore is never closed");
+        if timeout(MEMORY_WAIT_MAX, self.pressure.granted(PASSWORD_HASH_BYTES)).await.is_err() {
+            let text =
+                "this node has too little free memory to check a password; try again in a moment, or try another node";
+            return then(Err(error(ErrorCode::Unavailable, text)));
+        }
         let computed = background::spawn(move || compute(password.as_bytes())).await;
         then(match computed {
             Ok(Ok(found)) => Ok(found),
@@ -110,7 +121,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_password_is_known_by_its_hash() {
-        let passwords = Passwords::new(Arc::new(Semaphore::new(2)));
+        let passwords = Passwords::new(Arc::new(Semaphore::new(2)), Arc::new(Pressure::new(None)));
         let hash = hashed(&passwords, "secret").await.unwrap();
         assert!(hash.starts_with("$argon2id$") && !hash.contains("secret"), "{hash}");
         assert_ne!(hash, hashed(&passwords, "secret").await.unwrap(), "each has its own salt");
@@ -122,7 +133,7 @@ mod tests {
 
     #[tokio::test]
     async fn guesses_beyond_the_limit_are_refused() {
-        let passwords = Passwords::new(Arc::new(Semaphore::new(2)));
+        let passwords = Passwords::new(Arc::new(Semaphore::new(2)), Arc::new(Pressure::new(None)));
         let _all = passwords.waiting.acquire_many(u32::try_from(WAITING_MAX).unwrap()).await.unwrap();
         assert_eq!(hashed(&passwords, "secret").await.unwrap_err().code(), ErrorCode::Unavailable);
     }

@@ -10,6 +10,8 @@ use etcd_api::etcdserverpb::watch_request::RequestUnion;
 use etcd_api::etcdserverpb::{
     DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, WatchCreateRequest, WatchRequest,
 };
+use etcd_api::v3electionpb::LeaderRequest;
+use etcd_api::v3electionpb::election_client::ElectionClient;
 use futures_util::future::join_all;
 use futures_util::stream::iter;
 use hyper::Request;
@@ -74,6 +76,8 @@ async fn the_quotas_of_a_user_limit_only_that_user() {
         reasons.push(timeout(DEADLINE, stream.message()).await.unwrap().unwrap().unwrap().cancel_reason);
     }
     assert_eq!(reasons.iter().filter(|reason| reason.contains("may have 1 watch ")).count(), 1, "{reasons:?}");
+    let observe = ElectionClient::new(channel.clone()).observe(LeaderRequest { name: "e".into() }).await;
+    assert!(observe.unwrap_err().message().contains("may have 1 watch "));
 
     cluster.sh("raftkv-cli quota set --user admin --rate 1");
     let kv = KvClient::new(channel);
@@ -156,6 +160,13 @@ async fn top_names_the_busiest_caller_and_prefix_only_to_root() {
     eventually("the caller over HTTP", async || {
         let get = Request::get("/raft/top").body(Body::empty()).unwrap();
         is_named(&request(&cluster, &cluster.nodes[(follower + 1) % 3], get).await.json()).then_some(())
+    })
+    .await;
+    let _watch = cluster.spawn("raftkv-cli watch --prefix busy/", "watch.log");
+    eventually("the bytes of the watch", async || {
+        let top: Value = serde_json::from_str(&cluster.sh("raftkv-cli top --once -o json")).unwrap();
+        let is_watcher = |caller: &&Value| caller["name"] == "admin" && caller["watches"] == 1;
+        top["callers"].as_array()?.iter().find(is_watcher)?["bytes_out_per_second"].as_u64().filter(|bytes| *bytes > 0)
     })
     .await;
     for command in ["top --once", "quota list", "quota set --user busy --rate 9", "du"] {

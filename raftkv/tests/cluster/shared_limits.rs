@@ -1,7 +1,7 @@
 //! One client uses up a limit of a node. Other clients are still served, and the operator learns its name.
 
 use crate::common::https::{grpc, http2_with, request, request_as_nobody, request_with, try_http2, url};
-use crate::common::{Cluster, DEADLINE, RAFTKV, eventually, stderr};
+use crate::common::{Cluster, DEADLINE, RAFTKV, TestNode, eventually, stderr};
 use axum::body::Body;
 use etcd_api::etcdserverpb::watch_client::WatchClient;
 use etcd_api::etcdserverpb::watch_request::RequestUnion;
@@ -9,6 +9,7 @@ use etcd_api::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use futures_util::future::join_all;
 use futures_util::stream::{StreamExt, iter, pending};
 use hyper::Request;
+use hyper::client::conn::http2::SendRequest;
 use std::convert::Infallible;
 use std::process::Command;
 use tokio::time::timeout;
@@ -17,6 +18,12 @@ use transport::{ClientConnection, ConnectError, WatchError};
 
 fn get(path: &str) -> Request<Body> {
     Request::get(path).body(Body::empty()).unwrap()
+}
+
+/// Returns a call that keeps its connection from being evicted.
+fn endless_call(node: &TestNode) -> Request<Body> {
+    let watch = Request::post(url(node, "/grpc.health.v1.Health/Watch"));
+    watch.header("content-type", "application/grpc").body(Body::from(vec![0; 5])).unwrap()
 }
 
 /// Creates the user `leaky`, and returns the directory with its certificate.
@@ -50,7 +57,7 @@ async fn a_probe_is_served_even_if_it_looks_like_the_leaking_client() {
             break;
         }
         assert!(leaked.len() < 512, "there is no limit");
-        leaked.push(connection);
+        leaked.push((connection.send_request(endless_call(node)).await, connection));
     }
 }
 
@@ -66,7 +73,8 @@ async fn leaked_https_connections_lock_out_neither_probes_nor_other_users() {
         }
         assert!(leaked.len() < 512, "there is no limit");
         // The node may close this connection at once, because it is the first one beyond the limit.
-        leaked.extend(try_http2(&cluster, node, Some(&leaky)).await);
+        let Some(mut connection) = try_http2(&cluster, node, Some(&leaky)).await else { continue };
+        leaked.push((connection.send_request(endless_call(node)).await, connection));
     };
     assert_eq!(refused.status, 503, "{refused:?}");
     assert!(refused.json()["detail"].as_str().unwrap().contains("HTTPS connections"), "{refused:?}");
@@ -82,6 +90,26 @@ async fn leaked_https_connections_lock_out_neither_probes_nor_other_users() {
     drop(leaked);
     let is_served = async || request_with(&cluster, node, Some(&leaky), get("/raft/status")).await.status == 200;
     eventually("a free slot", async || is_served().await.then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_connection_replaces_an_idle_connection_of_a_leak_with_the_same_name_and_address() {
+    let cluster = start_with_few_connections().await;
+    let (leaky, node) = (add_user(&cluster), &cluster.nodes[0]);
+    let mut streaming = http2_with(&cluster, node, Some(&leaky)).await;
+    let stream = streaming.send_request(get(&url(node, "/raft/events"))).await.unwrap();
+    let (oldest, mut leaked) = (http2_with(&cluster, node, Some(&leaky)).await, Vec::<SendRequest<Body>>::new());
+    let leak = async {
+        while !oldest.is_closed() {
+            leaked.retain(|connection| !connection.is_closed());
+            leaked.extend(try_http2(&cluster, node, Some(&leaky)).await);
+        }
+    };
+    timeout(DEADLINE, leak).await.expect("the oldest idle connection is evicted");
+    let is_served = async || request_with(&cluster, node, Some(&leaky), get("/raft/status")).await.status == 200;
+    eventually("a slot", async || is_served().await.then_some(())).await;
+    assert_eq!(stream.status(), 200);
+    assert_eq!(streaming.send_request(get(&url(node, "/raft/status"))).await.unwrap().status(), 200);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -181,10 +209,15 @@ async fn leaked_native_connections_leave_connections_to_another_user() {
     for _ in 0..4096 {
         leaked.push(ClientConnection::connect(address, &leaky, DEADLINE).await.unwrap().0);
     }
-    let Err(ConnectError::Refused { code, reason, .. }) = ClientConnection::connect(address, &leaky, DEADLINE).await
-    else {
-        panic!("the connection was not refused");
+    // The first further connections replace idle ones, until the rate of evictions is used up.
+    let (code, reason) = loop {
+        let batch = join_all((0..20).map(|_| ClientConnection::connect(address, &leaky, DEADLINE))).await;
+        if let Some(Err(ConnectError::Refused { code, reason, .. })) = batch.iter().find(|result| result.is_err()) {
+            break (*code, reason.clone());
+        }
+        leaked.extend(batch.into_iter().map(|result| result.unwrap().0));
     };
+    timeout(DEADLINE, leaked[0].closed()).await.expect("the oldest connection is evicted");
     assert!(!code.is_permission() && reason.contains("4096 native connections"), "{reason}");
     cluster.client().put(("a", "1")).await.unwrap();
 }

@@ -30,7 +30,7 @@ use protocol::{Request, Response};
 use std::sync::Arc;
 use std::time::Duration;
 use storage::internal::Owner;
-use storage::state::{Access, Engine, ReadError, Right};
+use storage::state::{Access, Engine, ReadError, Right, StateReader};
 use wire::ErrorCode;
 
 /// Sends the response to one request. If it is dropped without sending, the client learns that the
@@ -38,6 +38,13 @@ use wire::ErrorCode;
 pub trait Answer: Send + Sized + 'static {
     /// Sends the response. Must not block.
     fn send(self, response: Response);
+    /// Like [`send`](Answer::send), for a response whose memory has been reserved. The first reservation ends
+    /// when the response has been encoded, and the second when it no longer needs that memory.
+    #[doc(hidden)]
+    fn send_holding(self, response: Response, _until_encoded: Box<dyn Send>, _until_sent: Box<dyn Send>) {
+        self.send(response);
+    }
+
     /// Returns a function that tells whether the client still waits. It is called during long work,
     /// from other threads.
     fn interest(&self) -> Interest;
@@ -47,6 +54,9 @@ pub trait Answer: Send + Sized + 'static {
         None
     }
 }
+
+/// A response up to this size needs no reserved memory.
+pub const SMALL_RESPONSE_BYTES_MAX: usize = 8 << 10;
 
 /// See [`Answer::interest`].
 pub type Interest = Arc<dyn Fn() -> bool + Send + Sync>;
@@ -91,6 +101,22 @@ pub trait ServiceHost: Send + Sync + 'static {
     fn read_failed(&self, cause: ReadError);
     /// Executes a potentially slow query of this sender. Called when the state may be read.
     fn answer_query(&self, query: Query, sender: Permissions, answer: impl Answer);
+    /// Whether the next get of this client should go to [`answer_large_get`](ServiceHost::answer_large_get)
+    /// without being read first.
+    fn expects_large_get(&self, _answer: &impl Answer) -> bool {
+        false
+    }
+
+    /// Responds to a get whose value is probably large. The host may drop the response and `read` it later.
+    fn answer_large_get(
+        &self,
+        response: Option<Response>,
+        read: impl Fn() -> Response + Send + Sync + 'static,
+        answer: impl Answer,
+    ) {
+        answer.send(response.unwrap_or_else(read));
+    }
+
     /// Responds with the node's status. The request may ask to wait for a new leader first.
     fn answer_status(&self, request: wire::StatusRequest, answer: impl Answer);
     /// The files that a new member starts with.
@@ -351,16 +377,24 @@ impl<H: ServiceHost> Service<H> {
         let serve = move |allowed: Result<(), ReadRefusal>| {
             let reader = host.state().reader();
             for (request, answer) in gets {
-                let reply = allowed
+                let allowed = allowed
                     .map_err(|refusal| read_refused(&*host, refusal))
-                    .and_then(|()| check_state(level, request.revision_min, reader.revision()))
-                    .and_then(|()| requests::check_complete(&reader))
-                    .and_then(|()| {
-                        let may = |access: &Access, user: &str| access.may_use(user, Right::Read, &request.key);
-                        let read = || get_reply(&reader, &request).map_err(|cause| read_failed(&*host, cause));
-                        sender.read(&reader, may, read)
-                    });
-                answer.send(reply.map_or_else(|refused| Response::Error(*refused), Response::Get));
+                    .and_then(|()| check_state(level, request.revision_min, reader.revision()));
+                let response = match allowed {
+                    Err(refused) => Some(Response::Error(*refused)),
+                    Ok(()) if host.expects_large_get(&answer) => None,
+                    Ok(()) => Some(read_key(&*host, &reader, &sender, &request)),
+                };
+                match response {
+                    Some(response) if !has_large_value(&response) => answer.send(response),
+                    response => {
+                        // The request must not keep the buffer of its connection while it waits.
+                        let request = wire::GetRequest { key: request.key.to_vec().into(), ..request };
+                        let (later, sender) = (host.clone(), sender.clone());
+                        let read = move || read_key(&*later, &later.state().reader(), &sender, &request);
+                        host.answer_large_get(response, read, answer);
+                    }
+                }
             }
         };
         self.read(level, Box::new(serve));
@@ -429,6 +463,22 @@ impl<H: ServiceHost> Service<H> {
             }
         }
     }
+}
+
+fn read_key<H: ServiceHost>(
+    host: &H,
+    reader: &StateReader<H::Engine>,
+    sender: &Permissions,
+    request: &wire::GetRequest,
+) -> Response {
+    let may = |access: &Access, user: &str| access.may_use(user, Right::Read, &request.key);
+    let read = || get_reply(reader, request).map_err(|cause| read_failed(host, cause));
+    let reply = requests::check_complete(reader).and_then(|()| sender.read(reader, may, read));
+    reply.map_or_else(|refused| Response::Error(*refused), Response::Get)
+}
+
+fn has_large_value(response: &Response) -> bool {
+    matches!(response, Response::Get(wire::GetReply { kv: Some(kv), .. }) if kv.value.len() > SMALL_RESPONSE_BYTES_MAX)
 }
 
 fn read_stale(host: &impl ServiceHost, age_max: Option<Duration>, waiter: ReadWaiter) {

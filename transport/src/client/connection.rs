@@ -328,11 +328,11 @@ impl ClientConnection {
     /// # Errors
     /// The same as for `call_within`.
     pub async fn call_of_user(&self, user: &str, request: Request, timeout: Duration) -> Result<Response, CallError> {
-        self.call_on_behalf(Some(user), None, &request, timeout).await
+        self.call_on_behalf(Some(user), None, &request, sleep_for(timeout)).await
     }
 
-    /// Like [`call_of_user`](ClientConnection::call_of_user), and also names the connection of the client.
-    /// Without a user, the request needs format 7.
+    /// Like [`call_until`](ClientConnection::call_until), and names the user and the connection of the client
+    /// if they are given. With a connection but without a user, the request needs format 7.
     ///
     /// # Errors
     /// The same as for `call_within`.
@@ -342,9 +342,10 @@ impl ClientConnection {
         user: Option<&str>,
         caller: Option<&protocol::internal::Source>,
         request: &Request,
-        timeout: Duration,
+        given_up: impl Future<Output = Duration>,
     ) -> Result<Response, CallError> {
-        self.send_and_wait_until(request, Some(&OnBehalf { user, caller }), sleep_for(timeout)).await
+        let on_behalf = (user.is_some() || caller.is_some()).then_some(OnBehalf { user, caller });
+        self.send_and_wait_until(request, on_behalf.as_ref(), given_up).await
     }
 
     /// Like [`call`](ClientConnection::call), but stops waiting when `given_up` completes. That
@@ -375,13 +376,13 @@ impl ClientConnection {
     async fn send_and_wait_until(
         &self,
         request: &Request,
-        user: Option<&OnBehalf<'_>>,
+        on_behalf: Option<&OnBehalf<'_>>,
         given_up: impl Future<Output = Duration>,
     ) -> Result<Response, CallError> {
         let mut call = Call { inner: &self.inner, number: None };
         let after = tokio::select! {
             biased;
-            outcome = self.send_and_wait(request, user, &mut call) => return outcome,
+            outcome = self.send_and_wait(request, on_behalf, &mut call) => return outcome,
             after = given_up => after,
         };
         if call.is_withdrawn() {
@@ -425,7 +426,7 @@ impl ClientConnection {
     async fn send_and_wait(
         &self,
         request: &Request,
-        user: Option<&OnBehalf<'_>>,
+        on_behalf: Option<&OnBehalf<'_>>,
         call: &mut Call<'_>,
     ) -> Result<Response, CallError> {
         let inner = &self.inner;
@@ -441,7 +442,7 @@ impl ClientConnection {
         let _slot = inner.calls.acquire().await.map_err(|_| inner.not_sent())?;
         // The permits are released by the writer, or when the request is withdrawn.
         inner.unwritten_bytes.acquire_many(permits).await.map_err(|_| inner.not_sent())?.forget();
-        let (number, receiver) = inner.enqueue(request, user, charged)?;
+        let (number, receiver) = inner.enqueue(request, on_behalf, charged)?;
         call.wait(number, receiver).await
     }
 
@@ -606,7 +607,7 @@ impl Inner {
     fn enqueue(
         &self,
         request: &Request,
-        user: Option<&OnBehalf<'_>>,
+        on_behalf: Option<&OnBehalf<'_>>,
         charged: usize,
     ) -> Result<(u64, ResponseReceiver), CallError> {
         let (sender, receiver) = oneshot::channel();
@@ -617,8 +618,8 @@ impl Inner {
         }
         state.newest += 1;
         let (number, before) = (state.newest, state.out.len());
-        match user {
-            Some(user) => encode_forwarded(request, *user, &mut state.out, number),
+        match on_behalf {
+            Some(on_behalf) => encode_forwarded(request, *on_behalf, &mut state.out, number),
             None => request.encode(&mut state.out, number),
         }
         let bytes = state.out.len() - before;

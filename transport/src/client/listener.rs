@@ -40,12 +40,13 @@
 //! sends them to another node.
 
 use crate::client::admin::{self, AdminReply};
-use crate::client::budget::Budget;
 use crate::client::codec::kind;
 use crate::client::enrolment::{ENROLMENTS_MAX, EnrollingClient};
 use crate::client::relay::RELAYS_MAX;
 use crate::client::requests::{self, Greeted};
 use crate::client::response_stream::Unread;
+use crate::client::sharing::activity::Activity;
+use crate::client::sharing::budget::Budget;
 use crate::client::tcp_entrance::TcpEntrance;
 use crate::client::watch::WatchResponder;
 use crate::quic::WATCHES_MAX;
@@ -97,7 +98,12 @@ pub trait ClientService: Send + Sync + 'static {
     /// Decides whether a client may keep a new connection, and returns a value that is dropped when the
     /// connection ends. The error is the reason for the client. By default, accepts every connection.
     #[doc(hidden)]
-    fn admit_connection(&self, _client: &Identity, _source: &Source) -> Result<Box<dyn Send>, String> {
+    fn admit_connection(
+        &self,
+        _client: &Identity,
+        _source: &Source,
+        _activity: &Activity,
+    ) -> Result<Box<dyn Send>, String> {
         Ok(Box::new(()))
     }
 
@@ -478,10 +484,11 @@ async fn hello(shared: &ListenerShared, connection: &Connection, client: Identit
         return Err(protocol("the first frame is not Hello".to_owned()));
     };
     let source = source_of(&client, connection);
-    let slot = shared.service.admit_connection(&client, &source);
+    let activity = Activity::default();
+    let slot = shared.service.admit_connection(&client, &source, &activity);
     let slot = slot.map_err(|reason| Refusal::new(RefusalCode::NotTaken, reason))?;
     let greeted = reply_to_hello(shared, connection, client, source, (send, reader), body).await?;
-    Ok(Admitted::Client(Box::new(greeted), slot))
+    Ok(Admitted::Client(Box::new(Greeted { activity, ..greeted }), slot))
 }
 
 fn source_of(client: &Identity, connection: &Connection) -> Arc<Source> {
@@ -515,5 +522,14 @@ async fn reply_to_hello(
     put_frame(&mut out, kind::HELLO_REPLY, 0, &shared.service.hello(&client));
     send.write_chunk(out.freeze()).await.map_err(|cause| protocol(cause.to_string()))?;
     tracing::debug!(%client, agent = hello.agent, remote = %quic::plain(connection.remote_address()), "client connected");
-    Ok(Greeted { connection: connection.clone(), client, source, send, reader, draining, revoked })
+    Ok(Greeted {
+        connection: connection.clone(),
+        client,
+        source,
+        activity: Activity::default(),
+        send,
+        reader,
+        draining,
+        revoked,
+    })
 }

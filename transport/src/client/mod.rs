@@ -1,7 +1,6 @@
 //! The client protocol: a client's connection, and the port on which a node serves clients.
 
 pub(crate) mod admin;
-pub(crate) mod budget;
 pub(crate) mod codec;
 pub(crate) mod connection;
 pub(crate) mod counting;
@@ -11,6 +10,7 @@ pub(crate) mod relay;
 pub(crate) mod renewal;
 pub(crate) mod requests;
 pub(crate) mod response_stream;
+pub(crate) mod sharing;
 pub(crate) mod tcp_entrance;
 pub(crate) mod watch;
 pub(crate) mod watch_stream;

@@ -8,6 +8,7 @@
 //! One batch may be as large as a value, so the bytes that wait on all streams together are bounded
 //! too. Above that bound a stream is reset once a frame has waited for a few seconds.
 
+use crate::client::sharing::activity::InProgress;
 use crate::quic::error::RefusalCode;
 use crate::quic::frame::put_frame;
 use bytes::{Bytes, BytesMut};
@@ -107,6 +108,7 @@ pub(crate) struct ResponseStream {
     unread: Arc<Unread>,
     done: bool,
     _slots: Vec<OwnedSemaphorePermit>,
+    _in_progress: InProgress,
 }
 
 impl ResponseStream {
@@ -116,8 +118,9 @@ impl ResponseStream {
         request: u64,
         unread: Arc<Unread>,
         slots: Vec<OwnedSemaphorePermit>,
+        in_progress: InProgress,
     ) -> ResponseStream {
-        ResponseStream { stream, request, unread, done: false, _slots: slots }
+        ResponseStream { stream, request, unread, done: false, _slots: slots, _in_progress: in_progress }
     }
 
     /// Returns the number of the request.

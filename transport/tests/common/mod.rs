@@ -1,7 +1,9 @@
 //! Helpers for the tests: a cluster's certificates, a simple service, and waiting for conditions.
 #![allow(dead_code, reason = "each test program uses a part of it")]
 
+use protocol::internal::Source;
 use raft::NodeId;
+use raftkv_transport::internal::Activity;
 use raftkv_transport::proto::client as wire;
 use raftkv_transport::{
     AnswerClosed, Authority, ClientLimits, ClientListener, ClientService, ClusterId, Credentials, EncodedWatchEvent,
@@ -46,6 +48,7 @@ pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
 /// value. Special keys make it keep or drop the responder.
 #[derive(Default)]
 pub(crate) struct Service {
+    pub(crate) activities: Mutex<Vec<Activity>>,
     pub(crate) kept: Mutex<Vec<Responder>>,
     /// Watches that are open.
     pub(crate) watching: Arc<AtomicUsize>,
@@ -56,6 +59,11 @@ pub(crate) struct Service {
 impl ClientService for Service {
     fn hello(&self, client: &Identity) -> wire::HelloReply {
         wire::HelloReply { name: client.to_string(), node: 1, ..wire::HelloReply::default() }
+    }
+
+    fn admit_connection(&self, _: &Identity, _: &Source, activity: &Activity) -> Result<Box<dyn Send>, String> {
+        self.activities.lock().unwrap().push(activity.clone());
+        Ok(Box::new(()))
     }
 
     fn call(&self, _client: &Identity, request: Request, responder: Responder) {

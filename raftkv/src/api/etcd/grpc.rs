@@ -10,12 +10,14 @@
 //!
 //! The limits on connections are those of the HTTPS port.
 
-use super::errors::{limit_reached, request_too_large, timed_out, try_another_member};
+use super::errors::{limit_reached, request_too_large, status_of, timed_out, try_another_member};
 use super::kv::ranges::RangeAnswer;
+use super::kv::transactions::only_reads;
 use super::watch::NotAdmitted;
 use super::{EtcdApi, LOGIN_PATHS, WatchPriority};
 use crate::service::caller::ApiClient;
 use crate::service::sharing::accounts::note_limit;
+use crate::service::sharing::background;
 use crate::service::sharing::limits::SharedLimit;
 use axum::body::Body;
 use axum::extract::Request;
@@ -42,7 +44,7 @@ use std::convert::Infallible;
 use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::codec::CompressionEncoding;
 use tonic::{Code, Status};
 use tower::Service;
@@ -51,9 +53,13 @@ use transport::internal::{Budget, Reservation, keeping};
 /// The number of concurrent calls that go to whoever asks first, including calls whose response has not
 /// been read yet. Further calls, logins and streams that have no end have shared limits.
 const FIRST_CALLS_MAX: usize = 28_672;
+/// The same while memory is short, because the limit on calls is all that bounds small messages.
+const FIRST_CALLS_MIN: usize = 1024;
 /// Requests and responses up to this size are limited only by the number of calls, so they succeed
 /// while large messages use up the memory budget.
 pub(crate) const SMALL_BYTES_MAX: usize = 8 << 10;
+/// A larger response is encoded on a background thread, because other calls would wait for milliseconds.
+const FOREGROUND_BYTES_MAX: usize = 4 << 20;
 /// The maximum size of a message on a request stream. It fits two keys of the largest configurable
 /// size.
 pub(super) const STREAMED_BYTES_MAX: usize = 129 << 10;
@@ -94,16 +100,31 @@ impl CallLimits {
         }
     }
 
-    /// Counts a response against the budget until the client has read it. Returns `None` if the
-    /// budget is exhausted.
-    pub(super) fn hold(&self, caller: CallerKey, answer: Bytes) -> Option<Bytes> {
-        if answer.len() <= SMALL_BYTES_MAX { Some(answer) } else { self.answers.hold(caller, answer) }
+    /// Takes one of the slots that go to whoever asks first.
+    fn take_first_call(&self, is_memory_short: impl FnOnce() -> bool) -> Option<OwnedSemaphorePermit> {
+        let used = FIRST_CALLS_MAX - self.calls.available_permits();
+        (used < FIRST_CALLS_MIN || !is_memory_short()).then(|| self.calls.clone().try_acquire_owned().ok())?
     }
 
-    /// Like [`hold`](CallLimits::hold) for one of many parts of a response that could also be read
-    /// again. Such parts leave half of the budget to the responses that have no such choice.
-    pub(super) fn hold_part(&self, caller: CallerKey, part: Bytes) -> Option<Bytes> {
-        self.answers.hold(caller, part).filter(|_| self.answers.has_plenty())
+    /// Reserves memory for a response, and only then encodes it. The memory counts until the client has read
+    /// the response. Returns `None` if the budget is exhausted.
+    pub(super) fn hold(&self, caller: CallerKey, length: usize, encode: impl FnOnce() -> Bytes) -> Option<Bytes> {
+        if length <= SMALL_BYTES_MAX {
+            return Some(encode());
+        }
+        self.answers.try_take(caller, length).map(|memory| keeping(encode(), memory))
+    }
+
+    /// Reserves memory for one of many parts of a response that could also be read again. Such parts leave
+    /// half of the budget to the responses that have no such choice.
+    pub(super) fn reserve_part(&self, caller: CallerKey, bytes: usize) -> Option<Reservation> {
+        self.answers.try_take(caller, bytes).filter(|_| self.answers.has_plenty())
+    }
+
+    /// Like [`hold`](CallLimits::hold) for a whole message.
+    pub(super) fn hold_message(&self, caller: CallerKey, length: usize, message: &impl Message) -> Option<Bytes> {
+        let prefix = u32::try_from(length).ok()?;
+        self.hold(caller, length, || prefixed(prefix, length, message))
     }
 
     /// Reads the only message of a request, with its prefix.
@@ -136,9 +157,6 @@ impl CallLimits {
     }
 
     /// Converts a compressed message from [`read`](CallLimits::read) to an uncompressed one.
-    ///
-    /// The memory is counted only afterwards, when its size is known. Until then, each thread holds
-    /// at most one such message.
     pub(super) fn decompress(
         &self,
         client: &ApiClient,
@@ -157,18 +175,25 @@ impl CallLimits {
             }
             (flag, _) => return Err(Status::internal(format!("grpc: received unexpected payload format {flag}"))),
         }
-        let mut plain = vec![0; PREFIX_BYTES];
-        let length =
-            MultiGzDecoder::new(&message[PREFIX_BYTES..]).take(bytes_max as u64 + 1).read_to_end(&mut plain).map_err(
-                |error| Status::internal(format!("grpc: failed to decompress the received message: {error}")),
-            )?;
+        let (mut decoder, mut plain) = (MultiGzDecoder::new(&message[PREFIX_BYTES..]), vec![0; PREFIX_BYTES]);
+        let mut read_beyond = |total: usize| {
+            let wanted = (PREFIX_BYTES + total + 1).saturating_sub(plain.len());
+            let read = decoder.by_ref().take(wanted as u64).read_to_end(&mut plain);
+            read.map(|_| plain.len() - PREFIX_BYTES)
+                .map_err(|error| Status::internal(format!("grpc: failed to decompress the received message: {error}")))
+        };
+        let is_large = read_beyond(SMALL_BYTES_MAX)? > SMALL_BYTES_MAX;
+        // The size is not known before the end, so a large message first reserves the maximum.
+        let mut memory = self.take_for_request(client, if is_large { bytes_max } else { 0 })?;
+        let length = read_beyond(bytes_max)?;
         let Some(prefix) = u32::try_from(length).ok().filter(|_| length <= bytes_max) else {
             let text = format!("grpc: received message after decompression larger than max {bytes_max}");
             return Err(Status::resource_exhausted(text));
         };
         plain[1..PREFIX_BYTES].copy_from_slice(&prefix.to_be_bytes());
         plain.shrink_to_fit();
-        Ok((plain.into(), self.take_for_request(client, length)?))
+        memory.iter_mut().for_each(|memory| memory.shrink_to(length));
+        Ok((plain.into(), memory))
     }
 
     fn take_for_request(&self, client: &ApiClient, bytes: usize) -> Result<Option<Reservation>, Status> {
@@ -217,11 +242,15 @@ pub(crate) fn unknown_service(path: &str, headers: &HeaderMap) -> Option<Respons
 pub(super) fn start_message(length: usize, fields: &impl Message) -> Result<Bytes, Status> {
     // No implementation of Protocol Buffers reads more than 2 GiB.
     let length = i32::try_from(length).map_err(|_| request_too_large())?;
-    let mut start = Vec::with_capacity(PREFIX_BYTES + fields.encoded_len());
+    Ok(prefixed(length.cast_unsigned(), fields.encoded_len(), fields))
+}
+
+fn prefixed(length: u32, fields_bytes: usize, fields: &impl Message) -> Bytes {
+    let mut start = Vec::with_capacity(PREFIX_BYTES + fields_bytes);
     start.push(0);
     start.extend(length.to_be_bytes());
     fields.encode(&mut start).expect("a vector grows as needed");
-    Ok(start.into())
+    start.into()
 }
 
 impl EtcdApi {
@@ -286,9 +315,9 @@ impl EtcdApi {
         }
         let is_login = LOGIN_PATHS.contains(&request.uri().path());
         let shared = &self.node().limits;
-        let slot = match (!is_login).then(|| limits.calls.clone().try_acquire_owned()) {
-            Some(Ok(permit)) => Either::Left(permit),
-            Some(Err(_)) => Either::Right(Box::new(self.take_slot(&shared.last_calls)?)),
+        let slot = match (!is_login).then(|| limits.take_first_call(|| self.node().memory.pressure.is_short())) {
+            Some(Some(permit)) => Either::Left(permit),
+            Some(None) => Either::Right(Box::new(self.take_slot(&shared.last_calls)?)),
             None => Either::Right(Box::new(self.take_slot(&shared.logins)?)),
         };
         let (head, body) = request.into_parts();
@@ -317,29 +346,49 @@ impl EtcdApi {
                     RangeAnswer::Parts(parts) => hold_slot(slot, respond(parts)),
                 });
             }
-            (kv_server::SERVICE_NAME, "Put") => encode(&self.put_key(decode(message)?).await?)?,
-            (kv_server::SERVICE_NAME, "DeleteRange") => encode(&self.delete_keys(decode(message)?).await?)?,
+            (kv_server::SERVICE_NAME, "Put") => self.encode(self.put_key(decode(message)?).await?, false).await,
+            (kv_server::SERVICE_NAME, "DeleteRange") => {
+                self.encode(self.delete_keys(decode(message)?).await?, false).await
+            }
             (kv_server::SERVICE_NAME, "Txn") => {
                 self.check_transaction_parts(transport::count_transaction_parts(&message[PREFIX_BYTES..]))?;
-                encode(&self.transact(decode(message)?).await?)?
+                let request = decode(message)?;
+                let is_read = only_reads(&request);
+                self.encode(self.transact(request).await?, is_read).await
             }
             _ => {
                 let answer =
                     Box::pin(self.dispatch(service, method, Request::from_parts(head, message.into()), bytes_max))
                         .await?;
                 if method == "Observe" {
-                    return Ok(hold_slot(self.take_slot(&shared.etcd_streams)?, answer));
+                    let watch = self.node().accounts.watch(self.client.source.as_ref());
+                    let slots = (self.take_slot(&shared.etcd_streams)?, watch.map_err(|quota| status_of(&quota))?);
+                    return Ok(hold_slot(slots, answer));
                 }
                 if matches!(method, "RangeStream" | "Snapshot") {
                     return Ok(hold_slot(slot, answer));
                 }
-                answer.into_body().collect().await.map_err(|error| Status::internal(error.to_string()))?.to_bytes()
+                let body = answer.into_body().collect().await.map_err(|error| Status::internal(error.to_string()))?;
+                let body = body.to_bytes();
+                limits.hold(self.client.key(), body.len(), || body)
             }
         };
         // A write has already been applied at this point, so the error must not imply that it
         // failed.
-        let answer = limits.hold(self.client.key(), answer).ok_or_else(timed_out)?;
+        let answer = answer.ok_or_else(timed_out)?;
         Ok(respond(iter([Ok(keeping(answer, slot))])))
+    }
+
+    /// Encodes a response, unless the budget is exhausted. A read has already waited for its memory.
+    async fn encode(&self, message: impl Message + 'static, is_read: bool) -> Option<Bytes> {
+        let (caller, length, budget) = (self.client.key(), message.encoded_len(), &self.limits.answers);
+        let prefix = u32::try_from(length).ok()?;
+        if length <= SMALL_BYTES_MAX {
+            return Some(prefixed(prefix, length, &message));
+        }
+        let memory = if is_read { budget.take_again(caller, length) } else { budget.try_take(caller, length)? };
+        let encode = move || keeping(prefixed(prefix, length, &message), memory);
+        if length <= FOREGROUND_BYTES_MAX { Some(encode()) } else { background::spawn(encode).await.ok() }
     }
 
     /// Refuses calls about keys and leases during a migration. etcd may have newer data, so even a
@@ -412,10 +461,6 @@ pub(super) fn announced_length(start: &[u8], bytes_max: usize) -> Result<Option<
 pub(super) fn decode<M: Message + Default>(mut message: Bytes) -> Result<M, Status> {
     message.advance(PREFIX_BYTES);
     M::decode(message).map_err(|error| Status::internal(error.to_string()))
-}
-
-fn encode(message: &impl Message) -> Result<Bytes, Status> {
-    start_message(message.encoded_len(), message)
 }
 
 fn service_and_method(path: &str) -> (&str, &str) {
@@ -518,7 +563,9 @@ mod tests {
         read(100).await.unwrap();
         drop(first);
         read(20_000).await.unwrap();
-        let hold = |length| limits.hold(client.key(), message(length).into());
+        let calls: Vec<_> = std::iter::from_fn(|| limits.take_first_call(|| true)).collect();
+        assert!(calls.len() == FIRST_CALLS_MIN && limits.take_first_call(|| false).is_some());
+        let hold = |length| limits.hold(client.key(), length as usize, || message(length).into());
         let _unread = hold(20_000).unwrap();
         assert!(hold(100).is_some() && hold(20_000).is_none());
     }

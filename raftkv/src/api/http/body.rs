@@ -10,9 +10,10 @@ use axum::http::StatusCode;
 use bytes::Bytes;
 use http_body_util::LengthLimitError;
 use protocol::internal::CallerKey;
+use replica::internal::service::SMALL_RESPONSE_BYTES_MAX;
 use std::error::Error;
 use std::time::Duration;
-use transport::internal::{Budget, Reservation};
+use transport::internal::{Budget, Reservation, keeping};
 
 impl HttpApi {
     /// Reads a value once memory is available for it.
@@ -33,11 +34,22 @@ impl HttpApi {
 
     /// Returns a response body that counts against the budget until the client has read it.
     pub(super) fn answer(&self, client: &ApiClient, bytes: impl Into<Bytes>) -> Result<Bytes, Problem> {
-        self.caller.node().memory.responses.hold(client.key(), bytes.into()).ok_or_else(|| {
+        let bytes = bytes.into();
+        let memory = self.caller.node().memory.responses.try_take(client.key(), bytes.len());
+        memory.map(|memory| keeping(bytes, memory)).ok_or_else(|| {
             let detail = "this node holds too many responses that clients have not read yet; try another node";
             note_limit(client.source.as_ref(), detail);
             Problem::unavailable(detail)
         })
+    }
+
+    /// Like [`answer`](HttpApi::answer) for the value of a get, which has already waited for memory if it is large.
+    pub(super) fn value_answer(&self, client: &ApiClient, value: Bytes) -> Result<Bytes, Problem> {
+        if value.len() <= SMALL_RESPONSE_BYTES_MAX {
+            return self.answer(client, value);
+        }
+        let memory = self.caller.node().memory.responses.take_again(client.key(), value.len());
+        Ok(keeping(value, memory))
     }
 
     fn reader(&self, client: &ApiClient) -> BodyReader<'_> {

@@ -77,8 +77,6 @@ pub(crate) struct HttpApi {
     diagnostics: Arc<Diagnostics>,
     for_etcd: EtcdApi,
     etcd_json: JsonCalls,
-    /// When a readiness probe last found the state machine in a very large delete.
-    deleting_at: parking_lot::Mutex<Option<std::time::Instant>>,
 }
 
 impl HttpApi {
@@ -99,7 +97,6 @@ impl HttpApi {
             settings,
             refusals: RefusalLog::default(),
             etcd_json: JsonCalls::new(for_etcd.clone()),
-            deleting_at: parking_lot::Mutex::default(),
             for_etcd,
             role,
         }

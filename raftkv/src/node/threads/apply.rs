@@ -118,6 +118,7 @@ impl StateWriter {
             metrics.state_hashes.remember(Published::of(machine));
             watches.notify(began.elapsed() <= QUICK);
             applied.notify();
+            applied.follow_deletes(&machine.reader());
             if machine.access().revision() != access {
                 access = machine.access().revision();
                 watches.access_changed();

@@ -1,7 +1,7 @@
 //! The connections and timers that [`replica::internal::forwarding`] uses to execute one request.
 
 use super::sessions::Numbered;
-use super::{CONNECT_TIMEOUT, Caller, RETRY_INTERVAL};
+use super::{CALL_TIMEOUT, CONNECT_TIMEOUT, Caller, RETRY_INTERVAL};
 use crate::service::pipeline::Sender;
 use protocol::internal::Source;
 use raft::NodeId;
@@ -13,11 +13,12 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 use storage::internal::KeyRange;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until};
 use transport::proto::client as wire;
 use transport::{CallError, ClientConnection, Request, Response};
 use wire::ErrorCode;
 
+/// The additional time for a delete of millions of keys, and for the requests that wait for it.
 const RANGE_DELETE_TIME: Duration = Duration::from_secs(53);
 
 /// A connection to the member that was the leader when it was dialled.
@@ -49,6 +50,22 @@ pub(super) struct OneCall<'a> {
 }
 
 impl<'a> OneCall<'a> {
+    /// Whether the request has no time left at `at`. The time for which a large delete keeps it waiting does not count.
+    fn is_overdue(&self, at: Instant) -> bool {
+        let is_excused = || self.caller.node().applied.has_deleted_many_within(CALL_TIMEOUT);
+        at >= self.deadline && (at >= self.deadline + RANGE_DELETE_TIME || !is_excused())
+    }
+
+    /// Waits until the request is overdue, and returns how long that took.
+    async fn overdue(&self, time_to_apply: Duration) -> Duration {
+        let began = Instant::now();
+        sleep_until(self.deadline + time_to_apply).await;
+        while !self.is_overdue(Instant::now()) {
+            sleep(RETRY_INTERVAL).await;
+        }
+        began.elapsed()
+    }
+
     /// A node that is behind may learn only between two attempts that a migration has barred the name.
     fn requester(&self) -> Requester<'a> {
         let reader = || self.caller.node().shared.reader();
@@ -66,19 +83,23 @@ impl Forwarder for OneCall<'_> {
     async fn call_here(&self, request: Request) -> Response {
         let is_write = request.is_write();
         // The time was spent waiting for a session. An attempt now would leave the outcome unknown.
-        if is_write && Instant::now() >= self.deadline {
+        if is_write && self.is_overdue(Instant::now()) {
             return Response::error(ErrorCode::Unavailable, "no leader has accepted the write in time");
         }
-        let deadline = self.deadline + time_to_apply(&request);
+        let time_to_apply = time_to_apply(&request);
         let sender = Sender { requester: self.requester(), source: self.source };
         let response = self.caller.attempt(sender, request, self.route == Route::Batches);
         // Expensive reads have their own time limit.
         if !is_write {
             return response.await;
         }
-        let late =
-            |_| outcome_unknown(&format!("the write was not committed within {} s", super::CALL_TIMEOUT.as_secs()));
-        timeout_at(deadline, response).await.unwrap_or_else(late)
+        tokio::select! {
+            biased;
+            response = response => response,
+            _ = self.overdue(time_to_apply) => {
+                outcome_unknown(&format!("the write was not committed within {} s", CALL_TIMEOUT.as_secs()))
+            }
+        }
     }
 
     fn may_forward(&self) -> bool {
@@ -103,7 +124,6 @@ impl Forwarder for OneCall<'_> {
     }
 
     async fn send(&self, leader: &LeaderLink, request: &Request, is_repeatable: bool) -> Result<Response, CallError> {
-        let remaining = self.deadline.saturating_duration_since(Instant::now()) + time_to_apply(request);
         // Members that run an older version do not support users, but access control is then
         // disabled.
         let is_guarded = self.caller.is_guarded() || matches!(request, Request::AccessChange(_));
@@ -112,13 +132,8 @@ impl Forwarder for OneCall<'_> {
             Requester::Unnamed | Requester::Node => None,
         };
         let caller = self.source.filter(|_| request.is_write() && self.caller.node().shared.has_owners());
-        let call = async {
-            if user.is_some() || caller.is_some() {
-                leader.connection.call_on_behalf(user, caller.map(Arc::as_ref), request, remaining).await
-            } else {
-                leader.connection.call_within(request.clone(), remaining).await
-            }
-        };
+        let overdue = self.overdue(time_to_apply(request));
+        let call = leader.connection.call_on_behalf(user, caller.map(Arc::as_ref), request, overdue);
         let replaced = async {
             let mut role = self.caller.role.clone();
             role.wait_for(|changed| changed.and_then(|changed| changed.leader).is_some_and(|now| now != leader.id))
@@ -135,7 +150,11 @@ impl Forwarder for OneCall<'_> {
     }
 
     async fn number(&self, leader: &LeaderLink) -> ControlFlow<(), Option<(Numbered, wire::SessionCall)>> {
-        timeout_at(self.deadline, self.take_number(leader)).await.unwrap_or(ControlFlow::Break(()))
+        tokio::select! {
+            biased;
+            number = self.take_number(leader) => number,
+            _ = self.overdue(Duration::ZERO) => ControlFlow::Break(()),
+        }
     }
 
     fn forget_session(&self, number: Numbered) {
@@ -143,7 +162,7 @@ impl Forwarder for OneCall<'_> {
     }
 
     async fn pause(&self) -> bool {
-        let has_time = Instant::now() + RETRY_INTERVAL < self.deadline;
+        let has_time = !self.is_overdue(Instant::now() + RETRY_INTERVAL);
         if has_time {
             sleep(RETRY_INTERVAL).await;
         }

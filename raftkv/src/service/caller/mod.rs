@@ -218,7 +218,8 @@ impl Caller {
 
 /// The service's handle for responding to a request.
 struct PendingResponse {
-    answer: oneshot::Sender<Response>,
+    /// The reservations end when the response is received, because the API then reserves memory for its encoding.
+    answer: oneshot::Sender<(Response, Option<Box<dyn Send>>)>,
     /// Stays alive as long as the caller waits.
     interest: std::sync::Weak<()>,
     source: Option<Arc<Source>>,
@@ -232,7 +233,7 @@ impl PendingResponse {
         let answered = async move {
             let answer = answered.await;
             drop(waits);
-            answer.unwrap_or_else(|_| {
+            answer.map(|(response, _memory)| response).unwrap_or_else(|_| {
                 Response::Error(*error(
                     ErrorCode::OutcomeUnknown,
                     "the node abandoned the request because it is stopping",
@@ -246,7 +247,11 @@ impl PendingResponse {
 impl Answer for PendingResponse {
     fn send(self, response: Response) {
         // The client may have disconnected.
-        let _ = self.answer.send(response);
+        let _ = self.answer.send((response, None));
+    }
+
+    fn send_holding(self, response: Response, until_encoded: Box<dyn Send>, until_sent: Box<dyn Send>) {
+        let _ = self.answer.send((response, Some(Box::new((until_encoded, until_sent)))));
     }
 
     fn interest(&self) -> Interest {

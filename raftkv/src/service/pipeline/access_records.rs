@@ -109,18 +109,28 @@ impl PendingRecord {
 /// Logs and counts the outcome of a request when its response is sent.
 pub(super) struct Logged<A>(pub(super) A, pub(super) Option<Box<PendingRecord>>, pub(super) Option<Box<Tally>>);
 
-impl<A: Answer> Answer for Logged<A> {
-    fn send(self, response: Response) {
+impl<A: Answer> Logged<A> {
+    fn record(self, response: &Response) -> A {
         if let Some(record) = self.1 {
-            record.finish(&response);
+            record.finish(response);
         }
         if let Some(tally) = self.2 {
-            tally.add_response(&response);
+            tally.add_response(response);
         }
-        if let Response::Error(error) = &response {
+        if let Response::Error(error) = response {
             note_refusal(self.0.source().as_ref(), error);
         }
-        self.0.send(response);
+        self.0
+    }
+}
+
+impl<A: Answer> Answer for Logged<A> {
+    fn send(self, response: Response) {
+        self.record(&response).send(response);
+    }
+
+    fn send_holding(self, response: Response, until_encoded: Box<dyn Send>, until_sent: Box<dyn Send>) {
+        self.record(&response).send_holding(response, until_encoded, until_sent);
     }
 
     fn interest(&self) -> Interest {

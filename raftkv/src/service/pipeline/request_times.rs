@@ -138,21 +138,31 @@ struct Measured<A> {
     timed: Option<(Instant, u64)>,
 }
 
-impl<A: Answer> Answer for Measured<A> {
-    fn send(self, response: Response) {
+impl<A> Measured<A> {
+    fn record(self, response: &Response) -> A {
         let times = &self.times;
         if self.is_write {
             times.writes_in_progress.dec();
         }
         // Rejected requests return immediately, so they are not timed.
-        if let Response::Error(error) = &response {
+        if let Response::Error(error) = response {
             if self.is_final {
                 times.count(error);
             }
         } else if let Some((arrived, requests)) = self.timed {
             if self.is_write { &times.writes } else { &times.reads }.observe_times(arrived.elapsed(), requests);
         }
-        self.answer.send(response);
+        self.answer
+    }
+}
+
+impl<A: Answer> Answer for Measured<A> {
+    fn send(self, response: Response) {
+        self.record(&response).send(response);
+    }
+
+    fn send_holding(self, response: Response, until_encoded: Box<dyn Send>, until_sent: Box<dyn Send>) {
+        self.record(&response).send_holding(response, until_encoded, until_sent);
     }
 
     fn interest(&self) -> Interest {

@@ -11,7 +11,7 @@
 //! the thread that permits the read. If that is not enough, it restarts on a background thread.
 
 use super::{Pipeline, Sender};
-use crate::service::long_reads::quick_budget;
+use crate::service::long_reads::{budget_of, quick_budget, short_of_memory};
 use crate::service::sharing::accounts::{note_limit, note_refusal};
 use crate::service::sharing::background;
 use crate::service::sharing::load::{Tally, Traffic};
@@ -25,6 +25,7 @@ use replica::internal::shares::Holder;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
+use storage::state::ReadError;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use transport::proto::client as wire;
@@ -50,6 +51,8 @@ struct Scanner {
 
 /// A result up to this size needs no slot, so that a client with many long scans blocks no small one.
 const SMALL_BYTES_MAX: usize = 8 << 10;
+/// The most memory that a scan in key order needs.
+const SCAN_BYTES: usize = 2 << 20;
 /// A scan that has read this much continues with a low priority.
 const FOREGROUND_BYTES_MAX: usize = 4 << 20;
 /// How often a client is told that its scan is still running, when there is nothing to send.
@@ -136,9 +139,15 @@ async fn send_pieces(
         tally.take().zip(whole_bytes).inspect(|(tally, bytes)| tally.add_bytes(*bytes));
         return sink.send(whole).await.unwrap_or_else(|closed| tracing::debug!(%closed, "a scan was cancelled"));
     }
+    let pressure = &pipeline.node.memory.pressure;
+    if limit.pool.used() > 1 && !pressure.grant(SCAN_BYTES) {
+        return sink.refuse(*short_of_memory()).await;
+    }
     let (shared, scanning) = (pipeline.node.shared.clone(), sender.clone());
+    let budget = is_sorted(&request).then(|| budget_of(pressure.clone(), || true));
+    let reader = move || budget.into_iter().fold(shared.reader(), |reader, budget| reader.with_budget(budget));
     let mut sent_bytes = 0;
-    let mut reading = read(sent_bytes, move || ScanReplies::of_sender(&shared.reader(), &scanning, &range, &request));
+    let mut reading = read(sent_bytes, move || ScanReplies::of_sender(&reader(), &scanning, &range, &request));
     loop {
         // A count, a sort, or a filter that matches nothing may take a long time, so the client
         // gets an empty reply at regular intervals.
@@ -162,6 +171,7 @@ async fn send_pieces(
                 pieces
             }
             Ok(Ok(None)) => return,
+            Ok(Err(QueryError::Read(ReadError::GivenUp))) => return sink.refuse(*short_of_memory()).await,
             Ok(Err(QueryError::Read(cause))) => {
                 return sink.refuse(*read_failed(&**pipeline.service.host(), cause)).await;
             }

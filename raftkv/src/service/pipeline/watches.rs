@@ -1,13 +1,17 @@
 //! Runs the watches of all APIs (`replica/src/serving/watch/task.rs`).
 
 use super::{Pipeline, Sender};
+use crate::node::threads::watches::Progress;
 use crate::node::watch_event::SharedEvent;
+use crate::service::local_node::LocalNode;
 use crate::service::sharing::accounts::{Counted, note_limit};
 use crate::service::sharing::limits::{ShareUsedUp, SharedLimit};
 use crate::service::sharing::load::Traffic;
+use protocol::internal::Source;
 use replica::internal::requests::Refused;
 use replica::internal::shares::Slot;
 use replica::internal::watch::{Watch, WatchSink};
+use std::sync::Arc;
 use transport::proto::client as wire;
 
 /// Counts a watch against its shared limit and the quota of its user, until it is dropped.
@@ -50,10 +54,11 @@ impl Pipeline {
         &self,
         sender: Sender<'_>,
         request: wire::WatchRequest,
-        mut sink: S,
+        sink: S,
     ) -> impl Future<Output = ()> + Send + use<S> {
         let (pipeline, watch) = (self.clone(), Watch::new(&self.service, sender.requester, &request));
         let address = sender.address();
+        let mut sink = Metered { sink, node: self.node.clone(), source: sender.source.cloned() };
         async move {
             let refused = match watch {
                 Ok(mut watch) => {
@@ -67,5 +72,67 @@ impl Pipeline {
                 Box::pin(sink.refuse(*refused)).await;
             }
         }
+    }
+}
+
+/// Counts the events of a watch for `raftkv-cli top`.
+struct Metered<S> {
+    sink: S,
+    node: Arc<LocalNode>,
+    source: Option<Arc<Source>>,
+}
+
+impl<S> Metered<S> {
+    fn count<'e>(&self, events: impl Iterator<Item = &'e SharedEvent>, with_previous: bool) {
+        self.node.load.count_events(self.source.as_ref(), || events.map(|event| event.bytes(with_previous)).sum());
+    }
+}
+
+impl<S: WatchSink<SharedEvent>> WatchSink<SharedEvent> for Metered<S> {
+    type Frame = S::Frame;
+    type Closed = S::Closed;
+
+    fn reply<'e>(
+        &self,
+        through: u64,
+        events: impl Iterator<Item = &'e SharedEvent> + Clone,
+        with_previous: bool,
+    ) -> S::Frame {
+        self.count(events.clone(), with_previous);
+        self.sink.reply(through, events, with_previous)
+    }
+
+    fn part<'e>(
+        &self,
+        through: u64,
+        events: impl Iterator<Item = &'e SharedEvent> + Clone,
+        with_previous: bool,
+    ) -> S::Frame {
+        self.count(events.clone(), with_previous);
+        self.sink.part(through, events, with_previous)
+    }
+
+    fn needs_length(&self) -> bool {
+        self.sink.needs_length()
+    }
+
+    fn preview(&mut self, events: &[SharedEvent], with_previous: bool) {
+        self.sink.preview(events, with_previous);
+    }
+
+    fn begun(&mut self, progress: Progress) {
+        self.sink.begun(progress);
+    }
+
+    fn send(&mut self, frame: S::Frame) -> impl Future<Output = Result<(), S::Closed>> + Send {
+        self.sink.send(frame)
+    }
+
+    fn closed(&self) -> impl Future<Output = ()> + Send {
+        self.sink.closed()
+    }
+
+    fn refuse(self, error: wire::Error) -> impl Future<Output = ()> + Send {
+        self.sink.refuse(error)
     }
 }

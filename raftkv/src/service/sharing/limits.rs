@@ -1,7 +1,8 @@
 //! The limits of a node that all of its callers share. `replica/src/serving/shares.rs` decides who gets a slot.
 
+use super::connections::Connections;
+use super::memory::Memory;
 use super::pressure::Pressure;
-use crate::config::MemoryPlan;
 use parking_lot::Mutex;
 use protocol::internal::operations::Shortage;
 use replica::internal::shares::{Holder, Pool, Slot, largest_holder};
@@ -12,6 +13,10 @@ use storage::internal::Owners;
 
 /// The limit on the connections to each of the two ports for clients.
 pub(crate) const CONNECTIONS_MAX: usize = 4096;
+/// The usual memory of an idle connection, of a watch that shares its stream, and of any other stream.
+const CONNECTION_BYTES: usize = 40 << 10;
+const ETCD_WATCH_BYTES: usize = 3 << 10;
+const STREAM_BYTES: usize = 8 << 10;
 /// The verdict warns when this percentage of a limit is in use.
 const WARNING_PERCENT: u64 = 80;
 /// A limit does not shrink below this number while memory is short.
@@ -21,8 +26,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// All shared limits of a node. `docs/limits.md` lists them.
 pub(crate) struct SharedLimits {
-    pub(crate) native_connections: Arc<SharedLimit>,
-    pub(crate) https_connections: Arc<SharedLimit>,
+    pub(crate) native_connections: Arc<Connections>,
+    pub(crate) https_connections: Arc<Connections>,
     pub(crate) native_watches: Arc<SharedLimit>,
     /// Each of these watches holds up to two batches of about 32 KiB.
     pub(crate) http_watches: Arc<SharedLimit>,
@@ -104,31 +109,40 @@ pub(crate) struct ShareUsedUp {
 
 impl SharedLimits {
     /// Creates the limits of a node whose HTTPS port may use this many file descriptors.
-    pub(crate) fn new(descriptors: usize, memory: &MemoryPlan) -> SharedLimits {
+    pub(crate) fn new(descriptors: usize, memory: &Memory) -> SharedLimits {
         let https_connections = Pool::limit_within(descriptors).min(CONNECTIONS_MAX);
-        let pressure = Arc::new(Pressure::new(memory.kernel_limit));
-        let shared = |name, description, limit| SharedLimit::new(name, description, limit, pressure.clone());
+        let lasting = |name, description, limit, slot_bytes| {
+            let shared = SharedLimit::new(name, description, limit, memory.pressure.clone());
+            memory.pressure.add_pool(shared.pool.clone(), slot_bytes);
+            shared
+        };
+        let connections =
+            |name, description, limit| Connections::new(lasting(name, description, limit, CONNECTION_BYTES));
+        let shared = |name, description, limit| lasting(name, description, limit, STREAM_BYTES);
+        // The slots of short requests are released by themselves, so their limits need not shrink.
+        let brief =
+            |name, description, limit| SharedLimit::new(name, description, limit, Arc::new(Pressure::new(None)));
         SharedLimits {
-            native_connections: shared("native_connections", "native connections", CONNECTIONS_MAX),
-            https_connections: shared("https_connections", "HTTPS connections", https_connections),
+            native_connections: connections("native_connections", "native connections", CONNECTIONS_MAX),
+            https_connections: connections("https_connections", "HTTPS connections", https_connections),
             native_watches: shared("native_watches", "native watches", 16_384),
             http_watches: shared("http_watches", "HTTP watches", 4096),
-            etcd_watches: shared("etcd_watches", "etcd watches", 65_536),
+            etcd_watches: lasting("etcd_watches", "etcd watches", 65_536, ETCD_WATCH_BYTES),
             etcd_streams: shared("etcd_streams", "etcd streams", 32_768),
             denied_streams: shared("denied_streams", "etcd streams without a login", 2048),
             event_streams: shared("event_streams", "event streams", 256),
             health_checks: shared("health_checks", "health checks", CONNECTIONS_MAX),
-            scans: shared("scans", "scans", memory.scans),
-            sorted_scans: shared("sorted_scans", "scans that are not sorted by key", memory.sorted_scans),
-            logins: shared("logins", "logins", 2048),
-            last_calls: shared("last_calls", "etcd calls beyond the first 28,672", 4096),
+            scans: brief("scans", "scans", memory.plan.scans),
+            sorted_scans: brief("sorted_scans", "scans that are not sorted by key", memory.plan.sorted_scans),
+            logins: brief("logins", "logins", 2048),
+            last_calls: brief("last_calls", "additional etcd calls", 4096),
         }
     }
 
     pub(crate) fn uses(&self) -> Vec<LimitUse> {
         let lasting = [
-            &self.native_connections,
-            &self.https_connections,
+            &self.native_connections.limit,
+            &self.https_connections.limit,
             &self.native_watches,
             &self.http_watches,
             &self.etcd_watches,
@@ -163,14 +177,18 @@ impl SharedLimit {
     }
 
     pub(crate) fn take(&self, holder: &Holder) -> Result<Slot, ShareUsedUp> {
+        self.try_take(holder).ok_or_else(|| self.refuse(holder))
+    }
+
+    pub(super) fn try_take(&self, holder: &Holder) -> Option<Slot> {
         self.follow_memory();
-        self.pool.take(holder).ok_or_else(|| self.refuse(holder))
+        self.pool.take(holder)
     }
 
     /// Lowers the limit to the present use when memory becomes short, so that only the reserve is left.
     fn follow_memory(&self) {
         let (used, limit) = (self.pool.used(), self.pool.limit());
-        let is_short = used >= SHRUNK_LIMIT_MIN && self.pressure.is_high();
+        let is_short = used >= SHRUNK_LIMIT_MIN && self.pressure.stops_slots();
         if is_short && limit == self.usual_limit && used < limit {
             self.pool.set_limit(used);
         } else if !is_short && limit < self.usual_limit {
@@ -178,12 +196,8 @@ impl SharedLimit {
         }
     }
 
-    /// Passes a slot of this limit to another holder. After an error, it still has its previous holder.
-    pub(crate) fn pass(&self, slot: &mut Slot, holder: &Holder) -> Result<(), ShareUsedUp> {
-        if slot.pass_to(holder) { Ok(()) } else { Err(self.refuse(holder)) }
-    }
-
-    fn refuse(&self, holder: &Holder) -> ShareUsedUp {
+    /// Counts and sometimes logs a refusal.
+    pub(super) fn refuse(&self, holder: &Holder) -> ShareUsedUp {
         let refusals = self.refusals.fetch_add(1, Ordering::Relaxed) + 1;
         let (limit, description) = (self.pool.limit(), self.description);
         let cause = if limit < self.usual_limit { " (lowered because memory is short)" } else { "" };

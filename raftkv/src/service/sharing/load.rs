@@ -83,6 +83,13 @@ impl LoadMeter {
         Some(Box::new(Tally { account, prefix, prefixes: self.prefixes.clone() }))
     }
 
+    /// Counts the bytes of watch events if a measurement is in progress.
+    pub(crate) fn count_events(&self, source: Option<&Arc<Source>>, bytes: impl FnOnce() -> usize) {
+        if let Some(account) = account_of(source.filter(|_| self.is_measuring.load(Relaxed))) {
+            account.bytes_out.fetch_add(bytes() as u64, Relaxed);
+        }
+    }
+
     /// Measures for a second, or shares the measurement that is in progress.
     pub(crate) async fn measure(&self, accounts: &Accounts, reader: &StateReader) -> Load {
         let asked_at = Instant::now();

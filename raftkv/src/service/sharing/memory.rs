@@ -1,5 +1,6 @@
 //! The owner of the memory that grows with requests (`docs/operations/sizing.md`).
 
+use super::pressure::Pressure;
 use crate::config::MemoryPlan;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,9 +13,11 @@ pub(crate) const PASSWORD_HASH_BYTES: usize = 46 << 20;
 /// The budgets of all APIs.
 pub(crate) struct Memory {
     pub(crate) plan: MemoryPlan,
+    /// Decides whether the sum of all parts may grow.
+    pub(crate) pressure: Arc<Pressure>,
     /// The requests in progress, including those of clients that have not logged in.
     pub(crate) requests: Budget,
-    /// The responses that the clients of the HTTPS port have not read.
+    /// The responses of the HTTPS port and the large native responses, until their clients have read them.
     pub(crate) responses: Budget,
     /// The bytes of the responses that native clients have not read.
     pub(crate) quic_responses: Arc<AtomicUsize>,
@@ -33,10 +36,16 @@ pub(crate) struct Part {
 
 impl Memory {
     pub(crate) fn new(plan: MemoryPlan) -> Memory {
+        let pressure = Arc::new(Pressure::new(plan.kernel_limit));
+        let budget = || {
+            let pressure = pressure.clone();
+            Budget::within(plan.in_flight, move |bytes| pressure.grant(bytes))
+        };
         Memory {
             plan,
-            requests: Budget::new(plan.in_flight),
-            responses: Budget::new(plan.in_flight),
+            requests: budget(),
+            responses: budget(),
+            pressure,
             quic_responses: Arc::default(),
             read_ahead: Arc::new(Semaphore::new(plan.read_ahead)),
             password_hashes: Arc::new(Semaphore::new(plan.password_hashes)),
@@ -44,14 +53,17 @@ impl Memory {
     }
 
     /// Returns the parts that this owner hands out.
-    pub(crate) fn parts(&self) -> [Part; 5] {
+    pub(crate) fn parts(&self) -> [Part; 6] {
         let of_budget = |name, budget: &Budget| Part { name, limit: budget.capacity(), used: budget.used() };
         let of_permits = |name, permits: &Semaphore, count: usize, bytes: usize| Part {
             name,
             limit: count * bytes,
             used: (count - permits.available_permits()) * bytes,
         };
+        let [used, limit] =
+            <[u64; 2]>::from(self.pressure.slot_bytes()).map(|it| usize::try_from(it).unwrap_or(usize::MAX));
         [
+            Part { name: "connections_and_watches", limit, used },
             of_budget("requests", &self.requests),
             of_budget("responses", &self.responses),
             Part {

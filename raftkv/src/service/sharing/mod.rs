@@ -4,8 +4,10 @@
 
 pub(crate) mod accounts;
 pub(crate) mod background;
+pub(crate) mod connections;
 pub(crate) mod limits;
 pub(crate) mod load;
 pub(crate) mod memory;
 pub(crate) mod pressure;
+pub(crate) mod responses;
 pub(crate) mod turns;

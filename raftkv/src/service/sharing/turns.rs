@@ -37,6 +37,12 @@ impl Turns {
         Turn(permits)
     }
 
+    /// Waits only for the other requests of the same connection.
+    pub(crate) async fn take_within_connection(&self, caller: CallerKey) -> Turn {
+        let queue = self.queue_of(caller.connection(), self.count);
+        Turn(vec![queue.acquire_owned().await.expect("the semaphore is never closed")])
+    }
+
     fn queue_of(&self, group: u32, count: usize) -> Arc<Semaphore> {
         let mut groups = self.groups.lock();
         if let Some(queue) = groups.get(&group).and_then(Weak::upgrade) {

@@ -6,10 +6,14 @@ use crate::common::{Cluster, DEADLINE};
 use etcd_api::etcdserverpb::kv_client::KvClient;
 use etcd_api::etcdserverpb::watch_client::WatchClient;
 use etcd_api::etcdserverpb::watch_request::RequestUnion;
-use etcd_api::etcdserverpb::{DeleteRangeRequest, PutRequest, WatchCreateRequest, WatchRequest};
+use etcd_api::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest, request_op,
+};
+use futures_util::future::join_all;
 use futures_util::stream::iter;
 use hyper::Request;
 use tokio::time::timeout;
+use transport::proto::client as wire;
 
 const KEYS: u8 = 120;
 const VALUE_BYTES: usize = 99_999;
@@ -47,4 +51,33 @@ async fn a_large_list_in_json_and_a_large_revision_of_a_watch_are_streamed_whole
         assert!(event.prev_kv.unwrap().value == vec![number; VALUE_BYTES]);
     }
     assert_eq!(next().await.events[0].kv.as_ref().unwrap().value, "later");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn gets_and_transactions_beyond_the_budget_wait_for_memory_on_every_api() {
+    let mut cluster = Cluster::provision(1);
+    cluster.nodes[0].set("resources", "memory_mib", 128);
+    cluster.start_all().await;
+    let (kv, native) = (KvClient::new(grpc(&cluster, &cluster.nodes[0], true).await), cluster.connection(0).await);
+    let value = vec![7; 500_000];
+    kv.clone().put(PutRequest { value: value.clone().into(), ..put("a", "") }).await.unwrap();
+
+    // Each API alone needs four times the budget.
+    let range = RangeRequest { key: "a".into(), ..RangeRequest::default() };
+    let transactions = (0..64).map(async |_| {
+        let success = vec![RequestOp { request: Some(request_op::Request::RequestRange(range.clone())) }];
+        let response = kv.clone().txn(TxnRequest { success, ..TxnRequest::default() }).await.unwrap().into_inner();
+        assert!(prost::Message::encoded_len(&response) > value.len());
+    });
+    join_all(transactions).await;
+    let gets = (0..64).map(async |_| {
+        assert!(kv.clone().range(range.clone()).await.unwrap().into_inner().kvs[0].value == value);
+    });
+    join_all(gets).await;
+    let native_gets = (0..64).map(async |_| {
+        let get = transport::Request::Get(wire::GetRequest { key: "a".into(), ..wire::GetRequest::default() });
+        let transport::Response::Get(reply) = native.call(get).await.unwrap() else { panic!("the get has failed") };
+        assert!(reply.kv.unwrap().value == value);
+    });
+    join_all(native_gets).await;
 }

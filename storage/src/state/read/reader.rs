@@ -165,6 +165,12 @@ impl<E: Engine> StateReader<E> {
         self.shared.is_deleting_many.load(Ordering::Relaxed)
     }
 
+    /// Clears the flag of [`is_deleting_many`](StateReader::is_deleting_many) after the entries were applied.
+    #[doc(hidden)]
+    pub fn end_deleting_many(&self) {
+        self.shared.is_deleting_many.store(false, Ordering::Relaxed);
+    }
+
     pub(crate) fn thresholds(&self) -> Thresholds {
         *self.shared.thresholds.read()
     }

@@ -2,13 +2,14 @@
 
 mod streams;
 
-use crate::client::budget::Reservation;
 use crate::client::codec::Framed;
 use crate::client::codec::{BodyError, DRAINED, kind};
 use crate::client::counting::{count_transaction_parts, field};
 use crate::client::listener::{ListenerShared, SHUTTING_DOWN};
 use crate::client::relay::RELAYS_PER_CONNECTION_MAX;
 use crate::client::response_stream::{AnswerClosed, ResponseStream};
+use crate::client::sharing::activity::{Activity, InProgress};
+use crate::client::sharing::budget::Reservation;
 use crate::quic;
 use crate::quic::error::{Refusal, RefusalCode};
 use crate::quic::frame::{Envelope, Frame, FrameError, FrameReader, put_frame};
@@ -32,6 +33,8 @@ use std::time::Duration;
 use streams::serve_stream;
 use tokio::sync::{Notify, Semaphore, watch};
 
+/// The reason that a client is given when a new connection has taken the slot of its connection.
+const EVICTED: &str = "the node has closed this idle connection, because its client has too many connections";
 /// A body must arrive within this time, because its bytes are reserved meanwhile.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -65,6 +68,7 @@ pub(crate) struct Greeted {
     pub(crate) connection: Connection,
     pub(crate) client: Identity,
     pub(crate) source: Arc<Source>,
+    pub(crate) activity: Activity,
     pub(crate) send: SendStream,
     pub(crate) reader: FrameReader,
     pub(crate) draining: watch::Receiver<bool>,
@@ -77,6 +81,7 @@ struct ConnectionShared {
     listener: Arc<ListenerShared>,
     client: Identity,
     source: Arc<Source>,
+    activity: Activity,
     /// Permits for requests: taken when a request is read, released when its reply has been handed
     /// to QUIC.
     requests: Arc<Semaphore>,
@@ -124,6 +129,10 @@ struct RepliesState {
     answered: usize,
     /// Requests that have no reply yet.
     outstanding: usize,
+    /// Set while a request has no reply or a reply has not been written.
+    in_progress: Option<InProgress>,
+    /// The memory that was reserved for the replies in `out`.
+    memory: Vec<Box<dyn Send>>,
     /// The client sends no more requests.
     no_more: bool,
     /// The stream is broken, and replies are dropped.
@@ -138,12 +147,13 @@ impl Replies {
 
 /// Serves one connection until it ends.
 pub(crate) async fn serve_connection(listener: Arc<ListenerShared>, greeted: Greeted) {
-    let Greeted { connection, client, source, send, reader, draining, mut revoked } = greeted;
+    let Greeted { connection, client, source, activity, send, reader, draining, mut revoked } = greeted;
     let limits = listener.limits;
     let shared = Arc::new(ConnectionShared {
         listener,
         source,
         client,
+        activity,
         requests: Arc::new(Semaphore::new(limits.requests_max)),
         request_bytes: Semaphore::new(limits.request_bytes_max.max(limits.frame_bytes_max() + REQUEST_OVERHEAD_BYTES)),
         reply_bytes: AtomicUsize::new(0),
@@ -152,10 +162,16 @@ pub(crate) async fn serve_connection(listener: Arc<ListenerShared>, greeted: Gre
         relays: Semaphore::new(RELAYS_PER_CONNECTION_MAX),
     });
     tokio::spawn(serve_requests(shared.clone(), connection.clone(), send, reader, None, draining));
+    let mut evicted = pin!(async {
+        shared.activity.evicted().await;
+        // The client usually closes the connection first, when it has read that the stream is drained.
+        tokio::time::sleep(ACKNOWLEDGEMENT_TIMEOUT).await;
+    });
     loop {
         let accepted = tokio::select! {
             biased;
             reason = &mut revoked => return Refusal::new(RefusalCode::NoIdentity, reason).close(&connection),
+            () = &mut evicted => return Refusal::new(RefusalCode::Done, EVICTED).close(&connection),
             accepted = connection.accept_bi() => accepted,
         };
         match accepted {
@@ -187,14 +203,15 @@ async fn serve_requests(
     let replies = Arc::new(Replies { state: Mutex::default(), wake: Notify::new() });
     let writer = tokio::spawn(write_replies(shared.clone(), replies.clone(), send));
     let gets = Gets { connection: &shared, gathered: Mutex::default() };
-    let (outcome, is_drained) = {
+    let (outcome, drained) = {
         let mut reading = pin!(read_requests(&shared, &replies, &gets, &mut reader, first));
         tokio::select! {
             biased;
-            _ = draining.wait_for(|is_draining| *is_draining) => (Ok(()), true),
+            _ = draining.wait_for(|is_draining| *is_draining) => (Ok(()), Some(SHUTTING_DOWN)),
+            () = shared.activity.evicted() => (Ok(()), Some(EVICTED)),
             // The collected gets are flushed after every poll, so that none of them waits while the
             // reader is blocked.
-            outcome = poll_fn(|context| (reading.as_mut().poll(context), gets.flush()).0) => (outcome, false),
+            outcome = poll_fn(|context| (reading.as_mut().poll(context), gets.flush()).0) => (outcome, None),
         }
     };
     {
@@ -210,16 +227,16 @@ async fn serve_requests(
         Refusal::new(RefusalCode::Protocol, error.to_string()).close(&connection);
     }
     let Ok(Some(mut send)) = writer.await else { return };
-    if is_drained {
+    if let Some(reason) = drained {
         let mut out = BytesMut::new();
-        put_frame(&mut out, kind::ERROR, DRAINED, &stream_error(ErrorCode::Unavailable, SHUTTING_DOWN.to_owned()));
+        put_frame(&mut out, kind::ERROR, DRAINED, &stream_error(ErrorCode::Unavailable, reason.to_owned()));
         // Fails if the client has disconnected, and then nobody waits for the error.
         let _written = send.write_chunk(out.freeze()).await;
     }
     // Fails only if the client has stopped the stream, and then it does not expect the stream to be
     // finished.
     let _finished = send.finish();
-    if is_drained {
+    if drained.is_some() {
         // Closing the connection would discard the data that has not been acknowledged.
         let _acknowledged = tokio::time::timeout(ACKNOWLEDGEMENT_TIMEOUT, send.stopped()).await;
         drop(draining);
@@ -355,7 +372,9 @@ async fn admit(shared: &Arc<ConnectionShared>, replies: &Arc<Replies>, request: 
     }
     let memory = shared.listener.request_bytes.take(shared.source.key(), charged as usize).await;
     tokio::task::consume_budget().await;
-    replies.lock().outstanding += 1;
+    let mut state = replies.lock();
+    state.outstanding += 1;
+    state.in_progress.get_or_insert_with(|| shared.activity.begin());
     Responder {
         connection: shared.clone(),
         replies: replies.clone(),
@@ -497,10 +516,16 @@ impl Responder {
 
     /// Sends the reply. Never blocks. A reply to a client that has disconnected is dropped.
     pub fn answer(mut self, response: Response) {
-        self.put(response);
+        self.put(response, None);
     }
 
-    fn put(&mut self, response: Response) {
+    /// Like [`answer`](Responder::answer), and keeps the reply's reserved memory until it has been written.
+    #[doc(hidden)]
+    pub fn answer_holding(mut self, response: Response, memory: Box<dyn Send>) {
+        self.put(response, Some(memory));
+    }
+
+    fn put(&mut self, response: Response, memory: Option<Box<dyn Send>>) {
         self.answered = true;
         let shared = &self.connection;
         let mut response = response;
@@ -543,6 +568,7 @@ impl Responder {
                 shared.reply_bytes.fetch_add(added, Ordering::Relaxed);
                 shared.listener.unread.add(added);
                 state.answered += 1;
+                state.memory.extend(memory);
             }
             state.answered <= 1
         };
@@ -563,13 +589,14 @@ impl Drop for Responder {
                     (ErrorCode::OutcomeUnknown, "the node gave up on the write; it may or may not be applied")
                 }
             };
-            self.put(Response::error(code, text));
+            self.put(Response::error(code, text), None);
         }
     }
 }
 
 /// Returns the bytes of a reply if it may contain values, and 0 for replies that are always small.
-fn value_bytes(response: &Response) -> usize {
+#[must_use]
+pub fn value_bytes(response: &Response) -> usize {
     match response {
         Response::Get(reply) => reply.encoded_len(),
         Response::LeaseShow(reply) => reply.encoded_len(),
@@ -603,10 +630,18 @@ async fn write_replies(
     mut stream: SendStream,
 ) -> Option<SendStream> {
     loop {
-        let (out, answered, last) = {
+        let (out, _memory, answered, last) = {
             let mut state = replies.lock();
             let last = state.no_more && state.outstanding == 0;
-            (std::mem::take(&mut state.out), std::mem::take(&mut state.answered), last || state.broken)
+            if state.outstanding == 0 && state.answered == 0 {
+                state.in_progress = None;
+            }
+            (
+                std::mem::take(&mut state.out),
+                std::mem::take(&mut state.memory),
+                std::mem::take(&mut state.answered),
+                last || state.broken,
+            )
         };
         if answered > 0 {
             let mut left = out.freeze();
@@ -657,7 +692,7 @@ async fn write_in_pieces(
 /// Marks the stream broken and releases the permits of its last replies.
 fn abandon_stream(shared: &ConnectionShared, replies: &Replies) {
     let mut state = replies.lock();
-    state.broken = true;
+    (state.broken, state.in_progress, state.memory) = (true, None, Vec::new());
     let out = std::mem::take(&mut state.out);
     shared.forget_replies(out.len());
     shared.requests.add_permits(std::mem::take(&mut state.answered));

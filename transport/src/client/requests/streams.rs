@@ -68,7 +68,8 @@ async fn serve_admin(shared: Arc<ConnectionShared>, send: SendStream, mut reader
         listener.request_bytes.take(shared.source.key(), charged as usize).await,
     );
     let Ok(Ok(frame)) = tokio::time::timeout(BODY_TIMEOUT, reader.body(envelope)).await else { return };
-    let mut stream = ResponseStream::new(send, envelope.request, listener.unread.clone(), vec![slot]);
+    let mut stream =
+        ResponseStream::new(send, envelope.request, listener.unread.clone(), vec![slot], shared.activity.begin());
     let reply = async {
         listener.service.maintain(&shared.client, &shared.source, MaintenanceRequest::decode(frame.body)?).await
     };
@@ -85,7 +86,7 @@ async fn serve_scan(shared: Arc<ConnectionShared>, send: SendStream, mut reader:
     let slot = shared.requests.clone().acquire_owned().await.expect("the semaphore is never closed");
     let unread = shared.listener.unread.clone();
     let responder = ScanResponder {
-        stream: ResponseStream::new(send, envelope.request, unread, vec![slot]),
+        stream: ResponseStream::new(send, envelope.request, unread, vec![slot], shared.activity.begin()),
         source: shared.source.clone(),
     };
     let Ok(Ok(frame)) = tokio::time::timeout(BODY_TIMEOUT, reader.body(envelope)).await else { return };
@@ -109,7 +110,13 @@ async fn serve_watch(shared: Arc<ConnectionShared>, send: SendStream, mut reader
     let refused = match (wire::WatchRequest::decode(frame.body), slots) {
         (Ok(request), (Ok(connection_slot), Ok(listener_slot))) => {
             let unread = shared.listener.unread.clone();
-            let stream = ResponseStream::new(send, envelope.request, unread, vec![connection_slot, listener_slot]);
+            let stream = ResponseStream::new(
+                send,
+                envelope.request,
+                unread,
+                vec![connection_slot, listener_slot],
+                shared.activity.begin(),
+            );
             let responder = WatchResponder { stream, source: shared.source.clone() };
             return shared.listener.service.watch(&shared.client, request, responder);
         }
@@ -138,6 +145,7 @@ async fn serve_relay(shared: &ConnectionShared, send: SendStream, mut reader: Fr
         ),
         Some(target) => match Target::find(&target).await {
             Ok(target) => {
+                let _in_progress = shared.activity.begin();
                 let ended = target.relay(send, receive, envelope.request).await;
                 return tracing::debug!(client = %shared.client, address, ?ended, "a relay has ended");
             }

@@ -5,17 +5,22 @@
 //! A response of any size therefore takes little memory.
 
 use crate::api::etcd::grpc::PREFIX_BYTES;
+use crate::service::sharing::background;
 use axum::body::Body;
 use bytes::{Buf, BytesMut};
 use http_body_util::BodyExt;
 use prost::encoding::{WireType, decode_key, decode_varint};
 use prost_reflect::{DynamicMessage, FieldDescriptor, MessageDescriptor, MethodDescriptor, SerializeOptions};
+use tokio::sync::Semaphore;
 use tonic::{Code, Status};
 
 /// A message up to this size is converted as a whole. A larger message is converted in parts of this size.
 const PART_BYTES: usize = 128 << 10;
 /// The key and the length of a field are two variable-length integers.
 const FIELD_START_BYTES_MAX: usize = 20;
+
+/// Each thread that converts parts keeps some memory in its allocator, so only a few threads do.
+static CONVERSIONS: Semaphore = Semaphore::const_new(2);
 
 /// Reads the body of one response.
 pub(super) struct Transcoder {
@@ -50,10 +55,7 @@ impl Transcoder {
     /// Returns the next text, or `None` if the call has ended successfully.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<u8>>, Status> {
         let mut json = Vec::new();
-        if self.large.is_some() {
-            // Megabytes may be ready, and other requests must not wait until all of them are converted.
-            tokio::task::yield_now().await;
-        } else {
+        if self.large.is_none() {
             if !self.fill(PREFIX_BYTES).await? {
                 return Ok(None);
             }
@@ -70,22 +72,40 @@ impl Transcoder {
             let other_fields = BytesMut::new();
             self.large = Some(LargeMessage { remaining_bytes: length, list, has_elements: false, other_fields });
         }
-        while json.len() < PART_BYTES && self.large.is_some() {
-            self.continue_large(&mut json).await?;
+        let (mut elements, mut bytes) = (Vec::new(), 0);
+        while bytes < PART_BYTES
+            && let Some(remaining_bytes @ 1..) = self.large.as_ref().map(|large| large.remaining_bytes)
+        {
+            let element = self.next_element(remaining_bytes).await?;
+            bytes += element.as_ref().map_or(0, BytesMut::len);
+            elements.extend(element);
         }
-        Ok(Some(json))
-    }
-
-    /// Converts the next field of a large message, or ends that message.
-    async fn continue_large(&mut self, json: &mut Vec<u8>) -> Result<(), Status> {
+        let large = self.large.as_mut().expect("a large message has begun");
+        let descriptor = large.list.kind().as_message().expect("it is a list of messages").clone();
+        let mut has_elements = large.has_elements;
+        large.has_elements |= !elements.is_empty();
+        // Megabytes may be ready, and other requests must not wait until all of them are converted.
+        let turn = CONVERSIONS.acquire().await;
+        let converting = background::spawn(move || {
+            let _turn = turn;
+            for element in elements {
+                json.extend(std::mem::replace(&mut has_elements, true).then_some(b','));
+                convert(&descriptor, element, &mut json)?;
+            }
+            Ok::<_, Status>(json)
+        });
+        let mut json = converting.await.map_err(malformed)??;
         if let Some(large) = self.large.take_if(|large| large.remaining_bytes == 0) {
             let mut object = Vec::new();
             convert(&self.message, large.other_fields, &mut object)?;
             json.extend(if object == b"{}" { &b"]"[..] } else { b"]," });
             json.extend(object[1..].iter().chain(self.wrapper[1].as_bytes()));
-            return Ok(());
         }
-        let remaining_bytes = self.large.as_ref().map_or(0, |large| large.remaining_bytes);
+        Ok(Some(json))
+    }
+
+    /// Reads the next field of a large message, and returns it if it is an element of the list.
+    async fn next_element(&mut self, remaining_bytes: usize) -> Result<Option<BytesMut>, Status> {
         self.fill(remaining_bytes.min(FIELD_START_BYTES_MAX)).await?;
         let mut rest = &self.unread[..];
         let (number, kind) = decode_key(&mut rest).map_err(malformed)?;
@@ -100,10 +120,9 @@ impl Transcoder {
             remaining_bytes.checked_sub(field.len()).ok_or_else(|| malformed("a field is too long"))?;
         if number != large.list.number() {
             large.other_fields.extend_from_slice(&field);
-            return Ok(());
+            return Ok(None);
         }
-        json.extend(std::mem::replace(&mut large.has_elements, true).then_some(b','));
-        convert(large.list.kind().as_message().expect("it is a list of messages"), field.split_off(start_bytes), json)
+        Ok(Some(field.split_off(start_bytes)))
     }
 
     async fn take(&mut self, bytes: usize) -> Result<BytesMut, Status> {

@@ -20,11 +20,14 @@ use prost::Message;
 use protocol::internal::successor;
 use replica::internal::requests::is_filtered;
 use tonic::Status;
+use transport::internal::keeping;
 use transport::proto::client as wire;
 
 /// The largest response that is encoded in one piece, unless it is a single key-value pair.
 const GATHERED_BYTES_MAX: usize = 4 << 20;
 
+/// This much of a response is covered by the limit on scans.
+const UNRESERVED_BYTES_MAX: usize = 256 << 10;
 /// The largest response that is kept in memory in several pieces.
 const KEPT_BYTES_MAX: usize = 32 << 20;
 
@@ -51,7 +54,7 @@ impl EtcdApi {
         let scan = scan(request)?;
         loop {
             let Measured { mut answer, length, is_whole, kept } = self.measure(&scan).await?;
-            if is_whole && let Some(whole) = self.limits.hold(self.client.key(), start_message(length, &answer)?) {
+            if is_whole && let Some(whole) = self.limits.hold_message(self.client.key(), length, &answer) {
                 return Ok(RangeAnswer::Whole(whole));
             }
             answer.kvs = Vec::new();
@@ -133,7 +136,7 @@ impl EtcdApi {
         let known = scan.revision.and_then(|revision| self.page_counts.take(revision, &range));
         let mut pieces = self.pieces(wire::ScanRequest { count_total: known.is_none(), ..scan.clone() }).await?;
         let (mut kvs, mut length, mut is_whole, mut last_key) = (Vec::new(), 0, true, Bytes::new());
-        let mut kept = Some(Vec::new());
+        let (mut kept, mut gathered) = (Some(Vec::new()), Vec::new());
         loop {
             let mut piece = pieces.try_next().await?.ok_or_else(stopped)?;
             piece.total = piece.total.or(known);
@@ -151,14 +154,21 @@ impl EtcdApi {
             }
             let is_last = piece.last;
             let mut part = self.part(piece);
-            length += part.encoded_len();
+            let part_bytes = part.encoded_len();
+            length += part_bytes;
             kvs.append(&mut part.kvs);
-            is_whole &= length <= GATHERED_BYTES_MAX || kvs.len() == 1;
+            let reserve = |bytes| self.limits.reserve_part(self.client.key(), bytes);
+            if is_whole && length > UNRESERVED_BYTES_MAX && kvs.len() > 1 {
+                let memory = (length <= GATHERED_BYTES_MAX).then(|| reserve(part_bytes)).flatten();
+                is_whole = memory.is_some();
+                gathered.extend(memory);
+            }
             if !is_whole {
-                let kvs = std::mem::take(&mut kvs);
+                let part = RangeResponse { kvs: std::mem::take(&mut kvs), ..RangeResponse::default() };
+                gathered.clear();
                 kept = kept.filter(|_| length <= KEPT_BYTES_MAX).and_then(|mut kept| {
-                    let encoded = RangeResponse { kvs, ..RangeResponse::default() }.encode_to_vec();
-                    kept.push(self.limits.hold_part(self.client.key(), encoded.into())?);
+                    let memory = reserve(part.encoded_len())?;
+                    kept.push(keeping(part.encode_to_vec().into(), memory));
                     Some(kept)
                 });
             }

@@ -53,6 +53,15 @@ fn refused(error: &wire::Error) -> Status {
     }
 }
 
+/// Whether no branch of a transaction writes.
+pub(crate) fn only_reads(request: &TxnRequest) -> bool {
+    request.success.iter().chain(&request.failure).all(|operation| match &operation.request {
+        Some(OpRequest::RequestRange(_)) => true,
+        Some(OpRequest::RequestTxn(inner)) => only_reads(inner),
+        Some(OpRequest::RequestPut(_) | OpRequest::RequestDeleteRange(_)) | None => false,
+    })
+}
+
 /// Whether this node's local state is sufficient: every operation is a serializable read.
 fn is_serializable(request: &TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).all(|operation| match &operation.request {

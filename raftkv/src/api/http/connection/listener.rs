@@ -16,22 +16,24 @@ use crate::api::subtasks::Subtasks;
 use crate::node::certificates::clients::ClientCertificates;
 use crate::service::caller::ApiClient;
 use crate::service::sharing::accounts::Accounts;
-use crate::service::sharing::limits::{CONNECTIONS_MAX, SharedLimit};
+use crate::service::sharing::connections::Connections;
+use crate::service::sharing::limits::CONNECTIONS_MAX;
 use axum::body::Body;
 use axum::http::Request;
 use axum::response::Response;
 use futures_util::future::{BoxFuture, FutureExt, OptionFuture, pending};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
-use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use replica::internal::shares::{Holder, Slot};
 use rustix::net::sockopt;
 use rustls::pki_types::CertificateDer;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -42,7 +44,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_io_timeout::TimeoutStream;
 use tokio_rustls::TlsAcceptor;
-use transport::internal::TcpEntrance;
+use transport::internal::{Activity, TcpEntrance};
 use transport::{ClusterId, Identity, https_client, is_unnamed_https_client};
 
 /// The pause after a failed `accept`. The usual cause is that no file descriptor is free.
@@ -76,6 +78,9 @@ pub(crate) struct ClientRules {
     pub(crate) accounts: Option<Arc<Accounts>>,
 }
 
+/// Changes when the port closes, which then waits until all receivers are dropped.
+type Ending = watch::Receiver<()>;
+
 /// State that all connections share.
 #[derive(Clone)]
 struct Shared {
@@ -84,7 +89,7 @@ struct Shared {
     read_ahead: Budget,
     handler: Handler,
     limits: ConnectionLimits,
-    connections: Arc<SharedLimit>,
+    connections: Arc<Connections>,
     refusals: Arc<RefusalLog>,
 }
 
@@ -111,10 +116,10 @@ impl ApiListener {
         tls: watch::Receiver<Arc<rustls::ServerConfig>>,
         rules: ClientRules,
         handler: Handler,
-        connections: Arc<SharedLimit>,
+        connections: Arc<Connections>,
         read_ahead: Arc<Semaphore>,
     ) -> ApiListener {
-        let limit = connections.pool.limit();
+        let limit = connections.limit.pool.limit();
         if limit < CONNECTIONS_MAX {
             tracing::warn!(
                 "the limit on open files allows only {limit} connections to the HTTPS port; raise the limit (`ulimit -n`, LimitNOFILE)"
@@ -149,7 +154,7 @@ async fn accept(
     mut stopped: oneshot::Receiver<()>,
 ) {
     let mut second: Option<TcpListener> = None;
-    let (mut connections, ending) = (JoinSet::new(), GracefulShutdown::new());
+    let (mut connections, ending) = (JoinSet::new(), watch::Sender::new(()));
     loop {
         let accepted = tokio::select! {
             biased;
@@ -164,8 +169,8 @@ async fn accept(
         };
         match accepted {
             Ok((stream, address)) => {
-                if let Ok(slot) = shared.connections.take(&Holder::unidentified(address.ip())) {
-                    connections.spawn(serve(stream, address, slot, shared.clone(), ending.watcher()));
+                if let Ok(slot) = shared.connections.limit.take(&Holder::unidentified(address.ip())) {
+                    connections.spawn(serve(stream, address, slot, shared.clone(), ending.subscribe()));
                 }
             }
             Err(error) => {
@@ -175,8 +180,9 @@ async fn accept(
         }
     }
     drop((listener, second));
+    ending.send_replace(());
     // Connections that take longer are closed when `connections` is dropped.
-    let _ = timeout(shared.limits.grace, ending.shutdown()).await;
+    let _ = timeout(shared.limits.grace, ending.closed()).await;
 }
 
 /// The first byte of every TLS connection: a handshake follows.
@@ -281,7 +287,7 @@ async fn until<T>(deadline: Instant, work: impl Future<Output = io::Result<T>>) 
     timeout_at(deadline, work).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-async fn serve(stream: TcpStream, address: SocketAddr, mut slot: Slot, shared: Shared, watcher: Watcher) {
+async fn serve(stream: TcpStream, address: SocketAddr, mut slot: Slot, shared: Shared, ending: Ending) {
     let deadline = Instant::now() + shared.limits.handshake;
     let first = match until(deadline, first_bytes(&stream)).await {
         Ok(first) => first,
@@ -291,7 +297,7 @@ async fn serve(stream: TcpStream, address: SocketAddr, mut slot: Slot, shared: S
         // An excess tunnel keeps the slot of its handshake. The client port learns its name, and decides.
         let _is_within_share = slot.pass_to(&Holder::tunnel(address.ip()));
         // The tunnel has a task of its own, because it must outlive this port while the client port drains.
-        drop(watcher);
+        drop(ending);
         let ended = tokio::spawn(native.serve(stream, address)).await;
         return tracing::debug!(?ended, "a tunnel to the client port has ended");
     }
@@ -302,18 +308,23 @@ async fn serve(stream: TcpStream, address: SocketAddr, mut slot: Slot, shared: S
     let holder = Holder::at(established.client.client.name.clone(), address.ip());
     let counted = shared.rules.accounts.as_ref().zip(established.client.client.source.as_ref());
     let counted = counted.map_or(Ok(()), |(accounts, source)| accounts.connect(source));
+    let (activity, mut slot) = (Activity::default(), Some(slot));
     let admitted = counted.map_err(|refused| Problem::from(*refused));
-    match admitted.and_then(|()| Ok(shared.connections.pass(&mut slot, &holder)?)) {
-        Ok(()) => {}
+    let admitted = admitted.and_then(|()| Ok(shared.connections.admit(holder, &activity, &mut slot)?));
+    let _admitted = match admitted {
+        Ok(admitted) => Some(admitted),
         // A gRPC client turns to another node if the connection fails, but not if its calls fail. A client
         // without a certificate may be a probe.
         Err(_) if established.is_http2 && established.client.client.name.is_some() => return,
-        Err(problem) => established.client.excess = Some(problem),
-    }
-    serve_http(established, shared, watcher).await;
+        Err(problem) => {
+            established.client.excess = Some(problem);
+            None
+        }
+    };
+    serve_http(established, shared, &activity, ending).await;
 }
 
-async fn serve_http(established: Established, shared: Shared, watcher: Watcher) {
+async fn serve_http(established: Established, shared: Shared, activity: &Activity, mut ending: Ending) {
     let Established { stream, is_http2, client, revoked } = established;
     let Shared { handler, limits, read_ahead: budget, .. } = shared;
     let is_excess = client.excess.is_some();
@@ -327,7 +338,7 @@ async fn serve_http(established: Established, shared: Shared, watcher: Watcher) 
         stream
     };
     let (streams, running_streams) = Subtasks::new();
-    let watches = streams.clone();
+    let (watches, requests) = (streams.clone(), activity.clone());
     let service = service_fn(move |mut request: Request<Incoming>| {
         // Only `/v1/watch` needs this. gRPC calls use POST, and are spared the allocation.
         if request.method() != hyper::Method::POST {
@@ -336,16 +347,28 @@ async fn serve_http(established: Established, shared: Shared, watcher: Watcher) 
         let is_stream = is_http2 && has_request_stream(request.uri().path());
         let counted = counted.clone().filter(|_| !may_stay_unread(request.uri().path()));
         let request = request.map(Body::new).map(|body| if is_stream { read_ahead.of(body) } else { body });
-        let answer = handler(client.clone(), request);
+        let (in_progress, answer) = (requests.begin(), handler(client.clone(), request));
         async move {
             let count = |body: Body| if let Some(counted) = counted { counted.count(body) } else { body };
-            Ok::<_, Infallible>(answer.await.map(count))
+            Ok::<_, Infallible>(answer.await.map(|body| count(body).map_err(keep(in_progress))))
         }
     });
-    let connection = {
+    let mut connection = pin!({
         let mut builder = http(is_http2, limits.header, streams);
         builder.http1().keep_alive(!is_excess);
         builder.serve_connection(TokioIo::new(stream), service).into_owned()
+    });
+    let serving = async {
+        let is_evicted = tokio::select! {
+            biased;
+            _ = ending.changed() => false,
+            () = activity.evicted() => true,
+            ended = connection.as_mut() => return ended,
+        };
+        connection.as_mut().graceful_shutdown();
+        // No limit counts an evicted connection any more, so it must not last.
+        let time_max = if is_evicted { EXCESS_TIME_MAX } else { limits.grace };
+        timeout(time_max, connection).await.unwrap_or(Ok(()))
     };
     tokio::select! {
         biased;
@@ -353,7 +376,7 @@ async fn serve_http(established: Established, shared: Shared, watcher: Watcher) 
         () = sleep(EXCESS_TIME_MAX), if is_excess => {}
         never = reading_ahead => match never {},
         never = running_streams => match never {},
-        ended = watcher.watch(connection) => {
+        ended = serving => {
             if let Err(error) = ended {
                 tracing::debug!(error, "a connection to the HTTPS port ended with an error");
             }
@@ -361,6 +384,15 @@ async fn serve_http(established: Established, shared: Shared, watcher: Watcher) 
         () = unread.for_longer_than(limits.write), if is_http2 => {
             tracing::debug!("a client stopped reading a response, so its connection to the HTTPS port was closed");
         }
+    }
+}
+
+/// Returns an identity function that owns a value. `map_err` with it keeps the value as long as the body, and,
+/// unlike `map_frame`, preserves the body's length.
+fn keep<T>(value: impl Sized) -> impl FnMut(T) -> T {
+    move |same| {
+        let _kept = &value;
+        same
     }
 }
 
@@ -421,7 +453,7 @@ mod tests {
         }
 
         async fn open_for(connections: usize, router: Router, limits: ConnectionLimits) -> Port {
-            let connections = SharedLimit::new(
+            let connections = crate::service::sharing::limits::SharedLimit::new(
                 "connections",
                 "connections",
                 connections,
@@ -450,7 +482,7 @@ mod tests {
                 read_ahead: Budget(Arc::new(Semaphore::new(64 << 20))),
                 handler,
                 limits,
-                connections,
+                connections: Connections::new(connections),
                 refusals: Arc::default(),
             };
             let client =

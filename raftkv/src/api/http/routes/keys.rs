@@ -74,7 +74,7 @@ pub(crate) async fn get(
     // A value can contain anything, so a browser must not interpret it as a page.
     response_headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
     response_headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    Ok((response_headers, api.answer(&client, kv.value)?).into_response())
+    Ok((response_headers, api.value_answer(&client, kv.value)?).into_response())
 }
 
 /// Writes the body as the key's value.

@@ -67,7 +67,7 @@ pub(crate) async fn metrics_page(
     scrape.of_state(&status, &disk);
     scrape.of_rocksdb(&disk.rocks);
     scrape.of_health(diagnostics);
-    scrape.of_memory(node, &disk);
+    scrape.of_memory(node, &diagnostics.metrics, &disk);
     if let Some(dropped) = disk.process.dropped_datagrams {
         scrape.counter("dropped_datagrams", "Number of datagrams dropped because a UDP buffer was full", dropped);
     }
@@ -348,7 +348,7 @@ impl Scrape {
         self.0.register("health_problem", "1 for each problem in the verdict", problems);
     }
 
-    fn of_memory(&mut self, node: &LocalNode, disk: &FromDisk) {
+    fn of_memory(&mut self, node: &LocalNode, metrics: &Metrics, disk: &FromDisk) {
         let plan = &node.memory.plan;
         self.gauge("memory_bytes", "The memory that the node plans with", plan.total as u64);
         let part = |name, limit, used: u64| Part { name, limit, used: usize::try_from(used).unwrap_or(usize::MAX) };
@@ -356,6 +356,7 @@ impl Scrape {
             part("block_cache", plan.block_cache, disk.block_cache_bytes),
             part("write_buffers", 2 * plan.write_buffer, disk.rocks.memtable_bytes),
             Part { name: "watch_events", limit: plan.watch_events, used: node.watches.buffered_bytes() },
+            part("unapplied_writes", plan.window, metrics.vitals.of_driver.lock().window_bytes),
         ];
         parts.extend(node.memory.parts());
         let each = |value: fn(&Part) -> usize| parts.iter().map(move |it| (it.name.to_owned(), value(it) as f64));

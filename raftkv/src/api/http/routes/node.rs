@@ -18,7 +18,7 @@ use serde_json::json;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
 
@@ -46,7 +46,8 @@ pub(crate) async fn is_alive(State(api): State<Arc<HttpApi>>) -> (StatusCode, &'
 /// Reports whether clients should be sent to this node, and if not, why.
 pub(crate) async fn is_ready(State(api): State<Arc<HttpApi>>) -> (StatusCode, &'static str) {
     let node = api.caller.node();
-    let is_excused = is_delayed_by_delete(&api);
+    // A very large delete delays all nodes alike, so a load balancer would be left without any node.
+    let is_excused = api.caller.node().applied.has_deleted_many_within(AGE_MAX);
     let is_behind = node.freshness.age().is_none_or(|age| age > AGE_MAX && !is_excused);
     let reason = match api.status().await.filter(|_| !node.draining.has_begun() || node.removal.is_known()) {
         None => "the node is stopping\n",
@@ -60,15 +61,6 @@ pub(crate) async fn is_ready(State(api): State<Arc<HttpApi>>) -> (StatusCode, &'
         Some(_) => return (StatusCode::OK, "ok\n"),
     };
     (StatusCode::SERVICE_UNAVAILABLE, reason)
-}
-
-/// A very large delete delays all nodes alike, so a load balancer would be left without any node.
-fn is_delayed_by_delete(api: &HttpApi) -> bool {
-    let mut deleting_at = api.deleting_at.lock();
-    if api.caller.node().shared.reader().is_deleting_many() {
-        *deleting_at = Some(Instant::now());
-    }
-    deleting_at.is_some_and(|at| at.elapsed() <= AGE_MAX)
 }
 
 /// Streams server-sent events: `state` when the role, term or leader changes, `leader` when a

@@ -21,14 +21,16 @@ use tokio::sync::Notify;
 const DIVISORS: [usize; CallerKey::LEVELS] = [4, 4, 2];
 /// A connection that holds no more than this needs only free memory, so that no flood blocks its renewals.
 const SMALL_BYTES_MAX: usize = 4 << 10;
+/// Up to this use, a budget needs no consent, so that ordinary requests always make progress.
+const UNASKED_BYTES_MAX: usize = 2 << 20;
 /// A release wakes only one waiter, which may be unable to use it. The others try again after this time.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A shared limit on memory. Clones share the memory.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Budget(Arc<Shared>);
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct Shared {
     limit: usize,
     /// Up to this use, no caller is recorded.
@@ -38,10 +40,11 @@ struct Shared {
     /// The bytes of each group that holds any beyond `plenty`.
     groups: Mutex<HashMap<u32, usize>>,
     released: Notify,
+    /// Asks the owner of all budgets whether the process can grow by these bytes.
+    grant: Option<Box<dyn Fn(usize) -> bool + Send + Sync>>,
 }
 
 /// Memory that counts against its budget until this value is dropped.
-#[derive(Debug)]
 pub struct Reservation {
     budget: Budget,
     bytes: usize,
@@ -52,7 +55,14 @@ impl Budget {
     /// Creates a budget of which a caller that is alone gets `limit` bytes.
     #[must_use]
     pub fn new(limit: usize) -> Budget {
-        Budget(Arc::new(Shared { limit, plenty: limit / 2, capacity: limit + limit / 2, ..Shared::default() }))
+        Budget::within(limit, |_| true)
+    }
+
+    /// Like [`new`](Budget::new), but large reservations also need the consent of `grant`.
+    #[must_use]
+    pub fn within(limit: usize, grant: impl Fn(usize) -> bool + Send + Sync + 'static) -> Budget {
+        let (plenty, capacity) = (limit / 2, limit + limit / 2);
+        Budget(Arc::new(Shared { limit, plenty, capacity, grant: Some(Box::new(grant)), ..Shared::default() }))
     }
 
     /// Creates a budget that goes to whoever asks first.
@@ -82,13 +92,17 @@ impl Budget {
     /// because it would never fit otherwise.
     #[must_use]
     pub fn try_take(&self, caller: CallerKey, bytes: usize) -> Option<Reservation> {
-        let Shared { limit, plenty, capacity, used, groups, .. } = &*self.0;
+        let Shared { limit, plenty, capacity, used, groups, grant, .. } = &*self.0;
+        let is_refused = |grant: &dyn Fn(usize) -> bool| self.used() + bytes > UNASKED_BYTES_MAX && !grant(bytes);
+        if bytes > SMALL_BYTES_MAX && grant.as_deref().is_some_and(|grant| is_refused(grant)) {
+            return None;
+        }
         let bytes = bytes.min(*limit);
         let add_up_to = |most: usize| {
             let add = |used: usize| Some(used + bytes).filter(|sum| *sum <= most);
             used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
         };
-        if add_up_to(*plenty) {
+        if bytes == 0 || add_up_to(*plenty) {
             return Some(Reservation { budget: self.clone(), bytes, holder: None });
         }
         let mut groups = groups.lock();
@@ -99,6 +113,15 @@ impl Budget {
             caller.0.into_iter().for_each(|group| *groups.entry(group).or_default() += bytes);
             Reservation { budget: self.clone(), bytes, holder: Some(caller) }
         })
+    }
+
+    /// Reserves memory without any check, in place of a reservation of the same size that has just ended.
+    #[must_use]
+    pub fn take_again(&self, caller: CallerKey, bytes: usize) -> Reservation {
+        let (bytes, mut groups) = (bytes.min(self.0.limit), self.0.groups.lock());
+        self.0.used.fetch_add(bytes, Ordering::Relaxed);
+        caller.0.into_iter().for_each(|group| *groups.entry(group).or_default() += bytes);
+        Reservation { budget: self.clone(), bytes, holder: Some(caller) }
     }
 
     /// Waits until the caller's share allows these bytes, and reserves them.
@@ -119,27 +142,37 @@ impl Budget {
             }
         }
     }
+}
 
-    /// Reserves memory for `bytes` until their last clone is dropped.
-    #[must_use]
-    pub fn hold(&self, caller: CallerKey, bytes: Bytes) -> Option<Bytes> {
-        let reservation = self.try_take(caller, bytes.len())?;
-        Some(keeping(bytes, reservation))
+impl Reservation {
+    /// Releases all but these bytes.
+    pub fn shrink_to(&mut self, bytes: usize) {
+        let released = self.bytes.saturating_sub(bytes);
+        self.bytes -= released;
+        let Shared { used, groups, released: notify, .. } = &*self.budget.0;
+        if let Some(CallerKey(of_holder)) = self.holder {
+            let mut groups = groups.lock();
+            for group in of_holder {
+                let rest = groups.remove(&group).unwrap_or(0) - released;
+                groups.extend((rest > 0).then_some((group, rest)));
+            }
+        }
+        used.fetch_sub(released, Ordering::Relaxed);
+        notify.notify_one();
+    }
+}
+
+impl std::fmt::Debug for Reservation {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("Reservation").field("bytes", &self.bytes).finish_non_exhaustive()
     }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        let Shared { used, groups, released, .. } = &*self.budget.0;
-        if let Some(CallerKey(of_holder)) = self.holder {
-            let mut groups = groups.lock();
-            for group in of_holder {
-                let rest = groups.remove(&group).unwrap_or(0) - self.bytes;
-                groups.extend((rest > 0).then_some((group, rest)));
-            }
+        if self.bytes > 0 {
+            self.shrink_to(0);
         }
-        used.fetch_sub(self.bytes, Ordering::Relaxed);
-        released.notify_one();
     }
 }
 
@@ -190,12 +223,22 @@ mod tests {
     #[tokio::test]
     async fn a_request_above_the_limit_waits_for_the_memory_of_shared_bytes() {
         let (budget, caller) = (Budget::new(16 * MIB), CallerKey([1, 11, 111]));
-        let held = budget.hold(caller, vec![0; 10 * MIB].into()).unwrap();
+        let held = keeping(vec![0; 10 * MIB].into(), budget.try_take(caller, 10 * MIB).unwrap());
         let (clone, mut large) = (held.slice(1..), pin!(budget.take(caller, 100 * MIB)));
         drop(held);
         assert!(large.as_mut().now_or_never().is_none());
         drop(clone);
         let _reserved = large.await;
         assert_eq!(budget.used(), 16 * MIB);
+    }
+
+    #[test]
+    fn without_consent_only_small_reservations_and_the_first_bytes_succeed() {
+        let (budget, caller) = (Budget::within(100 * MIB, |_| false), CallerKey::default());
+        let mut first = budget.try_take(caller, 2 * MIB).unwrap();
+        assert!(budget.try_take(caller, MIB).is_none() && budget.try_take(caller, 100).is_some());
+        first.shrink_to(100);
+        assert!(budget.used() == 100 && budget.try_take(caller, MIB).is_some());
+        assert!(budget.try_take(caller, 2 * MIB).is_none());
     }
 }
