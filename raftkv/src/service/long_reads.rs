@@ -99,7 +99,7 @@ impl LongReads {
         let (caller, mut stage) = (caller_of(&answer), 0);
         while let Some((slots, time_max)) = self.stages.get(stage) {
             let Ok(reserved) = timeout(SLOT_WAIT_MAX, self.responses.reserve(caller, bytes)).await else {
-                let text = "this client has used up its share of the node's memory for responses; retry in a moment";
+                let text = "this node has no memory for another large response to this client; retry in a moment";
                 note_limit(answer.source().as_ref(), text);
                 return answer.send(Response::error(ErrorCode::Unavailable, text));
             };

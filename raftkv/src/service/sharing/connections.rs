@@ -97,7 +97,8 @@ mod tests {
 
     #[test]
     fn only_idle_connections_of_the_same_caller_are_evicted_and_only_at_a_limited_rate() {
-        let connections = Connections::new(SharedLimit::new("test", "tests", 100, Arc::new(Pressure::new(None))));
+        let connections =
+            Connections::new(SharedLimit::new("test", "tests", 100, Arc::new(Pressure::new(None))).into());
         let holder = |name: &str| Holder::at(Some(name.into()), [127, 0, 0, 1].into());
         let activities: Vec<_> = (0..100).map(|_| Activity::default()).collect();
         let admit = |activity| connections.admit(holder("leak"), activity, &mut None);

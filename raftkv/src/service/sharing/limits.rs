@@ -21,6 +21,8 @@ const STREAM_BYTES: usize = 8 << 10;
 const WARNING_PERCENT: u64 = 80;
 /// A limit does not shrink below this number while memory is short.
 const SHRUNK_LIMIT_MIN: usize = 256;
+/// Nor does it shrink below the slots that fit into this fraction of the memory.
+const UNSHRUNK_DIVISOR: usize = 16;
 /// A caller that is refused usually tries again at once, so only some refusals are logged.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -90,6 +92,7 @@ pub(crate) struct SharedLimit {
     pub(crate) pool: Pool,
     /// The limit while there is enough memory.
     usual_limit: usize,
+    shrunk_min: usize,
     pressure: Arc<Pressure>,
     refusals: AtomicU64,
     logged_at: Mutex<Option<Instant>>,
@@ -112,16 +115,20 @@ impl SharedLimits {
     pub(crate) fn new(descriptors: usize, memory: &Memory) -> SharedLimits {
         let https_connections = Pool::limit_within(descriptors).min(CONNECTIONS_MAX);
         let lasting = |name, description, limit, slot_bytes| {
-            let shared = SharedLimit::new(name, description, limit, memory.pressure.clone());
+            // A pool that holds little must not shrink because of a leak in another pool.
+            let shrunk_min = memory.plan.total / UNSHRUNK_DIVISOR / slot_bytes;
+            let mut shared = SharedLimit::new(name, description, limit, memory.pressure.clone());
+            shared.shrunk_min = shared.shrunk_min.max(shrunk_min);
             memory.pressure.add_pool(shared.pool.clone(), slot_bytes);
-            shared
+            Arc::new(shared)
         };
         let connections =
             |name, description, limit| Connections::new(lasting(name, description, limit, CONNECTION_BYTES));
         let shared = |name, description, limit| lasting(name, description, limit, STREAM_BYTES);
         // The slots of short requests are released by themselves, so their limits need not shrink.
-        let brief =
-            |name, description, limit| SharedLimit::new(name, description, limit, Arc::new(Pressure::new(None)));
+        let brief = |name, description, limit| {
+            Arc::new(SharedLimit::new(name, description, limit, Arc::new(Pressure::new(None))))
+        };
         SharedLimits {
             native_connections: connections("native_connections", "native connections", CONNECTIONS_MAX),
             https_connections: connections("https_connections", "HTTPS connections", https_connections),
@@ -163,9 +170,10 @@ impl SharedLimit {
         description: &'static str,
         limit: usize,
         pressure: Arc<Pressure>,
-    ) -> Arc<SharedLimit> {
+    ) -> SharedLimit {
         let (refusals, logged_at) = Default::default();
-        Arc::new(SharedLimit {
+        SharedLimit {
+            shrunk_min: SHRUNK_LIMIT_MIN,
             name,
             description,
             pool: Pool::new(limit),
@@ -173,7 +181,7 @@ impl SharedLimit {
             pressure,
             refusals,
             logged_at,
-        })
+        }
     }
 
     pub(crate) fn take(&self, holder: &Holder) -> Result<Slot, ShareUsedUp> {
@@ -188,7 +196,7 @@ impl SharedLimit {
     /// Lowers the limit to the present use when memory becomes short, so that only the reserve is left.
     fn follow_memory(&self) {
         let (used, limit) = (self.pool.used(), self.pool.limit());
-        let is_short = used >= SHRUNK_LIMIT_MIN && self.pressure.stops_slots();
+        let is_short = used >= self.shrunk_min && self.pressure.stops_slots();
         if is_short && limit == self.usual_limit && used < limit {
             self.pool.set_limit(used);
         } else if !is_short && limit < self.usual_limit {
@@ -215,6 +223,9 @@ impl SharedLimit {
     }
 
     fn usage(&self, is_brief: bool) -> LimitUse {
+        if self.pool.limit() < self.usual_limit {
+            self.follow_memory();
+        }
         let (used, limit) = (self.pool.used() as u64, self.pool.limit() as u64);
         let largest = is_near(used, limit).then(|| self.pool.largest_holder()).flatten();
         let refusals = Some(self.refusals.load(Ordering::Relaxed));

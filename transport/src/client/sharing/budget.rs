@@ -23,6 +23,9 @@ const DIVISORS: [usize; CallerKey::LEVELS] = [4, 4, 2];
 const SMALL_BYTES_MAX: usize = 4 << 10;
 /// Up to this use, a budget needs no consent, so that ordinary requests always make progress.
 const UNASKED_BYTES_MAX: usize = 2 << 20;
+/// After this wait, a request of any size may be the only large one without consent. The requests behind it
+/// on its connection would otherwise wait forever.
+const CONSENT_WAIT_MAX: Duration = Duration::from_millis(500);
 /// A release wakes only one waiter, which may be unable to use it. The others try again after this time.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -92,15 +95,18 @@ impl Budget {
     /// because it would never fit otherwise.
     #[must_use]
     pub fn try_take(&self, caller: CallerKey, bytes: usize) -> Option<Reservation> {
+        self.try_take_asking_above(caller, bytes, UNASKED_BYTES_MAX)
+    }
+
+    fn try_take_asking_above(&self, caller: CallerKey, bytes: usize, unasked_max: usize) -> Option<Reservation> {
         let Shared { limit, plenty, capacity, used, groups, grant, .. } = &*self.0;
-        let is_refused = |grant: &dyn Fn(usize) -> bool| self.used() + bytes > UNASKED_BYTES_MAX && !grant(bytes);
-        if bytes > SMALL_BYTES_MAX && grant.as_deref().is_some_and(|grant| is_refused(grant)) {
-            return None;
-        }
         let bytes = bytes.min(*limit);
         let add_up_to = |most: usize| {
             let add = |used: usize| Some(used + bytes).filter(|sum| *sum <= most);
-            used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
+            // A grant counts as use, so it is requested only for bytes that fit.
+            let is_allowed = |sum| sum <= unasked_max || grant.as_ref().is_none_or(|grant| grant(bytes));
+            (bytes <= SMALL_BYTES_MAX || add(self.used()).is_some_and(is_allowed))
+                && used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
         };
         if bytes == 0 || add_up_to(*plenty) {
             return Some(Reservation { budget: self.clone(), bytes, holder: None });
@@ -133,9 +139,11 @@ impl Budget {
     }
 
     async fn wait_for(&self, caller: CallerKey, bytes: usize) -> Reservation {
+        let began = tokio::time::Instant::now();
         loop {
             let _woken = tokio::time::timeout(RETRY_INTERVAL, self.0.released.notified()).await;
-            if let Some(reservation) = self.try_take(caller, bytes) {
+            let unasked_max = UNASKED_BYTES_MAX + if began.elapsed() < CONSENT_WAIT_MAX { 0 } else { bytes };
+            if let Some(reservation) = self.try_take_asking_above(caller, bytes, unasked_max) {
                 // The release may have been large enough for the next waiter too.
                 self.0.released.notify_one();
                 return reservation;
@@ -240,5 +248,14 @@ mod tests {
         first.shrink_to(100);
         assert!(budget.used() == 100 && budget.try_take(caller, MIB).is_some());
         assert!(budget.try_take(caller, 2 * MIB).is_none());
+    }
+
+    #[tokio::test]
+    async fn a_large_request_gets_an_empty_budget_in_the_end_and_a_refusal_asks_for_no_consent() {
+        let (budget, caller) = (Budget::within(100 * MIB, |_| false), CallerKey::default());
+        let _large = budget.take(caller, 50 * MIB).await;
+        let full = Budget::within(MIB, |_| panic!("the bytes do not fit"));
+        let _all = full.try_take(caller, MIB).unwrap();
+        assert!(full.try_take(caller, MIB).is_none());
     }
 }

@@ -482,7 +482,7 @@ mod tests {
                 read_ahead: Budget(Arc::new(Semaphore::new(64 << 20))),
                 handler,
                 limits,
-                connections: Connections::new(connections),
+                connections: Connections::new(connections.into()),
                 refusals: Arc::default(),
             };
             let client =

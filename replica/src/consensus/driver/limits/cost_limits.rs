@@ -35,6 +35,7 @@
 //! once. Commands in one queue stay in order.
 
 use super::ranks::Rank;
+use super::rests::oversized_bytes;
 use crate::consensus::driver::DriverSizes;
 use crate::consensus::driver::WriteRequest;
 use raft::Instant;
@@ -147,6 +148,7 @@ pub(crate) struct CostLimits {
     kinds: [KindLimit; KINDS],
     /// A larger write counts as large.
     large_bytes: u64,
+    oversized_bytes: u64,
     /// Bytes of large commands in the log.
     large_in_log: u64,
     queues: Vec<Queue>,
@@ -156,13 +158,14 @@ pub(crate) struct CostLimits {
     waiting: usize,
 }
 
-/// The queued commands of one rank and kind. Large commands have their own queue, so that small commands do
-/// not wait behind them.
+/// The queued commands of one rank and kind. Large and oversized commands have their own queues, so that
+/// smaller commands do not wait behind them.
 struct Queue {
     rank: Rank,
     /// The index of the kind; `None` for commands of known cost.
     kind: Option<usize>,
     is_large: bool,
+    is_oversized: bool,
     /// The queued commands, with their arrival times.
     waiting: VecDeque<(Instant, WriteRequest)>,
     bytes: u64,
@@ -198,13 +201,16 @@ impl CostLimits {
             KindLimit::new(LEASES_IN_LOG_MAX, LEASES_EXPECTED),
         ];
         let mut queues = Vec::new();
-        for (rank, is_large) in (0..=Rank::LAST.0).flat_map(|rank| [(Rank(rank), false), (Rank(rank), true)]) {
-            let each_kind = (0..KINDS).map(Some).chain([None]);
-            queues.extend(each_kind.map(|kind| Queue { rank, kind, is_large, waiting: VecDeque::new(), bytes: 0 }));
+        for rank in (0..=Rank::LAST.0).map(Rank) {
+            for (is_large, is_oversized) in [(false, false), (true, false), (true, true)] {
+                let queue = |kind| Queue { rank, kind, is_large, is_oversized, waiting: VecDeque::new(), bytes: 0 };
+                queues.extend((0..KINDS).map(Some).chain([None]).map(queue));
+            }
         }
         CostLimits {
             kinds,
             large_bytes: sizes.large_write_bytes,
+            oversized_bytes: oversized_bytes(sizes),
             large_in_log: 0,
             queues,
             waiting: 0,
@@ -254,7 +260,8 @@ impl CostLimits {
             }
             self.waiting_bytes += bytes;
         }
-        let queue = self.queues.iter_mut().find(|it| (it.rank, it.kind, it.is_large) == (rank, kind, is_large));
+        let class = (rank, kind, is_large, is_large && bytes > self.oversized_bytes);
+        let queue = self.queues.iter_mut().find(|it| (it.rank, it.kind, it.is_large, it.is_oversized) == class);
         let queue = queue.expect("there is a queue for every command");
         queue.waiting.push_back((now, request));
         queue.bytes += bytes;

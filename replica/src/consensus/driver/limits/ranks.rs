@@ -41,8 +41,8 @@ pub(crate) struct Ranks {
     heaviest_name: u64,
     /// The best rank of a light caller that is expected to write again.
     protected: Option<Rank>,
-    /// When a caller of each light rank has last written.
-    written_at: [Option<Instant>; CallerKey::LEVELS],
+    /// When a light caller has last written.
+    light_written_at: Option<Instant>,
 }
 
 #[derive(Debug, Default)]
@@ -79,9 +79,7 @@ impl Ranks {
         }
         compare(0, member_weight.unwrap_or(0), &mut self.heaviest_name);
         let light = (rank < Rank::LAST).then_some((rank, now));
-        if let Some(written_at) = self.written_at.get_mut(rank.0) {
-            *written_at = Some(now);
-        }
+        self.light_written_at = light.map(|_| now).or(self.light_written_at);
         if light.is_some() || was_light {
             self.groups.entry(connection).or_default().light = light;
             self.protected = self.protected.into_iter().chain(light.map(|(rank, _)| rank)).min();
@@ -102,9 +100,12 @@ impl Ranks {
         self.protected.is_some_and(|protected| protected < rank)
     }
 
-    /// Whether the writes of this rank must also rest, because a lighter caller has just written.
+    /// Whether the writes of this rank must also rest. Only the last rank does, so that no light caller
+    /// rests because of a flood.
     pub(crate) fn must_rest(&self, now: Instant, rank: Rank) -> bool {
-        self.must_yield(rank) && self.written_at[..rank.0].iter().flatten().any(|at| now.since(*at) <= RESTING_TIME)
+        rank == Rank::LAST
+            && self.must_yield(rank)
+            && self.light_written_at.is_some_and(|at| now.since(at) <= RESTING_TIME)
     }
 
     /// Lets the past count for a quarter less. The driver calls this twice a second.
@@ -142,6 +143,8 @@ mod tests {
         assert_eq!(ranks.record(NOW, key(1, 2, 1), 100), Rank(1));
         assert_eq!(ranks.record(NOW, key(2, 1, 1), 100), Rank::FIRST);
         assert!(ranks.must_yield(Rank(1)));
+        assert!(ranks.must_rest(NOW, Rank::LAST) && !ranks.must_rest(NOW, Rank(2)));
+        assert!(!ranks.must_rest(NOW + 2 * RESTING_TIME, Rank::LAST));
     }
 
     #[test]

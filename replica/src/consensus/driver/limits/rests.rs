@@ -18,8 +18,11 @@ use std::time::Duration;
 const ORDINARY: (u32, Duration) = (4, Duration::from_millis(250));
 /// The same between oversized writes. The longest rest is below the default timeout of clients.
 const OVERSIZED: (u32, Duration) = (50, Duration::from_secs(3));
-/// An oversized write is larger than this many full entries.
-const OVERSIZED_ENTRIES: u64 = 2;
+
+/// Returns the size above which a write is oversized.
+pub(super) fn oversized_bytes(sizes: &DriverSizes) -> u64 {
+    2 * sizes.entry_bytes_max as u64
+}
 
 /// The times before which heavy callers may not write.
 #[derive(Debug)]
@@ -31,8 +34,7 @@ pub(crate) struct Rests {
 
 impl Rests {
     pub(crate) fn new(sizes: &DriverSizes) -> Rests {
-        let oversized_bytes = OVERSIZED_ENTRIES * sizes.entry_bytes_max as u64;
-        Rests { oversized_bytes, ordinary_until: None, oversized_until: None }
+        Rests { oversized_bytes: oversized_bytes(sizes), ordinary_until: None, oversized_until: None }
     }
 
     /// Whether a write may enter the log.
