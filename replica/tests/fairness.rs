@@ -117,8 +117,14 @@ fn a_flood_of_renewals_lets_a_light_caller_pass_and_still_precedes_an_expiry() {
     world.settle();
     assert!(index(&light) < index(&renewals[100]));
 
-    world.let_something_end_at(world.nodes[leader].facts.time_ms + 1);
+    // The fast commits above have widened the window, so that it would hold no renewal back.
+    world.adjust(leader, |driver| {
+        driver.with_sizes(DriverSizes { window_bytes_min: 1 << 10, ..DriverSizes::default() })
+    });
+    measure_commit_time(&mut world);
+    let _known = (flood(&mut world), send(&mut world, leader, "light", &put));
     let renewals = flood(&mut world);
+    world.let_something_end_at(world.nodes[leader].facts.time_ms + 1);
     world.now = world.now + Duration::from_millis(50);
     world.nodes[leader].driver.flush(world.now);
     world.settle();
