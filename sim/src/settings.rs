@@ -85,6 +85,10 @@ pub struct Settings {
     pub audits: bool,
     /// The most key-value pairs in one chunk of a scan.
     pub chunk_pairs_max: usize,
+    /// One in this many gets finds no memory for its response, and is read later.
+    pub gets_per_shortage: Option<u64>,
+    /// The limit on the watches of a node, without the reserve.
+    pub watches_max: usize,
     /// The limits on requests.
     pub limits: RequestLimits,
     /// The most keys that one request may delete.
@@ -155,6 +159,8 @@ impl Settings {
             migrates,
             audits: random.chance(150),
             chunk_pairs_max: *random.pick(&[1, 3, 512]),
+            gets_per_shortage: *random.pick(&[None, Some(2), Some(7)]),
+            watches_max: *random.pick(&[1, 100, 100]),
             // A migration is refused if the data does not fit the limits.
             limits: if !migrates && random.chance(200) { SMALL_LIMITS } else { LIMITS },
             delete_keys_max: *random.pick(&[3, 100_000, LARGE_DELETE_KEYS_MAX, LARGE_DELETE_KEYS_MAX]),

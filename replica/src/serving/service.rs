@@ -348,7 +348,9 @@ impl<H: ServiceHost> Service<H> {
     /// Like [`call`](Service::call) for each get. Consecutive gets with the same read level share a
     /// waiter.
     pub fn gets(&self, requester: Requester<'_>, gets: impl Iterator<Item = (wire::GetRequest, impl Answer)>) {
-        let (mut together, mut their_level) = (Vec::with_capacity(gets.size_hint().0), ReadLevel::Linearizable);
+        let (least, most) = gets.size_hint();
+        let mut together = Vec::with_capacity(most.unwrap_or(least));
+        let mut their_level = ReadLevel::Linearizable;
         let limits = self.limits();
         for (request, answer) in gets {
             let level = limits

@@ -4,6 +4,7 @@ use super::{MARK, Workload};
 use crate::environment::random::Random;
 use bytes::Bytes;
 use protocol::internal::successor;
+use replica::internal::service::SMALL_RESPONSE_BYTES_MAX;
 use transport::Request;
 use transport::proto::client as wire;
 
@@ -150,7 +151,8 @@ impl Workload {
     fn value(&mut self, random: &mut Random) -> Bytes {
         let mut value = self.mark().into_bytes();
         if random.chance(200) {
-            let length = random.between(100, 1500);
+            let large = SMALL_RESPONSE_BYTES_MAX as u64 + 1;
+            let length = if random.chance(5) { large } else { random.between(100, 1500) };
             value.resize(usize::try_from(length).expect("short"), b'.');
         }
         value.into()

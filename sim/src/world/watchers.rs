@@ -182,6 +182,8 @@ impl World {
             Err(error) if error.code() != ErrorCode::Compacted => {
                 self.counters.count(if error.code() == ErrorCode::Permission {
                     "watch: ended without permission"
+                } else if error.code() == ErrorCode::TooMany {
+                    "watch: refused, its share is used up"
                 } else if error.code() == ErrorCode::NotLeader {
                     "watch: ended by a removed node"
                 } else {

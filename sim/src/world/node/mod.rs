@@ -430,7 +430,7 @@ impl Node {
             service,
             tasks: Tasks::default(),
             disk_rooms: [None; 2],
-            watches: Watches::default(),
+            watches: Watches::new(settings.watches_max),
             linked: LinkedMembers::new(links.clone()),
             links,
             refusal,

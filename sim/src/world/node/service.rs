@@ -20,12 +20,13 @@ use replica::internal::driver::{Input, ReadWaiter};
 use replica::internal::members::{Members, Standing};
 use replica::internal::removal;
 use replica::internal::requests::{Query, QueryError, ReadLevel, Refused, ScanReplies, read_failed};
+use replica::internal::runtime::Runtime;
 use replica::internal::service::{Answer, Interest, Service, ServiceHost};
 use replica::internal::shared_state::SharedState;
 use replica::internal::watch::WatchHub;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use storage::state::{ReadError, StateMachine};
 use transport::proto::client as wire;
@@ -50,6 +51,9 @@ pub(crate) struct SimServiceHost {
     pub(crate) reception: Mutex<Reception>,
     /// The reading of the monotonic clock at the start.
     pub(crate) started: Duration,
+    /// See [`Settings::gets_per_shortage`].
+    gets_per_shortage: Option<u64>,
+    gets: AtomicU64,
 }
 
 /// The readings of a node's clocks when its service last ran.
@@ -87,8 +91,14 @@ impl SimServiceHost {
             key,
             reception: Mutex::default(),
             started: now.since(Time::START),
+            gets_per_shortage: settings.gets_per_shortage,
+            gets: AtomicU64::new(1),
         };
         Arc::new(Service::new(settings.limits, Arc::new(service_host)).with_delete_keys_max(settings.delete_keys_max))
+    }
+
+    fn lacks_memory(&self) -> bool {
+        self.gets_per_shortage.is_some_and(|period| self.gets.fetch_add(1, Ordering::Relaxed).is_multiple_of(period))
     }
 }
 
@@ -152,6 +162,26 @@ impl ServiceHost for SimServiceHost {
     fn answer_query(&self, question: Query, sender: Permissions, answer: impl Answer) {
         let answered = question.answer(&LIMITS, &self.state.reader(), &sender);
         answer.send(answered.unwrap_or_else(|error| Response::Error(*refusal_of(error))));
+    }
+
+    fn expects_large_get(&self, _answer: &impl Answer) -> bool {
+        self.lacks_memory()
+    }
+
+    fn answer_large_get(
+        &self,
+        response: Option<Response>,
+        read: impl Fn() -> Response + Send + Sync + 'static,
+        answer: impl Answer,
+    ) {
+        match response {
+            Some(response) if !self.lacks_memory() => return answer.send(response),
+            Some(_) => self.count("client: a large get was dropped and read again"),
+            None => self.count("client: a get waited for memory"),
+        }
+        self.in_world(|world, node| {
+            world.spawn(node, |this| async move { answer.send(this.0.host().blocking(read).await) });
+        });
     }
 
     fn answer_status(&self, _request: wire::StatusRequest, _answer: impl Answer) {

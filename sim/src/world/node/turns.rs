@@ -82,6 +82,7 @@ impl World {
         process.host.set_disconnected(self.network.settings.loss > 0 && self.random.chance(100));
         // A waiting batch may have been admitted before the disk was full.
         let mut full_in = process.leads_with_full_disk().filter(|_| !process.driver.has_batch());
+        let releases_before = process.driver.releases_promoted();
         let mut taken = 0;
         while taken < drain_max {
             let Some(mut input) = process.inbox.pop_front() else { break };
@@ -95,6 +96,9 @@ impl World {
             taken += 1;
         }
         process.driver.flush(local);
+        self.counters.add("admission: heavy callers rested", process.driver.is_resting().into());
+        self.counters
+            .add("admission: a release got a better rank", process.driver.releases_promoted() - releases_before);
         let due = clock.when(process.driver.next_deadline());
         let more = !process.inbox.is_empty();
         self.trace.note(now, 1, node as u64);

@@ -13,8 +13,9 @@ use futures_util::FutureExt;
 use futures_util::future::Shared;
 use replica::internal::Maintainer;
 use replica::internal::access::Requester;
-use replica::internal::requests::Refused;
+use replica::internal::requests::{Refused, error};
 use replica::internal::runtime::Runtime;
+use replica::internal::shares::{Holder, Pool};
 use replica::internal::watch::{GatheredPart, Progress, StreamProgress, Watch, WatchHost, WatchHub, WatchSink};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,13 +32,20 @@ const SLOW_CONSUMER_TIME: (Duration, Duration) = (Duration::from_millis(100), Du
 type StreamId = (usize, u64);
 
 /// The watches of one process.
-#[derive(Default)]
 pub(crate) struct Watches {
+    slots: Pool,
     streams: BTreeMap<StreamId, Stream>,
     is_gathering: bool,
     progress: StreamProgress,
     /// The highest revision of an event or a notification so far, for the check of `progress`.
     revision_sent: u64,
+}
+
+impl Watches {
+    pub(crate) fn new(watches_max: usize) -> Watches {
+        let (streams, is_gathering, progress, revision_sent) = Default::default();
+        Watches { slots: Pool::new(watches_max), streams, is_gathering, progress, revision_sent }
+    }
 }
 
 struct Stream {
@@ -178,8 +186,17 @@ impl World {
         process.watches.streams.insert(id, stream);
         let mut sink =
             Sink { host: process.service.host().clone(), id, closed: closed.shared(), announced: Vec::new() };
-        self.spawn(node, |_| async move {
-            if let Some(refused) = watch.serve(&mut sink).await {
+        let (slots, holder) = (&process.watches.slots, Holder::on_connection(Some(user.into()), None));
+        let (used, slot) = (slots.used(), slots.take(&holder));
+        assert!(slots.used() <= slots.capacity(), "node {}: {} watches exceed the reserve", node + 1, slots.used());
+        assert!(slot.is_some() || used >= slots.limit(), "node {}: refuses a watch below its limit", node + 1);
+        self.counters.add("watch: admitted from the reserve", (slot.is_some() && used >= slots.limit()).into());
+        let is_refused = slot.is_none() && self.phase == Phase::Faulty;
+        self.spawn(node, move |_| async move {
+            let _slot = slot;
+            if is_refused {
+                sink.refuse(*error(wire::ErrorCode::TooMany, "the caller has used up its share")).await;
+            } else if let Some(refused) = watch.serve(&mut sink).await {
                 sink.refuse(*refused).await;
             }
         });

@@ -63,6 +63,18 @@ impl<H: Host> Driver<H> {
         }
     }
 
+    /// Whether heavy callers must rest.
+    #[must_use]
+    pub fn is_resting(&self) -> bool {
+        self.rests.next_end().is_some()
+    }
+
+    /// The number of writes that have got a better rank than their callers because they may release a lock.
+    #[must_use]
+    pub fn releases_promoted(&self) -> u64 {
+        self.ranks.releases_promoted
+    }
+
     /// The driver's part of the node's status.
     #[must_use]
     pub fn status(&self) -> DriverStatus {

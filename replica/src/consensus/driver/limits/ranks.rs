@@ -43,6 +43,7 @@ pub(crate) struct Ranks {
     protected: Option<Rank>,
     /// When a light caller has last written.
     light_written_at: Option<Instant>,
+    pub(crate) releases_promoted: u64,
 }
 
 #[derive(Debug, Default)]
@@ -92,7 +93,11 @@ impl Ranks {
     pub(crate) fn record_release(&mut self, caller: CallerKey, weight: u64, rank: Rank) -> Rank {
         let Some(group) = self.groups.get_mut(&caller.connection()) else { return rank };
         group.releases += weight;
-        if group.releases * LIGHT_FACTOR < group.weight { rank.min(Rank(Rank::LAST.0 - 1)) } else { rank }
+        if rank < Rank::LAST || group.releases * LIGHT_FACTOR >= group.weight {
+            return rank;
+        }
+        self.releases_promoted += 1;
+        Rank(Rank::LAST.0 - 1)
     }
 
     /// Whether the writes of this rank must keep the log short for a lighter caller.
