@@ -126,17 +126,18 @@ impl Pipeline {
         gets: impl Iterator<Item = (wire::GetRequest, impl Answer)>,
     ) {
         let may_be_denied = matches!(origin, Origin::Client) && self.node.shared.is_guarded();
-        let mut admitted = Vec::with_capacity(gets.size_hint().0);
-        for (request, answer) in gets {
+        let rate = self.node.accounts.rate_of(sender.source);
+        let admitted = gets.filter_map(|(request, answer)| {
             let record = PendingRecord::new(&self.access_log, may_be_denied, sender, "get", None);
             let tally = self.node.load.count(sender.source, || Traffic::of_read(&request.key));
             let answer = self.times.measure(Logged(answer, record, tally), false, true);
-            match self.node.accounts.charge(sender.source, || false) {
-                Ok(()) => admitted.push((request, answer)),
-                Err(refused) => answer.send(Response::Error(*refused)),
+            if let Some(Err(refused)) = rate.map(|rate| rate.charge(|| false)) {
+                answer.send(Response::Error(*refused));
+                return None;
             }
-        }
-        self.service.gets(sender.requester, admitted.into_iter());
+            Some((request, answer))
+        });
+        self.service.gets(sender.requester, admitted);
     }
 
     /// Counts a request, and checks the rate of its user. Requests that keep or release a lease or a

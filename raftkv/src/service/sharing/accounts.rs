@@ -85,6 +85,28 @@ impl Drop for Counted {
     }
 }
 
+/// The quota on the requests of one user.
+#[derive(Clone, Copy)]
+pub(crate) struct Rate<'s> {
+    user: &'s User,
+    name: &'s str,
+    per_second: u64,
+}
+
+impl Rate<'_> {
+    /// Charges a request. A request that may release a lock can overdraw the rate, so that the user's other
+    /// requests do not keep it from doing so.
+    pub(crate) fn charge(self, may_release: impl FnOnce() -> bool) -> Result<(), Refused> {
+        let (now, mut paid_until) = (Instant::now(), self.user.paid_until.lock());
+        let next = paid_until.unwrap_or(now).max(now) + Duration::from_nanos(1_000_000_000 / self.per_second.max(1));
+        if next > now + BURST_TIME && (next > now + 2 * BURST_TIME || !may_release()) {
+            return Err(QuotaKind::Rate.exceeded(self.name.as_bytes(), self.per_second));
+        }
+        *paid_until = Some(next);
+        Ok(())
+    }
+}
+
 /// Returns the account of a client's connection.
 pub(super) fn account_of(source: Option<&Arc<Source>>) -> Option<&Arc<Account>> {
     source?.attachment().map(|connection: &Counted| &connection.account)
@@ -138,24 +160,19 @@ impl Accounts {
         count(account, |held| &held.watches, self.quota(QuotaKind::Watches, source)).map(Some)
     }
 
-    /// Charges a request to the rate of its user. A request that may release a lock can overdraw the rate, so
-    /// that the user's other requests do not keep it from doing so.
+    /// Returns the quota on the rate of this caller's user, if there is one.
+    pub(crate) fn rate_of<'s>(&self, source: Option<&'s Arc<Source>>) -> Option<Rate<'s>> {
+        let (_, name, per_second) = self.quota(QuotaKind::Rate, source?)?;
+        Some(Rate { user: &account_of(source)?.user, name, per_second })
+    }
+
+    /// Charges one request to the [rate](Accounts::rate_of) of its user.
     pub(crate) fn charge(
         &self,
         source: Option<&Arc<Source>>,
         may_release: impl FnOnce() -> bool,
     ) -> Result<(), Refused> {
-        let Some((kind, name, rate)) = source.and_then(|source| self.quota(QuotaKind::Rate, source)) else {
-            return Ok(());
-        };
-        let Some(account) = account_of(source) else { return Ok(()) };
-        let (now, mut paid_until) = (Instant::now(), account.user.paid_until.lock());
-        let next = paid_until.unwrap_or(now).max(now) + Duration::from_nanos(1_000_000_000 / rate.max(1));
-        if next > now + BURST_TIME && (next > now + 2 * BURST_TIME || !may_release()) {
-            return Err(kind.exceeded(name.as_bytes(), rate));
-        }
-        *paid_until = Some(next);
-        Ok(())
+        self.rate_of(source).map_or(Ok(()), |rate| rate.charge(may_release))
     }
 
     /// Lists all quotas with their use.

@@ -15,6 +15,7 @@ use crate::quic::error::{Refusal, RefusalCode};
 use crate::quic::frame::{Envelope, Frame, FrameError, FrameReader, put_frame};
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::{Mutex, MutexGuard};
 use pki::{Identity, Role};
 use prost::Message as _;
@@ -205,10 +206,18 @@ async fn serve_requests(
     let gets = Gets { connection: &shared, gathered: Mutex::default() };
     let (outcome, drained) = {
         let mut reading = pin!(read_requests(&shared, &replies, &gets, &mut reader, first));
+        // This collection polls its future only when that was woken. Otherwise each request would take the
+        // locks of both signals.
+        let mut closing = FuturesUnordered::from_iter([async {
+            tokio::select! {
+                biased;
+                _ = draining.wait_for(|is_draining| *is_draining) => SHUTTING_DOWN,
+                () = shared.activity.evicted() => EVICTED,
+            }
+        }]);
         tokio::select! {
             biased;
-            _ = draining.wait_for(|is_draining| *is_draining) => (Ok(()), Some(SHUTTING_DOWN)),
-            () = shared.activity.evicted() => (Ok(()), Some(EVICTED)),
+            reason = closing.next() => (Ok(()), reason),
             // The collected gets are flushed after every poll, so that none of them waits while the
             // reader is blocked.
             outcome = poll_fn(|context| (reading.as_mut().poll(context), gets.flush()).0) => (outcome, None),

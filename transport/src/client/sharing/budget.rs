@@ -43,6 +43,8 @@ struct Shared {
     /// The bytes of each group that holds any beyond `plenty`.
     groups: Mutex<HashMap<u32, usize>>,
     released: Notify,
+    /// The number of callers that wait for `released`.
+    waiting: AtomicUsize,
     /// Asks the owner of all budgets whether the process can grow by these bytes.
     grant: Option<Box<dyn Fn(usize) -> bool + Send + Sync>>,
 }
@@ -140,14 +142,15 @@ impl Budget {
 
     async fn wait_for(&self, caller: CallerKey, bytes: usize) -> Reservation {
         let began = tokio::time::Instant::now();
+        let _waiting = Waiting::new(&self.0.waiting);
         loop {
-            let _woken = tokio::time::timeout(RETRY_INTERVAL, self.0.released.notified()).await;
             let unasked_max = UNASKED_BYTES_MAX + if began.elapsed() < CONSENT_WAIT_MAX { 0 } else { bytes };
             if let Some(reservation) = self.try_take_asking_above(caller, bytes, unasked_max) {
                 // The release may have been large enough for the next waiter too.
                 self.0.released.notify_one();
                 return reservation;
             }
+            let _woken = tokio::time::timeout(RETRY_INTERVAL, self.0.released.notified()).await;
         }
     }
 }
@@ -157,7 +160,7 @@ impl Reservation {
     pub fn shrink_to(&mut self, bytes: usize) {
         let released = self.bytes.saturating_sub(bytes);
         self.bytes -= released;
-        let Shared { used, groups, released: notify, .. } = &*self.budget.0;
+        let Shared { used, groups, released: notify, waiting, .. } = &*self.budget.0;
         if let Some(CallerKey(of_holder)) = self.holder {
             let mut groups = groups.lock();
             for group in of_holder {
@@ -165,8 +168,28 @@ impl Reservation {
                 groups.extend((rest > 0).then_some((group, rest)));
             }
         }
-        used.fetch_sub(released, Ordering::Relaxed);
-        notify.notify_one();
+        used.fetch_sub(released, Ordering::SeqCst);
+        if waiting.load(Ordering::SeqCst) > 0 {
+            notify.notify_one();
+        }
+    }
+}
+
+/// Counts a waiting caller until it is dropped.
+struct Waiting<'a>(&'a AtomicUsize);
+
+impl Waiting<'_> {
+    fn new(count: &AtomicUsize) -> Waiting<'_> {
+        count.fetch_add(1, Ordering::SeqCst);
+        // Either the caller's next attempt sees a release, or that release sees the caller.
+        std::sync::atomic::fence(Ordering::SeqCst);
+        Waiting(count)
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
