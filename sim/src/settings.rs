@@ -18,7 +18,7 @@ use replica::internal::recovery::Provisioned;
 use replica::internal::requests::RequestLimits;
 use replica::internal::watch::WatchSizes;
 use std::time::Duration;
-use storage::internal::Thresholds;
+use storage::internal::{ResponseLimits, Thresholds};
 
 /// The cluster's name.
 pub(crate) const CLUSTER: &str = "simulated";
@@ -38,6 +38,7 @@ const SMALL_THRESHOLDS: Thresholds = Thresholds {
     alarms_max: 2,
     revocations_max: 5,
     notes_bytes_max: 40,
+    responses: ResponseLimits { responses_max: 12, reserved: 2, inline_bytes_max: 200 },
 };
 
 /// The parameters of one run, drawn from its seed.

@@ -25,6 +25,7 @@ pub mod internal {
     pub use crate::state::tables::access::named_leases;
     pub use crate::state::tables::cut_over::{CutOver, CutOverStage};
     pub use crate::state::tables::restrictions::{Migration, MigrationPhase, Restriction, Restrictions};
+    pub use crate::state::tables::session::ResponseLimits;
     pub use crate::state::tables::thresholds::Thresholds;
     pub use crate::state::tables::usage::{Owners, PrefixUsage, Size, Usage};
 }

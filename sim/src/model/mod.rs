@@ -29,6 +29,7 @@ use restrictions::Restrictions;
 use sessions::Sessions;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use storage::internal::FORMAT_WITH_OWNERS;
 use storage::internal::{
     BatchDecoder, BatchItem, Command, Condition, EndedCredentials, KeyRange, LeaseBinding, Outcome, Owner, Put,
     RangeLimits, StoredSettings, Thresholds,
@@ -187,7 +188,8 @@ impl Model {
             return (Outcome::UserMissing, false);
         }
         let Some(call) = item.session else { return (self.command(user, item.owner.as_deref(), &item.command), false) };
-        match self.sessions.begin(call, user, self.time_ms) {
+        let limits = (self.format >= FORMAT_WITH_OWNERS).then_some(self.thresholds.responses);
+        match self.sessions.begin(call, user, self.time_ms, limits) {
             Ok(()) => {}
             Err(known) => return (known.outcome, known.is_answer),
         }

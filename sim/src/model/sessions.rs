@@ -3,7 +3,7 @@
 use super::Refusal;
 use super::quotas::has_capacity;
 use std::collections::BTreeMap;
-use storage::internal::{Outcome, Owner, SessionCall};
+use storage::internal::{Outcome, Owner, ResponseLimits, SessionCall};
 
 #[derive(Debug)]
 struct Session {
@@ -71,7 +71,15 @@ impl Sessions {
     }
 
     /// Decides whether a session's command is executed.
-    pub(super) fn begin(&mut self, call: SessionCall, user: Option<&str>, now_ms: u64) -> Result<(), Known> {
+    pub(super) fn begin(
+        &mut self,
+        call: SessionCall,
+        user: Option<&str>,
+        now_ms: u64,
+        limits: Option<ResponseLimits>,
+    ) -> Result<(), Known> {
+        let others = self.sessions.iter().filter(|(id, _)| **id != call.session);
+        let of_others: usize = others.map(|(_, session)| session.answers.len()).sum();
         let refuse = |outcome| Err(Known { outcome, is_answer: false });
         let Some(session) = self.sessions.get_mut(&call.session).filter(|session| session.is_open_to(user)) else {
             return refuse(Outcome::SessionUnknown { id: call.session });
@@ -86,8 +94,10 @@ impl Sessions {
         if call.sequence < oldest {
             return refuse(Outcome::AnswerForgotten { sequence: call.sequence, oldest });
         }
-        if session.answers.len() as u64 >= u64::from(session.answers_max) {
-            return refuse(Outcome::AnswersFull { answers_max: session.answers_max });
+        let reached = limits.filter(|limits| of_others + session.answers.len() >= limits.responses_max);
+        let answers_max = reached.map_or(u32::MAX, |limits| limits.reserved).min(session.answers_max);
+        if session.answers.len() as u64 >= u64::from(answers_max) {
+            return refuse(Outcome::AnswersFull { answers_max });
         }
         Ok(())
     }

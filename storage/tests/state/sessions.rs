@@ -1,7 +1,9 @@
 //! Sessions: a command that arrives twice is applied once, and gets the same response both times.
 
 use super::support::{NO_LIMITS, apply_at, in_session, one_at, open, plain, rocks, small_options};
-use raftkv_storage::internal::{Command, Condition, EncodedCommand, KeyRange, Outcome, Put, SessionCall};
+use raftkv_storage::internal::{
+    Command, Condition, EncodedCommand, KeyRange, Outcome, Put, ResponseLimits, SessionCall, Thresholds,
+};
 use raftkv_storage::state::{Engine, MemoryEngine, RocksEngine, StateMachine};
 
 const EXPIRE: Command<'static> = Command::Expire { leases_max: 100, sessions_max: 100, keys_max: 100 };
@@ -230,4 +232,27 @@ fn answers_of_a_session_are_hashed() {
     let [keep, put] = [Command::KeepLeaseAlive { id: 1 }, Command::KeepLeaseAlive { id: 2 }];
     assert_ne!(hash(&[in_session(1, 1, 0, keep.clone())]), hash(&[in_session(1, 1, 0, put)]));
     assert_ne!(hash(&[in_session(1, 1, 0, keep.clone())]), hash(&[plain(keep)]));
+}
+
+#[test]
+fn the_responses_of_all_sessions_together_are_limited() {
+    let mut machine = open(MemoryEngine::new());
+    for to in 3..=7 {
+        one_at(&mut machine, 0, Command::RaiseFormat { to });
+    }
+    let responses = ResponseLimits { responses_max: 5, reserved: 2, inline_bytes_max: 1_000 };
+    machine.set_thresholds(Thresholds { responses, ..Thresholds::default() });
+    let [careless, modest] = [(); 2].map(|()| open_session(&mut machine, 0, 1_000, 100));
+    let put = |session, sequence, oldest| {
+        in_session(session, sequence, oldest, Command::Put(Put { previous: true, ..Put::new(b"k", &[7; 900]) }))
+    };
+    let first: Vec<Outcome> = (1..=5).map(|sequence| call(&mut machine, 0, put(careless, sequence, 0))).collect();
+    assert_eq!(call(&mut machine, 0, put(careless, 6, 0)), Outcome::AnswersFull { answers_max: 2 });
+    assert!(matches!(call(&mut machine, 0, put(modest, 1, 0)), Outcome::Put { .. }));
+
+    let row = [&b"session/"[..], &careless.to_be_bytes()].concat();
+    let in_memory = machine.reader().engine().load(raftkv_storage::state::Table::Meta, &row).unwrap().unwrap();
+    assert!(in_memory.len() < 3 * 900, "{} bytes are inline", in_memory.len());
+    assert_eq!(call(&mut machine, 0, put(careless, 5, 0)), first[4]);
+    assert!(matches!(call(&mut machine, 0, put(careless, 6, 4)), Outcome::Put { .. }));
 }

@@ -14,10 +14,11 @@ use super::super::error::{CorruptRow, StateError};
 use super::super::outcome::Outcome;
 use super::Run;
 use super::change::Stop;
+use crate::format::FORMAT_WITH_OWNERS;
 use crate::payload::{Command, Owner, SessionCall};
 use crate::state::tables::layout::LayoutError;
 use crate::state::tables::meta;
-use crate::state::tables::session::{CallAction, response_row};
+use crate::state::tables::session::{CallAction, ResponseLimits, response_row};
 use crate::state::tables::stored_response;
 use crate::state::tables::usage::SESSION_OWNER;
 
@@ -29,7 +30,9 @@ impl<'a, E: Engine> Run<'a, E> {
         owner: Option<&Owner>,
         command: &Command<'a>,
     ) -> Result<Outcome, StateError> {
-        let called = self.sessions.call(call, self.user, self.cluster_meta.time_ms);
+        let is_limited = self.cluster_meta.format >= FORMAT_WITH_OWNERS;
+        let limits = if is_limited { self.thresholds.responses } else { ResponseLimits::NONE };
+        let called = self.sessions.call(call, self.user, self.cluster_meta.time_ms, limits);
         self.hash_session(call.session);
         let row_key = response_row(call.session, call.sequence);
         let answer = match called {
@@ -41,7 +44,7 @@ impl<'a, E: Engine> Run<'a, E> {
                 }
                 let answer = stored_response::encode(&outcome);
                 self.writer.hash_meta(&row_key, &answer);
-                self.sessions.keep(call, answer);
+                self.sessions.keep(call, answer, limits);
                 return Ok(outcome);
             }
             Ok(CallAction::Duplicate(answer)) => answer,

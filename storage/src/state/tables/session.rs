@@ -10,7 +10,7 @@
 //! | key | value |
 //! |---|---|
 //! | `session/`, ID (8) | the session with its responses |
-//! | `session-answer/`, ID (8), sequence (8) | a response longer than [`INLINE_BYTES_MAX`] |
+//! | `session-answer/`, ID (8), sequence (8) | a response that is not stored inline |
 //! | `session-next` | the next ID to assign (8); missing until the first ID is assigned |
 //!
 //! A session is encoded as format (1), time to live in ms (8), expiry (8), oldest stored sequence
@@ -28,8 +28,9 @@
 //!
 //! A session takes 200 bytes of memory, and each response takes 100 bytes plus up to
 //! [`INLINE_BYTES_MAX`]. The command that opens a session carries the maximum number of sessions,
-//! and the maximum number of responses for the new session. Responses longer than
-//! `INLINE_BYTES_MAX` are in memory only during a run.
+//! and the maximum number of responses for the new session. Responses in separate rows are in memory
+//! only during a run. The product of these limits would exceed any memory, so from format 7 on,
+//! [`ResponseLimits`] also bound the responses of all sessions together.
 //!
 //! Caveat: each run that uses a session rewrites the session's row, including all inline responses.
 //! A client that leaves many responses unacknowledged therefore makes every batch larger.
@@ -45,6 +46,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum size of a response that is stored inline: in memory and in the session's row.
 pub(crate) const INLINE_BYTES_MAX: usize = 4 << 10;
+
+/// A response of up to this size is always stored inline. It reports a write without any values.
+const SHORT_BYTES_MAX: usize = 64;
 
 pub(crate) const SESSION_PREFIX: &[u8] = b"session/";
 const RESPONSE_PREFIX: &[u8] = b"session-answer/";
@@ -73,6 +77,12 @@ enum Answer {
     Inline(Bytes),
     /// The response is stored in a separate row.
     Row,
+}
+
+impl Answer {
+    fn inline_bytes(&self) -> usize {
+        if let Answer::Inline(bytes) = self { bytes.len() } else { 0 }
+    }
 }
 
 impl Session {
@@ -213,9 +223,46 @@ pub(crate) fn kept_answer<S: Snapshot>(
     })
 }
 
+/// Limits on the responses of all sessions together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "internal")]
+pub struct ResponseLimits {
+    /// From this number of responses on, a session gets only `reserved` responses.
+    pub responses_max: usize,
+    /// The responses that each session may store in any case.
+    pub reserved: u32,
+    /// From this size of inline responses on, only short responses are stored inline.
+    pub inline_bytes_max: usize,
+}
+
+impl ResponseLimits {
+    pub(crate) const NONE: ResponseLimits =
+        ResponseLimits { responses_max: usize::MAX, reserved: u32::MAX, inline_bytes_max: usize::MAX };
+}
+
+/// The responses of all sessions.
+#[derive(Debug, Default)]
+struct Totals {
+    responses: usize,
+    inline_bytes: usize,
+}
+
+impl Totals {
+    fn add(&mut self, answer: &Answer) {
+        self.responses += 1;
+        self.inline_bytes += answer.inline_bytes();
+    }
+
+    fn remove(&mut self, answer: &Answer) {
+        self.responses -= 1;
+        self.inline_bytes -= answer.inline_bytes();
+    }
+}
+
 /// All sessions.
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
+    totals: Totals,
     sessions: BTreeMap<u64, Session>,
     /// The expiry and the ID of each session.
     expiries: BTreeSet<(u64, u64)>,
@@ -247,6 +294,7 @@ impl Sessions {
             let decode = || Ok((meta::number_after(SESSION_PREFIX, row_key)?, Session::decode(row)?));
             let (id, session) = decode().map_err(|cause| CorruptRow::new(Table::Meta, row_key, cause))?;
             sessions.expiries.insert((session.ends_at_ms, id));
+            session.answers.values().for_each(|answer| sessions.totals.add(answer));
             sessions.sessions.insert(id, session);
             cursor.next();
         }
@@ -303,6 +351,7 @@ impl Sessions {
         self.expiries.remove(&(session.ends_at_ms, id));
         self.changed.insert(id);
         for (sequence, answer) in session.answers {
+            self.totals.remove(&answer);
             if answer == Answer::Row {
                 self.long_responses.insert((id, sequence), None);
             }
@@ -311,7 +360,13 @@ impl Sessions {
 
     /// Extends the session, drops the responses that the client has acknowledged, and decides how
     /// to handle the command.
-    pub(crate) fn call(&mut self, call: SessionCall, user: Option<&str>, now_ms: u64) -> Result<CallAction, Outcome> {
+    pub(crate) fn call(
+        &mut self,
+        call: SessionCall,
+        user: Option<&str>,
+        now_ms: u64,
+        limits: ResponseLimits,
+    ) -> Result<CallAction, Outcome> {
         let SessionCall { session: id, sequence, oldest } = call;
         let is_open = self.is_visible_to(id, user);
         let Some(session) = self.sessions.get_mut(&id).filter(|_| is_open) else {
@@ -329,6 +384,7 @@ impl Sessions {
             && *first.key() < session.oldest
         {
             let (forgotten, answer) = first.remove_entry();
+            self.totals.remove(&answer);
             if answer == Answer::Row {
                 self.long_responses.insert((id, forgotten), None);
             }
@@ -336,6 +392,8 @@ impl Sessions {
         if sequence < session.oldest {
             return Err(Outcome::AnswerForgotten { sequence, oldest: session.oldest });
         }
+        let is_crowded = self.totals.responses >= limits.responses_max;
+        let answers_max = if is_crowded { session.answers_max.min(limits.reserved) } else { session.answers_max };
         match session.answers.get(&sequence) {
             Some(Answer::Inline(answer)) => Ok(CallAction::Duplicate(answer.clone())),
             Some(Answer::Row) => match self.long_responses.get(&(id, sequence)) {
@@ -345,22 +403,22 @@ impl Sessions {
                 }
                 None => Ok(CallAction::DuplicateInRow),
             },
-            None if session.answers.len() as u64 >= u64::from(session.answers_max) => {
-                Err(Outcome::AnswersFull { answers_max: session.answers_max })
-            }
+            None if session.answers.len() as u64 >= u64::from(answers_max) => Err(Outcome::AnswersFull { answers_max }),
             None => Ok(CallAction::Apply),
         }
     }
 
     /// Stores a response, unless the command has closed its own session.
-    pub(crate) fn keep(&mut self, call: SessionCall, answer: Bytes) {
+    pub(crate) fn keep(&mut self, call: SessionCall, answer: Bytes, limits: ResponseLimits) {
         let Some(session) = self.sessions.get_mut(&call.session) else { return };
-        let kept = if answer.len() > INLINE_BYTES_MAX {
+        let is_crowded = self.totals.inline_bytes >= limits.inline_bytes_max;
+        let kept = if answer.len() > if is_crowded { SHORT_BYTES_MAX } else { INLINE_BYTES_MAX } {
             self.long_responses.insert((call.session, call.sequence), Some(answer));
             Answer::Row
         } else {
             Answer::Inline(answer)
         };
+        self.totals.add(&kept);
         let before = session.answers.insert(call.sequence, kept);
         assert!(before.is_none(), "a command was applied again although its answer was kept: {call:?}");
     }

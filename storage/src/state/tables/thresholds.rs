@@ -1,5 +1,7 @@
 //! The sizes at which a command or a read takes another path.
 
+use super::session::ResponseLimits;
+
 /// The simulator shrinks these thresholds, because it has only a few keys. A server uses the defaults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(clippy::exhaustive_structs, reason = "internal")]
@@ -27,6 +29,8 @@ pub struct Thresholds {
     pub revocations_max: usize,
     /// The maximum size of the names and values of all notes.
     pub notes_bytes_max: usize,
+    /// The limits on the responses that all sessions store.
+    pub responses: ResponseLimits,
 }
 
 impl Default for Thresholds {
@@ -42,6 +46,7 @@ impl Default for Thresholds {
             alarms_max: 256,
             revocations_max: 65_536,
             notes_bytes_max: 4 << 20,
+            responses: ResponseLimits { responses_max: 1 << 18, reserved: 16, inline_bytes_max: 4 << 20 },
         }
     }
 }
