@@ -39,8 +39,8 @@ impl Rank {
 pub(crate) struct Ranks {
     groups: BTreeMap<u32, Group>,
     heaviest_name: u64,
-    /// The best rank of a light caller that is expected to write again.
-    protected: Option<Rank>,
+    /// For each rank, the number of light connections that are expected to write again.
+    protected: [usize; CallerKey::LEVELS],
     /// When a light caller has last written.
     light_written_at: Option<Instant>,
     pub(crate) releases_promoted: u64,
@@ -82,8 +82,13 @@ impl Ranks {
         let light = (rank < Rank::LAST).then_some((rank, now));
         self.light_written_at = light.map(|_| now).or(self.light_written_at);
         if light.is_some() || was_light {
-            self.groups.entry(connection).or_default().light = light;
-            self.protected = self.protected.into_iter().chain(light.map(|(rank, _)| rank)).min();
+            // A connection that joins a flood is light at first, and must not slow the flood down for longer.
+            if let Some((before, _)) = std::mem::replace(&mut self.groups.entry(connection).or_default().light, light) {
+                self.protected[before.0] -= 1;
+            }
+            if light.is_some() {
+                self.protected[rank.0] += 1;
+            }
         }
         rank
     }
@@ -102,7 +107,7 @@ impl Ranks {
 
     /// Whether the writes of this rank must keep the log short for a lighter caller.
     pub(crate) fn must_yield(&self, rank: Rank) -> bool {
-        self.protected.is_some_and(|protected| protected < rank)
+        self.protected[..rank.0].iter().any(|connections| *connections > 0)
     }
 
     /// Whether the writes of this rank must also rest. Only the last rank does, so that no light caller
@@ -121,10 +126,11 @@ impl Ranks {
             group.weight = decayed(group.weight);
             group.releases = decayed(group.releases);
             group.heaviest_member = decayed(group.heaviest_member);
-            group.light.take_if(|(_, at)| now.since(*at) > PROTECTION_TIME);
+            if let Some((rank, _)) = group.light.take_if(|(_, at)| now.since(*at) > PROTECTION_TIME) {
+                self.protected[rank.0] -= 1;
+            }
             group.weight > 0 || group.light.is_some()
         });
-        self.protected = self.groups.values().filter_map(|group| group.light).map(|(rank, _)| rank).min();
     }
 }
 
