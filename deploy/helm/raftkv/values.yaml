@@ -114,6 +114,9 @@ monitoring:
   # These two objects need the Prometheus Operator.
   serviceMonitor: false
   alertRules: false
+  # A Secret whose key `token` holds a token from `raftkv-cli token create NAME --metrics`. Without it, the
+  # ServiceMonitor uses the administrator's certificate, which can also write keys.
+  tokenSecret: ""
   # A ConfigMap with the label that Grafana's sidecar looks for.
   grafanaDashboard: false
   # The labels by which Prometheus selects the ServiceMonitor and the rules.

@@ -21,13 +21,19 @@ spec:
   endpoints:
     - port: api
       scheme: https
+      {{- with .Values.monitoring.tokenSecret }}
+      authorization:
+        credentials: { name: {{ . | quote }}, key: token }
+      {{- end }}
       tlsConfig:
         serverName: {{ $name }}
         ca:
           secret: { name: {{ $name }}-client, key: ca.crt }
+        {{- if not .Values.monitoring.tokenSecret }}
         cert:
           secret: { name: {{ $name }}-client, key: tls.crt }
         keySecret: { name: {{ $name }}-client, key: tls.key }
+        {{- end }}
 {{- end }}
 {{- if .Values.monitoring.alertRules }}
 ---
