@@ -9,6 +9,7 @@ use super::errors;
 use super::kv::ranges::range_of;
 use crate::clock::wall_clock_ms;
 use crate::service::pipeline::Sender;
+use crate::service::sharing::load::Traffic;
 use bytes::Bytes;
 use etcd_api::authpb::{Permission, permission};
 use etcd_api::etcdserverpb::auth_server::Auth;
@@ -71,6 +72,7 @@ impl Auth for EtcdApi {
         request: Request<AuthenticateRequest>,
     ) -> Result<Response<AuthenticateResponse>, Status> {
         let AuthenticateRequest { name, password } = request.into_inner();
+        self.node().load.count(self.client.sender().source, || Traffic::without_key(name.len() + password.len()));
         // Another member may have just enabled or disabled access control.
         self.caller.catch_up().await;
         if !self.caller.is_guarded() {

@@ -158,6 +158,10 @@ impl<'a> Traffic<'a> {
         Traffic { key, is_write: request.is_write(), bytes }
     }
 
+    pub(crate) fn without_key(bytes: usize) -> Traffic<'a> {
+        Traffic { key: None, is_write: false, bytes }
+    }
+
     /// Describes a get, a scan or a watch that begins at this key.
     pub(crate) fn of_read(key: &'a [u8]) -> Traffic<'a> {
         Traffic { key: Some(key), is_write: false, bytes: key.len() }
