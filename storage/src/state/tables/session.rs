@@ -482,7 +482,9 @@ mod tests {
         let mut sessions = Sessions::new();
         let (of_ann, of_all) =
             (sessions.open(10, 2, 2, Some("ann"), 0).unwrap(), sessions.open(10, 2, 2, None, 0).unwrap());
-        let mut call = |session, user| sessions.call(SessionCall { session, sequence: 1, oldest: 0 }, user, 0);
+        let mut call = |session, user| {
+            sessions.call(SessionCall { session, sequence: 1, oldest: 0 }, user, 0, ResponseLimits::NONE)
+        };
         assert_eq!(call(of_ann, Some("ann")), Ok(CallAction::Apply));
         assert_eq!(call(of_ann, Some("bob")), Err(Outcome::SessionUnknown { id: of_ann }));
         assert_eq!(call(of_all, Some("ann")), Err(Outcome::SessionUnknown { id: of_all }));
@@ -495,11 +497,11 @@ mod tests {
         let id = sessions.open(10, 1, 2, None, 0).unwrap();
         let call = |sequence, oldest| SessionCall { session: id, sequence, oldest };
         let long = Bytes::from(vec![7; INLINE_BYTES_MAX + 1]);
-        assert_eq!(sessions.call(call(1, 0), None, 0), Ok(CallAction::Apply));
-        sessions.keep(call(1, 0), long.clone());
-        assert_eq!(sessions.call(call(1, 0), None, 0), Ok(CallAction::Duplicate(long)));
+        assert_eq!(sessions.call(call(1, 0), None, 0, ResponseLimits::NONE), Ok(CallAction::Apply));
+        sessions.keep(call(1, 0), long.clone(), ResponseLimits::NONE);
+        assert_eq!(sessions.call(call(1, 0), None, 0, ResponseLimits::NONE), Ok(CallAction::Duplicate(long)));
         sessions.write(&mut crate::state::engine::memory::MemoryBatch::default());
-        assert_eq!(sessions.call(call(1, 0), None, 0), Ok(CallAction::DuplicateInRow));
+        assert_eq!(sessions.call(call(1, 0), None, 0, ResponseLimits::NONE), Ok(CallAction::DuplicateInRow));
         sessions.end(id);
         assert_eq!(sessions.long_responses, BTreeMap::from([((id, 1), None)]));
     }
