@@ -493,7 +493,9 @@ impl Client {
         }
     }
 
-    pub(crate) fn configured_endpoints(&self) -> Vec<String> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn configured_endpoints(&self) -> Vec<String> {
         self.shared.directory.read().configured().iter().map(ToString::to_string).collect()
     }
 

@@ -9,6 +9,7 @@ use crate::proto::client::{Error, ErrorCode};
 use bytes::Bytes;
 use prost::Message;
 use prost::encoding::decode_key;
+use raft::{Entry, EntryKind, LogIndex, Term};
 
 /// The maximum size of a request, except for a step of a migration. It fits a few ML-DSA certificates,
 /// or the observations of a full cluster.
@@ -61,6 +62,39 @@ pub fn unsupported() -> Box<Error> {
 
 fn refusal(code: ErrorCode, message: String) -> Box<Error> {
     Box::new(Error { code: code.into(), message, ..Error::default() })
+}
+
+const ENTRY_KINDS: [(u32, EntryKind); 3] = [(1, EntryKind::Command), (2, EntryKind::Noop), (3, EntryKind::Membership)];
+
+impl operations::LogEntry {
+    /// Converts an entry that was written at this time.
+    #[must_use]
+    pub fn of(entry: &Entry, time_ms: u64) -> operations::LogEntry {
+        let kind = ENTRY_KINDS.iter().find(|(_, kind)| *kind == entry.kind).map_or(0, |(number, _)| *number);
+        operations::LogEntry { term: entry.term.0, kind, time_ms, payload: entry.payload.clone() }
+    }
+
+    /// Returns the entry with this index, unless its kind is unknown.
+    #[must_use]
+    pub fn into_entry(self, index: LogIndex) -> Option<Entry> {
+        let (_, kind) = *ENTRY_KINDS.iter().find(|(number, _)| *number == self.kind)?;
+        Some(Entry { index, term: Term(self.term), kind, payload: self.payload })
+    }
+}
+
+impl operations::Times {
+    /// Explains why there is no revision at the time that was asked for. `show` formats a time.
+    #[must_use]
+    pub fn absence(&self, asked_ms: u64, show: impl Fn(u64) -> String) -> String {
+        match self.oldest_ms {
+            None => "the revisions have no times until all members are upgraded and format 7 is in effect".to_owned(),
+            Some(_) if self.is_compacted => format!("the history at {} has been compacted", show(asked_ms)),
+            Some(_) => format!(
+                "no revision is known for {}: the cluster is newer, or the revisions from before its upgrade have no time",
+                show(asked_ms)
+            ),
+        }
+    }
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use crate::model::Model;
 use crate::workload::Workload;
 use crate::world::administrator::Administrator;
 use protocol::internal::control::request::Kind;
-use storage::internal::{Command, CutOverStep, MigrationCommand, MigrationStep, Outcome};
+use storage::internal::{Command, CutOverStep, HistoryCommand, MigrationCommand, MigrationStep, Outcome};
 use transport::Request;
 
 /// Draws a client's request, or returns `None` if the client cannot send such a request now.
@@ -60,8 +60,11 @@ commands! {
     Command::DeleteUser { .. } => "delete a user", Generator::Client(6, Workload::delete_user);
     Command::Migrate(_) => "migrate", Generator::Administrator(Administrator::migration);
     Command::SetAlarm { .. } => "set an alarm", Generator::Administrator(Administrator::alarm);
+    Command::History(HistoryCommand::ForgetResponses) => "forget responses", Generator::Administrator(Administrator::purge);
     Command::RevokeCertificates { .. } => "revoke certificates", Generator::Administrator(Administrator::revocation);
     Command::RaiseFormat { .. } => "raise the format", Generator::Leader;
+    Command::History(HistoryCommand::SetClock { .. }) => "set the clock", Generator::Leader;
+    Command::History(HistoryCommand::CompactOlder { .. }) => "compact by age", Generator::Leader;
     Command::Expire { .. } => "expire", Generator::Leader;
     Command::ReplaceSettings(_) => "replace the settings", Generator::Leader;
 }
@@ -121,6 +124,7 @@ counters!(OUTCOMES, counter_of_outcome(Outcome) {
     Outcome::Migrated => Some("outcome: migrated"),
     Outcome::MigrationRefused => Some("outcome: migration refused"),
     Outcome::SettingsReplaced => Some("outcome: settings replaced"),
+    Outcome::HistoryMaintained => Some("outcome: history maintained"),
     Outcome::QuotaExceeded { .. } => Some("outcome: quota exceeded"),
     Outcome::AnswersFull { .. } => Some("outcome: too many responses"),
     // The service rejects such a command before it reaches the log.

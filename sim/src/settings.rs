@@ -84,6 +84,10 @@ pub struct Settings {
     pub migrates: bool,
     /// Whether the administrator switches auditing on, and requests receipts.
     pub audits: bool,
+    /// Whether an operator rolls keys back, follows the log for a backup, and purges logs.
+    pub undoes: bool,
+    /// The error of the first node's wall clock at the start.
+    pub wall_clock_error_ms: i64,
     /// The most key-value pairs in one chunk of a scan.
     pub chunk_pairs_max: usize,
     /// One in this many gets finds no memory for its response, and is read later.
@@ -159,6 +163,8 @@ impl Settings {
             administers: migrates || random.chance(250),
             migrates,
             audits: random.chance(150),
+            undoes: random.chance(300),
+            wall_clock_error_ms: *random.pick(&[0, 0, 0, 5_000, -3_600_000, 400 * 86_400_000]),
             chunk_pairs_max: *random.pick(&[1, 3, 512]),
             gets_per_shortage: *random.pick(&[None, Some(2), Some(7)]),
             watches_max: *random.pick(&[1, 100, 100]),
@@ -232,6 +238,12 @@ impl Settings {
     #[must_use]
     pub fn ages_hold(&self) -> bool {
         !self.faults.is_on(FaultKind::ClockJumps)
+    }
+
+    /// The number of wrong wall clocks, or `None` if any clock may drift or jump.
+    pub(crate) fn wrong_clocks(&self) -> Option<usize> {
+        let is_steady = self.ages_hold() && !self.faults.is_on(FaultKind::ClockDrift);
+        is_steady.then_some((self.wall_clock_error_ms != 0).into())
     }
 
     /// A node's provisioning for its first start, or after an operator has confirmed that it has

@@ -18,7 +18,7 @@
 //! | 4 | transactions, leases, sessions, compaction; time by the leader's monotonic clock |
 //! | 5 | users and roles; auditing |
 //! | 6 | alarms; migration from etcd |
-//! | 7 | the cut-over of a migration; its notes; copies that advance; deleting a user with its credentials; history in revision order; forwarded commands; cluster settings; quotas; owners of leases and sessions |
+//! | 7 | the cut-over of a migration; its notes; copies that advance; deleting a user with its credentials; history in revision order; forwarded commands; cluster settings; quotas; owners of leases and sessions; the times of revisions; purges |
 //!
 //! [`Command::RaiseFormat`]: crate::payload::Command::RaiseFormat
 
@@ -59,3 +59,6 @@ pub const FORMAT_WITH_FORWARDING: u32 = 7;
 pub const FORMAT_WITH_SETTINGS: u32 = 7;
 /// The first format in which leases and sessions have owners.
 pub const FORMAT_WITH_OWNERS: u32 = 7;
+
+/// The first format in which revisions have times.
+pub const FORMAT_WITH_TIMES: u32 = 7;

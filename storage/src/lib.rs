@@ -17,15 +17,22 @@ pub use compat::command;
 /// What the other crates of raftkv need, but users do not. It may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::format::{FORMAT_WITH_FORWARDING, FORMAT_WITH_OWNERS, FORMAT_WITH_SETTINGS};
+    pub use crate::format::{FORMAT_WITH_FORWARDING, FORMAT_WITH_OWNERS, FORMAT_WITH_SETTINGS, FORMAT_WITH_TIMES};
     pub use crate::payload::*;
     pub use crate::state::durable::{seal_with, unseal_with};
     pub use crate::state::engine::disk_reads::DiskReads;
     pub use crate::state::outcome::{AppliedEntry, Outcome};
+    pub use crate::state::read::timeline::{OldestTime, Timeline};
     pub use crate::state::tables::access::named_leases;
     pub use crate::state::tables::cut_over::{CutOver, CutOverStage};
     pub use crate::state::tables::restrictions::{Migration, MigrationPhase, Restriction, Restrictions};
     pub use crate::state::tables::session::ResponseLimits;
     pub use crate::state::tables::thresholds::Thresholds;
+    pub use crate::state::tables::times::RESOLUTION_MS;
     pub use crate::state::tables::usage::{Owners, PrefixUsage, Size, Usage};
+    pub use crate::state::{
+        apply::AGE_STEPS,
+        reclaim::purge::{PurgeProgress, StatePurge},
+    };
+    pub use crate::wal::log::purge::PurgeStep;
 }

@@ -70,6 +70,24 @@ impl Client {
         all
     }
 
+    /// Returns the revision at a time, and the times of revisions.
+    ///
+    /// # Errors
+    /// [`Error::Unsupported`] from a node of an older version.
+    #[doc(hidden)]
+    pub async fn times(&self, request: TimesRequest) -> Result<Times, Error> {
+        let ask = |address: String| {
+            let kind = request::Kind::Times(request.clone());
+            async move { self.operate(&address, kind).await }
+        };
+        if !request.is_stale {
+            return self.at_leader(ask).await;
+        }
+        let (address, _) =
+            self.call(Purpose::StaleRead, transport::Request::Status(wire::StatusRequest::default())).await?;
+        ask(address.to_string()).await
+    }
+
     /// Tells a node that a backup is safely stored. That node tells the other members.
     #[doc(hidden)]
     pub async fn record_backup(&self) {

@@ -3,6 +3,7 @@
 
 pub(crate) mod outcome;
 pub mod position;
+pub mod rollback;
 pub(crate) mod scan;
 pub(crate) mod transaction;
 pub(crate) mod watch;

@@ -11,6 +11,7 @@
 //! | `size` | sizes as human-readable text |
 //! | `time` | points in time as Unix seconds and as text |
 
+mod moment;
 mod outcome;
 mod pairs;
 mod printable;
@@ -19,6 +20,7 @@ mod size;
 mod time;
 mod transaction;
 
+pub use moment::{Zone, exact_date, parse_moment};
 pub use outcome::{asked_parts, branch, outcome_json};
 pub use pairs::{Parts, event_json, key_field, pair_json, value_field, write_event, write_line};
 pub use printable::{affects_terminal, columns_of, printable};
@@ -26,7 +28,7 @@ pub use printable::{affects_terminal, columns_of, printable};
 pub use quantity::{parse_count, parse_duration, parse_size, parse_switch};
 #[doc(hidden)]
 pub use size::human_bytes;
-pub use time::{date, expiry, unix_seconds};
+pub use time::{date, expiry, unix_milliseconds, unix_seconds};
 pub use transaction::{count_json_parts, parse_operation, parse_transaction};
 
 use crate::kv::{

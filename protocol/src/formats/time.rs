@@ -11,6 +11,12 @@ pub fn unix_seconds(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
+/// Returns the milliseconds since 1970, or zero for an earlier time.
+#[must_use]
+pub fn unix_milliseconds(time: SystemTime) -> u64 {
+    u64::try_from(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
+}
+
 /// Formats seconds since 1970 as an RFC 3339 timestamp.
 #[must_use]
 pub fn date(seconds: u64) -> String {

@@ -6,6 +6,8 @@ use crate::settings::{PRIORITY_DEFAULT, Setting};
 
 /// A backup that is older than this many seconds suggests that the backup job has stopped working.
 const BACKUP_AGE_MAX: u64 = 2 * 24 * 3600;
+/// The lag of a continuous backup, in seconds. After a longer time, the operator has probably ended it.
+const BACKUP_LAG_REPORTED: std::ops::RangeInclusive<u64> = 60..=BACKUP_AGE_MAX;
 /// Another leader is recommended if it would commit this many times as fast, and save at least
 /// [`COMMIT_GAIN_US_MIN`]. Smaller differences also occur between the equal machines of one rack.
 const COMMIT_FACTOR: u64 = 3;
@@ -151,6 +153,14 @@ pub(super) fn early_compaction(all: &[Observation]) -> Option<Problem> {
     );
     let next = "add disk space or raise the quota; if less history is enough: raftkv-cli settings set compact_age AGE";
     Some(Problem::of_cluster(Kind::CompactsEarly, Level::Warning, message, next))
+}
+
+pub(super) fn lagging_backup(through: u64, now: u64) -> Option<Problem> {
+    BACKUP_LAG_REPORTED.contains(&now.saturating_sub(through)).then(|| {
+        let message = format!("the changes since {} are not backed up", date(through));
+        let next = "check `raftkv backup --follow`, for example with journalctl -u raftkv-backup-follow";
+        Problem::of_cluster(Kind::BackupOld, Level::Warning, message, next)
+    })
 }
 
 pub(super) fn old_backup(stored: u64, now: u64) -> Option<Problem> {

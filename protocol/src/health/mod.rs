@@ -102,6 +102,8 @@ pub struct Verdict {
     pub spare: Option<usize>,
     /// When the latest backup was stored, in seconds since 1970.
     pub last_backup: Option<u64>,
+    /// Up to when a continuous backup has stored all changes, in seconds since 1970.
+    pub backed_up_through: Option<u64>,
     /// All problems, worst first.
     pub problems: Vec<Problem>,
 }
@@ -149,6 +151,11 @@ pub fn assess(all: &[Observation], now: u64) -> Verdict {
     });
     let last_backup = all.iter().filter_map(|one| one.report.as_ref()?.last_backup).max();
     problems.extend(last_backup.and_then(|stored| cluster::old_backup(stored, now)));
+    let backed_up_through = all.iter().filter_map(|one| one.report.as_ref()?.backed_up_through).max();
+    // A backup cannot follow a cluster that has no leader.
+    problems.extend(
+        backed_up_through.filter(|_| spare.is_some()).and_then(|through| cluster::lagging_backup(through, now)),
+    );
     problems.extend(cluster::held_leases(all));
     problems.extend(cluster::slow_leader(all).into_iter().chain(cluster::early_compaction(all)));
     problems.extend(settings::differences(all));
@@ -165,7 +172,7 @@ pub fn assess(all: &[Observation], now: u64) -> Verdict {
     };
     let is_disk_low = spare.is_some() && problems.iter().any(|problem| problem.kind == Kind::DiskLow);
     let headline = if is_disk_low { format!("{headline}, and disk space is low") } else { headline };
-    Verdict { level, headline, voters: voters.len(), working, spare, last_backup, problems }
+    Verdict { level, headline, voters: voters.len(), working, spare, last_backup, backed_up_through, problems }
 }
 
 impl Observation {

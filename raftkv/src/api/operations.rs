@@ -17,6 +17,7 @@ use prost::Message;
 use protocol::internal::Source;
 use protocol::internal::operations::request::Kind;
 use protocol::internal::operations::{self as wire};
+use replica::internal::history;
 use replica::internal::requests::{Refused, error};
 use serde_json::json;
 use std::sync::Arc;
@@ -49,7 +50,13 @@ impl Operations {
         let Diagnostics { pipeline, health, .. } = &*self.diagnostics;
         if !matches!(
             request,
-            Kind::Report(_) | Kind::Settings(_) | Kind::Folders(_) | Kind::Share(_) | Kind::Enrol(_) | Kind::LostLog(_)
+            Kind::Report(_)
+                | Kind::Settings(_)
+                | Kind::Folders(_)
+                | Kind::Times(_)
+                | Kind::Share(_)
+                | Kind::Enrol(_)
+                | Kind::LostLog(_)
         ) {
             let allowed = check_root(pipeline, &client);
             pending_record(pipeline, &client, &source, "maintain", None).iter().for_each(|it| it.finish_with(&allowed));
@@ -92,6 +99,18 @@ impl Operations {
                 health.record_backup(wall_clock_ms() / 1000);
                 Vec::new()
             }
+            Kind::Times(request) => history::times(pipeline.service(), request).await?.encode_to_vec(),
+            Kind::Log(request) => {
+                let part = self.maintenance.log_part(request).await?;
+                // The node may have learned only now that the user has lost the role.
+                check_root(pipeline, &client)?;
+                part.encode_to_vec()
+            }
+            Kind::ChangesStored(through_ms) => {
+                health.record_backed_up(through_ms.min(wall_clock_ms()) / 1000);
+                Vec::new()
+            }
+            Kind::Purge(index) => self.maintenance.purger.request(index).encode_to_vec(),
             Kind::ClientCertificates(_) => self.clients.list().encode_to_vec(),
             Kind::Enrol(request) => return self.maintenance.enrol_for_member(&client, &source, request).await,
         };

@@ -105,6 +105,11 @@ impl Downloads {
         self.lock().remove(&id);
     }
 
+    /// Ends all downloads. Their clients start again.
+    pub(super) fn close_all(&self) {
+        self.lock().clear();
+    }
+
     pub(crate) fn open(&self, check: bool) -> Result<wire::Snapshot, Refused> {
         check_complete(&self.state.reader())?;
         if self.slots.available_permits() == 0 {

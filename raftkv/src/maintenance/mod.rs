@@ -17,6 +17,7 @@ mod held_leases;
 mod invitations;
 mod lost_logs;
 mod peers;
+mod purge;
 mod records;
 
 pub(crate) use access::{check_root, pending_record};
@@ -44,6 +45,8 @@ use protocol::internal::Source;
 use protocol::internal::control::NodeSettings;
 use protocol::internal::health::Observation;
 use protocol::internal::maintenance::unsupported;
+use protocol::internal::operations::{LogPart, LogRequest};
+use purge::Purger;
 use raft::{LogRange, NodeId, RepairId};
 use replica::internal::driver::Input;
 use replica::internal::marker::Marker;
@@ -70,6 +73,7 @@ pub(crate) struct Maintenance {
     auditor: Arc<Auditor>,
     checker: Arc<Checker>,
     downloads: Arc<Downloads>,
+    pub(crate) purger: Arc<Purger>,
     invitations: Arc<Invitations>,
     monitor: Arc<health::Monitor>,
     log: LogReader,
@@ -95,6 +99,13 @@ impl Maintenance {
         let caller = Arc::new(caller);
         let node = caller.node();
         let (peers, own) = (Peers::new(node.members.clone(), caller.clone()), node.reporter.own());
+        let downloads = Arc::new(Downloads::new(
+            recovered.outgoing.clone(),
+            node.shared.clone(),
+            node.failures.clone(),
+            RecordedSettings::of(config),
+            own.name.clone(),
+        ));
         Maintenance {
             renewer: Arc::new(Renewer {
                 certificates: certificates.clone(),
@@ -112,13 +123,13 @@ impl Maintenance {
                 diverged: Marker::diverged(recovered.disk.clone()),
                 failures: node.failures.clone(),
             }),
-            downloads: Arc::new(Downloads::new(
-                recovered.outgoing.clone(),
-                node.shared.clone(),
-                node.failures.clone(),
-                RecordedSettings::of(config),
-                own.name.clone(),
+            purger: Arc::new(Purger::new(
+                node.clone(),
+                downloads.clone(),
+                recovered.directory.path(),
+                &recovered.outgoing,
             )),
+            downloads,
             invitations: Arc::new(Invitations {
                 caller: caller.clone(),
                 peers: peers.clone(),
@@ -149,6 +160,7 @@ impl Maintenance {
         tasks.spawn(consistency::compare_states(self.checker.clone()));
         tasks.spawn(consistency::watch_chained_hashes(self.checker.clone()));
         tasks.spawn(backups::remove_abandoned(self.downloads.clone()));
+        tasks.spawn(self.purger.clone().run());
         tasks.spawn(invitations::promote_learners(self.invitations.clone()));
         tasks.spawn(held_leases::release_when_etcd_stops(self.caller.clone(), self.has_controlled.clone()));
         tasks.spawn(record_refusals(self.refusal.clone(), links.reception()));
@@ -231,6 +243,12 @@ impl Maintenance {
         let reply = control::answer(self.pipeline(), self.settings, &client, &source, request).await?;
         self.has_controlled.notify_one();
         Ok(reply.into())
+    }
+
+    /// Returns entries for a continuous backup.
+    pub(crate) async fn log_part(&self, request: LogRequest) -> Result<LogPart, Refused> {
+        let part = replica::internal::history::log_part(self.caller.service(), self.log.clone(), request).await?;
+        Ok(LogPart { cluster: self.caller.node().reporter.cluster().to_owned(), ..part })
     }
 
     pub(crate) fn downloads(&self) -> Arc<Downloads> {

@@ -38,6 +38,7 @@ pub(super) fn of_control(request: &Control) -> (&'static str, Option<Value>) {
             let describe = |quota: &Quota| json!({ "subject": String::from_utf8_lossy(&quota.subject), "limit": quota.kind().name(), "max": quota.max });
             ("change_quotas", Some(json!({ "quotas": change.quotas.iter().map(describe).collect::<Value>() })))
         }
+        Control::ForgetResponses(_) => ("purge", Some(json!({}))),
         Control::Claim(_) => ("start_migration", Some(json!({}))),
         Control::Step(it) if matches!(it.kind, Some(step::Kind::Finish(_))) => ("finish_migration", Some(json!({}))),
         Control::CutOver(request) => {

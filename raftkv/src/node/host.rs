@@ -32,6 +32,7 @@ use replica::internal::marker::InstallIntent;
 use replica::internal::members::{Members, Standing};
 use replica::internal::shared_state::SharedState;
 use std::sync::Arc;
+use storage::internal::PurgeStep;
 use storage::state::LeaseStatus;
 use tokio::sync::{mpsc, watch};
 use transport::PeerTransport;
@@ -176,6 +177,10 @@ impl Host for ThreadHost {
     fn compact(&mut self, position: LogPosition) {
         tracing::debug!(%position, "compacting the log");
         self.log.send(LogJob::Compact(position));
+    }
+
+    fn purge_log(&mut self, step: PurgeStep) {
+        self.log.send(LogJob::Purge(step));
     }
 
     fn request_flush(&mut self) {

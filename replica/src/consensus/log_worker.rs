@@ -7,6 +7,7 @@
 use crate::consensus::driver::{Input, PersistJob};
 use crate::errors::failure::NodeFailure;
 use raft::{InstallSnapshot, LogPosition};
+use storage::internal::PurgeStep;
 use storage::wal::{LogError, LogStore, LogWrite};
 
 /// Owns the log. After an error nothing more may be written, and the node stops: a retried fsync
@@ -52,6 +53,15 @@ impl<L: LogStore> LogWorker<L> {
     pub fn compact(&mut self, position: LogPosition) -> Result<Input, LogError> {
         self.log.compact(position)?;
         Ok(Input::Compacted { position, log_bytes: self.log.bytes() })
+    }
+
+    /// Does a step of a purge.
+    ///
+    /// # Errors
+    /// All errors are fatal.
+    pub fn purge(&mut self, step: PurgeStep) -> Result<Input, LogError> {
+        self.log.purge(step)?;
+        Ok(Input::PurgeStepDone { log_bytes: self.log.bytes() })
     }
 
     /// Starts the log after an installed snapshot. When this returns, state and log are consistent,

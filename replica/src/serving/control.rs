@@ -44,7 +44,10 @@ pub async fn execute(service: &Service<impl ServiceHost>, request: &Kind) -> Res
     }));
     match result.await.unwrap_or(Err(WriteRefusal::Stopping)) {
         Ok(WriteOutcome { index, outcome, .. }) => {
-            let succeeded = matches!(outcome, Outcome::AlarmSet | Outcome::CertificatesRevoked | Outcome::Migrated);
+            let succeeded = matches!(
+                outcome,
+                Outcome::AlarmSet | Outcome::CertificatesRevoked | Outcome::Migrated | Outcome::HistoryMaintained
+            );
             Ok(control_reply(&host.state().reader(), succeeded, index.0))
         }
         Err(refusal) => Err(refused(&**host, &refusal)),

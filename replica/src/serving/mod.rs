@@ -4,6 +4,7 @@ pub mod access;
 mod access_change;
 pub mod control;
 pub mod forwarding;
+pub mod history;
 pub mod login;
 pub mod requests;
 pub mod runtime;

@@ -503,6 +503,7 @@ fn fits(request: &Request, outcome: &Outcome) -> bool {
         | Outcome::CertificatesRevoked
         | Outcome::RevocationsFull
         | Outcome::SettingsReplaced
+        | Outcome::HistoryMaintained
         | Outcome::QuotaExceeded { .. }
         | Outcome::Migrated
         | Outcome::MigrationRefused

@@ -16,6 +16,7 @@ pub(crate) mod queries;
 mod reference;
 mod renewals;
 mod safety;
+pub(crate) mod times;
 pub(crate) mod watch;
 
 pub(crate) use history::{Ending, History, OperationId};

@@ -8,6 +8,7 @@
 
 use super::audit;
 use super::renewals::Renewals;
+use super::times::TrueTimes;
 use crate::commands::{counter_of_command, counter_of_migration, counter_of_outcome};
 use crate::counters::Counters;
 use crate::environment::schedule::Time;
@@ -43,6 +44,7 @@ pub(crate) struct Reference {
     /// What the entries have done.
     pub(crate) counters: Counters,
     pub(crate) renewals: Renewals,
+    pub(crate) times: TrueTimes,
     thresholds: Thresholds,
     /// The nodes that have been voters.
     voters_ever: BTreeSet<NodeId>,
@@ -69,6 +71,7 @@ impl Reference {
             model: Model::new(thresholds),
             counters: Counters::default(),
             renewals: Renewals::default(),
+            times: TrueTimes::default(),
             thresholds,
             voters_ever: BTreeSet::new(),
             raised_in: None,
@@ -80,7 +83,7 @@ impl Reference {
     /// Checks the `entries` that a node in `term` has applied, and its resulting state hash.
     pub(crate) fn applied(&mut self, now: Time, node: usize, term: Term, entries: &[Entry], state_hash: [u8; 16]) {
         for entry in entries {
-            let payload = xxh3_64(&entry.payload) ^ entry.kind as u64;
+            let payload = digest(entry);
             if let Some(known) = self.at(entry.index) {
                 assert!(
                     (known.term, known.payload) == (entry.term, payload),
@@ -119,6 +122,7 @@ impl Reference {
             self.check_restrictions(entry);
             self.check_usage(entry);
             self.renewals.applied(entry);
+            self.times.applied(now, entry, self.machine.revision());
             self.check_time(now, entry.term);
             self.check_deleted_users(&access, entry);
             let state_hash = self.machine.state_hash();
@@ -295,6 +299,10 @@ impl Reference {
         self.known.get(offset).copied()
     }
 
+    pub(crate) fn has(&self, entry: &Entry) -> bool {
+        self.at(entry.index).is_some_and(|known| (known.term, known.payload) == (entry.term, digest(entry)))
+    }
+
     /// The membership after the last applied entry.
     pub(crate) fn membership(&self) -> &Membership {
         self.machine.membership()
@@ -304,6 +312,10 @@ impl Reference {
     pub(crate) fn last(&self) -> LogIndex {
         LogIndex(self.known.len() as u64)
     }
+}
+
+fn digest(entry: &Entry) -> u64 {
+    xxh3_64(&entry.payload) ^ entry.kind as u64
 }
 
 /// Returns the learner whose promotion this key requests.

@@ -114,6 +114,7 @@ impl Model {
             | Command::RevokeCertificates { .. }
             | Command::Migrate(_)
             | Command::ReplaceSettings(_)
+            | Command::History(_)
             | Command::RaiseFormat { .. }
             | Command::Expire { .. } => {
                 if !access.is_root(user) {

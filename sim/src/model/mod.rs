@@ -15,6 +15,7 @@ mod migration;
 mod quotas;
 mod restrictions;
 mod sessions;
+mod times;
 mod transactions;
 
 pub(crate) use migration::Migration;
@@ -30,12 +31,17 @@ use sessions::Sessions;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use storage::internal::FORMAT_WITH_OWNERS;
+use storage::internal::HistoryCommand;
 use storage::internal::{
     BatchDecoder, BatchItem, Command, Condition, EndedCredentials, KeyRange, LeaseBinding, Outcome, Owner, Put,
     RangeLimits, StoredSettings, Thresholds,
 };
 use storage::state::{KeyValue, LeaseStatus, STATE_FORMAT_OLDEST};
+use times::Times;
 use transactions::{Budget, moved};
+
+/// The key whose absence the operator's rollbacks compare.
+pub(crate) const ROLLBACK_MARK: &[u8] = b"rollback";
 
 /// A command in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -125,6 +131,7 @@ pub struct Model {
     leases: Leases,
     sessions: Sessions,
     access: Access,
+    times: Times,
     /// All changes, in order.
     pub changes: Vec<Change>,
     /// The changes whose result a migration has copied. No watch may skip one of them silently.
@@ -147,6 +154,7 @@ impl Model {
     /// # Panics
     /// If a command cannot be decoded.
     pub fn apply(&mut self, entry: &Entry) -> Vec<Outcome> {
+        self.times.begin_entry(entry.term);
         if entry.kind != EntryKind::Command || matches!(storage::state::AuditRecord::of(entry), Ok(Some(_))) {
             return Vec::new();
         }
@@ -171,6 +179,7 @@ impl Model {
                 access_revision: self.access.revision,
             });
         }
+        self.times.end_entry(self.revision, self.time_ms);
         outcomes
     }
 
@@ -240,6 +249,7 @@ impl Model {
             Command::SetAlarm { alarm, is_active } => self.restrictions.set_alarm(*alarm, *is_active, &self.thresholds),
             Command::RevokeCertificates { subject, time } => self.restrictions.revoke(subject, *time, &self.thresholds),
             Command::Migrate(command) => self.migrate(command),
+            Command::History(command) => self.maintain_history(*command),
             Command::ReplaceSettings(settings) => {
                 self.settings.clone_from(settings);
                 Ok(Outcome::SettingsReplaced)
@@ -250,6 +260,23 @@ impl Model {
             self.leases = leases;
             refusal
         })
+    }
+
+    fn maintain_history(&mut self, command: HistoryCommand) -> Result<Outcome, Refusal> {
+        match command {
+            HistoryCommand::SetClock { is_confirmed, .. } => {
+                self.times.set_clock(is_confirmed, self.revision, self.time_ms)
+            }
+            HistoryCommand::CompactOlder { age_ms, keep_revisions } => {
+                let revision =
+                    self.times.older_than(age_ms, self.time_ms).min(self.revision.saturating_sub(keep_revisions));
+                if revision > self.compacted {
+                    return self.compact(revision);
+                }
+            }
+            HistoryCommand::ForgetResponses => self.sessions.forget(self.compacted),
+        }
+        Ok(Outcome::HistoryMaintained)
     }
 
     fn end_credentials(&mut self, credentials: &EndedCredentials<'_>) {
@@ -473,6 +500,12 @@ fn kind(item: &BatchItem<'_>) -> Kind {
         Command::DeleteRange { range, .. } => {
             Kind::Delete { start: Bytes::copy_from_slice(range.start), end: range.end.map(Bytes::copy_from_slice) }
         }
+        // A rollback writes values again, and no client has requested it.
+        Command::Transaction { transaction, .. }
+            if transaction.compares.iter().any(|it| it.range.start == ROLLBACK_MARK) =>
+        {
+            Kind::Other
+        }
         Command::Transaction { transaction, .. } => Kind::Transaction { puts: transactions::puts(transaction) },
         Command::RaiseFormat { .. }
         | Command::GrantLease { .. }
@@ -487,6 +520,7 @@ fn kind(item: &BatchItem<'_>) -> Kind {
         | Command::SetAlarm { .. }
         | Command::RevokeCertificates { .. }
         | Command::ReplaceSettings(_)
+        | Command::History(_)
         | Command::Migrate(_) => Kind::Other,
     }
 }

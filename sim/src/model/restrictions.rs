@@ -4,6 +4,7 @@ use super::Refusal;
 use super::migration::Migration;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
+use storage::internal::HistoryCommand;
 use storage::internal::{Alarm, AlarmKind, Command, CutOverStage, MigrationPhase, Outcome, Restriction, Thresholds};
 
 /// Everything that restricts the clients.
@@ -59,7 +60,9 @@ impl Restrictions {
             Command::Put(_) | Command::GrantLease { .. } => of_growth,
             Command::Transaction { transaction, .. } if !super::transactions::puts(transaction).is_empty() => of_growth,
             Command::Transaction { .. } | Command::DeleteRange { .. } | Command::RevokeLease { .. } => of_changes,
-            Command::Compact { .. } => self.alarm(AlarmKind::Corrupt),
+            Command::Compact { .. } | Command::History(HistoryCommand::CompactOlder { .. }) => {
+                self.alarm(AlarmKind::Corrupt)
+            }
             Command::RaiseFormat { .. }
             | Command::KeepLeaseAlive { .. }
             | Command::Expire { .. }
@@ -70,7 +73,8 @@ impl Restrictions {
             | Command::SetAlarm { .. }
             | Command::RevokeCertificates { .. }
             | Command::Migrate(_)
-            | Command::ReplaceSettings(_) => None,
+            | Command::ReplaceSettings(_)
+            | Command::History(_) => None,
         }
     }
 }

@@ -109,6 +109,15 @@ impl Sessions {
         }
     }
 
+    /// Replaces the responses that may contain a value that is compacted at this revision.
+    pub(super) fn forget(&mut self, compacted: u64) {
+        for (sequence, answer) in self.sessions.values_mut().flat_map(|session| &mut session.answers) {
+            if answer.has_value_before(compacted) {
+                *answer = Outcome::AnswerForgotten { sequence: *sequence, oldest: sequence + 1 };
+            }
+        }
+    }
+
     pub(super) fn next_expiry_ms(&self) -> Option<u64> {
         self.sessions.values().map(|session| session.used_ms.saturating_add(session.ttl_ms)).min()
     }

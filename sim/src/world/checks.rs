@@ -102,6 +102,18 @@ impl Checks {
         }
     }
 
+    pub(crate) fn proposed(&mut self, since: Time, entries: &[Entry]) {
+        self.reference.times.proposed(since, entries);
+    }
+
+    pub(crate) fn is_committed(&self, entry: &Entry) -> bool {
+        self.reference.has(entry)
+    }
+
+    pub(crate) fn check_times(&self, settings: &Settings, counters: &mut Counters) {
+        self.reference.times.check(&self.reader(), settings.wrong_clocks(), counters);
+    }
+
     pub(crate) fn stepped(&mut self, node: usize, generation: u64, core: &raft::Node) {
         self.safety.stepped(node, generation, core, &self.reference);
     }

@@ -68,6 +68,7 @@ use crate::world::node::{Node, Pending, index_of};
 use crate::world::watchers::{AtWatcher, Watcher};
 use bytes::Bytes;
 use client::internal::policy::Failure;
+use protocol::internal::operations::LogPlace;
 use raft::{FetchSnapshot, Load, Message};
 use replica::internal::driver::{Input, ReadWaiter};
 use replica::internal::incarnation::Bootstrap;
@@ -285,6 +286,8 @@ pub(crate) struct World {
     /// Whether a write was rejected because the state was too large, and no put has succeeded
     /// since.
     pub(crate) is_over_quota: bool,
+    /// The last entry that a continuous backup has received.
+    pub(crate) backup_place: Option<LogPlace>,
     pub(crate) phase: Phase,
     pub(crate) checks: Checks,
     pub(crate) counters: Counters,
@@ -315,6 +318,7 @@ pub fn run(seed: u64, sink: Option<Sink>) -> Report {
         node.disks.data.statistics().count(&mut world.counters);
     }
     world.checks.count(&mut world.counters);
+    world.checks.check_times(&world.settings, &mut world.counters);
     Report {
         seed,
         simulated: world.schedule.now().since(Time::START),
@@ -360,6 +364,7 @@ impl World {
             operations_done: 0,
             acknowledged_since: None,
             is_over_quota: false,
+            backup_place: None,
             phase: Phase::Faulty,
             checks: Checks::new(&settings),
             settings,
@@ -374,6 +379,7 @@ impl World {
         let settings = format!("{:?}", self.settings);
         self.trace.line(now, format_args!("{settings}"));
         self.install_old_version();
+        self.nodes[0].wall_offset_ms = self.settings.wall_clock_error_ms;
         for node in 0..self.nodes.len() {
             if self.settings.faults.is_on(FaultKind::ClockDrift) {
                 self.counters.count("clock: drift");

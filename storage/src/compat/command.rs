@@ -199,7 +199,7 @@ impl<'a> Iterator for BatchDecoder<'a> {
         Some(self.0.next()?.and_then(|payload::BatchItem { session, user, command, .. }| {
             let command = convert_command!(command, Current => Command,
                 Current::DeleteUser { .. } => return unknown(KIND_DELETE_USER),
-                Current::SetAlarm { .. } | Current::RevokeCertificates { .. } | Current::Migrate(_) | Current::ReplaceSettings(_) => {
+                Current::SetAlarm { .. } | Current::RevokeCertificates { .. } | Current::Migrate(_) | Current::ReplaceSettings(_) | Current::History(_) => {
                     return unknown(KIND_CONTROL);
                 }
             );

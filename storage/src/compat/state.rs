@@ -253,7 +253,7 @@ impl CommandOutcome {
                 }
             }
             Outcome::Restricted(_) => CommandOutcome::AccessOutdated { revision: access_revision },
-            Outcome::AlarmSet | Outcome::CertificatesRevoked | Outcome::Migrated | Outcome::SettingsReplaced => of_control(true),
+            Outcome::AlarmSet | Outcome::CertificatesRevoked | Outcome::Migrated | Outcome::SettingsReplaced | Outcome::HistoryMaintained => of_control(true),
             Outcome::AlarmInactive | Outcome::AlarmsFull | Outcome::RevocationsFull | Outcome::MigrationRefused => {
                 of_control(false)
             }

@@ -1,12 +1,12 @@
 //! The commands, and the properties of each command that admission and batching need.
 
 use super::{
-    AccessChange, Alarm, EndedCredentials, KeyRange, LeaseBinding, LeaseLimits, MigrationCommand, Operation, Owner,
-    Put, RangeLimits, SessionCall, StoredSettings, Transaction, VALUES_IN_MEMORY_MAX, WorkKind,
+    AccessChange, Alarm, EndedCredentials, HistoryCommand, KeyRange, LeaseBinding, LeaseLimits, MigrationCommand,
+    Operation, Owner, Put, RangeLimits, SessionCall, StoredSettings, Transaction, VALUES_IN_MEMORY_MAX, WorkKind,
 };
 use crate::format::{
-    FORMAT_WITH_ACCESS, FORMAT_WITH_CONTROL, FORMAT_WITH_SETTINGS, FORMAT_WITH_TRANSACTIONS, FORMAT_WITH_USER_DELETION,
-    STATE_FORMAT_OLDEST,
+    FORMAT_WITH_ACCESS, FORMAT_WITH_CONTROL, FORMAT_WITH_SETTINGS, FORMAT_WITH_TIMES, FORMAT_WITH_TRANSACTIONS,
+    FORMAT_WITH_USER_DELETION, STATE_FORMAT_OLDEST,
 };
 
 /// The number of responses that a session may store without counting as growth. A client needs
@@ -120,6 +120,8 @@ pub enum Command<'a> {
     Migrate(MigrationCommand<'a>),
     /// Replaces all settings that are stored in the cluster. Requires format 7.
     ReplaceSettings(Box<StoredSettings>),
+    /// Dates the history, or discards a part of it. Requires format 7.
+    History(HistoryCommand),
 }
 
 /// A command in a batch.
@@ -158,6 +160,7 @@ impl Command<'_> {
             Command::SetAlarm { .. } | Command::RevokeCertificates { .. } => FORMAT_WITH_CONTROL,
             Command::Migrate(command) => command.format(),
             Command::ReplaceSettings(_) => FORMAT_WITH_SETTINGS,
+            Command::History(_) => FORMAT_WITH_TIMES,
             Command::DeleteUser { .. } => FORMAT_WITH_USER_DELETION,
         }
     }
@@ -172,6 +175,7 @@ impl Command<'_> {
                 | Command::RevokeCertificates { .. }
                 | Command::Migrate(_)
                 | Command::ReplaceSettings(_)
+                | Command::History(_)
         )
     }
 
@@ -219,7 +223,8 @@ impl Command<'_> {
             Command::SetAlarm { .. }
             | Command::RevokeCertificates { .. }
             | Command::Migrate(_)
-            | Command::ReplaceSettings(_) => VALUES_IN_MEMORY_MAX,
+            | Command::ReplaceSettings(_)
+            | Command::History(_) => VALUES_IN_MEMORY_MAX,
             Command::RaiseFormat { .. }
             | Command::GrantLease { .. }
             | Command::KeepLeaseAlive { .. }
@@ -252,7 +257,8 @@ impl Command<'_> {
             | Command::CloseSession { .. }
             | Command::SetAlarm { .. }
             | Command::RevokeCertificates { .. }
-            | Command::ReplaceSettings(_) => false,
+            | Command::ReplaceSettings(_)
+            | Command::History(_) => false,
         }
     }
 
@@ -267,7 +273,8 @@ impl Command<'_> {
             | Command::SetAlarm { .. }
             | Command::RevokeCertificates { .. }
             | Command::Migrate(_)
-            | Command::ReplaceSettings(_) => true,
+            | Command::ReplaceSettings(_)
+            | Command::History(_) => true,
             Command::Put(_)
             | Command::DeleteRange { .. }
             | Command::RaiseFormat { .. }

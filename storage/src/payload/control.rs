@@ -4,7 +4,7 @@
 
 use super::decode::Reader;
 use super::encode::{length_u32, put_bytes};
-use super::{Command, DecodeError, InvalidCommand, KIND_CONTROL, StoredSettings, UnknownFeature};
+use super::{Command, DecodeError, HistoryCommand, InvalidCommand, KIND_CONTROL, StoredSettings, UnknownFeature};
 use crate::format::{FORMAT_WITH_CONTROL, FORMAT_WITH_CUT_OVER};
 use bytes::{BufMut, BytesMut};
 
@@ -220,7 +220,7 @@ pub(super) fn put_settings(out: &mut BytesMut, settings: &StoredSettings) {
     settings.encode(out);
 }
 
-fn put_start(out: &mut BytesMut, kind: u8, numbers: [u64; 2]) {
+pub(super) fn put_start(out: &mut BytesMut, kind: u8, numbers: [u64; 2]) {
     out.put_u8(kind);
     numbers.into_iter().for_each(|number| out.put_u64(number));
 }
@@ -377,7 +377,7 @@ pub(super) fn decode_control<'a>(reader: &mut Reader<'a>) -> Result<Command<'a>,
             MigrationStep::UpdateLeases { leases: decode_leases(reader)?, removed: decode_list(reader, Reader::u64)? }
         }
         FINISH => MigrationStep::Finish,
-        _ => return Err(unknown.into()),
+        _ => return Ok(Command::History(HistoryCommand::decode(kind, [first, second]).ok_or(unknown)?)),
     };
     Ok(Command::Migrate(MigrationCommand::Step { owner: first, number: second, step }))
 }

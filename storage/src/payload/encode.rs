@@ -355,7 +355,8 @@ fn kind(command: &Command<'_>) -> u8 {
         Command::SetAlarm { .. }
         | Command::RevokeCertificates { .. }
         | Command::Migrate(_)
-        | Command::ReplaceSettings(_) => KIND_CONTROL,
+        | Command::ReplaceSettings(_)
+        | Command::History(_) => KIND_CONTROL,
     }
 }
 
@@ -401,6 +402,7 @@ fn put_body(out: &mut BytesMut, command: &Command<'_>) {
         Command::RevokeCertificates { subject, time } => put_revocation(out, subject, *time),
         Command::Migrate(command) => command.encode(out),
         Command::ReplaceSettings(settings) => put_settings(out, settings),
+        Command::History(command) => command.encode(out),
     }
 }
 

@@ -12,6 +12,7 @@
 //! | `access` | users and roles |
 //! | `control` | alarms, revocations, and the migration from etcd |
 //! | `forwarded` | the tags by which a follower recognizes its commands |
+//! | `history` | the times of revisions, and compaction by age |
 //! | `quotas` | quotas, and the owners of leases and sessions |
 //! | `settings` | the settings that are stored in the cluster |
 //! | `transaction` | compares and operations, and the rules for a valid transaction |
@@ -39,6 +40,7 @@ mod control;
 mod decode;
 mod encode;
 mod forwarded;
+mod history;
 mod quotas;
 mod settings;
 mod transaction;
@@ -50,6 +52,7 @@ pub use control::{Alarm, AlarmKind, CopiedLeases, CopiedPair, CutOverStep, Migra
 pub use decode::BatchDecoder;
 pub use encode::{BatchEncoder, EncodedCommand};
 pub use forwarded::ForwardTag;
+pub use history::HistoryCommand;
 pub use quotas::{Owner, QuotaKind, Quotas};
 pub use settings::StoredSettings;
 pub use transaction::{

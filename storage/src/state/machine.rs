@@ -37,6 +37,7 @@ use super::tables::meta::{self, Progress};
 use super::tables::restrictions::Restrictions;
 use super::tables::session::Sessions;
 use super::tables::thresholds::Thresholds;
+use super::tables::times::Times;
 use super::tables::usage::Usage;
 use super::work::Work;
 use crate::format::{STATE_FORMAT, STATE_FORMAT_OLDEST};
@@ -95,6 +96,7 @@ impl<E: Engine> StateMachine<E> {
                     access: AccessControl::default(),
                     restrictions: Arc::default(),
                     settings: Arc::default(),
+                    times: Times::default(),
                 };
                 Ok(StateMachine {
                     reader: StateReader::new(
@@ -421,6 +423,7 @@ impl<E: Engine> StateMachine<E> {
             access,
             restrictions,
             settings,
+            times: Times::load(&engine)?,
         };
         let reader = StateReader::new(engine, progress.revision, cluster_meta, current);
         reader.publish_restrictions(&in_memory.restrictions);

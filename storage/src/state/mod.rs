@@ -39,7 +39,7 @@
 //! `docs/decisions/0003-mvcc-layout.md` gives the reasons for this design, and `docs/formats.md`
 //! describes the encoding.
 
-mod apply;
+pub(crate) mod apply;
 mod audit;
 pub(crate) mod durable;
 pub(crate) mod engine;
@@ -48,7 +48,7 @@ mod machine;
 pub(crate) mod outcome;
 mod range;
 pub(crate) mod read;
-mod reclaim;
+pub(crate) mod reclaim;
 mod restore;
 mod store;
 pub(crate) mod tables;

@@ -207,6 +207,8 @@ pub enum Outcome {
     MigrationRefused,
     /// The settings of the cluster were replaced.
     SettingsReplaced,
+    /// A [`HistoryCommand`](crate::payload::HistoryCommand) was applied, and has compacted nothing.
+    HistoryMaintained,
     /// The command would exceed a quota. Nothing was changed.
     QuotaExceeded {
         /// What the quota limits.
@@ -234,9 +236,37 @@ impl Outcome {
             _ => 0,
         }
     }
+
+    /// Whether a returned value was written before this revision, so that it may be compacted.
+    #[doc(hidden)]
+    #[must_use]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "most outcomes have no key-value pairs")]
+    pub fn has_value_before(&self, revision: u64) -> bool {
+        match self {
+            Outcome::Put { previous: pair, .. } | Outcome::ConditionFailed { existing: pair } => {
+                any_before(pair, revision)
+            }
+            Outcome::Deleted { previous, .. } => any_before(previous, revision),
+            Outcome::Transaction { outcome, .. } => outcome.has_value_before(revision),
+            _ => false,
+        }
+    }
+}
+
+fn any_before<'a>(pairs: impl IntoIterator<Item = &'a KeyValue>, revision: u64) -> bool {
+    pairs.into_iter().any(|pair| pair.mod_revision < revision && !pair.value.is_empty())
 }
 
 impl TransactionOutcome {
+    fn has_value_before(&self, revision: u64) -> bool {
+        self.operations.iter().any(|operation| match operation {
+            OperationOutcome::Put { previous } => any_before(previous, revision),
+            OperationOutcome::Deleted { previous, .. } => any_before(previous, revision),
+            OperationOutcome::Range(range) => any_before(&range.pairs, revision),
+            OperationOutcome::Transaction(outcome) => outcome.has_value_before(revision),
+        })
+    }
+
     fn returned_bytes(&self) -> usize {
         let operation = |operation: &OperationOutcome| match operation {
             OperationOutcome::Put { previous } => bytes_of(previous),

@@ -23,8 +23,18 @@ const JOBS_MAX: usize = 64;
 
 pub(super) enum Job {
     Prepare(u64),
-    Take { sequence: u64, length_min: u64, reply: SyncSender<Result<Arc<Segment>, LogError>> },
-    Retire(Vec<(String, u64)>),
+    Take {
+        sequence: u64,
+        length_min: u64,
+        reply: SyncSender<Result<Arc<Segment>, LogError>>,
+    },
+    Retire {
+        files: Vec<(String, u64)>,
+        may_reuse: bool,
+    },
+    DiscardSpares,
+    /// Does nothing but drop the sender.
+    Notify(SyncSender<()>),
     SyncHighWater,
 }
 
@@ -60,7 +70,11 @@ impl Worker {
             }
             // After a failure no segment may be dropped, because even the high-water mark may not
             // be on disk.
-            Job::Retire(files) => self.poison.check().and_then(|()| self.factory.retire(&files)),
+            Job::Retire { files, may_reuse } => {
+                self.poison.check().and_then(|()| self.factory.retire(&files, may_reuse))
+            }
+            Job::DiscardSpares => self.poison.check().and_then(|()| self.factory.discard_spares()),
+            Job::Notify(_sender) => Ok(()),
             Job::SyncHighWater => self.high_water.sync(),
         };
         if let Err(error) = result {
@@ -126,8 +140,19 @@ impl Maintenance {
             .unwrap_or_else(|_| Err(LogError::io("prepare a segment in", directory, io::ErrorKind::BrokenPipe.into())))
     }
 
-    pub(super) fn retire(&mut self, files: Vec<(String, u64)>) {
-        self.submit(Job::Retire(files));
+    pub(super) fn retire(&mut self, files: Vec<(String, u64)>, may_reuse: bool) {
+        self.submit(Job::Retire { files, may_reuse });
+    }
+
+    pub(super) fn discard_spares(&mut self) {
+        self.submit(Job::DiscardSpares);
+    }
+
+    /// Waits for the jobs that were submitted so far.
+    pub(super) fn wait(&mut self) {
+        let (sender, dropped) = sync_channel(0);
+        self.submit(Job::Notify(sender));
+        let _disconnected = dropped.recv();
     }
 
     pub(super) fn sync_high_water(&mut self) {

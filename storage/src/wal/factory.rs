@@ -78,7 +78,7 @@ impl Factory {
             }
             // The write does not fit. A larger segment with the same number replaces the prepared
             // one.
-            self.retire(&[(prepared.name.clone(), prepared.header.length)])?;
+            self.retire(&[(prepared.name.clone(), prepared.header.length)], true)?;
         }
         let length = length_min.max(self.config.segment_bytes).next_multiple_of(FIRST_RECORD);
         let usual = length == self.config.segment_bytes.next_multiple_of(FIRST_RECORD);
@@ -128,13 +128,21 @@ impl Factory {
         Ok(Arc::new(Segment { header, name, path, file }))
     }
 
+    /// Removes the spare files and the prepared segment, which may contain old entries.
+    pub(super) fn discard_spares(&mut self) -> Result<(), LogError> {
+        let length = self.config.segment_bytes.next_multiple_of(FIRST_RECORD);
+        let prepared = self.prepared.take().map(|segment| (segment.name.clone(), segment.header.length));
+        let files: Vec<_> = self.spares.drain(..).map(|name| (name, length)).chain(prepared).collect();
+        self.retire(&files, false)
+    }
+
     /// Retires files that are no longer needed, oldest first. Keeps some as spares and removes the
     /// others. Durable when it returns.
-    pub(super) fn retire(&mut self, files: &[(String, u64)]) -> Result<(), LogError> {
+    pub(super) fn retire(&mut self, files: &[(String, u64)], may_reuse: bool) -> Result<(), LogError> {
         for (name, length) in files {
             let path = self.disk.path(name);
             let fits = *length == self.config.segment_bytes.next_multiple_of(FIRST_RECORD);
-            if fits && self.spares.len() < self.config.recycled_segments_max {
+            if may_reuse && fits && self.spares.len() < self.config.recycled_segments_max {
                 let spare = spare_name(self.next_spare);
                 self.next_spare += 1;
                 self.disk.rename(name, &spare).map_err(|source| LogError::io("recycle", &path, source))?;

@@ -84,7 +84,7 @@ mod factory;
 mod format;
 mod high_water;
 mod inspect;
-mod log;
+pub(crate) mod log;
 mod reader;
 mod recover;
 mod scan;
@@ -153,6 +153,16 @@ pub trait LogStore: Send {
     #[doc(hidden)]
     fn find_displaced(&mut self) -> Result<Option<PathBuf>, LogError> {
         Ok(None)
+    }
+
+    /// Does a step of a purge.
+    ///
+    /// # Errors
+    ///
+    /// If a file cannot be written or removed.
+    #[doc(hidden)]
+    fn purge(&mut self, _step: log::purge::PurgeStep) -> Result<(), LogError> {
+        Err(LogError::io("purge", std::path::Path::new("the log"), std::io::ErrorKind::Unsupported.into()))
     }
 }
 

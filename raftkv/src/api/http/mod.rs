@@ -8,7 +8,7 @@
 //! | `access`, `health_checks` | authentication, and the limit on requests that need none |
 //! | `parameters`, `body`, `stream` | query parameters, and request and response bodies |
 //! | `routes::keys` | `/v1/kv/KEY` |
-//! | `routes::{ranges, watches, transactions, sessions, leases}` | the other routes under `/v1/` |
+//! | `routes::{ranges, watches, transactions, sessions, leases, times}` | the other routes under `/v1/` |
 //! | `routes::{node, cluster, health}` | `/raft/…`, `/livez`, `/readyz` |
 //! | `routes::usage` | `/raft/top`, `/v1/folders` |
 //! | `routes::{metrics, etcd_json}` | `/metrics`; etcd's JSON gateway under `/v3/` |
@@ -56,6 +56,7 @@ use routes::metrics;
 use routes::node;
 use routes::ranges;
 use routes::sessions;
+use routes::times;
 use routes::transactions;
 use routes::usage;
 use routes::watches;
@@ -149,6 +150,7 @@ impl HttpApi {
             .route("/metrics", get(metrics::metrics))
             .route("/v1/kv/{*key}", get(keys::get).put(keys::put).delete(keys::delete))
             .route("/v1/range", get(ranges::range))
+            .route("/v1/times", get(times::times))
             .route("/v1/txn", post(transactions::transact))
             .route("/v1/watch", get(watches::watch))
             .route("/v1/leases", get(leases::list))

@@ -19,6 +19,7 @@ use replica::internal::log_worker::LogWorker;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use storage::internal::PurgeStep;
 use storage::wal::{LogError, LogStore};
 
 /// A write stops gathering further jobs once its entries reach this size.
@@ -34,6 +35,8 @@ pub(crate) enum LogJob {
     Persist(PersistJob),
     /// Discard the log up to this position.
     Compact(LogPosition),
+    /// Do a step of a purge.
+    Purge(PurgeStep),
     /// Start the log after an installed snapshot, then call `finished`.
     Install {
         /// The snapshot.
@@ -113,6 +116,7 @@ impl<L: LogStore> LogWriter<L> {
                 })
             }
             LogJob::Compact(position) => log.compact(position),
+            LogJob::Purge(step) => log.purge(step),
             LogJob::Install { install, finished } => log.start_after(install).inspect(|_| finished()),
         }
     }

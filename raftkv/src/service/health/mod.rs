@@ -33,6 +33,8 @@ pub(crate) struct Health {
     /// When the latest backup was stored, in seconds since 1970.
     last_backup: Mutex<Option<u64>>,
     backup_marker: Marker,
+    /// Up to when a continuous backup has stored all changes, in seconds since 1970.
+    backed_up_through: Mutex<Option<u64>>,
 }
 
 impl Health {
@@ -49,6 +51,7 @@ impl Health {
             commits: Mutex::default(),
             last_backup: Mutex::new(last_backup),
             backup_marker,
+            backed_up_through: Mutex::default(),
         }
     }
 
@@ -80,6 +83,15 @@ impl Health {
 
     pub(crate) fn last_backup(&self) -> Option<u64> {
         *self.last_backup.lock()
+    }
+
+    pub(crate) fn backed_up_through(&self) -> Option<u64> {
+        *self.backed_up_through.lock()
+    }
+
+    pub(crate) fn record_backed_up(&self, through: u64) {
+        let mut known = self.backed_up_through.lock();
+        *known = Some(through).max(*known);
     }
 
     /// Records that a backup was stored at this time, unless a later backup is known.

@@ -98,6 +98,7 @@ impl Health {
             holds_leases: node.shared.reader().restrictions().holds_leases(),
             access_log_error: self.pipeline.access_log().error(),
             last_backup: self.last_backup(),
+            backed_up_through: self.backed_up_through(),
             peers: driver.peers.iter().map(peer).collect(),
             write_buckets,
             read_buckets,

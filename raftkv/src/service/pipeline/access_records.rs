@@ -146,9 +146,12 @@ impl<A: Answer> Answer for Logged<A> {
 fn describe(request: &Request, has_writes: bool) -> (&'static str, Option<Value>) {
     match request {
         Request::Put(put) => ("put", (has_writes || is_own(&put.key)).then(|| key(&put.key))),
-        Request::Delete(delete) => ("delete", delete.range.as_ref().filter(|it| has_writes || has_own(it)).map(range)),
+        Request::Delete(delete) => {
+            ("delete", delete.range.as_ref().filter(|it| has_writes || is_notable(it)).map(range))
+        }
         Request::Transaction(txn) => {
-            let is_logged = |it: &&wire::Transaction| if has_writes { request.is_write() } else { writes_own(it) };
+            let is_logged =
+                |it: &&wire::Transaction| if has_writes { request.is_write() } else { has_notable_write(it) };
             ("transaction", txn.transaction.as_ref().filter(is_logged).map(transaction))
         }
         Request::LeaseRevoke(lease) => ("revoke_lease", has_writes.then(|| json!({ "lease": lease.id.to_string() }))),
@@ -176,18 +179,18 @@ fn is_own(key: &[u8]) -> bool {
     key.starts_with(OWN_KEYS.start)
 }
 
-fn has_own(range: &wire::KeyRange) -> bool {
-    is_own(&range.start)
-        || (*range.start < *OWN_KEYS.start && range.end.as_ref().is_none_or(|end| **end > *OWN_KEYS.start))
+/// The delete of a range is always logged too, so that an operator can see who has made a large mistake.
+fn is_notable(deleted: &wire::KeyRange) -> bool {
+    storage::internal::KeyRange { start: &deleted.start, end: deleted.end.as_deref() }.single_key().is_none_or(is_own)
 }
 
-fn writes_own(transaction: &wire::Transaction) -> bool {
+fn has_notable_write(transaction: &wire::Transaction) -> bool {
     use wire::operation::Kind;
     let operations = transaction.success.iter().chain(&transaction.failure);
     operations.filter_map(|operation| operation.kind.as_ref()).any(|kind| match kind {
         Kind::Put(put) => is_own(&put.key),
-        Kind::Delete(delete) => delete.range.as_ref().is_some_and(has_own),
-        Kind::Transaction(inner) => writes_own(inner),
+        Kind::Delete(delete) => delete.range.as_ref().is_some_and(is_notable),
+        Kind::Transaction(inner) => has_notable_write(inner),
         Kind::Range(_) => false,
     })
 }

@@ -64,12 +64,13 @@ impl<H: Host> Driver<H> {
         self.space.quota.add_usage(rewritten);
         self.clock.applied(now, facts.time_ms);
         let status = self.node.status();
-        if status.role == Role::Leader && self.node.log().term(self.applied) == Some(status.term) {
-            self.clock.lead(now, status.term, self.host.wall_clock_ms());
-        }
-        if facts.format > self.formats.in_effect {
-            self.formats.in_effect = facts.format;
+        let is_settled = status.role == Role::Leader && self.node.log().term(self.applied) == Some(status.term);
+        let begins_to_lead = is_settled && self.clock.lead(now, status.term, self.host.wall_clock_ms());
+        if begins_to_lead || facts.format > self.formats.in_effect {
+            self.formats.in_effect = self.formats.in_effect.max(facts.format);
             self.raise_format(now);
+            self.check_wall_clock(now);
+            self.compact_by_age(now);
         }
     }
 

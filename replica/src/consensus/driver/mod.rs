@@ -45,6 +45,7 @@ pub use interface::status::{DriverStatus, Measurements};
 pub use interface::waiting::{ReadRefusal, ReadWaiter, WriteOutcome, WriteRefusal, WriteWaiter};
 pub use limits::compaction::{SpaceLimits, SpaceSample};
 pub use limits::cost_limits::Cost;
+pub use limits::log_purge::PurgeWaiter;
 pub use limits::settings::{FileSettings, SettingsEdit, SettingsRefusal, SettingsWaiter};
 pub use membership::{
     ChangeBusy, ChangeRefusal, ChangeReport, ChangeRequest, ChangeWaiter, MemberEdit, NewMember, Quorum,
@@ -62,6 +63,7 @@ use limits::backlog::Backlogs;
 use limits::batching::BatchTimer;
 use limits::compaction::Space;
 use limits::cost_limits::CostLimits;
+use limits::log_purge::LogPurge;
 use limits::log_retention::LogRetention;
 use limits::ranks::Ranks;
 use limits::rests::Rests;
@@ -75,6 +77,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use storage::internal::BatchEncoder;
 use time::ClusterClock;
+use time::wall_clock::WallClocks;
 use timestamp_echoes::TimestampEchoes;
 use writes::early_renewals::Renewals;
 use writes::forwarding::{Incoming, Outgoing};
@@ -117,6 +120,7 @@ pub struct Driver<H> {
     log_bytes: u64,
     compacting: bool,
     retention: LogRetention,
+    log_purge: LogPurge,
     housekeeping_at: Instant,
     dropped_messages: u64,
     freshness: FreshnessTracker,
@@ -128,6 +132,7 @@ pub struct Driver<H> {
     /// The facts of the state as of `applied`.
     facts: StateFacts,
     clock: ClusterClock,
+    wall_clocks: WallClocks,
     expiry: LeaseExpiry,
     admission: Admission,
     cost_limits: CostLimits,
@@ -186,6 +191,7 @@ impl<H: Host> Driver<H> {
             log_bytes,
             compacting: false,
             retention: LogRetention::default(),
+            log_purge: LogPurge::default(),
             housekeeping_at: now + HOUSEKEEPING_INTERVAL,
             dropped_messages: 0,
             freshness: FreshnessTracker::default(),
@@ -196,6 +202,7 @@ impl<H: Host> Driver<H> {
             space,
             facts,
             clock: ClusterClock::new(facts.time_ms),
+            wall_clocks: WallClocks::default(),
             expiry: LeaseExpiry::default(),
             admission: Admission::new(now),
             cost_limits: CostLimits::new(&DriverSizes::default()),
@@ -304,6 +311,9 @@ impl<H: Host> Driver<H> {
             Input::DiskLow(is_low) => self.space.is_disk_low = is_low,
             Input::SyncTime(time) => self.probes.sync_time = time,
             Input::RetainLog(bytes) => self.retain_log_up_to(bytes),
+            Input::KeepLog { backup, index, waiter } => waiter(self.keep_log_for_backup(now, backup, index)),
+            Input::PurgeLog(waiter) => self.on_purge_request(waiter),
+            Input::PurgeStepDone { log_bytes } => self.on_purge_step(log_bytes),
             Input::ChangeAudit { edit, waiter } => self.on_audit_edit(now, *edit, waiter),
             Input::ProposeRecord { payload, waiter } => waiter(self.propose_record(now, payload)),
             Input::Status(answer) => answer(self.status()),
@@ -313,6 +323,7 @@ impl<H: Host> Driver<H> {
     /// Starts the collected writes and reads, and everything that is due.
     pub fn flush(&mut self, now: Instant) {
         self.clock.advance(now);
+        self.follow_wall_clock(now);
         self.forward_collected(now);
         self.admit_queued(now);
         self.propose_if_due(now);
@@ -348,7 +359,8 @@ impl<H: Host> Driver<H> {
             self.check_forwarded(now);
             self.complete_membership_changes(now);
             self.raise_format(now);
-            self.compact_log();
+            self.advance_purge(now);
+            self.compact_log(now);
             self.send_probes(now);
             self.place_leader(now);
             self.ranks.decay(now);

@@ -5,6 +5,7 @@ use super::{Refused, RequestLimits, error, too_large};
 use protocol::internal::control::request::Kind;
 use protocol::internal::control::{self as wire, cut_over, step};
 use protocol::proto::client::ErrorCode;
+use storage::internal::HistoryCommand;
 use storage::internal::{
     Alarm, AlarmKind, Command, CopiedLeases, CopiedPair, CutOver, CutOverStep, EncodedCommand, MigrationCommand,
     MigrationStep, Restriction,
@@ -36,6 +37,7 @@ impl RequestLimits {
             Kind::ChangeSetting(_) | Kind::ChangePriority(_) | Kind::ChangeQuotas(_) => {
                 return Err(error(ErrorCode::Internal, "only the driver can create the command that changes settings"));
             }
+            Kind::ForgetResponses(_) => Command::History(HistoryCommand::ForgetResponses),
             Kind::RaiseAlarm(raised) => Command::SetAlarm { alarm: alarm(raised)?, is_active: true },
             Kind::DisarmAlarm(disarmed) => Command::SetAlarm { alarm: alarm(disarmed)?, is_active: false },
             Kind::Revoke(revocation) if revocation.subject.len() > SUBJECT_BYTES_MAX => {

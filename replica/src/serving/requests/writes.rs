@@ -260,6 +260,7 @@ pub fn write_reply(done: WriteOutcome, asked: Asked) -> Response {
         | Outcome::CertificatesRevoked
         | Outcome::RevocationsFull
         | Outcome::SettingsReplaced
+        | Outcome::HistoryMaintained
         | Outcome::Migrated
         | Outcome::MigrationRefused => {
             unreachable!("a {} cannot have the outcome {outcome:?}", asked.name())

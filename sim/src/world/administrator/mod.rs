@@ -52,6 +52,10 @@ impl Administrator {
         }
     }
 
+    pub(crate) fn purge(&mut self, _: &Model) -> Option<Kind> {
+        self.random.chance(300).then_some(Kind::ForgetResponses(wire::Empty {}))
+    }
+
     pub(crate) fn revocation(&mut self, _: &Model) -> Option<Kind> {
         let subject = format!("user/client-{}", self.random.below(8));
         Some(Kind::Revoke(wire::Revocation { subject, time: self.random.below(100) }))
@@ -95,8 +99,12 @@ impl World {
 }
 
 fn check_reply(model: &Model, reply: &wire::Reply) {
-    let has_succeeded =
-        |outcome| matches!(outcome, &Outcome::AlarmSet | &Outcome::CertificatesRevoked | &Outcome::Migrated);
+    let has_succeeded = |outcome| {
+        matches!(
+            outcome,
+            &Outcome::AlarmSet | &Outcome::CertificatesRevoked | &Outcome::Migrated | &Outcome::HistoryMaintained
+        )
+    };
     let succeeded = model.done_at(LogIndex(reply.index)).any(|done| has_succeeded(&done.outcome));
     assert_eq!(reply.succeeded, succeeded, "the administrator's response differs from the log: {reply:?}");
 }

@@ -2,6 +2,7 @@
 
 mod auditing;
 pub(crate) mod promotion;
+mod undo;
 
 use crate::check::queries::{TOKENS, token_row};
 use crate::workload::user_name;

@@ -17,6 +17,7 @@ use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
+use storage::internal::PurgeStep;
 use storage::state::{LeaseStatus, StateReader};
 
 /// One request of a driver.
@@ -31,6 +32,7 @@ pub(crate) enum HostRequest {
     FetchSnapshot(FetchSnapshot),
     InstallSnapshot(InstallSnapshot),
     Compact(LogPosition),
+    Purge(PurgeStep),
     Flush,
     /// The driver has looked up a lease. Nothing remains to be done.
     LeaseRead,
@@ -131,6 +133,10 @@ impl Host for SimHost {
 
     fn compact(&mut self, position: LogPosition) {
         self.request(HostRequest::Compact(position));
+    }
+
+    fn purge_log(&mut self, step: PurgeStep) {
+        self.request(HostRequest::Purge(step));
     }
 
     fn request_flush(&mut self) {

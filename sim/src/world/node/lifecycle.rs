@@ -64,6 +64,7 @@ impl World {
                 self.request_progress(node);
                 self.compare_states(node);
                 self.maintain(node);
+                self.undo_and_back_up(node);
             }
             InProcess::Run(effect) => {
                 effect(self, node);

@@ -58,12 +58,13 @@ use replica::internal::shutdown_note::ShutdownNote;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use storage::internal::PurgeStep;
 use storage::state::{Bootstrap, RunBounds, STATE_FORMAT, StateMachine};
 use storage::wal::disk::Disk;
 use storage::wal::{LogConfig, LogError, LogReader, LogStore, Preparation, SegmentedLog};
 
 /// The wall clocks' reading at the start of a run, in milliseconds since 1970.
-const EPOCH_MS: u64 = 1_800_000_000_000;
+pub(crate) const EPOCH_MS: u64 = 1_800_000_000_000;
 
 /// A simulated node, with its disks, its clock and its running process, if any. Nodes are indexed
 /// from zero, and the [`NodeId`] is the index plus one.
@@ -191,6 +192,8 @@ pub(crate) struct Process {
     pub(crate) connected: BTreeMap<NodeId, u64>,
     /// The watchers.
     pub(crate) watches: Watches,
+    /// When the driver has begun its oldest batch that is not proposed yet.
+    pub(crate) batch_since: Option<Time>,
     pub(crate) linked: LinkedMembers,
     /// The latest result of `linked`.
     pub(crate) links: PeerSet,
@@ -239,6 +242,7 @@ impl<T> Outbox<T> {
 pub(crate) enum LogJob {
     Persist(PersistJob),
     Compact(LogPosition),
+    Purge(PurgeStep),
     Install(InstallSnapshot),
 }
 
@@ -246,6 +250,7 @@ pub(crate) enum LogJob {
 pub(crate) enum LogWork {
     Write(Vec<PersistJob>),
     Compact(LogPosition),
+    Purge(PurgeStep),
     Install(InstallSnapshot),
 }
 
@@ -430,6 +435,7 @@ impl Node {
             service,
             tasks: Tasks::default(),
             disk_rooms: [None; 2],
+            batch_since: None,
             watches: Watches::new(settings.watches_max),
             linked: LinkedMembers::new(links.clone()),
             links,
@@ -438,8 +444,8 @@ impl Node {
         Ok(found)
     }
 
-    pub(crate) fn wall_clock_ms(&mut self, now: Time) -> u64 {
-        (EPOCH_MS + self.clock.read(now).as_nanos() / 1_000_000).saturating_add_signed(self.wall_offset_ms)
+    pub(crate) fn wall_clock_ms(&self, now: Time) -> u64 {
+        (EPOCH_MS + protocol::internal::milliseconds(now.since(Time::START))).saturating_add_signed(self.wall_offset_ms)
     }
 
     pub(crate) fn leads(&self) -> bool {
@@ -496,6 +502,7 @@ impl Process {
         assert!(self.log_work.is_none(), "the log does one thing at a time");
         let work = match self.log_jobs.pop_front()? {
             LogJob::Compact(position) => LogWork::Compact(position),
+            LogJob::Purge(step) => LogWork::Purge(step),
             LogJob::Install(install) => LogWork::Install(install),
             LogJob::Persist(first) => {
                 let mut gathered = vec![first];
@@ -516,6 +523,7 @@ impl Process {
         match work {
             LogWork::Write(mut gathered) => self.log.write(&mut gathered),
             LogWork::Compact(position) => self.log.compact(position),
+            LogWork::Purge(step) => self.log.purge(step),
             LogWork::Install(install) => {
                 let input = self.log.start_after(install)?;
                 // If the marker stays, the next start removes it.

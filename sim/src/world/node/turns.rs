@@ -100,6 +100,8 @@ impl World {
         self.counters
             .add("admission: a release got a better rank", process.driver.releases_promoted() - releases_before);
         let due = clock.when(process.driver.next_deadline());
+        let since = process.batch_since.unwrap_or(now);
+        process.batch_since = process.driver.has_batch().then_some(since);
         let more = !process.inbox.is_empty();
         self.trace.note(now, 1, node as u64);
         self.checks.stepped(node, *generation, process.driver.core());
@@ -110,6 +112,9 @@ impl World {
         while let Some(request) = host.next().filter(|_| self.nodes[node].process.is_some()) {
             if let (HostRequest::Persist(job), Some(term)) = (&request, full_in) {
                 self.check_no_growth(node, term, &job.entries);
+            }
+            if let HostRequest::Persist(job) = &request {
+                self.checks.proposed(since, &job.entries);
             }
             self.execute_request(node, request);
         }
@@ -123,6 +128,7 @@ impl World {
         match request {
             HostRequest::Persist(job) => self.add_log_job(node, LogJob::Persist(job)),
             HostRequest::Compact(position) => self.add_log_job(node, LogJob::Compact(position)),
+            HostRequest::Purge(step) => self.add_log_job(node, LogJob::Purge(step)),
             HostRequest::Apply(job) => self.add_state_job(node, StateJob::Apply(job)),
             HostRequest::InstallSnapshot(install) => self.add_state_job(node, StateJob::Install(install)),
             HostRequest::Send(to, message, signed_vote) => self.send(node, to, message, &signed_vote),

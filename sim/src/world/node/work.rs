@@ -80,6 +80,7 @@ impl World {
                 self.counters.count("log: compacted");
                 self.trace.line(self.schedule.now(), format_args!("node {}: log compacted up to {position}", node + 1));
             }
+            LogWork::Purge(_) => {}
             LogWork::Install(install) => process.note_installed(install),
         }
         replaces

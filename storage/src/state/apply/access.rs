@@ -55,7 +55,8 @@ impl<'a, E: Engine> Run<'a, E> {
             Command::SetAlarm { .. }
             | Command::RevokeCertificates { .. }
             | Command::Migrate(_)
-            | Command::ReplaceSettings(_) => Ok(None),
+            | Command::ReplaceSettings(_)
+            | Command::History(_) => Ok(None),
             Command::Put(_)
             | Command::DeleteRange { .. }
             | Command::Transaction { .. }

@@ -85,17 +85,18 @@ impl<'a, E: Engine> Run<'a, E> {
     }
 
     /// Raises the oldest revision that can be read.
-    pub(super) fn compact(&mut self, requested: u64) -> Outcome {
+    pub(super) fn compact(&mut self, requested: u64) -> Result<Outcome, StateError> {
         let (current, compacted) = (self.progress.revision, self.cluster_meta.compacted);
         if requested > current {
-            return Outcome::RevisionFuture { requested, current };
+            return Ok(Outcome::RevisionFuture { requested, current });
         }
         if requested <= compacted {
-            return Outcome::RevisionCompacted { requested, compacted };
+            return Ok(Outcome::RevisionCompacted { requested, compacted });
         }
         self.cluster_meta.compacted = requested;
         self.writer.meta(meta::COMPACTED, &requested.to_be_bytes());
-        Outcome::Compacted { revision: requested }
+        self.times.compact(self.engine, requested, &mut self.writer)?;
+        Ok(Outcome::Compacted { revision: requested })
     }
 
     fn condition_holds(

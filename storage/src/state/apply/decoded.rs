@@ -83,7 +83,8 @@ impl<'a> DecodedRun<'a> {
                 | Command::SetAlarm { .. }
                 | Command::RevokeCertificates { .. }
                 | Command::Migrate(_)
-                | Command::ReplaceSettings(_) => {}
+                | Command::ReplaceSettings(_)
+                | Command::History(_) => {}
             }
         }
         keys.sort_unstable();

@@ -15,7 +15,7 @@
 //! | `change` | staging, committing and rolling back changes to keys |
 //! | `rows` | writing rows to the batch and to the hash |
 //! | `access` | permission checks, and changes to users and roles |
-//! | `control` | alarms, revocations of certificates, and settings |
+//! | `control` | alarms, revocations of certificates, settings, and the times of revisions |
 //! | `migration`, `cut_over` | the steps of a migration from etcd |
 //! | `large_delete` | deleting a range that is too large for the overlay |
 //! | `data`, `transaction`, `range`, `leases`, `sessions` | the commands |
@@ -55,6 +55,7 @@ mod sessions;
 mod transaction;
 
 pub(super) use access::AccessControl;
+pub use control::history::AGE_STEPS;
 pub(super) use decoded::DecodedRun;
 
 use super::engine::{Batch, Engine, EngineError, Table};
@@ -70,6 +71,7 @@ use super::tables::meta::{self, Progress};
 use super::tables::restrictions::Restrictions;
 use super::tables::session::Sessions;
 use super::tables::thresholds::Thresholds;
+use super::tables::times::{Mark, Times};
 use super::tables::usage::Usage;
 use super::work::{self, Work, rows_of};
 use crate::payload::{BatchItem, Command, InvalidCommand, Owner, StoredSettings, WorkKind};
@@ -121,6 +123,7 @@ pub(crate) struct InMemory {
     pub(crate) access: AccessControl,
     pub(crate) restrictions: Arc<Restrictions>,
     pub(crate) settings: Arc<StoredSettings>,
+    pub(crate) times: Times,
 }
 
 /// A run that is being applied.
@@ -152,6 +155,7 @@ pub(crate) struct Run<'a, E: Engine> {
     access: &'a mut AccessControl,
     restrictions: &'a mut Arc<Restrictions>,
     settings: &'a mut Arc<StoredSettings>,
+    times: &'a mut Times,
     usage: &'a Mutex<Usage>,
     is_deleting_many: &'a AtomicBool,
     /// Whether a migration has started or continued to copy keys in this run.
@@ -177,7 +181,8 @@ impl<'a, E: Engine> Run<'a, E> {
         run: &DecodedRun<'a>,
     ) -> Result<Run<'a, E>, StateError> {
         let engine = reader.engine();
-        let InMemory { leases, sessions, access, restrictions, settings } = in_memory;
+        let InMemory { leases, sessions, access, restrictions, settings, times } = in_memory;
+        times.begin_run();
         let bytes_hint = run.payload_bytes + run.commands.len() * BATCH_BYTES_PER_COMMAND;
         let mut started = Run {
             engine,
@@ -200,6 +205,7 @@ impl<'a, E: Engine> Run<'a, E> {
             access,
             restrictions,
             settings,
+            times,
             usage: reader.usage(),
             is_deleting_many: reader.begin_run(),
             has_copied: false,
@@ -254,6 +260,10 @@ impl<'a, E: Engine> Run<'a, E> {
                 break;
             }
             self.writer.start_entry(&self.progress.state_hash, *position);
+            if position.term != self.progress.applied.term {
+                self.times.begin_term(position.index, self.cluster_meta.time_ms, &mut self.writer);
+            }
+            let first_revision = self.progress.revision + 1;
             if let Some(time_ms) = time_ms.filter(|time_ms| *time_ms > self.cluster_meta.time_ms) {
                 self.cluster_meta.time_ms = time_ms;
                 self.writer.meta(meta::TIME, &time_ms.to_be_bytes());
@@ -276,6 +286,10 @@ impl<'a, E: Engine> Run<'a, E> {
                     self.work.add(kind, self.work_bytes() - before + 2 * returned as u64);
                 }
                 results.push(outcome);
+            }
+            if self.progress.revision >= first_revision {
+                let mark = Mark { revision: first_revision, time_ms: self.cluster_meta.time_ms };
+                self.times.record(mark, &mut self.writer);
             }
             first = *commands_end;
             self.progress.applied = *position;
@@ -408,7 +422,8 @@ impl<'a, E: Engine> Run<'a, E> {
             Command::Expire { leases_max, sessions_max, keys_max } => {
                 Ok(self.expire(*leases_max, *sessions_max, *keys_max)?)
             }
-            Command::Compact { revision } => Ok(self.compact(*revision)),
+            Command::Compact { revision } => Ok(self.compact(*revision)?),
+            Command::History(command) => Ok(self.maintain_history(*command)?),
             Command::OpenSession { ttl_ms, sessions_max, answers_max } => {
                 self.open_session(*ttl_ms, *sessions_max, *answers_max, owner)
             }

@@ -21,6 +21,7 @@ use crate::state::tables::meta;
 use crate::state::tables::session::{CallAction, ResponseLimits, response_row};
 use crate::state::tables::stored_response;
 use crate::state::tables::usage::SESSION_OWNER;
+use bytes::Bytes;
 
 impl<'a, E: Engine> Run<'a, E> {
     /// Applies a command, unless it has been applied before.
@@ -47,13 +48,32 @@ impl<'a, E: Engine> Run<'a, E> {
                 self.sessions.keep(call, answer, limits);
                 return Ok(outcome);
             }
-            Ok(CallAction::Duplicate(answer)) => answer,
-            Ok(CallAction::DuplicateInRow) => {
-                let row = self.engine.load(Table::Meta, &row_key)?;
-                row.ok_or_else(|| CorruptRow::new(Table::Meta, &row_key, LayoutError::Missing))?
-            }
+            Ok(CallAction::Duplicate(answer)) => Some(answer),
+            Ok(CallAction::DuplicateInRow) => None,
         };
-        Ok(stored_response::decode(&answer).map_err(|cause| CorruptRow::new(Table::Meta, &row_key, cause))?)
+        self.decode_response(&row_key, answer)
+    }
+
+    /// Decodes a stored response, and reads it from its row unless it is given.
+    fn decode_response(&self, row_key: &[u8], answer: Option<Bytes>) -> Result<Outcome, StateError> {
+        let answer = if answer.is_some() { answer } else { self.engine.load(Table::Meta, row_key)? };
+        let outcome = answer.ok_or(LayoutError::Missing).and_then(|answer| stored_response::decode(&answer));
+        Ok(outcome.map_err(|cause| CorruptRow::new(Table::Meta, row_key, cause))?)
+    }
+
+    /// Replaces the responses that may contain a compacted value. A retry of their commands is still not applied.
+    pub(super) fn forget_responses(&mut self) -> Result<(), StateError> {
+        for (id, sequence) in self.sessions.stored() {
+            let row_key = response_row(id, sequence);
+            let outcome = self.decode_response(&row_key, self.sessions.in_memory(id, sequence))?;
+            if outcome.has_value_before(self.cluster_meta.compacted) {
+                let oldest = sequence.saturating_add(1);
+                let answer = stored_response::encode(&Outcome::AnswerForgotten { sequence, oldest });
+                self.writer.hash_meta(&row_key, &answer);
+                self.sessions.replace(id, sequence, answer);
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn open_session(

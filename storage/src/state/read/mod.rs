@@ -9,4 +9,5 @@ pub(crate) mod pin;
 pub(crate) mod reader;
 mod recent;
 pub(crate) mod scan;
+pub(crate) mod timeline;
 pub(crate) mod walk;

@@ -147,6 +147,10 @@ impl<E: Engine> StateReader<E> {
         self.expire_pins("disk space is low", |_| true);
     }
 
+    pub(crate) fn end_pins_for_purge(&self) {
+        self.expire_pins("the compacted values are being purged", |_| true);
+    }
+
     /// Expires pins that were overtaken too long ago. `now` is the caller's monotonic clock.
     pub(crate) fn expire_old_pins(&self, now: Instant) {
         self.expire_pins("the scan has taken too long", |overtaken_at| {

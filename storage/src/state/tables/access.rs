@@ -249,7 +249,8 @@ impl Access {
             | Command::SetAlarm { .. }
             | Command::RevokeCertificates { .. }
             | Command::Migrate(_)
-            | Command::ReplaceSettings(_) => self.may_govern(user),
+            | Command::ReplaceSettings(_)
+            | Command::History(_) => self.may_govern(user),
         }
     }
 
@@ -414,7 +415,8 @@ pub fn named_leases(command: &Command<'_>, visit: &mut impl FnMut(u64)) {
         | Command::SetAlarm { .. }
         | Command::RevokeCertificates { .. }
         | Command::Migrate(_)
-        | Command::ReplaceSettings(_) => {}
+        | Command::ReplaceSettings(_)
+        | Command::History(_) => {}
     }
 }
 

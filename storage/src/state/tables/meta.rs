@@ -15,6 +15,7 @@
 //! | `lease-owner/…`, `session-owner/…`, `usage/…` | see `usage/mod.rs` |
 //! | `access…` | users and roles: see `access.rs` |
 //! | `alarms`, `migration`, `copied-changes`, `note/…`, `revoked/…` | see `restrictions.rs` |
+//! | `mark/…`, `marks`, `periods` | see `times/mod.rs` |
 //! | `cut-over` | see `cut_over.rs` |
 //! | `audit…` | the Merkle tree: see `state/audit/mod.rs` |
 //!

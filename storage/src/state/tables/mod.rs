@@ -11,4 +11,5 @@ pub(crate) mod restrictions;
 pub(crate) mod session;
 pub(crate) mod stored_response;
 pub(crate) mod thresholds;
+pub(crate) mod times;
 pub(crate) mod usage;

@@ -14,6 +14,7 @@
 use super::cut_over::{CUT_OVER, CutOver, CutOverStage};
 use super::layout::LayoutError;
 use super::meta::{self, take_u64};
+use crate::payload::HistoryCommand;
 use crate::payload::{Alarm, AlarmKind, Command};
 use crate::state::engine::{Cursor, Engine, Snapshot, Table};
 use crate::state::error::{CorruptRow, StateError};
@@ -167,7 +168,7 @@ impl Restrictions {
             Command::Transaction { .. } | Command::DeleteRange { .. } | Command::RevokeLease { .. } => {
                 self.is_frozen().then_some(strictest)
             }
-            Command::Compact { .. } => {
+            Command::Compact { .. } | Command::History(HistoryCommand::CompactOlder { .. }) => {
                 self.has_alarm(AlarmKind::Corrupt).then_some(Restriction::Alarm(AlarmKind::Corrupt))
             }
             Command::RaiseFormat { .. }
@@ -180,7 +181,8 @@ impl Restrictions {
             | Command::SetAlarm { .. }
             | Command::RevokeCertificates { .. }
             | Command::Migrate(_)
-            | Command::ReplaceSettings(_) => None,
+            | Command::ReplaceSettings(_)
+            | Command::History(_) => None,
         }
     }
 

@@ -423,6 +423,31 @@ impl Sessions {
         assert!(before.is_none(), "a command was applied again although its answer was kept: {call:?}");
     }
 
+    /// Returns the session and the sequence number of every stored response.
+    pub(crate) fn stored(&self) -> Vec<(u64, u64)> {
+        self.sessions.iter().flat_map(|(id, session)| session.answers.keys().map(|sequence| (*id, *sequence))).collect()
+    }
+
+    /// Returns a stored response, unless it is only in its row.
+    pub(crate) fn in_memory(&self, id: u64, sequence: u64) -> Option<Bytes> {
+        match self.sessions.get(&id)?.answers.get(&sequence)? {
+            Answer::Inline(answer) => Some(answer.clone()),
+            Answer::Row => self.long_responses.get(&(id, sequence))?.clone(),
+        }
+    }
+
+    /// Replaces a stored response with a short one.
+    pub(crate) fn replace(&mut self, id: u64, sequence: u64, answer: Bytes) {
+        let stored = self.sessions.get_mut(&id).and_then(|session| session.answers.get_mut(&sequence));
+        let stored = stored.expect("only a stored response is replaced");
+        self.totals.remove(stored);
+        if std::mem::replace(stored, Answer::Inline(answer)) == Answer::Row {
+            self.long_responses.insert((id, sequence), None);
+        }
+        self.totals.add(stored);
+        self.changed.insert(id);
+    }
+
     /// The hashed part of a session: the key of its row, and the row without the responses. `None`
     /// if the session no longer exists.
     pub(crate) fn hashed(&self, id: u64) -> (SessionRow, Option<Vec<u8>>) {

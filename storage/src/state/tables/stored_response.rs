@@ -41,6 +41,8 @@ const FORMAT_RAISED: u8 = 21;
 const ACCESS_CHANGED: u8 = 22;
 const DENIED: u8 = 23;
 const QUOTA_EXCEEDED: u8 = 24;
+/// Replaces a response that a purge has discarded.
+const FORGOTTEN: u8 = 25;
 
 const DENIED_NO_USER: u8 = 1;
 const DENIED_NOT_ROOT: u8 = 2;
@@ -108,9 +110,9 @@ impl Encoder {
             Of::FormatRaised { format } => self.u8(FORMAT_RAISED).u32(*format),
             Of::AccessChanged { revision } => self.u8(ACCESS_CHANGED).u64(*revision),
             Of::QuotaExceeded { kind, subject, max } => self.u8(QUOTA_EXCEEDED).u8(kind.0).bytes(subject).u64(*max),
+            Of::AnswerForgotten { sequence, oldest } => self.u8(FORGOTTEN).u64(*sequence).u64(*oldest),
             Of::Denied(denied) => self.u8(DENIED).denied(denied),
             Of::SessionUnknown { .. }
-            | Of::AnswerForgotten { .. }
             | Of::AnswersFull { .. }
             | Of::AccessOutdated { .. }
             | Of::UserMissing
@@ -123,6 +125,7 @@ impl Encoder {
             | Of::Migrated
             | Of::MigrationRefused
             | Of::SettingsReplaced
+            | Of::HistoryMaintained
             | Of::Invalid { .. } => {
                 unreachable!("no session keeps {outcome:?}: the command was not applied, or has no session")
             }
@@ -233,6 +236,7 @@ impl Decoder<'_> {
             QUOTA_EXCEEDED => {
                 Outcome::QuotaExceeded { kind: QuotaKind(self.u8()?), subject: self.bytes()?, max: self.u64()? }
             }
+            FORGOTTEN => Outcome::AnswerForgotten { sequence: self.u64()?, oldest: self.u64()? },
             DENIED => Outcome::Denied(self.denied()?),
             _ => return Err(LayoutError::Answer),
         })

@@ -1,6 +1,7 @@
 //! Opens, writes, compacts and resets the log.
 
 mod presence;
+pub(crate) mod purge;
 
 use super::background::Maintenance;
 use super::contents::{RecordItem, hard_state_violation};
@@ -38,6 +39,8 @@ pub struct SegmentedLog {
     high_water: HighWater,
     maintenance: Maintenance,
     presence: Presence,
+    /// The segments up to this one are removed instead of being recycled: see `purge.rs`.
+    purged_through: u64,
     bytes: Arc<AtomicU64>,
 }
 
@@ -95,6 +98,7 @@ impl SegmentedLog {
             high_water,
             maintenance,
             presence: Presence::new(disk),
+            purged_through: 0,
             bytes,
         };
         Ok((log, recovered))
@@ -103,13 +107,17 @@ impl SegmentedLog {
     /// Writes `parts` durably as one write, and raises the high-water mark. After a failure, always
     /// fails.
     fn commit(&mut self, parts: Vec<Part<'_>>, last: LogIndex) -> Result<(), LogError> {
-        self.shared.poison.check()?;
-        self.try_commit(parts, last).inspect_err(|error| self.shared.poison.record(error))
+        self.commit_in(false, parts, last)
     }
 
-    fn try_commit(&mut self, mut parts: Vec<Part<'_>>, last: LogIndex) -> Result<(), LogError> {
+    fn commit_in(&mut self, new_segment: bool, parts: Vec<Part<'_>>, last: LogIndex) -> Result<(), LogError> {
+        self.shared.poison.check()?;
+        self.try_commit(new_segment, parts, last).inspect_err(|error| self.shared.poison.record(error))
+    }
+
+    fn try_commit(&mut self, new_segment: bool, mut parts: Vec<Part<'_>>, last: LogIndex) -> Result<(), LogError> {
         let bytes: u64 = parts.iter().map(Part::span).sum();
-        if self.segments.back().is_none_or(|segment| self.offset + bytes > segment.header.length) {
+        if new_segment || self.segments.back().is_none_or(|segment| self.offset + bytes > segment.header.length) {
             let head = self.roll(bytes)?;
             parts.insert(0, Part::Head(head));
         }
@@ -188,12 +196,16 @@ impl SegmentedLog {
         let active = self.segments.back().expect("something was written").header.sequence;
         let needed = self.shared.contents().oldest_segment().unwrap_or(active);
         let mut files = Vec::new();
+        let is_purging = self.segments.front().is_some_and(|oldest| oldest.header.sequence <= self.purged_through);
         while self.segments.front().is_some_and(|segment| segment.header.sequence < needed) {
             let segment = self.segments.pop_front().expect("looked at above");
             files.push((segment.name.clone(), segment.header.length));
         }
         if !files.is_empty() {
-            self.maintenance.retire(files);
+            self.maintenance.retire(files, !is_purging);
+            if is_purging {
+                self.maintenance.wait();
+            }
         }
     }
 }
@@ -257,6 +269,10 @@ impl LogStore for SegmentedLog {
 
     fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
+    }
+
+    fn purge(&mut self, step: purge::PurgeStep) -> Result<(), LogError> {
+        self.purge_step(step)
     }
 
     fn find_displaced(&mut self) -> Result<Option<PathBuf>, LogError> {

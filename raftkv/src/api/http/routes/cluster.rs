@@ -15,6 +15,7 @@ use serde::Serialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use storage::internal::HistoryCommand;
 use storage::internal::{BatchDecoder, Command};
 use storage::state::AuditRecord;
 use storage::wal::{LogError, LogReader};
@@ -197,6 +198,9 @@ fn name(command: &Command<'_>) -> &'static str {
         Command::RevokeCertificates { .. } => "revoke certificates",
         Command::Migrate(_) => "migrate",
         Command::ReplaceSettings(_) => "change settings",
+        Command::History(HistoryCommand::SetClock { .. }) => "set clock",
+        Command::History(HistoryCommand::CompactOlder { .. }) => "compact",
+        Command::History(HistoryCommand::ForgetResponses) => "purge",
     }
 }
 

@@ -4,6 +4,7 @@
 //! write conditional.
 
 use super::sessions::session_call;
+use super::times::Point;
 use super::transactions;
 use crate::api::http::HttpApi;
 use crate::api::http::parameters::{Parameters, unescaped};
@@ -47,18 +48,20 @@ pub(crate) async fn get(
 ) -> Result<Response, Problem> {
     let mut parameters = Parameters::of(&uri)?;
     let key = key_of(&uri)?;
-    let mut get = Get::new(key.clone()).level(parameters.level()?);
-    if let Some(revision) = parameters.number("rev")? {
+    let (level, point) = (parameters.level()?, Point::of(&mut parameters)?);
+    parameters.finish()?;
+    let (revision, mut response_headers) = point.resolve(&api, level).await?;
+    let mut get = Get::new(key.clone()).level(level);
+    if let Some(revision) = revision {
         get = get.at_revision(revision);
     }
-    parameters.finish()?;
+
     let response = api.caller.call(client.sender(), Request::Get(get.into_wire())).await;
     let transport::Response::Get(reply) = response else { return Err(Problem::refused(response)) };
     let Some(kv) = reply.kv else {
         let detail = format!("key not found: {}", quoted(&key));
         return Err(Problem::new(StatusCode::NOT_FOUND, "key_not_found", detail));
     };
-    let mut response_headers = HeaderMap::new();
     response_headers.insert(header::ETAG, etag(kv.mod_revision));
     response_headers.insert(REVISION, revision_of(reply.header).into());
     response_headers.insert(CREATE_REVISION, kv.create_revision.into());

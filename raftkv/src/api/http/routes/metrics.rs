@@ -329,6 +329,11 @@ impl Scrape {
             "Time of the latest backup as a Unix timestamp, or 0 if there is none",
             diagnostics.health.last_backup().unwrap_or(0),
         );
+        self.gauge(
+            "backed_up_through_timestamp_seconds",
+            "Time up to which a continuous backup has all changes as a Unix timestamp, or 0 if there is none",
+            diagnostics.health.backed_up_through().unwrap_or(0),
+        );
         let dropped = diagnostics.pipeline.access_log().dropped_lines();
         self.counter("dropped_access_log_lines", "Number of lines that are missing from the access log", dropped);
         let assessment = diagnostics.health.assessment();

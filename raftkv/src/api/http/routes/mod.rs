@@ -10,6 +10,7 @@ pub(crate) mod metrics;
 pub(crate) mod node;
 pub(crate) mod ranges;
 pub(crate) mod sessions;
+pub(crate) mod times;
 pub(crate) mod transactions;
 pub(crate) mod usage;
 pub(crate) mod watches;

@@ -1,5 +1,6 @@
 //! `/v1/range`: a range of keys as one JSON object, which is streamed while the keys are read.
 
+use super::times::Point;
 use crate::api::http::HttpApi;
 use crate::api::http::parameters::Parameters;
 use crate::api::http::problem::Problem;
@@ -11,7 +12,7 @@ use axum::http::{Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use protocol::internal::formats::{self, SORTS, sort_by, write_line};
-use protocol::kv::{KeyValue, Scan};
+use protocol::kv::{KeyValue, Level, Scan};
 use std::fmt::Write as _;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -23,8 +24,9 @@ pub(crate) async fn range(
     Extension(client): Extension<ApiClient>,
     uri: Uri,
 ) -> Result<Response, Problem> {
-    let (scan, parts) = scan(&uri)?;
-    let request = scan.to_wire();
+    let (scan, parts, point, level) = scan(&uri)?;
+    let (revision, headers) = point.resolve(&api, level).await?;
+    let request = wire::ScanRequest { revision, ..scan.to_wire() };
     let scan = |replies| api.caller.pipeline().scan(client.sender(), request.clone(), replies);
     let StartedResponse { first, rest } = begin(scan).await?;
     let revision = first.header.unwrap_or_default().revision;
@@ -32,21 +34,20 @@ pub(crate) async fn range(
     let mut start = format!("{{\"revision\":{revision},\"kvs\":[").into_bytes();
     start.extend(writer.reply(first));
     let body = body_of(start.into(), (writer, rest), next);
-    Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
+    Ok((headers, [(header::CONTENT_TYPE, "application/json")], body).into_response())
 }
 
-fn scan(uri: &Uri) -> Result<(Scan, formats::Parts), Problem> {
+fn scan(uri: &Uri) -> Result<(Scan, formats::Parts, Point, Level), Problem> {
     let mut parameters = Parameters::of(uri)?;
-    let mut scan = Scan::new(parameters.range()?).level(parameters.level()?);
+    let (range, level) = (parameters.range()?, parameters.level()?);
+    let mut scan = Scan::new(range).level(level);
     if let Some(limit) = parameters.number("limit")? {
         if limit == 0 {
             return Err(Problem::invalid("`limit` must be at least 1; use count_only to get only the number of keys"));
         }
         scan = scan.limit(limit);
     }
-    if let Some(revision) = parameters.number("rev")? {
-        scan = scan.at_revision(revision);
-    }
+    let point = Point::of(&mut parameters)?;
     if let Some(by) = parameters.parsed("sort", |word| sort_by(word).ok_or_else(|| SORTS.to_owned()))? {
         scan = scan.sort_by(by);
     }
@@ -58,7 +59,9 @@ fn scan(uri: &Uri) -> Result<(Scan, formats::Parts), Problem> {
     }
     let keys_only = parameters.flag("keys_only")?;
     parameters.finish()?;
-    Ok(if keys_only { (scan.keys_only(), formats::Parts::KeyOnly) } else { (scan, formats::Parts::KeyAndValue) })
+    let (scan, parts) =
+        if keys_only { (scan.keys_only(), formats::Parts::KeyOnly) } else { (scan, formats::Parts::KeyAndValue) };
+    Ok((scan, parts, point, level))
 }
 
 /// Writes the JSON response piece by piece.

@@ -6,6 +6,7 @@
 //! `id`. If the stream is interrupted within such a revision, all events of that revision are
 //! therefore sent again.
 
+use super::times::Point;
 use crate::api::http::HttpApi;
 use crate::api::http::parameters::Parameters;
 use crate::api::http::problem::Problem;
@@ -21,6 +22,7 @@ use axum::http::{HeaderMap, HeaderName, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use protocol::kv::Level;
 use protocol::kv::Watch;
 use replica::internal::watch::WatchSink;
 use std::fmt::Write as _;
@@ -41,9 +43,10 @@ pub(crate) async fn watch(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
+    let (watch, at_headers) = request(&api, &uri, &headers).await?;
     let request = wire::WatchRequest {
         progress_interval_ms: u64::try_from(PROGRESS_INTERVAL.as_millis()).expect("it is a short time"),
-        ..request(&uri, &headers)?.to_wire()
+        ..watch.to_wire()
     };
     let key = request.range.as_ref().map_or(&[][..], |range| &range.start);
     let slot = match api.caller.pipeline().admit_watch(client.sender(), &api.caller.node().limits.http_watches, key) {
@@ -58,25 +61,28 @@ pub(crate) async fn watch(
     let leaderless = Box::pin(leaderless(api.role.clone(), api.caller.node().settings.timeout_reader()));
     let body = body_of(first, Some(Rest { events: rest, leaderless, _slot: slot }), next);
     let response_headers = [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-cache")];
-    Ok((response_headers, body).into_response())
+    Ok((at_headers, response_headers, body).into_response())
 }
 
-fn request(uri: &Uri, headers: &HeaderMap) -> Result<Watch, Problem> {
+async fn request(api: &HttpApi, uri: &Uri, headers: &HeaderMap) -> Result<(Watch, HeaderMap), Problem> {
     let mut parameters = Parameters::of(uri)?;
     let mut watch = Watch::range(parameters.range()?);
-    let from = parameters.number("rev")?;
+    let point = Point::of(&mut parameters)?;
     let resumed = headers.get(LAST_EVENT_ID).filter(|id| !id.is_empty()).map(|id| {
         let next = id.to_str().ok().and_then(|id| id.parse::<u64>().ok()?.checked_add(1));
         next.ok_or_else(|| Problem::invalid("Last-Event-ID must be the ID of an event from this watch"))
     });
-    if let Some(from) = resumed.transpose()?.or(from) {
-        watch = watch.from_revision(from);
-    }
+    let point = resumed.transpose()?.map_or(point, Point::Revision);
     if parameters.flag("previous")? {
         watch = watch.with_previous();
     }
     parameters.finish()?;
-    Ok(watch)
+    let (revision, at_headers) = point.resolve(api, Level::Linearizable).await?;
+    if let Some(revision) = revision {
+        // The changes of the revision at that time had already happened.
+        watch = watch.from_revision(revision + u64::from(matches!(point, Point::Time(_))));
+    }
+    Ok((watch, at_headers))
 }
 
 /// The state of a watch after its first event.

@@ -6,6 +6,7 @@ use crate::consensus::driver::{ApplyJob, Measurements, PersistJob, ReadWaiter};
 use bytes::Bytes;
 use protocol::internal::replica::ReplicaMessage;
 use raft::{Changed, Instant, LogIndex, LogPosition, Membership, Message, NodeId, RepairId};
+use storage::internal::PurgeStep;
 use storage::state::LeaseStatus;
 
 /// Performs the I/O that the driver requests. Only two methods may block.
@@ -29,6 +30,9 @@ pub trait Host {
     fn install_snapshot(&mut self, install: raft::InstallSnapshot);
     /// Drops the log up to `position`; report with [`Input::Compacted`].
     fn compact(&mut self, position: LogPosition);
+    /// Does a step of a purge after the earlier jobs of the log; report with [`Input::PurgeStepDone`]. Only a
+    /// host that sends [`Input::PurgeLog`] needs it.
+    fn purge_log(&mut self, _step: PurgeStep) {}
     /// Asks RocksDB to flush in the background, and reports the flushed index with
     /// [`Input::Flushed`].
     fn request_flush(&mut self);
@@ -42,7 +46,7 @@ pub trait Host {
     /// is created and whenever either changes. The node keeps links to the members of both.
     fn membership(&mut self, effective: &Membership, committed: &Membership);
     /// Returns the wall clock time in milliseconds since 1970. It may be wrong and may jump. It
-    /// only initializes the time of a cluster that has none yet.
+    /// dates revisions, and initializes the time of a cluster that has none yet.
     fn wall_clock_ms(&mut self) -> u64;
     /// Durably records that this node is repaired, and reports with [`Input::Repaired`].
     fn repaired(&mut self);

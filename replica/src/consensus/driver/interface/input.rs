@@ -1,6 +1,6 @@
 //! All events that reach the driver.
 
-use crate::consensus::driver::{AuditEdit, AuditWaiter, ReadRefusal, RecordWaiter, WriteRefusal};
+use crate::consensus::driver::{AuditEdit, AuditWaiter, PurgeWaiter, ReadRefusal, RecordWaiter, WriteRefusal};
 use crate::consensus::driver::{
     ChangeRequest, DriverStatus, ReadWaiter, SettingsEdit, SettingsWaiter, SpaceSample, StateFacts, TransferWaiter,
     WriteWaiter,
@@ -11,7 +11,7 @@ use protocol::InboundPermit;
 use protocol::internal::Source;
 use protocol::internal::replica::ReplicaMessage;
 use protocol::internal::settings::SettingValues;
-use raft::{Entry, LogIndex, LogMark, LogPosition, Membership, Message, NodeId, RepairId};
+use raft::{Entry, LogIndex, LogMark, LogPosition, Membership, Message, NodeId, RepairId, Term};
 use std::sync::Arc;
 use std::time::Duration;
 use storage::internal::{EncodedCommand, StoredSettings};
@@ -180,6 +180,22 @@ pub enum Input {
     SyncTime(Duration),
     /// The volume is smaller than it seemed, so at most this many bytes of log may be retained.
     RetainLog(u64),
+    /// A continuous backup has stored the log up to this index, and needs the later entries.
+    KeepLog {
+        /// The ID of the backup.
+        backup: u64,
+        /// The last entry that it has.
+        index: LogIndex,
+        /// Receives the term of that entry, unless the log has neither the entry nor its successor.
+        waiter: Box<dyn FnOnce(Option<Term>) + Send>,
+    },
+    /// Asks to remove all present entries from the files of the log.
+    PurgeLog(PurgeWaiter),
+    /// The log thread has done a step of a purge.
+    PurgeStepDone {
+        /// Bytes of log on disk.
+        log_bytes: u64,
+    },
     /// Asks to change the audit settings.
     ChangeAudit {
         /// The change.

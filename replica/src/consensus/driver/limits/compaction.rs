@@ -1,12 +1,12 @@
 //! Automatic compaction: the leader proposes to discard old revisions, by count or by age.
 //!
 //! Retention by count keeps the newest revisions. Retention by age keeps everything that was
-//! readable at some moment within the configured age. To find these revisions, each node regularly
-//! records its newest revision together with the time. The record that has just reached the
-//! configured age names the oldest revision to keep. All nodes keep these records, so a new leader
-//! need not wait to collect them. A node that has just started discards nothing by age until its
-//! records are old enough. If both a count and an age are configured, a revision is kept if either
-//! setting keeps it.
+//! readable at some moment within the configured age. If both a count and an age are configured, a
+//! revision is kept if either setting keeps it.
+//!
+//! The state knows the cluster time of every revision, so the leader only proposes the age, and the state
+//! machine finds the revision. Before format 7, and for early compaction, each node relies on its own
+//! records of its newest revision instead (`revision_times.rs`). These records begin when the node starts.
 //!
 //! A compaction costs a log entry and a flush on every node. It is therefore proposed only ten to twenty
 //! times per retention period. Between compactions, the history can be up to a tenth longer than
@@ -17,18 +17,23 @@
 //! the space. Once writes are refused, it discards everything at once. In both cases, revisions stay
 //! readable for the minimum age.
 //!
-//! Ages are measured by the driver's monotonic clock, so setting the wall clock discards nothing.
+//! Ages are measured by monotonic clocks, so setting a wall clock discards nothing. Time without a leader
+//! does not count.
 
 use super::quota::Quota;
 use super::revision_times::RevisionTimes;
-use crate::consensus::driver::{Driver, Host};
+use crate::consensus::driver::{Driver, Host, WriteOutcome, WriteWaiter};
+use protocol::internal::milliseconds;
 use raft::{Instant, Term};
 use std::time::Duration;
-use storage::internal::Command;
+use storage::internal::{AGE_STEPS, Command, FORMAT_WITH_TIMES, HistoryCommand, Outcome};
 use storage::state::FORMAT_WITH_TRANSACTIONS;
 
 /// The number of compactions while as many revisions are written as are kept.
 const STEPS: u64 = 10;
+/// A leader proposes the compaction by age at least this often. That also writes the cluster time to the log,
+/// which an idle cluster would otherwise lose in a restart.
+const AGE_INTERVAL_MAX: Duration = Duration::from_secs(600);
 /// The time between two early compactions. The last node begins to free space after 14 seconds.
 const EARLY_INTERVAL: Duration = Duration::from_secs(20);
 /// That time while writes are refused.
@@ -103,6 +108,8 @@ struct Compaction {
     last_proposed: Option<(u64, Term)>,
     /// When this node has last proposed an early compaction.
     early_at: Option<Instant>,
+    /// When this node has last proposed a compaction by age.
+    by_age_at: Option<Instant>,
 }
 
 impl Compaction {
@@ -138,6 +145,23 @@ impl Compaction {
 }
 
 impl<H: Host> Driver<H> {
+    /// Proposes to compact the revisions that have exceeded their age, if there is such a limit.
+    pub(in crate::consensus::driver) fn compact_by_age(&mut self, now: Instant) {
+        let SpaceLimits { keep_age, keep_revisions, .. } = self.space.compaction.retention.limits;
+        let is_possible = self.formats.in_effect >= FORMAT_WITH_TIMES && self.has_settled_settings();
+        let Some(age) = keep_age.filter(|_| is_possible) else { return };
+        let command =
+            HistoryCommand::CompactOlder { age_ms: milliseconds(age), keep_revisions: keep_revisions.unwrap_or(0) };
+        let waiter: WriteWaiter = Box::new(|result| {
+            if let Ok(WriteOutcome { outcome: Outcome::Compacted { revision }, .. }) = result {
+                tracing::info!(revision, "compacting old revisions");
+            }
+        });
+        if self.propose_internal_for(now, &Command::History(command), waiter).is_some() {
+            self.space.compaction.by_age_at = Some(now);
+        }
+    }
+
     /// Records a new sample, and proposes a compaction if this node is the leader and one is due.
     pub(in crate::consensus::driver) fn on_space(&mut self, now: Instant, sample: SpaceSample) {
         self.space.quota.sampled(sample.bytes);
@@ -147,10 +171,18 @@ impl<H: Host> Driver<H> {
         if !self.has_settled_settings() || self.formats.in_effect < FORMAT_WITH_TRANSACTIONS {
             return;
         }
+        let keep_age = self.space.compaction.retention.limits.keep_age;
+        let dated_age = keep_age.filter(|_| self.formats.in_effect >= FORMAT_WITH_TIMES);
+        if let Some(age) = dated_age.filter(|_| sample.revision > sample.compacted.max(1)) {
+            let interval = Duration::from_millis(milliseconds(age) / AGE_STEPS).min(AGE_INTERVAL_MAX);
+            if self.space.compaction.by_age_at.is_none_or(|at| now.since(at) >= interval) {
+                self.compact_by_age(now);
+            }
+        }
         let (Space { quota, is_disk_low, compaction }, term) = (&self.space, self.node.status().term);
         let is_full = quota.refusal().is_some();
         let is_short = is_full || *is_disk_low || quota.is_nearly_used();
-        let regular = compaction.due(now, &sample, term);
+        let regular = compaction.due(now, &sample, term).filter(|_| dated_age.is_none());
         let early =
             compaction.due_early(now, &sample, term, is_full).filter(|early| is_short && Some(*early) > regular);
         let Some(revision) = early.or(regular) else { return };

@@ -9,10 +9,13 @@
 //! catch up only if its link carries data faster than clients write it. In that case, the data
 //! written during the transfer is smaller than the state. The factor of two allows for the
 //! compression of the state.
+//!
+//! Within the same limit, any node keeps the entries that a continuous backup has not stored yet, unless disk
+//! space is short.
 
 use crate::consensus::driver::{Driver, Host};
-use raft::{LogIndex, LogPosition, NodeId, PeerProgress, Replication};
-use std::collections::BTreeSet;
+use raft::{Instant, LogIndex, LogPosition, NodeId, PeerProgress, Replication, Term};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The log keeps this many entries that RocksDB has flushed, so that a follower that is slightly
@@ -21,17 +24,28 @@ const RETAINED_ENTRIES: u64 = 4096;
 /// The log is not retained for a follower that is silent for longer. On a saturated link, its
 /// responses can take much longer than an election timeout.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// The log is retained for a backup this long after its last request. That covers an outage of its destination.
+const BACKUP_SILENCE_MAX: Duration = Duration::from_secs(3600);
+/// Beyond this number of backups, the log is not retained for the one that has been silent the longest.
+const BACKUPS_MAX: usize = 16;
 
-/// The followers for which the log is kept.
+/// The followers and backups for which the log is kept.
 #[derive(Debug, Default)]
 pub(crate) struct LogRetention {
     /// The followers that needed a snapshot and have not caught up since.
     catching_up: BTreeSet<NodeId>,
+    /// When each backup has last asked, and the last entry that it had.
+    backups: BTreeMap<u64, (Instant, LogIndex)>,
     /// The size of the state at the last sample.
     pub(crate) state_bytes: u64,
 }
 
 impl LogRetention {
+    /// Returns the last entry that all backups have.
+    pub(super) fn needed_by_backups(&self, now: Instant) -> Option<LogIndex> {
+        self.backups.values().filter(|(at, _)| now.since(*at) < BACKUP_SILENCE_MAX).map(|(_, index)| *index).min()
+    }
+
     /// Returns the last entry that may be dropped, given that everything up to `unneeded` would be
     /// dropped without followers that catch up.
     fn droppable(
@@ -59,8 +73,25 @@ impl<H: Host> Driver<H> {
         self.config.log_retained_bytes = self.config.log_retained_bytes.min(bytes);
     }
 
+    /// Retains the entries after `index` for a backup. Returns the term at that index.
+    pub(crate) fn keep_log_for_backup(&mut self, now: Instant, backup: u64, index: LogIndex) -> Option<Term> {
+        let backups = &mut self.retention.backups;
+        let term = self.node.log().term(index);
+        // A backup whose entries are gone has to start again anyway.
+        if term.is_none() || backup == 0 {
+            backups.remove(&backup);
+            return term;
+        }
+        backups.insert(backup, (now, index));
+        if backups.len() > BACKUPS_MAX {
+            let silent = backups.iter().min_by_key(|(_, (at, _))| *at).map(|(backup, _)| *backup);
+            backups.retain(|backup, _| Some(*backup) != silent);
+        }
+        term
+    }
+
     /// Drops the beginning of the log, if the log is too large.
-    pub(crate) fn compact_log(&mut self) {
+    pub(crate) fn compact_log(&mut self, now: Instant) {
         let (status, bytes_max) = (self.node.status(), self.config.log_retained_bytes);
         // With large entries fewer are kept, so that they take at most half of the configured log
         // size.
@@ -69,6 +100,9 @@ impl<H: Host> Driver<H> {
         let retained = RETAINED_ENTRIES.min(u64::try_from(in_half).unwrap_or(u64::MAX));
         let unneeded = LogIndex(self.applied.0.saturating_sub(retained));
         let droppable = self.retention.droppable(self.node.peer_progress(), unneeded, self.config.election_timeout);
+        self.retention.backups.retain(|_, (_, index)| index.next() >= status.log_first);
+        let of_backups = self.retention.needed_by_backups(now).filter(|_| !self.space.is_disk_low);
+        let droppable = of_backups.map_or(droppable, |index| index.min(droppable));
         if self.log_bytes <= bytes_max || self.compacting {
             return;
         }
@@ -83,6 +117,10 @@ impl<H: Host> Driver<H> {
         if status.installing_snapshot || up_to < status.log_first {
             return;
         }
+        self.compact_log_through(up_to);
+    }
+
+    pub(super) fn compact_log_through(&mut self, up_to: LogIndex) {
         if let Some(term) = self.node.log().term(up_to) {
             self.compacting = true;
             self.host.compact(LogPosition { term, index: up_to });

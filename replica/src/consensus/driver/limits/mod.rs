@@ -6,6 +6,7 @@ pub(super) mod backlog;
 pub(super) mod batching;
 pub(super) mod compaction;
 pub(super) mod cost_limits;
+pub(super) mod log_purge;
 pub(super) mod log_retention;
 pub(super) mod quota;
 pub(super) mod ranks;

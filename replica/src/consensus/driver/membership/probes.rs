@@ -100,12 +100,13 @@ impl<H: Host> Driver<H> {
         let commit_time = probe.commit_micros.map(Duration::from_micros);
         self.probes.peers.entry(from).or_default().report =
             Some((now, Report { commit_time, can_lead: probe.can_lead }));
-        let body = Some(Body::ProbeReply(ProbeReply { sent: probe.sent }));
+        let body = Some(Body::ProbeReply(ProbeReply { sent: probe.sent, wall_clock_ms: self.host.wall_clock_ms() }));
         self.host.send_to_replica(from, ReplicaMessage { term: self.node.status().term.0, body });
     }
 
     pub(in crate::consensus::driver) fn on_probe_reply(&mut self, now: Instant, from: NodeId, reply: ProbeReply) {
         let Some(sent_at) = self.timestamp_echoes.instant_of(now, reply.sent) else { return };
+        self.wall_clocks.on_reply(from, reply.wall_clock_ms, sent_at, now);
         let peer = self.probes.peers.entry(from).or_default();
         if peer.round_trips.len() == ROUND_TRIPS_MAX {
             peer.round_trips.pop_front();

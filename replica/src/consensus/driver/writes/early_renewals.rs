@@ -112,7 +112,8 @@ impl Hazards {
             | Command::CloseSession { .. }
             | Command::SetAlarm { .. }
             | Command::RevokeCertificates { .. }
-            | Command::ReplaceSettings(_) => {}
+            | Command::ReplaceSettings(_)
+            | Command::History(_) => {}
         }
     }
 

@@ -11,7 +11,7 @@ pub(super) mod forwarding;
 
 use super::limits::cost_limits::{Cost, CostLimits, LIMIT_TIME};
 use super::limits::ranks::Rank;
-use super::{Driver, EntryWaiters, Host, ORPHAN_TIMEOUT, WriteRefusal, WriteRequest};
+use super::{Driver, EntryWaiters, Host, ORPHAN_TIMEOUT, WriteRefusal, WriteRequest, WriteWaiter};
 use protocol::internal::CallerKey;
 use raft::{Event, Instant, LogIndex, LogPosition, ProposeError, Role, Term};
 use std::time::Duration;
@@ -30,6 +30,7 @@ impl<H: Host> Driver<H> {
         if let Err(refusal) = self.check_write(&request.command) {
             return (request.waiter)(Err(refusal));
         }
+        self.follow_wall_clock(now);
         let cost = self.cost_limits.cost(now, &request.command);
         let mut rank = caller.map_or(Rank::FIRST, |caller| self.ranks.record(now, caller, cost.weight()));
         if let Some(caller) = caller.filter(|_| request.command.may_release()) {
@@ -186,10 +187,19 @@ impl<H: Host> Driver<H> {
     /// Proposes an internal command of the leader as a separate entry. Returns its position, or
     /// `None` if the core rejects it.
     pub(super) fn propose_internal(&mut self, now: Instant, command: &Command<'_>) -> Option<LogPosition> {
+        // The next leader decides from the applied state, so nobody waits for this command.
+        self.propose_internal_for(now, command, Box::new(|_| {}))
+    }
+
+    pub(super) fn propose_internal_for(
+        &mut self,
+        now: Instant,
+        command: &Command<'_>,
+        waiter: WriteWaiter,
+    ) -> Option<LogPosition> {
         self.propose_separately(now, |driver| {
             driver.batch.push(command);
-            // The next leader decides from the applied state, so nobody waits for this command.
-            driver.batch_waiters.push(Box::new(|_| {}));
+            driver.batch_waiters.push(waiter);
             driver.propose_batch(now);
         })
     }

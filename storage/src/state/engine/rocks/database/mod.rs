@@ -23,6 +23,7 @@
 
 mod ingest;
 mod level0;
+mod purge;
 
 use super::{RocksOptions, RocksStatistics};
 use crate::state::engine::throttle::Throttle;

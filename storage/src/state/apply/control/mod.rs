@@ -1,5 +1,7 @@
 //! Changes alarms, the revocations of certificates, and the settings of the cluster.
 
+pub(super) mod history;
+
 use super::{Run, overlay};
 use crate::payload::{Alarm, KeyRange, StoredSettings};
 use crate::state::engine::Engine;

@@ -20,11 +20,13 @@
 //!   even if it still considers itself the leader when it resumes.
 //!
 //! Caveats: the time falls behind wall clocks by the length of every period without a leader, so it
-//! is never shown as a date. A failover loses the time that has passed since the last batch.
+//! becomes a date only with the offset from `wall_clock.rs`. A failover loses the time that has passed since the last batch.
 //! `expiry.rs` keeps that interval short while a lease or session exists.
 //!
 //! Not covered: agreement on how fast time passes. If the leader's monotonic clock runs fast,
 //! leases expire correspondingly early, as in every system with leases.
+
+pub(super) mod wall_clock;
 
 use raft::{Instant, Term};
 use std::time::Duration;
@@ -59,12 +61,14 @@ impl ClusterClock {
 
     /// This node leads in `term`, and its state has an entry of that term, so it has everything
     /// that earlier leaders committed. `wall_clock_ms` counts only if the state has no time yet.
-    pub(super) fn lead(&mut self, now: Instant, term: Term, wall_clock_ms: u64) {
+    /// Returns whether the clock starts now.
+    pub(super) fn lead(&mut self, now: Instant, term: Term, wall_clock_ms: u64) -> bool {
         if self.leader_clock.is_some_and(|leader_clock| leader_clock.term == term) {
-            return;
+            return false;
         }
         let time = if self.applied.is_zero() { Duration::from_millis(wall_clock_ms) } else { self.applied };
         self.leader_clock = Some(LeaderClock { term, time, at: now });
+        true
     }
 
     /// Stops the clock, because this node is no longer the leader.

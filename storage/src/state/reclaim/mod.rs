@@ -51,6 +51,8 @@
 //! - The reclaimer does not know which spans have dead rows, so a pass also rewrites spans that
 //!   have no dead rows.
 
+pub(crate) mod purge;
+
 use super::engine::rocks::{KeySpan, RocksEngine, RocksStatistics};
 use super::engine::throttle::{SLEEP_FACTOR, Throttle, ThrottledWork};
 use super::engine::{Engine, Table};

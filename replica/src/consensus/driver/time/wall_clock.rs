@@ -1,0 +1,104 @@
+//! Records in the log how the cluster time relates to the wall clock (`docs/decisions/0035-times.md`).
+//!
+//! A leader proposes the offset between the two as soon as it knows the cluster time, and again whenever the
+//! offset has changed. It does not simply trust its own wall clock. The replies to its probes carry the clocks
+//! of the other voters, and a reading on which a majority agrees is *confirmed*.
+
+use crate::consensus::driver::{Driver, Host};
+use raft::{Instant, NodeId, Term};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use storage::internal::{Command, FORMAT_WITH_TIMES, HistoryCommand};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Two clocks agree if they differ by at most this much. A reading of another voter is no more exact.
+const AGREEMENT_MS: u64 = 500;
+/// A smaller change of the leader's own clock is not recorded.
+const OWN_TOLERANCE_MS: u64 = 100;
+
+/// What the driver knows about wall clocks. A *reading* is a wall clock minus this node's monotonic clock.
+#[derive(Debug, Default)]
+pub(in crate::consensus::driver) struct WallClocks {
+    checked_at: Option<Instant>,
+    /// The last proposal of this node.
+    recorded: Option<Recorded>,
+    /// The latest reading of each peer. It stays valid while the peer is down.
+    peers: BTreeMap<NodeId, i64>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Recorded {
+    term: Term,
+    offset_ms: i64,
+    is_confirmed: bool,
+}
+
+impl WallClocks {
+    /// Records a peer's wall clock from the reply to a probe.
+    pub(in crate::consensus::driver) fn on_reply(
+        &mut self,
+        peer: NodeId,
+        wall_ms: u64,
+        sent_at: Instant,
+        now: Instant,
+    ) {
+        let round_trip = now.since(sent_at);
+        if wall_ms > 0 && round_trip <= Duration::from_millis(AGREEMENT_MS) {
+            self.peers.insert(peer, reading(wall_ms, sent_at + round_trip / 2));
+        }
+    }
+
+    /// Returns a reading on which a majority agrees, preferring this node's own.
+    fn confirmed(&self, own: i64, voters: &[NodeId]) -> Option<i64> {
+        let all = || std::iter::once(own).chain(self.peers.values().copied());
+        let support = |one: &i64| all().filter(|other| other.abs_diff(*one) <= AGREEMENT_MS).count();
+        all().find(|one| support(one) > (voters.len() / 2).max(1))
+    }
+}
+
+impl<H: Host> Driver<H> {
+    /// Proposes the offset if it has changed. Writes that arrive afterwards get the new offset.
+    pub(in crate::consensus::driver) fn follow_wall_clock(&mut self, now: Instant) {
+        if self.wall_clocks.checked_at.is_none_or(|at| now.since(at) >= CHECK_INTERVAL) {
+            self.check_wall_clock(now);
+        }
+    }
+
+    #[cold]
+    pub(in crate::consensus::driver) fn check_wall_clock(&mut self, now: Instant) {
+        self.wall_clocks.checked_at = Some(now);
+        self.clock.advance(now);
+        let Some(time_ms) = self.clock.time_ms().filter(|_| self.formats.in_effect >= FORMAT_WITH_TIMES) else {
+            return;
+        };
+        let own = reading(self.host.wall_clock_ms(), now);
+        let status = self.node.status();
+        let (term, voters) = (status.term, status.membership.voters());
+        self.wall_clocks.peers.retain(|peer, _| voters.contains(peer));
+        let confirmed = self.wall_clocks.confirmed(own, voters);
+        let chosen = confirmed.unwrap_or(own);
+        let (offset_ms, is_confirmed) = (chosen.saturating_sub(reading(time_ms, now)), confirmed.is_some());
+        let tolerance_ms = if chosen == own { OWN_TOLERANCE_MS } else { AGREEMENT_MS };
+        let is_current = |it: Recorded| {
+            it.term == term && it.offset_ms.abs_diff(offset_ms) <= tolerance_ms && (it.is_confirmed || !is_confirmed)
+        };
+        if self.wall_clocks.recorded.is_some_and(is_current) {
+            return;
+        }
+        if self.propose_internal(now, &Command::History(HistoryCommand::SetClock { offset_ms, is_confirmed })).is_some()
+        {
+            self.wall_clocks.recorded = Some(Recorded { term, offset_ms, is_confirmed });
+            if chosen != own {
+                let ahead_ms = own.saturating_sub(chosen);
+                tracing::warn!(
+                    ahead_ms,
+                    "this node's clock differs from the clocks of a majority, which date the revisions instead"
+                );
+            }
+        }
+    }
+}
+
+fn reading(clock_ms: u64, now: Instant) -> i64 {
+    clock_ms.wrapping_sub(now.as_nanos() / 1_000_000).cast_signed()
+}
