@@ -76,6 +76,8 @@ async fn run(command: Command, globals: Globals) -> Result<(), Failure> {
         Command::Del(arguments) => kv::del::run(arguments, globals).await,
         Command::Scan(arguments) => kv::scan::run(arguments, globals).await,
         Command::History(arguments) => kv::history::run(arguments, globals).await,
+        Command::Diff(arguments) => commands::undo::diff::run(arguments, globals).await,
+        Command::Rollback(arguments) => commands::undo::rollback::run(arguments, globals).await,
         Command::Ttl(arguments) => kv::ttl::run(arguments, globals).await,
         Command::Txn(arguments) => kv::txn::run(arguments, globals).await,
         Command::Lease { command } => coordination::lease::run(command.unwrap_or(LeaseCommand::List), globals).await,

@@ -65,6 +65,19 @@ impl KeysArguments {
         }
     }
 
+    /// Returns the words that select the same keys in a shell command.
+    pub(crate) fn as_options(&self) -> String {
+        let word = |text: &OsString| quoted(text).trim_start_matches("-- ").to_owned();
+        match (&self.key, &self.prefix, self.range.as_deref()) {
+            (Some(key), _, _) => quoted(key),
+            (None, Some(prefix), _) if prefix.as_bytes().starts_with(b"-") => format!("--prefix={}", word(prefix)),
+            (None, Some(prefix), _) => format!("--prefix {}", word(prefix)),
+            (None, None, ends) => {
+                ends.into_iter().flatten().fold("--range".to_owned(), |words, end| words + " " + &word(end))
+            }
+        }
+    }
+
     pub(crate) fn range(&self) -> Result<Range, Failure> {
         let bytes = |argument: &OsString| bytes_of(argument.clone());
         match (&self.key, &self.prefix, self.range.as_deref()) {

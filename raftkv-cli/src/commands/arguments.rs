@@ -8,6 +8,7 @@ use crate::commands::coordination::{elect, lease, lock};
 use crate::commands::kv::{compact, del, export, get, history, import, migrate, put, scan, ttl, txn, watch};
 use crate::commands::local::{completions, context, man, shell};
 use crate::commands::tips;
+use crate::commands::undo::{diff, rollback};
 use crate::commands::usage::{du, quota, top};
 use crate::connection::globals::Globals;
 use crate::connection::settings::GivenFlags;
@@ -79,6 +80,8 @@ pub(crate) enum Command {
     Scan(scan::ScanArguments),
     Watch(watch::WatchArguments),
     History(history::HistoryArguments),
+    Diff(diff::DiffArguments),
+    Rollback(rollback::RollbackArguments),
     Ttl(ttl::TtlArguments),
     Txn(txn::TxnArguments),
     /// Manage leases

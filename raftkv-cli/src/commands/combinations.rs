@@ -11,7 +11,7 @@ const MODES: &[(&str, &str, &str)] = &[
     ("import", "FILE|-", "--leased --encoding --format --dry-run --prefix"),
     ("import", "--dry-run", "FILE|- --leased --encoding --format --prefix"),
     ("import", "--from-etcd", "--follow --prune --prefix --etcd-ca --etcd-cert --etcd-key --etcd-user"),
-    ("export", "FILE|-", "--prefix --rev --level --at-least-rev"),
+    ("export", "FILE|-", "--prefix --rev --at --level --at-least-rev"),
     ("export", "--to-etcd", "--prefix --etcd-ca --etcd-cert --etcd-key --etcd-user"),
     ("migrate", "--abort", "--from-etcd --etcd-ca --etcd-cert --etcd-key --etcd-user"),
     (
@@ -25,8 +25,8 @@ const MODES: &[(&str, &str, &str)] = &[
         "--from-etcd --dry-run --prefix --history-revisions --allow-open --certificate-users --allow-missing-passwords \
          --etcd-ca --etcd-cert --etcd-key --etcd-user",
     ),
-    ("scan", "--count", "--prefix --from --to --rev --level --at-least-rev"),
-    ("watch", "--exec", "KEY --prefix --range --from-rev --only --count"),
+    ("scan", "--count", "--prefix --from --to --rev --at --level --at-least-rev"),
+    ("watch", "--exec", "KEY --prefix --range --from-rev --at --only --count"),
     ("lock", "--try", "--ttl --grace CMD"),
     // The command itself rejects a VALUE, with its own advice.
     ("elect", "--observe", "VALUE"),

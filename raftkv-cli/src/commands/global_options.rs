@@ -42,6 +42,8 @@ pub(crate) fn uses_selected_cluster(command: &Command) -> bool {
         | Command::Scan(_)
         | Command::Watch(_)
         | Command::History(_)
+        | Command::Diff(_)
+        | Command::Rollback(_)
         | Command::Ttl(_)
         | Command::Txn(_)
         | Command::Lease { .. }

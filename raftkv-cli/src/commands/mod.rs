@@ -8,7 +8,9 @@ pub(crate) mod coordination;
 pub(crate) mod global_options;
 pub(crate) mod kv;
 pub(crate) mod local;
+pub(crate) mod times;
 pub(crate) mod tips;
+pub(crate) mod undo;
 pub(crate) mod usage;
 
 #[cfg(test)]

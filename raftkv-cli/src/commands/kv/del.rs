@@ -6,7 +6,7 @@ use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
 use crate::failure::{Code, Failure};
 use crate::options::{self, KeysArguments};
-use crate::output::Output;
+use crate::output::{Output, print_stderr};
 use crate::process::{confirmation, interrupt};
 use clap::Args;
 use client::internal::formats::{self, Parts};
@@ -14,10 +14,14 @@ use client::{Client, Delete, DeleteOutcome, Error};
 use serde_json::json;
 use std::io::{self, Write};
 
+/// After a delete of this many keys, the command says how to undo it.
+const LARGE_KEYS_MIN: u64 = 10;
+
 /// Delete one key or a range of keys
 ///
 /// Prints how many keys were deleted. With --prev it prints the deleted keys and values instead:
-/// `KEY<tab>VALUE` lines, or one JSON object per line.
+/// `KEY<tab>VALUE` lines, or one JSON object per line. After a delete of ten or more keys, standard error shows
+/// the `rollback` command that undoes it.
 ///
 /// Exits with code 3 if KEY does not exist. A prefix or range without keys is not an error, and
 /// prints 0. On a terminal, --prefix "" asks before it deletes all keys, and exits with code 8 unless
@@ -66,10 +70,18 @@ async fn delete(client: &Client, arguments: DelArguments, globals: &Globals) -> 
         delete = delete.with_previous();
     }
     let outcome = match (client.delete(delete).await, &arguments.keys.key) {
-        (Ok(outcome), _) => outcome,
+        (Ok(outcome), _) => {
+            print_undo(&arguments.keys, outcome.deleted, outcome.revision);
+            outcome
+        }
         (Err(Error::RangeTooLarge { keys_max, .. }), None) if !arguments.prev => {
             interrupt::listen()?;
-            range_deletion::delete(client, range, keys_max, interrupt::is_interrupted).await?
+            let mut first = None;
+            let on_step = |step: &DeleteOutcome| first = first.or((step.deleted > 0).then_some(step.revision));
+            let result = range_deletion::delete(client, range, keys_max, interrupt::is_interrupted, on_step).await;
+            // An operator who interrupts a delete probably wants to undo it.
+            first.inspect(|revision| print_undo(&arguments.keys, LARGE_KEYS_MIN, *revision));
+            result?
         }
         (Err(error @ Error::RangeTooLarge { .. }), None) => {
             return Err(Failure::from(error).with_next(
@@ -85,6 +97,13 @@ async fn delete(client: &Client, arguments: DelArguments, globals: &Globals) -> 
     let mut output = Output::escaping();
     output.write(|out| print(out, &outcome, arguments.prev, globals.output))?;
     output.finish()
+}
+
+/// `revision` is the first revision of the delete.
+fn print_undo(keys: &KeysArguments, deleted: u64, revision: u64) {
+    if deleted >= LARGE_KEYS_MIN {
+        print_stderr(&format!("to undo this delete: raftkv-cli rollback --rev {} {}", revision - 1, keys.as_options()));
+    }
 }
 
 /// An empty prefix often comes from a variable that is not set.

@@ -1,5 +1,6 @@
 //! `export`: writes all keys, or the keys with a prefix, as NDJSON at one revision.
 
+use crate::commands::times::revision_at;
 use crate::connection::connect;
 use crate::connection::globals::Globals;
 use crate::etcd::copy_out::copy_out;
@@ -25,7 +26,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 /// The progress bar is updated each time this many keys have been exported.
 const PROGRESS_EVERY: u64 = 256;
 /// The arguments that apply only to a file.
-const FILE_OPTIONS: [&str; 4] = ["file", "rev", "level", "at_least_rev"];
+const FILE_OPTIONS: [&str; 5] = ["file", "rev", "at", "level", "at_least_rev"];
 
 /// Export keys and values as NDJSON
 ///
@@ -55,6 +56,10 @@ pub(crate) struct ExportArguments {
     #[arg(long, value_name = "REVISION")]
     pub(crate) rev: Option<u64>,
 
+    /// Export the keys as they were at this time: 10m, "2 hours ago", 14:05, "2026-12-29 14:05", or RFC 3339
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, conflicts_with = "rev")]
+    pub(crate) at: Option<String>,
+
     #[command(flatten)]
     pub(crate) level: LevelArguments,
 
@@ -66,8 +71,11 @@ pub(crate) struct ExportArguments {
     pub(crate) etcd: EtcdOptions,
 }
 
-pub(crate) async fn run(arguments: ExportArguments, globals: &Globals) -> Result<(), Failure> {
+pub(crate) async fn run(mut arguments: ExportArguments, globals: &Globals) -> Result<(), Failure> {
     let client = connect::client(globals)?;
+    if let Some(time) = &arguments.at {
+        arguments.rev = Some(revision_at(&client, time, arguments.level.level()?).await?);
+    }
     let range = arguments.prefix.map_or_else(Range::all, |prefix| Range::prefix(bytes_of(prefix)));
     if let Some(endpoints) = &arguments.to_etcd {
         arguments.etcd.check_use_of_tls(endpoints)?;

@@ -1,5 +1,6 @@
 //! `get`: reads one key.
 
+use crate::commands::times::revision_at;
 use crate::connection::connect;
 use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
@@ -33,6 +34,7 @@ const DISPLAY_WIDTH_MAX: usize = 200;
   raftkv-cli get photo > photo.jpg
   raftkv-cli get color -o json
   raftkv-cli get color --rev 12 --meta
+  raftkv-cli get color --at 10m
   raftkv-cli get color --level stale=2s --endpoints n3:7420
   raftkv-cli get color --at-least-rev 12 --endpoints n3:7420")]
 pub(crate) struct GetArguments {
@@ -42,6 +44,10 @@ pub(crate) struct GetArguments {
     /// Read the value as it was at this revision
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) rev: Option<u64>,
+
+    /// Read the value as it was at this time: 10m, "2 hours ago", 14:05, "2026-12-29 14:05", or RFC 3339
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, conflicts_with = "rev")]
+    pub(crate) at: Option<String>,
     #[command(flatten)]
     pub(crate) level: LevelArguments,
     /// Print revisions and version to standard error
@@ -49,8 +55,11 @@ pub(crate) struct GetArguments {
     pub(crate) meta: bool,
 }
 
-pub(crate) async fn run(arguments: GetArguments, globals: &Globals) -> Result<(), Failure> {
+pub(crate) async fn run(mut arguments: GetArguments, globals: &Globals) -> Result<(), Failure> {
     let client = connect::client(globals)?;
+    if let Some(time) = &arguments.at {
+        arguments.rev = Some(revision_at(&client, time, arguments.level.level()?).await?);
+    }
     let mut get = Get::new(bytes_of(arguments.key.clone())).level(arguments.level.level()?);
     if let Some(revision) = arguments.level.at_least_rev {
         get = get.at_least_revision(revision);

@@ -10,14 +10,18 @@ use crate::options::{self, bytes_of};
 use crate::output::{Output, print_stderr, printable, table, write_table};
 use bytes::Bytes;
 use clap::Args;
-use client::internal::formats;
+use client::internal::admin::operations::{Times, TimesRequest};
+use client::internal::formats::{self, Zone};
 use client::{Client, Error, Get, KeyValue, Watch, WatchEvent};
 use comfy_table::Table;
+use serde_json::Value;
 use std::ffi::OsString;
 use std::time::Duration;
 
 /// The maximum display width of a value in the table.
-const DISPLAY_WIDTH_MAX: usize = 72;
+const DISPLAY_WIDTH_MAX: usize = 40;
+/// The most revisions whose times a node returns at once.
+const TIMES_AT_ONCE: usize = 1000;
 /// The history of a key that does not exist ends with a progress report, so this is how long the
 /// command takes for such a key.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
@@ -26,8 +30,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 ///
 /// Prints every put and delete of the key, oldest first, as far back as the history has not been
 /// compacted. If the output is not a terminal, each line is `REVISION<tab>put<tab>VALUE` or
-/// `REVISION<tab>delete`. -o json prints the same objects as `watch`. Exits with code 3 if the key
-/// has no history.
+/// `REVISION<tab>delete`. The table also shows when each change was written, and --times adds
+/// that as the second field of a line. -o json prints the same objects as `watch`, with the field `time`.
+/// Exits with code 3 if the key has no history.
 ///
 /// The node examines the changes of all keys since the last compaction, so the command takes longer
 /// in a store with many revisions.
@@ -39,6 +44,10 @@ pub(crate) struct HistoryArguments {
     /// The key, which may contain any bytes
     #[arg(value_parser = options::key())]
     key: OsString,
+
+    /// With -o plain: add the time of each change, in RFC 3339, or - if it is not known
+    #[arg(long)]
+    times: bool,
 }
 
 pub(crate) async fn run(arguments: HistoryArguments, globals: &Globals) -> Result<(), Failure> {
@@ -49,9 +58,9 @@ pub(crate) async fn run(arguments: HistoryArguments, globals: &Globals) -> Resul
     if oldest > 1 {
         print_stderr(&format!("the history before revision {oldest} has been compacted"));
     }
-    let mut changes = Changes::new(globals);
+    let mut changes = Changes::new(&client, globals, arguments.times);
     if let Some(kv) = first {
-        changes.add(&WatchEvent::Put { kv, previous: None })?;
+        changes.add_all(&[WatchEvent::Put { kv, previous: None }]).await?;
     }
     if oldest < last {
         let watch = Watch::key(key).from_revision(oldest + 1).with_progress().progress_every(PROGRESS_INTERVAL);
@@ -96,7 +105,7 @@ async fn replay(
                 .with_next("raftkv-cli status, to see which nodes respond; --timeout 30s, to wait longer"));
         };
         let batch = batch.map_err(failed)?;
-        batch.events.iter().filter(|event| event.revision() <= last).try_for_each(|event| changes.add(event))?;
+        changes.add_all(&batch.events[..batch.events.partition_point(|event| event.revision() <= last)]).await?;
         if batch.revision >= last {
             return Ok(());
         }
@@ -109,16 +118,58 @@ struct Changes {
     format: Format,
     rows: Table,
     is_empty: bool,
+    client: Client,
+    zone: Zone,
+    shows_times: bool,
+    /// Why a change has no time.
+    undated: Option<&'static str>,
 }
 
 impl Changes {
-    fn new(globals: &Globals) -> Changes {
+    fn new(client: &Client, globals: &Globals, with_times: bool) -> Changes {
         let output = Output::escaping();
         let format = output.format(globals);
-        Changes { output, format, rows: table(&["REVISION", "CHANGE", "VALUE"]), is_empty: true }
+        Changes {
+            output,
+            format,
+            rows: table(&["REVISION", "TIME", "CHANGE", "VALUE"]),
+            is_empty: true,
+            client: client.clone(),
+            zone: Zone::local().unwrap_or(Zone::UTC),
+            shows_times: with_times || format != Format::Plain,
+            undated: None,
+        }
     }
 
-    fn add(&mut self, event: &WatchEvent) -> Result<(), Failure> {
+    async fn add_all(&mut self, events: &[WatchEvent]) -> Result<(), Failure> {
+        for events in events.chunks(TIMES_AT_ONCE) {
+            let times_ms = if self.shows_times { self.times_of(events).await? } else { Vec::new() };
+            for (position, event) in events.iter().enumerate() {
+                self.add(event, times_ms.get(position).copied().filter(|time_ms| *time_ms > 0))?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn times_of(&mut self, events: &[WatchEvent]) -> Result<Vec<u64>, Failure> {
+        let revisions: Vec<u64> = events.iter().map(WatchEvent::revision).collect();
+        let times = match self.client.times(TimesRequest { revisions, ..TimesRequest::default() }).await {
+            Err(Error::Unsupported { .. }) => Times::default(),
+            times => times?,
+        };
+        if times.oldest_ms.is_none() {
+            self.undated = Some("revisions have no times until all members are upgraded");
+        } else if times.times_ms.contains(&0) {
+            self.undated = Some(if times.is_compacted {
+                "a change without a time is older than the compacted history"
+            } else {
+                "a change without a time was written before the upgrade that added times"
+            });
+        }
+        Ok(times.times_ms)
+    }
+
+    fn add(&mut self, event: &WatchEvent, time_ms: Option<u64>) -> Result<(), Failure> {
         self.is_empty = false;
         let revision = event.revision();
         let (change, value) = match event {
@@ -126,9 +177,17 @@ impl Changes {
             WatchEvent::Delete { .. } => ("delete", None),
         };
         match self.format {
-            Format::Json => self.output.write(|out| formats::write_event(out, event)),
+            Format::Json => {
+                let mut object: Value = serde_json::from_str(&formats::event_json(event)).expect("an event is JSON");
+                object["time"] = time_ms.map(formats::exact_date).into();
+                self.output.write(|out| writeln!(out, "{object}"))
+            }
             Format::Plain => self.output.write(|out| {
-                write!(out, "{revision}\t{change}")?;
+                write!(out, "{revision}\t")?;
+                if self.shows_times {
+                    write!(out, "{}\t", time_ms.map_or("-".to_owned(), |time_ms| self.zone.show_exactly(time_ms)))?;
+                }
+                write!(out, "{change}")?;
                 if let Some(value) = value {
                     out.write_all(b"\t")?;
                     out.write_all(value)?;
@@ -137,7 +196,8 @@ impl Changes {
             }),
             Format::Table => {
                 let value = printable(value.unwrap_or_default(), DISPLAY_WIDTH_MAX);
-                self.rows.add_row([revision.to_string(), change.to_owned(), value]);
+                let time = time_ms.map_or("-".to_owned(), |time_ms| self.zone.show(time_ms));
+                self.rows.add_row([revision.to_string(), time, change.to_owned(), value]);
                 Ok(())
             }
         }
@@ -147,6 +207,8 @@ impl Changes {
         if self.format == Format::Table {
             self.output.write(|out| write_table(out, &self.rows))?;
         }
-        self.output.finish()
+        self.output.finish()?;
+        self.undated.inspect(|cause| print_stderr(cause));
+        Ok(())
     }
 }

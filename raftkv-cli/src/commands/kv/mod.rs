@@ -7,6 +7,7 @@ pub(crate) mod get;
 pub(crate) mod history;
 pub(crate) mod import;
 pub(crate) mod migrate;
+mod purge;
 pub(crate) mod put;
 pub(crate) mod range_deletion;
 pub(crate) mod scan;

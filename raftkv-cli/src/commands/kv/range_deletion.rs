@@ -52,6 +52,7 @@ pub(crate) async fn delete<S: Store>(
     range: Range,
     keys_max: u64,
     is_interrupted: impl Fn() -> bool,
+    mut on_step: impl FnMut(&DeleteOutcome),
 ) -> Result<DeleteOutcome, Failure> {
     let mut rest = range;
     let mut total = DeleteOutcome { revision: 0, index: 0, deleted: 0, previous: Vec::new(), endpoint: Arc::default() };
@@ -75,6 +76,7 @@ pub(crate) async fn delete<S: Store>(
         let end = successor(last);
         match store.delete(Range::between(first.clone(), end.clone())).await {
             Ok(outcome) => {
+                on_step(&outcome);
                 total.deleted += outcome.deleted;
                 (total.revision, total.index, total.endpoint) = (outcome.revision, outcome.index, outcome.endpoint);
                 rest.start = end;
@@ -170,7 +172,7 @@ mod tests {
     async fn many_keys_go_in_steps_and_what_is_outside_stays() {
         let held = MemoryStore::new([1; 25], 8, 1000);
         held.keys.borrow_mut().insert("q".into(), 1);
-        let outcome = delete(&held, Range::prefix("p/"), 8, || false).await.unwrap();
+        let outcome = delete(&held, Range::prefix("p/"), 8, || false, |_| {}).await.unwrap();
         assert_eq!((outcome.deleted, outcome.revision), (25, 7));
         assert_eq!(*held.steps.borrow(), [4, 4, 4, 4, 4, 4, 1]);
         assert_eq!(held.keys.borrow().keys().collect::<Vec<_>>(), ["q"]);
@@ -180,7 +182,7 @@ mod tests {
     async fn large_values_make_steps_smaller_and_small_ones_larger_again() {
         let sizes = [60, 60, 500, 60].into_iter().chain([1; 12]);
         let held = MemoryStore::new(sizes, 8, 100);
-        let outcome = delete(&held, Range::all(), 8, || false).await.unwrap();
+        let outcome = delete(&held, Range::all(), 8, || false, |_| {}).await.unwrap();
         assert_eq!(outcome.deleted, 16);
         assert!(held.keys.borrow().is_empty());
         let steps = held.steps.borrow();
@@ -189,14 +191,14 @@ mod tests {
 
     #[tokio::test]
     async fn what_others_have_deleted_meanwhile_counts_for_nothing() {
-        let outcome = delete(&MemoryStore::new([], 8, 1000), Range::all(), 8, || false).await.unwrap();
+        let outcome = delete(&MemoryStore::new([], 8, 1000), Range::all(), 8, || false, |_| {}).await.unwrap();
         assert_eq!((outcome.deleted, outcome.revision), (0, 1));
     }
 
     #[tokio::test]
     async fn an_interrupt_ends_it_between_two_steps_and_says_how_far_it_got() {
         let held = MemoryStore::new([1; 25], 8, 1000);
-        let failure = delete(&held, Range::all(), 8, || held.steps.borrow().len() == 3).await.unwrap_err();
+        let failure = delete(&held, Range::all(), 8, || held.steps.borrow().len() == 3, |_| {}).await.unwrap_err();
         assert_eq!(failure.code, Code::Interrupted);
         assert_eq!(failure.cause, "interrupted; 12 keys were already deleted");
         assert_eq!(held.keys.borrow().len(), 13);
@@ -205,7 +207,7 @@ mod tests {
     #[tokio::test]
     async fn a_step_that_fails_says_how_far_it_got() {
         let held = MemoryStore { fails_after: 2, ..MemoryStore::new([1; 25], 8, 1000) };
-        let failure = delete(&held, Range::all(), 8, || false).await.unwrap_err();
+        let failure = delete(&held, Range::all(), 8, || false, |_| {}).await.unwrap_err();
         assert_eq!(failure.code, Code::OutcomeUnknown);
         assert!(failure.cause.ends_with("; 8 keys were already deleted"), "{}", failure.cause);
         assert_eq!(held.steps.borrow().len(), 2, "a step of unknown outcome was repeated");

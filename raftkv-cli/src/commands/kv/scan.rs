@@ -1,5 +1,6 @@
 //! `scan`: reads a range as a stream, in bounded memory.
 
+use crate::commands::times::revision_at;
 use crate::connection::connect;
 use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
@@ -99,6 +100,10 @@ pub(crate) struct ScanArguments {
     /// Read the keys as they were at this revision
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) rev: Option<u64>,
+
+    /// Read the keys as they were at this time: 10m, "2 hours ago", 14:05, "2026-12-29 14:05", or RFC 3339
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, conflicts_with = "rev")]
+    pub(crate) at: Option<String>,
     #[command(flatten)]
     pub(crate) level: LevelArguments,
 }
@@ -119,8 +124,11 @@ pub(crate) enum Sort {
     Value,
 }
 
-pub(crate) async fn run(arguments: ScanArguments, globals: &Globals) -> Result<(), Failure> {
+pub(crate) async fn run(mut arguments: ScanArguments, globals: &Globals) -> Result<(), Failure> {
     let client = connect::client(globals)?;
+    if let Some(time) = &arguments.at {
+        arguments.rev = Some(revision_at(&client, time, arguments.level.level()?).await?);
+    }
     if let Some(prefix) = &arguments.prefix {
         crate::options::warn_if_pattern(prefix);
     }
@@ -204,6 +212,7 @@ impl NextPage {
             None => format!("{flag} {key}"),
         };
         let rev = match arguments.rev {
+            Some(_) if arguments.at.is_some() => format!(", and with --rev {revision} instead of --at"),
             Some(_) => String::new(),
             None => format!(", and add --rev {revision} to read the same revision"),
         };
@@ -506,6 +515,7 @@ mod tests {
     #[test]
     fn flags_become_the_request() {
         let arguments = ScanArguments {
+            at: None,
             prefix: None,
             from: Some("a".into()),
             to: None,

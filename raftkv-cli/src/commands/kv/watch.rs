@@ -1,5 +1,6 @@
 //! `watch`: prints changes of keys as they happen.
 
+use crate::commands::times::revision_at;
 use crate::connection::connect;
 use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
@@ -9,7 +10,7 @@ use crate::output::{Output, print_stderr, printable};
 use crate::quoting::quoted;
 use clap::{Args, ValueEnum};
 use client::internal::formats;
-use client::{Watch, WatchEvent};
+use client::{Level, Watch, WatchEvent};
 use serde_json::json;
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};
@@ -66,6 +67,10 @@ pub(crate) struct WatchArguments {
     /// Start with the changes of this revision
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) from_rev: Option<u64>,
+
+    /// Start with the changes after this time: 10m, "2 hours ago", 14:05, "2026-12-29 14:05", or RFC 3339
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, conflicts_with = "from_rev")]
+    pub(crate) at: Option<String>,
     /// Watch only this kind of change
     #[arg(long, value_name = "KIND")]
     pub(crate) only: Option<Kind>,
@@ -92,7 +97,7 @@ pub(crate) enum Kind {
     Delete,
 }
 
-pub(crate) async fn run(arguments: WatchArguments, globals: &Globals) -> Result<(), Failure> {
+pub(crate) async fn run(mut arguments: WatchArguments, globals: &Globals) -> Result<(), Failure> {
     let client = connect::client(globals)?;
     if let Some(key) = arguments.keys.key.as_deref().filter(|key| key.as_bytes().ends_with(b"/")) {
         let key = quoted(key);
@@ -101,6 +106,9 @@ pub(crate) async fn run(arguments: WatchArguments, globals: &Globals) -> Result<
         ));
     }
     arguments.keys.warn_if_pattern();
+    if let Some(time) = &arguments.at {
+        arguments.from_rev = Some(revision_at(&client, time, Level::Linearizable).await? + 1);
+    }
     let failed = |error| Failure::of_watch(&error);
     let mut watch = client.watch(request(&arguments)?).await.map_err(failed)?;
     let mut output = Output::escaping();

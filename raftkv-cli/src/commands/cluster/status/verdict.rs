@@ -37,10 +37,16 @@ pub(super) fn headline(verdict: &Verdict, lines: &[MemberStatus]) -> String {
 
 /// Describes the latest backup, unless an outage may hide it.
 pub(super) fn last_backup(verdict: &Verdict) -> Option<String> {
+    let now = unix_seconds(SystemTime::now());
+    // A full backup that is newer than the changes belongs to a timer, so nothing follows the cluster any more.
+    if let Some(through) = verdict.backed_up_through.filter(|through| Some(through + 60) >= verdict.last_backup) {
+        let age = humantime::format_duration(Duration::from_secs(now.saturating_sub(through)));
+        return Some(format!("all changes are backed up until {}, {age} ago", date(through)));
+    }
     let Some(stored) = verdict.last_backup else {
         return verdict.failure().is_none_or(is_refusal).then(|| "no backup is on record".to_owned());
     };
-    let minutes = unix_seconds(SystemTime::now()).saturating_sub(stored) / 60;
+    let minutes = now.saturating_sub(stored) / 60;
     let age = humantime::format_duration(Duration::from_secs(minutes * 60));
     let age = if minutes == 0 { "less than a minute".to_owned() } else { age.to_string() };
     Some(format!("the last backup was stored at {}, {age} ago", date(stored)))

@@ -1,0 +1,44 @@
+//! The option `--at`, which names a revision by its time.
+
+use crate::failure::{Code, Failure};
+use crate::output::print_stderr;
+use client::internal::admin::operations::{Times, TimesRequest};
+use client::internal::formats::{Zone, parse_moment, unix_milliseconds};
+use client::{Client, Error, Level};
+use std::time::SystemTime;
+
+/// Returns the newest revision at a time, and prints which time and which revision that is.
+pub(crate) async fn revision_at(client: &Client, text: &str, level: Level) -> Result<u64, Failure> {
+    let zone = Zone::local().map_err(Failure::usage)?;
+    let parsed = parse_moment(text, unix_milliseconds(SystemTime::now()), Some(&zone));
+    let is_stale = matches!(level, Level::Stale { .. });
+    // The clock of this machine may be behind, and "now" must include the write that was just made.
+    let asked_ms = if text.trim().eq_ignore_ascii_case("now") { Some(u64::MAX) } else { parsed.clone().ok() };
+    let found = client.times(TimesRequest { at_ms: asked_ms, revisions: Vec::new(), is_stale }).await;
+    // A whole second is easier to type, and must not be before the exact time.
+    let oldest = |times: &Times| Some(zone.show(times.oldest_ms?.next_multiple_of(1000)));
+    let with_oldest = |cause: String, oldest: Option<String>| match oldest {
+        Some(oldest) => format!("{cause}; the oldest available time is {oldest}"),
+        None => cause,
+    };
+    let at_ms = parsed.map_err(|cause| Failure::usage(with_oldest(cause, found.as_ref().ok().and_then(oldest))))?;
+    let times = found.map_err(|error| {
+        let is_too_old = matches!(error, Error::Unsupported { .. });
+        let failure = Failure::from(error);
+        if is_too_old {
+            failure.with_next("upgrade all members, or name a revision instead of a time")
+        } else {
+            failure
+        }
+    })?;
+    let Some(revision) = times.revision else {
+        let cause = with_oldest(times.absence(at_ms, |time_ms| zone.show(time_ms)), oldest(&times));
+        return Err(Failure::new(Code::Other, cause).with_next(if times.is_compacted {
+            "use a later time, or restore a backup with raftkv restore".to_owned()
+        } else {
+            format!("use a later time, or name a revision from {} on instead", times.compacted.max(1))
+        }));
+    };
+    print_stderr(&format!("{} is revision {revision}", zone.show(at_ms)));
+    Ok(revision)
+}
