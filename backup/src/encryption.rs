@@ -55,7 +55,10 @@ fn recipient(key: &str) -> Option<Box<dyn Recipient>> {
 }
 
 /// Returns a reader for the plaintext of a file, which may or may not be encrypted.
-pub(crate) fn decrypted(mut input: BufReader<File>, identity: Option<&Path>) -> Result<Box<dyn BufRead>, ReadError> {
+pub(crate) fn decrypted(
+    mut input: impl BufRead + 'static,
+    identity: Option<&Path>,
+) -> Result<Box<dyn BufRead>, ReadError> {
     if !input.fill_buf()?.starts_with(MARK) {
         return Ok(Box::new(input));
     }

@@ -6,6 +6,7 @@
 
 #![forbid(unsafe_code)]
 
+mod changes;
 mod encryption;
 mod error;
 mod etcd_trailer;
@@ -22,5 +23,6 @@ pub use source::Source;
 /// What the other crates of raftkv need, but users do not. It may change in any release.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::changes::{SEALED_BYTES_MAX, seal, unseal};
     pub use crate::etcd_trailer::EtcdTrailer;
 }

@@ -28,11 +28,21 @@ impl Reader {
         }
         let file = File::open(path)?;
         let metadata = file.metadata()?;
-        let mut input = encryption::decrypted(BufReader::new(file), identity)?;
-        let header = Header::read(&mut input)?;
-        if metadata.is_file() && metadata.len() < header.file_bytes() {
+        let reader = Reader::of(file, identity)?;
+        if metadata.is_file() && metadata.len() < reader.header.file_bytes() {
             return Err(ReadError::Truncated);
         }
+        Ok(reader)
+    }
+
+    /// Like [`open`](Reader::open), for a stream.
+    ///
+    /// # Errors
+    /// When the header cannot be read.
+    #[doc(hidden)]
+    pub fn of(input: impl Read + 'static, identity: Option<&Path>) -> Result<Reader, ReadError> {
+        let mut input = encryption::decrypted(BufReader::new(input), identity)?;
+        let header = Header::read(&mut input)?;
         let buffer = vec![0; BLOCK_BYTES as usize + CHECKSUM_BYTES];
         Ok(Reader { offset: header.bytes(), header, input, buffer, next_block: 0 })
     }

@@ -72,7 +72,7 @@ fn main() {
         Command::Kubernetes(step) => commands::containers::kubernetes::run(&step),
         Command::Check(arguments) => commands::check::run(&arguments),
         Command::Join(arguments) => commands::join::run(&arguments),
-        Command::Backup(arguments) => commands::backup::run(&arguments, options),
+        Command::Backup(arguments) => commands::backup::run(arguments, options),
         Command::Restore(arguments) => commands::restore::run(&arguments),
         Command::Recover(arguments) => commands::recover::run(&arguments),
         Command::Repair(arguments) => commands::repair::run(&arguments),

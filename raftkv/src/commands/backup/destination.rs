@@ -6,27 +6,50 @@ use super::s3::{Bucket, Multipart};
 use anyhow::Context;
 use pki::internal::atomic_file::AtomicFile;
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::path::PathBuf;
 use tokio::runtime::Handle;
 use transport::NewFolder;
 
 /// The name prefix of a file that is still being written.
 const UNFINISHED: &str = ".raftkv-backup-";
+/// The same for a file of changes, which is written without the lock on the directory.
+const UNFINISHED_CHANGES: &str = ".raftkv-changes-";
 
 /// The directory or bucket that stores backups. Its methods block, and must be called in the
 /// context of a Tokio runtime.
-pub(super) enum Destination {
-    Folder { path: PathBuf, _lock: File, _new: NewFolder },
+pub(in crate::commands) enum Destination {
+    Folder { path: PathBuf, _exclusive: Option<(File, NewFolder)> },
     Bucket(Bucket),
 }
 
 impl Destination {
+    /// Opens a destination for a full backup. In a directory, only one is written at a time.
     pub(super) fn open(to: &str, with_role: bool) -> anyhow::Result<Destination> {
         match Location::parse(to)? {
             Location::Folder(path) => Destination::folder(path.into()),
             Location::Bucket { name, prefix } => Bucket::open(name, prefix, with_role).map(Destination::Bucket),
         }
+    }
+
+    /// Opens a destination without creating or locking it.
+    pub(in crate::commands) fn open_shared(to: &str, with_role: bool) -> anyhow::Result<Destination> {
+        match Location::parse(to)? {
+            Location::Folder(path) => Ok(Destination::Folder { path: path.into(), _exclusive: None }),
+            Location::Bucket { .. } => Destination::open(to, with_role),
+        }
+    }
+
+    /// Creates the directory, which is removed again if it is still empty when the result is dropped.
+    pub(super) fn create_folder(&self) -> anyhow::Result<Option<NewFolder>> {
+        let Destination::Folder { path, .. } = self else { return Ok(None) };
+        Ok(Some(NewFolder::create(path)?))
+    }
+
+    /// Removes what an interrupted follower has left. Another follower only has to repeat its step.
+    pub(super) fn remove_unfinished_changes(&self) -> anyhow::Result<()> {
+        let Destination::Folder { .. } = self else { return Ok(()) };
+        self.list()?.iter().filter(|name| name.starts_with(UNFINISHED_CHANGES)).try_for_each(|name| self.remove(name))
     }
 
     fn folder(path: PathBuf) -> anyhow::Result<Destination> {
@@ -35,7 +58,7 @@ impl Destination {
         // While this process holds the lock, any unfinished file belongs to a backup that was
         // killed.
         let is_locked = lock.lock().is_ok();
-        let folder = Destination::Folder { path, _lock: lock, _new: new };
+        let folder = Destination::Folder { path, _exclusive: Some((lock, new)) };
         for name in folder.list()?.iter().filter(|name| is_locked && name.starts_with(UNFINISHED)) {
             folder.remove(name)?;
         }
@@ -59,21 +82,40 @@ impl Destination {
         })
     }
 
-    pub(super) fn read(&self, name: &str, out: &mut impl Write) -> anyhow::Result<()> {
+    /// Creates or replaces a small file, durably.
+    pub(super) fn put(&self, name: &str, contents: Vec<u8>) -> anyhow::Result<()> {
         match self {
             Destination::Folder { path, .. } => {
-                let mut file = File::open(path.join(name))?;
+                let mut file = AtomicFile::with_prefix(&path.join(name), UNFINISHED_CHANGES)?;
+                file.write_all(&contents)?;
+                Ok(file.publish()?)
+            }
+            Destination::Bucket(bucket) => bucket.put(name, contents),
+        }
+    }
+
+    pub(super) fn has(&self, name: &str) -> anyhow::Result<bool> {
+        match self {
+            // A missing directory is an outage, and says nothing about the file.
+            Destination::Folder { path, .. } => Ok(fs::read_dir(path).and_then(|_| path.join(name).try_exists())?),
+            Destination::Bucket(bucket) => bucket.has(name),
+        }
+    }
+
+    pub(in crate::commands) fn reader(&self, name: &str) -> io::Result<Box<dyn Read>> {
+        match self {
+            Destination::Folder { path, .. } => {
+                let file = File::open(path.join(name))?;
                 // Read from the disk rather than the page cache. This is only a hint, so it may
                 // fail.
                 let _advised = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
-                io::copy(&mut file, out)?;
+                Ok(Box::new(file))
             }
-            Destination::Bucket(bucket) => bucket.read(name, out)?,
+            Destination::Bucket(bucket) => Ok(Box::new(bucket.reader(name)?)),
         }
-        Ok(())
     }
 
-    pub(super) fn list(&self) -> anyhow::Result<Vec<String>> {
+    pub(in crate::commands) fn list(&self) -> anyhow::Result<Vec<String>> {
         match self {
             Destination::Folder { path, .. } => {
                 fs::read_dir(path)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()

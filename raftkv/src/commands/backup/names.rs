@@ -1,53 +1,119 @@
-//! Names backups, and selects the backups that may be removed.
+//! The names of the files in a destination.
+//!
+//! | name | file |
+//! |---|---|
+//! | `STEM.snapshot` | a full backup; the stem is `CLUSTER_TIME_REVISION` |
+//! | `STEM.FIRST-LAST.changes` | the log entries with these indexes |
+//! | `STEM.head` | how far those changes reach |
+//!
+//! The first two have the suffix `.age` if they are encrypted.
 
 use backup::Contents;
+use protocol::internal::formats::unix_milliseconds;
+use std::ops::RangeInclusive;
 use std::time::SystemTime;
 
-/// Returns `CLUSTER_TIME_REVISION.snapshot`, with the suffix `.age` if the backup is encrypted.
-pub(super) fn name_for(contents: &Contents, is_encrypted: bool) -> String {
-    let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string().replace(['-', ':'], "");
-    format!("{}_{time}_{}.snapshot{}", contents.cluster, contents.revision, if is_encrypted { ".age" } else { "" })
+/// The name of a full backup. Backups are ordered by revision first, because a clock may have been wrong.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::commands) struct BackupName {
+    pub(in crate::commands) cluster: String,
+    pub(in crate::commands) revision: u64,
+    time: String,
+    is_encrypted: bool,
 }
 
-/// Returns the backups to remove, so that `good` and the `keep - 1` backups before it remain.
-///
-/// Backups are ordered by revision, because a clock may have been wrong. Backups newer than `good`
-/// also remain, but do not count toward `keep`, because they have not been verified.
-pub(super) fn backups_to_delete<'n>(names: &'n [String], good: &str, keep: usize) -> Vec<&'n str> {
-    let (cluster, newest) = parse(good).expect("it has a name from `name_for`");
-    let older =
-        names.iter().filter_map(|name| Some((parse(name).filter(|it| it.0 == cluster && it.1 < newest)?, &**name)));
-    let mut older: Vec<_> = older.collect();
-    older.sort_unstable();
-    older.into_iter().rev().skip(keep - 1).map(|(_, name)| name).collect()
+/// The role of a file that belongs to a backup.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::commands) enum Part {
+    Full,
+    Head,
+    Changes(RangeInclusive<u64>),
 }
 
-/// Splits the name of a backup into its cluster, revision and time.
-fn parse(name: &str) -> Option<(&str, (u64, &str))> {
-    let stem = name.strip_suffix(".age").unwrap_or(name).strip_suffix(".snapshot")?;
-    let [cluster, time, revision] = stem.split('_').collect::<Vec<_>>()[..] else { return None };
-    let is_time = time.ends_with('Z') && time.bytes().all(|byte| byte.is_ascii_digit() || b"T.Z".contains(&byte));
-    is_time.then_some((cluster, (revision.parse().ok()?, time)))
+impl BackupName {
+    pub(super) fn new(contents: &Contents, is_encrypted: bool) -> BackupName {
+        let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string().replace(['-', ':'], "");
+        BackupName { cluster: contents.cluster.clone(), revision: contents.revision, time, is_encrypted }
+    }
+
+    /// Returns the backup to which a file belongs. The name of a head does not say whether it is encrypted.
+    fn parse(name: &str) -> Option<(BackupName, Part)> {
+        let (plain, is_encrypted) = name.strip_suffix(".age").map_or((name, false), |plain| (plain, true));
+        let (stem, part) = match plain.rsplit_once('.')? {
+            (stem, "snapshot") => (stem, Part::Full),
+            (stem, "head") if !is_encrypted => (stem, Part::Head),
+            (rest, "changes") => {
+                let (stem, indexes) = rest.rsplit_once('.')?;
+                let (first, last) = indexes.split_once('-')?;
+                (stem, Part::Changes(first.parse().ok()?..=last.parse().ok()?))
+            }
+            _ => return None,
+        };
+        let [cluster, time, revision] = stem.split('_').collect::<Vec<_>>()[..] else { return None };
+        let is_time = time.ends_with('Z') && time.bytes().all(|byte| byte.is_ascii_digit() || b"T.Z".contains(&byte));
+        let revision = revision.parse().ok().filter(|number: &u64| is_time && number.to_string() == revision)?;
+        Some((BackupName { cluster: cluster.to_owned(), revision, time: time.to_owned(), is_encrypted }, part))
+    }
+
+    /// Returns when the backup was taken, by the clock of the machine that took it.
+    pub(in crate::commands) fn time_ms(&self) -> u64 {
+        let part = |range: std::ops::Range<usize>| self.time.get(range).unwrap_or_default();
+        let text =
+            format!("{}-{}-{}:{}:{}", part(0..4), part(4..6), part(6..11), part(11..13), part(13..self.time.len()));
+        humantime::parse_rfc3339(&text).map_or(0, unix_milliseconds)
+    }
+
+    pub(in crate::commands) fn full(&self) -> String {
+        format!("{}.snapshot{}", self.stem(), self.suffix())
+    }
+
+    pub(in crate::commands) fn head(&self) -> String {
+        format!("{}.head", self.stem())
+    }
+
+    pub(in crate::commands) fn changes(&self, indexes: &RangeInclusive<u64>) -> String {
+        format!("{}.{:012}-{:012}.changes{}", self.stem(), indexes.start(), indexes.end(), self.suffix())
+    }
+
+    fn stem(&self) -> String {
+        format!("{}_{}_{}", self.cluster, self.time, self.revision)
+    }
+
+    fn suffix(&self) -> &'static str {
+        if self.is_encrypted { ".age" } else { "" }
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// The files that a destination has of one backup.
+#[derive(Debug)]
+pub(in crate::commands) struct Stored {
+    pub(in crate::commands) name: BackupName,
+    pub(in crate::commands) has_full: bool,
+    pub(in crate::commands) has_head: bool,
+    /// In ascending order.
+    pub(in crate::commands) changes: Vec<RangeInclusive<u64>>,
+}
 
-    #[test]
-    fn only_older_backups_of_the_same_cluster_go_whatever_the_clock_said() {
-        let names = [
-            "kv_20990101T000000.000Z_9.snapshot",
-            "kv_20260101T000000.000Z_10.snapshot.age",
-            "kv_19700101T000000.000Z_11.snapshot",
-            "kv_20260103T000000.000Z_12.snapshot",
-            "kv-2_20250101T000000.000Z_1.snapshot",
-            "kv_mine_1.snapshot",
-            "notes.txt",
-        ]
-        .map(str::to_owned);
-        assert_eq!(backups_to_delete(&names, &names[2], 1), [&names[1], &names[0]]);
-        assert_eq!(backups_to_delete(&names, &names[2], 2), [&names[0]]);
-        assert!(backups_to_delete(&names, &names[2], 3).is_empty());
+impl Stored {
+    /// Groups the files by backup, oldest first, and ignores all other files.
+    pub(in crate::commands) fn list(names: &[String]) -> Vec<Stored> {
+        let mut files: Vec<(BackupName, Part)> = names.iter().filter_map(|name| BackupName::parse(name)).collect();
+        files.sort_by(|(one, _), (other, _)| one.cmp(other));
+        let of_backup = |files: &[(BackupName, Part)]| {
+            let has = |wanted: Part| files.iter().any(|(_, part)| *part == wanted);
+            let indexes = |(_, part): &(_, Part)| if let Part::Changes(it) = part { Some(it.clone()) } else { None };
+            let mut changes: Vec<_> = files.iter().filter_map(indexes).collect();
+            changes.sort_by_key(|indexes| (*indexes.start(), *indexes.end()));
+            // An encrypted file sorts last.
+            let name = files[files.len() - 1].0.clone();
+            Stored { name, has_full: has(Part::Full), has_head: has(Part::Head), changes }
+        };
+        files.chunk_by(|(one, _), (other, _)| one.stem() == other.stem()).map(of_backup).collect()
+    }
+
+    /// Returns the names of the files, in an order in which an interrupted removal leaves no incomplete chain.
+    pub(super) fn files(&self) -> impl Iterator<Item = String> {
+        let first = [self.has_head.then(|| self.name.head()), self.has_full.then(|| self.name.full())];
+        first.into_iter().flatten().chain(self.changes.iter().rev().map(|indexes| self.name.changes(indexes)))
     }
 }

@@ -5,11 +5,14 @@
 
 pub(super) mod new_start;
 mod old_ca;
+mod point_in_time;
+mod source;
 
 use super::init::BootstrapArguments;
-use super::{Failure, progress_bar, tell};
+use super::{Failure, progress_bar, runtime, tell};
 use anyhow::{Context, anyhow};
-use backup::{Contents, ReadError, Reader};
+use backup::Contents;
+use indicatif::ProgressBar;
 use new_start::NewStartArguments;
 use old_ca::OldCa;
 use raft::{HardState, LogPosition, Membership, NodeId};
@@ -17,7 +20,8 @@ use raftkv::StartError;
 use raftkv::config::ClusterConfig;
 use raftkv::internal::RecordedSettings;
 use raftkv::provision::ClusterSettings;
-use replica::internal::exit::{CORRUPTION, OTHER, UNSAFE, USAGE};
+use replica::internal::exit::{UNSAFE, USAGE};
+use source::Source;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -44,11 +48,19 @@ const RECORD: &str = "restored.txt";
 #[derive(clap::Args)]
 #[command(after_help = "Example:
   raftkv restore backup.snapshot --dir out --node n1=10.0.0.1 --node n2=10.0.0.2 --node n3=10.0.0.3
-  raftkv restore backup.snapshot --ca-dir old/ca --dir out --node n1=10.0.0.1")]
+  raftkv restore backup.snapshot --ca-dir old/ca --dir out --node n1=10.0.0.1
+  raftkv restore s3://backups/raftkv --at 14:05 --dir out --node n1=10.0.0.1")]
 pub(crate) struct Arguments {
     /// A file from `raftkv backup`, `raftkv-cli snapshot save`, or `etcdctl snapshot save` against a
-    /// raftkv node
+    /// raftkv node. For a directory or s3://BUCKET/PREFIX, the newest backup in it, with all its changes
     file: PathBuf,
+    /// Restore the cluster as it was at this time, from the files of `raftkv backup --follow`: 10m,
+    /// "2 hours ago", 14:05, "2026-12-29 14:05", or RFC 3339
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    at: Option<String>,
+    /// For S3: use the role of this machine or container instead of access keys
+    #[arg(long)]
+    instance_role: bool,
     /// For an encrypted backup: the file that contains the secret key, as written by age-keygen
     #[arg(long, value_name = "FILE")]
     identity: Option<PathBuf>,
@@ -79,8 +91,11 @@ struct Prepared {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let (file, BootstrapArguments { dir: out, nodes, .. }) = (&arguments.file, &arguments.founding);
-    let reader = Reader::open(file, arguments.identity.as_deref()).map_err(|cause| unreadable(file, &cause))?;
-    let contents = reader.header().contents.clone();
+    let runtime = runtime()?;
+    let _context = runtime.enter();
+    let source = Source::choose(file, arguments.at.as_deref(), arguments.identity.as_deref(), arguments.instance_role)?;
+    let reader = source.open()?;
+    let mut contents = reader.header().contents.clone();
     if !arguments.trust_clock {
         check_clock(&contents.created)?;
     }
@@ -99,7 +114,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     founding.retention = retention;
     let old_addresses: Vec<String> = settings.members.iter().map(|member| member.client.clone()).collect();
     founding.cluster = ClusterConfig { id: cluster.clone(), ..settings };
-    let record = record(&contents, arguments);
+    let record = record(&contents, &source, arguments);
     if NewDirectory::clean_up(out).with_context(|| format!("cannot use {}", out.display()))?
         && pki::internal::small_file::read_to_string(out.join(RECORD)).is_ok_and(|found| found == record)
     {
@@ -115,7 +130,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let unpacked = directory.unfinished().join(UNPACKED);
     fs::create_dir(&unpacked).with_context(|| format!("cannot create {}", unpacked.display()))?;
     let bar = progress_bar(reader.header().file_bytes());
-    reader.unpack(&unpacked, |bytes| bar.set_position(bytes)).map_err(|cause| unreadable(file, &cause))?;
+    reader.unpack(&unpacked, |bytes| bar.set_position(bytes)).map_err(|cause| source.unreadable(&cause))?;
+    source.advance(&unpacked, &mut contents, &bar)?;
     bar.set_message("checking");
     let ids = (old_ca.as_ref().map_or(1, |ca| ca.first_id().0)..).map(NodeId);
     let prepared = prepare(&unpacked, &cluster, file, &arguments.start, |old| match &old_ca {
@@ -145,8 +161,14 @@ pub(super) fn as_single_node(
     identity: &Identity,
     folder: &Path,
 ) -> Result<(), Failure> {
-    let reader = Reader::open(file, secret_key).map_err(|cause| unreadable(file, &cause))?;
-    let Contents { cluster, revision, created, .. } = reader.header().contents.clone();
+    let source = if file.is_dir() {
+        Source::choose(file, None, secret_key, false)?
+    } else {
+        Source::File { path: file, identity: secret_key }
+    };
+    let reader = source.open()?;
+    let mut contents = reader.header().contents.clone();
+    let cluster = contents.cluster.clone();
     if cluster == identity.cluster {
         let cause = anyhow!(
             "the backup is from cluster {cluster}, and a restored cluster needs another name and CA; delete the \
@@ -156,7 +178,9 @@ pub(super) fn as_single_node(
     }
     let unpacked = folder.join(UNPACKED);
     fs::create_dir(&unpacked).with_context(|| format!("cannot create {}", unpacked.display()))?;
-    reader.unpack(&unpacked, |_| {}).map_err(|cause| unreadable(file, &cause))?;
+    reader.unpack(&unpacked, |_| {}).map_err(|cause| source.unreadable(&cause))?;
+    source.advance(&unpacked, &mut contents, &ProgressBar::hidden())?;
+    let Contents { revision, created, .. } = contents;
     let prepared = prepare(&unpacked, &identity.cluster, file, start, |_| Ok(Membership::new([identity.node])))?;
     write_data(&folder.join("data"), identity, &unpacked, prepared.position)?;
     fs::remove_dir_all(&unpacked)?;
@@ -165,11 +189,20 @@ pub(super) fn as_single_node(
 }
 
 /// Returns the contents of the file [`RECORD`].
-fn record(Contents { revision, cluster, created, .. }: &Contents, arguments: &Arguments) -> String {
+fn record(
+    Contents { revision, cluster, created, .. }: &Contents,
+    source: &Source<'_>,
+    arguments: &Arguments,
+) -> String {
     let nodes = arguments.founding.nodes.iter();
     let members: String = nodes.map(|it| format!(" {}={}:{}", it.name, it.host, it.port)).collect();
     let ca = if arguments.ca_dir.is_some() { ", with the old CA" } else { "" };
-    format!("Revision {revision} of cluster {cluster}, taken {created}, for{members}{ca}\n")
+    let changes = if let Source::Point(point) = source {
+        format!(" with its changes until {}", point.describe())
+    } else {
+        String::new()
+    };
+    format!("Revision {revision} of cluster {cluster}, taken {created}{changes}, for{members}{ca}\n")
 }
 
 fn print_summary(contents: &Contents, cluster: &str, prepared: &Prepared, arguments: &Arguments) {
@@ -242,11 +275,4 @@ fn write_data(data: &Path, identity: &Identity, state: &Path, position: LogPosit
     log.write(&[LogWrite { hard_state: Some(HardState { term: position.term, vote: None }), entries: Vec::new() }])?;
     log.reset(position)?;
     Ok(data.ancestors().take(2).try_for_each(|folder| File::open(folder)?.sync_all())?)
-}
-
-fn unreadable(file: &Path, cause: &ReadError) -> Failure {
-    if matches!(cause, ReadError::Unpack { .. }) {
-        return Failure::new(OTHER, anyhow!("{cause}"));
-    }
-    Failure::new(if cause.is_damage() { CORRUPTION } else { USAGE }, anyhow!("{}: {cause}", file.display()))
 }

@@ -10,12 +10,15 @@ pub(super) use multipart::Multipart;
 
 use super::destination::wait;
 use anyhow::{anyhow, ensure};
+use bytes::{Buf, Bytes};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::path::Path as ObjectPath;
 use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, RetryConfig};
 use retry::retrying;
 use std::env;
-use std::io::Write;
+use std::io::{self, Read};
+use std::ops::Range;
+use std::time::Duration;
 
 /// The limits for one attempt at a request, unless the variable is set. Two parts share the link,
 /// so ten minutes are enough at 150 kbit/s. TCP detects a dead connection much earlier. The limit
@@ -24,9 +27,12 @@ const TIMEOUTS: [(&str, ClientConfigKey, &str); 2] =
     [("AWS_TIMEOUT", ClientConfigKey::Timeout, "10m"), ("AWS_CONNECT_TIMEOUT", ClientConfigKey::ConnectTimeout, "30s")];
 /// A backup is read back in pieces of this size.
 const READ_BYTES: u64 = 5 << 20;
+/// A request for changes gets this time, and more if it is large, so that one that hangs is soon repeated.
+const SMALL_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const BYTES_PER_SECOND_MIN: u64 = 100_000;
 
 /// A prefix in a bucket. Its methods block, and must be called in the context of a Tokio runtime.
-pub(super) struct Bucket {
+pub(in crate::commands) struct Bucket {
     store: AmazonS3,
     prefix: ObjectPath,
     /// The same settings without checksums, unless the operator has chosen whether to send them.
@@ -71,13 +77,24 @@ impl Bucket {
         Multipart::begin(self.store.clone(), self.object(name), bytes)
     }
 
-    pub(super) fn read(&self, name: &str, out: &mut impl Write) -> anyhow::Result<()> {
-        let object = self.object(name);
-        let bytes = wait(retrying(|| self.store.head(&object)))?.size;
-        for start in (0..bytes).step_by(READ_BYTES as usize) {
-            out.write_all(&wait(retrying(|| self.store.get_range(&object, start..bytes.min(start + READ_BYTES))))?)?;
-        }
+    /// Makes one attempt to store a small object. Its caller repeats a failure with newer contents.
+    pub(super) fn put(&self, name: &str, contents: Vec<u8>) -> anyhow::Result<()> {
+        let time_max = SMALL_REQUEST_TIMEOUT + Duration::from_secs(contents.len() as u64 / BYTES_PER_SECOND_MIN);
+        within(time_max, self.store.put(&self.object(name), contents.into()))??;
         Ok(())
+    }
+
+    pub(super) fn has(&self, name: &str) -> anyhow::Result<bool> {
+        match within(SMALL_REQUEST_TIMEOUT, self.store.head(&self.object(name)))? {
+            Err(object_store::Error::NotFound { .. }) => Ok(false),
+            found => Ok(found.map(|_| true)?),
+        }
+    }
+
+    pub(super) fn reader(&self, name: &str) -> io::Result<ObjectReader> {
+        let (store, object) = (self.store.clone(), self.object(name));
+        let bytes = wait(retrying(|| store.head(&object))).map_err(io::Error::other)?.size;
+        Ok(ObjectReader { store, object, unread: 0..bytes, piece: Bytes::new() })
     }
 
     pub(super) fn list(&self) -> anyhow::Result<Vec<String>> {
@@ -97,6 +114,31 @@ impl Bucket {
     fn object(&self, name: &str) -> ObjectPath {
         self.prefix.parts().chain([name.into()]).collect()
     }
+}
+
+/// Reads an object in pieces.
+pub(super) struct ObjectReader {
+    store: AmazonS3,
+    object: ObjectPath,
+    unread: Range<u64>,
+    piece: Bytes,
+}
+
+impl Read for ObjectReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.piece.is_empty() && !self.unread.is_empty() {
+            let range = self.unread.start..self.unread.end.min(self.unread.start + READ_BYTES);
+            self.piece =
+                wait(retrying(|| self.store.get_range(&self.object, range.clone()))).map_err(io::Error::other)?;
+            self.unread.start += self.piece.len() as u64;
+        }
+        (&mut self.piece).reader().read(buffer)
+    }
+}
+
+fn within<T>(time_max: Duration, request: impl Future<Output = T>) -> anyhow::Result<T> {
+    let outcome = wait(async { tokio::time::timeout(time_max, request).await });
+    outcome.map_err(|_| anyhow!("the S3 server has not responded within {} s", time_max.as_secs()))
 }
 
 fn with_settings(mut builder: AmazonS3Builder, variable: impl Fn(&str) -> Option<String>) -> AmazonS3Builder {

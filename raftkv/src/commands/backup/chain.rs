@@ -1,0 +1,74 @@
+//! The files of a *chain*: a full backup, and the log entries that follow it
+//! (`docs/decisions/0036-continuous-backup.md`).
+//!
+//! Files of changes never change, and their names say which entries they have. Two followers of one chain
+//! therefore cannot damage it. Only the *head* is replaced. It appears when the full backup is complete.
+
+use super::destination::Destination;
+use super::names::BackupName;
+use anyhow::Context;
+use backup::ReadError;
+use backup::internal::{SEALED_BYTES_MAX, seal, unseal};
+use bytes::Bytes;
+use prost::Message;
+use protocol::internal::operations::{LogEntries, LogEntry, LogPlace};
+use serde::{Deserialize, Serialize};
+use std::io::Read;
+use std::path::Path;
+
+/// How far a chain reaches. Times are milliseconds since 1970.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::commands) struct Head {
+    /// The full backup has no write after this time.
+    pub(in crate::commands) from_ms: u64,
+    /// The chain has every write up to this time.
+    pub(in crate::commands) through_ms: u64,
+    /// The changes begin after the entry with this index.
+    pub(in crate::commands) start: u64,
+    /// The last entry.
+    pub(in crate::commands) index: u64,
+    pub(super) term: u64,
+    pub(super) hash: Option<u64>,
+    /// No entry has a later revision.
+    pub(in crate::commands) revision: u64,
+    /// A hash of the keys to which the files are encrypted.
+    pub(super) recipients: u64,
+}
+
+impl Head {
+    pub(super) fn place(&self) -> LogPlace {
+        LogPlace { index: self.index, term: self.term, hash: self.hash }
+    }
+
+    pub(in crate::commands) fn read(destination: &Destination, backup: &BackupName) -> Result<Head, ReadError> {
+        let body = read_sealed(destination, &backup.head(), None)?;
+        serde_json::from_slice(&body).map_err(|_| ReadError::Newer)
+    }
+
+    /// The head is never encrypted, because a follower has no secret key and must be able to resume.
+    pub(super) fn write(&self, destination: &Destination, backup: &BackupName) -> anyhow::Result<()> {
+        let name = backup.head();
+        let file = seal(&name, &serde_json::to_vec(self)?, None)?;
+        destination.put(&name, file).with_context(|| format!("cannot store {name}"))
+    }
+}
+
+pub(in crate::commands) fn read_changes(
+    destination: &Destination,
+    name: &str,
+    identity: Option<&Path>,
+) -> Result<Vec<LogEntry>, ReadError> {
+    let body = Bytes::from(read_sealed(destination, name, identity)?);
+    Ok(LogEntries::decode(body).map_err(|_| ReadError::Newer)?.entries)
+}
+
+fn read_sealed(destination: &Destination, name: &str, identity: Option<&Path>) -> Result<Vec<u8>, ReadError> {
+    let mut file = Vec::new();
+    destination
+        .reader(name)
+        .map_err(ReadError::Io)?
+        .take(SEALED_BYTES_MAX)
+        .read_to_end(&mut file)
+        .map_err(ReadError::Io)?;
+    unseal(name, file, identity)
+}

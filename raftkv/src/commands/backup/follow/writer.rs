@@ -1,0 +1,116 @@
+//! Appends the new log entries to one chain.
+
+use super::feed::Feed;
+use crate::commands::backup::chain::Head;
+use crate::commands::backup::destination::Destination;
+use crate::commands::backup::names::BackupName;
+use anyhow::Context;
+use backup::Recipients;
+use backup::internal::seal;
+use prost::Message;
+use protocol::internal::operations::{LogEntries, LogEntry};
+use std::time::{Duration, Instant};
+
+/// A file ends after the part of the log with which it reaches this size.
+const FILE_BYTES: usize = 8 << 20;
+/// How often the writer makes sure that the full backup still exists.
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// An entry that is dated this much earlier than its predecessors shows that a clock was corrected.
+const GOING_BACK_MS: u64 = 5_000;
+
+pub(super) struct ChainWriter {
+    pub(super) name: BackupName,
+    /// What has been stored.
+    pub(super) head: Head,
+    /// Whether the full backup is complete.
+    pub(super) has_full: bool,
+    /// Set if a time no longer identifies one place in this chain.
+    pub(super) has_time_gone_back: bool,
+    /// The ID under which the nodes keep the log for this chain.
+    pub(super) backup: u64,
+    /// The latest time of any entry.
+    latest_ms: u64,
+    checked_at: Option<Instant>,
+}
+
+/// The result of one step.
+pub(super) enum Extended {
+    Complete,
+    /// There are more entries.
+    Partly,
+    /// The chain cannot be continued for this reason.
+    Broken(String),
+}
+
+impl ChainWriter {
+    pub(super) fn new(name: BackupName, head: Head, has_full: bool, backup: u64) -> ChainWriter {
+        ChainWriter {
+            name,
+            head,
+            has_full,
+            has_time_gone_back: false,
+            backup,
+            latest_ms: head.from_ms,
+            checked_at: None,
+        }
+    }
+
+    /// Stores at most one file of changes, and then the head. After an error, the next call repeats both.
+    pub(super) fn extend(
+        &mut self,
+        feed: &mut Feed,
+        destination: &Destination,
+        recipients: Option<&Recipients>,
+    ) -> anyhow::Result<Extended> {
+        // After a failure, the destination may have come back empty.
+        let checked_at = self.checked_at.take().filter(|at| at.elapsed() < CHECK_INTERVAL);
+        if self.has_full && checked_at.is_none() && !destination.has(&self.name.full())? {
+            return Ok(Extended::Broken(format!("{} has been removed", self.name.full())));
+        }
+        let (mut head, mut entries, mut bytes, mut complete_at_ms) = (self.head, Vec::new(), 0, None);
+        while complete_at_ms.is_none() && bytes < FILE_BYTES {
+            let Some(part) = feed.after(self.backup, head.place())? else {
+                if entries.is_empty() {
+                    return Ok(Extended::Broken(format!(
+                        "no node has the changes after entry {} any more",
+                        head.index
+                    )));
+                }
+                break;
+            };
+            anyhow::ensure!(
+                !part.entries.is_empty() || part.complete_at_ms.is_some(),
+                "the node's log is behind its state"
+            );
+            let end = part.end.unwrap_or_default();
+            head = Head { index: end.index, term: end.term, hash: end.hash, revision: part.revision, ..head };
+            bytes += part.entries.iter().map(Message::encoded_len).sum::<usize>();
+            complete_at_ms = part.complete_at_ms;
+            entries.extend(part.entries);
+        }
+        let latest_ms = self.follow_times(&entries);
+        head.through_ms = complete_at_ms.unwrap_or(head.through_ms).max(latest_ms);
+        if !entries.is_empty() {
+            let name = self.name.changes(&(self.head.index + 1..=head.index));
+            let file = seal(&name, &LogEntries { entries }.encode_to_vec(), recipients)?;
+            destination.put(&name, file).with_context(|| format!("cannot store {name}"))?;
+        }
+        (self.head, self.latest_ms) = (head, latest_ms);
+        if self.has_full {
+            head.write(destination, &self.name)?;
+        }
+        self.checked_at = checked_at.or(Some(Instant::now()));
+        Ok(if complete_at_ms.is_some() { Extended::Complete } else { Extended::Partly })
+    }
+
+    /// Returns the latest time after these entries.
+    fn follow_times(&mut self, entries: &[LogEntry]) -> u64 {
+        // A chain begins with some entries that its full backup has too.
+        let mut latest_ms = self.latest_ms;
+        for time_ms in entries.iter().map(|entry| entry.time_ms).filter(|time_ms| *time_ms > 0) {
+            self.has_time_gone_back |= latest_ms > self.head.from_ms && time_ms + GOING_BACK_MS < latest_ms;
+            latest_ms = latest_ms.max(time_ms);
+        }
+        latest_ms
+    }
+}
