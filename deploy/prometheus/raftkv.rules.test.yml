@@ -206,3 +206,21 @@ tests:
       - expr: 'count by (alertname, job) (ALERTS{alertstate="firing"})'
         eval_time: 16m
         exp_samples: [{ labels: '{alertname="RaftkvBackupOld", job="kv"}', value: 1 }]
+
+  - name: a continuous backup that has stopped lags, even if the nodes restart, but not if it ended days ago
+    interval: 1m
+    input_series:
+      - { series: 'raftkv_has_leader{job="kv"}', values: "1x20" }
+      - { series: 'raftkv_backed_up_through_timestamp_seconds{job="stopped", instance="a"}', values: "-3+60x5 297x14" }
+      - { series: 'raftkv_backed_up_through_timestamp_seconds{job="restarted", instance="b"}', values: "-3+60x5 0x14" }
+      - { series: 'raftkv_backed_up_through_timestamp_seconds{job="current", instance="c"}', values: "-3+60x20" }
+      - { series: 'raftkv_backed_up_through_timestamp_seconds{job="current", instance="d"}', values: "-3x20" }
+      - { series: 'raftkv_backed_up_through_timestamp_seconds{job="ended", instance="e"}', values: "-172800x20" }
+      - { series: 'raftkv_backed_up_through_timestamp_seconds{job="never", instance="f"}', values: "0x20" }
+    promql_expr_test:
+      - { expr: 'count by (alertname, job) (ALERTS{alertstate="firing"})', eval_time: 7m, exp_samples: [] }
+      - expr: 'count by (alertname, job) (ALERTS{alertstate="firing"})'
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="RaftkvBackupLagging", job="stopped"}', value: 1 }
+          - { labels: '{alertname="RaftkvBackupLagging", job="restarted"}', value: 1 }

@@ -165,6 +165,22 @@ groups:
             Check the backup job, for example with `journalctl -u raftkv-backup`.
             See "Schedule backups" in docs/operations/backup-and-restore.md.
 
+      - alert: RaftkvBackupLagging
+        # The timestamp is 0 without a continuous backup, and after all nodes have restarted, so the
+        # alert uses earlier samples too. The threshold allows for a scrape interval of one minute.
+        # After two days, the backup was either ended on purpose, or RaftkvBackupOld fires.
+        expr: |-
+          time() - max by (job) (max_over_time(raftkv_backed_up_through_timestamp_seconds[2d]) != 0)
+          > 120 < 2 * 86400
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: The changes of the last {{ $value | humanizeDuration }} are not backed up.
+          description: >-
+            The continuous backup has stopped, or cannot reach the cluster or its destination. Check its log,
+            for example with `journalctl -u raftkv-backup-follow`.
+            See "Continuous backup" in docs/operations/backup-and-restore.md.
+
   # These alerts report the verdict that `raftkv-cli status` and the dashboard show. The metric
   # raftkv_health_problem has no series while the cluster is healthy. A node that is cut off considers
   # the whole cluster failed, so the alerts use the nodes that report the lowest level.

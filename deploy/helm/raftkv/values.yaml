@@ -85,8 +85,14 @@ networkPolicy:
 
 backup:
   enabled: false
+  # The schedule of the CronJob.
   schedule: "17 * * * *"
-  keep: 48
+  # Replaces the CronJob with a Deployment that stores all changes every few seconds.
+  follow: false
+  # With `follow`: the time between two full backups. The default is 24h.
+  fullEvery: ""
+  # The number of full backups to keep. The default is 48, or 7 with `follow`.
+  # keep: 48
   # The destination is either an existing PersistentVolumeClaim or s3://BUCKET/PREFIX.
   claimName: ""
   s3: ""
@@ -96,12 +102,13 @@ backup:
   serviceAccountName: ""
   # Uses the role of the ServiceAccount or of the machine for S3, instead of access keys.
   instanceRole: false
-  # If this is empty, the Job requests 50m of CPU and 64Mi of memory, and has a limit of 256Mi.
+  # If this is empty, the pod requests 50m of CPU and 64Mi of memory, and has a limit of 256Mi.
   resources: {}
   extraVolumes: []
   extraVolumeMounts: []
 
-# Starts a new release with one replica from the backup `file` in a PersistentVolumeClaim.
+# Starts a new release with one replica from the backup `file` in a PersistentVolumeClaim. For a directory,
+# such as ".", it restores the newest backup in that directory, with all its changes.
 restore:
   claimName: ""
   file: ""

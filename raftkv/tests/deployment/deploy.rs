@@ -54,6 +54,26 @@ fn sample_configuration_is_taken_by_the_server_and_says_the_defaults() {
 fn units_verify_without_a_word() {
     verify("raftkv.service");
     verify("raftkv-backup.service");
+    verify("raftkv-backup-follow.service");
+}
+
+#[test]
+fn continuous_backup_has_the_account_and_the_restrictions_of_the_single_backup() {
+    let single = fs::read_to_string(deploy("raftkv-backup.service")).expect("the unit is readable");
+    let continuous = fs::read_to_string(deploy("raftkv-backup-follow.service")).expect("the unit is readable");
+    let different = ["Description", "After", "Type", "ExecStart", "TimeoutStartSec"];
+    for line in single.lines().filter(|line| !line.starts_with('#')) {
+        let is_shared = line.split_once('=').is_some_and(|(key, _)| !different.contains(&key));
+        assert!(!is_shared || continuous.lines().any(|other| other == line), "the continuous backup lacks {line}");
+    }
+}
+
+#[test]
+fn continuous_backup_restarts_and_does_not_depend_on_the_local_node() {
+    let unit = fs::read_to_string(deploy("raftkv-backup-follow.service")).expect("the unit is readable");
+    let settings: Vec<&str> = unit.lines().filter(|line| !line.starts_with('#')).collect();
+    assert!(settings.contains(&"Restart=always") && settings.contains(&"StartLimitIntervalSec=0"), "{unit}");
+    assert!(!settings.iter().any(|line| line.contains("raftkv.service")), "{unit}");
 }
 
 fn verify(name: &str) {

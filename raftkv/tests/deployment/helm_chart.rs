@@ -94,12 +94,34 @@ fn values_reach_the_pods_that_they_are_meant_for() {
     }
 }
 
+#[test]
+#[ignore = "needs helm: make test-all"]
+fn a_continuous_backup_replaces_the_cron_job_and_takes_its_options() {
+    let scheduled = [("kind: CronJob", 1), ("kind: Deployment", 0), ("--follow", 0), ("--keep=48\n", 1)];
+    assert_counts(&chart(), BACKUP, &scheduled);
+    let continuous = [("kind: CronJob", 0), ("kind: Deployment", 1), ("--follow", 1), ("--keep=7\n", 1)];
+    assert_counts(&chart(), &format!("{BACKUP},backup.follow=true"), &continuous);
+    for (values, words, count) in [
+        ("backup.keep=3", "--keep=3\n", 1),
+        ("backup.fullEvery=6h", "--full-every=6h", 1),
+        ("backup.instanceRole=true", "--instance-role", 1),
+        ("backup.environmentSecret=keys", r#"secretRef: { name: "keys" }"#, 1),
+        ("backup.serviceAccountName=uploader", r#"serviceAccountName: "uploader""#, 1),
+        ("backup.s3=,backup.claimName=kept", r#"claimName: "kept""#, 1),
+        ("replicas=3", "restartPolicy: Always", 1),
+        ("replicas=3", "app.kubernetes.io/component: backup", 2),
+    ] {
+        assert_counts(&chart(), &format!("{BACKUP},backup.follow=true,{values}"), &[(words, count)]);
+    }
+}
+
 /// With `--reuse-values`, the values of an older release replace `values.yaml`.
 #[test]
 #[ignore = "needs helm: make test-all"]
 fn a_release_without_the_newer_values_gets_their_defaults() {
     let newer = "runAs hookResources serviceAccountName extraVolumes extraVolumeMounts backup.serviceAccountName \
-                 backup.instanceRole backup.resources backup.extraVolumes backup.extraVolumeMounts";
+                 backup.instanceRole backup.resources backup.extraVolumes backup.extraVolumeMounts \
+                 backup.follow backup.fullEvery";
     let without: String = newer.split_whitespace().flat_map(|name| [",", name, "=null"]).collect();
     for (older, default) in render(&chart(), &format!("{BACKUP}{without}")).iter().zip(render(&chart(), BACKUP)) {
         assert!(older.status.success() && older.stdout == default.stdout, "{}", stderr(older));
@@ -119,6 +141,9 @@ fn values_that_cannot_take_effect_are_refused() {
         (&format!("{mount}=/x"), "there is no volume x"),
         (&format!("extraVolumes[0].name=x,{mount}=/data/node/"), "the chart uses /data"),
         ("backup.instanceRole=true", "applies only to S3"),
+        ("backup.follow=true", "no effect without backup.enabled"),
+        ("backup.fullEvery=6h", "applies only to backup.follow"),
+        ("backup.fullEvery=daily", "fullEvery"),
     ] {
         for output in render(&chart(), values) {
             assert!(!output.status.success() && stderr(&output).contains(words), "{values}: {}", stderr(&output));

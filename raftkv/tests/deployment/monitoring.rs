@@ -8,13 +8,15 @@ use crate::common::https::{http2, url};
 use crate::common::prometheus::{Prometheus, RULES, path, read};
 use crate::common::{Cluster, RAFTKV, TestNode, eventually, stderr, tool};
 use axum::body::Body;
+use client::internal::admin::operations::{Empty, request::Kind};
 use futures_util::future::join_all;
+use protocol::internal::formats::unix_milliseconds;
 use raft::Membership;
 use raftkv::config::FILE_NAME;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use storage::state::{Batch, Bootstrap, Engine, RocksOptions, StateStore, Table};
 use tokio::task::JoinHandle;
 use transport::proto::client as wire;
@@ -66,6 +68,8 @@ async fn each_alert_fires_in_its_trouble() {
     sees("RaftkvCertificateExpires").await;
     sees("RaftkvDiskNearlyFull").await;
     sees("RaftkvBackupOld").await;
+    report_changes_stored(&cluster, SystemTime::now() - Duration::from_secs(3600)).await;
+    sees("RaftkvBackupLagging").await;
     let mut connection = http2(&cluster, &cluster.nodes[0]).await;
     let events = || hyper::Request::get(url(&cluster.nodes[0], "/raft/events")).body(Body::empty()).unwrap();
     let streams = join_all((0..256).map(|_| connection.send_request(events()))).await;
@@ -151,6 +155,13 @@ async fn each_alert_fires_in_its_trouble() {
     let unseen = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
     let unseen: Vec<&str> = unseen.filter(|alert| !seen.contains(alert)).collect();
     assert!(unseen.is_empty(), "never fired: {unseen:?}");
+}
+
+/// Reports what a continuous backup would report after it has stored the changes up to this time.
+async fn report_changes_stored(cluster: &Cluster, through: SystemTime) {
+    let client = cluster.client();
+    let endpoints = client.configured_endpoints();
+    client.operate::<Empty>(&endpoints[0], Kind::ChangesStored(unix_milliseconds(through))).await.unwrap();
 }
 
 /// Gives a node an HTTPS certificate that expires in less than a month.

@@ -60,15 +60,18 @@ securityContext:
   capabilities: { drop: [ALL] }
 {{- end }}
 
-{{/* The pod of a Job, up to the arguments of its container. It takes the root context and the resources. */}}
+{{/*
+The pod of a Job, up to the arguments of its container. It takes the root context and the resources.
+A pod that keeps running also passes its component and its restartPolicy.
+*/}}
 {{- define "raftkv.jobPod" -}}
 metadata:
   labels:
     {{- include "raftkv.instance" .root | nindent 4 }}
-    app.kubernetes.io/component: job
+    app.kubernetes.io/component: {{ .component | default "job" }}
 spec:
   {{- include "raftkv.pod" .root | nindent 2 }}
-  restartPolicy: Never
+  restartPolicy: {{ .restartPolicy | default "Never" }}
   containers:
     - {{ include "raftkv.container" .root | indent 6 | trim }}
       {{- with .resources }}

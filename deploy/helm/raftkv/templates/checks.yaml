@@ -34,6 +34,12 @@
 {{- if and .Values.backup.enabled (eq (empty .Values.backup.claimName) (empty .Values.backup.s3)) }}
   {{- fail "backups need one destination: set either backup.claimName or backup.s3" }}
 {{- end }}
+{{- if and .Values.backup.follow (not .Values.backup.enabled) }}
+  {{- fail "backup.follow has no effect without backup.enabled=true; set both values, or neither" }}
+{{- end }}
+{{- if and .Values.backup.fullEvery (not .Values.backup.follow) }}
+  {{- fail "backup.fullEvery applies only to backup.follow=true; for the CronJob, set backup.schedule" }}
+{{- end }}
 {{- if and .Values.backup.instanceRole (not .Values.backup.s3) }}
   {{- fail "backup.instanceRole applies only to S3; set backup.s3, or remove it" }}
 {{- end }}
