@@ -39,6 +39,10 @@ async function violations(page: Page): Promise<string[]> {
 
 const value = (page: Page) => page.getByRole("region", { name: "Value" });
 
+const restoreButtons = (page: Page) => value(page).getByRole("button", { name: /^Restore/ });
+
+const confirmation = (page: Page) => value(page).getByRole("button", { name: "Restore", exact: true });
+
 const title = (page: Page) => page.getByRole("heading", { level: 1 });
 
 /** Waits until the dashboard shows this level, with the headline and the problems that the node reports. */
@@ -214,9 +218,130 @@ test("a value is changed, and its history stays", async ({ page }) => {
   await page.getByRole("button", { name: "Save" }).click();
   await expect(page.getByRole("button", { name: "Edit" })).toBeVisible();
   expect(cluster.cli("get", "config/mail")).toBe("two");
-  await expect(page.getByRole("listitem").filter({ hasText: /\d(two|meanwhile|one)$/ })).toHaveCount(3);
+  await expect(page.locator(".history bdi")).toHaveText(["two", "meanwhile", "one"]);
   await page.getByRole("button", { name: "one" }).click();
   await expect(value(page).getByLabel("Value", { exact: true })).toHaveText("one");
+});
+
+test.describe("in Kathmandu", () => {
+  test.use({ timezoneId: "Asia/Kathmandu" });
+
+  test("the history shows when each value was written, or that the time is unknown", async ({ page }) => {
+    const before = Date.now();
+    for (const text of ["one", "two"]) cluster.cli("put", "dated", text);
+    await open(page, "#keys?prefix=&key=dated");
+    await expect(value(page).getByText(/time zone, Asia\/Kath?mandu/)).toBeVisible();
+    const times = page.locator(".history time");
+    await expect(times).toHaveCount(2);
+    for (const time of await times.all()) {
+      const written = Date.parse((await time.getAttribute("datetime")) ?? "");
+      expect(written).toBeGreaterThan(before - 1000);
+      expect(written).toBeLessThan(Date.now() + 1000);
+      const local = new Date(written + (5 * 60 + 45) * 60_000).toISOString().slice(11, 19);
+      await expect(time).toContainText(`${local} GMT+5:45`);
+    }
+    for (const [response, text] of [
+      [{ json: { times: [null, null] } }, "no time recorded"],
+      [{ status: 404 }, "no time recorded"],
+      [{ status: 503 }, "time unavailable"],
+    ] as const) {
+      await page.route("**/v1/times?*", (route) => route.fulfill(response));
+      await page.reload();
+      await expect(page.locator(".history li small")).toHaveText([text, text]);
+    }
+  });
+});
+
+test("a value is restored after a confirmation, and never over a newer value", async ({ page }) => {
+  const markup = "<img src=x onerror=alert(1)>";
+  for (const text of [markup, "bad"]) cluster.cli("put", "restored", text);
+  await page.setViewportSize({ width: 360, height: 800 });
+  await open(page, "#keys?prefix=&key=restored");
+  await expect(restoreButtons(page)).toHaveCount(1);
+  expect(await violations(page)).toEqual([]);
+  await restoreButtons(page).click();
+  await expect(value(page).getByLabel("Value", { exact: true })).toHaveText(markup);
+  expect(cluster.cli("get", "restored")).toBe("bad");
+
+  cluster.cli("put", "restored", "meanwhile");
+  // Unlike saving an edit, a second attempt does not overwrite the newer value.
+  for (let attempt = 0; attempt < 2; attempt += 1) {
+    await confirmation(page).click();
+    await expect(value(page).getByRole("alert")).toContainText("nothing was restored");
+    expect(cluster.cli("get", "restored")).toBe("meanwhile");
+  }
+  await page.getByRole("button", { name: "Cancel" }).click();
+  await expect(restoreButtons(page)).toHaveCount(2);
+  await restoreButtons(page).last().click();
+  await confirmation(page).click();
+  await expect(page.locator(".history bdi")).toHaveText([markup, "meanwhile", "bad", markup]);
+  expect(cluster.cli("get", "restored")).toBe(markup);
+});
+
+test("every byte is restored, also for a key that a URL's path cannot name", async ({ page }) => {
+  const value_base64 = Buffer.from([...Array(256).keys()]).toString("base64");
+  await open(page);
+  const body = `{"then":[{"put":${JSON.stringify({ key: "..", value_base64 })}}]}`;
+  const headers = { "content-type": "application/json" };
+  await page.evaluate(async (init) => (await fetch("/v1/txn", init)).ok, { method: "POST", headers, body });
+  cluster.cli("put", "..", "bad");
+  await page.goto(`${address.origin}/#keys?prefix=&key=..`);
+  await restoreButtons(page).click();
+  await confirmation(page).click();
+  await expect(value(page).getByText("3 times")).toBeVisible();
+  const { kvs } = await page.evaluate(async () => (await fetch("/v1/range?key=..")).json());
+  expect(kvs).toMatchObject([{ value_base64 }]);
+});
+
+test("a key that is deleted while it is open can be restored, unless it exists again", async ({ page }) => {
+  cluster.cli("put", "deleted", "one");
+  await open(page, "#keys?prefix=&key=deleted");
+  await expect(page.locator(".history time")).toHaveCount(1);
+  cluster.cli("del", "deleted");
+  await restoreButtons(page).click();
+  cluster.cli("put", "deleted", "two");
+  await confirmation(page).click();
+  await expect(value(page).getByRole("alert")).toContainText("nothing was restored");
+  await page.getByRole("button", { name: "Cancel" }).click();
+  await expect(page.locator(".history bdi")).toHaveText(["two"]);
+  cluster.cli("del", "deleted");
+  await restoreButtons(page).click();
+  await confirmation(page).click();
+  await expect(page.getByRole("button", { name: "Edit" })).toBeVisible();
+  expect(cluster.cli("get", "deleted")).toBe("two");
+  await page.goto(`${address.origin}/#keys?prefix=&key=never`);
+  await expect(value(page).getByText("does not exist")).toBeVisible();
+  await expect(restoreButtons(page)).toHaveCount(0);
+});
+
+test("locks and the cluster's own keys are not restored", async ({ page }) => {
+  cluster.cli("lease", "grant", "60s", "--id", "59");
+  cluster.cli("put", "held", "free");
+  cluster.cli("put", "held", "leased", "--lease", "59");
+  await open(page, "#keys?prefix=&key=held");
+  await expect(value(page).getByText("while the key has a lease")).toBeVisible();
+  await page.getByRole("button", { name: "free" }).click();
+  await expect(restoreButtons(page)).toHaveCount(0);
+  cluster.cli("put", "held", "released");
+  await expect(value(page).getByText("A value that had a lease")).toBeVisible();
+  await expect(page.locator(".history li").filter({ hasText: "Restore" })).toHaveText([/free/]);
+  cluster.cli("lease", "revoke", "59");
+
+  for (const text of ["one", "two"]) cluster.cli("put", ".raftkv/test", text);
+  await page.goto(`${address.origin}/#keys?prefix=&key=.raftkv/test`);
+  await expect(value(page).getByText("The cluster's own keys")).toBeVisible();
+  await expect(restoreButtons(page)).toHaveCount(0);
+  cluster.cli("del", ".raftkv/test");
+});
+
+test("a continuous backup is shown with the age of its newest change", async ({ page }) => {
+  await open(page);
+  const health = await page.evaluate(async () => (await fetch("/raft/health")).json());
+  const now = Math.floor(Date.now() / 1000);
+  const json = { ...health, last_backup: now - 7200, backed_up_through: now - 300 };
+  await page.route("**/raft/health", (route) => route.fulfill({ json }));
+  await expect(page.locator("#backup-label")).toHaveText("Changes backed up until");
+  await expect(page.locator("#backup")).toHaveText("5 min ago");
 });
 
 test("a text that is not saved stays while one looks at other keys", async ({ page }) => {
@@ -253,10 +378,13 @@ test("many keys are shown in parts, and a new one appears by itself", async ({ p
 
 test("a read-only dashboard offers no changes, and makes none", async ({ page }) => {
   const readOnly = await cluster.dashboard("--read-only");
+  cluster.cli("put", "color", "green");
   await open(page, "#keys?prefix=&key=color", readOnly);
   await expect(value(page).getByLabel("Value", { exact: true })).toHaveText("green");
   await expect(page.getByRole("button", { name: "Edit" })).toBeHidden();
   await expect(page.getByRole("link", { name: "New key" })).toBeHidden();
+  await expect(page.locator(".history time")).toHaveCount(2);
+  await expect(restoreButtons(page)).toHaveCount(0);
   const status = await page.evaluate(async () => (await fetch("/v1/kv/color", { method: "PUT", body: "red" })).status);
   expect(status).toBe(403);
   expect(cluster.cli("get", "color")).toBe("green");
@@ -347,5 +475,6 @@ test("each failure changes the verdict, stays in the history, and leaves old val
   await page.getByRole("link", { name: "color" }).click();
   await expect(value(page).getByLabel("Value", { exact: true })).toHaveText("green");
   await expect(page.locator("#keys").getByText("may be stale")).toBeVisible();
+  await expect(page.locator(".history time").first()).toBeVisible();
   await expect(page.getByRole("banner")).toContainText("Failed");
 });

@@ -2,6 +2,7 @@
 
 import { expect, test } from "@playwright/test";
 import { parse } from "../../src/api/http/dashboard/api.js";
+import { followedThrough } from "../../src/api/http/dashboard/health.js";
 import { History } from "../../src/api/http/dashboard/history.js";
 import { indented } from "../../src/api/http/dashboard/json.js";
 import { after, display, escaped, unescaped } from "../../src/api/http/dashboard/keys.js";
@@ -21,6 +22,13 @@ test("the history has no duplicates, shows its gaps, and ends after an hour", ()
   expect(history.points()).toEqual([...samples(100, 106, 112), { time: 113 }, ...samples(200)]);
   history.extend(history.after(), { samples: samples(200, 3710), events: [] });
   expect([history.samples, history.events]).toEqual([samples(112, 200, 3710), events(112, 112)]);
+});
+
+test("a continuous backup counts until a full backup is more than a minute newer", () => {
+  const shown = (last_backup: number | null, backed_up_through?: number | null) =>
+    followedThrough({ last_backup, backed_up_through });
+  expect([shown(null, 100), shown(50, 100), shown(160, 100)]).toEqual([100, 100, 100]);
+  expect([shown(161, 100), shown(50, null), shown(50), shown(null, null)]).toEqual([null, null, null, null]);
 });
 
 test("formatting JSON changes only white space", () => {

@@ -102,12 +102,26 @@ export const get = async (path) => parse(await (await request(path)).text());
 export const parse = (text) => JSON.parse(text.replace(/"lease":(\d+)/g, '"lease":"$1"'));
 
 /**
- * Reads keys. Without a leader, falls back to a stale read from a single node.
+ * Reads keys.
  *
  * @param {string} query
  */
-export async function getKeys(query) {
-	const path = `/v1/range?${query}`;
+export const getKeys = (query) => getOrStale(`/v1/range?${query}`);
+
+/**
+ * Returns when each revision was written, in RFC 3339, or `null` for a revision without a time.
+ *
+ * @param {number[]} revisions at most 1,000
+ * @returns {Promise<(string | null)[]>}
+ */
+export const getTimes = async (revisions) => (await getOrStale(`/v1/times?revisions=${revisions.join(",")}`)).times;
+
+/**
+ * Reads from the store. Without a leader, falls back to a stale read from a single node.
+ *
+ * @param {string} path a path with a query
+ */
+async function getOrStale(path) {
 	try {
 		if (!access.mayBeStale) return await get(path);
 	} catch (error) {

@@ -27,6 +27,7 @@ import { moment, sentence, span } from "./text.js";
  * @property {string} headline
  * @property {number} since
  * @property {number | null} last_backup
+ * @property {number | null} [backed_up_through] older nodes omit this field
  * @property {HealthProblem[]} problems the worst first
  */
 
@@ -35,6 +36,9 @@ export const LEVELS = { ok: "Healthy", warning: "Warning", degraded: "Degraded",
 
 /** A title with more characters is set in a smaller size. */
 const TITLE_LONG = 32;
+
+/** A full backup that is more seconds newer than the backed-up changes shows that no backup follows the cluster. */
+const FOLLOW_GAP_MAX = 60;
 
 const OLDER_NODE = "this node runs an older version of raftkv, which does not report health; use `raftkv-cli status`";
 
@@ -63,7 +67,9 @@ export function drawHealth(health, names) {
 	update(byId("summary"), ...withCode(consequence.length > 0 ? `${sentence(consequence.join(": "), names)}.` : ""));
 	setText(byId("badge"), level);
 	update(byId("level"), verdict && h("strong", { class: "level" }, level), verdict && ` ${since(verdict.since)}`);
-	setText(byId("backup"), verdict ? age(verdict.last_backup) : "–");
+	const through = verdict && followedThrough(verdict);
+	setText(byId("backup-label"), through === null ? "Last backup" : "Changes backed up until");
+	setText(byId("backup"), verdict ? age(through ?? verdict.last_backup) : "–");
 	const problems = verdict?.problems.map((problem) =>
 		h(
 			"li",
@@ -74,6 +80,16 @@ export function drawHealth(health, names) {
 		),
 	);
 	update(byId("problems"), ...(problems ?? []));
+}
+
+/**
+ * Returns the time up to which a continuous backup has stored all changes, or `null` if there is no
+ * such backup or a later full backup has superseded it. `raftkv-cli status` applies the same rule.
+ *
+ * @param {Pick<Health, "last_backup" | "backed_up_through">} verdict
+ */
+export function followedThrough({ last_backup, backed_up_through: through = null }) {
+	return through !== null && through + FOLLOW_GAP_MAX >= (last_backup ?? 0) ? through : null;
 }
 
 /**

@@ -1,6 +1,16 @@
 // Formats numbers, sizes and times for display, and escapes invisible characters.
 
 const NUMBER = new Intl.NumberFormat("en");
+const DATE = new Intl.DateTimeFormat("en", {
+	year: "numeric",
+	month: "short",
+	day: "numeric",
+	hour: "2-digit",
+	minute: "2-digit",
+	second: "2-digit",
+	hourCycle: "h23",
+	timeZoneName: "short",
+});
 const UNITS = ["B", "KiB", "MiB", "GiB", "TiB"];
 const MINUTE = 60;
 const HOUR = 60 * MINUTE;
@@ -67,6 +77,17 @@ export function moment(time, now) {
 	const day = (/** @type {number} */ at) => new Date(at * 1000).toLocaleDateString("en", { dateStyle: "medium" });
 	return day(time) === day(now) ? clock(time) : `${day(time)}, ${clock(time)}`;
 }
+
+/**
+ * Formats a local date and time with its zone, without which an hour is ambiguous when daylight
+ * saving time ends.
+ *
+ * @param {Date} time
+ */
+export const date = (time) => DATE.format(time);
+
+/** The name of the browser's time zone, such as `Europe/Berlin`. */
+export const ZONE = DATE.resolvedOptions().timeZone;
 
 /**
  * Capitalizes a message, unless it begins with a name, whose case matters.

@@ -1,16 +1,22 @@
 // Shows one key: its value, its earlier values, and the forms that change it.
 
-import { access, getKeys, messageOf, Problem, writeIf } from "./api.js";
+import { access, getKeys, getTimes, isUnknownRoute, messageOf, Problem, writeIf } from "./api.js";
 import { byId, fill, h, setText } from "./dom.js";
 import { indented } from "./json.js";
 import { display, escaped, field, fromField, ofText, route, toBytes, toText } from "./keys.js";
 import { getLease } from "./leases.js";
-import { bytes, number, span, visible } from "./text.js";
+import { bytes, date, number, span, visible, ZONE } from "./text.js";
 
 /**
  * The value that was written at one revision.
  *
- * @typedef {{ value: string, revision: number, created: number, version: number, lease: string | null }} Version
+ * @typedef {object} Version
+ * @property {string} value
+ * @property {number} revision
+ * @property {number} created
+ * @property {number} version
+ * @property {string | null} lease
+ * @property {Date | string} [time] when the value was written, or why that is unknown; absent until it is fetched
  */
 
 /**
@@ -27,6 +33,9 @@ const LARGE = 1 << 16;
 const SHOWN_MAX = 100_000;
 /** The maximum number of bytes of a binary value that are shown. */
 const HEX_MAX = 2048;
+/** The prefix of the cluster's own keys. Restoring such a key could bring back a revoked token. */
+const RESERVED = ".raftkv/";
+const NO_TIME = "no time recorded";
 
 /**
  * Reads a key. Returns `null` if the key does not exist at that revision.
@@ -47,6 +56,22 @@ async function read(key, revision) {
 		version: kv.version,
 		lease: kv.lease,
 	};
+}
+
+/**
+ * Fetches the times that these versions lack. A failure leaves the values readable.
+ *
+ * @param {Version[]} versions
+ */
+async function addTimes(versions) {
+	const undated = versions.filter(({ time }) => time === undefined);
+	if (undated.length === 0) return;
+	try {
+		const times = await getTimes(undated.map(({ revision }) => revision));
+		for (const [at, time] of times.entries()) undated[at].time = time === null ? NO_TIME : new Date(time);
+	} catch (error) {
+		for (const version of undated) version.time = isUnknownRoute(error) ? NO_TIME : "time unavailable";
+	}
 }
 
 /**
@@ -118,6 +143,9 @@ export class ValueView {
 		if (key === this.#key) return;
 		this.#key = key;
 		this.#isEdited = false;
+		// The values of the previous key must not be restored to this key.
+		[this.#current, this.#earlier, this.#end] = [null, [], ""];
+		fill(this.#host, ...this.#head());
 		const draft = this.#drafts.get(key);
 		if (draft) this.#edit(draft);
 		else await this.#load();
@@ -149,21 +177,31 @@ export class ValueView {
 			const current = await read(key);
 			if (key !== this.#key || this.#isEdited) return;
 			if (current?.lease !== this.#current?.lease) setText(this.#expiry, "with its lease");
-			this.#current = current;
+			// The API cannot find the history of a deleted key, so the values that were shown are kept.
+			[this.#earlier, this.#end] = current ? [[], ""] : [this.#versions(), this.#end];
+			[this.#current, this.#chosen] = [current, null];
 			void this.refreshLease();
-			[this.#earlier, this.#end, this.#chosen] = [[], "", null];
 			this.#draw();
-			if (current && current.value.length < LARGE) await this.#loadEarlier();
+			await this.#loadHistory(current && current.value.length < LARGE ? VERSIONS : 0);
 		} catch (error) {
 			if (key === this.#key && !this.#isEdited)
 				fill(this.#host, ...this.#head(), h("p", { class: "hint", role: "alert" }, messageOf(error)));
 		}
 	}
 
-	async #loadEarlier() {
-		const [key, current] = [this.#key, this.#current];
-		for (let count = 0; count < VERSIONS && key !== null && current && this.#end === ""; count += 1) {
-			const oldest = this.#earlier.at(-1) ?? current;
+	/** Returns the values that have been read, newest first. */
+	#versions() {
+		return this.#current ? [this.#current, ...this.#earlier] : [...this.#earlier];
+	}
+
+	/** @param {number} count how many earlier values to fetch before the times */
+	async #loadHistory(count) {
+		const key = this.#key;
+		const earlier = this.#earlier;
+		const isObsolete = () => key !== this.#key || earlier !== this.#earlier;
+		for (let left = count; left > 0 && key !== null && this.#end === ""; left -= 1) {
+			const oldest = this.#versions().at(-1);
+			if (!oldest) break;
 			/** @type {Version | null} */
 			let version = null;
 			let end = "";
@@ -177,11 +215,12 @@ export class ValueView {
 					end = isCompacted ? "Older values have been compacted." : messageOf(error);
 				}
 			}
-			if (current !== this.#current) return;
+			if (isObsolete() || oldest !== this.#versions().at(-1)) return;
 			if (version) this.#earlier.push(version);
 			this.#end = end;
 		}
-		if (!this.#isEdited) this.#draw();
+		await addTimes(this.#versions());
+		if (!isObsolete() && !this.#isEdited) this.#draw();
 	}
 
 	#head() {
@@ -193,15 +232,16 @@ export class ValueView {
 
 	#draw() {
 		const current = this.#current;
-		if (!current) {
-			fill(this.#host, ...this.#head(), h("p", { class: "hint" }, "This key does not exist or was deleted."));
+		const version = this.#earlier.find(({ revision }) => revision === this.#chosen) ?? current;
+		const missing = !current && h("p", { class: "hint" }, "This key does not exist or was deleted.");
+		if (!version) {
+			fill(this.#host, ...this.#head(), missing, this.#earlier.length > 0 && this.#history(null));
 			return;
 		}
-		const version = this.#earlier.find(({ revision }) => revision === this.#chosen) ?? current;
 		const text = toText(version.value);
 		const isOld = version !== current;
 		const end = text === null ? null : lineEnd(text);
-		const edit = () => this.#edit({ text: text ?? "", end: end ?? "", expected: current.revision });
+		const edit = () => this.#edit({ text: text ?? "", end: end ?? "", expected: version.revision });
 		const size = bytes(version.value.length);
 		const json = text !== null && text.length <= SHOWN_MAX ? indented(text) : null;
 		const shown = text === null ? hex(version.value) : ((this.#isRaw ? null : json) ?? text.slice(0, SHOWN_MAX));
@@ -213,9 +253,9 @@ export class ValueView {
 		const buttons = h(
 			"div",
 			{ class: "buttons" },
-			access.write &&
-				end !== null &&
-				h("button", { type: "button", onclick: edit }, isOld ? "Restore this value" : "Edit"),
+			access.write && !isOld && end !== null && h("button", { type: "button", onclick: edit }, "Edit"),
+			this.#canRestore(version) &&
+				h("button", { type: "button", onclick: () => this.#askToRestore(version) }, "Restore this value"),
 			json !== null &&
 				json !== text &&
 				h(
@@ -229,6 +269,7 @@ export class ValueView {
 		fill(
 			this.#host,
 			...this.#head(),
+			missing,
 			h(
 				"dl",
 				{ class: "facts" },
@@ -245,10 +286,9 @@ export class ValueView {
 		);
 	}
 
-	/** @param {Version} chosen */
+	/** @param {Version | null} chosen */
 	#history(chosen) {
-		const current = /** @type {Version} */ (this.#current);
-		const rows = [current, ...this.#earlier].map((version) => {
+		const rows = this.#versions().map((version) => {
 			const text = toText(version.value.slice(0, 200)) ?? toText(version.value);
 			const choose = () => {
 				this.#chosen = version.revision;
@@ -256,13 +296,20 @@ export class ValueView {
 				this.#host.querySelector(".history [aria-current]")?.parentElement?.querySelector("button")?.focus();
 			};
 			const isChosen = version === chosen;
+			const restore = {
+				type: "button",
+				class: "restore",
+				"aria-label": `Restore revision ${number(version.revision)}`,
+				onclick: () => this.#askToRestore(version),
+			};
 			return h(
 				"li",
 				{},
 				h(
 					"button",
-					{ type: "button", onclick: choose, "aria-current": isChosen && "true" },
+					{ type: "button", class: "version", onclick: choose, "aria-current": isChosen && "true" },
 					h("span", { class: "figure" }, number(version.revision)),
+					h("small", {}, timeOf(version)),
 					h(
 						"bdi",
 						{},
@@ -271,17 +318,37 @@ export class ValueView {
 							: visible(text.slice(0, 200).replace(/\s+/g, " ")) || "empty",
 					),
 				),
+				this.#canRestore(version) && h("button", restore, "Restore"),
 			);
 		});
-		const older = () => void this.#loadEarlier();
+		const older = () => void this.#loadHistory(VERSIONS);
+		const obstacle = access.write && this.#earlier.map((version) => this.#obstacle(version)).find(Boolean);
 		return h(
 			"section",
 			{ class: "history" },
 			h("h3", {}, "History"),
+			h("p", {}, h("small", {}, `Times are in the browser's time zone, ${ZONE}.`)),
 			h("ol", {}, ...rows),
+			obstacle && h("p", { class: "hint" }, obstacle),
 			this.#end !== "" && h("p", { class: "hint" }, this.#end),
 			this.#end === "" && h("button", { type: "button", onclick: older }, "Older values"),
 		);
+	}
+
+	/**
+	 * Returns why an earlier value must not be restored, or `null` if it may be.
+	 *
+	 * @param {Version} version
+	 */
+	#obstacle(version) {
+		if (this.#key?.startsWith(RESERVED)) return `The cluster's own keys under ${RESERVED} cannot be restored.`;
+		if (this.#current?.lease) return "No value can be restored while the key has a lease, because it may be a lock.";
+		return version.lease ? "A value that had a lease cannot be restored, because the key may be a lock." : null;
+	}
+
+	/** @param {Version} version */
+	#canRestore(version) {
+		return access.write && version !== this.#current && this.#obstacle(version) === null;
 	}
 
 	/** @param {string} binary */
@@ -412,6 +479,31 @@ export class ValueView {
 		await this.#load();
 	}
 
+	/** @param {Version} version */
+	#askToRestore(version) {
+		const key = field("key", /** @type {string} */ (this.#key));
+		// Attaching a lease changes the key's revision, so this condition also protects a new lock.
+		const condition = this.#current ? { mod: { ...key, op: "=", number: this.#current.revision } } : { absent: key };
+		this.#isEdited = true;
+		const restore = async () => {
+			if (!(await writeIf(condition, { put: { ...key, value_base64: btoa(version.value) } }))) {
+				throw new Error(
+					"Another client has changed this key, so nothing was restored. Cancel to see its current value.",
+				);
+			}
+			await this.#written();
+		};
+		const text = toText(version.value);
+		const written = version.time instanceof Date ? `, from ${date(version.time)}` : "";
+		const about = `revision ${number(version.revision)} (${bytes(version.value.length)}${written})`;
+		const fields = [
+			h("p", {}, `Restore the value of ${about}? It will be written as a new revision.`),
+			h("pre", { tabindex: 0, "aria-label": "Value" }, text?.slice(0, SHOWN_MAX) ?? hex(version.value)),
+		];
+		fill(this.#host, ...this.#head(), this.#form("Restore", fields, restore));
+		this.#host.querySelector("button")?.focus();
+	}
+
 	#askToDelete() {
 		const key = /** @type {string} */ (this.#key);
 		const current = /** @type {Version} */ (this.#current);
@@ -427,6 +519,11 @@ export class ValueView {
 		fill(this.#host, ...this.#head(), this.#form("Delete", [question], remove));
 		this.#host.querySelector("button")?.focus();
 	}
+}
+
+/** @param {Version} version */
+function timeOf({ time }) {
+	return time instanceof Date ? h("time", { datetime: time.toISOString() }, date(time)) : time;
 }
 
 /**
