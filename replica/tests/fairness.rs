@@ -37,8 +37,8 @@ fn commit(world: &mut World) {
 }
 
 fn measure_commit_time(world: &mut World) {
-    for _ in 0..70 {
-        world.pass(Duration::from_millis(100));
+    for _ in 0..700 {
+        world.pass(Duration::from_millis(10));
         for node in 0..world.nodes.len() {
             let probes = world.take_with_probes(node);
             world.deliver_replica_messages(node, &probes);

@@ -9,7 +9,7 @@
 //! Otherwise a node could come back under its old ID with the state of another node, or with no
 //! state, and contradict its earlier votes and acknowledgements.
 
-use crate::state::{read_sealed, seal, sync_directory, write_durably};
+use crate::durable::{read_sealed, seal, sync_directory, write_durably};
 use raft::NodeId;
 use rustix::fs::{FlockOperation, flock};
 use std::fmt::Write as _;

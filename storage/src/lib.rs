@@ -5,6 +5,7 @@
 
 #[cfg_attr(clippy, deprecated = "only released programs may use this")]
 mod compat;
+mod durable;
 mod format;
 pub mod identity;
 mod payload;
@@ -17,9 +18,9 @@ pub use compat::command;
 /// What the other crates of raftkv need, but users do not. It may change in any release.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::durable::{seal_with, unseal_with};
     pub use crate::format::{FORMAT_WITH_FORWARDING, FORMAT_WITH_OWNERS, FORMAT_WITH_SETTINGS, FORMAT_WITH_TIMES};
     pub use crate::payload::*;
-    pub use crate::state::durable::{seal_with, unseal_with};
     pub use crate::state::engine::disk_reads::DiskReads;
     pub use crate::state::outcome::{AppliedEntry, Outcome};
     pub use crate::state::read::timeline::{OldestTime, Timeline};
@@ -32,7 +33,7 @@ pub mod internal {
     pub use crate::state::tables::usage::{Owners, PrefixUsage, Size, Usage};
     pub use crate::state::{
         apply::AGE_STEPS,
-        reclaim::purge::{PurgeProgress, StatePurge},
+        purge::{PurgeProgress, StatePurge},
     };
     pub use crate::wal::log::purge::PurgeStep;
 }

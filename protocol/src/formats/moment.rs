@@ -100,7 +100,9 @@ pub fn exact_date(time_ms: u64) -> String {
 /// Returns a sentence that names the text and the cause.
 pub fn parse_moment(text: &str, now_ms: u64, zone: Option<&Zone>) -> Result<u64, String> {
     let words = text.split_whitespace().collect::<Vec<_>>().join(" ").to_lowercase();
-    let parsed = if let Some(age_ms) = age_ms(&words) {
+    let parsed = if age_ms(&words).is_some() && text.split(|it: char| !it.is_alphabetic()).any(|unit| unit == "M") {
+        Err("is ambiguous, because M may mean minutes or months; write m or months".to_owned())
+    } else if let Some(age_ms) = age_ms(&words) {
         Ok(now_ms.saturating_sub(age_ms))
     } else {
         let instant = with_offset(&words).map(Ok).or_else(|| zone?.instant(&words, now_ms));
@@ -197,7 +199,7 @@ mod tests {
         for (text, expected) in [
             ("now", "2026-12-29T14:30:00.000Z"),
             ("10m", "2026-12-29T14:20:00.000Z"),
-            ("-10M", "2026-12-29T14:20:00.000Z"),
+            ("-10MIN", "2026-12-29T14:20:00.000Z"),
             (" 2  Hours ago ", "2026-12-29T12:30:00.000Z"),
             ("an hour ago", "2026-12-29T13:30:00.000Z"),
             ("1h 30m", "2026-12-29T13:00:00.000Z"),
@@ -223,6 +225,7 @@ mod tests {
         for (text, cause) in [
             ("1200", "has no unit"),
             ("0", "has no unit"),
+            ("1M", "minutes or months"),
             ("01/02/2026 14:05", "order of day and month"),
             ("yesterday", "no time of day"),
             ("2026-10-25 02:30", "write 2026-10-25T02:30:00+02:00 or 2026-10-25T02:30:00+01:00"),

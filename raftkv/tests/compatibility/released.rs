@@ -176,6 +176,14 @@ async fn quotas_of_format_7_are_kept() {
     cluster.says("raftkv-cli put k/c three", 5, "may have 2 keys");
 }
 
+/// The time of the first value is in rows of the flushed state. The second value and its period are only in the log.
+#[tokio::test(flavor = "multi_thread")]
+async fn times_of_format_7_are_kept() {
+    let cluster = opens_whole("format-7-times", 7).await;
+    assert_eq!(cluster.sh("raftkv-cli get k/a --at 2025-01-01T12:30:00Z"), "one");
+    assert_eq!(cluster.sh("raftkv-cli get k/a --at 2025-01-01T13:30:00Z"), "two");
+}
+
 /// This directory also has the cluster's keys, and a receipt that was issued when it was written.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_audited_log_of_format_5_goes_on() {

@@ -6,8 +6,7 @@
 //! the leader's clock or has corrected it.
 
 use crate::counters::Counters;
-use crate::environment::schedule::Time;
-use crate::world::node::EPOCH_MS;
+use crate::environment::schedule::{EPOCH_MS, Time};
 use protocol::internal::milliseconds;
 use raft::{Entry, EntryKind, LogPosition, Term};
 use std::collections::BTreeMap;

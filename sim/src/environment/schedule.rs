@@ -9,6 +9,9 @@ use std::fmt;
 use std::ops::Add;
 use std::time::Duration;
 
+/// The wall clocks' reading at the start of a run, in milliseconds since 1970.
+pub(crate) const EPOCH_MS: u64 = 1_800_000_000_000;
+
 /// A moment of simulated time, in nanoseconds since the start of the run. Nodes never see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Time(pub u64);

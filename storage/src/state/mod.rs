@@ -16,9 +16,9 @@
 //! | `read` | reads at any revision, read-only transactions, and changes for watches |
 //! | `range` | the semantics of range reads and compares |
 //! | `reclaim` | finding rows that compaction made dead, and freeing their space |
+//! | `purge` | removing every compacted value from the files |
 //! | `restore` | summarizing a backup; starting a new cluster after a restore or a recovery |
 //! | `store` | the state directory: which database is current, and switching to another |
-//! | `durable` | small files that are replaced atomically and carry a checksum |
 //!
 //! Invariants:
 //!
@@ -41,11 +41,11 @@
 
 pub(crate) mod apply;
 mod audit;
-pub(crate) mod durable;
 pub(crate) mod engine;
 mod error;
 mod machine;
 pub(crate) mod outcome;
+pub(crate) mod purge;
 mod range;
 pub(crate) mod read;
 pub(crate) mod reclaim;
@@ -60,7 +60,6 @@ pub use crate::format::{
 };
 pub use apply::RunBounds;
 pub use audit::{AuditLog, AuditRecord, AuditSettings, PendingReceipt};
-pub(crate) use durable::{read_sealed, seal, sync_directory, write_durably};
 pub use engine::layered::{Base, Layered, LayeredBatch, LayeredCursor, LayeredSnapshot, Row};
 pub use engine::memory::{MemoryBatch, MemoryCursor, MemoryEngine, MemorySnapshot};
 pub use engine::rocks::{RocksBatch, RocksCursor, RocksEngine, RocksOptions, RocksSnapshot, RocksStatistics};

@@ -23,11 +23,11 @@
 //! whole directory is missing. In that case, the store creates an empty state, whose applied index
 //! is lower than the first index in the log.
 
-use super::durable::{read_sealed, seal, sync_directory, sync_tree, write_durably};
 use super::engine::EngineError;
 use super::engine::rocks::{RocksEngine, RocksOptions};
 use super::error::StateError;
 use super::machine::{Bootstrap, StateMachine};
+use crate::durable::{read_sealed, seal, sync_directory, sync_tree, write_durably};
 use raft::{LogPosition, Membership};
 use std::fs;
 use std::io;

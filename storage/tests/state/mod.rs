@@ -21,4 +21,5 @@ mod reclaim;
 mod sessions;
 mod short_lived_keys;
 mod support;
+mod times;
 mod transactions;

@@ -1,7 +1,7 @@
 //! Expires leases and sessions. Only the leader decides when they expire.
 //!
 //! The state records when the next lease or session is due to expire, in cluster time. The leader
-//! advances the cluster time (`time.rs`), and proposes [`Command::Expire`] when the due time is
+//! advances the cluster time (`time/`), and proposes [`Command::Expire`] when the due time is
 //! reached. Whether a lease has really expired is decided when the command is applied, using the
 //! time in the command's batch. A keep-alive that was committed before the command therefore keeps
 //! the lease alive. A new leader reads the same due times from its own state, so nothing is lost

@@ -23,7 +23,7 @@ use crate::clients::Reply;
 use crate::environment::clock::Clock;
 use crate::environment::disk::SimDisk;
 use crate::environment::random::Random;
-use crate::environment::schedule::Time;
+use crate::environment::schedule::{EPOCH_MS, Time};
 use crate::settings::{CLUSTER, Settings};
 use crate::workload::ClientRequest;
 use crate::world::Event;
@@ -62,9 +62,6 @@ use storage::internal::PurgeStep;
 use storage::state::{Bootstrap, RunBounds, STATE_FORMAT, StateMachine};
 use storage::wal::disk::Disk;
 use storage::wal::{LogConfig, LogError, LogReader, LogStore, Preparation, SegmentedLog};
-
-/// The wall clocks' reading at the start of a run, in milliseconds since 1970.
-pub(crate) const EPOCH_MS: u64 = 1_800_000_000_000;
 
 /// A simulated node, with its disks, its clock and its running process, if any. Nodes are indexed
 /// from zero, and the [`NodeId`] is the index plus one.

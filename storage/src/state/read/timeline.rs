@@ -2,7 +2,6 @@
 
 use super::reader::{StateReader, progress};
 use crate::payload::BatchDecoder;
-use crate::state::audit::AuditRecord;
 use crate::state::engine::{Engine, Snapshot, Table};
 use crate::state::error::ReadError;
 use crate::state::tables::meta;
@@ -45,13 +44,15 @@ impl<E: Engine> StateReader<E> {
         let newest = progress(row(meta::PROGRESS)?.as_ref())?.revision;
         self.publish(newest);
         let compacted = meta::decode_u64(meta::COMPACTED, &row(meta::COMPACTED)?.unwrap_or_default())?;
-        let (marks, periods) = (Marks::decode(row(MARKS)?)?, Periods::decode(row(PERIODS)?)?.reconciled());
+        let (mut marks, periods) = (Marks::decode(row(MARKS)?)?, Periods::decode(row(PERIODS)?)?.reconciled());
+        marks.first = marks.first.max(periods.first().map_or(0, |period| period.first_mark));
         let mut timeline = Timeline { snapshot, marks, periods, newest, compacted };
         if let Some(&Period { offset_ms: None, first_mark, .. }) = timeline.periods.last()
             && first_mark < marks.end
         {
-            timeline.newest = timeline.mark(first_mark)?.revision - 1;
-            timeline.marks.end = first_mark;
+            // Compaction may have passed the start of the period.
+            timeline.marks.end = first_mark.max(marks.first);
+            timeline.newest = timeline.mark(timeline.marks.end)?.revision - 1;
         }
         timeline.marks.first = timeline.mark_of(compacted)?.unwrap_or(marks.first);
         if compacted > timeline.newest {
@@ -97,7 +98,9 @@ impl<S: Snapshot> Timeline<S> {
     #[must_use]
     pub fn time_of_entry(&self, entry: &Entry) -> Option<u64> {
         let period = self.last_period(|period| period.first_index <= entry.index)?;
-        let has_commands = entry.kind == EntryKind::Command && matches!(AuditRecord::of(entry), Ok(None));
+        // A record of the audit log is not a batch of commands.
+        let is_batch = || matches!(BatchDecoder::new(&entry.payload).next(), Some(Ok(_)));
+        let has_commands = entry.kind == EntryKind::Command && is_batch();
         let time_ms = || BatchDecoder::new(&entry.payload).time_ms().unwrap_or(period.began_ms);
         period.offset_ms.map(|offset_ms| if has_commands { time_ms().saturating_add_signed(offset_ms) } else { 0 })
     }

@@ -156,8 +156,7 @@ impl Times {
     }
 
     fn begin_period(&mut self, index: LogIndex, now_ms: u64) {
-        let first_mark = self.periods.begin(index, self.marks.end, now_ms);
-        self.marks.first = self.marks.first.max(first_mark);
+        self.periods.begin(index, self.marks.end, now_ms);
         self.marks.next_at_ms = 0;
     }
 

@@ -42,14 +42,13 @@ impl Periods {
         self.0.last()
     }
 
-    /// Adds a period without an offset. Returns the first mark that still has a period.
-    pub(super) fn begin(&mut self, first_index: LogIndex, first_mark: u64, began_ms: u64) -> u64 {
+    /// Adds a period without an offset. The oldest marks may lose their period, and then serve only compaction.
+    pub(super) fn begin(&mut self, first_index: LogIndex, first_mark: u64, began_ms: u64) {
         if self.0.len() >= PERIODS_MAX {
             let without_marks = self.0.windows(2).position(|pair| pair[0].first_mark == pair[1].first_mark);
             self.0.remove(without_marks.unwrap_or(0));
         }
         self.0.push(Period { first_index, first_mark, began_ms, offset_ms: None, is_confirmed: false });
-        self.0[0].first_mark
     }
 
     pub(super) fn set_last(&mut self, offset_ms: i64, is_confirmed: bool) {
@@ -151,7 +150,10 @@ mod tests {
     #[test]
     fn periods_without_marks_make_way_first() {
         let mut periods = Periods::default();
-        let begin = |periods: &mut Periods, mark| periods.begin(LogIndex(1), mark, 0);
+        let begin = |periods: &mut Periods, mark| {
+            periods.begin(LogIndex(1), mark, 0);
+            periods.0[0].first_mark
+        };
         assert!((0..3_000).all(|round| begin(&mut periods, round.min(5)) == 0));
         assert_eq!((6..3_000).map(|mark| begin(&mut periods, mark)).last(), Some(3_000 - PERIODS_MAX as u64));
     }

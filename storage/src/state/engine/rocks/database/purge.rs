@@ -1,4 +1,4 @@
-//! The parts of a purge that need RocksDB (`reclaim/purge.rs`).
+//! The parts of a purge that need RocksDB (`state/purge.rs`).
 
 use super::{Database, KeySpan};
 use crate::state::engine::{EngineError, Table};

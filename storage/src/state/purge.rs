@@ -4,7 +4,7 @@
 //! rewrites all files of all tables instead. That also drops the overwritten versions of rows in `current` and
 //! `meta`, provided that no snapshot of RocksDB can still see them.
 
-use super::STEP_BYTES;
+use super::reclaim::STEP_BYTES;
 use crate::state::engine::rocks::{KeySpan, RocksEngine};
 use crate::state::engine::{Engine, Table};
 use crate::state::error::StateError;

@@ -51,8 +51,6 @@
 //! - The reclaimer does not know which spans have dead rows, so a pass also rewrites spans that
 //!   have no dead rows.
 
-pub(crate) mod purge;
-
 use super::engine::rocks::{KeySpan, RocksEngine, RocksStatistics};
 use super::engine::throttle::{SLEEP_FACTOR, Throttle, ThrottledWork};
 use super::engine::{Engine, Table};
@@ -71,7 +69,7 @@ use std::time::{Duration, Instant};
 
 /// Bytes that one step rewrites or drops, approximately. That is a tenth of a second of one
 /// thread's work, or most of a second if RocksDB compactions are throttled.
-const STEP_BYTES: u64 = 8 << 20;
+pub(super) const STEP_BYTES: u64 = 8 << 20;
 /// The pause after each step. It is shorter if there are too many steps.
 const STEP_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a step that only drops files. Such steps must keep up with the fastest writes.
