@@ -16,12 +16,31 @@
 use crate::connection::contexts::{Contexts, unknown};
 use crate::connection::globals::Globals;
 use crate::failure::Failure;
+use crate::quoting::quoted;
 use clap::ArgMatches;
 use clap::parser::ValueSource;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 /// The environment variables of the four settings.
 pub(crate) const VARIABLES: [&str; 4] = ["RAFTKV_ENDPOINTS", "RAFTKV_CA", "RAFTKV_CERT", "RAFTKV_KEY"];
+
+/// Returns the start of a shell command that reaches the same cluster as this command, as the same user.
+pub(crate) fn same_connection(globals: &Globals) -> String {
+    let Globals { endpoints, ca, cert, key, context, given, .. } = globals;
+    let path = |path: &Option<PathBuf>| path.clone().map(OsString::from);
+    let options = [
+        ("context", given.context, context.clone().map(OsString::from)),
+        ("endpoints", given.endpoints, Some(endpoints.join(",").into())),
+        ("ca", given.ca, path(ca)),
+        ("cert", given.cert, path(cert)),
+        ("key", given.key, path(key)),
+    ];
+    options.into_iter().fold("raftkv-cli".to_owned(), |command, (name, is_given, value)| match value {
+        Some(value) if is_given => format!("{command} --{name}={}", quoted(&value).trim_start_matches("-- ")),
+        Some(_) | None => command,
+    })
+}
 
 /// Records which global options were on the command line. The others come from the environment,
 /// have their default, or are missing.

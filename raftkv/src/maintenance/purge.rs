@@ -19,8 +19,8 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the purge waits for the transfer of a snapshot that was created before.
-const TRANSFER_WAIT_MAX: Duration = Duration::from_secs(60);
+/// How long the purge waits for the next entry, and for the transfer of a snapshot that was created before.
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Runs one purge at a time.
 pub(crate) struct Purger {
@@ -70,15 +70,31 @@ impl Purger {
     pub(super) async fn run(self: Arc<Self>) {
         loop {
             self.requested.notified().await;
-            self.report("catching up");
-            while self.node.shared.published().applied.index.0 < self.status.lock().wanted {
-                sleep(POLL_INTERVAL).await;
-            }
-            let (index, reader) = (self.node.shared.published().applied.index.0, self.node.shared.reader());
+            let (caught_up, reader) = (self.catch_up().await, self.node.shared.reader());
             let (database, revision) = (reader.engine().directory().to_owned(), reader.compacted_revision());
-            let obstacle = self.purge(reader).await.err().map(|error| format!("{error:#}"));
+            let (index, obstacle) = match caught_up {
+                Ok(index) => (index, self.purge(reader).await.err().map(|error| format!("{error:#}"))),
+                Err(wanted) => (wanted, Some("is behind the other members, and is not catching up".to_owned())),
+            };
             tracing::info!(revision, obstacle, "a purge of the compacted values has ended");
             self.status.lock().ended = Some((index, database, obstacle));
+        }
+    }
+
+    /// Returns the applied index when it is high enough, or the wanted index if the node makes no progress.
+    async fn catch_up(&self) -> Result<u64, u64> {
+        self.report("catching up");
+        let mut progress = (0, Instant::now());
+        loop {
+            let (applied, wanted) = (self.node.shared.published().applied.index.0, self.status.lock().wanted);
+            if applied >= wanted {
+                return Ok(applied);
+            } else if applied > progress.0 {
+                progress = (applied, Instant::now());
+            } else if progress.1.elapsed() >= WAIT_MAX {
+                return Err(wanted);
+            }
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -97,7 +113,7 @@ impl Purger {
             others.chain(entries(&outgoing)).filter(|path| entries(path).next().is_some()).collect::<Vec<_>>()
         })
         .await;
-        let deadline = Instant::now() + TRANSFER_WAIT_MAX;
+        let deadline = Instant::now() + WAIT_MAX;
         while let Some(copy) = copies.pop() {
             while tokio::fs::try_exists(&copy).await? {
                 if Instant::now() >= deadline {

@@ -4,6 +4,7 @@ use crate::commands::kv::range_deletion;
 use crate::connection::connect;
 use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
+use crate::connection::settings::same_connection;
 use crate::failure::{Code, Failure};
 use crate::options::{self, KeysArguments};
 use crate::output::{Output, print_stderr};
@@ -71,7 +72,7 @@ async fn delete(client: &Client, arguments: DelArguments, globals: &Globals) -> 
     }
     let outcome = match (client.delete(delete).await, &arguments.keys.key) {
         (Ok(outcome), _) => {
-            print_undo(&arguments.keys, outcome.deleted, outcome.revision);
+            print_undo(globals, &arguments.keys, outcome.deleted, outcome.revision);
             outcome
         }
         (Err(Error::RangeTooLarge { keys_max, .. }), None) if !arguments.prev => {
@@ -80,7 +81,7 @@ async fn delete(client: &Client, arguments: DelArguments, globals: &Globals) -> 
             let on_step = |step: &DeleteOutcome| first = first.or((step.deleted > 0).then_some(step.revision));
             let result = range_deletion::delete(client, range, keys_max, interrupt::is_interrupted, on_step).await;
             // An operator who interrupts a delete probably wants to undo it.
-            first.inspect(|revision| print_undo(&arguments.keys, LARGE_KEYS_MIN, *revision));
+            first.inspect(|revision| print_undo(globals, &arguments.keys, LARGE_KEYS_MIN, *revision));
             result?
         }
         (Err(error @ Error::RangeTooLarge { .. }), None) => {
@@ -100,9 +101,10 @@ async fn delete(client: &Client, arguments: DelArguments, globals: &Globals) -> 
 }
 
 /// `revision` is the first revision of the delete.
-fn print_undo(keys: &KeysArguments, deleted: u64, revision: u64) {
+fn print_undo(globals: &Globals, keys: &KeysArguments, deleted: u64, revision: u64) {
     if deleted >= LARGE_KEYS_MIN {
-        print_stderr(&format!("to undo this delete: raftkv-cli rollback --rev {} {}", revision - 1, keys.as_options()));
+        let program = same_connection(globals);
+        print_stderr(&format!("to undo this delete: {program} rollback --rev {} {}", revision - 1, keys.as_options()));
     }
 }
 

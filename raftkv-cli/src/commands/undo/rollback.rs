@@ -7,6 +7,7 @@ use super::differences::{Differences, WhenArguments, change};
 use super::steps::{Limits, Steps, Written};
 use crate::connection::connect;
 use crate::connection::globals::{Format, Globals};
+use crate::connection::settings::same_connection;
 use crate::failure::{Code, Failure};
 use crate::options::KeysArguments;
 use crate::output::{print_result, print_stderr, printable};
@@ -85,17 +86,17 @@ async fn roll_back(client: &Client, arguments: &RollbackArguments, globals: &Glo
         if !arguments.yes {
             confirm(globals)?;
         }
-        written = match write_whole(client, summary.whole.take()).await? {
-            Some(written) => written,
+        let result = match write_whole(client, summary.whole.take()).await? {
+            Some(written) => Ok(written),
             None => {
                 interrupt::listen()?;
-                Steps::new(client, limits, summary.keys()).run(differences.restart(client).await?).await?
+                Steps::new(client, limits, summary.keys()).run(differences.restart(client).await?).await
             }
         };
-        print_stderr(&format!(
-            "to undo this rollback: raftkv-cli rollback --rev {now} {}",
-            arguments.keys.as_options()
-        ));
+        // An operator who interrupts a rollback probably wants to undo it.
+        let (program, keys) = (same_connection(globals), arguments.keys.as_options());
+        print_stderr(&format!("to undo this rollback: {program} rollback --rev {now} {keys}"));
+        written = result?;
     }
     let Summary { added, changed, deleted, leased, .. } = summary;
     let object = json!({

@@ -21,6 +21,8 @@ use std::path::Path;
 pub(in crate::commands) struct Head {
     /// The full backup has no write after this time.
     pub(in crate::commands) from_ms: u64,
+    /// The state at `from_ms` needs the changes up to the entry with this index.
+    pub(in crate::commands) from_index: u64,
     /// The chain has every write up to this time.
     pub(in crate::commands) through_ms: u64,
     /// The changes begin after the entry with this index.

@@ -24,6 +24,9 @@ use storage::state::StateMachine;
 /// The files that are read at once, because each takes a round trip to an S3 server.
 const FILES_AT_ONCE: usize = 4;
 
+pub(super) const WITHOUT_CHANGES: &str =
+    "Restoring only this full backup. To apply its changes too, name its directory or bucket, or add --at.";
+
 /// A full backup, and the time up to which its changes are applied.
 pub(super) struct PointInTime {
     destination: Destination,
@@ -88,8 +91,16 @@ impl PointInTime {
         if clusters.len() > 1 {
             let clusters = Vec::from_iter(clusters).join(", ");
             return Err(usage(format!(
-                "{folder} has backups of several clusters ({clusters}); name one of its .snapshot files"
+                "{folder} has backups of several clusters ({clusters}); name one of its .snapshot files, and add --at for its changes"
             )));
+        }
+        if let [named] = &mut all[..]
+            && only.is_some()
+            && at.is_none()
+            && named.has_head
+        {
+            tell(WITHOUT_CHANGES);
+            (named.has_head, named.changes) = (false, Vec::new());
         }
         let read = |stored: Stored| {
             let head = if stored.has_head {
@@ -101,6 +112,12 @@ impl PointInTime {
         };
         let mut all: Vec<Candidate> =
             all.into_iter().map(read).filter(|it| at.is_none() || it.head.is_some()).collect();
+        // A chain gets its head last. Until then, the previous chain has the same changes.
+        let reached = all.iter().filter_map(Candidate::head).map(|head| head.index).next_back();
+        let is_repeated = |it: &Stored| it.changes.last().is_some_and(|indexes| Some(*indexes.end()) <= reached);
+        if all.last().is_some_and(|it| !it.stored.has_head && is_repeated(&it.stored)) {
+            all.pop();
+        }
         let Some(oldest_ms) = all.iter().map(Candidate::first_ms).min() else {
             let kind =
                 if at.is_some() { "backup with changes, which only `raftkv backup --follow` stores" } else { "backup" };
@@ -127,6 +144,8 @@ impl PointInTime {
         };
         let chosen = all.remove(position);
         let earlier_ms = all[..position].iter().filter(|it| it.stored.has_full).map(Candidate::last_ms).max();
+        // Chains overlap, and any later time would choose this chain again.
+        let earlier_ms = earlier_ms.map(|last_ms| last_ms.min(chosen.first_ms().saturating_sub(1)));
         let later_ms = all[position..].iter().map(Candidate::first_ms).min();
         let identity = identity.map(Path::to_owned);
         Ok(PointInTime { destination, chosen, at_ms, earlier_ms, later_ms, identity, zone })
@@ -164,19 +183,31 @@ impl PointInTime {
                 let name = self.chosen.stored.name.changes(indexes);
                 let entries = match read {
                     Ok(entries) => entries,
-                    Err(_) if self.at_ms.is_some_and(|at_ms| at_ms <= reached_ms) => {
-                        return Ok(self.at_ms.unwrap_or(reached_ms));
+                    Err(cause) => {
+                        let last_ms = self.last_restorable(machine, reached_ms);
+                        return self.at_most(last_ms).ok_or_else(|| self.unreadable(&name, &cause, last_ms));
                     }
-                    Err(cause) => return Err(self.unreadable(&name, &cause, Some(reached_ms))),
                 };
                 let is_over = self.apply(machine, *indexes.start(), entries, &mut reached_ms);
-                if is_over.map_err(|cause| self.stop(CORRUPTION, &format!("{name}: {cause}"), Some(reached_ms)))? {
+                let last_ms = self.last_restorable(machine, reached_ms);
+                if is_over.map_err(|cause| self.stop(CORRUPTION, &format!("{name}: {cause}"), last_ms))? {
                     return Ok(self.at_ms.unwrap_or(reached_ms));
                 }
                 bar.inc(1);
             }
         }
-        self.check_end(machine.applied().index.0, reached_ms)
+        self.check_end(machine.applied().index.0, self.last_restorable(machine, reached_ms))
+    }
+
+    /// Returns the last time that can be restored if no further entry can be applied.
+    fn last_restorable(&self, machine: &StateMachine, reached_ms: u64) -> Option<u64> {
+        let has_begun = self.chosen.head().is_none_or(|head| machine.applied().index.0 >= head.from_index);
+        has_begun.then_some(reached_ms).or(self.earlier_ms)
+    }
+
+    /// Returns the chosen time, unless it is after this one.
+    fn at_most(&self, last_ms: Option<u64>) -> Option<u64> {
+        self.at_ms.filter(|at_ms| Some(*at_ms) <= last_ms)
     }
 
     /// Tells which point was restored.
@@ -223,9 +254,9 @@ impl PointInTime {
     }
 
     /// Decides whether the chain has everything up to the chosen time, after its last contiguous entry.
-    fn check_end(&self, applied: u64, reached_ms: u64) -> Result<u64, Failure> {
+    fn check_end(&self, applied: u64, last_ms: Option<u64>) -> Result<u64, Failure> {
         let Candidate { stored, head } = &self.chosen;
-        if let Some(at_ms) = self.at_ms.filter(|at_ms| *at_ms <= reached_ms) {
+        if let Some(at_ms) = self.at_most(last_ms) {
             return Ok(at_ms);
         }
         let next = stored.changes.iter().map(|indexes| *indexes.start()).find(|first| *first > applied);
@@ -237,16 +268,12 @@ impl PointInTime {
             let first = previous.or(self.chosen.head().map(|head| head.start)).unwrap_or(applied) + 1;
             let cause =
                 format!("{} is missing, or several files with these entries are", stored.name.changes(&(first..=last)));
-            return Err(self.stop(CORRUPTION, &cause, Some(reached_ms)));
+            return Err(self.stop(CORRUPTION, &cause, last_ms));
         }
         if let Some(Err(cause)) = head {
-            return Err(self.stop(
-                CORRUPTION,
-                &format!("{cause}, so later changes may be missing too"),
-                Some(reached_ms),
-            ));
+            return Err(self.stop(CORRUPTION, &format!("{cause}, so later changes may be missing too"), last_ms));
         }
-        let through_ms = self.chosen.last_ms().max(reached_ms);
+        let through_ms = self.chosen.last_ms().max(last_ms.unwrap_or(0));
         match (self.at_ms, self.later_ms) {
             (Some(at_ms), later_ms) if at_ms > through_ms => {
                 let until = later_ms.map(|it| format!("; the backups continue at {}", self.zone.show_exactly(it)));

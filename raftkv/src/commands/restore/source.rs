@@ -1,7 +1,8 @@
 //! What a restore reads: a single file, or a destination of `raftkv backup`.
 
-use super::point_in_time::PointInTime;
-use crate::commands::Failure;
+use super::point_in_time::{PointInTime, WITHOUT_CHANGES};
+use crate::commands::backup::names::Stored;
+use crate::commands::{Failure, tell};
 use anyhow::{Context, anyhow};
 use backup::{Contents, ReadError, Reader};
 use indicatif::ProgressBar;
@@ -29,6 +30,10 @@ impl<'a> Source<'a> {
             return Err(Failure::new(USAGE, anyhow!("--instance-role applies only to s3://BUCKET/PREFIX; omit it")));
         }
         if at.is_none() && !is_bucket && !path.is_dir() {
+            let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            if Stored::list(&[name]).iter().any(|it| path.with_file_name(it.name.head()).exists()) {
+                tell(WITHOUT_CHANGES);
+            }
             return Ok(Source::File { path, identity });
         }
         Ok(Source::Point(Box::new(PointInTime::choose(&text, at, identity, with_role)?)))

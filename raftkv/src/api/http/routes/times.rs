@@ -11,6 +11,7 @@ use protocol::internal::formats::{exact_date, parse_moment};
 use protocol::internal::operations::{Times, TimesRequest};
 use protocol::kv::Level;
 use replica::internal::history;
+use replica::internal::requests::ReadLevel;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -76,6 +77,10 @@ fn time(parameters: &mut Parameters<'_>) -> Option<String> {
 async fn look_up(api: &HttpApi, at: Option<&str>, revisions: Vec<u64>, level: Level) -> Result<Times, Problem> {
     let parsed = at.map(|text| parse_moment(text, wall_clock_ms(), None));
     let at_ms = parsed.clone().and_then(Result::ok);
+    if let Level::Stale { age_max: age_max @ Some(_) } = level {
+        let is_recent = api.caller.service().readable(ReadLevel::Stale { age_max }, None);
+        is_recent.await.map_err(|refused| Problem::from(*refused))?;
+    }
     let request = TimesRequest { at_ms, revisions, is_stale: matches!(level, Level::Stale { .. }) };
     let found = history::times(api.caller.service(), request).await.map_err(|refused| Problem::from(*refused))?;
     let oldest =

@@ -79,7 +79,12 @@ pub(super) fn run(arguments: Arguments, client: Client, destination: Destination
     loop {
         let (began, is_last) = (Instant::now(), is_stopped.load(Ordering::Relaxed));
         let pause = match follower.step() {
-            Ok(_) if is_last => return Ok(()),
+            Ok(pause) if is_last => {
+                if pause != INTERVAL {
+                    tell("warning: stopping before the latest changes are backed up");
+                }
+                return Ok(());
+            }
             Ok(pause) => {
                 reported_at.take().inspect(|_| tell("the backup continues"));
                 pause
@@ -115,18 +120,21 @@ impl Follower {
         }
         self.follow_full_backup();
         let (arguments, recipients) = (self.arguments.clone(), self.arguments.parsed_recipients()?);
-        let mut is_behind = false;
-        for slot in [&mut self.current, &mut self.next] {
+        let (mut is_behind, mut outcome) = (false, Ok(()));
+        // The complete chain comes last, so that a chain without a head has no change that the other one lacks.
+        for slot in [&mut self.next, &mut self.current] {
             let Some(chain) = slot else { continue };
-            match chain.extend(&mut self.feed, &self.destination, recipients.as_ref())? {
-                Extended::Complete => {}
-                Extended::Partly => is_behind = true,
-                Extended::Broken(cause) => {
+            match chain.extend(&mut self.feed, &self.destination, recipients.as_ref()) {
+                Ok(Extended::Complete) => {}
+                Ok(Extended::Partly) => is_behind = true,
+                Ok(Extended::Broken(cause)) => {
                     tell(&format!("warning: {cause}; starting a new full backup"));
                     *slot = None;
                 }
+                Err(error) => outcome = Err(error),
             }
         }
+        outcome?;
         if let Some(chain) = self.next.take_if(|chain| chain.has_full && !is_behind) {
             if let Some(keep) = arguments.keep {
                 self.remove_old(chain.name.clone(), keep.get());
@@ -237,10 +245,12 @@ fn store_full_backup(
     let start = feed.end(id)?.end.unwrap_or_default();
     let backup = FullBackup { client, to: &arguments.to, recipients: recipients.as_ref(), check: arguments.checks() };
     backup.store(&mut destination, |name| {
-        let from_ms = feed.end(0)?.latest_ms.ok_or_else(|| anyhow!("the leader has just changed"))?;
+        let from = feed.end(0)?;
+        let from_ms = from.latest_ms.ok_or_else(|| anyhow!("the leader has just changed"))?;
         let (revision, recipients) = (name.revision, recipients_hash(arguments));
         let head = Head {
             from_ms,
+            from_index: from.end.unwrap_or_default().index,
             through_ms: from_ms,
             start: start.index,
             index: start.index,

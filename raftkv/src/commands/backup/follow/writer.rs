@@ -8,8 +8,9 @@ use anyhow::Context;
 use backup::Recipients;
 use backup::internal::seal;
 use prost::Message;
+use protocol::internal::formats::unix_milliseconds;
 use protocol::internal::operations::{LogEntries, LogEntry};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 /// A file ends after the part of the log with which it reaches this size.
 const FILE_BYTES: usize = 8 << 20;
@@ -67,6 +68,7 @@ impl ChainWriter {
         if self.has_full && checked_at.is_none() && !destination.has(&self.name.full())? {
             return Ok(Extended::Broken(format!("{} has been removed", self.name.full())));
         }
+        let began_ms = unix_milliseconds(SystemTime::now());
         let (mut head, mut entries, mut bytes, mut complete_at_ms) = (self.head, Vec::new(), 0, None);
         while complete_at_ms.is_none() && bytes < FILE_BYTES {
             let Some(part) = feed.after(self.backup, head.place())? else {
@@ -89,14 +91,15 @@ impl ChainWriter {
             entries.extend(part.entries);
         }
         let latest_ms = self.follow_times(&entries);
-        head.through_ms = complete_at_ms.unwrap_or(head.through_ms).max(latest_ms);
+        // One clock that is fast must not make the chain claim times that it lacks.
+        head.through_ms = complete_at_ms.map_or(head.through_ms, |at_ms| at_ms.min(began_ms)).max(latest_ms);
         if !entries.is_empty() {
             let name = self.name.changes(&(self.head.index + 1..=head.index));
             let file = seal(&name, &LogEntries { entries }.encode_to_vec(), recipients)?;
             destination.put(&name, file).with_context(|| format!("cannot store {name}"))?;
         }
         (self.head, self.latest_ms) = (head, latest_ms);
-        if self.has_full {
+        if self.has_full && head.index >= head.from_index {
             head.write(destination, &self.name)?;
         }
         self.checked_at = checked_at.or(Some(Instant::now()));
@@ -105,10 +108,11 @@ impl ChainWriter {
 
     /// Returns the latest time after these entries.
     fn follow_times(&mut self, entries: &[LogEntry]) -> u64 {
-        // A chain begins with some entries that its full backup has too.
         let mut latest_ms = self.latest_ms;
-        for time_ms in entries.iter().map(|entry| entry.time_ms).filter(|time_ms| *time_ms > 0) {
-            self.has_time_gone_back |= latest_ms > self.head.from_ms && time_ms + GOING_BACK_MS < latest_ms;
+        // A chain begins with some entries that are older than its first time.
+        let later = (self.head.index + 1..).zip(entries).filter(|(index, _)| *index > self.head.from_index);
+        for time_ms in later.map(|(_, entry)| entry.time_ms).filter(|time_ms| *time_ms > 0) {
+            self.has_time_gone_back |= time_ms + GOING_BACK_MS < latest_ms;
             latest_ms = latest_ms.max(time_ms);
         }
         latest_ms
