@@ -115,7 +115,8 @@ test-upgrade: build ## Upgrade a cluster of each release under load, and roll it
 	$(RELEASE_TESTS) --ignored released_programs::
 
 test-long: build $(if $(IS_X86_64),boot-demo) ## Run the tests that take minutes; the last one needs Go
-	$(RELEASE_TESTS) --ignored --nocapture --test-threads 1 watches:: streaming:: compaction:: shared_limits::
+	$(RELEASE_TESTS) --ignored --nocapture --test-threads 1 watches:: streaming:: compaction:: shared_limits:: \
+		a_node_that_restarts_more_often
 	@scripts/setup etcd
 	$(RELEASE_TESTS) --ignored --nocapture a_hundred_thousand_times
 

@@ -18,3 +18,4 @@ mod manual;
 mod operations;
 mod security;
 mod structure;
+mod undo;

@@ -105,7 +105,8 @@ fn required_arguments(command: &str, help: &str) -> String {
         "quota unset" => "--user web",
         "role grant" => "web read key",
         "role revoke" => "web key",
-        "del" | "watch" | "cert revoke" => "1",
+        "diff" | "rollback" => "key --rev 1",
+        "del" | "watch" | "compact" | "cert revoke" => "1",
         "cert renew" | "cert rotate-ca" => "--ca out/ca",
         _ => "",
     };

@@ -91,8 +91,13 @@ impl Cluster {
 
     /// Starts a new cluster from a backup in this cluster's directory.
     pub(crate) async fn restored(&self, arguments: &str, count: u16) -> Cluster {
+        self.restored_with("", arguments, count).await
+    }
+
+    /// Like [`restored`](Self::restored), with words in front of the command.
+    pub(crate) async fn restored_with(&self, prefix: &str, arguments: &str, count: u16) -> Cluster {
         let mut new = Cluster { nodes: Vec::new(), folder: tempfile::tempdir().unwrap() };
-        self.sh(&format!("raftkv restore {arguments} --dir {} {}", new.out().display(), node_options(count)));
+        self.sh(&format!("{prefix} raftkv restore {arguments} --dir {} {}", new.out().display(), node_options(count)));
         (1..=count).for_each(|number| new.adopt(&format!("n{number}")));
         new.agreed_leader().await;
         new

@@ -5,6 +5,7 @@
 mod links;
 mod reference;
 mod tutorial;
+mod undo;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -12,7 +12,11 @@ use std::process::{Command, Stdio};
 
 /// Returns the tutorial's code blocks in one language.
 fn blocks(language: &str) -> Vec<String> {
-    let page = read("docs/tutorial.md");
+    blocks_of("docs/tutorial.md", language)
+}
+
+pub(super) fn blocks_of(path: &str, language: &str) -> Vec<String> {
+    let page = read(path);
     let (mut blocks, mut is_inside) = (Vec::new(), false);
     for event in Parser::new(&page) {
         match event {
@@ -24,7 +28,7 @@ fn blocks(language: &str) -> Vec<String> {
             _ => is_inside = false,
         }
     }
-    assert!(!blocks.is_empty(), "the tutorial has no block in {language}");
+    assert!(!blocks.is_empty(), "{path} has no block in {language}");
     blocks
 }
 

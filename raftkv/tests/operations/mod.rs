@@ -4,7 +4,7 @@
 
 mod addresses;
 mod audit;
-mod backups;
+pub(crate) mod backups;
 mod certificates;
 mod check;
 mod destinations;
@@ -13,4 +13,4 @@ mod joining;
 mod mock_s3;
 mod old_ca;
 mod recovery;
-mod s3;
+pub(crate) mod s3;

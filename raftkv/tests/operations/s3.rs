@@ -1,6 +1,7 @@
 //! Tests `backup` to a real S3-compatible server: SeaweedFS on loopback.
 
 use super::backups::{age_key, fill};
+use crate::common::shell::Background;
 use crate::common::{Cluster, tool};
 use raftkv::ports::free_runs_of_three;
 
@@ -8,11 +9,9 @@ const USERS: &str = r#"{"identities": [
     {"name": "test", "credentials": [{"accessKey": "key", "secretKey": "secret"}], "actions": ["Admin", "Read", "Write", "List"]}
 ]}"#;
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs s3, curl: make test-all"]
-async fn backups_go_to_a_bucket_and_come_back() {
+/// Starts the server with the bucket `backups`. Returns its process, and the ports of S3 and of the filer.
+pub(crate) async fn start_server(cluster: &Cluster) -> (Background, Vec<u16>) {
     let weed = tool("s3", "bin/weed");
-    let cluster = Cluster::start(1).await;
     std::fs::write(cluster.path("users.json"), USERS).unwrap();
     let ports = free_runs_of_three(4).unwrap();
     let parts = ["s3", "filer", "master", "volume"].iter().zip(&ports);
@@ -24,10 +23,19 @@ async fn backups_go_to_a_bucket_and_come_back() {
          -master.volumeSizeLimitMB=64 -s3 -s3.config=users.json -s3.port.iceberg=0{options}",
         weed.display()
     );
-    let _server = cluster.spawn(&server, "weed.log");
+    let server = cluster.spawn(&server, "weed.log");
     // The filer serves the same objects without signed requests.
     let bucket = format!("http://127.0.0.1:{}/buckets/backups", ports[1]);
     cluster.until(&format!("curl -fsT users.json {bucket}/kv/other && curl -s 127.0.0.1:{}", ports[0])).await;
+    (server, ports)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs s3, curl: make test-all"]
+async fn backups_go_to_a_bucket_and_come_back() {
+    let cluster = Cluster::start(1).await;
+    let (_server, ports) = start_server(&cluster).await;
+    let bucket = format!("http://127.0.0.1:{}/buckets/backups", ports[1]);
 
     // Write enough data for a multipart upload.
     fill(&cluster, 10);

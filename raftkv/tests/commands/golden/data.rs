@@ -195,6 +195,27 @@ async fn history_and_ttl() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn diff_and_rollback() {
+    let cluster = Cluster::start(1).await;
+    cluster.sh(r"printf 'port: 80\nlog: info\n' | raftkv-cli put app/config -; raftkv-cli put app/gone 1
+        printf 'port: 81\nlog: info\n' | raftkv-cli put app/config -; raftkv-cli del app/gone
+        raftkv-cli put app/new 2; raftkv-cli put app/lock ann --ttl 1h");
+    let lines: &[&[&str]] = &[
+        &["diff", "--prefix", "app/", "--rev", "3"],
+        &["diff", "app/config", "--rev", "3", "-o", "json"],
+        &["diff", "--prefix", "app/", "--rev", "99"],
+    ];
+    check(&cluster, Transcript::of(&cluster), "diff", lines);
+    let lines: &[&[&str]] = &[
+        &["rollback", "--prefix", "app/", "--rev", "3", "--dry-run"],
+        &["rollback", "app/config", "--rev", "3"],
+        &["rollback", "app/config", "--rev", "3", "--yes", "-o", "json"],
+        &["rollback", "--prefix", "app/", "--rev", "3", "--yes"],
+    ];
+    check(&cluster, Transcript::of(&cluster), "rollback", lines);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn bench() {
     let cluster = Cluster::start(1).await;
     let mut transcript = Transcript::of(&cluster);

@@ -69,6 +69,7 @@ impl Transcript {
 
     /// Runs a command with text on its standard input, and records it.
     pub(crate) fn run_with_input(&mut self, mut command: Command, arguments: &[&str], input: &str) -> Output {
+        command.env("TZ", "UTC");
         let spawned =
             command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
         let mut child = spawned.expect("the command line starts");
@@ -132,6 +133,9 @@ impl Transcript {
         let text = after(&text, ", since ", |rest| rest.trim_start_matches(is_of_time), "TIME");
         let text = after(&text, "certificate expires at ", |rest| rest.trim_start_matches(is_of_time), "TIME");
         let text = after(&text, "\"certificate_expires\":", |rest| rest.trim_start_matches(is_of_time), "TIME");
+        let text =
+            after(&text, "\"time\":\"", |rest| rest.trim_start_matches(|it| it == '.' || is_of_time(it)), "TIME");
+        let text = without_local_times(text);
         if self.numbers_vary { without_numbers(&text) } else { text }
     }
 }
@@ -146,6 +150,16 @@ fn after(text: &str, marker: &str, rest: impl Fn(&str) -> &str, word: &str) -> S
         let word = if kept.len() < part.len() { word } else { "" };
         shown + marker + word + kept
     })
+}
+
+/// Replaces each time such as `2026-12-29 14:05:00 UTC`.
+fn without_local_times(mut text: String) -> String {
+    const FORM: &[u8] = b"0000-00-00 00:00:00 UTC";
+    let fits = |(byte, form): (&u8, &u8)| byte == form || (*form == b'0' && byte.is_ascii_digit());
+    while let Some(start) = text.as_bytes().windows(FORM.len()).position(|bytes| bytes.iter().zip(FORM).all(fits)) {
+        text.replace_range(start..start + FORM.len(), &format!("{:1$}", "TIME", FORM.len()));
+    }
+    text
 }
 
 /// Replaces numbers with their units, and hashes. Several spaces become two, because the width of a
