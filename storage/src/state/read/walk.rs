@@ -19,6 +19,9 @@ use bytes::Bytes;
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
+/// The keys in the first part of a range that begins with deleted keys.
+const FIRST_PART_KEYS: u64 = 4;
+
 /// The revision to read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum At {
@@ -50,7 +53,7 @@ pub(crate) fn walk<S: Snapshot>(
     }
     let walked = match at {
         At::Latest => walk_latest(snapshot, range, reverse, budget, visit),
-        At::Revision(revision) => walk_revision(snapshot, range, reverse, revision, budget, visit),
+        At::Revision(revision) => walk_in_parts(snapshot, range, reverse, revision, budget, visit),
     };
     walked.map_err(given_up_if_over_budget)
 }
@@ -85,6 +88,67 @@ fn walk_latest<S: Snapshot>(
     }
     check(&cursor)?;
     Ok(passed)
+}
+
+/// After a large delete, a cursor over `current` skips all deleted keys to find its first key. Each page of a
+/// scan would repeat that, so the range is cut into growing parts, which limit the cursor.
+fn walk_in_parts<S: Snapshot>(
+    snapshot: &S,
+    range: KeyRange<'_>,
+    reverse: bool,
+    revision: u64,
+    budget: Option<&ReadBudget>,
+    visit: &mut Visit<'_>,
+) -> Result<u64, ReadError> {
+    let (mut passed, mut keys, mut previous_cut) = (0, FIRST_PART_KEYS, None::<Vec<u8>>);
+    loop {
+        let rest = previous_cut.as_deref().map_or(range, |cut| split(range, cut, reverse).1);
+        let Some(cut) = cut_behind_deleted(snapshot, rest, reverse, keys, budget) else {
+            return Ok(passed + walk_revision(snapshot, rest, reverse, revision, budget, visit)?);
+        };
+        let mut flow = ControlFlow::Continue(());
+        let part = split(rest, &cut, reverse).0;
+        passed += walk_revision(snapshot, part, reverse, revision, budget, &mut |key, header, record| {
+            flow = visit(key, header, record);
+            flow
+        })?;
+        if flow.is_break() {
+            return Ok(passed);
+        }
+        (keys, previous_cut) = (2 * keys, Some(cut));
+    }
+}
+
+/// Returns the two parts of a range, in the order of the walk.
+fn split<'k>(range: KeyRange<'k>, cut: &'k [u8], reverse: bool) -> (KeyRange<'k>, KeyRange<'k>) {
+    let (lower, upper) = (KeyRange { end: Some(cut), ..range }, KeyRange { start: cut, ..range });
+    if reverse { (upper, lower) } else { (lower, upper) }
+}
+
+/// Returns the key that follows this many keys in `history`, provided that the first of them has been deleted.
+/// Any failure recurs in the walk itself.
+fn cut_behind_deleted(
+    snapshot: &impl Snapshot,
+    range: KeyRange<'_>,
+    reverse: bool,
+    keys: u64,
+    budget: Option<&ReadBudget>,
+) -> Option<Vec<u8>> {
+    if range.single_key().is_some() {
+        return None;
+    }
+    // Every key of the history settles revision zero.
+    let mut history = HistoryWalk::new(snapshot, range, reverse, 0, budget);
+    history.settle_up_to(None).ok()?;
+    if snapshot.load(Table::Current, history.item()?.0).ok()?.is_some() {
+        return None;
+    }
+    for _ in 0..keys {
+        history.advance();
+        history.settle_up_to(None).ok()?;
+        history.item()?;
+    }
+    history.item().map(|(key, _)| key.to_vec()).filter(|key| key[..] > *range.start)
 }
 
 fn walk_revision<S: Snapshot>(
