@@ -120,6 +120,20 @@ async fn a_follower_that_has_fallen_behind_starts_a_new_chain_and_keep_removes_o
     assert_eq!(cluster.restored("b", 1).await.sh("raftkv-cli get color"), "white");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_purge_leaves_no_gap_if_the_node_of_the_follower_is_down() {
+    let mut cluster = Cluster::start(3).await;
+    let follow = format!("raftkv backup --follow --to b --endpoints {}", cluster.nodes[0].client_address());
+    let _follower = cluster.spawn(&follow, "follow.log");
+    until_backed_up(&cluster).await;
+    until_backed_up(&cluster).await;
+    cluster.nodes[0].kill();
+    cluster.until("raftkv-cli put color red").await;
+    cluster.says("raftkv-cli compact --at now --purge --timeout 3s", 5, "n1");
+    until_backed_up(&cluster).await;
+    assert_eq!(cluster.sh("ls b/*.snapshot | wc -l"), "1");
+}
+
 /// A put of a key of its own, with the times of its request and of its acknowledgement.
 struct Write {
     key: String,

@@ -3,16 +3,20 @@
 use crate::failure::{Code, Failure};
 use crate::output::{print_stderr, printable};
 use client::internal::admin::control;
-use client::internal::admin::operations::{Purge, request::Kind};
+use client::internal::admin::operations::{Empty, Purge, Report, request::Kind};
+use client::internal::formats::unix_milliseconds;
 use client::{Client, Error, Member};
 use futures_util::future::join_all;
 use indicatif::{ProgressBar, ProgressFinish};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+const BACKUP_WAIT_MAX: Duration = Duration::from_secs(15);
 
 /// Returns the members whose files have no compacted value any more, if those are all members.
 pub(super) async fn run(client: &Client) -> Result<Vec<String>, Failure> {
+    wait_for_backup(client).await?;
     let index = client.control(control::request::Kind::ForgetResponses(control::Empty {})).await?.index;
     let bar = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
     let mut members: Vec<Progress> = Vec::new();
@@ -54,6 +58,33 @@ pub(super) async fn run(client: &Client) -> Result<Vec<String>, Failure> {
         format!("the files of {} may still contain the compacted values", names(&failed).join(", ")),
     )
     .with_next("fix that, and run raftkv-cli compact --purge again"))
+}
+
+/// Only the member that a continuous backup has last asked keeps its log for that backup. If that member is
+/// down, the backup must reach another one before the purge discards their logs.
+async fn wait_for_backup(client: &Client) -> Result<(), Failure> {
+    let members = client.member_list().await?;
+    let of_member = async |member: &Member| {
+        let report = client.operate::<Report>(&member.client_address, Kind::Report(Empty {}));
+        tokio::time::timeout(REPORT_TIMEOUT, report).await.ok()?.ok()?.backed_up_through
+    };
+    let backed_up_through = async || join_all(members.iter().map(of_member)).await.into_iter().max().flatten();
+    let now = unix_milliseconds(SystemTime::now()) / 1000;
+    let Some(before) = backed_up_through().await.filter(|through| through + 2 * BACKUP_WAIT_MAX.as_secs() >= now)
+    else {
+        return Ok(());
+    };
+    let deadline = Instant::now() + BACKUP_WAIT_MAX;
+    while backed_up_through().await <= Some(before) {
+        if Instant::now() >= deadline {
+            print_stderr(
+                "warning: the continuous backup makes no progress, and may need a new full backup after this purge",
+            );
+            break;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// What is known of the purge on one member.

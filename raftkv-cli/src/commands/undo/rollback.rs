@@ -108,8 +108,7 @@ async fn roll_back(client: &Client, arguments: &RollbackArguments, globals: &Glo
     }
     let Some(key) = written.first_conflict else { return Ok(()) };
     let key = printable(&key, DISPLAY_WIDTH_MAX);
-    let cause =
-        format!("{} were changed after the summary and were not restored, such as {key}", keys(written.conflicts));
+    let cause = format!("did not restore {} that changed after the summary, such as {key}", keys(written.conflicts));
     Err(Failure::new(Code::PreconditionFailed, cause)
         .with_next(format!("the same command with --rev {then}, for a new summary")))
 }

@@ -213,6 +213,9 @@ impl PointInTime {
     /// Tells which point was restored.
     pub(super) fn report(&self, time_ms: u64, revision: u64) {
         tell(&format!("At {}, the cluster was at revision {revision}.", self.zone.show(time_ms)));
+        if self.chosen.head.is_none() {
+            tell("This is a full backup. No later changes were applied.");
+        }
     }
 
     fn read(&self, files: &[RangeInclusive<u64>]) -> Vec<Result<Vec<LogEntry>, ReadError>> {

@@ -29,9 +29,15 @@ impl<'a> Source<'a> {
         if with_role && !is_bucket {
             return Err(Failure::new(USAGE, anyhow!("--instance-role applies only to s3://BUCKET/PREFIX; omit it")));
         }
+        let named = Stored::list(&[path.file_name().unwrap_or_default().to_string_lossy().into_owned()]).pop();
+        if named.as_ref().is_some_and(|it| !it.has_full) {
+            return Err(Failure::new(
+                USAGE,
+                anyhow!("{text} is only a part of a backup; name its directory or bucket"),
+            ));
+        }
         if at.is_none() && !is_bucket && !path.is_dir() {
-            let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            if Stored::list(&[name]).iter().any(|it| path.with_file_name(it.name.head()).exists()) {
+            if named.is_some_and(|it| path.with_file_name(it.name.head()).exists()) {
                 tell(WITHOUT_CHANGES);
             }
             return Ok(Source::File { path, identity });
