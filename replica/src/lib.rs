@@ -45,6 +45,7 @@ pub mod internal {
     pub use crate::disk::*;
     pub use crate::errors::*;
     pub use crate::maintenance::*;
+    pub use crate::serving::requests::capacity::Capacity;
     pub use crate::serving::*;
     pub use crate::startup::*;
 }

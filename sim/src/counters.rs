@@ -201,6 +201,7 @@ pub const SOMETIMES: &[&str] = &[
     "backup: an entry was received",
     "backup: a node's log did not continue",
     "purge: an entry has left the files",
+    "memory: a key with a TTL was refused",
     "pod: created the cluster",
     "pod: joined",
     "pod: resumed",

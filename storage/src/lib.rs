@@ -26,6 +26,7 @@ pub mod internal {
     pub use crate::state::read::timeline::{OldestTime, Timeline};
     pub use crate::state::tables::access::named_leases;
     pub use crate::state::tables::cut_over::{CutOver, CutOverStage};
+    pub use crate::state::tables::lease::LEASES_MAX;
     pub use crate::state::tables::restrictions::{Migration, MigrationPhase, Restriction, Restrictions};
     pub use crate::state::tables::session::ResponseLimits;
     pub use crate::state::tables::thresholds::Thresholds;

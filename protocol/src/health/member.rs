@@ -229,8 +229,13 @@ fn warnings(one: &Observation, works: bool) -> Vec<Finding> {
         found.push(finding(Kind::AccessLogFails, message, "check access_log.path in its configuration"));
     }
     for Shortage { description, limit, used, holder, held } in &report.shortages {
-        let message = format!("it has {used} {description} with a limit of {limit}, and the largest holder has {held}");
-        found.push(finding(Kind::NearLimit, message, advice_on_shortage(holder.as_deref())));
+        let message = format!("it has {used} {description} with a limit of {limit}");
+        found.push(if *held == 0 {
+            finding(Kind::NearLimit, message, "run raftkv-cli top and raftkv-cli du to see who writes which keys")
+        } else {
+            let message = format!("{message}, and the largest holder has {held}");
+            finding(Kind::NearLimit, message, advice_on_shortage(holder.as_deref()))
+        });
     }
     found
 }

@@ -2,6 +2,7 @@
 //! (`docs/operations/sizing.md`).
 
 use super::{StorageConfig, within};
+use replica::internal::Capacity;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::path::Path;
@@ -12,6 +13,10 @@ const MEMORY_MIB_MIN: u64 = 128;
 /// A delete needs about 300 bytes for each key, and the caches grow with the memory.
 const DELETED_KEYS_PER_MIB: u64 = 2200;
 const BESIDES_DELETE_MIB: u64 = 80;
+/// A delete inside a transaction needs this many times as much.
+const TRANSACTION_FACTOR: u32 = 3;
+/// These keys take an eighth of the memory, at 200 bytes each.
+const KEYS_WITH_TTL_PER_MIB: u64 = 650;
 /// Up to this size, the consumers that do not follow the memory need a large share of it.
 const MEMORY_MIB_SMALL: u64 = 1024;
 /// More memory rarely helps, so a node uses more only on request. Above this size, only the block
@@ -111,6 +116,14 @@ impl MemoryPlan {
             sorted_scans: (usual >> 28).clamp(1, 8),
             password_hashes: (usual >> 29).clamp(1, 2),
             read_ahead: usual / 64,
+        }
+    }
+
+    /// Returns what fits within the memory limit of the cgroup. An operator's `delete_keys_max` takes precedence.
+    pub(crate) fn capacity(&self, delete_keys_max: Option<u32>) -> Capacity {
+        Capacity {
+            transaction_delete_keys_max: delete_keys_max.unwrap_or(self.deleted_keys_max() / TRANSACTION_FACTOR),
+            keys_with_ttl_max: self.kernel_limit.map_or(u64::MAX, |limit| limit / MIB * KEYS_WITH_TTL_PER_MIB),
         }
     }
 

@@ -104,7 +104,8 @@ impl Handles {
             load: LoadMeter::default(),
             runtime: tokio::runtime::Handle::current(),
         });
-        let service = Service::new(config.requests(), Arc::new(ServerHost::new(config, node.clone(), leader_wait)));
+        let service = Service::new(config.requests(), Arc::new(ServerHost::new(config, node.clone(), leader_wait)))
+            .with_capacity(node.memory.plan.capacity(config.api.delete_keys_max));
         let clients = Arc::new(ClientCertificates::new(recovered.shared.clone(), access_log.clone()));
         let pipeline = Pipeline::new(service, node, access_log);
         let health = Arc::new(Health::new(pipeline.clone(), metrics.clone(), recovered.disk.clone()));

@@ -19,6 +19,7 @@ use protocol::internal::settings::Setting;
 use replica::internal::members::Members;
 use replica::internal::shared_state::SharedState;
 use std::sync::Arc;
+use storage::internal::LEASES_MAX;
 
 /// The queues to the threads of this node, and what these threads publish.
 pub(crate) struct LocalNode {
@@ -65,6 +66,8 @@ impl LocalNode {
         if leads {
             self.shared.reader().with_usage(|usage| {
                 uses.push(LimitUse::of_owners("leases", &usage.leases, values.of(Setting::LeasesMax)));
+                let keys_max = self.memory.plan.capacity(None).keys_with_ttl_max.min(LEASES_MAX.into());
+                uses.push(LimitUse::of_keys_with_ttl(usage.keys_with_ttl(), keys_max));
                 uses.push(LimitUse::of_owners("sessions", &usage.sessions, values.of(Setting::SessionsMax)));
             });
         }

@@ -18,6 +18,7 @@ use crate::cluster::members::{Members, Standing};
 use crate::consensus::driver::{Input, ReadRefusal, ReadWaiter, WriteOutcome, WriteRefusal, WriteRequest};
 use crate::consensus::shared_state::SharedState;
 use crate::serving::access::{Permissions, Requester};
+use crate::serving::requests::capacity::{Capacity, has_ttl, puts_with_ttl};
 use crate::serving::requests::{
     self, Query, ReadLevel, Refused, RequestLimits, Write, change_input, check_asked, check_state, error, first_answer,
     get_reply, transfer_input, write_reply,
@@ -29,7 +30,7 @@ use protocol::proto::client as wire;
 use protocol::{Request, Response};
 use std::sync::Arc;
 use std::time::Duration;
-use storage::internal::Owner;
+use storage::internal::{Owner, SessionCall};
 use storage::state::{Access, Engine, ReadError, Right, StateReader};
 use wire::ErrorCode;
 
@@ -139,19 +140,26 @@ type WriteInput = fn(WriteRequest) -> Input;
 pub struct Service<H> {
     limits: RequestLimits,
     delete_keys_max: u32,
+    capacity: Capacity,
     host: Arc<H>,
 }
 
 impl<H: ServiceHost> Service<H> {
     /// Creates a service that enforces `limits` on all requests, unless others are set in the cluster.
     pub fn new(limits: RequestLimits, host: Arc<H>) -> Service<H> {
-        Service { limits, delete_keys_max: requests::KEYS_MAX, host }
+        Service { limits, delete_keys_max: requests::KEYS_MAX, capacity: Capacity::UNLIMITED, host }
     }
 
     /// Returns a service for the same node, in which one request may delete this many keys.
     #[must_use]
     pub fn with_delete_keys_max(&self, delete_keys_max: u32) -> Service<H> {
-        Service { limits: self.limits, delete_keys_max, host: self.host.clone() }
+        Service { delete_keys_max, host: self.host.clone(), ..*self }
+    }
+
+    /// Returns a service that refuses the writes for which the node has too little memory.
+    #[must_use]
+    pub fn with_capacity(self, capacity: Capacity) -> Service<H> {
+        Service { capacity, ..self }
     }
 
     /// Returns the node that hosts the service.
@@ -191,15 +199,22 @@ impl<H: ServiceHost> Service<H> {
     fn dispatch(&self, requester: Requester<'_>, request: Request, answer: impl Answer, input: WriteInput) {
         let (limits, sender) = (self.limits(), self.permissions(requester));
         match request {
-            Request::Put(request) => self.write(sender, limits.put(&request), answer, input),
+            Request::Put(request) => {
+                self.write_within_capacity(has_ttl(&request), sender, limits.put(&request), answer, input)
+            }
             Request::Delete(request) => {
                 self.write(sender, limits.delete_up_to(self.delete_keys_max, &request), answer, input)
             }
-            Request::Transaction(request) => match limits.transaction_deleting_up_to(self.delete_keys_max, &request) {
-                Ok(None) => self.run_query(sender, Query::Transaction(request), answer),
-                Ok(Some(write)) => self.write(sender, Ok(write), answer, input),
-                Err(error) => self.write(sender, Err(error), answer, input),
-            },
+            Request::Transaction(request) => {
+                let keys_max = self.delete_keys_max.min(self.capacity.transaction_delete_keys_max);
+                match limits.transaction_deleting_up_to(keys_max, &request).transpose() {
+                    None => self.run_query(sender, Query::Transaction(request), answer),
+                    Some(write) => {
+                        let has_ttl = request.transaction.as_ref().is_some_and(puts_with_ttl);
+                        self.write_within_capacity(has_ttl, sender, write, answer, input);
+                    }
+                }
+            }
             Request::LeaseGrant(request) => {
                 self.write(sender, self.owned(limits.lease_grant(&request), &answer), answer, input)
             }
@@ -298,6 +313,24 @@ impl<H: ServiceHost> Service<H> {
         write.map(|write| Write { command: write.command.owned_by(&owner), ..write })
     }
 
+    fn write_within_capacity(
+        &self,
+        has_ttl: bool,
+        sender: Permissions,
+        write: Result<Write, Refused>,
+        answer: impl Answer,
+        input: WriteInput,
+    ) {
+        let check = || self.host.state().reader().with_usage(|usage| self.capacity.check_keys_with_ttl(usage));
+        if has_ttl
+            && let Ok(Write { command, asked }) = &write
+            && let Err(refused) = check()
+        {
+            return refuse_unless_applied(&self.host, command.session(), sender, *asked, refused, answer);
+        }
+        self.write(sender, write, answer, input);
+    }
+
     fn write(&self, sender: Permissions, write: Result<Write, Refused>, answer: impl Answer, input: WriteInput) {
         let Write { command, asked } = match sender.check_named().and(write) {
             Ok(write) => write,
@@ -311,21 +344,9 @@ impl<H: ServiceHost> Service<H> {
                 Ok(outcome) => return answer.send(write_reply(outcome, asked)),
                 Err(refusal) => refusal,
             };
+            let lacks_space = matches!(refusal, WriteRefusal::OverQuota { .. } | WriteRefusal::DiskFull { .. });
             let refused = write_refused(&*host, &refusal);
-            let Some(call) =
-                call.filter(|_| matches!(refusal, WriteRefusal::OverQuota { .. } | WriteRefusal::DiskFull { .. }))
-            else {
-                return answer.send(Response::Error(*refused));
-            };
-            // If the write was applied before, this retry needs no space. It gets the original
-            // response.
-            let reader = host.clone();
-            host.serve(Box::new(move |_| {
-                answer.send(match first_answer(&reader.state().reader(), call, &sender, asked) {
-                    Ok(first) => first.unwrap_or_else(|| Response::Error(*refused)),
-                    Err(cause) => Response::Error(*read_failed(&*reader, cause)),
-                });
-            }));
+            refuse_unless_applied(&host, call.filter(|_| lacks_space), sender, asked, refused, answer);
         });
         self.host.submit(input(WriteRequest { command, source, waiter }));
     }
@@ -519,6 +540,25 @@ pub(crate) fn write_refused(host: &impl ServiceHost, refusal: &WriteRefusal) -> 
         return requests::removed(host.members().own());
     }
     requests::write_refused(refusal, &host.members().view().members)
+}
+
+/// If the write was applied before, this retry needs no space. It gets the original response.
+fn refuse_unless_applied<H: ServiceHost>(
+    host: &Arc<H>,
+    call: Option<SessionCall>,
+    sender: Permissions,
+    asked: requests::Asked,
+    refused: Refused,
+    answer: impl Answer,
+) {
+    let Some(call) = call else { return answer.send(Response::Error(*refused)) };
+    let reader = host.clone();
+    host.serve(Box::new(move |_| {
+        answer.send(match first_answer(&reader.state().reader(), call, &sender, asked) {
+            Ok(first) => first.unwrap_or_else(|| Response::Error(*refused)),
+            Err(cause) => Response::Error(*read_failed(&*reader, cause)),
+        });
+    }));
 }
 
 /// Reports a failed read to the host, and returns the error for the client.

@@ -427,7 +427,7 @@ impl<E: Engine> StateMachine<E> {
         };
         let reader = StateReader::new(engine, progress.revision, cluster_meta, current);
         reader.publish_restrictions(&in_memory.restrictions);
-        *reader.usage().lock() = Usage::load(reader.engine())?;
+        *reader.usage().lock() = Usage::load(reader.engine(), in_memory.leases.len())?;
         // An engine does not remember which rows it has dropped. Watches rely on that limit, and
         // would mistake missing rows for revisions without changes.
         reader.release()?;

@@ -71,11 +71,18 @@ impl LimitUse {
         LimitUse { name, description: name, limit, used: owners.total(), largest, refusals: None, is_brief: false }
     }
 
+    /// These keys have no owner.
+    pub(crate) fn of_keys_with_ttl(used: u64, limit: u64) -> LimitUse {
+        let (name, description) = ("keys_with_ttl", "keys with a TTL");
+        LimitUse { name, description, limit, used, largest: None, refusals: None, is_brief: false }
+    }
+
     /// Returns the warning for the verdict, if there is one.
     pub(crate) fn shortage(self) -> Option<Shortage> {
-        let ((holder, held), LimitUse { limit, used, .. }) = (self.largest.as_ref().filter(|_| !self.is_brief)?, &self);
-        let description = self.description.to_owned();
-        Some(Shortage { description, limit: *limit, used: *used, holder: Some(holder.to_string()), held: *held })
+        let LimitUse { description, limit, used, largest, is_brief, .. } = self;
+        let (holder, held) = largest.map_or((None, 0), |(holder, held)| (Some(holder.to_string()), held));
+        let is_short = !is_brief && used > 0 && is_near(used, limit);
+        is_short.then(|| Shortage { description: description.to_owned(), limit, used, holder, held })
     }
 }
 

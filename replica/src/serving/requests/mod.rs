@@ -15,6 +15,7 @@
 //! | `members` | membership changes and leadership transfers |
 
 mod access;
+pub(crate) mod capacity;
 mod control;
 mod leases;
 mod members;

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use protocol::Reception;
 use protocol::internal::Source;
 use protocol::internal::settings::is_quota_exceeded;
+use replica::internal::Capacity;
 use replica::internal::access::{Permissions, Requester};
 use replica::internal::audit::OwnKey;
 use replica::internal::driver::{Input, ReadWaiter};
@@ -94,7 +95,10 @@ impl SimServiceHost {
             gets_per_shortage: settings.gets_per_shortage,
             gets: AtomicU64::new(1),
         };
-        Arc::new(Service::new(settings.limits, Arc::new(service_host)).with_delete_keys_max(settings.delete_keys_max))
+        let service = Service::new(settings.limits, Arc::new(service_host));
+        let small = Capacity { transaction_delete_keys_max: 2, keys_with_ttl_max: 2 };
+        let capacity = if settings.delete_keys_max < 10 { small } else { Capacity::UNLIMITED };
+        Arc::new(service.with_capacity(capacity).with_delete_keys_max(settings.delete_keys_max))
     }
 
     fn lacks_memory(&self) -> bool {
@@ -394,6 +398,7 @@ impl World {
                 matches!(ask, ClientRequest::Call(Request::Delete(_) | Request::Compact(_) | Request::LeaseRevoke(_)));
             let lacks_space = error.code() == ErrorCode::NoSpace || is_quota_exceeded(error);
             assert!(!frees_space || !lacks_space, "node {}: needs space for {ask:?}", node + 1);
+            self.counters.add("memory: a key with a TTL was refused", error.message.contains("has memory for").into());
         }
         if let Reply::Scan(replies) = &reply
             && replies.iter().map(|reply| reply.kvs.len()).sum::<usize>() > self.settings.thresholds.part_rows_max

@@ -368,7 +368,11 @@ impl<'a, E: Engine> Run<'a, E> {
         let Run { progress, membership, leases, sessions, usage, mut writer, .. } = self;
         leases.write(&mut writer.batch);
         sessions.write(&mut writer.batch);
-        usage.lock().prefixes.write(&mut writer.batch);
+        {
+            let mut usage = usage.lock();
+            usage.prefixes.write(&mut writer.batch);
+            usage.lease_count = leases.len() as u64;
+        }
         writer.batch.put(Table::Meta, meta::PROGRESS, &progress.encode());
         writer.finish()?;
         Ok((progress, membership))

@@ -41,7 +41,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Puts with a time to live are rejected while there are this many leases. This constant is part of
 /// format 4, because it affects outcomes.
-pub(crate) const LEASES_MAX: u32 = 1 << 20;
+pub const LEASES_MAX: u32 = 1 << 20;
 
 /// The expiry of a lease that a cut-over keeps from expiring. It is part of format 7.
 const HELD: u64 = u64::MAX;

@@ -29,6 +29,8 @@ pub(crate) const SESSION_OWNER: &[u8] = b"session-owner/";
 pub struct Usage {
     /// The owners of the leases.
     pub leases: Owners,
+    /// The number of leases, including those without an owner.
+    pub(crate) lease_count: u64,
     /// The owners of the sessions.
     pub sessions: Owners,
     /// The size of each prefix that has a quota.
@@ -36,13 +38,21 @@ pub struct Usage {
 }
 
 impl Usage {
-    pub(crate) fn load(engine: &impl Engine) -> Result<Usage, StateError> {
+    /// Returns the number of keys with a time to live. Leases from before format 7 count too, because they have
+    /// no owner either.
+    #[must_use]
+    pub fn keys_with_ttl(&self) -> u64 {
+        self.lease_count.saturating_sub(self.leases.total())
+    }
+
+    pub(crate) fn load(engine: &impl Engine, lease_count: usize) -> Result<Usage, StateError> {
         let owners = |prefix| {
             let rows = load_rows(engine, prefix, |row| Owner::from_row(row).ok_or(LayoutError::Text))?;
             Owners::of_rows(prefix, rows)
         };
         Ok(Usage {
             leases: owners(LEASE_OWNER)?,
+            lease_count: lease_count as u64,
             sessions: owners(SESSION_OWNER)?,
             prefixes: PrefixUsage::load(engine)?,
         })
