@@ -91,8 +91,8 @@ struct Prepared {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let (file, BootstrapArguments { dir: out, nodes, .. }) = (&arguments.file, &arguments.founding);
-    let runtime = runtime()?;
-    let _context = runtime.enter();
+    let runtime = file.to_string_lossy().starts_with("s3://").then(runtime).transpose()?;
+    let _context = runtime.as_ref().map(tokio::runtime::Runtime::enter);
     let source = Source::choose(file, arguments.at.as_deref(), arguments.identity.as_deref(), arguments.instance_role)?;
     let reader = source.open()?;
     let mut contents = reader.header().contents.clone();
