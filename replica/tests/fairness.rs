@@ -49,8 +49,12 @@ fn measure_commit_time(world: &mut World) {
 #[test]
 fn the_release_of_a_lock_overtakes_the_flood_of_its_own_connection() {
     let (mut world, leader) = cluster(DriverSizes { window_bytes_max: 256 << 10, ..DriverSizes::default() });
-    let put = Command::Put(Put::new(b"key", &[7; 30_000]));
+    // Nine puts fill the window, and leave no gap for the release.
+    let value = vec![7; 28_700];
+    let put = Command::Put(Put::new(b"key", &value));
     let flood: Vec<Response> = (0..100).map(|_| send(&mut world, leader, "heavy", &put)).collect();
+    // Within one rank, the older write goes first.
+    world.now = world.now + Duration::from_millis(1);
     let release = send(&mut world, leader, "heavy", &Command::RevokeLease { id: 1 });
     world.settle();
     let index = |response: &Response| response.try_recv().unwrap().unwrap().index;
