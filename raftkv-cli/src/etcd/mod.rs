@@ -114,6 +114,6 @@ fn is_within(range: &Range, key: &[u8]) -> bool {
 
 /// Whether raftkv reserves a key for itself. Such keys are never copied in either direction: they mean
 /// nothing in etcd, and whoever can write them there could create a token for any user here.
-fn is_own_key(key: &[u8]) -> bool {
+pub(crate) fn is_own_key(key: &[u8]) -> bool {
     key.starts_with(OWN_PREFIX)
 }

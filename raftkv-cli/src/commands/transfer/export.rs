@@ -43,7 +43,7 @@ const FILE_OPTIONS: [&str; 7] = ["file", "format", "strip_prefix", "rev", "at", 
 ///
 /// In a .env file, values are quoted so that a shell expands nothing. Values must be text, and keys may
 /// contain only letters, digits and _-./:@ (a shell accepts only letters, digits and _). Otherwise nothing
-/// is written, and the exit code is 2.
+/// is written, and the exit code is 2. The cluster's own keys under .raftkv/ are omitted.
 ///
 /// An export that is in progress continues even if its revision is compacted: the node keeps the
 /// data that is still to be read, for up to an hour.
@@ -151,6 +151,9 @@ impl Export {
     ) -> Result<(u64, u64), Failure> {
         let mut exported = 0;
         while let Some(mut kv) = self.scan.next().await.map_err(|error| Failure::of_aborted_scan(&error))? {
+            if self.encoder.omits(&kv.key) {
+                continue;
+            }
             kv.key = kv.key.slice(self.stripped_bytes..);
             if kv.key.is_empty() {
                 return Err(Failure::usage("the prefix is itself a key, whose name would be empty without the prefix")

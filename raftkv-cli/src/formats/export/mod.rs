@@ -4,6 +4,7 @@
 mod csv;
 mod env;
 
+use crate::etcd::is_own_key;
 use crate::failure::Failure;
 use clap::ValueEnum;
 use client::KeyValue;
@@ -29,6 +30,12 @@ impl Encoder {
     pub(crate) fn new(format: ExportFormat) -> Encoder {
         let text = if format == ExportFormat::Csv { csv::HEADER.into() } else { Vec::new() };
         Encoder { format, text, env: env::Notes::default() }
+    }
+
+    /// Returns whether the file must not contain this key. A `.env` file records no leases, so importing it
+    /// would bring back tokens that have been revoked since the export.
+    pub(crate) fn omits(&self, key: &[u8]) -> bool {
+        self.format == ExportFormat::Env && is_own_key(key)
     }
 
     /// Adds a key-value pair, and passes the text that is ready to `write`.
