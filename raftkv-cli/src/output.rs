@@ -218,6 +218,18 @@ pub(crate) fn text_column_widths(width: Option<usize>, others: &[usize], longest
     }
 }
 
+/// Like [`printable`], but shortens a key in its middle, because the keys in a list usually differ at their end.
+pub(crate) fn printable_key(key: &[u8], columns_max: usize) -> String {
+    let whole = printable(key, usize::MAX);
+    if columns_of(&whole) <= columns_max {
+        return whole;
+    }
+    let start = printable(key, columns_max / 3);
+    let available = columns_max.saturating_sub(columns_of(&start));
+    let ends = whole.char_indices().rev().map(|(position, _)| &whole[position..]);
+    start + ends.take_while(|end| columns_of(end) <= available).last().unwrap_or_default()
+}
+
 /// The consumer of a printed value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reader {
@@ -283,6 +295,14 @@ mod tests {
         assert_eq!(text_column_widths(Some(80), &[7, 7], [72, 5]), [53, 5]);
         assert_eq!(text_column_widths(Some(80), &[7, 7], [72, 72]), [29, 29]);
         assert_eq!(text_column_widths(Some(10), &[7, 7], [72, 72]), [8, 8]);
+    }
+
+    #[test]
+    fn a_shortened_key_keeps_its_start_and_its_end() {
+        assert_eq!(printable_key(b"services/a/1", 12), "services/a/1");
+        assert_eq!(printable_key(b"services/web/1", 12), "ser…es/web/1");
+        assert_eq!(printable_key("漢字漢字漢字漢字1".as_bytes(), 9), "漢…漢字1");
+        assert_eq!(printable_key(b"services/web/\n\xff", 12), "ser…b/\\n\\xff");
     }
 
     #[test]

@@ -7,7 +7,9 @@ use crate::connection::globals::Globals;
 use crate::failure::Failure;
 use crate::options::LevelArguments;
 use crate::options::bytes_of;
-use crate::output::{Output, columns_of, print_stderr, printable, table, text_column_widths, write_table};
+use crate::output::{
+    Output, columns_of, print_stderr, printable, printable_key, table, text_column_widths, write_table,
+};
 use crate::quoting::quoted;
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
@@ -23,6 +25,8 @@ use std::os::unix::ffi::OsStrExt;
 const TABLE_ROWS_MAX: usize = 1000;
 /// The maximum display width of a key or a value in a table.
 const DISPLAY_WIDTH_MAX: usize = 72;
+/// Keys identify the rows, so values are shortened to this width before any key is shortened.
+const VALUE_WIDTH_MIN: usize = 16;
 
 /// Read a range of keys
 ///
@@ -339,8 +343,10 @@ impl Printer {
         let mut rows = table(if self.has_header { &[] } else { headers });
         self.has_header = true;
         let [key_width, value_width] = self.column_widths(with_value);
+        // Programs may rely on the beginning of a shortened key.
+        let show_key = if self.width.is_some() { printable_key } else { printable };
         for kv in self.rows.drain(..) {
-            let mut row = vec![printable(&kv.key, key_width)];
+            let mut row = vec![show_key(&kv.key, key_width)];
             if with_value {
                 row.push(printable(&kv.value, value_width));
             }
@@ -359,7 +365,9 @@ impl Printer {
         let version = longest(&|kv| kv.version.to_string()).unwrap_or(0).max("VERSION".len());
         // A column is at least as wide as its header.
         let value = if with_value { value.max("VALUE".len()) } else { 0 };
-        text_column_widths(self.width, &[changed, version], [key.max("KEY".len()), value])
+        let fit = |value: usize| text_column_widths(self.width, &[changed, version], [key.max("KEY".len()), value]);
+        let [key_width, _] = fit(value.min(VALUE_WIDTH_MIN));
+        [key_width, fit(value).iter().sum::<usize>().saturating_sub(key_width)]
     }
 }
 

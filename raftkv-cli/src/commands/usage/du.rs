@@ -5,7 +5,7 @@ use crate::connection::connect;
 use crate::connection::globals::{Format, Globals};
 use crate::failure::Failure;
 use crate::options::{bytes_of, warn_if_pattern};
-use crate::output::{Output, human_bytes, printable, table, write_table};
+use crate::output::{Output, human_bytes, printable, printable_key, table, write_table};
 use clap::Args;
 use client::internal::admin::operations::{Folder, FoldersRequest};
 use std::ffi::OsString;
@@ -62,7 +62,7 @@ fn print(out: &mut dyn Write, folders: &[Folder], format: Format, width: Option<
             let row = |name: String, folder: &Folder| [name, folder.keys.to_string(), human_bytes(folder.bytes)];
             let (mut rows, mut total) = (table(&["FOLDER", "KEYS", "SIZE"]), Folder::default());
             for folder in folders {
-                let name = printable(&folder.prefix, name_width);
+                let name = printable_key(&folder.prefix, name_width);
                 rows.add_row(row(if name.is_empty() { "(no folder)".to_owned() } else { name }, folder));
                 total.add(folder);
             }

@@ -6,7 +6,7 @@ use crate::connection::connect;
 use crate::connection::globals::{Format, Globals};
 use crate::failure::{Code, Failure};
 use crate::options::{bytes_of, warn_if_pattern};
-use crate::output::{Output, print_stderr, printable, table, write_table};
+use crate::output::{Output, print_stderr, printable, printable_key, table, write_table};
 use bytes::Bytes;
 use clap::{ArgGroup, Args, Subcommand};
 use client::internal::admin::control::{Quota, QuotaKind, Quotas, request::Kind as Control};
@@ -199,7 +199,8 @@ fn write(out: &mut dyn Write, quotas: &[Quota], format: Format) -> io::Result<()
                 writeln!(out, "{scope}\t{name}\t{}\t{used}\t{max}", kind.name())?;
             }
             Format::Table => {
-                let (name, [used, max]) = (printable(&quota.subject, SUBJECT_WIDTH_MAX), amounts(&|it| kind.show(it)));
+                let (name, [used, max]) =
+                    (printable_key(&quota.subject, SUBJECT_WIDTH_MAX), amounts(&|it| kind.show(it)));
                 rows.add_row([scope, &name, kind.name(), &used, &max]);
             }
         }

@@ -4,7 +4,7 @@ use super::{Replies, align_numbers, ask_all};
 use crate::connection::connect;
 use crate::connection::globals::{Format, Globals};
 use crate::failure::{Code, Failure};
-use crate::output::{Output, human_bytes, print_stderr, printable, table, write_table};
+use crate::output::{Output, human_bytes, print_stderr, printable, printable_key, table, write_table};
 use crate::process::interrupt::interrupted;
 use clap::{Args, ValueEnum};
 use client::Client;
@@ -142,8 +142,11 @@ fn write_tables(out: &mut dyn Write, load: &Load, width: Option<usize>) -> io::R
     }
     let mut prefixes = table(&["PREFIX", "READS", "WRITES", "BYTES"]);
     for PrefixLoad { prefix, reads, writes, bytes } in &load.prefixes {
-        let name =
-            if prefix.is_empty() { "(no folder)".to_owned() } else { printable(prefix, rest(PREFIX_NUMBERS_WIDTH)) };
+        let name = if prefix.is_empty() {
+            "(no folder)".to_owned()
+        } else {
+            printable_key(prefix, rest(PREFIX_NUMBERS_WIDTH))
+        };
         prefixes.add_row([name, reads.to_string(), writes.to_string(), short_size(*bytes)]);
     }
     align_numbers(&mut callers, 1);

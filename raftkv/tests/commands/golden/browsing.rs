@@ -227,6 +227,26 @@ async fn an_env_export_does_not_bring_back_a_revoked_token() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn long_keys_can_be_told_apart_in_80_columns() {
+    let cluster = Cluster::start(1).await;
+    let long = "a-long-name-".repeat(8);
+    for key in ["services/production/payments/instance-1".to_owned(), format!("{long}1/key")] {
+        cluster.run(&format!("put {key} {long}"));
+    }
+    for (arguments, wanted) in [
+        ("scan --prefix services/", " services/production/payments/instance-1 "),
+        ("scan", "-name-1/key "),
+        ("du", "-name-1/ "),
+    ] {
+        let mut shell = Command::new("sh");
+        shell.envs(cli(&cluster).get_envs().filter_map(|(name, value)| Some((name, value?))));
+        shell.args(["-c", &format!("stty cols 80 rows 24 && \"$0\" {arguments}")]).arg(cli_binary());
+        let (_, screen) = Terminal::start(&shell).whole_screen();
+        assert!(screen.contains(wanted) && screen.lines().all(|line| line.chars().count() <= 80), "{screen}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_status_on_a_terminal_begins_with_the_verdict() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.agreed_leader().await;
