@@ -1,5 +1,6 @@
 //! `doctor`: tests every link of a cluster, and collects the facts for a bug report.
 
+use super::status::terminal::{Screen, print_verdict};
 use super::status::{self, verdict};
 use crate::connection::connect;
 use crate::connection::globals::{Format, Globals};
@@ -11,10 +12,11 @@ use client::internal::admin::operations::{Diagnosis, Empty, Link};
 use client::internal::atomic_file::AtomicFile;
 use client::internal::check_link;
 use client::internal::formats::{date, unix_seconds};
-use client::internal::health::Level;
+use client::internal::health::{self, Level, Verdict};
 use client::{Client, Error, MemberStatus};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -73,6 +75,9 @@ pub(crate) async fn run(arguments: &DoctorArguments, globals: &Globals) -> Resul
         join_all(lines.iter().map(|line| diagnose(&client, line))),
         verdict::ask(&client, &lines)
     );
+    let mut output = Output::standard();
+    let format = globals.output.unwrap_or(Format::Table);
+    let is_for_person = output.is_terminal() && format == Format::Table;
     let mut notes: Vec<String> = links.iter().filter(|it| it.is_indirect).map(Tested::describe_detour).collect();
     for (line, diagnosis) in lines.iter().zip(&diagnoses) {
         let from = name_of(line);
@@ -82,18 +87,24 @@ pub(crate) async fn run(arguments: &DoctorArguments, globals: &Globals) -> Resul
                 link: link.clone(),
                 is_indirect: false,
             })),
+            // The verdict or a fault already says that the node does not respond.
+            Err(_) if is_for_person && line.status.is_err() => {}
             Err(error) => notes.push(format!("the links from {from} were not tested: {}", concise(&error))),
         }
     }
-    let mut output = Output::standard();
-    let format = globals.output.unwrap_or(Format::Table);
+    let faults: Vec<String> = links.iter().flat_map(Tested::describe_faults).collect();
+    let mut messages = notes;
+    if is_for_person {
+        let verdict = without_explained_problems(&verdict, &lines, &links);
+        let screen = Screen::of(&output);
+        output.write(|out| print_verdict(out, &lines, &verdict, grouped_faults(&links), screen))?;
+    } else {
+        let problems = verdict.problems.iter().filter(|problem| problem.level != Level::Failed).map(verdict::describe);
+        messages = faults.iter().cloned().chain(messages).chain([verdict.headline.clone()]).chain(problems).collect();
+    }
     output.write(|out| print(out, &links, format))?;
     output.finish()?;
-    let faults: Vec<String> = links.iter().flat_map(Tested::describe_faults).collect();
-    let problems = verdict.problems.iter().filter(|problem| problem.level != Level::Failed).map(verdict::describe);
-    for message in faults.iter().chain(&notes).cloned().chain([verdict.headline.clone()]).chain(problems) {
-        print_stderr(&message);
-    }
+    messages.iter().for_each(|message| print_stderr(message));
     if let Some(path) = &arguments.bundle {
         let nodes: Vec<Value> = lines.iter().zip(&diagnoses).map(|(line, it)| node_object(line, it)).collect();
         let bundle = json!({
@@ -110,6 +121,37 @@ pub(crate) async fn run(arguments: &DoctorArguments, globals: &Globals) -> Resul
         return Ok(());
     }
     Err(Failure::new(Code::Unavailable, "the cluster has faults").with_next("fix the faults above, and run this again"))
+}
+
+/// Removes the unreachable members from the problems, if the test of their link has found the cause.
+fn without_explained_problems(verdict: &Verdict, lines: &[MemberStatus], links: &[Tested]) -> Verdict {
+    let mut verdict = verdict.clone();
+    for line in lines {
+        if let Some(member) = &line.member
+            && links.iter().any(|it| it.link.address == line.address && it.link.round_trip_us.is_none())
+        {
+            verdict.problems.retain(|it| it.kind != health::Kind::Unreachable || it.node != Some(member.id));
+        }
+    }
+    verdict
+}
+
+/// Describes each fault once, with all machines that have found it. The table has the addresses.
+fn grouped_faults(links: &[Tested]) -> impl Iterator<Item = String> {
+    let mut sources: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+    for tested in links {
+        for fault in tested.faults() {
+            sources.entry((&tested.link.to, fault)).or_default().push(&tested.from);
+        }
+    }
+    sources.into_iter().map(|((to, fault), mut from)| {
+        from.dedup();
+        describe_fault(&from.join(", "), to, fault)
+    })
+}
+
+fn describe_fault(from: &str, to: &str, (cause, next): (String, String)) -> String {
+    format!("{}\n  try: {next}", printable(format!("from {from} to {to}: {cause}").as_bytes(), usize::MAX))
 }
 
 /// Returns whether a member has responded at an address other than its own.
@@ -152,11 +194,8 @@ impl Tested {
     }
 
     fn describe_faults(&self) -> Vec<String> {
-        let describe = |(cause, next): (String, String)| {
-            let text = format!("from {} to {} ({}): {cause}", self.from, self.link.to, self.link.address);
-            format!("{}\n  try: {next}", printable(text.as_bytes(), usize::MAX))
-        };
-        self.faults().into_iter().map(describe).collect()
+        let to = format!("{} ({})", self.link.to, self.link.address);
+        self.faults().into_iter().map(|fault| describe_fault(&self.from, &to, fault)).collect()
     }
 
     fn describe_detour(&self) -> String {

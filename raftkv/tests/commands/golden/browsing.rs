@@ -247,6 +247,21 @@ async fn long_keys_can_be_told_apart_in_80_columns() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn doctor_on_a_terminal_reports_a_stopped_node_once() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.nodes[2].kill();
+    let (exit, screen) = eventually("one fault for all links to the stopped node", async || {
+        let (exit, screen) = Terminal::start(cli(&cluster).env("NO_COLOR", "1").arg("doctor")).whole_screen();
+        (screen.starts_with("Degraded: ") && screen.contains("! from this client, n1, n2 to n3: "))
+            .then_some((exit, screen))
+    })
+    .await;
+    assert_eq!(screen.matches("start the node").count(), 1, "{screen}");
+    assert!(!screen.contains("not tested"), "{screen}");
+    assert_eq!(exit.code(), Some(5));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_status_on_a_terminal_begins_with_the_verdict() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.agreed_leader().await;

@@ -2,7 +2,7 @@
 
 mod certificates;
 mod nodes;
-mod terminal;
+pub(super) mod terminal;
 pub(super) mod verdict;
 
 use crate::connection::connect;
@@ -66,7 +66,7 @@ async fn run(arguments: &StatusArguments, required: Requirement, globals: &Globa
             Ok(lines) => {
                 let mut cluster = verdict::check(&verdict, required, &lines);
                 if output.is_terminal() && output.format(globals) == Format::Table {
-                    let screen = Screen { width: output.width(), has_color: output.has_color() };
+                    let screen = Screen::of(&output);
                     output.write(|out| terminal::print(out, &lines, &expiry, &verdict, screen))?;
                     cluster =
                         cluster.map_err(|failure| Failure { code: Code::Reported(failure.code.number()), ..failure });

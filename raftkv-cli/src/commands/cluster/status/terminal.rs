@@ -2,7 +2,7 @@
 
 use super::certificates::Expiry;
 use super::{nodes, verdict};
-use crate::output::{columns_of, escaped};
+use crate::output::{Output, columns_of, escaped};
 use clap::builder::styling::{AnsiColor, Style};
 use client::MemberStatus;
 use client::internal::health::{Level, Verdict};
@@ -10,9 +10,9 @@ use std::io::{self, Write};
 
 /// What the terminal can show.
 #[derive(Clone, Copy)]
-pub(super) struct Screen {
-    pub(super) width: Option<usize>,
-    pub(super) has_color: bool,
+pub(crate) struct Screen {
+    width: Option<usize>,
+    has_color: bool,
 }
 
 pub(super) fn print(
@@ -23,10 +23,23 @@ pub(super) fn print(
     screen: Screen,
 ) -> io::Result<()> {
     let certificates = expiry.warnings(lines).into_iter().chain(expiry.rotation()).chain(expiry.insecure.clone());
+    print_verdict(out, lines, verdict, certificates, screen)?;
+    nodes::write(out, lines.iter().map(|line| nodes::row_with_leader_name(line, lines)).collect(), screen.width)?;
+    verdict::last_backup(verdict).map_or(Ok(()), |backup| writeln!(out, "\n{}", screen.wrap(&backup, "")))
+}
+
+/// Prints the verdict, its problems and further warnings, followed by an empty line.
+pub(crate) fn print_verdict(
+    out: &mut dyn Write,
+    lines: &[MemberStatus],
+    verdict: &Verdict,
+    warnings: impl Iterator<Item = String>,
+    screen: Screen,
+) -> io::Result<()> {
     let others = verdict.problems.iter().skip(usize::from(verdict.failure().is_some()));
     let problems: Vec<(Level, String)> = others
         .map(|problem| (problem.level, verdict::describe(problem)))
-        .chain(certificates.map(|warning| (Level::Warning, warning)))
+        .chain(warnings.map(|warning| (Level::Warning, warning)))
         .collect();
     let level = problems.iter().map(|(level, _)| *level).fold(verdict.level, Level::max);
 
@@ -41,8 +54,7 @@ pub(super) fn print(
     if !problems.is_empty() {
         writeln!(out)?;
     }
-    nodes::write(out, lines.iter().map(|line| nodes::row_with_leader_name(line, lines)).collect(), screen.width)?;
-    verdict::last_backup(verdict).map_or(Ok(()), |backup| writeln!(out, "\n{}", screen.wrap(&backup, "")))
+    Ok(())
 }
 
 fn title(level: Level) -> &'static str {
@@ -76,6 +88,10 @@ fn fail(count: usize) -> &'static str {
 }
 
 impl Screen {
+    pub(crate) fn of(output: &Output) -> Screen {
+        Screen { width: output.width(), has_color: output.has_color() }
+    }
+
     fn style(self, level: Level) -> Style {
         let color = if level >= Level::Failed {
             AnsiColor::Red
