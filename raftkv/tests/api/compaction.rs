@@ -309,7 +309,7 @@ struct Compaction {
     /// The 99th percentile of the writes' durations, before the compaction and from its start on.
     p99_before: Duration,
     p99_during: Duration,
-    /// The disk space of each node's directory, before the compaction and after the state has
+    /// The disk space of each node's state directory, before the compaction and after the state has
     /// shrunk to a quarter.
     full: Vec<u64>,
     left: Vec<u64>,
@@ -329,7 +329,9 @@ async fn compact_under_writes(cluster: &Cluster, revisions: u64, window: Duratio
     writes.take();
     tokio::time::sleep(window).await;
     let before = writes.take();
-    let directories = || cluster.nodes.iter().map(|node| bytes_on_disk(&node.data())).collect::<Vec<u64>>();
+    // The log and the disk reserve keep their sizes, and together they can be larger than the state.
+    let directories =
+        || cluster.nodes.iter().map(|node| bytes_on_disk(&node.data().join("state"))).collect::<Vec<u64>>();
     let full = directories();
     let mut full_state = Vec::new();
     for node in &cluster.nodes {
@@ -362,7 +364,7 @@ async fn compact_under_writes(cluster: &Cluster, revisions: u64, window: Duratio
         before.len(),
         during.len()
     );
-    eprintln!("bytes of the directories before: {full:?}, afterwards: {left:?}");
+    eprintln!("bytes of the state directories before: {full:?}, afterwards: {left:?}");
     Compaction { p99_before, p99_during, full, left }
 }
 
@@ -399,6 +401,6 @@ async fn a_large_compaction_hardly_slows_writes_and_gives_the_space_back() {
         compact_under_writes(&cluster, revisions, Duration::from_secs(30)).await;
     assert!(p99_during <= p99_before * 2, "p99 {p99_before:?} before, {p99_during:?} during");
     for ((node, full), left) in cluster.nodes.iter().zip(full).zip(left) {
-        assert!(left <= full / 2, "the directory of {} had {full} bytes, and has {left}", node.name);
+        assert!(left < full / 2, "the state directory of {} had {full} bytes, and has {left}", node.name);
     }
 }
