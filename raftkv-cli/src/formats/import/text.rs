@@ -12,23 +12,25 @@ use std::io::{self, BufRead, Read};
 
 /// The number of bytes that are read and decoded at a time.
 const BUFFER_BYTES: usize = 64 << 10;
-/// The number of bytes needed to detect an encoding, or a file that is not text.
-const SIGNATURE_BYTES: usize = 6;
+/// The number of bytes needed to detect an encoding.
+const ENCODING_BYTES: usize = 6;
 
 /// The magic bytes of unsupported file types, each with the name of the type and a hint on how to
 /// convert it to text.
-const UNSUPPORTED_FILE_TYPES: [(&[u8], &str, &str); 6] = [
+const UNSUPPORTED_FILE_TYPES: [(&[u8], &str, &str); 7] = [
     (b"raftkv snapshot 1\n", "a raftkv snapshot", "raftkv restore FILE, which creates a new cluster from it"),
+    // The header of bbolt's first page, followed by its magic number.
+    (
+        b"\0\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\xed\xda\x0c\xed",
+        "an etcd snapshot or database",
+        "restore it with `etcdutl snapshot restore`, start that etcd, and run `raftkv-cli migrate --from-etcd ENDPOINT`",
+    ),
     (b"\x1f\x8b", "a gzip file", "gzip -dc FILE | raftkv-cli import"),
     (b"\x28\xb5\x2f\xfd", "a zstd file", "zstd -dc FILE | raftkv-cli import"),
     (b"\xfd7zXZ\0", "an xz file", "xz -dc FILE | raftkv-cli import"),
     (b"PK\x03\x04", "a workbook or a ZIP archive", "save the sheet as CSV, or unpack the archive"),
     (b"\xff\xfe\0\0", "UTF-32", "save it as UTF-8"),
 ];
-
-/// The magic number of etcd's database, which follows the header of its first page.
-const BBOLT_MAGIC: &[u8] = b"\xed\xda\x0c\xed";
-const BBOLT_MAGIC_OFFSET: usize = 16;
 
 /// Reads a file in any encoding as UTF-8, without the byte order mark.
 pub(super) struct Text<R> {
@@ -50,15 +52,9 @@ impl<R: Read> Text<R> {
     /// Detects the encoding from the first bytes. Uses `named` if they do not identify an encoding.
     pub(super) fn new(mut input: R, named: Option<&'static Encoding>) -> Result<Text<R>, Problem> {
         let mut raw = Vec::new();
-        while raw.len() < SIGNATURE_BYTES && fill(&mut input, &mut raw).map_err(|cause| Problem::of_io(1, cause))? > 0 {
-        }
+        while is_undecided(&raw) && fill(&mut input, &mut raw).map_err(|cause| Problem::of_io(1, cause))? > 0 {}
         if let Some((_, what, next)) = UNSUPPORTED_FILE_TYPES.iter().find(|(mark, _, _)| raw.starts_with(mark)) {
             return Err(Problem::new(1, format!("this is {what}")).with_next(*next));
-        }
-        if raw.get(BBOLT_MAGIC_OFFSET..).is_some_and(|rest| rest.starts_with(BBOLT_MAGIC)) {
-            return Err(Problem::new(1, "this is an etcd snapshot or database").with_next(
-                "restore it with `etcdutl snapshot restore`, start that etcd, and run `raftkv-cli migrate --from-etcd ENDPOINT`",
-            ));
         }
         let (encoding, mark_bytes) = encoding_of(&raw, named).unwrap_or((UTF_8, 0));
         raw.drain(..mark_bytes);
@@ -122,6 +118,12 @@ impl<R: Read> BufRead for Text<R> {
     fn consume(&mut self, bytes: usize) {
         self.consumed += bytes;
     }
+}
+
+/// Returns whether more bytes are needed to detect the encoding or an unsupported file type.
+fn is_undecided(start: &[u8]) -> bool {
+    start.len() < ENCODING_BYTES
+        || UNSUPPORTED_FILE_TYPES.iter().any(|(mark, _, _)| start.len() < mark.len() && mark.starts_with(start))
 }
 
 /// Reads more bytes and returns how many were read.
@@ -209,6 +211,16 @@ mod tests {
         let long = GREEN.repeat(20_000);
         assert_eq!(decoded(long.as_bytes(), None).unwrap(), long);
         assert_eq!(decoded(&utf16(&long, u16::to_le_bytes), None).unwrap(), long);
+    }
+
+    #[test]
+    fn a_signature_is_recognized_across_two_reads() {
+        for (mark, what, _) in UNSUPPORTED_FILE_TYPES {
+            for split in 1..mark.len() {
+                let problem = Text::new(mark[..split].chain(&mark[split..]), None).err();
+                assert_eq!(problem.map(|it| it.cause), Some(format!("this is {what}")), "split at byte {split}");
+            }
+        }
     }
 
     #[test]
