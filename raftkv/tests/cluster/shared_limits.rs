@@ -37,6 +37,9 @@ fn add_user(cluster: &Cluster) -> std::path::PathBuf {
 /// Starts a node whose low limit on open files makes its limit on HTTPS connections low.
 async fn start_with_few_connections() -> Cluster {
     let mut cluster = Cluster::provision(1);
+    // Each segment needs a descriptor. With many of them, the reserve would admit only two handshakes at a time.
+    cluster.nodes[0].set_storage("log_segment_mib", 4);
+    cluster.nodes[0].set_storage("log_retained_mib", 256);
     let mut limited = Command::new("sh");
     limited.args(["-c", r#"ulimit -n 512 && exec "$0" "$@""#, RAFTKV]);
     cluster.nodes[0].start_with(limited);
@@ -102,7 +105,12 @@ async fn a_new_connection_replaces_an_idle_connection_of_a_leak_with_the_same_na
     let leak = async {
         while !oldest.is_closed() {
             leaked.retain(|connection| !connection.is_closed());
-            leaked.extend(try_http2(&cluster, node, Some(&leaky)).await);
+            let Some(mut connection) = try_http2(&cluster, node, Some(&leaky)).await else { continue };
+            // A client finishes a TLS 1.3 handshake before the server does. Without this round trip,
+            // unfinished handshakes could use up their own share on a slow node.
+            if connection.send_request(get(&url(node, "/livez"))).await.is_ok() {
+                leaked.push(connection);
+            }
         }
     };
     timeout(DEADLINE, leak).await.expect("the oldest idle connection is evicted");
