@@ -29,7 +29,7 @@ use wire::ErrorCode;
 /// The maximum number of concurrent reads from disk, for all watchers together.
 const WATCH_READS_MAX: usize = 8;
 
-/// The host of the service. Only `replica` calls it, through its traits.
+/// The host of the service. `replica` calls it through its traits.
 pub(crate) struct ServerHost {
     node: Arc<LocalNode>,
     watch_reads: Arc<Semaphore>,
@@ -53,6 +53,10 @@ impl ServerHost {
             long_reads: Arc::new(long_reads),
             inherited: RecordedSettings::of(config),
         }
+    }
+
+    pub(crate) fn passwords(&self) -> &Passwords {
+        &self.passwords
     }
 }
 

@@ -78,7 +78,7 @@ impl Auth for EtcdApi {
         if !self.caller.is_guarded() {
             return Err(errors::auth_not_enabled());
         }
-        let permit = self.login_turns.take(self.client.key()).await;
+        let permit = self.caller.service().host().passwords().login_turn(self.client.key()).await;
         let (answer, logged_in) = oneshot::channel();
         self.caller.service().log_in(name.clone(), password, wall_clock_ms(), move |token| {
             drop(permit);

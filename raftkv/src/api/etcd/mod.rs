@@ -53,7 +53,6 @@ use crate::node::certificates::Certificates;
 use crate::service::caller::{ApiClient, Caller};
 use crate::service::health::Health;
 use crate::service::local_node::LocalNode;
-use crate::service::sharing::turns::Turns;
 use axum::Router;
 use axum::http::{HeaderMap, header};
 use etcd_api::etcdserverpb::ResponseHeader;
@@ -93,8 +92,6 @@ pub(crate) struct Shared {
     /// The maximum number of comparisons in a transaction, and of operations in each branch. A
     /// nested transaction shares this limit with the transactions that enclose it.
     operations_max: usize,
-    /// Logins wait here, so that no hash is computed for a client that disconnects in the meantime.
-    login_turns: Turns,
     progress_interval_ms: u64,
     page_counts: PageCounts,
 }
@@ -140,7 +137,6 @@ impl EtcdApi {
             metrics: diagnostics.grpc.clone(),
             limits: CallLimits::new(config.etcd_request_bytes_max(), memory.requests.clone(), memory.responses.clone()),
             operations_max: api.etcd_operations_max() as usize,
-            login_turns: Turns::new(memory.plan.password_hashes),
             progress_interval_ms: node.etcd_progress_interval_ms.unwrap_or(PROGRESS_INTERVAL_MS),
             page_counts: PageCounts::default(),
         };
