@@ -10,6 +10,10 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+/// Follows the advice for a full store.
+const FULL_STORE: &str =
+    "(reads and deletes still work); see \"Recover from a full store\" in docs/operations/storage.md";
+
 /// The exit codes. They are a stable interface, because scripts depend on them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Code {
@@ -214,7 +218,7 @@ impl Failure {
             LeaseLoss::KeyGone { .. } => "find out who wrote or deleted the key, then retry",
         };
         let endpoint = if matches!(loss, LeaseLoss::StoodStill { .. }) { String::new() } else { endpoints };
-        Failure::new(code, format!("{what} is lost: {loss}")).at(endpoint).with_next(next)
+        Failure::new(code, format!("{what} is lost: {}", concise(loss))).at(endpoint).with_next(next)
     }
 
     /// Creates the failure for a lost position in the queue of a lock or an election. The command
@@ -286,6 +290,10 @@ impl Failure {
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         let code = code_of(&error);
+        let message = concise(&error);
+        if let Some((cause, next)) = split_advice(&error, &message) {
+            return Failure::new(code, cause).at(error.endpoint()).with_next(next);
+        }
         let next = match error {
             Error::Unavailable { .. } | Error::TimedOut { .. } => {
                 "raftkv-cli status, to see which nodes respond; --timeout 30s, to wait longer".to_owned()
@@ -327,7 +335,7 @@ impl From<Error> for Failure {
             }
             Error::KeyUnknown { .. } => "raftkv-cli scan --keys-only, to see which keys exist".to_owned(),
             Error::NoSpace { .. } => {
-                "free space with raftkv-cli del --prefix PREFIX and raftkv-cli compact REV (reads and deletes still work); see \"Recover from a full store\" in docs/operations/storage.md".to_owned()
+                format!("free space with raftkv-cli del --prefix PREFIX and raftkv-cli compact REV {FULL_STORE}")
             }
             Error::AnswerForgotten { .. } => "raftkv-cli get KEY --meta, to see whether the write happened".to_owned(),
             Error::SessionUnknown { .. }
@@ -338,7 +346,7 @@ impl From<Error> for Failure {
             | Error::Internal { .. }
             | Error::Corrupt { .. } => error.next_step().to_owned(),
         };
-        Failure::new(code, concise(&error)).at(error.endpoint()).with_next(next)
+        Failure::new(code, message).at(error.endpoint()).with_next(next)
     }
 }
 
@@ -376,18 +384,40 @@ impl From<AccessError> for Failure {
     }
 }
 
+/// Splits the message about a limit into the cause and the next step. The node ends such a message with
+/// advice for that particular limit, which general advice would only repeat.
+fn split_advice<'a>(error: &Error, message: &'a str) -> Option<(&'a str, String)> {
+    let (cause, advice) = message.rsplit_once("; ")?;
+    if matches!(error, Error::NoSpace { .. }) {
+        return Some((cause, format!("{advice} {FULL_STORE}")));
+    }
+    let is_limit = matches!(error, Error::TooMany { .. }) || cause.starts_with("quota exceeded");
+    is_limit.then(|| (cause, advice.to_owned()))
+}
+
 /// Removes the words of an error that only repeat its cause. Each layer of the client adds its own words,
 /// which the library and the JSON output keep because programs may depend on them.
 pub(crate) fn concise(message: &impl fmt::Display) -> String {
-    const REPETITIONS: [(&str, &str); 6] = [
+    const REPETITIONS: [(&str, &str); 11] = [
         ("unreachable: no response", "no response"),
         ("unavailable: unreachable", "unreachable"),
         ("unavailable: no response", "no response"),
         (": unavailable: ", ": "),
         ("the node refused the connection: the node is", "the node is"),
         ("a limit has been reached: quota exceeded", "quota exceeded"),
+        ("unavailable: quota exceeded", "quota exceeded"),
+        ("there is no such lease: lease", "lease"),
+        ("the lease already exists: lease", "lease"),
+        ("the lease has expired or was revoked: lease", "lease"),
+        ("there is no such session: session", "session"),
     ];
     let message = REPETITIONS.iter().fold(message.to_string(), |message, (long, short)| message.replace(long, short));
+    // The first time is that of the write's last attempt, which may have begun just before the deadline.
+    if let Some((attempt, timeout)) = message.split_once(", and no node reported the outcome within ")
+        && let Some((start, _)) = attempt.split_once("no response within ")
+    {
+        return format!("{start}no response within {timeout}");
+    }
     // The first time is that of the whole request, and the second that of its last attempt.
     match message.split_once(": no response within ") {
         Some((whole, _)) if whole.starts_with("no response within ") => whole.to_owned(),
@@ -457,6 +487,8 @@ impl From<NodeDirectoryError> for Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use client::Part;
+    use std::time::Duration;
 
     #[test]
     fn a_message_says_once_that_a_node_does_not_respond() {
@@ -464,13 +496,33 @@ mod tests {
             ("node 3 n3: unavailable: unreachable: no response within 1 s", "node 3 n3: no response within 1 s"),
             ("unavailable: unreachable: connection refused", "unreachable: connection refused"),
             ("no response within 5 s: no response within 2 s", "no response within 5 s"),
+            (
+                "unknown: no response within 0 s, and no node reported the outcome within 5 s",
+                "unknown: no response within 5 s",
+            ),
             ("unavailable: there is no leader", "unavailable: there is no leader"),
         ] {
             assert_eq!(concise(&message), wanted);
         }
     }
-    use client::Part;
-    use std::time::Duration;
+
+    #[test]
+    fn the_advice_of_a_node_about_a_limit_is_the_only_next_step() {
+        let endpoint = || "n1:1".to_owned();
+        let quota = "quota exceeded: the prefix \"a; b\" may have 2 keys";
+        let cause = || format!("{quota}; delete keys");
+        for error in [
+            Error::TooMany { endpoint: endpoint(), cause: cause() },
+            Error::Unavailable { endpoint: endpoint(), cause: cause() },
+        ] {
+            assert_eq!(Failure::from(error).to_string(), format!("error: {quota} (endpoint n1:1)\n  try: delete keys"));
+        }
+        let full = Failure::from(Error::NoSpace { endpoint: endpoint(), cause: "no disk space; add some".into() });
+        assert_eq!(full.cause, "the store is full: no disk space");
+        assert_eq!(full.next, Some(format!("add some {FULL_STORE}")));
+        let other = Failure::from(Error::Unavailable { endpoint: endpoint(), cause: "no leader; wait".into() });
+        assert_eq!(other.cause, "unavailable: no leader; wait");
+    }
 
     #[test]
     fn exit_codes_are_the_contract() {
