@@ -64,7 +64,7 @@ fn print(out: &mut dyn Write, key: &[u8], lease: Option<LeaseInfo>, format: Form
         (Format::Plain, Some(lease)) => writeln!(out, "{}", seconds(lease.remaining)),
         (Format::Table, None) => writeln!(out, "the key does not expire"),
         (Format::Table, Some(LeaseInfo { id, ttl, remaining, .. })) => {
-            let remaining = format_duration(Duration::from_secs(seconds(remaining)));
+            let remaining = format_duration(Duration::from_secs(seconds(remaining)).min(ttl));
             writeln!(out, "{remaining} left of {} (lease {id})", format_duration(ttl))
         }
     }
@@ -87,5 +87,14 @@ mod tests {
             print(&mut out, b"k", Some(lease), format).unwrap();
             assert_eq!(String::from_utf8(out).unwrap(), wanted);
         }
+    }
+
+    #[test]
+    fn rounding_does_not_leave_more_time_than_the_ttl() {
+        let (ttl, remaining) = (Duration::from_millis(1_500), Duration::from_millis(1_400));
+        let lease = LeaseInfo { id: 7, ttl, remaining, key_count: 1, of_one_key: true };
+        let mut out = Vec::new();
+        print(&mut out, b"k", Some(lease), Format::Table).unwrap();
+        assert_eq!(String::from_utf8(out).unwrap(), "1s 500ms left of 1s 500ms (lease 7)\n");
     }
 }
