@@ -284,7 +284,8 @@ async fn the_status_on_a_terminal_begins_with_the_verdict() {
     })
     .await;
     assert!(!screen.contains('\x1b') && !screen.contains("unavailable"), "{screen}");
-    assert!(screen.find("! node").expect(&screen) < screen.find("NODE").unwrap(), "{screen}");
+    let problem = format!("! {}: ", cluster.nodes[(leader + 1) % 3].name);
+    assert!(screen.find(&problem).expect(&screen) < screen.find("NODE").unwrap(), "{screen}");
 
     cluster.nodes[(leader + 2) % 3].kill();
     let (exit, screen) = status(&cluster, "1");

@@ -40,11 +40,12 @@ pub(crate) fn print_verdict(
     let problems: Vec<(Level, String)> = others
         .map(|problem| (problem.level, verdict::describe(problem)))
         .chain(warnings.map(|warning| (Level::Warning, warning)))
+        .map(|(level, problem)| (level, by_name(problem, lines)))
         .collect();
     let level = problems.iter().map(|(level, _)| *level).fold(verdict.level, Level::max);
 
     let style = screen.style(level);
-    let summary = screen.wrap(&format!("{}: {}", title(level), summary(verdict, lines)), "");
+    let summary = screen.wrap(&format!("{}: {}", title(level), by_name(summary(verdict, lines), lines)), "");
     let (headline, next) = summary.split_at(summary.find("\n  try: ").unwrap_or(summary.len()));
     writeln!(out, "{style}{headline}{style:#}{next}\n")?;
     for (level, problem) in &problems {
@@ -55,6 +56,12 @@ pub(crate) fn print_verdict(
         writeln!(out)?;
     }
     Ok(())
+}
+
+/// Calls each member by its name alone. The table has the IDs.
+fn by_name(message: String, lines: &[MemberStatus]) -> String {
+    let named = lines.iter().filter_map(|line| Some((super::title(line), &line.member.as_ref()?.name)));
+    named.fold(message, |message, (title, name)| message.replace(&title, name))
 }
 
 fn title(level: Level) -> &'static str {
