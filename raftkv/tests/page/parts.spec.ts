@@ -24,6 +24,18 @@ test("the history has no duplicates, shows its gaps, and ends after an hour", ()
   expect([history.samples, history.events]).toEqual([samples(112, 200, 3710), events(112, 112)]);
 });
 
+test("each event appears once, although another node has recorded it at another time", () => {
+  const load = { rate: 1, p50: null, p99: null };
+  const samples = (...times: number[]) => times.map((time) => ({ time, write: load, read: load }));
+  const event = (time: number, message: string) => ({ time, level: "ok" as const, message });
+  const history = new History();
+  const first = [event(100, "seen later"), event(106, "seen earlier")];
+  history.extend(history.after(), { samples: samples(100, 106, 112), events: first });
+  const second = [event(103, "seen later"), event(115, "seen later")];
+  history.extend(history.after(), { samples: samples(103, 109, 115), events: second });
+  expect(history.events).toEqual([...first, event(115, "seen later")]);
+});
+
 test("a continuous backup counts until a full backup is more than a minute newer", () => {
   const shown = (last_backup: number | null, backed_up_through?: number | null) =>
     followedThrough({ last_backup, backed_up_through });

@@ -8,7 +8,10 @@
 
 /** How much history is kept, in seconds. */
 const KEPT = 3600;
-/** How many seconds are fetched again, because an event can arrive after a sample of the same time. */
+/**
+ * How many seconds are fetched again, because an event can arrive after a sample of the same time.
+ * The times at which two nodes record an event also differ by less than this.
+ */
 const OVERLAP = 10;
 /** A longer interval between two samples, in seconds, means that the node was not recording. */
 const GAP = 30;
@@ -27,16 +30,22 @@ export class History {
 	}
 
 	/**
-	 * Replaces everything after a time with a response of `/raft/history`.
+	 * Adds a response of `/raft/history`, which replaces the samples after a time. Another node may
+	 * have sent the earlier responses, so a known event can come again with another time.
 	 *
 	 * @param {number} after
 	 * @param {{ samples: Sample[], events: ClusterEvent[] }} newer
 	 */
 	extend(after, newer) {
 		const oldest = (newer.samples.at(-1)?.time ?? after) - KEPT;
-		const isKept = (/** @type {{ time: number }} */ { time }) => time > oldest && time <= after;
-		this.samples = [...this.samples.filter(isKept), ...newer.samples];
-		this.events = [...this.events.filter(isKept), ...newer.events];
+		this.samples = [...this.samples.filter(({ time }) => time > oldest && time <= after), ...newer.samples];
+		const known = this.events.filter(({ time }) => time > oldest);
+		const unmatched = new Set(known);
+		const isNew = (/** @type {ClusterEvent} */ { time, message }) => {
+			const same = [...unmatched].find((event) => event.message === message && Math.abs(event.time - time) < OVERLAP);
+			return !(same && unmatched.delete(same));
+		};
+		this.events = [...known, ...newer.events.filter(isNew)].sort((a, b) => a.time - b.time);
 	}
 
 	/**
