@@ -48,7 +48,7 @@ async fn a_quota_on_data_is_exact_on_every_api_and_survives_a_restart() {
     assert_eq!(cluster.sh("raftkv-cli du"), "team/\t11\t100");
 
     cluster.sh("raftkv-cli quota set --prefix team/ --keys 1; raftkv-cli put team/old 1; raftkv-cli del team/old");
-    cluster.says("raftkv-cli put team/old 1", 5, "may have 1 key;");
+    cluster.says("raftkv-cli put team/old 1", 5, "may have 1 key (endpoint");
     cluster.sh("raftkv-cli quota unset --prefix team/; raftkv-cli put team/old 1");
     cluster.settled().await;
 }
