@@ -46,6 +46,9 @@ const RETRY_TIME_MAX: Duration = Duration::from_millis(250);
 /// The round of an attempt that no other attempt follows, so that it may use all the remaining time.
 pub(crate) const ONLY_ROUND: u32 = u32::MAX;
 
+/// The cause of a dial that has timed out, up to the time.
+pub(super) const UNREACHABLE_FOR: &str = "unreachable: no response within ";
+
 /// The role that a removed node reports.
 const REMOVED: &str = "removed";
 
@@ -149,7 +152,7 @@ pub fn judge(purpose: Purpose, endpoint: &str, failure: Failure) -> Verdict {
     match failure {
         Failure::Connect(cause) => retry(connect_error(endpoint, &cause), Weight::Silence),
         Failure::LeaderElsewhere { leader, after } => {
-            let cause = format!("unreachable: no response within {}", Human(after));
+            let cause = format!("{UNREACHABLE_FOR}{}", Human(after));
             let error = Error::Unavailable { endpoint: endpoint_owned(), cause };
             Verdict::Retry { leader: Some(leader), error, weight: Weight::Silence }
         }
@@ -286,7 +289,7 @@ pub fn connect_error(endpoint: &str, error: &ConnectError) -> Error {
             Error::Unavailable { endpoint, cause: format!("unreachable: {reason}") }
         }
         ConnectError::TimedOut { after, .. } => {
-            Error::Unavailable { endpoint, cause: format!("unreachable: no response within {}", Human(*after)) }
+            Error::Unavailable { endpoint, cause: format!("{UNREACHABLE_FOR}{}", Human(*after)) }
         }
         ConnectError::Protocol { reason, .. } => {
             Error::Unavailable { endpoint, cause: format!("it does not speak this protocol: {reason}") }

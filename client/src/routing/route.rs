@@ -13,9 +13,9 @@
 //! outcome. A node looks for the write's cached response before it rejects the write, and the node
 //! has that response once it has applied the earlier attempt.
 
-use crate::error::Error;
+use crate::error::{Error, Human};
 use crate::routing::directory::{Address, Directory};
-use crate::routing::policy::{self, Purpose, Verdict, Weight};
+use crate::routing::policy::{self, Purpose, UNREACHABLE_FOR, Verdict, Weight};
 use std::time::{Duration, Instant};
 
 /// The retry state of one request: the current round, the nodes tried and the errors so far.
@@ -207,15 +207,19 @@ impl Route {
     /// applied, and otherwise the most useful error.
     pub fn give_up(self, directory: &Directory, timeout: Duration) -> Error {
         if let Some(UncertainAttempt { endpoint, cause }) = self.unknown_outcome {
-            let cause = format!("{cause}, and no node reported the outcome within {}", crate::error::Human(timeout));
+            let cause = format!("{cause}, and no node reported the outcome within {}", Human(timeout));
             return Error::OutcomeUnknown { endpoint, cause };
         }
         match self.best_error {
             Some((_, Error::TimedOut { endpoint, cause, .. })) => Error::TimedOut { endpoint, after: timeout, cause },
+            // The last dial had only the rest of the time, which says nothing about the caller's timeout.
+            Some((_, Error::Unavailable { endpoint, cause })) if cause.starts_with(UNREACHABLE_FOR) => {
+                Error::Unavailable { endpoint, cause: format!("{UNREACHABLE_FOR}{}", Human(timeout)) }
+            }
             Some((_, error)) => error,
             None => Error::Unavailable {
                 endpoint: directory.configured()[0].to_string(),
-                cause: format!("nothing could be sent within {}", crate::error::Human(timeout)),
+                cause: format!("nothing could be sent within {}", Human(timeout)),
             },
         }
     }
@@ -358,6 +362,16 @@ mod tests {
         walk.failed("b:1", silence("b:1")).unwrap();
         let error = walk.route.give_up(&walk.directory, Duration::from_secs(5));
         assert_eq!(error, unavailable("a:1", "no leader"));
+    }
+
+    #[test]
+    fn an_unreachable_node_is_reported_with_the_time_of_the_whole_request() {
+        let mut walk = Walk::new(Purpose::Read, &["a:1"]);
+        walk.next();
+        let error = unavailable("a:1", "unreachable: no response within 423 ms");
+        walk.failed("a:1", Verdict::Retry { leader: None, error, weight: Weight::Silence }).unwrap();
+        let error = walk.route.give_up(&walk.directory, Duration::from_secs(5));
+        assert_eq!(error, unavailable("a:1", "unreachable: no response within 5 s"));
     }
 
     #[test]

@@ -176,7 +176,7 @@ impl Client {
             Err(error) => error,
         };
         if deadline.is_over() {
-            return Err(not_sent(refusal));
+            return Err(not_sent(refusal, self.timeout()));
         }
         tracing::debug!(%refusal, "cannot open a session; writes are temporarily sent without a session");
         shared.refused(&refusal);
@@ -217,10 +217,11 @@ impl Client {
     }
 }
 
-/// Turns a failure to open a session into the write's error. The write itself was not sent.
-fn not_sent(error: Error) -> Error {
-    if let Error::OutcomeUnknown { endpoint, cause } = error {
-        let cause = format!("no session could be opened: {cause}");
+/// Turns a failure to open a session into the write's error. The write itself was not sent, so the
+/// message must not speak of an unknown outcome.
+fn not_sent(error: Error, timeout: Duration) -> Error {
+    if let Error::OutcomeUnknown { endpoint, .. } = error {
+        let cause = format!("no session could be opened within {}, so the write was not sent", Human(timeout));
         return Error::Unavailable { endpoint, cause };
     }
     error
@@ -231,4 +232,17 @@ fn in_session(mut request: Request, call: wire::SessionCall) -> Request {
     let session = request.session_mut().expect("only writes with a session field are sent in a session");
     *session = Some(call);
     request
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_outcome_of_opening_a_session_is_not_that_of_the_write() {
+        let unknown = Error::OutcomeUnknown { endpoint: "n1:1".into(), cause: "the outcome is unknown".into() };
+        let error = not_sent(unknown, Duration::from_secs(2));
+        assert!(error.is_certainly_not_applied());
+        assert_eq!(error.to_string(), "unavailable: no session could be opened within 2 s, so the write was not sent");
+    }
 }
