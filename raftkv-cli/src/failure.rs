@@ -398,7 +398,7 @@ fn split_advice<'a>(error: &Error, message: &'a str) -> Option<(&'a str, String)
 /// Removes the words of an error that only repeat its cause. Each layer of the client adds its own words,
 /// which the library and the JSON output keep because programs may depend on them.
 pub(crate) fn concise(message: &impl fmt::Display) -> String {
-    const REPETITIONS: [(&str, &str); 11] = [
+    const REPETITIONS: [(&str, &str); 12] = [
         ("unreachable: no response", "no response"),
         ("unavailable: unreachable", "unreachable"),
         ("unavailable: no response", "no response"),
@@ -408,6 +408,7 @@ pub(crate) fn concise(message: &impl fmt::Display) -> String {
         ("unavailable: quota exceeded", "quota exceeded"),
         ("there is no such lease: lease", "lease"),
         ("the lease already exists: lease", "lease"),
+        ("already exists; choose another ID", "already exists"),
         ("the lease has expired or was revoked: lease", "lease"),
         ("there is no such session: session", "session"),
     ];
