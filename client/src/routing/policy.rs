@@ -46,7 +46,7 @@ const RETRY_TIME_MAX: Duration = Duration::from_millis(250);
 /// The round of an attempt that no other attempt follows, so that it may use all the remaining time.
 pub(crate) const ONLY_ROUND: u32 = u32::MAX;
 
-/// The cause of a dial that has timed out, up to the time.
+/// The beginning of the message about a dial that has timed out. The duration follows it.
 pub(super) const UNREACHABLE_FOR: &str = "unreachable: no response within ";
 
 /// The role that a removed node reports.
