@@ -131,9 +131,10 @@ async fn each_alert_fires_in_its_trouble() {
     sees("RaftkvMemberLagging").await;
     drop((load, injection));
 
-    // RocksDB has no disk space for compactions, and the state grows to its quota. Only writes to
-    // new files fail, because a failed write to the manifest would stop the node.
-    let injection = Injection::start(&cluster.nodes[follower], &["rocksdb:low"], "openat:error=ENOSPC");
+    // RocksDB has no disk space for one compaction, and the state grows to its quota. The node would
+    // stop after a failed write to the manifest, and can stop if compactions keep failing. Three
+    // calls include the creation of one file, because RocksDB opens the directory before and after.
+    let injection = Injection::start(&cluster.nodes[follower], &["rocksdb:low"], "openat:error=ENOSPC:when=1..3");
     let load = Load::start(&cluster, 4, 1 << 20);
     sees("RaftkvBackgroundErrors").await;
     drop(injection);
