@@ -132,8 +132,9 @@ async fn each_alert_fires_in_its_trouble() {
     drop((load, injection));
 
     // RocksDB has no disk space for one compaction, and the state grows to its quota. The node would
-    // stop after a failed write to the manifest, and can stop if compactions keep failing. Three
-    // calls include the creation of one file, because RocksDB opens the directory before and after.
+    // stop after a failed write to the manifest, and can stop if compactions keep failing. The
+    // first three calls of `openat` fail, because a compaction opens the directory before and after
+    // it creates its file, and ignores errors from those two calls.
     let injection = Injection::start(&cluster.nodes[follower], &["rocksdb:low"], "openat:error=ENOSPC:when=1..3");
     let load = Load::start(&cluster, 4, 1 << 20);
     sees("RaftkvBackgroundErrors").await;
