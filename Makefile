@@ -190,7 +190,7 @@ fuzz: toolchain ## Fuzz each parser, or those in TARGETS, for MINUTES minutes
 	@scripts/setup fuzz
 	scripts/fuzz $(MINUTES) $(TARGETS)
 
-mutants: toolchain ## Plant bugs one at a time, and check that tests catch them (about an hour)
+mutants: toolchain ## Plant bugs one at a time, and check that tests catch them (1 to 2 hours)
 	scripts/mutants
 
 ##@ Measure (docs/benchmarks.md)
