@@ -48,6 +48,11 @@ impl Operations {
         request: Kind,
     ) -> Result<Bytes, Refused> {
         let Diagnostics { pipeline, health, .. } = &*self.diagnostics;
+        // The links must be diagnosed without a majority too, and their state is no secret.
+        if matches!(request, Kind::Diagnose(_)) && pipeline.node().is_replaying() {
+            let links = self.diagnose().await.links;
+            return Ok(wire::Diagnosis { links, ..wire::Diagnosis::default() }.encode_to_vec().into());
+        }
         if !matches!(
             request,
             Kind::Report(_)

@@ -14,6 +14,7 @@ use transport::{Identity, Subject};
 pub(crate) fn check_root(pipeline: &Pipeline, client: &Identity) -> Result<(), Refused> {
     let node = pipeline.node();
     let Subject::Client(user) = &client.subject else { return member_of(&node.members, client).map(drop) };
+    pipeline.service().check_recovered()?;
     pipeline.service().permissions(Requester::User(user)).check(&node.shared.reader(), Access::may_govern)
 }
 

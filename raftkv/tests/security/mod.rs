@@ -3,4 +3,5 @@
 pub(crate) mod access;
 mod access_log;
 mod identity;
+mod restarts;
 mod revocation;

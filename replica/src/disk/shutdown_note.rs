@@ -30,14 +30,15 @@ impl ShutdownNote {
     }
 
     /// Removes the note at a start. Returns whether the state may lack entries that the node had
-    /// applied before.
+    /// applied before, or has never been complete. The length of the log proves nothing, because a
+    /// node may apply an entry before its own disk has it, or may stop while it joins the cluster.
     ///
     /// # Errors
     /// When the file cannot be read or removed.
     pub fn take(&self, restored: &Restored) -> io::Result<bool> {
         let is_complete = self.0.read()? == Some(text(restored.applied));
         self.0.remove()?;
-        Ok(restored.repair.is_some() || (restored.log_last > restored.applied && !is_complete))
+        Ok(restored.repair.is_some() || !is_complete)
     }
 }
 

@@ -228,6 +228,9 @@ impl<H: ServiceHost> Service<H> {
             Request::SessionClose(request) => self.write(sender, limits.session_close(request), answer, Input::Write),
             // The state machine treats a compaction without a user as the leader's own, and checks no
             // permission. A follower may not know yet that access control is enabled.
+            Request::Compact(_) if is_replaying(&*self.host) => {
+                answer.send(Response::Error(*read_refused(&*self.host, ReadRefusal::TooOld { age: None })));
+            }
             Request::Compact(request) => self.write(sender, limits.compact(request), answer, Input::Write),
             Request::Get(request) => self.gets(requester, std::iter::once((request, answer))),
             Request::MemberChange(request) => self.if_admin(sender, answer, move |host, answer| {
@@ -254,6 +257,18 @@ impl<H: ServiceHost> Service<H> {
             Request::AccessChange(request) => {
                 access_change::begin(&self.host, limits, Permissions::of(requester), request, answer);
             }
+        }
+    }
+
+    /// Checks that the state can decide who has access.
+    ///
+    /// # Errors
+    /// When the state is empty or has gone back, and may therefore show access control as disabled.
+    pub fn check_recovered(&self) -> Result<(), Refused> {
+        if is_replaying(&*self.host) {
+            Err(read_refused(&*self.host, ReadRefusal::TooOld { age: None }))
+        } else {
+            Ok(())
         }
     }
 
@@ -425,7 +440,7 @@ impl<H: ServiceHost> Service<H> {
 
     /// Calls `then` if the sender may administer the cluster.
     fn if_admin<A: Answer>(&self, sender: Permissions, answer: A, then: impl FnOnce(&H, A) + Send + 'static) {
-        if !self.host.state().is_guarded() {
+        if !self.host.state().is_guarded() && !is_replaying(&*self.host) {
             return then(&self.host, answer);
         }
         let host = self.host.clone();
@@ -528,7 +543,7 @@ pub(crate) fn read_refused(host: &impl ServiceHost, refusal: ReadRefusal) -> Ref
         return requests::removed(host.members().own());
     }
     if refusal == (ReadRefusal::TooOld { age: None }) && host.has_gone_back() {
-        let message = "this node has not caught up with a leader since it crashed or lost its data, so its state lacks recent writes; if the majority is permanently lost, run `raftkv recover` to keep the writes that are in a surviving node's log";
+        let message = "this node has not caught up with a leader since it crashed, lost its data or was created, so its state lacks recent writes; if the majority is permanently lost, run `raftkv recover` to keep the writes that are in a surviving node's log";
         return error(ErrorCode::Unavailable, message);
     }
     requests::read_refused(refusal, &host.members().view().members)

@@ -75,6 +75,7 @@ impl Auth for EtcdApi {
         self.node().load.count(self.client.sender().source, || Traffic::without_key(name.len() + password.len()));
         // Another member may have just enabled or disabled access control.
         self.caller.catch_up().await;
+        self.caller.service().check_recovered().map_err(|refused| errors::status_of(&refused))?;
         if !self.caller.is_guarded() {
             return Err(errors::auth_not_enabled());
         }

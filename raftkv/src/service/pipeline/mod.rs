@@ -208,6 +208,7 @@ impl Pipeline {
         sender: Sender<'_>,
         may: impl FnOnce(&Access, &str) -> Result<(), Denied>,
     ) -> Result<(), Refused> {
+        self.service.check_recovered()?;
         let permissions = self.service.permissions(sender.requester);
         permissions
             .check(&self.node.shared.reader(), may)

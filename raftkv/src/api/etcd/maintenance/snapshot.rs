@@ -30,6 +30,7 @@ struct Download {
 impl EtcdApi {
     pub(super) async fn stream_snapshot(&self) -> Result<BoxStream<'static, Result<SnapshotResponse, Status>>, Status> {
         self.caller.service().readable(ReadLevel::Linearizable, None).await.map_err(|refused| status_of(&refused))?;
+        self.permit(storage::state::Access::may_govern)?;
         let downloads = self.downloads.clone();
         let download = blocking(move || Download::open(downloads)).await?;
         tracing::info!(client = self.client.name.as_deref(), "a snapshot is being downloaded");

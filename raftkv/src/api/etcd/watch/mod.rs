@@ -130,7 +130,7 @@ impl WatchStream {
 
     async fn create(&self, create: WatchCreateRequest) -> Result<(), Status> {
         // After a crash, "now" would be the last flush, and old changes would arrive as new ones.
-        if create.start_revision == 0 && self.api.node().is_replaying() {
+        if self.api.node().is_replaying() {
             self.api.caller.catch_up().await;
             if self.api.node().is_replaying() {
                 return Err(try_another_member());
