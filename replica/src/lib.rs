@@ -18,7 +18,8 @@
 //! | `cluster` | tracks the members and their addresses, and decides about them |
 //! | `startup` | recovers the data directory, and recognizes that it has lost data |
 //! | `consensus` | owns the protocol state, writes and applies the log, and orders a shutdown |
-//! | `serving` | validates, authorizes, forwards and answers the requests of all APIs |
+//! | `serving` | validates and executes the requests of all APIs |
+//! | `gate` | admits every request by one table of operations, and forwards requests to the leader |
 //! | `maintenance` | compares states, signs checkpoints, and promotes learners |
 
 #![forbid(unsafe_code)]
@@ -30,6 +31,7 @@ mod compat;
 mod consensus;
 mod disk;
 mod errors;
+mod gate;
 mod maintenance;
 mod serving;
 mod startup;
@@ -48,4 +50,8 @@ pub mod internal {
     pub use crate::serving::requests::capacity::Capacity;
     pub use crate::serving::*;
     pub use crate::startup::*;
+
+    pub mod gate {
+        pub use crate::gate::*;
+    }
 }

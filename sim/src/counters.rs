@@ -27,6 +27,8 @@ pub const SOMETIMES: &[&str] = &[
     "recovery: log extends beyond the applied index",
     "recovery: state lost in a crash was replayed from the log",
     "recovery: interrupted snapshot installation completed",
+    "gate: a state that had gone back decided nothing",
+    "gate: a guest was denied",
     "clock: drift",
     "clock: jump forward",
     "clock: jump backward",

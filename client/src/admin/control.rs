@@ -15,7 +15,7 @@ impl Client {
     /// Fails without the role `root`, or if no leader responds within the client's timeout.
     #[doc(hidden)]
     pub async fn control(&self, kind: request::Kind) -> Result<Reply, Error> {
-        let request = &Request { kind: Some(kind) };
+        let request = &Request { kind: Some(kind), user: None };
         self.at_leader(|address| async move { self.control_at(&address, request).await }).await
     }
 
@@ -25,7 +25,7 @@ impl Client {
     /// [`Error::Unsupported`] from a node of an older version.
     #[doc(hidden)]
     pub async fn settings_at(&self, address: &str) -> Result<NodeSettings, Error> {
-        self.control_at(address, &Request { kind: Some(request::Kind::Settings(Empty {})) }).await
+        self.control_at(address, &Request { kind: Some(request::Kind::Settings(Empty {})), user: None }).await
     }
 
     pub(super) async fn control_at<T: Message + Default>(

@@ -12,7 +12,8 @@ pub struct Source {
     name: Option<Arc<str>>,
     address: Option<SocketAddr>,
     key: CallerKey,
-    attachment: OnceLock<Box<dyn Any + Send + Sync>>,
+    /// A node attaches the account and the certificate.
+    attachments: [OnceLock<Box<dyn Any + Send + Sync>>; 2],
 }
 
 /// The hashes of a caller's three nested groups: its name, that name at its IP address, and its connection.
@@ -43,7 +44,7 @@ impl Source {
         let of_name = extend(&mut hasher, &name);
         let of_address = extend(&mut hasher, &address.map(|address| address.ip()));
         let of_connection = extend(&mut hasher, &address.map(|address| address.port()));
-        Source { name, address, key: CallerKey([of_name, of_address, of_connection]), attachment: OnceLock::new() }
+        Source { name, address, key: CallerKey([of_name, of_address, of_connection]), attachments: Default::default() }
     }
 
     /// Returns the name of the user, or the name in the certificate.
@@ -64,15 +65,17 @@ impl Source {
         self.key
     }
 
-    /// Keeps a value for as long as this source exists, unless it already has a value.
+    /// Keeps a value for as long as this source exists, unless it already has two values.
     pub fn attach(&self, value: impl Any + Send + Sync) {
-        self.attachment.get_or_init(|| Box::new(value));
+        if let Some(free) = self.attachments.iter().find(|slot| slot.get().is_none()) {
+            free.get_or_init(|| Box::new(value));
+        }
     }
 
-    /// Returns the value that was attached, if it has this type.
+    /// Returns the attached value of this type.
     #[must_use]
     pub fn attachment<T: Any>(&self) -> Option<&T> {
-        self.attachment.get()?.downcast_ref()
+        self.attachments.iter().find_map(|slot| slot.get()?.downcast_ref())
     }
 }
 

@@ -1,18 +1,15 @@
 //! The QUIC API: raftkv's native protocol, which uses the service's own messages.
 
-use crate::api::operations::Operations;
 use crate::maintenance::Maintenance;
 use crate::node::certificates::clients::ClientCertificates;
 use crate::node::peers::commit_notifications::CommitNotifications;
 use crate::node::watch_event::SharedEvent;
-use crate::service::pipeline::scans::ScanSink;
-use crate::service::pipeline::watches::{WatchRefusal, WatchSlot};
-use crate::service::pipeline::{Origin, Pipeline, Sender};
+use crate::service::gate::{Api, Caller, Gate, Intent, Principal, Refusal, ScanSink};
+use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
 use protocol::internal::Source;
 use protocol::internal::maintenance::MaintenanceRequest;
-use replica::internal::access::Requester;
-use replica::internal::requests::error;
+use replica::internal::members::Members;
 use replica::internal::service::{Answer, Interest};
 use replica::internal::shares::Holder;
 use replica::internal::watch::WatchSink;
@@ -28,35 +25,41 @@ use transport::{
     WatchFrame, WatchResponder,
 };
 
-/// Passes the requests of the native protocol to the pipeline or to the maintenance tasks.
+/// Passes the requests of the native protocol to the gate.
 pub(crate) struct QuicApi {
-    pub(crate) pipeline: Pipeline,
+    pub(crate) gate: Arc<Gate>,
     /// The entrance for requests that other members forward from their HTTPS ports.
-    pub(crate) forwarded: Pipeline,
+    pub(crate) forwarded: Arc<Gate>,
     pub(crate) commit_notifications: CommitNotifications,
     pub(crate) clients: Arc<ClientCertificates>,
     pub(crate) maintenance: Arc<Maintenance>,
-    pub(crate) operations: Arc<Operations>,
+    pub(crate) members: Arc<Members>,
+    pub(crate) cluster: String,
+    pub(crate) name: String,
     /// The address at which this node reaches its own client port.
     pub(crate) local: SocketAddr,
 }
 
 impl QuicApi {
-    fn submit_forwarded(&self, requester: Requester<'_>, request: Request, answer: QuicAnswer) {
+    fn submit_forwarded(&self, principal: Principal, request: Request, responder: Responder) {
         if request.is_write() {
             self.commit_notifications.suspend(Instant::now());
         }
-        self.forwarded.submit(Origin::Member, Sender { requester, source: None }, request, answer);
+        self.forwarded.rules.call(
+            &Caller { principal, source: None, api: Api::Forwarded },
+            request,
+            QuicAnswer(responder),
+        );
     }
 }
 
 impl ClientService for QuicApi {
     fn hello(&self, _client: &Identity) -> wire::HelloReply {
-        let (own, limits) = (self.pipeline.node().reporter.own(), self.pipeline.service().limits());
+        let limits = self.gate.request_limits();
         wire::HelloReply {
-            cluster: self.pipeline.node().reporter.cluster().to_owned(),
-            node: own.id,
-            name: own.name.clone(),
+            cluster: self.cluster.clone(),
+            node: self.members.own().0,
+            name: self.name.clone(),
             version: crate::internal::VERSION.to_owned(),
             key_bytes_max: limits.key_bytes_max,
             value_bytes_max: limits.value_bytes_max,
@@ -64,11 +67,11 @@ impl ClientService for QuicApi {
     }
 
     fn is_removed(&self, client: &Identity) -> bool {
-        client.node_id().is_some_and(|id| !self.pipeline.node().members.view().peers.admits(id))
+        client.node_id().is_some_and(|id| !self.members.view().peers.admits(id))
     }
 
-    fn until_revoked(&self, certificate: &[u8], address: Option<SocketAddr>) -> BoxFuture<'static, String> {
-        self.clients.until_revoked(certificate, address)
+    fn until_revoked(&self, certificate: &[u8], source: &Source) -> BoxFuture<'static, String> {
+        self.clients.until_revoked(certificate, source)
     }
 
     fn admit_connection(
@@ -77,23 +80,22 @@ impl ClientService for QuicApi {
         source: &Source,
         activity: &Activity,
     ) -> Result<Box<dyn Send>, String> {
-        let node = self.pipeline.node();
         if client.node_id().is_none() {
-            node.accounts.connect(source).map_err(|refused| refused.message)?;
+            self.gate.accounts.connect(source).map_err(|refused| refused.to_string())?;
         }
         let address = source.address().expect("a connection has an address").ip();
-        let slot =
-            node.limits.native_connections.admit(Holder::at(source.name().cloned(), address), activity, &mut None);
+        let holder = Holder::at(source.name().cloned(), address);
+        let slot = self.gate.shared_limits().native_connections.admit(holder, activity, &mut None);
         Ok(Box::new(slot.map_err(|used_up| used_up.to_string())?))
     }
 
     fn memory(&self) -> Option<(Budget, Arc<AtomicUsize>)> {
-        let memory = &self.pipeline.node().memory;
+        let memory = self.gate.memory();
         Some((memory.requests.clone(), memory.quic_responses.clone()))
     }
 
     fn relay_target(&self, address: &str) -> Option<String> {
-        let members = &self.pipeline.node().members;
+        let members = &self.members;
         let view = members.view();
         let member = view.members.values().find(|member| member.client_address == address)?;
         if member.id != members.own().0 {
@@ -104,76 +106,71 @@ impl ClientService for QuicApi {
     }
 
     fn size_limits(&self) -> Option<(usize, usize)> {
-        let limits = self.pipeline.service().limits();
+        let limits = self.gate.request_limits();
         usize::try_from(limits.key_bytes_max).ok().zip(usize::try_from(limits.value_bytes_max).ok())
     }
 
     fn check_transaction_parts(&self, parts: usize) -> Result<(), Box<wire::Error>> {
-        self.pipeline.check_transaction_parts(parts)
+        self.gate.check_transaction_parts(parts)
     }
 
     fn call(&self, client: &Identity, request: Request, responder: Responder) {
-        if client.node_id().is_some() {
-            return self.submit_forwarded(requester(client), request, QuicAnswer(responder));
+        match client.node_id() {
+            Some(id) => self.submit_forwarded(Principal::Member(id), request, responder),
+            None => self.gate.rules.call(&caller(client, responder.source()), request, QuicAnswer(responder)),
         }
-        let source = responder.source().clone();
-        self.pipeline.submit(Origin::Client, sender(client, &source), request, QuicAnswer(responder));
     }
 
     fn gets(&self, client: &Identity, gets: Vec<(wire::GetRequest, Responder)>) {
-        let Some(source) = gets.first().map(|(_, responder)| responder.source().clone()) else { return };
-        let gets = gets.into_iter().map(|(request, responder)| (request, QuicAnswer(responder)));
-        self.pipeline.submit_gets(origin(client), sender(client, &source), gets);
+        let Some(caller) = gets.first().map(|(_, responder)| caller(client, responder.source())) else { return };
+        self.gate.rules.call_batch(&caller, gets.into_iter().map(|(get, responder)| (get, QuicAnswer(responder))));
     }
 
     fn call_of_user(&self, user: &str, request: Request, responder: Responder) {
-        self.submit_forwarded(Requester::User(user), request, QuicAnswer(responder));
+        self.submit_forwarded(Principal::User(user.into()), request, responder);
     }
 
     fn maintain(&self, client: &Identity, source: &Arc<Source>, request: MaintenanceRequest) -> AdminReply {
-        let (client, source) = (client.clone(), source.clone());
-        match request {
-            MaintenanceRequest::Admin(request) => Box::pin(self.maintenance.clone().answer(client, source, request)),
-            MaintenanceRequest::Control(request) => Box::pin(self.maintenance.clone().control(client, source, request)),
-            MaintenanceRequest::Operation(request) => Box::pin(self.operations.clone().answer(client, source, request)),
-        }
+        let caller = Caller { api: Api::Maintenance, ..caller(client, source) };
+        Box::pin(self.maintenance.clone().answer(caller, request).ok_into().map_err(Refusal::into_wire))
     }
 
     fn enrol_from(&self, address: SocketAddr, request: admin::EnrolRequest) -> AdminReply {
-        Box::pin(self.maintenance.clone().enrol(address, request))
+        let source = Some(Arc::new(Source::new(None, Some(address))));
+        let caller = Caller { principal: Principal::Unnamed, source, api: Api::Maintenance };
+        Box::pin(self.maintenance.clone().enrol(caller, request).ok_into().map_err(Refusal::into_wire))
     }
 
     fn scan(&self, client: &Identity, request: wire::ScanRequest, responder: ScanResponder) {
-        let source = responder.source().clone();
-        self.pipeline.scan(sender(client, &source), request, responder);
+        let gate = self.gate.clone();
+        let caller = caller(client, responder.source());
+        self.gate.runtime.spawn(async move {
+            match gate.enter(caller, Intent::Scan(&request)).await {
+                Ok(ticket) => ticket.serve_scan(request, responder).await,
+                Err(refusal) => responder.refuse(refusal).await,
+            }
+        });
     }
 
     fn watch(&self, client: &Identity, request: wire::WatchRequest, responder: WatchResponder) {
-        let (node, source) = (self.pipeline.node(), responder.source().clone());
-        let (sender, key) = (sender(client, &source), request.range.as_ref().map_or(&[][..], |range| &range.start));
-        let refused = match self.pipeline.admit_watch(sender, &node.limits.native_watches, key) {
-            Ok(slot) => return self.pipeline.watch(sender, request, QuicWatch { responder, _slot: slot }),
-            Err(WatchRefusal::Shared(used_up)) => error(wire::ErrorCode::TooMany, used_up.to_string()),
-            Err(WatchRefusal::Quota(refused)) => refused,
-        };
-        node.runtime.spawn(responder.send_error(*refused));
+        let gate = self.gate.clone();
+        let caller = caller(client, responder.source());
+        self.gate.runtime.spawn(async move {
+            match gate.enter(caller, Intent::Watch(&request)).await {
+                // The watch gets a task of its own, so that it does not keep the memory of this one.
+                Ok(ticket) => drop(tokio::spawn(ticket.serve_watch(request, responder))),
+                Err(refusal) => responder.refuse(refusal).await,
+            }
+        });
     }
 }
 
-fn sender<'a>(client: &'a Identity, source: &'a Arc<Source>) -> Sender<'a> {
-    Sender { requester: requester(client), source: Some(source) }
-}
-
-fn origin(client: &Identity) -> Origin {
-    if client.node_id().is_some() { Origin::Member } else { Origin::Client }
-}
-
-/// Returns the user that a certificate names. A member's certificate names no user.
-pub(super) fn requester(client: &Identity) -> Requester<'_> {
-    match &client.subject {
-        Subject::Client(name) => Requester::User(name),
-        Subject::Node(_) => Requester::Unnamed,
-    }
+fn caller(client: &Identity, source: &Arc<Source>) -> Caller {
+    let principal = match &client.subject {
+        Subject::Client(name) => Principal::User(name.as_str().into()),
+        Subject::Node(id) => Principal::Member(*id),
+    };
+    Caller { principal, source: Some(source.clone()), api: Api::Native }
 }
 
 struct QuicAnswer(Responder);
@@ -204,18 +201,13 @@ impl ScanSink for ScanResponder {
         ScanResponder::send(self, reply)
     }
 
-    async fn refuse(self, error: wire::Error) {
+    async fn refuse(self, refusal: Refusal) {
         // A client that is gone does not need the error.
-        let _ = self.send_error(error).await;
+        let _ = self.send_error(*refusal.into_wire()).await;
     }
 }
 
-struct QuicWatch {
-    responder: WatchResponder,
-    _slot: WatchSlot,
-}
-
-impl WatchSink<SharedEvent> for QuicWatch {
+impl WatchSink<SharedEvent> for WatchResponder {
     type Frame = WatchFrame;
     type Closed = AnswerClosed;
 
@@ -225,7 +217,7 @@ impl WatchSink<SharedEvent> for QuicWatch {
         events: impl Iterator<Item = &'e SharedEvent> + Clone,
         with_previous: bool,
     ) -> WatchFrame {
-        self.responder.reply(through, events.map(SharedEvent::native), with_previous)
+        WatchResponder::reply(self, through, events.map(SharedEvent::native), with_previous)
     }
 
     fn part<'e>(
@@ -234,19 +226,19 @@ impl WatchSink<SharedEvent> for QuicWatch {
         events: impl Iterator<Item = &'e SharedEvent> + Clone,
         with_previous: bool,
     ) -> WatchFrame {
-        self.responder.part(through, events.map(SharedEvent::native), with_previous)
+        WatchResponder::part(self, through, events.map(SharedEvent::native), with_previous)
     }
 
     fn send(&mut self, frame: WatchFrame) -> impl Future<Output = Result<(), AnswerClosed>> + Send {
-        self.responder.send(frame)
+        WatchResponder::send(self, frame)
     }
 
     fn closed(&self) -> impl Future<Output = ()> + Send {
-        self.responder.closed()
+        WatchResponder::closed(self)
     }
 
-    async fn refuse(self, error: wire::Error) {
+    async fn refuse(self, refusal: Refusal) {
         // A client that is gone does not need the error.
-        let _ = self.responder.send_error(error).await;
+        let _ = self.send_error(*refusal.into_wire()).await;
     }
 }

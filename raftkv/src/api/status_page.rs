@@ -7,10 +7,11 @@
 //! The status page has no TLS, so it must not accept writes, return stored values, or be reachable
 //! from other machines. The configuration therefore accepts only loopback addresses for the page.
 
-use crate::api::diagnostics::Diagnostics;
-use crate::api::http::{MetricsPage, metrics_page};
+use crate::maintenance::Maintenance;
+use crate::maintenance::diagnostics::{MetricsPage, metrics_page};
 use crate::node::disk::descriptors::STATUS_CONNECTIONS_MAX;
 use crate::node::status::NodeStatus;
+use crate::service::gate::{Caller, Intent, Operation, Refusal};
 use axum::body::{Body, to_bytes};
 use axum::extract::State;
 use axum::http::{HeaderMap, Request, StatusCode, header};
@@ -40,22 +41,17 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The maximum number of bytes that [`fetch_status`] reads.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
-/// The status code and message of an error response.
-type Refusal = (StatusCode, &'static str);
-
-const STOPPING: Refusal = (StatusCode::SERVICE_UNAVAILABLE, "the node is stopping\n");
-
 /// Serves the page on `listener` until `stopped` resolves.
 pub(crate) async fn serve(
     listener: TcpListener,
-    diagnostics: Arc<Diagnostics>,
+    node: Arc<Maintenance>,
     stopped: impl Future<Output = ()> + Send + 'static,
 ) {
     let router = Router::new()
         .route("/status", get(status))
         .route("/health", get(health))
         .route("/metrics", get(metrics))
-        .with_state(diagnostics);
+        .with_state(node);
     let (mut connections, mut stopped) = (JoinSet::new(), pin!(stopped));
     loop {
         tokio::select! {
@@ -86,24 +82,31 @@ async fn serve_connection(stream: TcpStream, router: Router) {
     let _ = tokio::time::timeout(CONNECTION_TIME_MAX, builder.serve_connection(TokioIo::new(stream), service)).await;
 }
 
-async fn status(State(diagnostics): State<Arc<Diagnostics>>) -> Result<Json<NodeStatus>, Refusal> {
-    diagnostics.pipeline.node().reporter.ask().await.map(Json).ok_or(STOPPING)
+/// The status code and message of an error response.
+type Failure = (StatusCode, String);
+
+fn failure(refusal: Refusal) -> Failure {
+    (StatusCode::SERVICE_UNAVAILABLE, format!("{refusal}\n"))
 }
 
-async fn health(State(diagnostics): State<Arc<Diagnostics>>) -> Result<&'static str, (StatusCode, String)> {
-    let node = diagnostics.pipeline.node();
-    let restrictions = node.shared.reader().restrictions();
-    let reason = match node.reporter.ask().await {
-        Some(status) if status.is_removed() => "this node was removed from the cluster\n".to_owned(),
-        None => STOPPING.1.to_owned(),
-        Some(_) if node.draining.has_begun() => STOPPING.1.to_owned(),
-        Some(_) if diagnostics.certificates.in_use().has_expired() => crate::node::certificates::EXPIRED.to_owned(),
-        Some(status) if status.leader.is_none() => "no leader is known\n".to_owned(),
-        Some(status) if status.full => "the store is full: writes that add data are refused\n".to_owned(),
-        Some(_) if restrictions.is_migrating() || !restrictions.alarms.is_empty() => {
+async fn status(State(node): State<Arc<Maintenance>>) -> Result<Json<NodeStatus>, Failure> {
+    let ticket = node.gate.enter(Caller::LOCAL, Intent::Route(Operation::Status)).await.map_err(failure)?;
+    ticket.status().await.map(Json).map_err(failure)
+}
+
+async fn health(State(node): State<Arc<Maintenance>>) -> Result<&'static str, Failure> {
+    let ticket = node.gate.enter(Caller::LOCAL, Intent::Route(Operation::Probe)).await.map_err(failure)?;
+    let restrictions = ticket.state().reader().restrictions();
+    let reason = match ticket.status().await.map_err(failure)? {
+        status if status.is_removed() => "this node was removed from the cluster\n".to_owned(),
+        _ if node.gate.draining.has_begun() => return Err(failure(Refusal::Stopping)),
+        _ if node.diagnostics.certificates.in_use().has_expired() => crate::node::certificates::EXPIRED.to_owned(),
+        status if status.leader.is_none() => "no leader is known\n".to_owned(),
+        status if status.full => "the store is full: writes that add data are refused\n".to_owned(),
+        _ if restrictions.is_migrating() || !restrictions.alarms.is_empty() => {
             "an alarm or a migration restricts writes; see raftkv-cli status\n".to_owned()
         }
-        Some(status) => match diagnostics.health.obstacle(status.node) {
+        status => match node.diagnostics.health.obstacle(status.node) {
             Some(obstacle) => format!("{obstacle}\n"),
             None => return Ok("ok\n"),
         },
@@ -111,8 +114,9 @@ async fn health(State(diagnostics): State<Arc<Diagnostics>>) -> Result<&'static 
     Err((StatusCode::SERVICE_UNAVAILABLE, reason))
 }
 
-async fn metrics(State(diagnostics): State<Arc<Diagnostics>>, headers: HeaderMap) -> Result<MetricsPage, Refusal> {
-    metrics_page(&diagnostics, &headers, false).await.ok_or(STOPPING)
+async fn metrics(State(node): State<Arc<Maintenance>>, headers: HeaderMap) -> Result<MetricsPage, Failure> {
+    let ticket = node.gate.enter(Caller::LOCAL, Intent::Route(Operation::Metrics)).await.map_err(failure)?;
+    metrics_page(&node.diagnostics, &ticket, headers).await.map_err(failure)
 }
 
 /// Fetches the status from the status page at `address`. Returns `None` if the node does not

@@ -2,7 +2,7 @@
 
 use crate::clock::Freshness;
 use crate::node::blocking::blocking;
-use crate::service::caller::Caller;
+use crate::service::executor::Executor;
 use raft::NodeId;
 use replica::internal::access::Requester;
 use replica::internal::members::Members;
@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs until no address change is pending.
 pub(super) async fn commit_moves(
-    caller: Arc<Caller>,
+    executor: Arc<Executor>,
     members: Arc<Members>,
     freshness: Arc<Freshness>,
     note: MovesNote,
@@ -36,9 +36,9 @@ pub(super) async fn commit_moves(
         // An established link proves that the address works, so a typo on one node does not spread.
         let reached = moves.overridden.into_iter().filter(|id| *id == members.own() || links.is_connected(*id));
         let edits: Vec<wire::MemberEdit> = reached.filter_map(|id| edit(&members, id)).collect();
-        if caller.leads() && !edits.is_empty() {
+        if executor.leads() && !edits.is_empty() {
             let change = Request::MemberChange(wire::MemberChangeRequest { edits, dry_run: false });
-            let outcome = caller.call_here(Requester::Node, change).await;
+            let outcome = executor.call_here(Requester::Node, change).await;
             tracing::debug!(?outcome, "new addresses were proposed");
         }
     }

@@ -7,13 +7,14 @@
 use crate::config::cluster_settings::RecordedSettings;
 use crate::node::blocking::blocking;
 use crate::node::failure::FailureReporter;
+use crate::service::gate::Ticket;
 use backup::{Contents, Source};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use protocol::internal::formats::{date, unix_seconds};
 use replica::internal::failure::NodeFailure;
-use replica::internal::requests::{Refused, check_complete, error};
-use replica::internal::shared_state::SharedState;
+use replica::internal::gate::Refusal;
+use replica::internal::requests::check_complete;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -36,7 +37,7 @@ pub(crate) struct Downloads {
     folder: PathBuf,
     slots: Arc<Semaphore>,
     open: Mutex<BTreeMap<u64, Download>>,
-    state: Arc<SharedState>,
+
     failures: FailureReporter,
     /// The settings and the node name that the header of a snapshot file records.
     settings: RecordedSettings,
@@ -74,7 +75,7 @@ pub(super) async fn remove_abandoned(downloads: Arc<Downloads>) {
 impl Downloads {
     pub(super) fn new(
         folder: PathBuf,
-        state: Arc<SharedState>,
+
         failures: FailureReporter,
         settings: RecordedSettings,
         node_name: String,
@@ -83,22 +84,22 @@ impl Downloads {
             folder,
             slots: Arc::new(Semaphore::new(OPEN_MAX)),
             open: Mutex::default(),
-            state,
             failures,
             settings,
             node_name,
         }
     }
 
-    pub(crate) fn read(&self, block: wire::SnapshotBlock) -> Result<Vec<u8>, Refused> {
+    pub(crate) fn read(&self, ticket: &Ticket, block: wire::SnapshotBlock) -> Result<Vec<u8>, Refusal> {
+        ticket.admitted.check(None)?;
         let source = self.lock().get_mut(&block.id).map(|download| {
             download.last_read = Instant::now();
             download.source.clone()
         });
-        let source = source.ok_or_else(|| error(ErrorCode::Internal, "the node no longer has this snapshot"))?;
+        let source = source.ok_or_else(|| Refusal::new(ErrorCode::Internal, "the node no longer has this snapshot"))?;
         source
             .block(block.number)
-            .map_err(|cause| error(ErrorCode::Internal, format!("cannot read the snapshot: {cause}")))
+            .map_err(|cause| Refusal::new(ErrorCode::Internal, format!("cannot read the snapshot: {cause}")))
     }
 
     pub(crate) fn close(&self, id: u64) {
@@ -110,29 +111,34 @@ impl Downloads {
         self.lock().clear();
     }
 
-    pub(crate) fn open(&self, check: bool) -> Result<wire::Snapshot, Refused> {
-        check_complete(&self.state.reader())?;
+    pub(crate) fn open(&self, ticket: &Ticket, check: bool) -> Result<wire::Snapshot, Refusal> {
+        check_complete(&ticket.state().reader())?;
         if self.slots.available_permits() == 0 {
             self.remove_idle(IDLE_MAX_WHEN_FULL);
         }
-        let full = |_| error(ErrorCode::Unavailable, format!("{OPEN_MAX} snapshots are already being downloaded"));
+        let full =
+            |_| Refusal::new(ErrorCode::Unavailable, format!("{OPEN_MAX} snapshots are already being downloaded"));
         let (id, slot) = (rand::random(), self.slots.clone().try_acquire_owned().map_err(full)?);
         let checkpoint = Checkpoint { folder: self.folder.join(format!("download-{id:016x}")), _slot: slot };
-        let made = self.state.reader().engine().checkpoint(&checkpoint.folder).map_err(StateError::from);
+        let made = ticket.state().reader().engine().checkpoint(&checkpoint.folder).map_err(StateError::from);
         let summary = made.and_then(|()| Summary::of(&checkpoint.folder, check)).map_err(|cause| {
             let message = format!("the node cannot create a snapshot: {cause}");
             if !matches!(&cause, StateError::Engine(engine) if engine.is_corruption()) {
-                return error(ErrorCode::Internal, message);
+                return Refusal::new(ErrorCode::Internal, message);
             }
             self.failures.report(NodeFailure::State(cause));
-            error(ErrorCode::Corrupt, message)
+            Refusal::new(ErrorCode::Corrupt, message)
         })?;
+        // The checkpoint may contain writes from after a revocation.
+        ticket.admitted.check(None)?;
         let source = Source::new(&checkpoint.folder, contents(&self.settings, &self.node_name, summary, check));
         let source =
-            source.map_err(|cause| error(ErrorCode::Internal, format!("cannot list the snapshot: {cause}")))?;
+            source.map_err(|cause| Refusal::new(ErrorCode::Internal, format!("cannot list the snapshot: {cause}")))?;
         let snapshot = wire::Snapshot { id, header: Bytes::copy_from_slice(source.header()), blocks: source.blocks() };
         self.lock()
             .insert(id, Download { source: Arc::new(source), last_read: Instant::now(), _checkpoint: checkpoint });
+        let client = ticket.caller().source.as_ref().map(tracing::field::display);
+        tracing::info!(client, blocks = snapshot.blocks, "a snapshot is being downloaded");
         Ok(snapshot)
     }
 

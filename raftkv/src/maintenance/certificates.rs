@@ -10,8 +10,8 @@ use futures_util::future::join_all;
 use prost::Message;
 use protocol::internal::formats::{expiry, unix_seconds};
 use raft::NodeId;
+use replica::internal::gate::Refusal;
 use replica::internal::members::Standing;
-use replica::internal::requests::{Refused, error};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use transport::BACKDATED_BY;
 use transport::internal::Renewal;
 use transport::proto::admin::{self as wire, request::Kind};
-use transport::proto::client::{ErrorCode, Member};
+use transport::proto::client::ErrorCode;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The backoff after a failed attempt doubles up to this limit.
@@ -41,27 +41,28 @@ pub(super) struct Renewer {
 
 impl Renewer {
     /// Executes an order that the holder of the CA's key has signed.
-    pub(super) async fn execute(&self, order: wire::SignedOrder) -> Result<wire::OrderReply, Refused> {
-        let unsigned =
-            || error(ErrorCode::Permission, "the certificate change is not signed by a CA that this node trusts");
+    pub(super) async fn execute(&self, order: wire::SignedOrder) -> Result<wire::OrderReply, Refusal> {
+        let unsigned = || {
+            Refusal::new(ErrorCode::Permission, "the certificate change is not signed by a CA that this node trusts")
+        };
         let order = self.certificates.verify(order).ok_or_else(unsigned)?;
         let (certificates, profile) = (self.certificates.clone(), self.profile());
         let executed = blocking(move || certificates.execute(order, &profile)).await;
-        executed.map_err(|cause| error(ErrorCode::Unavailable, format!("{cause:#}")))
+        executed.map_err(|cause| Refusal::new(ErrorCode::Unavailable, format!("{cause:#}")))
     }
 
     /// Signs a member's certificates with this node's issuer.
-    pub(super) fn sign_for(&self, node: NodeId, keys: wire::PublicKeys) -> Result<wire::Certificates, Refused> {
+    pub(super) fn sign_for(&self, node: NodeId, keys: wire::PublicKeys) -> Result<wire::Certificates, Refusal> {
         let in_use = self.certificates.in_use();
         let authority = in_use.issuer.as_ref().ok_or_else(no_issuer)?;
         let renewal = Renewal { authority, trusted: None, leaves: Some(in_use.lifetime()), issuer: false };
-        renewal.certify(node, keys).map_err(|cause| error(ErrorCode::Invalid, cause.to_string()))
+        renewal.certify(node, keys).map_err(|cause| Refusal::new(ErrorCode::Invalid, cause.to_string()))
     }
 
     /// Returns the issuing certificate and its key, if the member is a voter.
-    pub(super) fn issuer_for(&self, member: &Member) -> Result<wire::Issuer, Refused> {
-        if !is_voter(member) {
-            return Err(error(ErrorCode::Permission, "only voters can receive an issuing certificate"));
+    pub(super) fn issuer_for(&self, member: NodeId) -> Result<wire::Issuer, Refusal> {
+        if !self.peers.members.view().members.get(&member).is_some_and(is_voter) {
+            return Err(Refusal::new(ErrorCode::Permission, "only voters can receive an issuing certificate"));
         }
         let in_use = self.certificates.in_use();
         let issuer = in_use.issuer.as_ref().ok_or_else(no_issuer)?;
@@ -83,8 +84,8 @@ pub(super) fn host_of(address: &str) -> String {
     host.parse::<IpAddr>().map_or_else(|_| host.to_owned(), |address| address.to_string())
 }
 
-pub(super) fn no_issuer() -> Refused {
-    error(
+pub(super) fn no_issuer() -> Refusal {
+    Refusal::new(
         ErrorCode::Unavailable,
         "this node has no issuing certificate; create it with `raftkv-cli cert renew --ca DIR`",
     )

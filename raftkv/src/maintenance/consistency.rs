@@ -14,8 +14,8 @@ use parking_lot::Mutex;
 use raft::NodeId;
 use replica::internal::Maintainer;
 use replica::internal::consistency::{self, own_hashes, record_divergence};
+use replica::internal::gate::Refusal;
 use replica::internal::marker::Marker;
-use replica::internal::requests::{Refused, error};
 use replica::internal::shared_state::SharedState;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -68,9 +68,9 @@ struct Round {
 
 impl Comparisons {
     /// Joins a round, and returns this node's hashes.
-    pub(super) async fn join_round(&self, round: HashRound) -> Result<Hashes, Refused> {
+    pub(super) async fn join_round(&self, round: HashRound) -> Result<Hashes, Refusal> {
         let hashes = self.enter(round).wait_for(Option::is_some).await.ok().and_then(|hashes| hashes.clone());
-        hashes.ok_or_else(|| error(ErrorCode::Unavailable, "this node cannot read that revision"))
+        hashes.ok_or_else(|| Refusal::new(ErrorCode::Unavailable, "this node cannot read that revision"))
     }
 
     fn enter(&self, asked: HashRound) -> watch::Receiver<Option<Hashes>> {
@@ -127,7 +127,7 @@ pub(super) async fn watch_chained_hashes(checker: Arc<Checker>) {
         let others = if checker.peers.leads() { checker.peers.others() } else { continue };
         let differences = others.iter().map(async |member| {
             // Other metrics report a member that does not respond.
-            let Some(status) = checker.peers.status(member, WAIT_TIMEOUT).await else { return false };
+            let Ok(status) = checker.peers.executor.status_of(member, WAIT_TIMEOUT).await else { return false };
             checker.metrics.state_hashes.compare(NodeId(member.id), status.applied, &status.state_hash)
         });
         if join_all(differences).await.contains(&true) {

@@ -5,7 +5,7 @@
 
 use super::peers::Peers;
 use crate::clock::wall_clock_ms;
-use crate::service::caller::Caller;
+use crate::service::executor::Executor;
 use crate::service::health::Health;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -15,12 +15,11 @@ use protocol::internal::operations::request::Kind;
 use protocol::internal::operations::{self as wire, Empty, Report};
 use raft::NodeId;
 use replica::internal::driver::Input;
-use replica::internal::requests::Refused;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
-use transport::proto::client::{Member, StatusReply, StatusRequest};
-use transport::{Identity, PeerLinks, Request, Response};
+use tokio::time::{Instant, sleep};
+use transport::PeerLinks;
+use transport::proto::client::Member;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The members of a cluster often start together, and would report each other as unreachable.
@@ -31,7 +30,7 @@ const SHARED_VALID_FOR: Duration = Duration::from_secs(8);
 
 /// Observes the members.
 pub(super) struct Monitor {
-    caller: Arc<Caller>,
+    executor: Arc<Executor>,
     peers: Peers,
     health: Arc<Health>,
     /// The leader that has last shared its observations, and when it did.
@@ -39,8 +38,8 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    pub(super) fn new(caller: Arc<Caller>, peers: Peers, health: Arc<Health>) -> Monitor {
-        Monitor { caller, peers, health, shared: Mutex::default() }
+    pub(super) fn new(executor: Arc<Executor>, peers: Peers, health: Arc<Health>) -> Monitor {
+        Monitor { executor, peers, health, shared: Mutex::default() }
     }
 
     /// Runs until the future is dropped.
@@ -48,10 +47,10 @@ impl Monitor {
         let mut has_failed_to_forward = false;
         sleep(FIRST_DELAY).await;
         loop {
-            *self.health.leader_link_error.lock() = self.caller.leader().and_then(|id| links.dial_error(id));
-            self.caller.node().inbox.push(Input::SyncTime(self.health.expected_sync_time()));
+            *self.health.leader_link_error.lock() = self.executor.node.leader().and_then(|id| links.dial_error(id));
+            self.executor.node.inbox.push(Input::SyncTime(self.health.expected_sync_time()));
             let is_informed = |(leader, at): (NodeId, Instant)| {
-                self.caller.leader() == Some(leader) && at.elapsed() < SHARED_VALID_FOR
+                self.executor.node.leader() == Some(leader) && at.elapsed() < SHARED_VALID_FOR
             };
             if !self.shared.lock().is_some_and(is_informed) {
                 self.observe_all().await;
@@ -65,13 +64,11 @@ impl Monitor {
     }
 
     /// Accepts the observations of the leader.
-    pub(super) fn accept(&self, sender: &Identity, all: &[Observation]) -> Result<(), Refused> {
-        let sender = NodeId(self.peers.member(sender)?.id);
-        if self.caller.leader() == Some(sender) {
+    pub(super) fn accept(&self, sender: NodeId, all: &[Observation]) {
+        if self.executor.node.leader() == Some(sender) {
             *self.shared.lock() = Some((sender, Instant::now()));
             self.conclude(all);
         }
-        Ok(())
     }
 
     async fn observe_all(&self) {
@@ -87,7 +84,7 @@ impl Monitor {
     }
 
     fn conclude(&self, all: &[Observation]) {
-        let (node, now_ms) = (self.caller.node(), wall_clock_ms());
+        let (node, now_ms) = (&self.executor.node, wall_clock_ms());
         let verdict = assess(all, now_ms / 1000);
         if let Some(time) = verdict.last_backup {
             self.health.record_backup(time);
@@ -104,7 +101,7 @@ impl Monitor {
     }
 
     async fn observe(&self, member: Member) -> Observation {
-        let (status, report) = tokio::join!(self.status(&member), self.report(&member));
+        let (status, report) = tokio::join!(self.executor.status_of(&member, RESPONSE_TIMEOUT), self.report(&member));
         Observation {
             address: member.peer_address.clone(),
             member: Some(member),
@@ -115,38 +112,18 @@ impl Monitor {
         }
     }
 
-    async fn status(&self, member: &Member) -> Result<StatusReply, String> {
-        if self.is_own(member) {
-            let status = timeout(RESPONSE_TIMEOUT, self.caller.node().reporter.ask()).await.ok().flatten();
-            let members = self.peers.members.view().members.values().cloned().collect();
-            return status.map(|status| status.into_reply(members)).ok_or_else(|| "it reports no status".to_owned());
-        }
-        let response = self.caller.call_member(member, Request::Status(StatusRequest::default()), RESPONSE_TIMEOUT);
-        match response.await {
-            Ok(Response::Status(status)) => Ok(status),
-            Ok(Response::Error(error)) => Err(error.message),
-            Ok(_) => Err("the response does not match the request".to_owned()),
-            Err(cause) => Err(format!("unreachable: {cause}")),
-        }
-    }
-
     async fn report(&self, member: &Member) -> Option<Report> {
         if self.is_own(member) { self.health.report().await } else { self.ask(member, Kind::Report(Empty {})).await }
     }
 
     /// Sends a request to the leader in the way in which writes are forwarded.
     async fn check_forwarding(&self) -> Result<(), String> {
-        let leader = self.caller.leader().and_then(|id| self.peers.members.view().members.get(&id).cloned());
-        match leader.filter(|leader| !self.is_own(leader)) {
-            Some(leader) => self.status(&leader).await.map(drop),
-            None => Ok(()),
-        }
+        let Some(leader) = self.executor.other_leader() else { return Ok(()) };
+        self.executor.status_of(&leader, RESPONSE_TIMEOUT).await.map(drop)
     }
 
     async fn ask<Reply: Message + Default>(&self, member: &Member, kind: Kind) -> Option<Reply> {
-        let connection = self.caller.connection(member, RESPONSE_TIMEOUT).await.ok()?;
-        let reply = timeout(RESPONSE_TIMEOUT, connection.maintain(&wire::Request { kind: Some(kind) })).await;
-        Reply::decode(reply.ok()?.ok()?).ok()
+        self.executor.operate(member, kind, RESPONSE_TIMEOUT).await
     }
 
     fn is_own(&self, member: &Member) -> bool {

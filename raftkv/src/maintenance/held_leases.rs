@@ -3,7 +3,7 @@
 //! This task probes etcd's peer ports, because nodes may have taken over its client ports. Every node
 //! probes, so that a new leader also knows which ports were open.
 
-use crate::service::caller::Caller;
+use crate::service::executor::Executor;
 use futures_util::future::join_all;
 use protocol::internal::control::{CutOver, Empty, SourceMember, cut_over, request};
 use replica::internal::control::execute;
@@ -21,13 +21,13 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const RESTART_TIME_MAX: Duration = Duration::from_secs(600);
 
 /// `has_changed` wakes the task early, so that the leader sees etcd running before a cut-over stops it.
-pub(super) async fn release_when_etcd_stops(caller: Arc<Caller>, has_changed: Arc<Notify>) {
+pub(super) async fn release_when_etcd_stops(executor: Arc<Executor>, has_changed: Arc<Notify>) {
     let began = Instant::now();
     let mut liveness = EtcdLiveness::default();
     let mut last_held: Option<Instant> = None;
     loop {
         let _ = timeout(PROBE_INTERVAL, has_changed.notified()).await;
-        let restrictions = caller.node().shared.reader().restrictions();
+        let restrictions = executor.node.shared.reader().restrictions();
         let CutOverState { stage, attempt, .. } = restrictions.cut_over;
         if restrictions.is_cutting_over() || restrictions.holds_leases() {
             last_held = Some(Instant::now());
@@ -48,7 +48,7 @@ pub(super) async fn release_when_etcd_stops(caller: Arc<Caller>, has_changed: Ar
         };
         // After a failure, the next round tries again.
         let request = request::Kind::CutOver(CutOver { attempt, kind: Some(kind) });
-        if caller.leads() && execute(caller.service(), &request).await.is_ok_and(|reply| reply.succeeded) {
+        if executor.leads() && execute(&executor.service, &request).await.is_ok_and(|reply| reply.succeeded) {
             tracing::info!("{text}");
         }
     }

@@ -7,30 +7,30 @@
 use super::certificates::{host_of, no_issuer};
 use super::peers::{Peers, is_voter};
 use crate::node::certificates::Certificates;
-use crate::service::caller::Caller;
+use crate::service::executor::Executor;
+use crate::service::gate::Ticket;
 use bytes::Bytes;
 use pki::internal::invitation::{InvitationRow, InvitedMember, NO_JOIN_DURING_ROTATION, key_of};
 use prost::Message;
 use protocol::internal::formats::unix_seconds;
-use protocol::internal::operations;
 use protocol::kv::{Get, Put};
 use raft::NodeId;
 use replica::internal::access::Requester;
 use replica::internal::driver::WriteRefusal;
+use replica::internal::gate::Refusal;
 use replica::internal::promotion;
-use replica::internal::requests::{Refused, error, write_refused};
-use std::net::SocketAddr;
+use replica::internal::requests::write_refused;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use transport::proto::admin::{EnrolReply, EnrolRequest};
 use transport::proto::client::{self as wire, ErrorCode, member_edit::Kind};
-use transport::{AdminError, Holder, LEAF_VALIDITY, PkiError, PublicKey, Request, Response, Validity};
+use transport::{Holder, LEAF_VALIDITY, PkiError, PublicKey, Request, Response, Validity};
 
 const PROMOTION_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Redeems invitation tokens, and promotes the members that joined with a token.
 pub(super) struct Invitations {
-    pub(super) caller: Arc<Caller>,
+    pub(super) executor: Arc<Executor>,
     pub(super) peers: Peers,
     pub(super) certificates: Arc<Certificates>,
     /// The name of the cluster.
@@ -40,51 +40,35 @@ pub(super) struct Invitations {
 /// Executes a request on this node, and returns its reply.
 macro_rules! call {
     ($invitations:expr, $requester:expr, $kind:ident($request:expr)) => {
-        match $invitations.caller.call_here($requester, Request::$kind($request)).await {
-            Response::$kind(reply) => Ok(reply),
-            Response::Error(refused) => Err(Box::new(refused)),
-            other => unreachable!("a request is answered in kind, not with {other:?}"),
+        match $invitations.executor.call_here($requester, Request::$kind($request)).await {
+            Ok(Response::$kind(reply)) => Ok(reply),
+            Err(refusal) => Err(refusal),
+            Ok(other) => unreachable!("a request is answered in kind, not with {other:?}"),
         }
     };
 }
 
-/// Passes a request to the leader, because a newcomer behind a load balancer may be unable to reach it.
-/// Returns `None` if this node is the leader, or if no leader responds that supports forwarding. The
-/// newcomer may then try the leader itself, because a request can be repeated.
-pub(super) async fn forward(invitations: &Invitations, request: &EnrolRequest) -> Option<Result<Bytes, Refused>> {
-    let id = invitations.caller.leader()?;
-    let leader = invitations.peers.others().into_iter().find(|member| member.id == id.0)?;
-    let request = operations::Request { kind: Some(operations::request::Kind::Enrol(request.encode_to_vec().into())) };
-    match invitations.peers.connect(&leader).await.ok()?.maintain(&request).await {
-        Ok(reply) => Some(Ok(reply)),
-        Err(AdminError::Node(refused)) if refused.code() != ErrorCode::Unsupported => Some(Err(refused)),
-        Err(AdminError::Node(_) | AdminError::Broken(_)) => None,
-    }
-}
-
 pub(super) async fn enrol(
     invitations: &Invitations,
-    address: Option<SocketAddr>,
+    ticket: &Ticket,
     request: EnrolRequest,
-) -> Result<Bytes, Refused> {
+) -> Result<Vec<u8>, Refusal> {
     let members = &invitations.peers.members;
-    if !invitations.caller.leads() {
-        return Err(write_refused(
-            &WriteRefusal::NotLeader { leader: invitations.caller.leader() },
-            &members.view().members,
-        ));
+    if !invitations.executor.leads() {
+        let refusal = WriteRefusal::NotLeader { leader: invitations.executor.node.leader() };
+        return Err(write_refused(&refusal, &members.view().members).into());
     }
     let mut invitation = Invitation::find(invitations, &request.token).await?;
     let in_use = invitations.certificates.in_use();
     let issuer = in_use.issuer.as_ref().ok_or_else(no_issuer)?;
-    let invalid = |cause: PkiError| error(ErrorCode::Invalid, cause.to_string());
+    let invalid = |cause: PkiError| Refusal::new(ErrorCode::Invalid, cause.to_string());
     let certify = |holder, key, lifetime| issuer.certify(&holder, key, Validity::lasting(lifetime)).map_err(invalid);
     let key = PublicKey::from_der(&request.key).map_err(invalid)?;
     let api_key;
     let mut reply = EnrolReply { authorities: in_use.trusted_pem(), ..EnrolReply::default() };
     if let Some(member) = invitation.row.member.clone() {
         if in_use.is_rotating() {
-            return Err(error(ErrorCode::Permission, NO_JOIN_DURING_ROTATION));
+            return Err(Refusal::new(ErrorCode::Permission, NO_JOIN_DURING_ROTATION));
         }
         api_key = PublicKey::from_der(&request.api_key).map_err(invalid)?;
         let is_first = invitation.bind(&[&key, &api_key])?;
@@ -102,10 +86,11 @@ pub(super) async fn enrol(
     }
     tracing::info!(name = invitation.row.token.name, invited_by = invitation.row.user, "a token was used");
     let details = serde_json::json!({ "name": invitation.row.token.name, "is_node": invitation.row.member.is_some() });
-    let access_log = invitations.caller.pipeline().access_log();
+    let address = ticket.caller().source.as_ref().and_then(|source| source.address());
+    let access_log = &invitations.executor.node.access_log;
     access_log.record(Some(&invitation.row.user), address, "issue_certificate", "ok", &details);
     reply.endpoints = members.view().members.values().map(|member| member.client_address.clone()).collect();
-    Ok(reply.encode_to_vec().into())
+    Ok(reply.encode_to_vec())
 }
 
 /// The row of a valid token.
@@ -117,8 +102,9 @@ struct Invitation<'a> {
 }
 
 impl<'a> Invitation<'a> {
-    async fn find(invitations: &'a Invitations, token: &str) -> Result<Invitation<'a>, Refused> {
-        let unknown = || error(ErrorCode::Permission, "the token has expired or was revoked; ask for a new token");
+    async fn find(invitations: &'a Invitations, token: &str) -> Result<Invitation<'a>, Refusal> {
+        let unknown =
+            || Refusal::new(ErrorCode::Permission, "the token has expired or was revoked; ask for a new token");
         let (id, secret) = pki::token::parse(token).ok_or_else(unknown)?;
         let found =
             call!(invitations, Requester::Node, Get(Get::new(key_of(id)).into_wire()))?.kv.ok_or_else(unknown)?;
@@ -134,10 +120,10 @@ impl<'a> Invitation<'a> {
 
     /// Binds the row to these keys in memory, without storing it. Returns whether the token was
     /// unused.
-    fn bind(&mut self, keys: &[&PublicKey]) -> Result<bool, Refused> {
+    fn bind(&mut self, keys: &[&PublicKey]) -> Result<bool, Refusal> {
         let hash: String = keys.iter().map(|key| hex::encode(key.sha256())).collect();
         match self.row.used_by.replace(hash.clone()) {
-            Some(other) if other != hash => Err(error(
+            Some(other) if other != hash => Err(Refusal::new(
                 ErrorCode::Permission,
                 "the token was used already, and works only once; ask for a new token",
             )),
@@ -145,7 +131,7 @@ impl<'a> Invitation<'a> {
         }
     }
 
-    async fn store(&mut self) -> Result<(), Refused> {
+    async fn store(&mut self) -> Result<(), Refusal> {
         let json = serde_json::to_vec(&self.row).expect("strings and numbers are always JSON");
         let put = Put::new(self.key.clone(), json).keep_lease().if_revision(self.revision);
         let reply = call!(self.invitations, Requester::User(&self.row.user), Put(put.into_wire()))?;
@@ -153,7 +139,10 @@ impl<'a> Invitation<'a> {
         if reply.succeeded {
             Ok(())
         } else {
-            Err(error(ErrorCode::Unavailable, "the token was used or revoked while this request was in progress"))
+            Err(Refusal::new(
+                ErrorCode::Unavailable,
+                "the token was used or revoked while this request was in progress",
+            ))
         }
     }
 
@@ -164,7 +153,7 @@ impl<'a> Invitation<'a> {
         mut member: InvitedMember,
         own_addresses: (String, String),
         is_first: bool,
-    ) -> Result<(u64, String), Refused> {
+    ) -> Result<(u64, String), Refusal> {
         let (client_address, peer_address) = member.addresses.get_or_insert(own_addresses).clone();
         if let Some(id) = member.id {
             return Ok((id, client_address));
@@ -193,17 +182,17 @@ impl<'a> Invitation<'a> {
 }
 
 /// Changes the membership. Returns the IDs of the added members.
-async fn change(invitations: &Invitations, user: &str, edit: Kind, dry_run: bool) -> Result<Vec<u64>, Refused> {
+async fn change(invitations: &Invitations, user: &str, edit: Kind, dry_run: bool) -> Result<Vec<u64>, Refusal> {
     let change = wire::MemberChangeRequest { edits: vec![wire::MemberEdit { kind: Some(edit) }], dry_run };
     let reply = call!(invitations, Requester::User(user), MemberChange(change))?;
-    reply.unsafe_reason.map_or(Ok(reply.added), |reason| Err(error(ErrorCode::Unavailable, reason)))
+    reply.unsafe_reason.map_or(Ok(reply.added), |reason| Err(Refusal::new(ErrorCode::Unavailable, reason)))
 }
 
 /// Promotes invited learners once they have caught up. Runs until the future is dropped.
 pub(super) async fn promote_learners(invitations: Arc<Invitations>) {
     loop {
         tokio::time::sleep(PROMOTION_INTERVAL).await;
-        if invitations.caller.leads() {
+        if invitations.executor.leads() {
             promotion::promote_learners(&invitations.peers, &invitations.cluster).await;
         }
     }

@@ -18,8 +18,7 @@ pub(super) async fn send_notices(peers: Peers, mut notices: Receiver<LostLog>) {
     while let Some(LostLog { peer, timestamp }) = notices.recv().await {
         let Some(member) = peers.members.view().members.get(&peer).cloned() else { continue };
         let request = Request { kind: Some(Kind::LostLog(timestamp)) };
-        let send = async { anyhow::Ok(peers.connect(&member).await?.maintain(&request).await?) };
-        if let Ok(Err(error)) = timeout(RESPONSE_TIMEOUT, send).await {
+        if let Ok(Err(error)) = timeout(RESPONSE_TIMEOUT, peers.executor.ask(&member, &request)).await {
             tracing::debug!(%peer, %error, "cannot tell a member that it has lost its log");
         }
         sleep(PAUSE).await;

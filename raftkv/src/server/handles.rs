@@ -18,11 +18,11 @@ use crate::node::threads::inline::InlineJobs;
 use crate::node::threads::reads::ReadQueue;
 use crate::node::threads::watches::new_hub;
 use crate::service::draining::Draining;
+use crate::service::executor::Executor;
 use crate::service::health::Health;
 use crate::service::host::ServerHost;
-use crate::service::leader_wait::LeaderWait;
 use crate::service::local_node::LocalNode;
-use crate::service::pipeline::Pipeline;
+use crate::service::records::RequestTimes;
 use crate::service::settings::LiveSettings;
 use crate::service::sharing::accounts::Accounts;
 use crate::service::sharing::limits::SharedLimits;
@@ -33,6 +33,7 @@ use replica::internal::directory::MemberDirectory;
 use replica::internal::members::Members;
 use replica::internal::service::Service;
 use std::sync::Arc;
+use storage::wal::LogStore;
 use tokio::sync::watch;
 use transport::Credentials;
 
@@ -41,14 +42,11 @@ pub(super) struct Handles {
     pub(super) clock: Clock,
     pub(super) first_timestamp: u64,
     pub(super) metrics: Arc<Metrics>,
-    /// The role, term and leader of this node.
-    pub(super) role: watch::Receiver<Option<Changed>>,
     pub(super) inline: InlineJobs,
     pub(super) commit_notifications: CommitNotifications,
-    pub(super) pipeline: Pipeline,
+    pub(super) executor: Arc<Executor>,
     pub(super) health: Arc<Health>,
     pub(super) certificates: Arc<Certificates>,
-    pub(super) clients: Arc<ClientCertificates>,
 }
 
 impl Handles {
@@ -64,7 +62,7 @@ impl Handles {
         let access_log = Arc::new(AccessLog::new(config));
         let (clock, first_timestamp) = (Clock::start(), rand::random());
         let metrics = Arc::new(Metrics::new(clock, first_timestamp));
-        let (inbox, leader_wait) = (Inbox::default(), LeaderWait::new(role.clone()));
+        let inbox = Inbox::default();
         let freshness = Arc::new(Freshness::new(clock));
         // This is the membership in the state. The driver reports newer memberships when it starts.
         let membership = &recovered.restored.membership;
@@ -89,7 +87,12 @@ impl Handles {
             reads,
             shared: recovered.shared.clone(),
             freshness,
-            has_gone_back: recovered.has_gone_back,
+            has_gone_back: recovered.has_gone_back.into(),
+            role,
+            log: recovered.log.reader(),
+            clients: Arc::new(ClientCertificates::new(recovered.shared.clone(), access_log.clone())),
+            access_log,
+            times: RequestTimes::new(),
             watches: Arc::new(new_hub(&recovered.shared, memory.plan.watch_events)),
             applied: Arc::new(AppliedEntries::new(recovered.shared.clone())),
             members,
@@ -104,27 +107,24 @@ impl Handles {
             load: LoadMeter::default(),
             runtime: tokio::runtime::Handle::current(),
         });
-        let service = Service::new(config.requests(), Arc::new(ServerHost::new(config, node.clone(), leader_wait)))
+        let service = Service::new(config.requests(), Arc::new(ServerHost::new(config, node.clone())))
             .with_capacity(node.memory.plan.capacity(config.api.delete_keys_max));
-        let clients = Arc::new(ClientCertificates::new(recovered.shared.clone(), access_log.clone()));
-        let pipeline = Pipeline::new(service, node, access_log);
-        let health = Arc::new(Health::new(pipeline.clone(), metrics.clone(), recovered.disk.clone()));
+        let executor = Executor::new(service, node.clone(), certificates.credentials().clone());
+        let health = Arc::new(Health::new(node, metrics.clone(), recovered.disk.clone()));
         Handles {
             clock,
             first_timestamp,
             metrics,
-            role,
             inline: InlineJobs::default(),
             commit_notifications: CommitNotifications::default(),
-            pipeline,
+            executor,
             health,
             certificates,
-            clients,
         }
     }
 
     pub(super) fn node(&self) -> &Arc<LocalNode> {
-        self.pipeline.node()
+        &self.executor.node
     }
 
     pub(super) fn credentials(&self) -> &Credentials {

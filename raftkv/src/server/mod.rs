@@ -32,7 +32,6 @@ mod take_over;
 mod threads;
 
 use crate::config::Configuration;
-use crate::maintenance::Maintenance;
 use crate::node::blocking::blocking;
 use crate::node::certificates::Certificates;
 use crate::node::disk::data_directory::{Recovered, open_data_directory};
@@ -43,11 +42,9 @@ use crate::node::observer::Observer;
 use crate::node::status::NodeStatus;
 use crate::node::threads::driver::DriverThread;
 use crate::node::threads::reads::ReadQueue;
-use crate::service::caller::Caller;
-use crate::service::pipeline::Pipeline;
+use crate::service::local_node::LocalNode;
 use handles::Handles;
 use network::Listeners;
-use raft::Changed;
 use replica::internal::data_loss::{DamageNote, Loss};
 use replica::internal::driver::Input;
 use replica::internal::error::StartError;
@@ -69,14 +66,13 @@ use transport::{Credentials, PeerLinks};
 pub struct Node {
     config: Configuration,
     inbox: Inbox,
-    role: watch::Receiver<Option<Changed>>,
     failures: mpsc::UnboundedReceiver<NodeFailure>,
     threads: Threads,
     tasks: JoinSet<()>,
     links: Arc<PeerLinks>,
     driver_thread: DriverThread,
     listeners: Listeners,
-    pipeline: Pipeline,
+    local: Arc<LocalNode>,
     disk: Arc<dyn Disk>,
     opened_state: Arc<OpenedState>,
     credentials: Credentials,
@@ -111,7 +107,7 @@ impl Node {
 
         let ((reporter, failures), (role_sender, role)) = (FailureReporter::new(), watch::channel(None));
         let reads = ReadQueue::start(&reporter).map_err(StartError::Thread)?;
-        let handles = Handles::new(&config, memory, &recovered, certificates, reads, reporter.clone(), role.clone());
+        let handles = Handles::new(&config, memory, &recovered, certificates, reads, reporter.clone(), role);
         let (local, credentials) = (handles.node().clone(), handles.credentials().clone());
         let driver_thread = DriverThread::start(
             local.inbox.clone(),
@@ -122,16 +118,7 @@ impl Node {
         .map_err(StartError::Thread)?;
 
         let links = network::connect_to_peers(&config, &recovered, &handles, &driver_thread)?;
-        let caller = Caller::new(handles.pipeline.clone(), credentials.clone(), role.clone());
-        let maintenance = Arc::new(Maintenance::new(
-            caller,
-            &recovered,
-            handles.certificates.clone(),
-            handles.health.clone(),
-            handles.metrics.clone(),
-            &config,
-        ));
-        let listeners = network::listen(&config, recovered.log.reader(), &handles, &links, maintenance.clone()).await?;
+        let (listeners, maintenance) = network::listen(&config, &recovered, &handles, &links).await?;
 
         let (lost_logs, notices) = mpsc::channel(raft::MEMBERS_MAX);
         let (driver_host, jobs) =
@@ -148,14 +135,13 @@ impl Node {
         );
         Ok(Node {
             inbox: local.inbox.clone(),
-            role,
             failures,
             threads,
             tasks: maintenance.start_tasks(links.clone(), notices),
             links,
             driver_thread,
             listeners,
-            pipeline: handles.pipeline.clone(),
+            local,
             disk,
             opened_state,
             credentials,
@@ -186,18 +172,18 @@ impl Node {
     fn record_displacement(&self) -> bool {
         // Without the log, the recent writes exist only in the memory of this process.
         if self.opened_state.check().is_ok()
-            && let Err(error) = self.pipeline.node().shared.reader().flush(true)
+            && let Err(error) = self.local.shared.reader().flush(true)
         {
             tracing::warn!(%error, "cannot flush RocksDB");
         }
-        let applied = self.pipeline.node().shared.published().applied.index;
-        self.pipeline.node().members.have_other_voters()
+        let applied = self.local.shared.published().applied.index;
+        self.local.members.have_other_voters()
             && is_recorded(self.opened_state.record_displacement(&self.config, applied))
     }
 
     pub(crate) fn record_damage(&self, loss: Loss) -> bool {
-        let is_repairable = self.pipeline.node().members.have_other_voters()
-            && is_recorded(DamageNote::new(self.disk.clone()).write(loss));
+        let is_repairable =
+            self.local.members.have_other_voters() && is_recorded(DamageNote::new(self.disk.clone()).write(loss));
         if is_repairable {
             tracing::error!(
                 "this node's files are damaged; start the node again: the next start sets aside the damaged files, and the other nodes then repair this node"
@@ -212,7 +198,7 @@ impl Node {
     /// # Errors
     /// Fails if a client cannot dial the node's own address.
     pub fn client(&self) -> Result<client::Client, client::BuildError> {
-        let listed = self.pipeline.node().members.view().members.get(&self.pipeline.node().members.own()).cloned();
+        let listed = self.local.members.view().members.get(&self.local.members.own()).cloned();
         let address = listed.map_or_else(|| self.config.own_member().client.clone(), |own| own.client_address);
         client::Client::builder().endpoints([address]).credentials(self.credentials.clone()).build()
     }
@@ -221,14 +207,14 @@ impl Node {
     #[doc(hidden)]
     #[must_use]
     pub fn client_addresses_of_others(&self) -> Vec<String> {
-        let members = &self.pipeline.node().members;
+        let members = &self.local.members;
         let view = members.view();
         view.members.iter().filter(|(id, _)| **id != members.own()).map(|(_, it)| it.client_address.clone()).collect()
     }
 
     /// Returns the node's status, or `None` if the node is stopping.
     pub async fn status(&self) -> Option<NodeStatus> {
-        self.pipeline.node().reporter.ask().await
+        self.local.reporter.ask().await
     }
 
     /// Calls `answered` on the driver's thread, so it is not called while the driver hangs. The
@@ -244,7 +230,7 @@ impl Node {
     /// Fails if a thread has failed. All acknowledged writes are on disk even in that case.
     pub async fn stop(mut self) -> Result<(), NodeFailure> {
         self.tasks.shutdown().await;
-        let (access_log, config) = (self.pipeline.access_log().clone(), self.config.clone());
+        let (access_log, config) = (self.local.access_log.clone(), self.config.clone());
         let outcome = shut_down(Stopping(self)).await;
         access_log.flush().await;
         free_ports::wait_for(&config).await;

@@ -2,18 +2,19 @@
 
 use super::handles::Handles;
 use super::take_over::{bind, bind_after_migration};
-use crate::api::diagnostics::Diagnostics;
+use crate::api::etcd::GrpcMetrics;
 use crate::api::http::{ApiListener, ClientRules, HttpApi};
-use crate::api::operations::Operations;
 use crate::api::quic::QuicApi;
 use crate::api::status_page;
-use crate::config::{ApiConfig, Configuration, MemoryPlan, check_new_address};
-use crate::maintenance::{Downloads, Maintenance};
+use crate::config::{Configuration, MemoryPlan, check_new_address};
+use crate::maintenance::Maintenance;
+use crate::maintenance::diagnostics::{Diagnostics, GrpcSeries};
 use crate::node::disk::data_directory::Recovered;
 use crate::node::peers::introductions::IncarnationChecker;
 use crate::node::peers::snapshots::LocalSnapshots;
 use crate::node::threads::driver::DriverThread;
-use crate::service::pipeline::Pipeline;
+use crate::service::executor::Executor;
+use crate::service::gate::Gate;
 use futures_util::future::{FutureExt, pending};
 use proof::SignedVote;
 use replica::internal::driver::Input;
@@ -21,7 +22,6 @@ use replica::internal::error::StartError;
 use replica::internal::members::MemberView;
 use std::sync::Arc;
 use std::time::Duration;
-use storage::wal::LogReader;
 use tokio::sync::oneshot;
 use transport::{
     ClientLimits, ClientListener, Credentials, FetchConfig, HANDSHAKES_MAX, Inbound, InboundHandler, PeerConfig,
@@ -61,48 +61,44 @@ pub(super) fn connect_to_peers(
     Ok(links)
 }
 
-/// Opens the client port, the status page and the HTTPS port.
+/// Opens the client port, the status page and the HTTPS port. Also returns the tasks that handle maintenance requests.
 pub(super) async fn listen(
     config: &Configuration,
-    log: LogReader,
+    recovered: &Recovered,
     handles: &Handles,
     links: &Arc<PeerLinks>,
-    maintenance: Arc<Maintenance>,
-) -> Result<Listeners, StartError> {
-    let api = config.api.clone();
+) -> Result<(Listeners, Arc<Maintenance>), StartError> {
+    let node = handles.node();
     // Native clients keep the lower limit, because they split a large delete into steps.
-    let api_pipeline = handles.pipeline.with_delete_keys_max(api.delete_keys_within(&handles.node().memory.plan));
-    let downloads = maintenance.downloads();
+    let api_service = handles.executor.service.with_delete_keys_max(config.api.delete_keys_within(&node.memory.plan));
+    let api_gate = Gate::new(Executor::new(api_service, node.clone(), handles.credentials().clone()));
+    let grpc = config.api.etcd_metrics.then(Arc::<GrpcMetrics>::default);
     let diagnostics = Arc::new(Diagnostics {
-        pipeline: handles.pipeline.clone(),
+        local_node: node.clone(),
         health: handles.health.clone(),
         certificates: handles.certificates.clone(),
-        log,
         metrics: handles.metrics.clone(),
         links: links.clone(),
         udp_ports: [config.listen_client().port(), config.listen_peer().port()],
-        grpc: api.etcd_metrics.then(Arc::default),
+        grpc: grpc.clone().map(|grpc| -> GrpcSeries { Box::new(move |registry| grpc.register(registry)) }),
     });
-    let operations = Arc::new(Operations {
-        clients: handles.clients.clone(),
-        maintenance: maintenance.clone(),
-        diagnostics: diagnostics.clone(),
-        configuration: config.text(),
-    });
+    let maintenance = Arc::new(Maintenance::new(handles.executor.clone(), recovered, diagnostics, config));
     let quic = QuicApi {
-        pipeline: handles.pipeline.clone(),
-        forwarded: api_pipeline.clone(),
+        gate: maintenance.gate.clone(),
+        forwarded: api_gate.clone(),
         commit_notifications: handles.commit_notifications.clone(),
-        clients: handles.clients.clone(),
-        maintenance,
-        operations,
+        clients: node.clients.clone(),
+        members: node.members.clone(),
+        maintenance: maintenance.clone(),
+        cluster: config.cluster.id.clone(),
+        name: config.own_member().name.clone(),
         local: config.local_client_address(),
     };
     let quic = start_listener(config, handles, quic)?;
     links.serve_members(&quic);
-    let status_page = start_http(config, diagnostics.clone()).await?;
-    let https = start_api(config, api, handles, api_pipeline, downloads, diagnostics, &quic).await?;
-    Ok(Listeners { quic, status_page, https })
+    let status_page = start_http(config, maintenance.clone()).await?;
+    let https = start_api(config, handles, HttpApi::new(config, api_gate, &maintenance, grpc), &quic)?;
+    Ok((Listeners { quic, status_page, https }, maintenance))
 }
 
 /// Warns about addresses that other machines cannot dial. They are not errors, because a cluster
@@ -153,7 +149,7 @@ fn start_links(
     let settings = node.settings.clone();
     let judge = IncarnationChecker {
         directories: recovered.directories.clone(),
-        role: handles.role.clone(),
+        role: node.role.clone(),
         settings: Box::new(move || settings.list()),
         inbox: node.inbox.clone(),
         failures: node.failures.clone(),
@@ -220,7 +216,7 @@ fn start_listener(config: &Configuration, handles: &Handles, api: QuicApi) -> Re
 
 async fn start_http(
     config: &Configuration,
-    diagnostics: Arc<Diagnostics>,
+    maintenance: Arc<Maintenance>,
 ) -> Result<Option<oneshot::Sender<()>>, StartError> {
     let Some(address) = config.node.listen_http else { return Ok(None) };
     let listener = tokio::net::TcpListener::bind(address).await.map_err(|error| StartError::Listen {
@@ -229,7 +225,7 @@ async fn start_http(
         cause: error.to_string(),
     })?;
     let (stop, stopped) = oneshot::channel();
-    tokio::spawn(status_page::serve(listener, diagnostics, async {
+    tokio::spawn(status_page::serve(listener, maintenance, async {
         // Dropping the server stops the page too.
         let _ = stopped.await;
     }));
@@ -237,13 +233,10 @@ async fn start_http(
 }
 
 /// Binds the port of the HTTPS API, if there is one.
-async fn start_api(
+fn start_api(
     config: &Configuration,
-    api: ApiConfig,
     handles: &Handles,
-    pipeline: Pipeline,
-    downloads: Arc<Downloads>,
-    diagnostics: Arc<Diagnostics>,
+    api: HttpApi,
     native: &ClientListener,
 ) -> Result<Option<ApiListener>, StartError> {
     let credentials = handles.credentials();
@@ -255,10 +248,7 @@ async fn start_api(
         what: "node.listen_api, TCP",
         cause: error.to_string(),
     })?;
-    let handler =
-        HttpApi::new(config, api.clone(), pipeline, credentials.clone(), handles.role.clone(), downloads, diagnostics)
-            .handler();
-    let second = match api.listen_after_migration {
+    let second = match config.api.listen_after_migration {
         Some(address) => bind_after_migration(handles.node().clone(), address).boxed(),
         None => pending().boxed(),
     };
@@ -267,13 +257,13 @@ async fn start_api(
         second,
         tls,
         ClientRules {
-            plaintext: config.node.api_plaintext || api.insecure_allow_plaintext,
+            plaintext: config.node.api_plaintext || config.api.insecure_allow_plaintext,
             cluster: credentials.identity().cluster.clone(),
-            certificates: Some(handles.clients.clone()),
+            certificates: Some(handles.node().clients.clone()),
             native: Some(native.tcp_entrance()),
             accounts: Some(handles.node().accounts.clone()),
         },
-        handler,
+        api.handler(),
         handles.node().limits.https_connections.clone(),
         handles.node().memory.read_ahead.clone(),
     )))

@@ -19,11 +19,11 @@ impl ShuttingDown for Stopping {
     type Outcome = Result<(), NodeFailure>;
 
     fn leads(&self) -> bool {
-        self.0.role.borrow().is_some_and(|changed| changed.role == Role::Leader)
+        self.0.local.role.borrow().is_some_and(|changed| changed.role == Role::Leader)
     }
 
     fn is_replaying(&self) -> bool {
-        self.0.pipeline.node().is_replaying()
+        self.0.local.is_replaying()
     }
 
     async fn hand_over(&mut self) {
@@ -34,7 +34,7 @@ impl ShuttingDown for Stopping {
             let _ = answer.send(outcome);
         });
         self.0.inbox.push(Input::TransferLeadership { target: None, waiter });
-        match tokio::time::timeout(2 * self.0.pipeline.node().settings.election_timeout(), outcome).await {
+        match tokio::time::timeout(2 * self.0.local.settings.election_timeout(), outcome).await {
             Ok(Ok(Ok(leader))) => tracing::info!(%leader, "leadership was transferred"),
             // This node is the only voter.
             Ok(Ok(Err(TransferRefusal::NobodyElse))) => {}
@@ -50,8 +50,8 @@ impl ShuttingDown for Stopping {
     async fn drain_forwarding(&mut self) {
         // Connections are notified first, so that clients do not reopen their streams on this node.
         let api = self.0.listeners.https.take().map(ApiListener::close);
-        self.0.pipeline.node().draining.begin();
-        self.0.pipeline.node().watches.wake_all();
+        self.0.local.draining.begin();
+        self.0.local.watches.wake_all();
         OptionFuture::from(api).await;
     }
 
@@ -82,13 +82,12 @@ impl ShuttingDown for Stopping {
         server.driver_thread.stop().await;
         let outcome = server.failures.try_recv().map_or(Ok(()), Err);
         if outcome.is_ok() && is_complete {
-            let (note, applied) =
-                (ShutdownNote::new(server.disk), server.pipeline.node().shared.published().applied.index);
+            let (note, applied) = (ShutdownNote::new(server.disk), server.local.shared.published().applied.index);
             if let Err(error) = blocking(move || note.write(applied)).await {
                 tracing::warn!(%error, "cannot record the graceful shutdown; the next start assumes a crash");
             }
         }
-        drop((server.pipeline, server.opened_state, server.directory));
+        drop((server.local, server.opened_state, server.directory));
         outcome
     }
 }

@@ -124,7 +124,7 @@ pub(super) fn start(
         failures: failures.clone(),
         watches,
         applied: server.applied.clone(),
-        clients: handles.clients.clone(),
+        clients: handles.node().clients.clone(),
         members: server.members.clone(),
         peers,
         metrics: handles.metrics.clone(),

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 pub(crate) const DRAIN_TIME_MAX: Duration = Duration::from_secs(8);
 
 /// Tracks whether the node is draining.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Draining(watch::Sender<bool>);
 
 impl Draining {

@@ -4,21 +4,29 @@ use super::leader_wait::LeaderWait;
 use super::local_node::LocalNode;
 use super::long_reads::{LongReads, report_damage};
 use super::passwords::Passwords;
+use super::records::RequestRecord;
+use super::sharing::accounts::Counted;
+use super::sharing::limits::SharedLimit;
 use crate::config::cluster_settings::RecordedSettings;
 use crate::config::{Configuration, MemberConfig};
 use crate::node::blocking::blocking;
 use crate::node::threads::watches::WatchHub;
 use crate::node::watch_event::SharedEvent;
 use crate::provision::joining_files_for;
+use protocol::internal::Source;
+use raft::NodeId;
 use replica::internal::access::Permissions;
 use replica::internal::driver::{Input, ReadWaiter};
+use replica::internal::gate::{Api, Caller, GateHost, Intent, Refusal, Resource, Row};
 use replica::internal::members::Members;
 use replica::internal::requests::{Query, Refused};
 use replica::internal::runtime::Runtime;
 use replica::internal::service::{Answer, ServiceHost};
 use replica::internal::shared_state::SharedState;
+use replica::internal::shares::Slot;
 use replica::internal::watch::WatchHost;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use storage::state::{ReadError, RocksEngine};
 use tokio::sync::Semaphore;
@@ -43,13 +51,13 @@ pub(crate) struct ServerHost {
 }
 
 impl ServerHost {
-    pub(crate) fn new(config: &Configuration, node: Arc<LocalNode>, leader_wait: LeaderWait) -> ServerHost {
+    pub(crate) fn new(config: &Configuration, node: Arc<LocalNode>) -> ServerHost {
         let long_reads = LongReads::new(config.requests(), node.clone());
         ServerHost {
             passwords: Passwords::new(node.memory.password_hashes.clone(), node.memory.pressure.clone()),
+            leader_wait: LeaderWait::new(node.role.clone()),
             node,
             watch_reads: Arc::new(Semaphore::new(WATCH_READS_MAX)),
-            leader_wait,
             long_reads: Arc::new(long_reads),
             inherited: RecordedSettings::of(config),
         }
@@ -80,7 +88,7 @@ impl ServiceHost for ServerHost {
     }
 
     fn has_gone_back(&self) -> bool {
-        self.node.has_gone_back
+        self.node.has_gone_back.load(Ordering::Acquire)
     }
 
     fn wall_clock_ms(&self) -> u64 {
@@ -196,6 +204,70 @@ impl ServiceHost for ServerHost {
     }
 }
 
+impl GateHost for ServerHost {
+    type Record = RequestRecord;
+    type Slot = Option<(Option<Counted>, Slot)>;
+
+    fn record(&self, caller: &Caller, intent: Intent<'_>, row: &Row) -> RequestRecord {
+        RequestRecord::begin(&self.node, caller, intent, row)
+    }
+
+    fn charge(&self, caller: &Caller, may_overdraw: bool) -> Result<(), Refusal> {
+        self.node.accounts.charge(caller.source.as_ref(), may_overdraw)
+    }
+
+    async fn charge_in_turn(&self, caller: &Caller) -> Result<(), Refusal> {
+        tokio::select! {
+            charged = self.node.accounts.charge_in_turn(caller.source.as_ref()) => charged,
+            // A shutdown must fail no request.
+            () = self.node.draining.begun() => Ok(()),
+        }
+    }
+
+    fn reserve(&self, caller: &Caller, resource: Resource) -> Result<Self::Slot, Refusal> {
+        let limits = &self.node.limits;
+        let (limit, refusal): (&SharedLimit, fn(String) -> Refusal) = match resource {
+            Resource::Nothing => return Ok(None),
+            Resource::Watches if caller.api.is_etcd() => (&limits.etcd_watches, Refusal::ShareUsedUp),
+            Resource::Watches if caller.api == Api::Http => (&limits.http_watches, Refusal::ShareUsedUp),
+            Resource::Watches => (&limits.native_watches, Refusal::ShareUsedUp),
+            Resource::Observations | Resource::Streams => (&limits.etcd_streams, Refusal::ShareUsedUp),
+            Resource::DeniedStreams => (&limits.denied_streams, Refusal::ShareUsedUp),
+            Resource::EventStreams => (&limits.event_streams, Refusal::ShareUsedUp),
+            Resource::Logins => (&limits.logins, Refusal::ShareUsedUp),
+            Resource::HealthChecks => (&limits.health_checks, Refusal::Busy),
+            Resource::Inspections => (&limits.inspections, Refusal::Busy),
+        };
+        let watcher = caller.source.as_ref().filter(|_| matches!(resource, Resource::Watches | Resource::Observations));
+        let counted = self.node.accounts.watch(watcher)?;
+        Ok(Some((counted, limit.take(&caller.holder()).map_err(|used_up| refusal(used_up.to_string()))?)))
+    }
+
+    fn revocation(&self, caller: &Caller) -> Option<String> {
+        self.node.clients.revocation(caller.source.as_ref()?)
+    }
+
+    fn cluster(&self) -> &str {
+        self.node.reporter.cluster()
+    }
+
+    fn leader(&self) -> Result<NodeId, Duration> {
+        self.node.leader().ok_or_else(|| self.node.freshness.since_leader_lost())
+    }
+
+    fn election_timeout(&self) -> Duration {
+        self.node.settings.election_timeout()
+    }
+
+    fn note_recovered(&self) {
+        self.node.has_gone_back.store(false, Ordering::Release);
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.node.runtime.spawn(task);
+    }
+}
+
 impl Runtime for ServerHost {
     fn now(&self) -> Duration {
         crate::clock::uptime()
@@ -215,6 +287,10 @@ impl WatchHost for ServerHost {
 
     fn watches(&self) -> &Arc<WatchHub> {
         &self.node.watches
+    }
+
+    fn count<'e>(&self, to: Option<&Arc<Source>>, events: impl Iterator<Item = &'e SharedEvent>, with_previous: bool) {
+        self.node.load.count_events(to, || events.map(|event| event.bytes(with_previous)).sum());
     }
 
     fn is_draining(&self) -> bool {

@@ -1,13 +1,16 @@
-//! The handles through which the APIs and the maintenance tasks reach the running node.
+//! The handles through which the gate and the maintenance tasks reach the running node.
 
 use super::draining::Draining;
+use super::records::RequestTimes;
 use super::settings::LiveSettings;
 use super::sharing::accounts::Accounts;
 use super::sharing::limits::{LimitUse, SharedLimits};
 use super::sharing::load::LoadMeter;
 use super::sharing::memory::Memory;
 use crate::clock::Freshness;
+use crate::node::access_log::AccessLog;
 use crate::node::applied::AppliedEntries;
+use crate::node::certificates::clients::ClientCertificates;
 use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
 use crate::node::peers::removal::Removal;
@@ -16,10 +19,14 @@ use crate::node::threads::reads::ReadQueue;
 use crate::node::threads::watches::WatchHub;
 use protocol::internal::operations::Load;
 use protocol::internal::settings::Setting;
+use raft::{Changed, NodeId};
 use replica::internal::members::Members;
 use replica::internal::shared_state::SharedState;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use storage::internal::LEASES_MAX;
+use storage::wal::LogReader;
+use tokio::sync::watch;
 
 /// The queues to the threads of this node, and what these threads publish.
 pub(crate) struct LocalNode {
@@ -31,8 +38,14 @@ pub(crate) struct LocalNode {
     pub(crate) shared: Arc<SharedState>,
     /// The age of the state.
     pub(crate) freshness: Arc<Freshness>,
-    /// Whether the state at startup may have been older than what this node had served before.
-    pub(crate) has_gone_back: bool,
+    /// Whether the state was empty or had gone back at startup, and no request has proved it current since.
+    pub(crate) has_gone_back: AtomicBool,
+    /// The role, term and leader of this node.
+    pub(crate) role: watch::Receiver<Option<Changed>>,
+    pub(crate) log: LogReader,
+    pub(crate) access_log: Arc<AccessLog>,
+    pub(crate) times: RequestTimes,
+    pub(crate) clients: Arc<ClientCertificates>,
     pub(crate) watches: Arc<WatchHub>,
     /// Requests that wait for an entry.
     pub(crate) applied: Arc<AppliedEntries>,
@@ -54,6 +67,11 @@ pub(crate) struct LocalNode {
 }
 
 impl LocalNode {
+    /// The leader, if this node knows one.
+    pub(crate) fn leader(&self) -> Option<NodeId> {
+        self.role.borrow().and_then(|changed| changed.leader)
+    }
+
     /// Measures the load of this node for a second.
     pub(crate) async fn measure_load(&self) -> Load {
         self.load.measure(&self.accounts, &self.shared.reader()).await
@@ -76,6 +94,6 @@ impl LocalNode {
 
     /// Whether the state may still be older than what this node served before it crashed.
     pub(crate) fn is_replaying(&self) -> bool {
-        self.has_gone_back && self.freshness.age().is_none()
+        self.has_gone_back.load(Ordering::Acquire) && self.freshness.age().is_none()
     }
 }

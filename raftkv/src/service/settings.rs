@@ -23,12 +23,6 @@ impl LiveSettings {
         self.values().duration(Setting::ElectionTimeout)
     }
 
-    /// Returns a function that reads the election timeout, for a task that may outlast a change.
-    pub(crate) fn timeout_reader(&self) -> impl Fn() -> Duration + use<> {
-        let settings = Box::new(self.clone());
-        move || settings.election_timeout()
-    }
-
     /// Lists the settings for clients and for other nodes.
     pub(crate) fn list(&self) -> Settings {
         self.state.with_settings(|stored| self.file.listed_with(stored))

@@ -1,12 +1,28 @@
 //! Executes a request on this node or forwards it to the leader.
 
 use super::requests::Refused;
-use crate::serving::forwarding as current;
+use crate::gate::{Refusal, forwarding as current};
 use protocol::proto::client as wire;
 use protocol::{CallError, Request, Response};
 use std::ops::ControlFlow;
 
-pub use crate::serving::forwarding::{is_from_removed_node, is_transient, outcome_unknown};
+/// Whether the same request may be accepted a moment later.
+#[must_use]
+pub fn is_transient(refused: &wire::Error) -> bool {
+    Refusal::Coded(refused.clone().into()).is_transient()
+}
+
+/// Whether the node that refuses a request was removed from the cluster.
+#[must_use]
+pub fn is_from_removed_node(refused: &wire::Error) -> bool {
+    Refusal::Coded(refused.clone().into()).is_from_removed_node()
+}
+
+/// Returns the error for a write that may or may not be applied.
+#[must_use]
+pub fn outcome_unknown(cause: &str) -> Response {
+    current::outcome_unknown(cause).into()
+}
 
 /// The node on which one request has arrived. It knows the request's user and its deadline.
 pub trait Forwarder {
@@ -50,7 +66,7 @@ pub trait Forwarder {
 
 /// Tries a request on this node and at the leader until it has an outcome or its deadline passes.
 pub async fn execute<F: Forwarder>(node: &F, request: Request) -> Response {
-    current::execute(&Adapter(node), request).await
+    current::execute(&Adapter(node), request).await.unwrap_or_else(Response::from)
 }
 
 struct Adapter<'a, F>(&'a F);
@@ -59,16 +75,16 @@ impl<F: Forwarder> current::Forwarder for Adapter<'_, F> {
     type Link = F::Link;
     type Number = F::Number;
 
-    fn call_here(&self, request: Request) -> impl Future<Output = Response> {
-        self.0.call_here(request)
+    async fn call_here(&self, request: Request) -> Result<Response, Refusal> {
+        Refusal::decode(self.0.call_here(request).await)
     }
 
     fn may_forward(&self) -> bool {
         self.0.may_forward()
     }
 
-    fn reason_to_stop(&self) -> Option<Refused> {
-        self.0.reason_to_stop()
+    fn reason_to_stop(&self) -> Option<Refusal> {
+        self.0.reason_to_stop().map(Refusal::Coded)
     }
 
     fn connect(&self, leader: &wire::Member) -> impl Future<Output = Option<F::Link>> {

@@ -6,6 +6,7 @@ use super::members::{Members, Standing};
 use super::requests::{self, Query, ReadLevel, Refused, RequestLimits};
 use super::shared_state::SharedState;
 use crate::consensus::driver::{self, WriteOutcome, WriteRequest};
+use crate::serving::refusal::Refusal;
 use crate::serving::service as current;
 use protocol::proto::client as wire;
 use protocol::{Request, Response};
@@ -112,7 +113,7 @@ impl<H: ServiceHost> Service<H> {
         revision_min: Option<u64>,
         then: impl FnOnce(Result<(), Refused>) + Send + 'static,
     ) {
-        self.0.when_readable(level, revision_min, then);
+        self.0.when_readable(level, revision_min, |allowed| then(allowed.map_err(Refusal::into_wire)));
     }
 
     /// Like [`call`](Service::call) for each get.
@@ -128,7 +129,7 @@ impl<H: ServiceHost> Service<H> {
         now_ms: u64,
         then: impl FnOnce(Result<String, Refused>) + Send + 'static,
     ) {
-        self.0.log_in(user, password, now_ms, then);
+        self.0.log_in(user, password, now_ms, |token| then(token.map_err(Refusal::into_wire)));
     }
 
     /// Returns the user of this token, if the token was valid at this wall clock time.

@@ -1,9 +1,10 @@
 //! Executes the requests about alarms, settings, quotas and the migration from etcd (`protocol/proto/control.proto`).
-//! The caller must have checked the sender's permission.
+//! The gate has checked the sender's permission on a current state.
 
-use super::requests::{ReadLevel, Refused, control_reply, error, write_refused};
-use super::service::{Service, ServiceHost};
+use super::requests::control_reply;
+use super::service::{Service, ServiceHost, write_refused};
 use crate::consensus::driver::{Input, SettingsEdit, SettingsRefusal, WriteOutcome, WriteRefusal, WriteRequest};
+use crate::serving::refusal::Refusal;
 use bytes::Bytes;
 use futures_channel::oneshot;
 use protocol::internal::control::{self as wire, request::Kind};
@@ -24,13 +25,12 @@ const _: () = assert!(
 ///
 /// # Errors
 /// When the request is invalid, or was not applied.
-pub async fn execute(service: &Service<impl ServiceHost>, request: &Kind) -> Result<wire::Reply, Refused> {
+pub async fn execute(service: &Service<impl ServiceHost>, request: &Kind) -> Result<wire::Reply, Refusal> {
     let host = service.host();
     if let Some(edit) = settings_edit(request)? {
         return change_settings(&**host, edit).await;
     }
     let Some(command) = service.limits().control(request)? else {
-        service.readable(ReadLevel::Linearizable, None).await?;
         let reader = host.state().reader();
         let reply = control_reply(&reader, true, 0);
         return Ok(if matches!(request, Kind::ShowNotes(_)) { with_notes(reply, &reader) } else { reply });
@@ -55,8 +55,8 @@ pub async fn execute(service: &Service<impl ServiceHost>, request: &Kind) -> Res
 }
 
 /// Returns the change that a request asks for, if the request is about the settings.
-fn settings_edit(request: &Kind) -> Result<Option<SettingsEdit>, Refused> {
-    let invalid = |cause: String| error(ErrorCode::Invalid, cause);
+fn settings_edit(request: &Kind) -> Result<Option<SettingsEdit>, Refusal> {
+    let invalid = |cause: String| Refusal::new(ErrorCode::Invalid, cause);
     if let Kind::ChangePriority(wire::PriorityChange { member, priority }) = *request {
         if priority > PRIORITY_MAX {
             return Err(invalid(format!("the priority {priority} is out of range; use 0 to {PRIORITY_MAX}")));
@@ -67,17 +67,17 @@ fn settings_edit(request: &Kind) -> Result<Option<SettingsEdit>, Refused> {
         return Ok(Some(SettingsEdit::Quotas(quotas.iter().map(quota_edit).collect::<Result<_, _>>()?)));
     }
     let Kind::ChangeSetting(wire::SettingChange { id, value }) = *request else { return Ok(None) };
-    let unknown = || error(ErrorCode::Unsupported, "the leader's version does not have this setting");
+    let unknown = || Refusal::new(ErrorCode::Unsupported, "the leader's version does not have this setting");
     let setting = Setting::from_id(id).ok_or_else(unknown)?;
     setting.check(value.unwrap_or(setting.default_value())).map_err(invalid)?;
     Ok(Some(value.map_or(SettingsEdit::Unset(setting), |value| SettingsEdit::Set(setting, value))))
 }
 
-fn quota_edit(quota: &wire::Quota) -> Result<(QuotaKind, Bytes, Option<u64>), Refused> {
-    let invalid = |cause: String| Err(error(ErrorCode::Invalid, cause));
+fn quota_edit(quota: &wire::Quota) -> Result<(QuotaKind, Bytes, Option<u64>), Refusal> {
+    let invalid = |cause: String| Err(Refusal::new(ErrorCode::Invalid, cause));
     let (kind, subject) = (quota.kind(), &quota.subject);
     if kind == wire::QuotaKind::Unknown {
-        return Err(error(ErrorCode::Unsupported, "the leader's version does not have this kind of quota"));
+        return Err(Refusal::new(ErrorCode::Unsupported, "the leader's version does not have this kind of quota"));
     }
     if subject.len() > QUOTA_SUBJECT_BYTES_MAX {
         return invalid(format!("the prefix or the name of a quota can have at most {QUOTA_SUBJECT_BYTES_MAX} bytes"));
@@ -92,30 +92,30 @@ fn quota_edit(quota: &wire::Quota) -> Result<(QuotaKind, Bytes, Option<u64>), Re
     Ok((QuotaKind(kind as u8), subject.clone(), quota.max))
 }
 
-async fn change_settings(host: &impl ServiceHost, edit: SettingsEdit) -> Result<wire::Reply, Refused> {
+async fn change_settings(host: &impl ServiceHost, edit: SettingsEdit) -> Result<wire::Reply, Refusal> {
     let (sender, result) = oneshot::channel();
     // The client may have disconnected.
     host.submit(Input::ChangeSettings { edit, waiter: Box::new(|result| drop(sender.send(result))) });
     match result.await.unwrap_or(Err(SettingsRefusal::Write(WriteRefusal::Stopping))) {
         Ok(index) => Ok(control_reply(&host.state().reader(), true, index.0)),
-        Err(SettingsRefusal::Invalid(cause)) => Err(error(ErrorCode::Invalid, cause)),
-        Err(busy @ SettingsRefusal::Busy) => Err(error(ErrorCode::Unavailable, busy.to_string())),
+        Err(SettingsRefusal::Invalid(cause)) => Err(Refusal::new(ErrorCode::Invalid, cause)),
+        Err(busy @ SettingsRefusal::Busy) => Err(Refusal::new(ErrorCode::Unavailable, busy.to_string())),
         // A retry cannot succeed until an operator has upgraded that member.
         Err(SettingsRefusal::Write(WriteRefusal::FormatPending(pending)))
             if pending.holders.iter().any(|holder| holder.knows.is_some()) =>
         {
-            Err(error(ErrorCode::Unsupported, pending.to_string()))
+            Err(Refusal::new(ErrorCode::Unsupported, pending.to_string()))
         }
         Err(SettingsRefusal::Write(refusal)) => Err(refused(host, &refusal)),
     }
 }
 
-fn refused(host: &impl ServiceHost, refusal: &WriteRefusal) -> Refused {
+fn refused(host: &impl ServiceHost, refusal: &WriteRefusal) -> Refusal {
     // The commands are idempotent, so the client can retry in these cases.
     if matches!(refusal, WriteRefusal::OutcomeUnknown | WriteRefusal::NotLeader { .. }) {
-        return error(ErrorCode::Unavailable, refusal.to_string());
+        return Refusal::new(ErrorCode::Unavailable, refusal.to_string());
     }
-    write_refused(refusal, &host.members().view().members)
+    write_refused(host, refusal)
 }
 
 fn with_notes(mut reply: wire::Reply, reader: &StateReader<impl Engine>) -> wire::Reply {

@@ -1,10 +1,11 @@
 //! Responds to the requests for the times of revisions, and for the entries that a continuous backup stores
 //! (`docs/decisions/0035-times.md`, `docs/decisions/0036-continuous-backup.md`).
 
-use super::requests::{ReadLevel, Refused, error};
+use super::requests::ReadLevel;
 use super::runtime::Runtime;
 use super::service::{Service, ServiceHost, read_failed};
 use crate::consensus::driver::Input;
+use crate::serving::refusal::Refusal;
 use futures_channel::oneshot;
 use protocol::internal::operations::{LogEntry, LogPart, LogPlace, LogRequest, Times, TimesRequest};
 use protocol::proto::client::ErrorCode;
@@ -26,9 +27,9 @@ const SHORT_WAIT: (u32, Duration) = (40, Duration::from_millis(25));
 ///
 /// # Errors
 /// Fails if the request is too large, or the state cannot be read at the requested level.
-pub async fn times<H: ServiceHost + Runtime>(service: &Service<H>, request: TimesRequest) -> Result<Times, Refused> {
+pub async fn times<H: ServiceHost + Runtime>(service: &Service<H>, request: TimesRequest) -> Result<Times, Refusal> {
     if request.revisions.len() > REVISIONS_MAX {
-        return Err(error(ErrorCode::TooLarge, format!("ask for at most {REVISIONS_MAX} revisions at a time")));
+        return Err(Refusal::new(ErrorCode::TooLarge, format!("ask for at most {REVISIONS_MAX} revisions at a time")));
     }
     if request.is_stale {
         service.readable(ReadLevel::Stale { age_max: None }, None).await?;
@@ -59,26 +60,27 @@ pub async fn log_part<H: ServiceHost + Runtime>(
     service: &Service<H>,
     log: LogReader,
     request: LogRequest,
-) -> Result<LogPart, Refused> {
+) -> Result<LogPart, Refusal> {
     let host = service.host();
     let now_ms = host.wall_clock_ms();
     catch_up(service).await?;
     if host.state().format() < FORMAT_WITH_TIMES {
         let text = format!("a continuous backup needs format {FORMAT_WITH_TIMES}; upgrade all members, and try again");
-        return Err(error(ErrorCode::Unavailable, text));
+        return Err(Refusal::new(ErrorCode::Unavailable, text));
     }
     let applied = host.state().published().applied;
     let after = request.after.unwrap_or(LogPlace { index: applied.index.0, term: applied.term.0, hash: None });
     let (index, (sender, term)) = (LogIndex(after.index), oneshot::channel());
     host.submit(Input::KeepLog { backup: request.backup, index, waiter: Box::new(|it| sender.send(it).unwrap_or(())) });
-    let term = term.await.map_err(|_| error(ErrorCode::Unavailable, "the node is stopping"))?;
+    let term = term.await.map_err(|_| Refusal::Stopping)?;
     if term != Some(Term(after.term)) || index > applied.index {
         return Ok(LogPart::default());
     }
     let last = if request.after.is_some() { applied.index } else { index };
     wait_for_disk(&**host, &log, applied).await?;
     let read = host.blocking(move || entries_after(&log, after, last)).await;
-    let read = read.map_err(|cause| error(ErrorCode::Unavailable, format!("the log cannot be read: {cause}")))?;
+    let read =
+        read.map_err(|cause| Refusal::new(ErrorCode::Unavailable, format!("the log cannot be read: {cause}")))?;
     let Some((mut end, entries)) = read else { return Ok(LogPart::default()) };
     read_state(service, move |reader| {
         let timeline = reader.timeline()?;
@@ -99,7 +101,7 @@ pub async fn log_part<H: ServiceHost + Runtime>(
 
 /// Waits until the log on disk has this entry, and so all earlier ones. A node may apply an entry while its
 /// disk still has the entries of an earlier leader in that place.
-async fn wait_for_disk(host: &impl Runtime, log: &LogReader, entry: LogPosition) -> Result<(), Refused> {
+async fn wait_for_disk(host: &impl Runtime, log: &LogReader, entry: LogPosition) -> Result<(), Refusal> {
     let (steps, pause) = SHORT_WAIT;
     for _ in 0..steps {
         let log = log.clone();
@@ -110,7 +112,7 @@ async fn wait_for_disk(host: &impl Runtime, log: &LogReader, entry: LogPosition)
             Ok(_) | Err(_) => return Ok(()),
         }
     }
-    Err(error(ErrorCode::Unavailable, "this node's disk is behind; try another node"))
+    Err(Refusal::new(ErrorCode::Unavailable, "this node's disk is behind; try another node"))
 }
 
 /// Returns the place with its hash, and the next entries. Returns `None` if the log does not continue there.
@@ -140,7 +142,7 @@ fn place_of(entry: &Entry) -> LogPlace {
 }
 
 /// Waits until the state has all acknowledged writes, and their times if the cluster records them.
-async fn catch_up<H: ServiceHost + Runtime>(service: &Service<H>) -> Result<(), Refused> {
+async fn catch_up<H: ServiceHost + Runtime>(service: &Service<H>) -> Result<(), Refusal> {
     service.readable(ReadLevel::Linearizable, None).await?;
     let (steps, pause) = SHORT_WAIT;
     for _ in 0..steps {
@@ -150,13 +152,13 @@ async fn catch_up<H: ServiceHost + Runtime>(service: &Service<H>) -> Result<(), 
         }
         service.host().sleep(pause).await;
     }
-    Err(error(ErrorCode::Unavailable, "the new leader has not set the clock yet; try again"))
+    Err(Refusal::new(ErrorCode::Unavailable, "the new leader has not set the clock yet; try again"))
 }
 
 async fn read_state<H: ServiceHost<Engine = E> + Runtime, E: Engine, T: Send + 'static>(
     service: &Service<H>,
     read: impl FnOnce(&StateReader<E>) -> Result<T, ReadError> + Send + 'static,
-) -> Result<T, Refused> {
+) -> Result<T, Refusal> {
     let (host, reader) = (service.host(), service.host().state().reader());
-    host.blocking(move || read(&reader)).await.map_err(|cause| read_failed(&**host, cause))
+    host.blocking(move || read(&reader)).await.map_err(|cause| read_failed(&**host, cause).into())
 }

@@ -3,9 +3,9 @@
 pub mod access;
 mod access_change;
 pub mod control;
-pub mod forwarding;
 pub mod history;
 pub mod login;
+pub(crate) mod refusal;
 pub mod requests;
 pub mod runtime;
 pub mod service;

@@ -1,18 +1,17 @@
 //! Handles all client requests, whichever protocol they arrive on.
 //!
-//! A node accepts requests over several protocols, such as QUIC and HTTP. An adapter for each
-//! protocol translates between the protocol's messages and the types [`Request`] and [`Response`],
-//! and passes the request to a [`Service`]. So limits, read levels, errors and replies are the same
-//! for every protocol.
+//! Each API translates between its own messages and the types [`Request`] and [`Response`], and the
+//! [gate](crate::gate) passes the requests to a [`Service`]. So limits, read levels, errors and replies are
+//! the same for every API.
 //!
 //! Writes go to the driver with a *waiter*, a callback that responds to the client. Linearizable
 //! reads ask the driver for a read index first; stale reads are served immediately. Nothing here
 //! blocks, reads a clock or starts a task: that is up to the [`ServiceHost`].
 //!
-//! Scans and watches stream many responses, so the protocol adapters run them. An adapter calls
-//! [`Service::when_readable`] to wait until it may begin, and then reads with
-//! [`ScanReplies`](crate::serving::requests::ScanReplies) or the [watch table](crate::serving::watch). The adapters
-//! get their clients' permissions from [`Service::permissions`].
+//! Scans and watches stream many responses, so the host runs them with
+//! [`ScanReplies`](crate::serving::requests::ScanReplies) and the [watch table](crate::serving::watch).
+
+use crate::serving::refusal::Refusal;
 
 use crate::cluster::members::{Members, Standing};
 use crate::consensus::driver::{Input, ReadRefusal, ReadWaiter, WriteOutcome, WriteRefusal, WriteRequest};
@@ -20,7 +19,7 @@ use crate::consensus::shared_state::SharedState;
 use crate::serving::access::{Permissions, Requester};
 use crate::serving::requests::capacity::{Capacity, has_ttl, puts_with_ttl};
 use crate::serving::requests::{
-    self, Query, ReadLevel, Refused, RequestLimits, Write, change_input, check_asked, check_state, error, first_answer,
+    self, Query, ReadLevel, Refused, RequestLimits, Write, change_input, check_asked, check_state, first_answer,
     get_reply, transfer_input, write_reply,
 };
 use crate::serving::{access_change, login};
@@ -30,7 +29,7 @@ use protocol::proto::client as wire;
 use protocol::{Request, Response};
 use std::sync::Arc;
 use std::time::Duration;
-use storage::internal::{Owner, SessionCall};
+use storage::internal::{Outcome, Owner, SessionCall};
 use storage::state::{Access, Engine, ReadError, Right, StateReader};
 use wire::ErrorCode;
 
@@ -39,6 +38,12 @@ use wire::ErrorCode;
 pub trait Answer: Send + Sized + 'static {
     /// Sends the response. Must not block.
     fn send(self, response: Response);
+    /// Sends an error, and keeps its type for a receiver in this process.
+    #[doc(hidden)]
+    fn refuse(self, refusal: impl Into<Refusal>) {
+        self.send(refusal.into().into());
+    }
+
     /// Like [`send`](Answer::send), for a response whose memory has been reserved. The first reservation ends
     /// when the response has been encoded, and the second when it no longer needs that memory.
     #[doc(hidden)]
@@ -207,11 +212,12 @@ impl<H: ServiceHost> Service<H> {
             }
             Request::Transaction(request) => {
                 let keys_max = self.delete_keys_max.min(self.capacity.transaction_delete_keys_max);
-                match limits.transaction_deleting_up_to(keys_max, &request).transpose() {
-                    None => self.run_query(sender, Query::Transaction(request), answer),
-                    Some(write) => {
+                match limits.transaction_deleting_up_to(keys_max, &request) {
+                    Err(refusal) => answer.refuse(refusal),
+                    Ok(None) => self.run_query(sender, Query::Transaction(request), answer),
+                    Ok(Some(write)) => {
                         let has_ttl = request.transaction.as_ref().is_some_and(puts_with_ttl);
-                        self.write_within_capacity(has_ttl, sender, write, answer, input);
+                        self.write_within_capacity(has_ttl, sender, Ok(write), answer, input);
                     }
                 }
             }
@@ -228,19 +234,10 @@ impl<H: ServiceHost> Service<H> {
             Request::SessionClose(request) => self.write(sender, limits.session_close(request), answer, Input::Write),
             // The state machine treats a compaction without a user as the leader's own, and checks no
             // permission. A follower may not know yet that access control is enabled.
-            Request::Compact(_) if is_replaying(&*self.host) => {
-                answer.send(Response::Error(*read_refused(&*self.host, ReadRefusal::TooOld { age: None })));
-            }
             Request::Compact(request) => self.write(sender, limits.compact(request), answer, Input::Write),
             Request::Get(request) => self.gets(requester, std::iter::once((request, answer))),
             Request::MemberChange(request) => self.if_admin(sender, answer, move |host, answer| {
-                match change_input(request, host.members().clone(), answer) {
-                    Ok(input) => host.submit(input),
-                    Err(refused) => {
-                        let (error, answer) = *refused;
-                        answer.send(Response::Error(*error));
-                    }
-                }
+                change_input(request, host.members().clone(), answer).into_iter().for_each(|input| host.submit(input));
             }),
             Request::LeaderTransfer(request) => self.if_admin(sender, answer, move |host, answer| {
                 host.submit(transfer_input(&request, host.members().clone(), answer));
@@ -260,18 +257,6 @@ impl<H: ServiceHost> Service<H> {
         }
     }
 
-    /// Checks that the state can decide who has access.
-    ///
-    /// # Errors
-    /// When the state is empty or has gone back, and may therefore show access control as disabled.
-    pub fn check_recovered(&self) -> Result<(), Refused> {
-        if is_replaying(&*self.host) {
-            Err(read_refused(&*self.host, ReadRefusal::TooOld { age: None }))
-        } else {
-            Ok(())
-        }
-    }
-
     /// Checks both ends of a range.
     ///
     /// # Errors
@@ -288,19 +273,11 @@ impl<H: ServiceHost> Service<H> {
         &self,
         level: ReadLevel,
         revision_min: Option<u64>,
-        then: impl FnOnce(Result<(), Refused>) + Send + 'static,
+        then: impl FnOnce(Result<(), Refusal>) + Send + 'static,
     ) {
-        let host = self.host.clone();
-        self.read(
-            level,
-            Box::new(move |allowed| {
-                then(
-                    allowed
-                        .map_err(|refusal| read_refused(&*host, refusal))
-                        .and_then(|()| check_state(level, revision_min, host.state().reader().revision())),
-                );
-            }),
-        );
+        self.read(level, move |host, allowed| {
+            then(allowed.and_then(|()| Ok(check_state(level, revision_min, host.state().reader().revision())?)));
+        });
     }
 
     /// Like [`when_readable`](Service::when_readable), as a future. The wait begins with this call.
@@ -308,15 +285,11 @@ impl<H: ServiceHost> Service<H> {
         &self,
         level: ReadLevel,
         revision_min: Option<u64>,
-    ) -> impl Future<Output = Result<(), Refused>> + Send + use<H> {
+    ) -> impl Future<Output = Result<(), Refusal>> + Send + use<H> {
         let (sender, allowed) = oneshot::channel();
         // The caller may have stopped waiting.
         self.when_readable(level, revision_min, move |allowed| drop(sender.send(allowed)));
-        async {
-            allowed
-                .await
-                .unwrap_or_else(|_| Err(error(ErrorCode::Unavailable, "the node is stopping; try another node")))
-        }
+        async { allowed.await.unwrap_or(Err(Refusal::Stopping)) }
     }
 
     /// Makes the caller the owner of the lease or the session that a write creates.
@@ -341,7 +314,7 @@ impl<H: ServiceHost> Service<H> {
             && let Ok(Write { command, asked }) = &write
             && let Err(refused) = check()
         {
-            return refuse_unless_applied(&self.host, command.session(), sender, *asked, refused, answer);
+            return refuse_unless_applied(&self.host, command.session(), sender, *asked, refused.into(), answer);
         }
         self.write(sender, write, answer, input);
     }
@@ -349,13 +322,16 @@ impl<H: ServiceHost> Service<H> {
     fn write(&self, sender: Permissions, write: Result<Write, Refused>, answer: impl Answer, input: WriteInput) {
         let Write { command, asked } = match sender.check_named().and(write) {
             Ok(write) => write,
-            Err(error) => return answer.send(Response::Error(*error)),
+            Err(error) => return answer.refuse(error),
         };
         let command = sender.sign(command);
         let (call, host) = (command.session(), self.host.clone());
         let source = answer.source();
         let waiter = Box::new(move |result: Result<WriteOutcome, WriteRefusal>| {
             let refusal = match result {
+                Ok(WriteOutcome { outcome: outcome @ Outcome::QuotaExceeded { .. }, .. }) => {
+                    return answer.refuse(Refusal::Quota(requests::outcome_refused(&outcome, asked)));
+                }
                 Ok(outcome) => return answer.send(write_reply(outcome, asked)),
                 Err(refusal) => refusal,
             };
@@ -369,16 +345,12 @@ impl<H: ServiceHost> Service<H> {
     fn run_query(&self, sender: Permissions, query: Query, answer: impl Answer) {
         let level = match query.level() {
             Ok(level) => level,
-            Err(error) => return answer.send(Response::Error(*error)),
+            Err(error) => return answer.refuse(error),
         };
-        let host = self.host.clone();
-        self.read(
-            level,
-            Box::new(move |allowed| match allowed {
-                Ok(()) => host.answer_query(query, sender, answer),
-                Err(refusal) => answer.send(Response::Error(*read_refused(&*host, refusal))),
-            }),
-        );
+        self.read(level, move |host, allowed| match allowed {
+            Ok(()) => host.answer_query(query, sender, answer),
+            Err(refusal) => answer.refuse(refusal),
+        });
     }
 
     /// Like [`call`](Service::call) for each get. Consecutive gets with the same read level share a
@@ -399,7 +371,7 @@ impl<H: ServiceHost> Service<H> {
                     self.get(requester, std::mem::replace(&mut their_level, level), std::mem::take(&mut together))
                 }
                 Err(error) => {
-                    answer.send(Response::Error(*error));
+                    answer.refuse(error);
                     continue;
                 }
             }
@@ -411,18 +383,17 @@ impl<H: ServiceHost> Service<H> {
     }
 
     fn get(&self, requester: Requester<'_>, level: ReadLevel, gets: Vec<(wire::GetRequest, impl Answer)>) {
-        let (host, sender) = (self.host.clone(), self.permissions(requester));
-        let serve = move |allowed: Result<(), ReadRefusal>| {
+        let sender = self.permissions(requester);
+        self.read(level, move |host, allowed| {
             let reader = host.state().reader();
             for (request, answer) in gets {
-                let allowed = allowed
-                    .map_err(|refusal| read_refused(&*host, refusal))
-                    .and_then(|()| check_state(level, request.revision_min, reader.revision()));
-                let response = match allowed {
-                    Err(refused) => Some(Response::Error(*refused)),
-                    Ok(()) if host.expects_large_get(&answer) => None,
-                    Ok(()) => Some(read_key(&*host, &reader, &sender, &request)),
-                };
+                let check = |()| Ok(check_state(level, request.revision_min, reader.revision())?);
+                if let Err(refusal) = allowed.clone().and_then(check) {
+                    answer.refuse(refusal);
+                    continue;
+                }
+                let response =
+                    (!host.expects_large_get(&answer)).then(|| read_key(&**host, &reader, &sender, &request));
                 match response {
                     Some(response) if !has_large_value(&response) => answer.send(response),
                     response => {
@@ -434,8 +405,7 @@ impl<H: ServiceHost> Service<H> {
                     }
                 }
             }
-        };
-        self.read(level, Box::new(serve));
+        });
     }
 
     /// Calls `then` if the sender may administer the cluster.
@@ -443,19 +413,12 @@ impl<H: ServiceHost> Service<H> {
         if !self.host.state().is_guarded() && !is_replaying(&*self.host) {
             return then(&self.host, answer);
         }
-        let host = self.host.clone();
-        self.read(
-            ReadLevel::Linearizable,
-            Box::new(move |allowed| {
-                let allowed = allowed
-                    .map_err(|refusal| read_refused(&*host, refusal))
-                    .and_then(|()| sender.check(&host.state().reader(), Access::may_govern));
-                match allowed {
-                    Ok(()) => then(&host, answer),
-                    Err(refused) => answer.send(Response::Error(*refused)),
-                }
-            }),
-        );
+        self.read(ReadLevel::Linearizable, move |host, allowed| {
+            match allowed.and_then(|()| Ok(sender.check(&host.state().reader(), Access::may_govern)?)) {
+                Ok(()) => then(host, answer),
+                Err(refusal) => answer.refuse(refusal),
+            }
+        });
     }
 
     /// Checks a user's password against a state that includes all acknowledged writes. Calls `then`
@@ -466,19 +429,18 @@ impl<H: ServiceHost> Service<H> {
         user: String,
         password: String,
         now_ms: u64,
-        then: impl FnOnce(Result<String, Refused>) + Send + 'static,
+        then: impl FnOnce(Result<String, Refusal>) + Send + 'static,
     ) {
-        let host = self.host.clone();
-        self.when_readable(ReadLevel::Linearizable, None, move |allowed| {
+        self.read(ReadLevel::Linearizable, move |host, allowed| {
             if let Err(refused) = allowed {
                 return then(Err(refused));
             }
             let access = host.state().reader().access();
             let hash = access.user(&user).and_then(|user| user.password.clone());
             host.check_password(password, hash, move |is_right| {
-                then(is_right.and_then(|is_right| {
+                then(is_right.map_err(Refusal::Coded).and_then(|is_right| {
                     let token = if is_right { login::token(&access, &user, now_ms) } else { None };
-                    token.ok_or_else(|| error(ErrorCode::Permission, "the user or the password is wrong"))
+                    token.ok_or_else(|| Refusal::new(ErrorCode::Permission, "the user or the password is wrong"))
                 }));
             });
         });
@@ -490,8 +452,10 @@ impl<H: ServiceHost> Service<H> {
         login::user_of(&self.host.state().reader().access(), token, at_ms)
     }
 
-    /// Calls `waiter` once the state is as fresh as requested, or with a refusal.
-    fn read(&self, level: ReadLevel, waiter: ReadWaiter) {
+    /// Calls `then` once the state is as fresh as requested, or with a refusal.
+    fn read(&self, level: ReadLevel, then: impl FnOnce(&Arc<H>, Result<(), Refusal>) + Send + 'static) {
+        let host = self.host.clone();
+        let waiter: ReadWaiter = Box::new(move |allowed| then(&host, allowed.map_err(|it| read_refused(&*host, it))));
         match level {
             ReadLevel::Linearizable => self.host.submit(Input::Read(waiter)),
             ReadLevel::Lease => self.host.submit(Input::LeaseRead(waiter)),
@@ -532,29 +496,32 @@ fn read_stale(host: &impl ServiceHost, age_max: Option<Duration>, waiter: ReadWa
 
 /// Whether the node still waits for a leader to bring its state back to where it was. A known age
 /// proves that it has applied everything that was committed at its start.
-fn is_replaying(host: &impl ServiceHost) -> bool {
+pub(crate) fn is_replaying(host: &impl ServiceHost) -> bool {
     host.has_gone_back() && host.age().is_none()
 }
 
 /// Returns the error for the client whose read was refused. A removed node knows no leader, so the
 /// error names the removal instead.
-pub(crate) fn read_refused(host: &impl ServiceHost, refusal: ReadRefusal) -> Refused {
-    if refusal == (ReadRefusal::NotLeader { leader: None }) && host.is_removed() {
-        return requests::removed(host.members().own());
+pub(crate) fn read_refused(host: &impl ServiceHost, refusal: ReadRefusal) -> Refusal {
+    match refusal {
+        ReadRefusal::NotLeader { leader: None } if host.is_removed() => requests::removed(host.members().own()).into(),
+        ReadRefusal::TooOld { age: None } if host.has_gone_back() => Refusal::Recovering,
+        ReadRefusal::Stopping => Refusal::Stopping,
+        ReadRefusal::NotLeader { .. } | ReadRefusal::TooOld { .. } => {
+            requests::read_refused(refusal, &host.members().view().members).into()
+        }
     }
-    if refusal == (ReadRefusal::TooOld { age: None }) && host.has_gone_back() {
-        let message = "this node has not caught up with a leader since it crashed, lost its data or was created, so its state lacks recent writes; if the majority is permanently lost, run `raftkv recover` to keep the writes that are in a surviving node's log";
-        return error(ErrorCode::Unavailable, message);
-    }
-    requests::read_refused(refusal, &host.members().view().members)
 }
 
 /// Returns the error for the client whose write was refused.
-pub(crate) fn write_refused(host: &impl ServiceHost, refusal: &WriteRefusal) -> Refused {
-    if *refusal == (WriteRefusal::NotLeader { leader: None }) && host.is_removed() {
-        return requests::removed(host.members().own());
+#[expect(clippy::wildcard_enum_match_arm, reason = "the codes of the other errors are enough")]
+pub(crate) fn write_refused(host: &impl ServiceHost, refusal: &WriteRefusal) -> Refusal {
+    match refusal {
+        WriteRefusal::NotLeader { leader: None } if host.is_removed() => requests::removed(host.members().own()).into(),
+        WriteRefusal::Overloaded => Refusal::Overloaded,
+        WriteRefusal::Stopping => Refusal::Stopping,
+        _ => requests::write_refused(refusal, &host.members().view().members).into(),
     }
-    requests::write_refused(refusal, &host.members().view().members)
 }
 
 /// If the write was applied before, this retry needs no space. It gets the original response.
@@ -563,14 +530,14 @@ fn refuse_unless_applied<H: ServiceHost>(
     call: Option<SessionCall>,
     sender: Permissions,
     asked: requests::Asked,
-    refused: Refused,
+    refused: Refusal,
     answer: impl Answer,
 ) {
-    let Some(call) = call else { return answer.send(Response::Error(*refused)) };
+    let Some(call) = call else { return answer.refuse(refused) };
     let reader = host.clone();
     host.serve(Box::new(move |_| {
         answer.send(match first_answer(&reader.state().reader(), call, &sender, asked) {
-            Ok(first) => first.unwrap_or_else(|| Response::Error(*refused)),
+            Ok(first) => first.unwrap_or_else(|| refused.into()),
             Err(cause) => Response::Error(*read_failed(&*reader, cause)),
         });
     }));

@@ -44,6 +44,7 @@
 pub(crate) mod administrator;
 pub(crate) mod checks;
 pub(crate) mod disruptions;
+mod gate;
 pub(crate) mod maintenance;
 pub(crate) mod node;
 mod pods;

@@ -91,7 +91,7 @@ pub trait ClientService: Send + Sync + 'static {
     /// Returns a future that ends with a reason as soon as this certificate, in DER, is revoked. If it
     /// is revoked already, the first poll returns the reason. By default, no certificate is revoked.
     #[doc(hidden)]
-    fn until_revoked(&self, _certificate: &[u8], _address: Option<SocketAddr>) -> BoxFuture<'static, String> {
+    fn until_revoked(&self, _certificate: &[u8], _source: &Source) -> BoxFuture<'static, String> {
         Box::pin(std::future::pending())
     }
 
@@ -514,7 +514,7 @@ async fn reply_to_hello(
         return Err(Refusal::new(RefusalCode::Done, SHUTTING_DOWN));
     }
     let mut revoked =
-        shared.service.until_revoked(tls::certificate_of(connection).as_deref().unwrap_or_default(), source.address());
+        shared.service.until_revoked(tls::certificate_of(connection).as_deref().unwrap_or_default(), &source);
     if let Some(reason) = (&mut revoked).now_or_never() {
         return Err(Refusal::new(RefusalCode::NoIdentity, reason));
     }

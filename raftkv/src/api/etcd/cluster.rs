@@ -3,7 +3,6 @@
 use super::EtcdApi;
 use super::call::{is_error, reply};
 use super::errors::{learner_not_ready, member_not_found, not_a_learner, not_enough_started_members, status_of};
-use etcd_api::etcdserverpb::cluster_server::Cluster;
 use etcd_api::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
@@ -12,70 +11,56 @@ use protocol::internal::control::Source;
 use replica::internal::migration::{inherited_urls, source};
 use replica::internal::requests::ReadLevel;
 use storage::internal::MigrationPhase;
-use storage::state::Access;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 use transport::proto::client as wire;
 use wire::ErrorCode;
 use wire::member_edit::Kind;
 
-#[tonic::async_trait]
-impl Cluster for EtcdApi {
+impl EtcdApi {
     /// Not supported: a new member needs a name, two addresses and certificates, and etcd's request
     /// has no fields for them.
-    async fn member_add(&self, _: Request<MemberAddRequest>) -> Result<Response<MemberAddResponse>, Status> {
-        self.permit(Access::may_govern)?;
+    pub(super) async fn member_add(&self, _: MemberAddRequest) -> Result<MemberAddResponse, Status> {
         Err(Status::unimplemented("add members with `raftkv-cli member add`, which also creates their certificates"))
     }
 
-    async fn member_update(&self, _: Request<MemberUpdateRequest>) -> Result<Response<MemberUpdateResponse>, Status> {
-        self.permit(Access::may_govern)?;
+    pub(super) async fn member_update(&self, _: MemberUpdateRequest) -> Result<MemberUpdateResponse, Status> {
         Err(Status::unimplemented("a member has two addresses; change them with `raftkv-cli member update`"))
     }
 
-    async fn member_remove(
-        &self,
-        request: Request<MemberRemoveRequest>,
-    ) -> Result<Response<MemberRemoveResponse>, Status> {
-        let id = request.into_inner().id;
-        self.permit(Access::may_govern)?;
+    pub(super) async fn member_remove(&self, request: MemberRemoveRequest) -> Result<MemberRemoveResponse, Status> {
+        let id = request.id;
         if !self.find_member(id)?.is_learner && self.members().iter().all(|member| member.id == id || member.is_learner)
         {
             return Err(not_enough_started_members());
         }
         self.change(Kind::Remove(id)).await?;
         let members = self.members().into_iter().filter(|member| member.id != id).collect();
-        Ok(Response::new(MemberRemoveResponse { header: Some(self.header(0)), members }))
+        Ok(MemberRemoveResponse { header: Some(self.header(0)), members })
     }
 
-    async fn member_promote(
-        &self,
-        request: Request<MemberPromoteRequest>,
-    ) -> Result<Response<MemberPromoteResponse>, Status> {
-        let id = request.into_inner().id;
-        self.permit(Access::may_govern)?;
+    pub(super) async fn member_promote(&self, request: MemberPromoteRequest) -> Result<MemberPromoteResponse, Status> {
+        let id = request.id;
         if !self.find_member(id)?.is_learner {
             return Err(not_a_learner());
         }
         self.change(Kind::Promote(id)).await?;
         let mut members = self.members();
         members.iter_mut().filter(|member| member.id == id).for_each(|member| member.is_learner = false);
-        Ok(Response::new(MemberPromoteResponse { header: Some(self.header(0)), members }))
+        Ok(MemberPromoteResponse { header: Some(self.header(0)), members })
     }
 
-    async fn member_list(&self, request: Request<MemberListRequest>) -> Result<Response<MemberListResponse>, Status> {
-        if request.into_inner().linearizable {
-            self.caller.service().readable(ReadLevel::Linearizable, None).await.map_err(|error| status_of(&error))?;
+    pub(super) async fn member_list(&self, request: MemberListRequest) -> Result<MemberListResponse, Status> {
+        if request.linearizable {
+            self.ticket.readable(ReadLevel::Linearizable).await.map_err(status_of)?;
         }
-        Ok(Response::new(MemberListResponse { header: Some(self.header(0)), members: self.members() }))
+        Ok(MemberListResponse { header: Some(self.header(0)), members: self.members() })
     }
-}
 
-impl EtcdApi {
     pub(super) fn members(&self) -> Vec<Member> {
-        let restrictions = self.node().shared.reader().restrictions();
+        let restrictions = self.ticket.state().reader().restrictions();
         let taken_over = self.port_after_migration.filter(|_| restrictions.phase() == Some(MigrationPhase::Finished));
         let source = taken_over.and_then(|_| source(&restrictions)).unwrap_or_default();
-        let view = self.node().members.view();
+        let view = self.ticket.members().view();
         view.members.values().map(|member| self.member(member, taken_over.or(self.api_port), &source)).collect()
     }
 
@@ -83,7 +68,7 @@ impl EtcdApi {
     /// TCP. If this node uses a different port, the other members are assumed to use that port too.
     /// A member that has taken over from etcd keeps etcd's URLs, which etcd's certificate covers.
     fn member(&self, member: &wire::Member, port: Option<u16>, source: &Source) -> Member {
-        let scheme = if self.client.is_plaintext { "http" } else { "https" };
+        let scheme = if self.is_plaintext { "http" } else { "https" };
         let client_url = match port.zip(member.client_address.rsplit_once(':')) {
             Some((port, (host, _))) => format!("{scheme}://{host}:{port}"),
             None => format!("{scheme}://{}", member.client_address),

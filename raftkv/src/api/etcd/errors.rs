@@ -1,13 +1,16 @@
 //! Errors with etcd's exact codes and messages, because clients match on both.
 
-use protocol::ErrorReason;
-use protocol::internal::settings::is_quota_exceeded;
-use replica::internal::forwarding::is_from_removed_node;
+use crate::service::gate::Refusal;
 use std::error::Error as _;
 use std::sync::Arc;
+use storage::internal::TransactionError;
+use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 use transport::proto::client as wire;
 use wire::ErrorCode;
+
+/// Marks the status of a write that was applied. etcd has no such error, so the status says that its outcome is unknown.
+pub(super) const APPLIED: &str = "raftkv-applied";
 
 macro_rules! errors {
     ($($(#[$about:meta])* $name:ident = $code:ident $text:literal;)*) => {
@@ -93,18 +96,28 @@ pub(super) fn limit_reached(reason: &str) -> Status {
 
 /// Converts a service error to the matching etcd error. An error that has no equivalent in etcd
 /// keeps its own message.
-pub(super) fn status_of(error: &wire::Error) -> Status {
-    if is_quota_exceeded(error) {
-        return Status::resource_exhausted(format!("etcdserver: {}", error.message));
-    }
-    match ErrorReason::of(error) {
-        Some(ErrorReason::Overloaded) => limit_reached(&error.message),
-        Some(ErrorReason::Stopping) => stopped(),
-        Some(ErrorReason::DuplicateKey) => duplicate_key(),
+pub(crate) fn status_of(refusal: Refusal) -> Status {
+    match refusal {
+        Refusal::Unauthenticated(why) => Status::unauthenticated(why),
+        Refusal::NoCredential => user_empty(),
+        Refusal::InvalidLogin => invalid_auth_token(),
+        Refusal::Forbidden(why) => Status::permission_denied(why),
+        Refusal::Behind => try_another_member(),
+        Refusal::Quota(_) => Status::resource_exhausted(format!("etcdserver: {refusal}")),
+        Refusal::ShareUsedUp(_) | Refusal::Overloaded => limit_reached(&refusal.to_string()),
+        Refusal::Busy(why) => Status::unavailable(why),
+        Refusal::Stopping => stopped(),
+        Refusal::Transaction(TransactionError::WritesTwice) => duplicate_key(),
         // A transaction that is nested too deeply for raftkv has more operations than etcd allows
         // at that level.
-        Some(ErrorReason::TooDeep) => too_many_operations(),
-        Some(_) | None => status_of_code(error),
+        Refusal::Transaction(TransactionError::TooDeep) => too_many_operations(),
+        Refusal::ResponseLost => {
+            let mut status = timed_out();
+            status.metadata_mut().insert(APPLIED, MetadataValue::from_static("true"));
+            status
+        }
+        Refusal::Coded(_) if refusal.is_from_removed_node() => try_another_member(),
+        Refusal::Recovering | Refusal::Transaction(_) | Refusal::Coded(_) => status_of_code(&refusal.into_wire()),
     }
 }
 
@@ -120,7 +133,6 @@ fn status_of_code(error: &wire::Error) -> Status {
         ErrorCode::TooLarge => request_too_large(),
         ErrorCode::Permission => permission_denied(),
         ErrorCode::Corrupt => corrupt(),
-        ErrorCode::NotLeader if is_from_removed_node(error) => try_another_member(),
         ErrorCode::NotLeader => no_leader(),
         ErrorCode::OutcomeUnknown | ErrorCode::Timeout => timed_out(),
         ErrorCode::Unavailable => Status::unavailable(format!("etcdserver: {}", error.message)),
@@ -136,7 +148,6 @@ fn status_of_code(error: &wire::Error) -> Status {
 mod tests {
     use super::*;
     use replica::internal::driver::WriteRefusal;
-    use storage::internal::TransactionError;
 
     #[test]
     fn the_errors_that_a_node_sends_have_their_reasons() {
@@ -146,7 +157,7 @@ mod tests {
             (ErrorCode::Invalid, TransactionError::WritesTwice.to_string(), duplicate_key()),
             (ErrorCode::Invalid, TransactionError::TooDeep.to_string(), too_many_operations()),
         ] {
-            let status = status_of(&wire::Error { code: code.into(), message, ..wire::Error::default() });
+            let status = status_of(Refusal::decode(transport::Response::error(code, message)).unwrap_err());
             assert_eq!((status.code(), status.message()), (expected.code(), expected.message()));
         }
     }

@@ -1,4 +1,4 @@
-//! Routes a gRPC call to its service, and enforces the memory limits.
+//! Reads and writes the messages of a gRPC call, and enforces the memory limits.
 //!
 //! | limit | when it is exceeded |
 //! |---|---|
@@ -11,43 +11,30 @@
 //! The limits on connections are those of the HTTPS port.
 
 use super::errors::{limit_reached, request_too_large, status_of, timed_out, try_another_member};
-use super::kv::ranges::RangeAnswer;
-use super::kv::transactions::only_reads;
-use super::watch::NotAdmitted;
-use super::{EtcdApi, LOGIN_PATHS, WatchPriority};
-use crate::service::caller::ApiClient;
+use super::methods::{Handler, METHODS, Method};
+use super::{ClientLink, EtcdApi, EtcdService, Messages};
+use crate::service::gate::{Api, Caller, Intent, Operation, Principal, Refusal, Ticket};
 use crate::service::sharing::accounts::note_limit;
 use crate::service::sharing::background;
-use crate::service::sharing::limits::SharedLimit;
 use axum::body::Body;
-use axum::extract::Request;
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::Response;
 use bytes::{Buf, Bytes, BytesMut};
-use etcd_api::etcdserverpb::auth_server::{self, AuthServer};
-use etcd_api::etcdserverpb::cluster_server::{self, ClusterServer};
-use etcd_api::etcdserverpb::kv_server::{self, KvServer};
-use etcd_api::etcdserverpb::lease_server::{self, LeaseServer};
-use etcd_api::etcdserverpb::maintenance_server::{self, MaintenanceServer};
-use etcd_api::etcdserverpb::watch_server;
-use etcd_api::v3electionpb::election_server::{self, ElectionServer};
-use etcd_api::v3lockpb::lock_server::{self, LockServer};
 use flate2::read::MultiGzDecoder;
 use futures_util::future::Either;
 use futures_util::stream::{Stream, StreamExt, iter};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use prost::Message;
-use protocol::internal::{CallerKey, Source};
+use protocol::internal::CallerKey;
 use replica::internal::shares::Slot;
 use std::convert::Infallible;
 use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tonic::codec::CompressionEncoding;
-use tonic::{Code, Status};
-use tower::Service;
+use tonic::Status;
 use transport::internal::{Budget, Reservation, keeping};
 
 /// The number of concurrent calls that go to whoever asks first, including calls whose response has not
@@ -70,17 +57,13 @@ const EXCESS_BYTES_MAX: usize = 512 << 10;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The prefix of each message: a compression flag (1 byte) and the length (4 bytes).
 pub(super) const PREFIX_BYTES: usize = 5;
+pub(super) const WATCH_PATH: &str = "/etcdserverpb.Watch/Watch";
 
-const SERVICES: [&str; 8] = [
-    kv_server::SERVICE_NAME,
-    watch_server::SERVICE_NAME,
-    lease_server::SERVICE_NAME,
-    cluster_server::SERVICE_NAME,
-    maintenance_server::SERVICE_NAME,
-    auth_server::SERVICE_NAME,
-    lock_server::SERVICE_NAME,
-    election_server::SERVICE_NAME,
-];
+/// An encoded response.
+pub(crate) enum Encoded {
+    Whole(Bytes),
+    Parts(Messages<Bytes>),
+}
 
 /// The limits on concurrent gRPC calls and on the memory for their requests and responses.
 pub(super) struct CallLimits {
@@ -133,7 +116,7 @@ impl CallLimits {
     /// flow-control window and block the requests that already have their memory.
     async fn read(
         &self,
-        client: &ApiClient,
+        client: &Caller,
         body: Body,
         bytes_max: usize,
     ) -> Result<(Bytes, Option<Reservation>), Status> {
@@ -159,7 +142,7 @@ impl CallLimits {
     /// Converts a compressed message from [`read`](CallLimits::read) to an uncompressed one.
     pub(super) fn decompress(
         &self,
-        client: &ApiClient,
+        client: &Caller,
         message: &[u8],
         headers: &HeaderMap,
         bytes_max: usize,
@@ -196,36 +179,28 @@ impl CallLimits {
         Ok((plain.into(), memory))
     }
 
-    fn take_for_request(&self, client: &ApiClient, bytes: usize) -> Result<Option<Reservation>, Status> {
+    fn take_for_request(&self, client: &Caller, bytes: usize) -> Result<Option<Reservation>, Status> {
         let reason = "this client has used up its share of the node's memory for requests";
         let take = || self.requests.try_take(client.key(), bytes).ok_or_else(|| refusal(client, reason));
         (bytes > SMALL_BYTES_MAX).then(take).transpose()
     }
 }
 
-fn refusal(client: &ApiClient, reason: &str) -> Status {
+fn refusal(client: &Caller, reason: &str) -> Status {
     note_limit(client.source.as_ref(), reason);
     limit_reached(reason)
 }
 
-/// Whether a request is a gRPC call to one of etcd's services.
-pub(crate) fn is_call(request: &Request) -> bool {
-    is_grpc(request.headers()) && SERVICES.contains(&service_and_method(request.uri().path()).0)
-}
-
 /// Whether the method at this path takes a stream of requests.
 pub(crate) fn has_request_stream(path: &str) -> bool {
-    matches!(
-        service_and_method(path),
-        (watch_server::SERVICE_NAME, "Watch") | (lease_server::SERVICE_NAME, "LeaseKeepAlive")
-    )
+    matches!(path, WATCH_PATH | "/etcdserverpb.Lease/LeaseKeepAlive")
 }
 
 /// Whether a client may stop reading the responses of the method at this path for any time, as it
 /// may in etcd. These streams have no end, so programs read them at their own pace. Unlike other
 /// responses, they do not use the memory budget that all clients share.
 pub(crate) fn may_stay_unread(path: &str) -> bool {
-    has_request_stream(path) || service_and_method(path) == (election_server::SERVICE_NAME, "Observe")
+    has_request_stream(path) || path == "/v3electionpb.Election/Observe"
 }
 
 /// Whether a request is a gRPC call.
@@ -233,9 +208,12 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// Returns the response to a call to an unknown service, or `None` if the request is not gRPC.
-pub(crate) fn unknown_service(path: &str, headers: &HeaderMap) -> Option<Response> {
-    is_grpc(headers).then(|| no_service(service_and_method(path).0).into_http())
+/// Returns the response to a call to an unknown method, or `None` if the request is not gRPC.
+pub(crate) fn unknown_method(path: &str, headers: &HeaderMap) -> Option<Response> {
+    let (service, method) = service_and_method(path);
+    let is_known = METHODS.iter().any(|known| service_and_method(known.path).0 == service);
+    let what = if is_known { format!("method {method} for service") } else { "service".to_owned() };
+    is_grpc(headers).then(|| Status::unimplemented(format!("unknown {what} {service}")).into_http())
 }
 
 /// The start of a message of `length` bytes: its prefix, and these fields.
@@ -253,197 +231,123 @@ fn prefixed(length: u32, fields_bytes: usize, fields: &impl Message) -> Bytes {
     start.into()
 }
 
-impl EtcdApi {
-    /// Handles a call from this client.
-    pub(in crate::api) async fn serve(
-        &self,
-        client: ApiClient,
-        priority: Arc<WatchPriority>,
-        request: Request,
+pub(super) fn encode_stream(messages: Messages<impl Message + 'static>) -> Encoded {
+    Encoded::Parts(messages.map(|message| message.and_then(|it| start_message(it.encoded_len(), &it))).boxed())
+}
+
+impl EtcdService {
+    /// Handles a call. `admit` passes it through the gate.
+    pub(in crate::api) async fn serve<F: Future<Output = Result<Ticket, Refusal>>>(
+        self: &Arc<Self>,
+        method: &Method,
+        link: &ClientLink,
+        head: &Parts,
+        mut body: Body,
+        admit: impl FnOnce() -> F,
     ) -> Response {
-        let api = EtcdApi { shared: self.shared.clone(), client, priority };
-        let (request, call) = match &self.metrics {
-            Some(metrics) => metrics.start(request),
-            None => (request, None),
+        let call = self.metrics.as_ref().and_then(|metrics| metrics.start(head, &mut body));
+        let answer = async {
+            let needs_leader = self.check_leader(&head.headers).await?;
+            let api = |ticket| EtcdApi {
+                shared: self.clone(),
+                ticket,
+                is_plaintext: link.is_plaintext,
+                needs_leader,
+                priority: link.priority.clone(),
+            };
+            let api = match admit().await {
+                // As in etcd, a watch stream still opens and each watch on it is rejected, because client
+                // libraries would reopen a failed stream forever.
+                Err(why @ (Refusal::NoCredential | Refusal::InvalidLogin)) if method.path == WATCH_PATH => {
+                    let caller =
+                        Caller { principal: Principal::Unnamed, source: Some(link.source.clone()), api: Api::Grpc };
+                    let ticket = self.gate.enter(caller, Intent::Route(Operation::DeniedStream)).await;
+                    return Ok(api(ticket.map_err(status_of)?).open_watches(head.headers.clone(), body, Some(why)));
+                }
+                admitted => api(admitted.map_err(status_of)?),
+            };
+            api.answer(method, &head.headers, body).await
         };
-        let answer = api.answer_call(request).await.unwrap_or_else(Status::into_http);
+        let answer = answer.await.unwrap_or_else(Status::into_http);
         if let Some(call) = call { call.respond(answer) } else { answer }
     }
+}
 
-    /// Handles a call from a client that must log in first. As in etcd, a watch stream still opens
-    /// and each watch on it is rejected, because client libraries would reopen a failed stream
-    /// forever.
-    pub(in crate::api) async fn refuse(
-        &self,
-        why: Status,
-        source: Option<Arc<Source>>,
-        mut request: Request,
-    ) -> Response {
-        if service_and_method(request.uri().path()) != (watch_server::SERVICE_NAME, "Watch") {
-            return why.into_http();
-        }
-        request.extensions_mut().insert(NotAdmitted(why));
-        Box::pin(self.serve(ApiClient { source, ..ApiClient::default() }, Arc::default(), request)).await
-    }
-
-    /// Handles a call that has a stream of requests.
-    async fn open_stream(&self, request: Request) -> Result<Response, Status> {
-        let (limits, is_admitted) = (&self.node().limits, request.extensions().get::<NotAdmitted>().is_none());
-        let limit = if is_admitted { &limits.etcd_streams } else { &limits.denied_streams };
-        let slot = self.take_slot(limit)?;
-        let (head, body) = request.into_parts();
-        self.check_leader(&head.headers).await?;
-        let uri = head.uri.clone();
-        let (service, _) = service_and_method(uri.path());
-        self.check_open(service).await?;
-        let answer = if service == lease_server::SERVICE_NAME {
-            self.serve_keep_alives(head.headers, body).await
-        } else {
-            self.serve_watches(head, body)
+impl EtcdApi {
+    async fn answer(&self, method: &Method, headers: &HeaderMap, body: Body) -> Result<Response, Status> {
+        self.check_open(method.path).await?;
+        let handler = match method.handler {
+            Handler::Duplex(handler) => return Ok(handler(self, headers.clone(), body).await),
+            Handler::Single(handler) => handler,
         };
-        Ok(hold_slot(slot, answer))
-    }
-
-    fn take_slot(&self, limit: &SharedLimit) -> Result<Slot, Status> {
-        limit.take(&self.client.holder()).map_err(|used_up| refusal(&self.client, &used_up.to_string()))
-    }
-
-    async fn answer_call(&self, request: Request) -> Result<Response, Status> {
         let limits = &self.limits;
-        if has_request_stream(request.uri().path()) {
-            return self.open_stream(request).await;
-        }
-        let is_login = LOGIN_PATHS.contains(&request.uri().path());
-        let shared = &self.node().limits;
-        let slot = match (!is_login).then(|| limits.take_first_call(|| self.node().memory.pressure.is_short())) {
-            Some(Some(permit)) => Either::Left(permit),
-            Some(None) => Either::Right(Box::new(self.take_slot(&shared.last_calls)?)),
-            None => Either::Right(Box::new(self.take_slot(&shared.logins)?)),
+        let caller = self.ticket.caller();
+        // The tickets of these calls have slots of their own.
+        let slot = if matches!(method.operation, Operation::LogIn | Operation::Observe) {
+            Either::Left(self.ticket.clone())
+        } else {
+            Either::Right(self.take_slot()?)
         };
-        let (head, body) = request.into_parts();
-        self.check_leader(&head.headers).await?;
-        let uri = head.uri.clone();
-        let (service, method) = service_and_method(uri.path());
-        self.check_open(service).await?;
         // These two membership requests contain a list, which takes more memory once it is decoded.
-        let is_small = is_login || matches!(method, "MemberAdd" | "MemberUpdate");
+        let has_list = method.path.ends_with("/MemberAdd") || method.path.ends_with("/MemberUpdate");
+        let is_small = has_list || method.operation == Operation::LogIn;
         let bytes_max = if is_small { SMALL_BYTES_MAX } else { limits.request_bytes_max + EXCESS_BYTES_MAX };
-        let read = tokio::time::timeout(REQUEST_TIMEOUT, limits.read(&self.client, body, bytes_max));
+        let read = tokio::time::timeout(REQUEST_TIMEOUT, limits.read(caller, body, bytes_max));
         let (message, _memory) = match read.await.map_err(|_| timed_out())?? {
             (message, memory) if message[0] == 0 => (message, memory),
-            (compressed, _memory) => limits.decompress(&self.client, &compressed, &head.headers, bytes_max)?,
+            (compressed, _memory) => limits.decompress(caller, &compressed, headers, bytes_max)?,
         };
         if message.len() - PREFIX_BYTES > limits.request_bytes_max {
             return Err(request_too_large());
         }
-        // Bypass tonic for the common calls: it would hold a range in memory twice, and its buffers
-        // cost more than a small write.
-        let answer = match (service, method) {
-            (kv_server::SERVICE_NAME, "Range") => {
-                drop(head);
-                return Ok(match self.encode_range(decode(message)?).await? {
-                    RangeAnswer::Whole(answer) => respond(iter([Ok(keeping(answer, slot))])),
-                    RangeAnswer::Parts(parts) => hold_slot(slot, respond(parts)),
-                });
-            }
-            (kv_server::SERVICE_NAME, "Put") => self.encode(self.put_key(decode(message)?).await?, false).await,
-            (kv_server::SERVICE_NAME, "DeleteRange") => {
-                self.encode(self.delete_keys(decode(message)?).await?, false).await
-            }
-            (kv_server::SERVICE_NAME, "Txn") => {
-                self.check_transaction_parts(transport::count_transaction_parts(&message[PREFIX_BYTES..]))?;
-                let request = decode(message)?;
-                let is_read = only_reads(&request);
-                self.encode(self.transact(request).await?, is_read).await
-            }
-            _ => {
-                let answer =
-                    Box::pin(self.dispatch(service, method, Request::from_parts(head, message.into()), bytes_max))
-                        .await?;
-                if method == "Observe" {
-                    let watch = self.node().accounts.watch(self.client.source.as_ref());
-                    let slots = (self.take_slot(&shared.etcd_streams)?, watch.map_err(|quota| status_of(&quota))?);
-                    return Ok(hold_slot(slots, answer));
-                }
-                if matches!(method, "RangeStream" | "Snapshot") {
-                    return Ok(hold_slot(slot, answer));
-                }
-                let body = answer.into_body().collect().await.map_err(|error| Status::internal(error.to_string()))?;
-                let body = body.to_bytes();
-                limits.hold(self.client.key(), body.len(), || body)
-            }
-        };
-        // A write has already been applied at this point, so the error must not imply that it
-        // failed.
-        let answer = answer.ok_or_else(timed_out)?;
-        Ok(respond(iter([Ok(keeping(answer, slot))])))
+        Ok(match handler(self, message).await? {
+            Encoded::Whole(answer) => respond(iter([Ok(keeping(answer, slot))])),
+            Encoded::Parts(parts) => hold_slot(slot, respond(parts)),
+        })
     }
 
-    /// Encodes a response, unless the budget is exhausted. A read has already waited for its memory.
-    async fn encode(&self, message: impl Message + 'static, is_read: bool) -> Option<Bytes> {
-        let (caller, length, budget) = (self.client.key(), message.encoded_len(), &self.limits.answers);
-        let prefix = u32::try_from(length).ok()?;
-        if length <= SMALL_BYTES_MAX {
-            return Some(prefixed(prefix, length, &message));
+    fn take_slot(&self) -> Result<Either<OwnedSemaphorePermit, Box<Slot>>, Status> {
+        if let Some(permit) = self.limits.take_first_call(|| self.gate.memory().pressure.is_short()) {
+            return Ok(Either::Left(permit));
         }
-        let memory = if is_read { budget.take_again(caller, length) } else { budget.try_take(caller, length)? };
-        let encode = move || keeping(prefixed(prefix, length, &message), memory);
-        if length <= FOREGROUND_BYTES_MAX { Some(encode()) } else { background::spawn(encode).await.ok() }
+        let slot = self.gate.shared_limits().last_calls.take(&self.ticket.caller().holder());
+        slot.map(|slot| Either::Right(Box::new(slot))).map_err(|why| refusal(self.ticket.caller(), &why.to_string()))
+    }
+
+    pub(super) async fn encode_transaction(&self, message: Bytes) -> Result<Encoded, Status> {
+        self.check_transaction_parts(transport::count_transaction_parts(&message[PREFIX_BYTES..]))?;
+        let response = self.transact(decode(message)?).await?;
+        self.encode(response, !self.ticket.admitted.may_have_written()).await
+    }
+
+    /// Encodes a response, unless the budget is exhausted. A read-only transaction `has_waited` for its memory.
+    pub(super) async fn encode(&self, message: impl Message + 'static, has_waited: bool) -> Result<Encoded, Status> {
+        let (caller, length, budget) = (self.ticket.caller().key(), message.encoded_len(), &self.limits.answers);
+        let lost = || status_of(self.ticket.admitted.lose_response());
+        let prefix = u32::try_from(length).map_err(|_| lost())?;
+        if length <= SMALL_BYTES_MAX {
+            return Ok(Encoded::Whole(prefixed(prefix, length, &message)));
+        }
+        let memory = if has_waited {
+            budget.take_again(caller, length)
+        } else {
+            budget.try_take(caller, length).ok_or_else(lost)?
+        };
+        let encode = move || Encoded::Whole(keeping(prefixed(prefix, length, &message), memory));
+        if length <= FOREGROUND_BYTES_MAX { Ok(encode()) } else { background::spawn(encode).await.map_err(|_| lost()) }
     }
 
     /// Refuses calls about keys and leases during a migration. etcd may have newer data, so even a
     /// read could miss a write that the same client has made there.
-    async fn check_open(&self, service: &str) -> Result<(), Status> {
-        let shared = &self.node().shared;
-        let has_data = || {
-            ![cluster_server::SERVICE_NAME, maintenance_server::SERVICE_NAME, auth_server::SERVICE_NAME]
-                .contains(&service)
-        };
-        // After a crash, the state may not show the migration yet.
-        if !(shared.reader().is_migrating() || self.node().is_replaying()) || !has_data() {
+    pub(super) async fn check_open(&self, path: &str) -> Result<(), Status> {
+        let without_data = ["etcdserverpb.Cluster", "etcdserverpb.Maintenance", "etcdserverpb.Auth"];
+        let is_migrating = || self.ticket.state().reader().is_migrating();
+        if !is_migrating() || without_data.contains(&service_and_method(path).0) {
             return Ok(());
         }
         // The migration may have just finished on the leader.
-        Box::pin(self.caller.catch_up()).await;
-        if shared.reader().is_migrating() { Err(try_another_member()) } else { Ok(()) }
-    }
-
-    /// Calls a service. The service is created for this client, so every method knows its caller.
-    async fn dispatch(
-        &self,
-        service: &str,
-        method: &str,
-        request: Request,
-        bytes_max: usize,
-    ) -> Result<Response, Status> {
-        // A macro, because each service has a type of its own.
-        macro_rules! call {
-            ($server:ident) => {
-                $server::new(self.clone())
-                    .accept_compressed(CompressionEncoding::Gzip)
-                    .max_decoding_message_size(bytes_max)
-                    .call(request)
-            };
-        }
-        let answer = match service {
-            kv_server::SERVICE_NAME => call!(KvServer),
-            watch_server::SERVICE_NAME => return Err(no_method(service, method)),
-            lease_server::SERVICE_NAME => call!(LeaseServer),
-            cluster_server::SERVICE_NAME => call!(ClusterServer),
-            maintenance_server::SERVICE_NAME => call!(MaintenanceServer),
-            auth_server::SERVICE_NAME => call!(AuthServer),
-            lock_server::SERVICE_NAME => call!(LockServer),
-            election_server::SERVICE_NAME => call!(ElectionServer),
-            _ => return Err(no_service(service)),
-        };
-        let Ok(answer) = answer.await;
-        match Status::from_header_map(answer.headers()) {
-            None => Ok(answer.map(Body::new)),
-            Some(status) if status.code() == Code::Unimplemented && status.message().is_empty() => {
-                Err(no_method(service, method))
-            }
-            Some(status) => Err(status),
-        }
+        let is_settled = Box::pin(self.gate.rules.settle()).await.is_ok();
+        if is_settled && !is_migrating() { Ok(()) } else { Err(try_another_member()) }
     }
 }
 
@@ -463,17 +367,9 @@ pub(super) fn decode<M: Message + Default>(mut message: Bytes) -> Result<M, Stat
     M::decode(message).map_err(|error| Status::internal(error.to_string()))
 }
 
-fn service_and_method(path: &str) -> (&str, &str) {
+pub(super) fn service_and_method(path: &str) -> (&str, &str) {
     let path = path.trim_start_matches('/');
     path.split_once('/').unwrap_or((path, ""))
-}
-
-fn no_method(service: &str, method: &str) -> Status {
-    Status::unimplemented(format!("unknown method {method} for service {service}"))
-}
-
-fn no_service(service: &str) -> Status {
-    Status::unimplemented(format!("unknown service {service}"))
 }
 
 /// Builds a response from the parts of one message, followed by its status. Nothing is read after
@@ -496,12 +392,16 @@ pub(super) fn trailers_of(status: &Status) -> Frame<Bytes> {
 
 /// Holds a call's slot until its response ends.
 pub(crate) fn hold_slot(slot: impl Send + 'static, answer: Response) -> Response {
-    answer.map(|body| {
-        Body::new(body.map_frame(move |frame| {
-            let _slot = &slot;
-            frame
-        }))
-    })
+    answer.map(|body| Body::new(body.map_err(keep(slot))))
+}
+
+/// Returns an identity function that owns a value. `map_err` with it keeps the value as long as the body, and,
+/// unlike `map_frame`, preserves the body's length.
+pub(crate) fn keep<T>(value: impl Sized) -> impl FnMut(T) -> T {
+    move |same| {
+        let _kept = &value;
+        same
+    }
 }
 
 #[cfg(test)]
@@ -509,6 +409,7 @@ mod tests {
     use super::*;
     use flate2::Compression;
     use flate2::read::GzEncoder;
+    use tonic::Code;
 
     fn limits_of(bytes: usize) -> CallLimits {
         CallLimits::new(1 << 20, Budget::new(bytes), Budget::new(bytes))
@@ -522,15 +423,11 @@ mod tests {
     async fn a_request_is_one_message_however_it_is_cut() {
         let limits = limits_of(1 << 28);
         let bytes = iter(message(9)).map(|byte| Ok::<_, Infallible>(vec![byte]));
-        assert_eq!(limits.read(&ApiClient::default(), Body::from_stream(bytes), 9).await.unwrap().0, message(9));
+        assert_eq!(limits.read(&Caller::LOCAL, Body::from_stream(bytes), 9).await.unwrap().0, message(9));
         for malformed in [vec![], vec![0; 4], message(9)[..13].to_vec(), message(9).repeat(2)] {
-            assert_eq!(
-                limits.read(&ApiClient::default(), malformed.into(), 9).await.unwrap_err().code(),
-                Code::Internal
-            );
+            assert_eq!(limits.read(&Caller::LOCAL, malformed.into(), 9).await.unwrap_err().code(), Code::Internal);
         }
-        let refused =
-            limits.read(&ApiClient::default(), message(10)[..PREFIX_BYTES].to_vec().into(), 9).await.unwrap_err();
+        let refused = limits.read(&Caller::LOCAL, message(10)[..PREFIX_BYTES].to_vec().into(), 9).await.unwrap_err();
         assert_eq!(refused.message(), "grpc: received message larger than max (10 vs. 9)");
     }
 
@@ -541,7 +438,7 @@ mod tests {
         GzEncoder::new(&[7; 20_000][..], Compression::fast()).read_to_end(&mut compressed).unwrap();
         let decompress = |message: &[u8], encoding: &str, bytes_max| {
             let headers = HeaderMap::from_iter([("grpc-encoding".parse().unwrap(), encoding.parse().unwrap())]);
-            limits.decompress(&ApiClient::default(), message, &headers, bytes_max).map_err(|status| status.code())
+            limits.decompress(&Caller::LOCAL, message, &headers, bytes_max).map_err(|status| status.code())
         };
         let first = decompress(&compressed, "gzip", 20_000).unwrap();
         assert_eq!(first.0, message(20_000));
@@ -556,7 +453,7 @@ mod tests {
     #[tokio::test]
     async fn small_calls_pass_while_large_ones_take_all_the_room() {
         let limits = limits_of(20_000);
-        let client = ApiClient::default();
+        let client = Caller::LOCAL;
         let read = |length| limits.read(&client, message(length).into(), 1 << 20);
         let first = read(20_000).await.unwrap();
         assert_eq!(read(20_000).await.unwrap_err().message(), "etcdserver: too many requests");

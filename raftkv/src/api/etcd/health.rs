@@ -1,11 +1,11 @@
 //! Endpoints that load balancers and etcd clients use without a certificate: `/health`, `/version`
 //! and the gRPC health service.
 
-use super::{API_VERSION, EtcdApi, STORAGE_VERSION};
-use crate::service::caller::CALL_TIMEOUT;
+use super::maintenance::alarms::full_member;
+use super::{API_VERSION, EtcdService, STORAGE_VERSION};
+use crate::service::gate::{CALL_TIMEOUT, Ticket};
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
-use axum::routing::get;
 use axum::{Json, Router};
 use replica::internal::requests::ReadLevel;
 use serde::Serialize;
@@ -18,18 +18,14 @@ use tonic_health::server::health_reporter;
 /// A request of the health service contains only the name of a service.
 const REQUEST_BYTES_MAX: usize = 1024;
 
-pub(super) fn router(api: Arc<EtcdApi>) -> Router {
-    Router::new().route("/health", get(health)).route("/version", get(version)).with_state(api)
-}
-
 /// Returns the gRPC health service. As in etcd, it reports "serving" as long as the process responds.
-pub(crate) fn health_service() -> Router {
+pub(crate) fn service() -> Router {
     let (_, service) = health_reporter();
     Routes::new(service.max_decoding_message_size(REQUEST_BYTES_MAX)).into_axum_router().reset_fallback()
 }
 
 #[derive(Serialize)]
-struct Health {
+pub(crate) struct Health {
     /// "true" or "false", as text.
     health: &'static str,
     reason: String,
@@ -37,28 +33,28 @@ struct Health {
 
 /// Reports whether the cluster can serve clients through this member. With `serializable=true`,
 /// only this member is checked. With `exclude=NOSPACE`, a full cluster counts as healthy.
-async fn health(State(api): State<Arc<EtcdApi>>, uri: Uri) -> (StatusCode, Json<Health>) {
+pub(crate) async fn health(api: State<Arc<EtcdService>>, ticket: Ticket, uri: Uri) -> (StatusCode, Json<Health>) {
     let has_parameter = |parameter: &str| uri.query().unwrap_or_default().split('&').any(|each| each == parameter);
-    match api.unhealthy_reason(has_parameter("serializable=true"), has_parameter("exclude=NOSPACE")).await {
+    match api.unhealthy_reason(&ticket, has_parameter("serializable=true"), has_parameter("exclude=NOSPACE")).await {
         None => (StatusCode::OK, Json(Health { health: "true", reason: String::new() })),
         Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, Json(Health { health: "false", reason })),
     }
 }
 
-impl EtcdApi {
+impl EtcdService {
     /// Returns the reason why clients cannot be served, in etcd's wording.
-    async fn unhealthy_reason(&self, stale: bool, full: bool) -> Option<String> {
-        let Some(status) = self.node().reporter.ask().await.filter(|_| !self.node().draining.has_begun()) else {
+    async fn unhealthy_reason(&self, ticket: &Ticket, stale: bool, full: bool) -> Option<String> {
+        let Some(status) = ticket.status().await.ok().filter(|_| !self.gate.draining.has_begun()) else {
             return Some("RANGE ERROR:etcdserver: server stopped".to_owned());
         };
-        if self.certificates.in_use().has_expired() {
+        if self.diagnostics.certificates.in_use().has_expired() {
             return Some(crate::node::certificates::EXPIRED.trim_end().to_owned());
         }
-        let restrictions = self.node().shared.reader().restrictions();
+        let restrictions = ticket.state().reader().restrictions();
         if restrictions.has_alarm(AlarmKind::Corrupt) {
             return Some("ALARM CORRUPT".to_owned());
         }
-        let is_full = async || if stale { status.full } else { self.full_member(&status).await.is_some() };
+        let is_full = async || if stale { status.full } else { full_member(ticket, &status).await.is_some() };
         if !full && (restrictions.has_alarm(AlarmKind::NoSpace) || is_full().await) {
             return Some("ALARM NOSPACE".to_owned());
         }
@@ -71,26 +67,26 @@ impl EtcdApi {
         if status.leader.is_none() {
             return Some("RAFT NO LEADER".to_owned());
         }
-        if let Some(obstacle) = self.health.obstacle(status.node) {
+        if let Some(obstacle) = self.diagnostics.health.obstacle(status.node) {
             return Some(format!("RANGE ERROR:{obstacle}"));
         }
-        let read = self.caller.service().readable(ReadLevel::Linearizable, None);
+        let read = ticket.readable(ReadLevel::Linearizable);
         match timeout(CALL_TIMEOUT, read).await {
             Ok(Ok(())) => None,
-            Ok(Err(error)) => Some(format!("RANGE ERROR:{}", error.message)),
+            Ok(Err(error)) => Some(format!("RANGE ERROR:{error}")),
             Err(_) => Some("RANGE ERROR:etcdserver: request timed out".to_owned()),
         }
     }
 }
 
 #[derive(Serialize)]
-struct Versions {
+pub(crate) struct Versions {
     etcdserver: &'static str,
     etcdcluster: &'static str,
     storage: &'static str,
 }
 
 /// The version of the API, not that of raftkv.
-async fn version() -> Json<Versions> {
+pub(crate) async fn version() -> Json<Versions> {
     Json(Versions { etcdserver: API_VERSION, etcdcluster: STORAGE_VERSION, storage: STORAGE_VERSION })
 }

@@ -3,8 +3,8 @@
 use super::call::deadline::Deadline;
 use crate::metrics::{Histogram, Labels};
 use axum::body::Body;
-use axum::extract::Request;
 use axum::http::HeaderMap;
+use axum::http::request::Parts;
 use axum::response::Response;
 use http_body_util::BodyExt;
 use prometheus_client::metrics::counter::Counter;
@@ -95,20 +95,18 @@ impl GrpcMetrics {
     }
 
     /// Starts to measure a call. Unknown methods are not measured, so clients cannot create series.
-    pub(super) fn start(&self, request: Request) -> (Request, Option<MeasuredCall>) {
-        let Some((method, metrics)) = self.methods.get(request.uri().path()) else { return (request, None) };
+    pub(super) fn start(&self, head: &Parts, body: &mut Body) -> Option<MeasuredCall> {
+        let (method, metrics) = self.methods.get(head.uri.path())?;
         let method = metrics.get_or_init(|| Arc::new(self.series_of(method))).clone();
         method.started.inc();
         let received = self.received_bytes.clone();
-        let request = request.map(|body| {
-            Body::new(body.map_frame(move |frame| {
-                received.inc_by(frame.data_ref().map_or(0, |data| data.len() as u64));
-                frame
-            }))
-        });
+        *body = Body::new(std::mem::take(body).map_frame(move |frame| {
+            received.inc_by(frame.data_ref().map_or(0, |data| data.len() as u64));
+            frame
+        }));
         let sent_bytes = self.sent_bytes.clone();
-        let deadline = request.extensions().get().copied();
-        (request, Some(MeasuredCall { method, sent_bytes, began: Instant::now(), deadline, code: None }))
+        let deadline = head.extensions.get().copied();
+        Some(MeasuredCall { method, sent_bytes, began: Instant::now(), deadline, code: None })
     }
 
     fn series_of(&self, method: &MethodDescriptor) -> MethodMetrics {

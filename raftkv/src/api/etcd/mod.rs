@@ -8,9 +8,9 @@
 //! | module | contents |
 //! |---|---|
 //! | this module | the state that the services share, and the response header |
-//! | `grpc` | limits on calls, and routing to the services |
+//! | `methods`, `grpc` | the table of methods; the limits on calls, and their messages |
 //! | `errors` | etcd's error codes and messages |
-//! | `call`, `leader` | executing one request, and the deadline of a call; calls that require a leader |
+//! | `call` | executing one request, and the deadline of a call; calls that require a leader |
 //! | `kv` | the `KV` service |
 //! | `watch` | the `Watch` service |
 //! | `lease` | the `Lease` service |
@@ -27,41 +27,36 @@ mod cluster;
 pub(crate) mod concurrency;
 mod errors;
 mod grpc;
-mod health;
+pub(super) mod health;
 mod json;
 mod kv;
-mod leader;
+
 mod lease;
 mod maintenance;
+mod methods;
 mod metrics;
 mod watch;
 
+use crate::service::gate::{Gate, Ticket};
 pub(super) use call::deadline::with_deadline;
-pub(super) use errors::{invalid_auth_token, user_empty};
-pub(super) use grpc::{
-    SMALL_BYTES_MAX, has_request_stream, hold_slot, is_call, is_grpc, may_stay_unread, unknown_service,
-};
-pub(super) use health::health_service;
-pub(super) use json::{JSON_PREFIX, JsonAnswer, JsonCalls, refused, with_current_prefix};
+pub(super) use errors::status_of;
+use futures_util::stream::BoxStream;
+pub(super) use grpc::{has_request_stream, hold_slot, is_grpc, keep, may_stay_unread, unknown_method};
+pub(super) use json::{JsonAnswer, JsonCalls, refused, with_current_prefix};
+pub(super) use methods::Method;
 pub(crate) use metrics::GrpcMetrics;
-pub(super) use watch::priority::WatchPriority;
+use protocol::internal::Source;
+use watch::priority::WatchPriority;
 
-use crate::api::diagnostics::Diagnostics;
-use crate::config::{ApiConfig, Configuration};
-use crate::maintenance::Downloads;
-use crate::node::certificates::Certificates;
-use crate::service::caller::{ApiClient, Caller};
-use crate::service::health::Health;
-use crate::service::local_node::LocalNode;
-use axum::Router;
+use crate::config::Configuration;
+use crate::maintenance::diagnostics::Diagnostics;
+use crate::maintenance::{Downloads, Maintenance};
 use axum::http::{HeaderMap, header};
 use etcd_api::etcdserverpb::ResponseHeader;
 use grpc::CallLimits;
 use kv::page_counts::PageCounts;
-use raft::Changed;
 use std::ops::Deref;
 use std::sync::Arc;
-use tokio::sync::watch as channel;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The API version, for clients that check it before they use a feature.
@@ -74,10 +69,8 @@ const STORAGE_VERSION: &str = "3.7.0";
 const PROGRESS_INTERVAL_MS: u64 = 5_000;
 
 /// State that the services share.
-pub(crate) struct Shared {
-    caller: Arc<Caller>,
-    /// Role, term and leader of this node.
-    role: channel::Receiver<Option<Changed>>,
+pub(crate) struct EtcdService {
+    gate: Arc<Gate>,
     cluster_id: u64,
     member_id: u64,
     /// The port of this API, if it differs from the port for native clients.
@@ -85,8 +78,7 @@ pub(crate) struct Shared {
     /// The port that this node takes over from etcd.
     port_after_migration: Option<u16>,
     downloads: Arc<Downloads>,
-    health: Arc<Health>,
-    certificates: Arc<Certificates>,
+    diagnostics: Arc<Diagnostics>,
     metrics: Option<Arc<GrpcMetrics>>,
     limits: CallLimits,
     /// The maximum number of comparisons in a transaction, and of operations in each branch. A
@@ -96,89 +88,82 @@ pub(crate) struct Shared {
     page_counts: PageCounts,
 }
 
-/// The services, for one client.
+/// What the calls on one connection have in common.
+pub(crate) struct ClientLink {
+    pub(super) source: Arc<Source>,
+    pub(super) is_plaintext: bool,
+    pub(super) priority: Arc<WatchPriority>,
+}
+
+/// The services, for one call that has passed the gate.
 #[derive(Clone)]
 pub(crate) struct EtcdApi {
-    shared: Arc<Shared>,
-    client: ApiClient,
-    /// Shared by all calls on the client's connection.
+    shared: Arc<EtcdService>,
+    ticket: Ticket,
+    is_plaintext: bool,
+    /// Whether the client wants an error while this member has no leader.
+    needs_leader: bool,
     priority: Arc<WatchPriority>,
 }
 
-impl Deref for EtcdApi {
-    type Target = Shared;
+/// The responses of a streaming method.
+type Messages<M> = BoxStream<'static, Result<M, tonic::Status>>;
 
-    fn deref(&self) -> &Shared {
+impl Deref for EtcdApi {
+    type Target = EtcdService;
+
+    fn deref(&self) -> &EtcdService {
         &self.shared
     }
 }
 
-impl EtcdApi {
+impl EtcdService {
     pub(crate) fn new(
         config: &Configuration,
-        api: ApiConfig,
-        caller: Arc<Caller>,
-        role: channel::Receiver<Option<Changed>>,
-        downloads: Arc<Downloads>,
-        diagnostics: &Diagnostics,
-    ) -> EtcdApi {
-        let (node, memory) = (&config.node, &diagnostics.pipeline.node().memory);
-        let shared = Shared {
-            caller,
-            role,
+        gate: Arc<Gate>,
+        tasks: &Maintenance,
+        grpc: Option<Arc<GrpcMetrics>>,
+    ) -> Self {
+        let Configuration { node, api, .. } = config;
+        let memory = gate.memory();
+        EtcdService {
             // Zero would mean that there is no cluster.
             cluster_id: xxh3_64(config.cluster.id.as_bytes()).max(1),
             member_id: node.id,
             api_port: node.listen_api.map(|api| api.port()).filter(|port| *port != config.listen_client().port()),
             port_after_migration: api.listen_after_migration.map(|address| address.port()),
-            downloads,
-            health: diagnostics.health.clone(),
-            certificates: diagnostics.certificates.clone(),
-            metrics: diagnostics.grpc.clone(),
+            downloads: tasks.downloads.clone(),
+            diagnostics: tasks.diagnostics.clone(),
+            metrics: grpc,
             limits: CallLimits::new(config.etcd_request_bytes_max(), memory.requests.clone(), memory.responses.clone()),
             operations_max: api.etcd_operations_max() as usize,
             progress_interval_ms: node.etcd_progress_interval_ms.unwrap_or(PROGRESS_INTERVAL_MS),
             page_counts: PageCounts::default(),
-        };
-        EtcdApi { shared: Arc::new(shared), client: ApiClient::default(), priority: Arc::default() }
+            gate,
+        }
     }
+}
 
-    /// The routes that need no certificate.
-    pub(crate) fn open_routes(&self) -> Router {
-        health::router(Arc::new(self.clone()))
-    }
-
-    fn node(&self) -> &Arc<LocalNode> {
-        self.caller.node()
-    }
-
+impl EtcdApi {
     /// Returns the response header for this revision.
     fn header(&self, revision: u64) -> ResponseHeader {
         ResponseHeader {
             cluster_id: self.cluster_id,
             member_id: self.member_id,
             revision: signed(revision),
-            raft_term: self.role.borrow().map_or(0, |changed| changed.term.0),
+            raft_term: self.gate.role.borrow().map_or(0, |changed| changed.term.0),
         }
     }
 
     /// Returns the header for a response that does not depend on a revision.
     fn newest_header(&self) -> ResponseHeader {
-        self.header(self.node().shared.reader().revision())
+        self.header(self.ticket.state().reader().revision())
     }
 }
 
-/// The paths of logins, which need no certificate.
-pub(super) const LOGIN_PATHS: [&str; 2] = ["/etcdserverpb.Auth/Authenticate", "/v3/auth/authenticate"];
-/// The paths at which a client asks whether it has to log in.
-pub(super) const AUTH_STATUS_PATHS: [&str; 2] = ["/etcdserverpb.Auth/AuthStatus", "/v3/auth/status"];
-
 /// The token of a client that has logged in with a password. Libraries send it under either name,
 /// with or without a scheme.
-pub(super) fn login_token<'h>(path: &str, headers: &'h HeaderMap) -> Option<&'h str> {
-    if !is_grpc(headers) && !path.starts_with(JSON_PREFIX) {
-        return None;
-    }
+pub(super) fn login_token(headers: &HeaderMap) -> Option<&str> {
     let value = headers.get("token").or_else(|| headers.get(header::AUTHORIZATION))?.to_str().ok()?;
     let token = value.split_once(' ').map_or(value, |(_scheme, token)| token.trim());
     // The value may instead be a bearer token from `raftkv-cli token create`.

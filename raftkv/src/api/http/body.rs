@@ -3,8 +3,7 @@
 use super::HttpApi;
 use super::limits::BODY_TIMEOUT;
 use super::problem::Problem;
-use crate::service::caller::ApiClient;
-use crate::service::sharing::accounts::note_limit;
+use crate::service::gate::{Refusal, Ticket};
 use axum::body::{Body, HttpBody, to_bytes};
 use axum::http::StatusCode;
 use bytes::Bytes;
@@ -17,43 +16,36 @@ use transport::internal::{Budget, Reservation, keeping};
 
 impl HttpApi {
     /// Reads a value once memory is available for it.
-    pub(super) async fn value(&self, client: &ApiClient, body: Body) -> Result<(Bytes, Reservation), Problem> {
-        let bytes_max = self.caller.service().limits().value_bytes_max;
-        self.reader(client).read(body, "value", bytes_max, BODY_TIMEOUT).await
+    pub(super) async fn value(&self, ticket: &Ticket, body: Body) -> Result<(Bytes, Reservation), Problem> {
+        let bytes_max = self.gate.request_limits().value_bytes_max;
+        self.reader(ticket).read(body, "value", bytes_max, BODY_TIMEOUT).await
     }
 
     /// Reads JSON once memory is available for it. Ignores a byte order mark.
     pub(super) async fn json(
         &self,
-        client: &ApiClient,
+        ticket: &Ticket,
         body: Body,
         bytes_max: u64,
     ) -> Result<(String, Reservation), Problem> {
-        self.reader(client).read_json(body, bytes_max).await
+        self.reader(ticket).read_json(body, bytes_max).await
     }
 
-    /// Returns a response body that counts against the budget until the client has read it.
-    pub(super) fn answer(&self, client: &ApiClient, bytes: impl Into<Bytes>) -> Result<Bytes, Problem> {
-        let bytes = bytes.into();
-        let memory = self.caller.node().memory.responses.try_take(client.key(), bytes.len());
-        memory.map(|memory| keeping(bytes, memory)).ok_or_else(|| {
-            let detail = "this node holds too many responses that clients have not read yet; try another node";
-            note_limit(client.source.as_ref(), detail);
-            Problem::unavailable(detail)
-        })
+    /// Returns a response body that counts against the budget until the client has read it. A large response
+    /// `has_waited` for that memory if it is the value of a get.
+    pub(super) fn hold(&self, ticket: &Ticket, bytes: Bytes, has_waited: bool) -> Result<Bytes, Refusal> {
+        let budget = &self.gate.memory().responses;
+        let caller = ticket.caller().key();
+        // A client must learn the outcome of its write, if that costs as little as an error would.
+        let is_owed =
+            if bytes.len() <= SMALL_RESPONSE_BYTES_MAX { ticket.admitted.may_have_written() } else { has_waited };
+        let memory =
+            if is_owed { Some(budget.take_again(caller, bytes.len())) } else { budget.try_take(caller, bytes.len()) };
+        memory.map(|memory| keeping(bytes, memory)).ok_or_else(|| ticket.fail(ticket.admitted.lose_response()))
     }
 
-    /// Like [`answer`](HttpApi::answer) for the value of a get, which has already waited for memory if it is large.
-    pub(super) fn value_answer(&self, client: &ApiClient, value: Bytes) -> Result<Bytes, Problem> {
-        if value.len() <= SMALL_RESPONSE_BYTES_MAX {
-            return self.answer(client, value);
-        }
-        let memory = self.caller.node().memory.responses.take_again(client.key(), value.len());
-        Ok(keeping(value, memory))
-    }
-
-    fn reader(&self, client: &ApiClient) -> BodyReader<'_> {
-        BodyReader { budget: &self.caller.node().memory.requests, caller: client.key() }
+    fn reader(&self, ticket: &Ticket) -> BodyReader<'_> {
+        BodyReader { budget: &self.gate.memory().requests, caller: ticket.caller().key() }
     }
 }
 

@@ -11,7 +11,7 @@
 //! | the memory budget for requests | new bodies wait until memory is available |
 //! | the memory budget for responses | 503 |
 //! | [`WRITE_TIMEOUT`] | the connection is closed |
-//! | [`CALL_TIMEOUT`](crate::service::caller::CALL_TIMEOUT) | 503; 504 if the outcome is unknown |
+//! | [`CALL_TIMEOUT`](crate::service::gate::CALL_TIMEOUT) | 503; 504 if the outcome is unknown |
 //! | the shared limits on event streams, watches and health checks | 503 |
 //! | [`STATUS_TIMEOUT`] | the member is shown without a status |
 //! | [`LOG_ENTRIES_MAX`], [`LOG_BYTES_MAX`] | older entries are omitted |

@@ -5,13 +5,13 @@
 //! |---|---|
 //! | this module | the router and the shared state |
 //! | `connection`, `limits` | accepting connections, and the limits on them |
-//! | `access`, `health_checks` | authentication, and the limit on requests that need none |
+//! | `access` | authentication |
 //! | `parameters`, `body`, `stream` | query parameters, and request and response bodies |
 //! | `routes::keys` | `/v1/kv/KEY` |
 //! | `routes::{ranges, watches, transactions, sessions, leases, times}` | the other routes under `/v1/` |
-//! | `routes::{node, cluster, health}` | `/raft/…`, `/livez`, `/readyz` |
+//! | `routes::{node, cluster, health}` | `/raft/…`, `/livez`, `/readyz`, `/metrics` |
 //! | `routes::usage` | `/raft/top`, `/v1/folders` |
-//! | `routes::{metrics, etcd_json}` | `/metrics`; etcd's JSON gateway under `/v3/` |
+//! | `routes::etcd_json` | etcd's JSON gateway under `/v3/` |
 //! | `dashboard` | the dashboard at `/` |
 //! | `problem` | errors |
 
@@ -19,88 +19,58 @@ mod access;
 mod body;
 pub(crate) mod connection;
 mod dashboard;
-mod health_checks;
 mod limits;
 mod parameters;
 mod problem;
 pub(crate) mod routes;
 mod stream;
 
-use crate::api::diagnostics::Diagnostics;
-use crate::api::etcd::{
-    EtcdApi, JsonCalls, health_service, is_call, unknown_service, with_current_prefix, with_deadline,
-};
+use crate::api::etcd::{self, EtcdService, GrpcMetrics, JsonCalls, hold_slot, with_current_prefix, with_deadline};
 use crate::config::{ApiConfig, Configuration};
-use crate::maintenance::Downloads;
-use crate::service::caller::Caller;
-use crate::service::pipeline::Pipeline;
-use access::{Connection, Refusal};
+use crate::maintenance::Maintenance;
+use crate::maintenance::diagnostics::Diagnostics;
+use crate::service::gate::{Api, Gate, Operation, Ticket};
+use access::Connection;
 use axum::Router;
-use axum::extract::Request;
+use axum::extract::{Extension, FromRequestParts, Request, State};
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, Method, StatusCode, Uri, header};
-use axum::middleware::from_fn_with_state;
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
+use axum::routing::{MethodRouter, delete, get, post, put};
 use connection::listener::Handler;
 use connection::refusals::RefusalLog;
 use connection::unread;
 use futures_util::future::{BoxFuture, FutureExt};
 use problem::Problem;
-use raft::Changed;
-use routes::cluster;
-use routes::etcd_json;
-use routes::health;
-use routes::keys;
-use routes::leases;
-use routes::metrics;
-use routes::node;
-use routes::ranges;
-use routes::sessions;
-use routes::times;
-use routes::transactions;
-use routes::usage;
-use routes::watches;
+use routes::{cluster, etcd_json, health, keys, leases, node, ranges, sessions, times, transactions, usage, watches};
+use std::convert::Infallible;
 use std::sync::Arc;
-use tokio::sync::watch;
 use tower::Service as _;
-use transport::Credentials;
 
 pub(crate) use connection::listener::{ApiListener, ClientRules};
-pub(crate) use routes::metrics::{MetricsPage, metrics_page};
 
 /// State that the routes share.
 pub(crate) struct HttpApi {
-    caller: Arc<Caller>,
+    gate: Arc<Gate>,
     settings: ApiConfig,
     refusals: RefusalLog,
-    /// Role, term and leader of this node.
-    role: watch::Receiver<Option<Changed>>,
     diagnostics: Arc<Diagnostics>,
-    for_etcd: EtcdApi,
+    etcd: Arc<EtcdService>,
     etcd_json: JsonCalls,
 }
 
 impl HttpApi {
     pub(crate) fn new(
         config: &Configuration,
-        settings: ApiConfig,
-        pipeline: Pipeline,
-        credentials: Credentials,
-        role: watch::Receiver<Option<Changed>>,
-        downloads: Arc<Downloads>,
-        diagnostics: Arc<Diagnostics>,
+        gate: Arc<Gate>,
+        tasks: &Maintenance,
+        grpc: Option<Arc<GrpcMetrics>>,
     ) -> HttpApi {
-        let caller = Arc::new(Caller::new(pipeline, credentials, role.clone()));
-        let for_etcd = EtcdApi::new(config, settings.clone(), caller.clone(), role.clone(), downloads, &diagnostics);
-        HttpApi {
-            diagnostics,
-            caller,
-            settings,
-            refusals: RefusalLog::default(),
-            etcd_json: JsonCalls::new(for_etcd.clone()),
-            for_etcd,
-            role,
-        }
+        let etcd = Arc::new(EtcdService::new(config, gate.clone(), tasks, grpc));
+        let etcd_json = JsonCalls::new(etcd.clone());
+        let diagnostics = tasks.diagnostics.clone();
+        HttpApi { gate, settings: config.api.clone(), refusals: RefusalLog::default(), diagnostics, etcd, etcd_json }
     }
 
     /// Returns the handler for all requests. gRPC calls to etcd's services bypass the router,
@@ -110,8 +80,8 @@ impl HttpApi {
         let router = HttpApi::router(api.clone());
         Arc::new(move |connection, request| {
             with_deadline(with_current_prefix(unread::read_unread(request)), |request| {
-                if is_call(&request) {
-                    Box::pin(api.clone().serve_call(connection, request))
+                if let Some(method) = etcd::Method::of_call(&request) {
+                    Box::pin(api.clone().serve_call(method, connection, request))
                 } else {
                     route(&router, connection, request)
                 }
@@ -119,56 +89,78 @@ impl HttpApi {
         })
     }
 
-    async fn serve_call(self: Arc<Self>, connection: Arc<Connection>, request: Request) -> Response {
+    async fn serve_call(self: Arc<Self>, method: &etcd::Method, on: Arc<Connection>, request: Request) -> Response {
         let (head, body) = request.into_parts();
-        match self.admit(&connection, &head).await {
-            Ok(client) => {
-                self.for_etcd.serve(client, connection.priority.clone(), Request::from_parts(head, body)).await
-            }
-            Err(Refusal::Etcd(why)) => {
-                let source = connection.client.source.clone();
-                Box::pin(self.for_etcd.refuse(why, source, Request::from_parts(head, body))).await
-            }
-            Err(refusal @ Refusal::Problem(_)) => refusal.answer(&head),
-        }
+        let admit = || self.admit(&on, &head, Api::Grpc, method.operation);
+        let response = self.etcd.serve(method, &on.link, &head, body, admit).await;
+        self.while_valid(self.lasting_token(&on, &head, method.operation), response)
     }
 
     fn router(api: Arc<HttpApi>) -> Router {
-        let health_service = health_service().route_layer(from_fn_with_state(api.clone(), health_checks::limit));
-        let for_all = api.for_etcd.open_routes().merge(health_service);
-        let for_clients = Router::new()
-            .route("/raft/status", get(node::status))
-            .route("/raft/members", get(cluster::members))
-            .route("/raft/health", get(health::verdict))
-            .route("/raft/history", get(health::history))
-            .route("/raft/settings", get(cluster::settings))
-            .route("/raft/top", get(usage::top))
-            .route("/v1/folders", get(usage::folders))
-            .route("/raft/log", get(cluster::log))
-            .route("/raft/events", get(node::events))
-            .route("/raft/propose", post(transactions::propose))
-            .route("/metrics", get(metrics::metrics))
-            .route("/v1/kv/{*key}", get(keys::get).put(keys::put).delete(keys::delete))
-            .route("/v1/range", get(ranges::range))
-            .route("/v1/times", get(times::times))
-            .route("/v1/txn", post(transactions::transact))
-            .route("/v1/watch", get(watches::watch))
-            .route("/v1/leases", get(leases::list))
-            .route("/v1/leases/{id}", get(leases::show))
-            .route("/v1/sessions", post(sessions::open))
-            .route("/v3/{*path}", post(etcd_json::call))
-            .layer(from_fn_with_state(api.clone(), access::for_clients_only));
-        Router::new()
-            .route("/livez", get(node::is_alive))
-            .route("/readyz", get(node::is_ready))
-            .route("/", get(dashboard::page))
-            .route("/assets/{version}/{name}", get(dashboard::file))
-            .route("/openapi.json", get(openapi))
-            .merge(for_all.with_state(()))
-            .merge(for_clients)
-            .fallback(no_such_route)
-            .method_not_allowed_fallback(wrong_method)
-            .with_state(api)
+        let routes: [(&str, Operation, MethodRouter<Arc<HttpApi>>); _] = [
+            ("/livez", Operation::Probe, get(node::is_alive)),
+            ("/readyz", Operation::Probe, get(node::is_ready)),
+            ("/health", Operation::Probe, get(etcd::health::health).with_state(api.etcd.clone())),
+            ("/version", Operation::Probe, get(etcd::health::version)),
+            ("/", Operation::Probe, get(dashboard::page)),
+            ("/assets/{version}/{name}", Operation::Probe, get(dashboard::file)),
+            ("/openapi.json", Operation::Probe, get(openapi)),
+            ("/metrics", Operation::Metrics, get(node::metrics)),
+            ("/raft/status", Operation::Status, get(node::status)),
+            ("/raft/members", Operation::Status, get(cluster::members)),
+            ("/raft/health", Operation::Report, get(health::verdict)),
+            ("/raft/history", Operation::Report, get(health::history)),
+            ("/raft/settings", Operation::ShowSettings, get(cluster::settings)),
+            ("/raft/top", Operation::MeasureLoad, get(usage::top)),
+            ("/raft/log", Operation::ShowLog, get(cluster::log)),
+            ("/raft/events", Operation::Events, get(node::events)),
+            ("/raft/propose", Operation::Transaction, post(transactions::propose)),
+            ("/v1/folders", Operation::Folders, get(usage::folders)),
+            ("/v1/kv/{*key}", Operation::Get, get(keys::get)),
+            ("/v1/kv/{*key}", Operation::Put, put(keys::put)),
+            ("/v1/kv/{*key}", Operation::Delete, delete(keys::delete)),
+            ("/v1/range", Operation::Scan, get(ranges::range)),
+            ("/v1/times", Operation::Times, get(times::times)),
+            ("/v1/txn", Operation::Transaction, post(transactions::transact)),
+            ("/v1/watch", Operation::Watch, get(watches::watch)),
+            ("/v1/leases", Operation::ListLeases, get(leases::list)),
+            ("/v1/leases/{id}", Operation::ShowLease, get(leases::show)),
+            ("/v1/sessions", Operation::OpenSession, post(sessions::open)),
+        ];
+        let gate = |operation| from_fn_with_state((api.clone(), operation), pass_gate);
+        let mut router = etcd::health::service().route_layer(gate(Operation::HealthCheck)).with_state(());
+        for (path, operation, route) in routes {
+            router = router.route(path, route.route_layer(gate(operation)));
+        }
+        // The table of etcd's methods has the operations of these paths.
+        router = router.route("/v3/{*path}", post(etcd_json::call));
+        router.fallback(no_such_route).method_not_allowed_fallback(wrong_method).with_state(api)
+    }
+}
+
+/// Middleware that gets the ticket of a route, and keeps it until the response ends.
+async fn pass_gate(
+    State((api, operation)): State<(Arc<HttpApi>, Operation)>,
+    Extension(connection): Extension<Arc<Connection>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let (mut head, body) = request.into_parts();
+    let ticket = match api.admit(&connection, &head, Api::Http, operation).await {
+        Ok(ticket) => ticket,
+        Err(refusal) if etcd::is_grpc(&head.headers) => return etcd::status_of(refusal).into_http(),
+        Err(refusal) => return Problem::from(refusal).into_response(),
+    };
+    let token = api.lasting_token(&connection, &head, operation);
+    head.extensions.insert(ticket.clone());
+    hold_slot(ticket, api.while_valid(token, next.run(Request::from_parts(head, body)).await))
+}
+
+impl<S: Sync> FromRequestParts<S> for Ticket {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(head: &mut Parts, _: &S) -> Result<Ticket, Infallible> {
+        Ok(head.extensions.remove().expect("every route has passed the gate"))
     }
 }
 
@@ -183,7 +175,7 @@ async fn openapi() -> ([(HeaderName, &'static str); 1], &'static str) {
 }
 
 async fn no_such_route(uri: Uri, headers: HeaderMap) -> Response {
-    if let Some(answer) = unknown_service(uri.path(), &headers) {
+    if let Some(answer) = etcd::unknown_method(uri.path(), &headers) {
         return answer;
     }
     let detail = format!("there is nothing at {}; docs/http.md lists the routes", uri.path());

@@ -1,6 +1,7 @@
 //! Errors as `application/problem+json` (RFC 9457), with the same messages as the command line.
 
-use crate::service::sharing::limits::ShareUsedUp;
+use crate::service::gate::Refusal;
+use crate::service::records::name_of;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
@@ -51,16 +52,8 @@ impl Problem {
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail)
     }
 
-    pub(super) fn stopping() -> Problem {
-        Problem::unavailable("the node is stopping; try another node")
-    }
-
-    /// Converts a response that is not the expected reply.
-    pub(super) fn refused(response: transport::Response) -> Problem {
-        if let transport::Response::Error(error) = response {
-            return error.into();
-        }
-        // The session returned the stored response of a different kind of write.
+    /// The session has returned the stored response of a different kind of write.
+    pub(super) fn reused_key() -> Problem {
         let detail = "this Idempotency-Key belongs to another write; use a sequence number that you have not used yet";
         Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "idempotency_key_reused", detail)
     }
@@ -77,11 +70,9 @@ impl Problem {
         serde_json::to_string(&body).expect("strings and numbers are always JSON")
     }
 
-    /// Converts the problem to a gRPC status for an etcd client.
+    /// Converts a problem with a request body to a gRPC status for an etcd client.
     pub(super) fn into_status(self) -> Status {
         let code = match self.status {
-            StatusCode::UNAUTHORIZED => Code::Unauthenticated,
-            StatusCode::FORBIDDEN => Code::PermissionDenied,
             StatusCode::BAD_REQUEST => Code::InvalidArgument,
             StatusCode::PAYLOAD_TOO_LARGE => Code::ResourceExhausted,
             _ => Code::Unavailable,
@@ -96,25 +87,20 @@ impl Problem {
     }
 }
 
-impl From<ShareUsedUp> for Problem {
-    fn from(used_up: ShareUsedUp) -> Problem {
-        Problem::unavailable(used_up.to_string())
-    }
-}
-
-impl From<wire::Error> for Problem {
-    fn from(error: wire::Error) -> Problem {
-        let code = error.code();
-        let leader = error.leader.filter(|leader| !leader.client_address.is_empty());
-        if code == ErrorCode::NotLeader && leader.is_none() {
+impl From<Refusal> for Problem {
+    fn from(refusal: Refusal) -> Problem {
+        let leader = refusal.leader().filter(|leader| !leader.client_address.is_empty()).cloned();
+        let leader = leader.map(|leader| Leader { name: leader.name, client_address: leader.client_address });
+        let detail = refusal.to_string();
+        match (&refusal, refusal.code()) {
+            (Refusal::Unauthenticated(_) | Refusal::NoCredential | Refusal::InvalidLogin, _) => {
+                Problem::new(StatusCode::UNAUTHORIZED, "permission", detail)
+            }
+            (Refusal::ResponseLost, _) => Problem::new(StatusCode::GATEWAY_TIMEOUT, "answer_lost", detail),
+            (Refusal::ShareUsedUp(_), _) => Problem::unavailable(detail),
             // 421 would send the client elsewhere, and there is no address to send it to.
-            return Problem::unavailable(error.message);
-        }
-        Problem {
-            status: status_of(code),
-            code: code.as_str_name().trim_start_matches("ERROR_CODE_").to_ascii_lowercase(),
-            detail: error.message,
-            leader: leader.map(|leader| Leader { name: leader.name, client_address: leader.client_address }),
+            (_, ErrorCode::NotLeader) if leader.is_none() => Problem::unavailable(detail),
+            (_, code) => Problem { status: status_of(code), code: name_of(code), detail, leader },
         }
     }
 }
@@ -160,7 +146,12 @@ mod tests {
     fn a_follower_names_the_leader_or_is_unavailable() {
         let error = |leader| {
             let message = "this node is not the leader".to_owned();
-            wire::Error { code: ErrorCode::NotLeader.into(), message, leader, ..wire::Error::default() }
+            Refusal::Coded(Box::new(wire::Error {
+                code: ErrorCode::NotLeader.into(),
+                message,
+                leader,
+                ..wire::Error::default()
+            }))
         };
         let leader = wire::Member { name: "n2".into(), client_address: "h:1".into(), ..wire::Member::default() };
         let problem = Problem::from(error(Some(leader)));

@@ -68,7 +68,7 @@ async fn make_checkpoints(auditor: &Auditor) {
         if let Err(cause) = &made
             && !is_failing
         {
-            tracing::warn!(cause = cause.message, "cannot create a checkpoint; retrying");
+            tracing::warn!(%cause, "cannot create a checkpoint; retrying");
         }
         is_failing = made.is_err();
     }

@@ -35,10 +35,10 @@ impl audit::Auditor for Auditor {
     }
 
     fn applied(&self, index: LogIndex) -> impl Future<Output = ()> + Send {
-        self.peers.caller.node().applied.reached(index)
+        self.peers.executor.node.applied.reached(index)
     }
 
     async fn is_full(&self) -> bool {
-        self.peers.caller.node().reporter.ask_driver().await.is_some_and(|status| status.is_full)
+        self.peers.executor.node.reporter.ask_driver().await.is_some_and(|status| status.is_full)
     }
 }

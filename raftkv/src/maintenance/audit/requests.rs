@@ -5,7 +5,7 @@
 //! to read the key that was written.
 
 use super::Auditor;
-use crate::maintenance::access::check_root;
+use crate::service::gate::{Operation, Principal, Ticket};
 use bytes::Bytes;
 use proof::tree::Subtrees;
 use proof::{Checkpoint, SignedVote};
@@ -13,39 +13,36 @@ use prost::Message;
 use replica::internal::Maintainer;
 use replica::internal::access::Requester;
 use replica::internal::audit::{self, WAIT_TIMEOUT, is_sealed, read, read_log, settings, unsealed};
-use replica::internal::requests::{ReadLevel, Refused, error};
+use replica::internal::gate::Refusal;
+use replica::internal::requests::ReadLevel;
 use std::sync::Arc;
 use tokio::time::timeout;
 use transport::proto::admin::{self as wire, audit_request::Kind};
 use transport::proto::client::ErrorCode;
-use transport::{Identity, Subject};
 
 /// The maximum number of key sets in one reply.
 const KEY_SETS_MAX: usize = 64;
 
 pub(in crate::maintenance) async fn answer(
     auditor: Arc<Auditor>,
-    client: &Identity,
+    ticket: &Ticket,
     request: Kind,
-) -> Result<Vec<u8>, Refused> {
-    if matches!(request, Kind::PublicKey(_) | Kind::Cosign(_) | Kind::Endorse(_)) {
-        auditor.peers.member(client)?;
-    }
+) -> Result<Vec<u8>, Refusal> {
     let wrapped = |bytes: Bytes| wire::AuditBytes { bytes }.encode_to_vec();
     Ok(match request {
         Kind::KeySets(first) => key_sets(&auditor, first).await?.encode_to_vec(),
         Kind::Report(query) => report(&auditor, query).await?.encode_to_vec(),
         Kind::Consistency(sizes) => wrapped(consistency_proof(&auditor, sizes).await?),
-        Kind::Attest(request) => wrapped(receipt(&auditor, client, request).await?),
-        Kind::Enable(interval_ms) => set_auditing(&auditor, client, Some(interval_ms)).await.map(|()| Vec::new())?,
-        Kind::Disable(_) => set_auditing(&auditor, client, None).await.map(|()| Vec::new())?,
+        Kind::Attest(request) => wrapped(receipt(&auditor, ticket, request).await?),
+        Kind::Enable(interval_ms) => set_auditing(&auditor, Some(interval_ms)).await.map(|()| Vec::new())?,
+        Kind::Disable(_) => set_auditing(&auditor, None).await.map(|()| Vec::new())?,
         Kind::PublicKey(_) => audit::public_key(&*auditor).await?.encode_to_vec(),
         Kind::Cosign(request) => audit::cosign(&*auditor, request).await?.encode_to_vec(),
         Kind::Endorse(request) => audit::endorse(&*auditor, request).await?.encode_to_vec(),
     })
 }
 
-async fn key_sets(auditor: &Auditor, first: u64) -> Result<wire::KeySets, Refused> {
+async fn key_sets(auditor: &Auditor, first: u64) -> Result<wire::KeySets, Refusal> {
     let (cluster, on) = (auditor.audit.key.cluster().to_owned(), settings(auditor).await?.is_some());
     read(auditor, move |reader| {
         let mut reply = wire::KeySets { cluster, on, total: 0, sets: Vec::new() };
@@ -60,7 +57,7 @@ async fn key_sets(auditor: &Auditor, first: u64) -> Result<wire::KeySets, Refuse
     .await
 }
 
-async fn report(auditor: &Auditor, query: wire::AuditQuery) -> Result<wire::AuditReport, Refused> {
+async fn report(auditor: &Auditor, query: wire::AuditQuery) -> Result<wire::AuditReport, Refusal> {
     // A node without a leader still responds, because it may hold the evidence.
     let caught_up = timeout(WAIT_TIMEOUT / 2, auditor.peers.service().readable(ReadLevel::Linearizable, None)).await;
     let (votes_version, votes) = auditor.audit.votes.unless_known(query.votes_version);
@@ -84,7 +81,7 @@ async fn report(auditor: &Auditor, query: wire::AuditQuery) -> Result<wire::Audi
     .await
 }
 
-async fn consistency_proof(auditor: &Auditor, wire::TreeSizes { old, new }: wire::TreeSizes) -> Result<Bytes, Refused> {
+async fn consistency_proof(auditor: &Auditor, wire::TreeSizes { old, new }: wire::TreeSizes) -> Result<Bytes, Refusal> {
     let proof = read_log(auditor, move |log| {
         (is_sealed(old, new) && is_sealed(new, log.sealed())).then(|| log.consistency_proof(old, new)).transpose()
     });
@@ -92,13 +89,13 @@ async fn consistency_proof(auditor: &Auditor, wire::TreeSizes { old, new }: wire
 }
 
 /// Returns the text of a receipt, or empty bytes if the key does not exist.
-async fn receipt(auditor: &Auditor, client: &Identity, request: wire::Attest) -> Result<Bytes, Refused> {
-    let full = |_| error(ErrorCode::Unavailable, "too many receipt requests are in progress");
+async fn receipt(auditor: &Auditor, ticket: &Ticket, request: wire::Attest) -> Result<Bytes, Refusal> {
+    let full = |_| Refusal::new(ErrorCode::Unavailable, "too many receipt requests are in progress");
     let _receipt_permit = auditor.audit.receipts.try_acquire().map_err(full)?;
-    let requester = match &client.subject {
-        Subject::Client(user) => Requester::User(user),
-        Subject::Node(_) => auditor.peers.member(client).map(|_| Requester::Node)?,
-    };
+    // A member may have every receipt, just as it may have a snapshot.
+    let is_member =
+        matches!(ticket.caller().principal, Principal::Member(_)) && ticket.admitted.would_permit(Operation::SignAudit);
+    let requester = if is_member { Requester::Node } else { ticket.admitted.requester() };
     let attest_permit = auditor.audit.attesting.acquire().await;
     let Some(pending) = audit::attest(auditor, requester, request).await? else { return Ok(Bytes::new()) };
     drop(attest_permit);
@@ -106,10 +103,7 @@ async fn receipt(auditor: &Auditor, client: &Identity, request: wire::Attest) ->
     Ok(audit::receipt(auditor, pending).await?.to_string().into())
 }
 
-async fn set_auditing(auditor: &Auditor, client: &Identity, interval_ms: Option<u64>) -> Result<(), Refused> {
-    let service = auditor.peers.service();
-    service.readable(ReadLevel::Linearizable, None).await?;
-    check_root(auditor.peers.caller.pipeline(), client)?;
+async fn set_auditing(auditor: &Auditor, interval_ms: Option<u64>) -> Result<(), Refusal> {
     audit::set_auditing(auditor, interval_ms, Bytes::copy_from_slice(&rand::random::<[u8; 32]>())).await?;
     auditor.audit.checkpoint_requested.notify_one();
     Ok(())

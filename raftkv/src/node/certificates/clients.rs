@@ -4,11 +4,11 @@ use crate::node::access_log::AccessLog;
 use futures_util::future::{BoxFuture, FutureExt, pending};
 use parking_lot::Mutex;
 use pki::internal::revocation::ClientCertificate;
+use protocol::internal::Source;
 use protocol::internal::formats::unix_seconds;
 use protocol::internal::operations as wire;
 use replica::internal::shared_state::SharedState;
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::SystemTime;
 use storage::internal::Restrictions;
@@ -60,9 +60,11 @@ impl ClientCertificates {
     }
 
     /// Records a connection. The returned future ends with a reason once its certificate is revoked.
-    pub(crate) fn until_revoked(&self, der: &[u8], address: Option<SocketAddr>) -> BoxFuture<'static, String> {
+    pub(crate) fn until_revoked(&self, der: &[u8], source: &Source) -> BoxFuture<'static, String> {
         let Some(certificate) = ClientCertificate::parse(der) else { return pending().boxed() };
         self.remember(certificate.clone());
+        source.attach(certificate.clone());
+        let address = source.address();
         let (mut rules, access_log) = (self.rules.subscribe(), self.access_log.clone());
         Box::pin(async move {
             loop {
@@ -76,6 +78,11 @@ impl ClientCertificates {
                 }
             }
         })
+    }
+
+    /// Returns the reason if the certificate of an open connection is revoked.
+    pub(crate) fn revocation(&self, source: &Source) -> Option<String> {
+        Rules::of(&self.shared).refusal(source.attachment()?)
     }
 
     pub(crate) fn list(&self) -> wire::ClientCertificates {

@@ -8,7 +8,7 @@ mod report;
 pub(crate) use history::{Assessment, History};
 
 use crate::metrics::Metrics;
-use crate::service::pipeline::Pipeline;
+use crate::service::local_node::LocalNode;
 use parking_lot::Mutex;
 use protocol::internal::health::{Kind, Level};
 use replica::internal::marker::Marker;
@@ -28,7 +28,7 @@ pub(crate) struct Health {
     /// Why this node cannot connect to the peer port of the leader.
     pub(crate) leader_link_error: Mutex<Option<String>>,
     metrics: Arc<Metrics>,
-    pipeline: Pipeline,
+    node: Arc<LocalNode>,
     commits: Mutex<Commits>,
     /// When the latest backup was stored, in seconds since 1970.
     last_backup: Mutex<Option<u64>>,
@@ -38,7 +38,7 @@ pub(crate) struct Health {
 }
 
 impl Health {
-    pub(crate) fn new(pipeline: Pipeline, metrics: Arc<Metrics>, data_dir: Arc<dyn Disk>) -> Health {
+    pub(crate) fn new(node: Arc<LocalNode>, metrics: Arc<Metrics>, data_dir: Arc<dyn Disk>) -> Health {
         let backup_marker = Marker::new(data_dir, "last-backup");
         // The other members know the time too, so an unreadable file does no harm.
         let last_backup = backup_marker.read().ok().flatten().and_then(|text| text.trim().parse().ok());
@@ -47,7 +47,7 @@ impl Health {
             forwarding_error: Mutex::default(),
             leader_link_error: Mutex::default(),
             metrics,
-            pipeline,
+            node,
             commits: Mutex::default(),
             last_backup: Mutex::new(last_backup),
             backup_marker,

@@ -61,7 +61,7 @@ impl Commits {
 impl Health {
     /// Returns the report, or `None` if the node is stopping.
     pub(crate) async fn report(&self) -> Option<Report> {
-        let node = self.pipeline.node();
+        let node = &self.node;
         let driver = node.reporter.ask_driver().await?;
         let vitals = &self.metrics.vitals;
         let mut commits = self.commits.lock();
@@ -77,7 +77,7 @@ impl Health {
             stalled_ms: commits.stalled_ms(peer.id),
         };
         let (disk, (snapshot_attempts, snapshot_error)) = (vitals.disk.lock().clone(), vitals.snapshots());
-        let (write_buckets, read_buckets) = self.pipeline.times().buckets();
+        let (write_buckets, read_buckets) = node.times.buckets();
         let restriction = node.shared.reader().restrictions().strictest();
         let measured = *vitals.of_driver.lock();
         Some(Report {
@@ -96,7 +96,7 @@ impl Health {
             restriction_cause: restriction.map(|restriction| explain(restriction).0.to_owned()),
             restriction_advice: restriction.map(|restriction| explain(restriction).1.to_owned()),
             holds_leases: node.shared.reader().restrictions().holds_leases(),
-            access_log_error: self.pipeline.access_log().error(),
+            access_log_error: node.access_log.error(),
             last_backup: self.last_backup(),
             backed_up_through: self.backed_up_through(),
             peers: driver.peers.iter().map(peer).collect(),

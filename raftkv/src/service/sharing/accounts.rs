@@ -9,8 +9,7 @@
 use parking_lot::Mutex;
 use protocol::internal::Source;
 use protocol::internal::control::{Quota, QuotaKind, Quotas};
-use protocol::internal::settings::is_quota_exceeded;
-use replica::internal::requests::Refused;
+use replica::internal::gate::Refusal;
 use replica::internal::shared_state::SharedState;
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -18,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use storage::internal::QuotaKind as StoredKind;
-use transport::proto::client::{Error, ErrorCode};
+use tokio::time::{sleep, timeout};
 
 /// Accounts without connections are kept below this number, so that a program that connects for each
 /// request keeps its rate and appears in the load.
@@ -27,9 +26,13 @@ const ACCOUNTS_KEPT: usize = 4096;
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// A user that has been idle may send the requests of this time at once.
 const BURST_TIME: Duration = Duration::from_secs(1);
+/// How long a request may wait for the rate of its user.
+const RATE_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The name and the address of an account.
 pub(super) type AccountId = (Option<Arc<str>>, Option<IpAddr>);
+/// A kind of quota, the name of its user, and its maximum.
+type UserQuota<'s> = (QuotaKind, &'s str, u64);
 
 /// The accounts of a node.
 pub(crate) struct Accounts {
@@ -53,6 +56,8 @@ struct User {
     held: Held,
     /// The time up to which the user has used up its rate.
     paid_until: Mutex<Option<Instant>>,
+    /// The requests that wait for the rate lock this in turn, and each of them holds a reference.
+    queue: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Default)]
@@ -85,22 +90,13 @@ impl Drop for Counted {
     }
 }
 
-/// The quota on the requests of one user.
-#[derive(Clone, Copy)]
-pub(crate) struct Rate<'s> {
-    user: &'s User,
-    name: &'s str,
-    per_second: u64,
-}
-
-impl Rate<'_> {
-    /// Charges a request. A request that may release a lock can overdraw the rate, so that the user's other
-    /// requests do not keep it from doing so.
-    pub(crate) fn charge(self, may_release: impl FnOnce() -> bool) -> Result<(), Refused> {
-        let (now, mut paid_until) = (Instant::now(), self.user.paid_until.lock());
-        let next = paid_until.unwrap_or(now).max(now) + Duration::from_nanos(1_000_000_000 / self.per_second.max(1));
-        if next > now + BURST_TIME && (next > now + 2 * BURST_TIME || !may_release()) {
-            return Err(QuotaKind::Rate.exceeded(self.name.as_bytes(), self.per_second));
+impl User {
+    /// Charges a request, or returns the time until the rate allows it.
+    fn pay(&self, per_second: u64, burst: Duration) -> Result<(), Duration> {
+        let (now, mut paid_until) = (Instant::now(), self.paid_until.lock());
+        let next = paid_until.unwrap_or(now).max(now) + Duration::from_nanos(1_000_000_000 / per_second.max(1));
+        if next > now + burst {
+            return Err(next - (now + burst));
         }
         *paid_until = Some(next);
         Ok(())
@@ -110,16 +106,6 @@ impl Rate<'_> {
 /// Returns the account of a client's connection.
 pub(super) fn account_of(source: Option<&Arc<Source>>) -> Option<&Arc<Account>> {
     source?.attachment().map(|connection: &Counted| &connection.account)
-}
-
-/// Counts and sometimes logs an error that a client gets, if a limit or the load has caused it.
-pub(crate) fn note_refusal(source: Option<&Arc<Source>>, error: &Error) {
-    let is_overload = protocol::ErrorReason::of(error) == Some(protocol::ErrorReason::Overloaded);
-    if (is_overload || is_quota_exceeded(error) || matches!(error.code(), ErrorCode::TooMany | ErrorCode::NoSpace))
-        && let Some((source, account)) = source.zip(account_of(source))
-    {
-        account.refuse(source, &error.message);
-    }
 }
 
 /// Counts and sometimes logs a refusal because of a limit of this node.
@@ -144,35 +130,49 @@ impl Accounts {
     }
 
     /// Counts a connection for as long as its source exists.
-    pub(crate) fn connect(&self, source: &Source) -> Result<(), Refused> {
+    pub(crate) fn connect(&self, source: &Source) -> Result<(), Refusal> {
         let account = self.account((source.name().cloned(), source.address().map(|address| address.ip())));
         // Root must be able to connect in order to change the quota.
         let is_root =
             source.name().is_some_and(|name| self.state.is_guarded() && self.state.reader().access().is_root(name));
         let quota = self.quota(QuotaKind::Connections, source).filter(|_| !is_root);
         let counted = count(&account, |held| &held.connections, quota);
-        counted.map(|counted| source.attach(counted)).inspect_err(|refused| account.refuse(source, &refused.message))
+        counted
+            .map(|counted| source.attach(counted))
+            .inspect_err(|refused| account.refuse(source, &refused.to_string()))
     }
 
     /// Counts a watch.
-    pub(crate) fn watch(&self, source: Option<&Arc<Source>>) -> Result<Option<Counted>, Refused> {
+    pub(crate) fn watch(&self, source: Option<&Arc<Source>>) -> Result<Option<Counted>, Refusal> {
         let Some((source, account)) = source.zip(account_of(source)) else { return Ok(None) };
         count(account, |held| &held.watches, self.quota(QuotaKind::Watches, source)).map(Some)
     }
 
-    /// Returns the quota on the rate of this caller's user, if there is one.
-    pub(crate) fn rate_of<'s>(&self, source: Option<&'s Arc<Source>>) -> Option<Rate<'s>> {
-        let (_, name, per_second) = self.quota(QuotaKind::Rate, source?)?;
-        Some(Rate { user: &account_of(source)?.user, name, per_second })
+    /// Charges a request to the rate of its user. A request that may release a lock can overdraw the rate, so
+    /// that the user's other requests do not keep it from doing so.
+    pub(crate) fn charge(&self, source: Option<&Arc<Source>>, may_overdraw: bool) -> Result<(), Refusal> {
+        let Some((user, quota @ (.., rate))) = self.rate_of(source) else { return Ok(()) };
+        let has_turn = may_overdraw || Arc::strong_count(&user.queue) == 1;
+        let burst = if may_overdraw { 2 * BURST_TIME } else { BURST_TIME };
+        if has_turn && user.pay(rate, burst).is_ok() { Ok(()) } else { Err(exceeded(quota)) }
     }
 
-    /// Charges one request to the [rate](Accounts::rate_of) of its user.
-    pub(crate) fn charge(
-        &self,
-        source: Option<&Arc<Source>>,
-        may_release: impl FnOnce() -> bool,
-    ) -> Result<(), Refused> {
-        self.rate_of(source).map_or(Ok(()), |rate| rate.charge(may_release))
+    /// Waits until the rate allows a request. It is charged only then, so a request whose client leaves costs nothing.
+    pub(crate) async fn charge_in_turn(&self, source: Option<&Arc<Source>>) -> Result<(), Refusal> {
+        let Some((user, quota @ (.., rate))) = self.rate_of(source) else { return Ok(()) };
+        let is_full = Arc::strong_count(&user.queue) as u64 > rate.saturating_mul(RATE_WAIT_MAX.as_secs());
+        let paid = async {
+            let _turn = user.queue.clone().lock_owned().await;
+            while let Some(Err(wait)) = self.rate_of(source).map(|(_, (.., rate))| user.pay(rate, BURST_TIME)) {
+                sleep(wait).await;
+            }
+        };
+        if is_full || timeout(RATE_WAIT_MAX, paid).await.is_err() { Err(exceeded(quota)) } else { Ok(()) }
+    }
+
+    fn rate_of<'s>(&self, source: Option<&'s Arc<Source>>) -> Option<(&'s User, UserQuota<'s>)> {
+        let quota = self.quota(QuotaKind::Rate, source?)?;
+        Some((&account_of(source)?.user, quota))
     }
 
     /// Lists all quotas with their use.
@@ -202,7 +202,7 @@ impl Accounts {
         self.table.lock().accounts.iter().map(|(id, account)| (id.clone(), account.clone())).collect()
     }
 
-    fn quota<'s>(&self, kind: QuotaKind, source: &'s Source) -> Option<(QuotaKind, &'s str, u64)> {
+    fn quota<'s>(&self, kind: QuotaKind, source: &'s Source) -> Option<UserQuota<'s>> {
         let name = source.name()?;
         let max = self.state.with_settings(|settings| settings.quotas.max(StoredKind(kind as u8), name.as_bytes()))?;
         Some((kind, name, max))
@@ -228,13 +228,16 @@ impl Accounts {
 fn count(
     account: &Arc<Account>,
     counter: fn(&Held) -> &AtomicU64,
-    quota: Option<(QuotaKind, &str, u64)>,
-) -> Result<Counted, Refused> {
+    quota: Option<UserQuota<'_>>,
+) -> Result<Counted, Refusal> {
     let add = |held| quota.is_none_or(|(.., max)| held < max).then_some(held + 1);
-    if let (Err(_), Some((kind, name, max))) = (counter(&account.user.held).fetch_update(Relaxed, Relaxed, add), quota)
-    {
-        return Err(kind.exceeded(name.as_bytes(), max));
+    if let (Err(_), Some(quota)) = (counter(&account.user.held).fetch_update(Relaxed, Relaxed, add), quota) {
+        return Err(exceeded(quota));
     }
     counter(&account.held).fetch_add(1, Relaxed);
     Ok(Counted { account: account.clone(), counter })
+}
+
+fn exceeded((kind, name, max): UserQuota<'_>) -> Refusal {
+    Refusal::Quota(kind.exceeded(name.as_bytes(), max))
 }

@@ -45,6 +45,8 @@ pub(crate) struct SharedLimits {
     /// The scans that hold all their key-value pairs in memory.
     pub(crate) sorted_scans: Arc<SharedLimit>,
     pub(crate) logins: Arc<SharedLimit>,
+    /// The requests that read the log, the metrics or the audit tree, or that test the links.
+    pub(crate) inspections: Arc<SharedLimit>,
     /// The last of the slots for etcd calls. The others go to whoever asks first, which costs less.
     pub(crate) last_calls: Arc<SharedLimit>,
 }
@@ -149,6 +151,7 @@ impl SharedLimits {
             scans: brief("scans", "scans", memory.plan.scans),
             sorted_scans: brief("sorted_scans", "scans that are not sorted by key", memory.plan.sorted_scans),
             logins: brief("logins", "logins", 2048),
+            inspections: brief("inspections", "inspections", memory.plan.scans),
             last_calls: brief("last_calls", "additional etcd calls", 4096),
         }
     }
@@ -166,7 +169,7 @@ impl SharedLimits {
             &self.health_checks,
             &self.last_calls,
         ];
-        let brief = [&self.scans, &self.sorted_scans, &self.logins];
+        let brief = [&self.scans, &self.sorted_scans, &self.logins, &self.inspections];
         lasting.map(|limit| limit.usage(false)).into_iter().chain(brief.map(|limit| limit.usage(true))).collect()
     }
 }

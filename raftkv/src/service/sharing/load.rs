@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use protocol::internal::Source;
 use protocol::internal::operations::{CallerLoad, Load, PrefixLoad};
+use replica::internal::gate::{Intent, Repeat};
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -34,13 +35,6 @@ pub(crate) struct LoadMeter {
     last: tokio::sync::Mutex<Option<(Instant, Load)>>,
 }
 
-/// What is counted of a request.
-pub(crate) struct Traffic<'a> {
-    key: Option<&'a [u8]>,
-    is_write: bool,
-    bytes: usize,
-}
-
 /// Counts the responses to one request.
 pub(crate) struct Tally {
     account: Arc<Account>,
@@ -59,13 +53,9 @@ impl Drop for Measuring<'_> {
 
 impl LoadMeter {
     /// Counts a request if a measurement is in progress.
-    pub(crate) fn count<'a>(
-        &self,
-        source: Option<&Arc<Source>>,
-        traffic: impl FnOnce() -> Traffic<'a>,
-    ) -> Option<Box<Tally>> {
+    pub(crate) fn count(&self, source: Option<&Arc<Source>>, intent: Intent<'_>) -> Option<Box<Tally>> {
         let account = account_of(source.filter(|_| self.is_measuring.load(Relaxed)))?.clone();
-        let Traffic { key, is_write, bytes } = traffic();
+        let (key, bytes) = key_and_bytes(intent);
         account.requests.fetch_add(1, Relaxed);
         account.bytes_in.fetch_add(bytes as u64, Relaxed);
         let prefix = key.map(|key| Bytes::copy_from_slice(prefix_of(key)));
@@ -77,7 +67,7 @@ impl LoadMeter {
                 prefixes.extend(all.drain(PREFIXES_MAX / 2..));
             }
             let load = prefixes.entry(prefix.clone()).or_default();
-            *(if is_write { &mut load.writes } else { &mut load.reads }) += 1;
+            *(if intent.row().repeat != Repeat::Read { &mut load.writes } else { &mut load.reads }) += 1;
             load.bytes += bytes as u64;
         }
         Some(Box::new(Tally { account, prefix, prefixes: self.prefixes.clone() }))
@@ -145,27 +135,22 @@ impl Tally {
     }
 }
 
-impl<'a> Traffic<'a> {
-    pub(crate) fn of(request: &'a Request) -> Traffic<'a> {
-        #[expect(clippy::wildcard_enum_match_arm, reason = "the other requests have no keys or values")]
-        let (key, bytes) = match request {
-            Request::Get(get) => return Traffic::of_read(&get.key),
-            Request::Put(put) => (Some(&put.key[..]), put.encoded_len()),
-            Request::Delete(delete) => (start_of(delete.range.as_ref()), delete.encoded_len()),
-            Request::Transaction(it) => (it.transaction.as_ref().and_then(first_key), it.encoded_len()),
-            _ => (None, 0),
-        };
-        Traffic { key, is_write: request.is_write(), bytes }
-    }
-
-    pub(crate) fn without_key(bytes: usize) -> Traffic<'a> {
-        Traffic { key: None, is_write: false, bytes }
-    }
-
-    /// Describes a get, a scan or a watch that begins at this key.
-    pub(crate) fn of_read(key: &'a [u8]) -> Traffic<'a> {
-        Traffic { key: Some(key), is_write: false, bytes: key.len() }
-    }
+/// Returns the first key of a request, and the size of its keys and values.
+fn key_and_bytes(intent: Intent<'_>) -> (Option<&[u8]>, usize) {
+    let key = match intent {
+        Intent::Request(Request::Put(put)) => return (Some(&put.key), put.encoded_len()),
+        Intent::Request(Request::Delete(delete)) => return (start_of(delete.range.as_ref()), delete.encoded_len()),
+        Intent::Request(Request::Transaction(it)) => {
+            return (it.transaction.as_ref().and_then(first_key), it.encoded_len());
+        }
+        Intent::Get(get) | Intent::Request(Request::Get(get)) => &get.key[..],
+        Intent::Scan(scan) => start_of(scan.range.as_ref()).unwrap_or_default(),
+        Intent::Watch(watch) => start_of(watch.range.as_ref()).unwrap_or_default(),
+        Intent::Route(_) | Intent::Request(_) | Intent::Admin(_) | Intent::Control(_) | Intent::Operate(_) => {
+            return (None, 0);
+        }
+    };
+    (Some(key), key.len())
 }
 
 fn start_of(range: Option<&wire::KeyRange>) -> Option<&[u8]> {

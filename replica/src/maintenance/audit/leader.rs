@@ -6,7 +6,7 @@
 use super::signing::{cosign, endorse, public_key};
 use super::{Auditor, WAIT_TIMEOUT, change_settings, propose, read_log, settings, unavailable};
 use crate::consensus::driver::AuditEdit;
-use crate::serving::requests::{Refused, error};
+use crate::serving::refusal::Refusal;
 use crate::serving::runtime::timeout;
 use crate::serving::service::ServiceHost;
 use bytes::Bytes;
@@ -31,10 +31,10 @@ const ENDORSED_SETS_MAX: u64 = 16;
 ///
 /// # Errors
 /// When the interval is out of range, a member provides no key, or the change is refused.
-pub async fn set_auditing(auditor: &impl Auditor, interval_ms: Option<u64>, secret: Bytes) -> Result<(), Refused> {
+pub async fn set_auditing(auditor: &impl Auditor, interval_ms: Option<u64>, secret: Bytes) -> Result<(), Refusal> {
     if interval_ms.is_some_and(|ms| !(INTERVAL_MIN..=INTERVAL_MAX).contains(&Duration::from_millis(ms))) {
         let message = format!("the checkpoint interval must be from {INTERVAL_MIN:?} to {INTERVAL_MAX:?}");
-        return Err(error(ErrorCode::Invalid, message));
+        return Err(Refusal::new(ErrorCode::Invalid, message));
     }
     if settings(auditor).await?.and_then(|settings| settings.interval_ms) == interval_ms {
         return Ok(());
@@ -60,7 +60,7 @@ pub async fn set_auditing(auditor: &impl Auditor, interval_ms: Option<u64>, secr
 ///
 /// # Errors
 /// When too few voters sign, or this node is not the leader.
-pub async fn checkpoint(auditor: &impl Auditor) -> Result<(), Refused> {
+pub async fn checkpoint(auditor: &impl Auditor) -> Result<(), Refusal> {
     if read_log(auditor, |log| Ok(log.has_news())).await? {
         propose(auditor, AuditRecord::Seal).await?;
     }
@@ -99,7 +99,7 @@ pub async fn checkpoint(auditor: &impl Auditor) -> Result<(), Refused> {
 ///
 /// # Errors
 /// When the change is refused.
-pub async fn commit_keys(auditor: &impl Auditor, known: &AuditSettings) -> Result<(), Refused> {
+pub async fn commit_keys(auditor: &impl Auditor, known: &AuditSettings) -> Result<(), Refusal> {
     let keys = public_keys(auditor).await.into_iter().filter_map(|(_, key)| key.ok());
     let new: Vec<MemberKey> = keys.filter(|it| known.key_of(NodeId(it.node)) != Some(&it.key)).collect();
     if !new.is_empty() {
@@ -122,11 +122,11 @@ pub async fn endorse_key_sets(auditor: &impl Auditor) {
     let numbers = unendorsed.await.unwrap_or_default();
     let endorsed = join_all(numbers.into_iter().map(|number| endorse_key_set(auditor, number))).await;
     for refused in endorsed.into_iter().filter_map(Result::err) {
-        tracing::debug!(cause = refused.message, "a key set is not endorsed yet");
+        tracing::debug!(cause = %refused, "a key set is not endorsed yet");
     }
 }
 
-async fn endorse_key_set(auditor: &impl Auditor, number: u64) -> Result<(), Refused> {
+async fn endorse_key_set(auditor: &impl Auditor, number: u64) -> Result<(), Refusal> {
     let (before, next) = read_log(auditor, move |log| Ok((log.key_set(number - 1)?, log.key_set(number)?))).await?;
     let request = sign_request(auditor, number);
     let settings = settings(auditor).await?.ok_or_else(|| unavailable("auditing is off"))?;
@@ -172,11 +172,11 @@ async fn ask<Reply: Message + Default>(
     auditor: &impl Auditor,
     node: u64,
     kind: Kind,
-    own: impl Future<Output = Result<Reply, Refused>>,
+    own: impl Future<Output = Result<Reply, Refusal>>,
 ) -> Result<Reply, String> {
     let members = auditor.host().members();
     if node == members.own().0 {
-        return own.await.map_err(|refused| refused.message);
+        return own.await.map_err(|refused| refused.to_string());
     }
     let member = members.view().members.get(&NodeId(node)).cloned().ok_or("it is not a member")?;
     let request = request::Kind::Audit(wire::AuditRequest { kind: Some(kind) });

@@ -20,7 +20,8 @@ pub use signing::{cosign, endorse, is_sealed, public_key, unsealed};
 
 use super::Maintainer;
 use crate::consensus::driver::{AuditEdit, AuditRefusal, ChangeRefusal, Input};
-use crate::serving::requests::{Refused, change_refused, error};
+use crate::serving::refusal::Refusal;
+use crate::serving::requests::change_refused;
 use crate::serving::runtime::{Runtime, timeout};
 use crate::serving::service::{ServiceHost, read_failed};
 use futures_channel::oneshot;
@@ -62,10 +63,10 @@ type EngineOf<A> = <<<A as Auditor>::Node as Maintainer>::Host as ServiceHost>::
 pub async fn read<A: Auditor, T: Send + 'static>(
     auditor: &A,
     work: impl FnOnce(&StateReader<EngineOf<A>>) -> Result<T, ReadError> + Send + 'static,
-) -> Result<T, Refused> {
+) -> Result<T, Refusal> {
     let host = auditor.host();
     let reader = host.state().reader();
-    host.blocking(move || work(&reader)).await.map_err(|cause| read_failed(host, cause))
+    host.blocking(move || work(&reader)).await.map_err(|cause| read_failed(host, cause).into())
 }
 
 /// Reads from the audit tree on a thread that may block on the disk.
@@ -75,7 +76,7 @@ pub async fn read<A: Auditor, T: Send + 'static>(
 pub async fn read_log<A: Auditor, T: Send + 'static>(
     auditor: &A,
     work: impl FnOnce(&AuditLog<'_, EngineOf<A>>) -> Result<T, ReadError> + Send + 'static,
-) -> Result<T, Refused> {
+) -> Result<T, Refusal> {
     let found = read(auditor, |reader| reader.audit_log()?.map(|log| work(&log)).transpose()).await?;
     found.ok_or_else(|| unavailable("this node has not yet learned that auditing is enabled"))
 }
@@ -84,19 +85,19 @@ pub async fn read_log<A: Auditor, T: Send + 'static>(
 ///
 /// # Errors
 /// When the read fails.
-pub async fn settings(auditor: &impl Auditor) -> Result<Option<AuditSettings>, Refused> {
+pub async fn settings(auditor: &impl Auditor) -> Result<Option<AuditSettings>, Refusal> {
     let membership = read(auditor, StateReader::changed_membership).await?;
     Ok(membership.as_ref().and_then(AuditSettings::of).filter(AuditSettings::is_on))
 }
 
-async fn wait_until_applied(auditor: &impl Auditor, index: LogIndex) -> Result<(), Refused> {
+async fn wait_until_applied(auditor: &impl Auditor, index: LogIndex) -> Result<(), Refusal> {
     let applied = timeout(auditor.host(), WAIT_TIMEOUT, auditor.applied(index)).await;
     applied.ok_or_else(|| unavailable(format!("entry {index} was not applied in time")))
 }
 
 /// Proposes a record, and waits until its index is applied. The entry at that index may come from
 /// another leader, so the caller must check the state.
-async fn propose(auditor: &impl Auditor, record: AuditRecord<'_>) -> Result<LogIndex, Refused> {
+async fn propose(auditor: &impl Auditor, record: AuditRecord<'_>) -> Result<LogIndex, Refusal> {
     let (answer, proposed) = oneshot::channel();
     let waiter = Box::new(move |position| {
         // The caller may have stopped waiting.
@@ -109,7 +110,7 @@ async fn propose(auditor: &impl Auditor, record: AuditRecord<'_>) -> Result<LogI
 }
 
 /// Changes the audit settings in the membership, and waits until the change is applied.
-async fn change_settings(auditor: &impl Auditor, edit: AuditEdit) -> Result<(), Refused> {
+async fn change_settings(auditor: &impl Auditor, edit: AuditEdit) -> Result<(), Refusal> {
     let (answer, changed) = oneshot::channel();
     // The caller may have stopped waiting.
     let waiter = Box::new(move |outcome| drop(answer.send(outcome)));
@@ -117,11 +118,11 @@ async fn change_settings(auditor: &impl Auditor, edit: AuditEdit) -> Result<(), 
     let report = changed.await.unwrap_or(Err(AuditRefusal::Change(ChangeRefusal::Stopping)));
     let report = report.map_err(|refusal| match refusal {
         AuditRefusal::FormatPending(pending) => unavailable(pending.to_string()),
-        AuditRefusal::Change(refusal) => change_refused(&refusal, auditor.host().members()),
+        AuditRefusal::Change(refusal) => change_refused(&refusal, auditor.host().members()).into(),
     })?;
     wait_until_applied(auditor, report.index.unwrap_or_default()).await
 }
 
-fn unavailable(message: impl Into<String>) -> Refused {
-    error(ErrorCode::Unavailable, message)
+fn unavailable(message: impl Into<String>) -> Refusal {
+    Refusal::new(ErrorCode::Unavailable, message)
 }

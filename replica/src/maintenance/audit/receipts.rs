@@ -3,7 +3,8 @@
 use super::{Auditor, WAIT_TIMEOUT, propose, read, read_log, settings, unavailable};
 use crate::maintenance::Maintainer;
 use crate::serving::access::Requester;
-use crate::serving::requests::{ReadLevel, Refused, check_asked, error};
+use crate::serving::refusal::Refusal;
+use crate::serving::requests::{ReadLevel, check_asked};
 use crate::serving::runtime::{Runtime, timeout};
 use crate::serving::service::{ServiceHost, read_failed};
 use proof::{Attestation, Receipt};
@@ -23,7 +24,7 @@ pub async fn attest(
     auditor: &impl Auditor,
     requester: Requester<'_>,
     request: Attest,
-) -> Result<Option<PendingReceipt>, Refused> {
+) -> Result<Option<PendingReceipt>, Refusal> {
     let Attest { key, revision } = request;
     let service = auditor.node().service();
     let state = auditor.host().state();
@@ -37,12 +38,12 @@ pub async fn attest(
     let may_read = |access: &Access, user: &str| access.may_use(user, Right::Read, &key);
     service.permissions(requester).check(&state.reader(), may_read)?;
     if settings(auditor).await?.is_none() {
-        return Err(error(ErrorCode::Invalid, "auditing is off; enable it with `raftkv-cli audit enable`"));
+        return Err(Refusal::new(ErrorCode::Invalid, "auditing is off; enable it with `raftkv-cli audit enable`"));
     }
     let found = found.map_err(|cause| read_failed(auditor.host(), cause))?;
     let Some(written) = found.map(|pair| pair.mod_revision) else { return Ok(None) };
     if auditor.is_full().await {
-        return Err(error(ErrorCode::NoSpace, "the store is full, and a receipt needs additional space"));
+        return Err(Refusal::new(ErrorCode::NoSpace, "the store is full, and a receipt needs additional space"));
     }
     let index = propose(auditor, AuditRecord::Attest { key: &key, revision }).await?;
     let is_asked_for = |pending: &PendingReceipt| {
@@ -56,7 +57,7 @@ pub async fn attest(
 ///
 /// # Errors
 /// When no such checkpoint is signed in time.
-pub async fn receipt(auditor: &impl Auditor, pending: PendingReceipt) -> Result<Receipt, Refused> {
+pub async fn receipt(auditor: &impl Auditor, pending: PendingReceipt) -> Result<Receipt, Refusal> {
     let host = auditor.host();
     let signed = async {
         loop {

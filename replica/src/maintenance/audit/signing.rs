@@ -2,7 +2,7 @@
 //! has sent the request.
 
 use super::{Auditor, read_log, unavailable, wait_until_applied};
-use crate::serving::requests::Refused;
+use crate::serving::refusal::Refusal;
 use crate::serving::runtime::Runtime;
 use crate::serving::service::ServiceHost;
 use proof::tree::{BLOCK_LEAVES, Subtrees};
@@ -18,7 +18,7 @@ pub fn is_sealed(size: u64, sealed: u64) -> bool {
 
 /// The error for a size that is not [sealed](is_sealed).
 #[must_use]
-pub fn unsealed(size: u64) -> Refused {
+pub fn unsealed(size: u64) -> Refusal {
     unavailable(format!("this node has no checkpoint with a tree of size {size}"))
 }
 
@@ -26,7 +26,7 @@ pub fn unsealed(size: u64) -> Refused {
 ///
 /// # Errors
 /// When a new key cannot be stored.
-pub async fn public_key(auditor: &impl Auditor) -> Result<AuditBytes, Refused> {
+pub async fn public_key(auditor: &impl Auditor) -> Result<AuditBytes, Refusal> {
     let key = auditor.key().clone();
     let bytes = auditor.host().blocking(move || key.existing_or_new().map(SigningKey::public_key)).await;
     Ok(AuditBytes { bytes: bytes.map_err(|cause| unavailable(format!("its signing key cannot be written: {cause}")))? })
@@ -37,7 +37,7 @@ pub async fn public_key(auditor: &impl Auditor) -> Result<AuditBytes, Refused> {
 ///
 /// # Errors
 /// When this node has no such tree, or no key.
-pub async fn cosign(auditor: &impl Auditor, request: SignRequest) -> Result<Cosignature, Refused> {
+pub async fn cosign(auditor: &impl Auditor, request: SignRequest) -> Result<Cosignature, Refusal> {
     wait_until_applied(auditor, LogIndex(request.index)).await?;
     let size = request.number;
     let root = read_log(auditor, move |log| is_sealed(size, log.sealed()).then(|| log.root(size)).transpose());
@@ -54,7 +54,7 @@ pub async fn cosign(auditor: &impl Auditor, request: SignRequest) -> Result<Cosi
 ///
 /// # Errors
 /// When this node has no such key set, or no key.
-pub async fn endorse(auditor: &impl Auditor, request: SignRequest) -> Result<AuditBytes, Refused> {
+pub async fn endorse(auditor: &impl Auditor, request: SignRequest) -> Result<AuditBytes, Refusal> {
     wait_until_applied(auditor, LogIndex(request.index)).await?;
     let number = request.number;
     let sets = read_log(auditor, move |log| {
@@ -64,6 +64,6 @@ pub async fn endorse(auditor: &impl Auditor, request: SignRequest) -> Result<Aud
     Ok(AuditBytes { bytes: before.endorse(auditor.key().cluster(), &next, own_key(auditor)?) })
 }
 
-fn own_key(auditor: &impl Auditor) -> Result<&SigningKey, Refused> {
+fn own_key(auditor: &impl Auditor) -> Result<&SigningKey, Refusal> {
     auditor.key().existing().ok_or_else(|| unavailable("this node has no signing key"))
 }

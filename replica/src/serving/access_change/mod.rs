@@ -29,7 +29,7 @@ pub(crate) fn begin<H: ServiceHost>(
 ) {
     let session = match session_call(request.session.as_ref()) {
         Ok(session) => session,
-        Err(error) => return answer.send(Response::Error(*error)),
+        Err(error) => return answer.refuse(error),
     };
     let mut change = AccessRequest { host: host.clone(), limits, sender, request, session, answer };
     let Some(password) = change.password().and_then(Option::take) else { return change.execute() };
@@ -38,7 +38,7 @@ pub(crate) fn begin<H: ServiceHost>(
             *change.password().expect("the request had a password") = Some(hash);
             change.execute();
         }
-        Err(refused) => change.answer.send(Response::Error(*refused)),
+        Err(refused) => change.answer.refuse(refused),
     });
 }
 
@@ -65,8 +65,10 @@ impl<H: ServiceHost, A: Answer> AccessRequest<H, A> {
     /// Waits for the newest users and roles, and proposes the change.
     fn execute(self) {
         self.host.clone().submit(Input::Read(Box::new(move |allowed| {
-            let change = allowed.map_err(|refusal| Box::new(Response::Error(*read_refused(&*self.host, refusal))));
-            match change.and_then(|()| self.change()) {
+            if let Err(refusal) = allowed {
+                return self.answer.refuse(read_refused(&*self.host, refusal));
+            }
+            match self.change() {
                 Ok(change) => self.propose(change),
                 Err(response) => self.respond(*response),
             }
@@ -98,7 +100,7 @@ impl<H: ServiceHost, A: Answer> AccessRequest<H, A> {
         let revoked_at = (!keeps_certificates).then(|| self.host.wall_clock_ms() / 1000);
         let credentials = match Credentials::of(user, revoked_at, &self.host.state().reader()) {
             Ok(credentials) => credentials,
-            Err(cause) => return self.answer.send(Response::Error(*read_failed(&*self.host, cause))),
+            Err(cause) => return self.answer.refuse(read_failed(&*self.host, cause)),
         };
         let command = Command::DeleteUser { change: change.clone(), credentials: Box::new(credentials.ended()) };
         let command = self.sender.sign(EncodedCommand::of(&command, self.session));
@@ -151,7 +153,7 @@ impl<H: ServiceHost, A: Answer> AccessRequest<H, A> {
         match result {
             Ok(WriteOutcome { outcome: Outcome::AccessOutdated { .. }, .. }) => self.execute(),
             Ok(outcome) => self.respond(write_reply(outcome, Asked::Access)),
-            Err(refusal) => self.answer.send(Response::Error(*write_refused(&*self.host, &refusal))),
+            Err(refusal) => self.answer.refuse(write_refused(&*self.host, &refusal)),
         }
     }
 

@@ -15,19 +15,18 @@ use std::sync::Arc;
 use wire::ErrorCode;
 use wire::member_edit::Kind;
 
-/// The driver's input for a membership change.
-///
-/// # Errors
-/// When the request is invalid.
-pub(crate) fn change_input<A: Answer>(
+/// The driver's input for a membership change. Returns `None` if it has refused an invalid request.
+pub(crate) fn change_input(
     request: wire::MemberChangeRequest,
     members: Arc<Members>,
-    answer: A,
-) -> Result<Input, Box<(Refused, A)>> {
-    let edits: Result<Vec<MemberEdit>, Refused> = request.edits.into_iter().map(edit).collect();
-    let changes = match edits {
+    answer: impl Answer,
+) -> Option<Input> {
+    let changes = match request.edits.into_iter().map(edit).collect::<Result<_, _>>() {
         Ok(changes) => changes,
-        Err(refused) => return Err(Box::new((refused, answer))),
+        Err(refused) => {
+            answer.refuse(refused);
+            return None;
+        }
     };
     let waiter: ChangeWaiter = Box::new(move |result| {
         answer.send(match result {
@@ -36,7 +35,7 @@ pub(crate) fn change_input<A: Answer>(
             Err(refusal) => Response::Error(*change_refused(&refusal, &members)),
         });
     });
-    Ok(Input::ChangeMembership(ChangeRequest { changes, dry_run: request.dry_run, waiter }))
+    Some(Input::ChangeMembership(ChangeRequest { changes, dry_run: request.dry_run, waiter }))
 }
 
 /// The driver's input for a leadership transfer.

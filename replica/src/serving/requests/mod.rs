@@ -31,8 +31,8 @@ pub use members::change_refused;
 pub(crate) use members::{change_input, transfer_input};
 pub use ranges::{ScanReplies, check_state, is_filtered, is_sorted};
 pub use sessions::{SESSION_TTL_MS_DEFAULT, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN};
-pub(crate) use writes::session_call;
 pub use writes::{Asked, Write, first_answer, write_reply};
+pub(crate) use writes::{outcome_refused, session_call};
 
 use crate::cluster::members::Standing;
 use crate::consensus::driver::{ReadRefusal, WriteRefusal};
@@ -388,12 +388,6 @@ pub fn removed(own: NodeId) -> Refused {
     let message = "this node was removed from the cluster, and its state is out of date; ask another node";
     let itself = wire::Member { id: own.0, kind: Standing::Removed.name().to_owned(), ..wire::Member::default() };
     Box::new(wire::Error { leader: Some(itself), ..*error(ErrorCode::NotLeader, message) })
-}
-
-/// Returns the error of a node that is shutting down.
-#[must_use]
-pub fn stopping() -> Refused {
-    error(ErrorCode::Unavailable, WriteRefusal::Stopping.to_string())
 }
 
 /// Converts the rejection of a write to the wire format.

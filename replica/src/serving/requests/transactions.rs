@@ -11,11 +11,12 @@ use super::{
     range_of,
 };
 use crate::serving::access::Permissions;
+use crate::serving::refusal::Refusal;
 use protocol::Response;
 use protocol::proto::client as wire;
 use storage::internal::{
-    Command, Compare, CompareTarget, EncodedCommand, NESTING_MAX, Operation, RangeLimits, RangeRead, Relation, SortBy,
-    Transaction, TransactionError,
+    Command, Compare, CompareTarget, EncodedCommand, InvalidCommand, NESTING_MAX, Operation, RangeLimits, RangeRead,
+    Relation, SortBy, Transaction, TransactionError,
 };
 use storage::state::{Engine, EvaluationError, OperationOutcome, RangeOutcome, StateReader, TransactionOutcome};
 use wire::ErrorCode;
@@ -31,7 +32,7 @@ impl RequestLimits {
     /// # Errors
     /// When it is invalid or over a limit.
     pub fn transaction_write(&self, request: &wire::TransactionRequest) -> Result<Option<Write>, Refused> {
-        self.transaction_deleting_up_to(KEYS_MAX, request)
+        self.transaction_deleting_up_to(KEYS_MAX, request).map_err(Refusal::into_wire)
     }
 
     /// Like [`transaction_write`](RequestLimits::transaction_write), with this limit on keys if the
@@ -40,15 +41,15 @@ impl RequestLimits {
         &self,
         keys_max: u32,
         request: &wire::TransactionRequest,
-    ) -> Result<Option<Write>, Refused> {
-        let transaction = self.transaction(request)?;
+    ) -> Result<Option<Write>, Refusal> {
+        let transaction = self.decode_transaction(request)?;
         if !transaction.is_write() {
             return Ok(None);
         }
         let is_read_asked = request.age_ms_max.is_some() || request.revision_min.is_some();
         if request.level() != wire::ReadLevel::Linearizable || is_read_asked {
             let message = "a transaction that can write is always linearizable, so it cannot specify a read level, maximum age or revision";
-            return Err(error(ErrorCode::Invalid, message));
+            return Err(Refusal::new(ErrorCode::Invalid, message));
         }
         let session = session_call(request.session.as_ref())?;
         let keys_max = match (transaction.deletes(), transaction.reads()) {
@@ -67,11 +68,20 @@ impl RequestLimits {
     /// # Errors
     /// When it is invalid or over a limit.
     pub fn transaction<'a>(&self, request: &'a wire::TransactionRequest) -> Result<Transaction<'a>, Refused> {
+        self.decode_transaction(request).map_err(Refusal::into_wire)
+    }
+
+    fn decode_transaction<'a>(&self, request: &'a wire::TransactionRequest) -> Result<Transaction<'a>, Refusal> {
         let sent =
             request.transaction.as_ref().ok_or_else(|| error(ErrorCode::Invalid, "the transaction is missing"))?;
         let mut parts_left = self.transaction_operations_max;
         let transaction = self.checked_transaction(sent, 1, &mut parts_left)?;
-        transaction.check().map_err(|cause| error(ErrorCode::Invalid, cause.to_string()))?;
+        transaction.check().map_err(|cause| {
+            let InvalidCommand::Transaction(cause) = cause else {
+                return Refusal::new(ErrorCode::Invalid, cause.to_string());
+            };
+            Refusal::Transaction(cause)
+        })?;
         Ok(transaction)
     }
 
@@ -88,14 +98,14 @@ impl RequestLimits {
         sent: &'a wire::Transaction,
         depth: usize,
         parts_left: &mut usize,
-    ) -> Result<Transaction<'a>, Refused> {
+    ) -> Result<Transaction<'a>, Refusal> {
         if depth > NESTING_MAX {
-            return Err(error(ErrorCode::Invalid, TransactionError::TooDeep.to_string()));
+            return Err(Refusal::Transaction(TransactionError::TooDeep));
         }
         let parts = sent.compares.len() + sent.success.len() + sent.failure.len();
         *parts_left = parts_left.checked_sub(parts).ok_or_else(|| self.too_many_operations())?;
         let compares = sent.compares.iter().map(|sent| self.compare(sent)).collect::<Result<_, _>>()?;
-        let mut operations = |sent: &'a [wire::Operation]| -> Result<Vec<Operation<'a>>, Refused> {
+        let mut operations = |sent: &'a [wire::Operation]| -> Result<Vec<Operation<'a>>, Refusal> {
             sent.iter().map(|sent| self.operation(sent, depth, parts_left)).collect()
         };
         let (success, failure) = (operations(&sent.success)?, operations(&sent.failure)?);
@@ -144,7 +154,7 @@ impl RequestLimits {
         sent: &'a wire::Operation,
         depth: usize,
         parts_left: &mut usize,
-    ) -> Result<Operation<'a>, Refused> {
+    ) -> Result<Operation<'a>, Refusal> {
         use wire::operation::Kind;
         match &sent.kind {
             Some(Kind::Put(put)) => {
@@ -161,7 +171,7 @@ impl RequestLimits {
             Some(Kind::Transaction(inner)) => {
                 Ok(Operation::Transaction(self.checked_transaction(inner, depth + 1, parts_left)?))
             }
-            None => Err(unknown("operation")),
+            None => Err(unknown("operation").into()),
         }
     }
 

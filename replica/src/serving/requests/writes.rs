@@ -270,7 +270,7 @@ pub fn write_reply(done: WriteOutcome, asked: Asked) -> Response {
 
 /// Converts an outcome that is a rejection to the wire format. Such a command changed nothing.
 #[expect(clippy::wildcard_enum_match_arm, reason = "`write_reply` lists the rejections")]
-fn outcome_refused(outcome: &Outcome, asked: Asked) -> Refused {
+pub(crate) fn outcome_refused(outcome: &Outcome, asked: Asked) -> Refused {
     let what = asked.name();
     match outcome {
         Outcome::LimitExceeded { keys_max, bytes_max } => {

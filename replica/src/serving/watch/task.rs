@@ -11,12 +11,14 @@ use super::{
     Progress, Step, WatchFilter, WatchHub, Watching, first_revision, skip_copied_history, watch_event, watch_filter,
 };
 use crate::serving::access::{Permissions, Requester};
-use crate::serving::requests::{ReadLevel, Refused, check_complete, removed, stopping};
+use crate::serving::refusal::Refusal;
+use crate::serving::requests::{ReadLevel, Refused, check_complete, removed};
 use crate::serving::runtime::{Runtime, timeout};
 use crate::serving::service::{Service, ServiceHost, read_failed};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either, select};
 use parking_lot::Mutex;
+use protocol::internal::Source;
 use protocol::proto::client as wire;
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -44,6 +46,8 @@ pub trait WatchHost: ServiceHost + Runtime {
 
     /// The table of watchers.
     fn watches(&self) -> &Arc<WatchHub<Self::Event>>;
+    /// Counts the events that are sent to a client, for `raftkv-cli top`.
+    fn count<'e>(&self, _to: Option<&Arc<Source>>, _events: impl Iterator<Item = &'e Self::Event>, _previous: bool) {}
     /// Whether the node has begun to shut down. It wakes all watchers when that begins.
     fn is_draining(&self) -> bool;
     /// Waits until the node has had time to learn whether it was removed while it was down.
@@ -86,19 +90,20 @@ pub trait WatchSink<P: 'static>: Send + Sync + Sized + 'static {
     /// Waits until the client has stopped reading.
     fn closed(&self) -> impl Future<Output = ()> + Send;
     /// Ends the watch with an error.
-    fn refuse(self, error: wire::Error) -> impl Future<Output = ()> + Send;
+    fn refuse(self, refusal: Refusal) -> impl Future<Output = ()> + Send;
 }
 
 /// One watch of a client.
 pub struct Watch<H> {
     host: Arc<H>,
     sender: Permissions,
+    source: Option<Arc<Source>>,
     /// The wanted events.
     filter: WatchFilter,
     /// The first revision, or `None` to start after the latest revision.
     from: Option<u64>,
     /// Completes when the state has the latest revision. The mutex only makes the type `Sync`.
-    allowed: Option<Mutex<BoxFuture<'static, Result<(), Refused>>>>,
+    allowed: Option<Mutex<BoxFuture<'static, Result<(), Refusal>>>>,
     /// The interval for progress reports, or `None` to send no reports.
     progress_interval: Option<Duration>,
 }
@@ -130,28 +135,24 @@ impl<H: WatchHost> Watch<H> {
     ///
     /// # Errors
     /// When the request is invalid.
-    pub fn new(
+    pub(crate) fn new(
         service: &Service<H>,
         requester: Requester<'_>,
-        request: &wire::WatchRequest,
-    ) -> Result<Watch<H>, Refused> {
+        source: Option<Arc<Source>>,
+        request: wire::WatchRequest,
+    ) -> Result<Watch<H>, Refusal> {
         service.check_range(request.range.as_ref().unwrap_or(&wire::KeyRange::default()))?;
-        let (filter, progress_interval) = watch_filter(request)?;
+        let (filter, progress_interval) = watch_filter(&request)?;
         let host = service.host().clone();
         // Keep the requester's identity, because access control may be enabled later.
         let sender = Permissions::lasting(requester, host.state().is_guarded());
         let from = request.from_revision;
         let allowed = from.is_none().then(|| Mutex::new(service.readable(ReadLevel::Linearizable, None).boxed()));
-        Ok(Watch { host, sender, filter, from, allowed, progress_interval })
-    }
-
-    /// The user who watches.
-    pub fn user(&self) -> Option<&str> {
-        self.sender.user()
+        Ok(Watch { host, sender, source, filter, from, allowed, progress_interval })
     }
 
     /// Serves the watch until it ends. Returns the error for the client, unless the client is gone.
-    pub async fn serve(&mut self, sink: &mut impl WatchSink<H::Event>) -> Option<Refused> {
+    pub async fn serve(&mut self, sink: &mut impl WatchSink<H::Event>) -> Option<Refusal> {
         if let Some(allowed) = self.allowed.take()
             && let Err(refused) = allowed.into_inner().await
         {
@@ -159,10 +160,10 @@ impl<H: WatchHost> Watch<H> {
         }
         let Err(end) = self.run(sink).await;
         match end {
-            End::Failed(cause) => Some(read_failed(&*self.host, cause)),
-            End::Removed => Some(removed(self.host.members().own())),
-            End::Refused(refused) => Some(refused),
-            End::Stopping => Some(stopping()),
+            End::Failed(cause) => Some(read_failed(&*self.host, cause).into()),
+            End::Removed => Some(removed(self.host.members().own()).into()),
+            End::Refused(refused) => Some(refused.into()),
+            End::Stopping => Some(Refusal::Stopping),
             End::Closed => None,
         }
     }
@@ -386,6 +387,7 @@ fn take_batch<P>(hub: &WatchHub<P>, changes: &mut VecDeque<Change>) -> Vec<P> {
 /// The client's stream, and when the next progress report is due.
 struct Sender<'a, H, S> {
     host: &'a H,
+    source: Option<&'a Arc<Source>>,
     sink: &'a mut S,
     with_previous: bool,
     interval: Option<Duration>,
@@ -401,6 +403,7 @@ impl<'a, H: WatchHost, S: WatchSink<H::Event>> Sender<'a, H, S> {
         let with_previous = watch.filter.previous;
         let mut sender = Sender {
             host: &*watch.host,
+            source: watch.source.as_ref(),
             sink,
             with_previous,
             interval: watch.progress_interval,
@@ -413,10 +416,12 @@ impl<'a, H: WatchHost, S: WatchSink<H::Event>> Sender<'a, H, S> {
     }
 
     fn reply<'e>(&self, through: u64, events: impl Iterator<Item = &'e H::Event> + Clone) -> S::Frame {
+        self.host.count(self.source, events.clone(), self.with_previous);
         self.sink.reply(through, events, self.with_previous)
     }
 
     fn part<'e>(&self, through: u64, events: impl Iterator<Item = &'e H::Event> + Clone) -> S::Frame {
+        self.host.count(self.source, events.clone(), self.with_previous);
         self.sink.part(through, events, self.with_previous)
     }
 

@@ -11,6 +11,7 @@ use crate::world::{Event, Phase, World};
 use etcd::Etcd;
 use protocol::internal::control::{self as wire, request::Kind};
 use raft::LogIndex;
+use replica::internal::gate::{Api, Caller, Intent};
 use replica::internal::{Maintainer, control};
 use std::time::Duration;
 use storage::internal::Outcome;
@@ -85,6 +86,8 @@ impl World {
         let node = self.leader().filter(|_| self.random.chance(900)).unwrap_or(any);
         self.trace_line(format_args!("administrator: asks node {}: {request:?}", node + 1));
         self.spawn(node, |this| async move {
+            let caller = Caller { api: Api::Maintenance, ..Caller::LOCAL };
+            let Ok(_ticket) = this.gate().enter(caller, Intent::Control(&request)).await else { return };
             match control::execute(this.service(), &request).await {
                 Ok(reply) => this.host().in_world(move |world, _| check_reply(world.checks.model(), &reply)),
                 Err(error) => assert!(

@@ -10,7 +10,7 @@ use prost::Message;
 use raft::LogIndex;
 use replica::internal::access::Requester;
 use replica::internal::audit::{self, Auditor, OwnKey};
-use replica::internal::requests::{ReadLevel, Refused};
+use replica::internal::gate::{Caller, Intent, Operation, Refusal};
 use replica::internal::runtime::Runtime;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,7 +42,7 @@ impl Auditor for TaskNode {
 }
 
 impl TaskNode {
-    pub(super) async fn sign(&self, request: AuditRequest) -> Result<Vec<u8>, Refused> {
+    pub(super) async fn sign(&self, request: AuditRequest) -> Result<Vec<u8>, Refusal> {
         Ok(match request.kind {
             Some(Kind::PublicKey(_)) => audit::public_key(self).await?.encode_to_vec(),
             Some(Kind::Cosign(request)) => audit::cosign(self, request).await?.encode_to_vec(),
@@ -51,12 +51,12 @@ impl TaskNode {
         })
     }
 
-    async fn switch_auditing(self, interval_ms: Option<u64>) -> Result<(), Refused> {
-        self.0.readable(ReadLevel::Linearizable, None).await?;
+    async fn switch_auditing(self, interval_ms: Option<u64>) -> Result<(), Refusal> {
+        self.gate().enter(Caller::LOCAL, Intent::Route(Operation::EnableAudit)).await?;
         audit::set_auditing(&self, interval_ms, Bytes::from_static(b"a simulated secret")).await
     }
 
-    async fn request_receipt(self, key: Bytes, revision: u64) -> Result<(), Refused> {
+    async fn request_receipt(self, key: Bytes, revision: u64) -> Result<(), Refusal> {
         let request = Attest { key: key.clone(), revision: Some(revision) };
         let Some(pending) = audit::attest(&self, Requester::Node, request).await? else { return Ok(()) };
         let receipt = audit::receipt(&self, pending).await?;

@@ -12,7 +12,9 @@ use bytes::Bytes;
 use futures_channel::oneshot;
 use prost::Message;
 use protocol::kv::Put;
+use raft::NodeId;
 use replica::internal::access::Requester;
+use replica::internal::gate::{self, Api, Intent, Principal};
 use replica::internal::service::{Answer, Interest};
 use std::sync::Arc;
 use transport::proto::admin::request::Kind;
@@ -69,15 +71,21 @@ impl TaskNode {
     }
 
     pub(crate) async fn call_as_operator(&self, request: Request) -> Response {
-        self.call(Requester::User(&user_name(OPERATOR)), request).await
+        let (sender, response) = oneshot::channel();
+        let operator =
+            gate::Caller { principal: Principal::User(user_name(OPERATOR).into()), source: None, api: Api::Native };
+        self.gate().call(&operator, request, Caller(sender));
+        response.await.unwrap_or_else(|_| gate::Refusal::Stopping.into())
     }
 
     /// Responds to another member's maintenance request.
-    pub(crate) async fn answer(&self, kind: Kind, is_diverged: bool) -> Result<Bytes, String> {
+    pub(crate) async fn answer(&self, sender: NodeId, kind: Kind, is_diverged: bool) -> Result<Bytes, String> {
+        let caller = gate::Caller { principal: Principal::Member(sender), source: None, api: Api::Maintenance };
+        self.gate().enter(caller, Intent::Admin(&kind)).await.map_err(|refusal| refusal.to_string())?;
         let reply = if let Kind::Hash(round) = kind {
             self.hashes(round.revision, is_diverged).await.ok_or("it cannot read that revision")?.encode_to_vec()
         } else if let Kind::Audit(request) = kind {
-            self.sign(request).await.map_err(|refused| refused.message)?
+            self.sign(request).await.map_err(|refused| refused.to_string())?
         } else {
             unreachable!("no task sends {kind:?}")
         };

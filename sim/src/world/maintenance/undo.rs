@@ -8,6 +8,7 @@ use protocol::internal::operations::{LogPlace, LogRequest, TimesRequest};
 use protocol::kv::{Compare, KeyValue};
 use raft::{LogIndex, LogRange};
 use replica::internal::driver::Input;
+use replica::internal::gate::{Caller, Intent, Operation};
 use replica::internal::runtime::Runtime;
 use replica::internal::service::ServiceHost;
 use replica::internal::{Maintainer, history};
@@ -45,6 +46,9 @@ impl World {
         let Some(log) = self.nodes[node].process.as_ref().map(|process| process.log_reader.clone()) else { return };
         let (after, committed) = (self.backup_place, self.checks.applied_last().0);
         self.spawn(node, move |this| async move {
+            let Ok(_ticket) = this.gate().enter(Caller::LOCAL, Intent::Route(Operation::FollowLog)).await else {
+                return;
+            };
             let Ok(part) = history::log_part(this.service(), log, LogRequest { backup: 1, after }).await else {
                 return;
             };

@@ -1,6 +1,6 @@
 //! Nodes that forward writes for their clients, as they do for etcd's API.
 //!
-//! [`replica::internal::forwarding`] makes the decisions. This file supplies connections, timers and
+//! [`replica::internal::gate::forwarding`] makes the decisions. This file supplies connections, timers and
 //! sessions. A forwarded request always names its user, and each user has a session of its own.
 
 use crate::check::OperationId;
@@ -12,9 +12,10 @@ use crate::workload::ClientRequest;
 use crate::world::node::{Pending, Process};
 use crate::world::{AtNode, Event, InProcess, World};
 use client::internal::session::{Number, Sessions, Standing, WINDOW};
-use replica::internal::forwarding::{Forwarder, execute};
+use replica::internal::gate::Refusal;
+use replica::internal::gate::forwarding::{Forwarder, execute};
 use replica::internal::members::{self, Members};
-use replica::internal::requests::{Refused, removed};
+use replica::internal::requests::removed;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -102,17 +103,17 @@ impl Forwarder for SimForwarder {
     type Link = usize;
     type Number = Numbered;
 
-    async fn call_here(&self, request: Request) -> Response {
+    async fn call_here(&self, request: Request) -> Result<Response, Refusal> {
         let result = self.port.request(Action::Here(request)).await.expect("an attempt has a result");
-        result.unwrap_or_else(|late| Response::error(ErrorCode::OutcomeUnknown, late.to_string()))
+        Refusal::decode(result.map_err(|late| Refusal::new(ErrorCode::OutcomeUnknown, late.to_string()))?)
     }
 
     fn may_forward(&self) -> bool {
         true
     }
 
-    fn reason_to_stop(&self) -> Option<Refused> {
-        (self.members.view().standing == members::Standing::Removed).then(|| removed(self.members.own()))
+    fn reason_to_stop(&self) -> Option<Refusal> {
+        (self.members.view().standing == members::Standing::Removed).then(|| removed(self.members.own()).into())
     }
 
     async fn connect(&self, leader: &wire::Member) -> Option<usize> {
@@ -170,7 +171,7 @@ impl World {
                 clock: clock.clone(),
                 deadline: self.clients[client].std_time(deadline),
             };
-            async move { execute(&forwarder, request).await }
+            async move { execute(&forwarder, request).await.unwrap_or_else(Response::from) }
         });
         process.forwarding.calls.insert(number, Call { task, clock, deadline, operation, wait: 0, replaceable: None });
         self.resume_call(node, number, None);

@@ -65,6 +65,9 @@ impl World {
                 self.compare_states(node);
                 self.maintain(node);
                 self.undo_and_back_up(node);
+                if self.settings.access && self.has_clients() {
+                    self.send_guest(node);
+                }
             }
             InProcess::Run(effect) => {
                 effect(self, node);

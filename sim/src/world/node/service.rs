@@ -15,9 +15,10 @@ use protocol::Reception;
 use protocol::internal::Source;
 use protocol::internal::settings::is_quota_exceeded;
 use replica::internal::Capacity;
-use replica::internal::access::{Permissions, Requester};
+use replica::internal::access::Permissions;
 use replica::internal::audit::OwnKey;
 use replica::internal::driver::{Input, ReadWaiter};
+use replica::internal::gate::{Api, Caller, Gate, Intent, Principal, Refusal};
 use replica::internal::members::{Members, Standing};
 use replica::internal::removal;
 use replica::internal::requests::{Query, QueryError, ReadLevel, Refused, ScanReplies, read_failed};
@@ -47,7 +48,10 @@ pub(crate) struct SimServiceHost {
     pub(crate) clocks: Mutex<Clocks>,
     pub(crate) watches: Arc<WatchHub<wire::WatchEvent>>,
     pub(crate) is_draining: AtomicBool,
-    pub(crate) has_gone_back: bool,
+    pub(crate) has_gone_back: AtomicBool,
+    /// The leader, or the time since which the process has known none.
+    pub(crate) leader: Mutex<Result<raft::NodeId, Duration>>,
+    pub(crate) election_timeout: Duration,
     pub(crate) key: Arc<OwnKey>,
     pub(crate) reception: Mutex<Reception>,
     /// The reading of the monotonic clock at the start.
@@ -88,7 +92,9 @@ impl SimServiceHost {
                 (event, bytes)
             })),
             is_draining: AtomicBool::new(false),
-            has_gone_back,
+            has_gone_back: has_gone_back.into(),
+            leader: Mutex::new(Err(now.since(Time::START))),
+            election_timeout: settings.raft.election_timeout,
             key,
             reception: Mutex::default(),
             started: now.since(Time::START),
@@ -126,7 +132,7 @@ impl ServiceHost for SimServiceHost {
     }
 
     fn has_gone_back(&self) -> bool {
-        self.has_gone_back
+        self.has_gone_back.load(Ordering::Relaxed)
     }
 
     fn members(&self) -> &Arc<Members> {
@@ -283,6 +289,7 @@ impl World {
         // Only the sessions of forwarding nodes reach the small limit on stored responses.
         let may_forward =
             self.settings.limits == LIMITS && pending.forwarder.is_some_and(|waiter| waiter.may_forward_from(node));
+        let api = if may_forward { Api::Grpc } else { pending.forwarder.map_or(Api::Native, |_| Api::Forwarded) };
         let number = process.register(pending);
         let level = level_of(&ask);
         if level == ReadLevel::Lease && self.settings.raft.lease_reads && process.role == raft::Role::Leader {
@@ -290,36 +297,36 @@ impl World {
         }
         let answers = process.answers.clone();
         let service_host = process.service.host().clone();
-        let user = user_name(client);
-        let requester = Requester::User(&user);
         // Pairs of clients share a name, and some pairs share an address too.
         let port = u8::try_from(client).expect("there are few clients");
         let address = SocketAddr::from(([10, 0, 0, port / 3], port.into()));
         let source = Arc::new(Source::new(Some(user_name(client / 2).into()), Some(address)));
+        let caller = Caller { principal: Principal::User(user_name(client).into()), source: Some(source.clone()), api };
         match ask {
-            ClientRequest::Call(request) if may_forward => {
-                process.service.call_or_forward(requester, request, ResponseSender { number, source, answers });
-            }
             ClientRequest::Call(request) => {
-                process.service.call(requester, request, ResponseSender { number, source, answers })
+                Gate::new(process.service.clone()).call(&caller, request, ResponseSender { number, source, answers })
             }
             ClientRequest::Scan(scan) => {
-                let (service_host, sender) = (service_host.clone(), process.service.permissions(requester));
                 let chunk_pairs_max = self.settings.chunk_pairs_max;
-                process.service.when_readable(level, scan.revision_min, move |allowed| {
-                    let range = scan.range.clone().unwrap_or_default();
-                    let read = || {
-                        let replies = ScanReplies::of_sender(&service_host.state.reader(), &sender, &range, &scan)?;
-                        Ok(replies.with_chunk_pairs_max(chunk_pairs_max).collect::<Result<Vec<_>, _>>()?)
+                let respond = move |scanned: Result<_, Refusal>| {
+                    answers.put((number, scanned.map_or_else(|refusal| Reply::Call(refusal.into()), Reply::Scan)))
+                };
+                self.spawn(node, move |this| async move {
+                    let sender = match this.gate().enter(caller, Intent::Scan(&scan)).await {
+                        Ok(ticket) => this.0.permissions(ticket.requester()),
+                        Err(refusal) => return respond(Err(refusal)),
                     };
-                    answers.put((
-                        number,
-                        match allowed.and_then(|()| read().map_err(refusal_of)) {
-                            Ok(replies) => Reply::Scan(replies),
-                            Err(refused) => Reply::Call(Response::Error(*refused)),
-                        },
-                    ));
+                    let host = this.0.host().clone();
+                    this.0.when_readable(level, scan.revision_min, move |allowed| {
+                        let range = scan.range.clone().unwrap_or_default();
+                        let read = || {
+                            let replies = ScanReplies::of_sender(&host.state.reader(), &sender, &range, &scan)?;
+                            Ok(replies.with_chunk_pairs_max(chunk_pairs_max).collect::<Result<Vec<_>, _>>()?)
+                        };
+                        respond(allowed.and_then(|()| Ok(read().map_err(refusal_of)?)));
+                    });
                 });
+                self.run_tasks(node);
             }
         }
         if let ReadLevel::Stale { .. } = level {

@@ -9,6 +9,7 @@ use crate::world::{InProcess, World};
 use raft::Role;
 use replica::internal::driver::Input;
 use replica::internal::failure::NodeFailure;
+use replica::internal::service::ServiceHost;
 use replica::internal::shutdown::{ShuttingDown, shut_down};
 use replica::internal::shutdown_note::ShutdownNote;
 use std::cell::Cell;
@@ -128,7 +129,7 @@ impl World {
                 }
         });
         if !is_waiting {
-            let is_replaying = process.service.host().has_gone_back && process.host.age(local).is_none();
+            let is_replaying = process.service.host().has_gone_back() && process.host.age(local).is_none();
             shutdown.view.set(View { leads, is_replaying });
             match shutdown.task.resume(shutdown.waiting.map(drop)) {
                 Break(is_complete) => return self.stop_gracefully(node, is_complete),

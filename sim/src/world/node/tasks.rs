@@ -176,9 +176,10 @@ impl World {
             return self.later(node, REQUEST_TIMEOUT, InProcess::Run(Box::new(|_, _| drop(sender))));
         };
         let answer: Effect = Box::new(move |world, peer| {
+            let from = world.nodes[node].id;
             let is_diverged = world.nodes[peer].damage.is_diverged;
             world.spawn(peer, |this| async move {
-                let reply = this.answer(kind, is_diverged).await;
+                let reply = this.answer(from, kind, is_diverged).await;
                 this.host().in_world(move |world, peer| {
                     let delay = world.delay_between(peer, node);
                     let deliver: Effect = Box::new(move |_, _| drop(delay.map(|_| sender.send(reply))));

@@ -164,6 +164,8 @@ impl World {
         self.trace_line(format_args!("node {id}: {role:?} in term {term}, leader {:?}", leader.map(|leader| leader.0)));
         if let Some(process) = &mut self.nodes[node].process {
             process.role = role;
+            let mut known = process.service.host().leader.lock();
+            *known = leader.ok_or(known.err().unwrap_or(self.schedule.now().since(Time::START)));
         }
         if let Some(leader) = leader {
             self.leader_replaced(node, index_of(leader));

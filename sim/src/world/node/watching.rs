@@ -12,11 +12,11 @@ use futures_channel::oneshot;
 use futures_util::FutureExt;
 use futures_util::future::Shared;
 use replica::internal::Maintainer;
-use replica::internal::access::Requester;
-use replica::internal::requests::{Refused, error};
+use replica::internal::gate::{Api, Caller, Intent, Principal, Refusal};
+use replica::internal::requests::Refused;
 use replica::internal::runtime::Runtime;
 use replica::internal::shares::{Holder, Pool};
-use replica::internal::watch::{GatheredPart, Progress, StreamProgress, Watch, WatchHost, WatchHub, WatchSink};
+use replica::internal::watch::{GatheredPart, Progress, StreamProgress, WatchHost, WatchHub, WatchSink};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -152,10 +152,10 @@ impl WatchSink<wire::WatchEvent> for Sink {
         let _dropped = self.closed.clone().await;
     }
 
-    async fn refuse(self, error: wire::Error) {
+    async fn refuse(self, refusal: Refusal) {
         let id = self.id;
         self.host.in_world(move |world, node| {
-            world.send_watch(node, id, Err(Box::new(error)));
+            world.send_watch(node, id, Err(refusal.into_wire()));
             world.watches_of(node).streams.remove(&id);
         });
     }
@@ -178,9 +178,10 @@ impl World {
         }
         // At the end of a run, every watcher must be able to get its events.
         let user = user_name(self.watchers[watcher].client);
-        let requester = if self.phase == Phase::Faulty { Requester::User(&user) } else { Requester::Node };
-        let mut watch = Watch::new(&process.service, requester, request)
-            .unwrap_or_else(|error| panic!("a valid watch was rejected: {error:?}"));
+        let principal =
+            if self.phase == Phase::Faulty { Principal::User(user.as_str().into()) } else { Principal::Local };
+        let caller = Caller { principal, source: None, api: Api::Native };
+        let request = request.clone();
         let (id, (open, closed)) = ((watcher, stream), oneshot::channel());
         let stream = Stream { from: None, progress: None, has_parts: false, arrives: Time::START, _open: open };
         process.watches.streams.insert(id, stream);
@@ -192,12 +193,17 @@ impl World {
         assert!(slot.is_some() || used >= slots.limit(), "node {}: refuses a watch below its limit", node + 1);
         self.counters.add("watch: admitted from the reserve", (slot.is_some() && used >= slots.limit()).into());
         let is_refused = slot.is_none() && self.phase == Phase::Faulty;
-        self.spawn(node, move |_| async move {
+        self.spawn(node, move |this| async move {
             let _slot = slot;
-            if is_refused {
-                sink.refuse(*error(wire::ErrorCode::TooMany, "the caller has used up its share")).await;
-            } else if let Some(refused) = watch.serve(&mut sink).await {
-                sink.refuse(*refused).await;
+            let watch = async {
+                if is_refused {
+                    return Err(Refusal::ShareUsedUp("the caller has used up its share".to_owned()));
+                }
+                this.gate().enter(caller, Intent::Watch(&request)).await?.watch(request, &mut sink).await
+            };
+            if let Err(refusal) = watch.await {
+                assert!(refusal.code() != wire::ErrorCode::Invalid, "a valid watch was rejected: {refusal}");
+                sink.refuse(refusal).await;
             }
         });
     }

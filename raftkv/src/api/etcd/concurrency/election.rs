@@ -1,51 +1,47 @@
 //! The `Election` service.
 
 use super::queue::{EventFilter, after, created_at, operation, prefix};
-use crate::api::etcd::EtcdApi;
 use crate::api::etcd::errors::is_compacted;
 use crate::api::etcd::kv::ranges::range_of;
+use crate::api::etcd::{EtcdApi, Messages};
 use bytes::Bytes;
 use etcd_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use etcd_api::etcdserverpb::request_op::Request as OpRequest;
 use etcd_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, ResponseHeader, TxnRequest};
-use etcd_api::v3electionpb::election_server::Election;
 use etcd_api::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
     ResignRequest, ResignResponse,
 };
-use futures_util::stream::{BoxStream, StreamExt, try_unfold};
-use tonic::{Request, Response, Status};
+use futures_util::stream::{StreamExt, try_unfold};
+use tonic::Status;
 
-#[tonic::async_trait]
-impl Election for EtcdApi {
-    async fn campaign(&self, request: Request<CampaignRequest>) -> Result<Response<CampaignResponse>, Status> {
-        let CampaignRequest { name, lease, value } = request.into_inner();
+impl EtcdApi {
+    pub(crate) async fn campaign(&self, request: CampaignRequest) -> Result<CampaignResponse, Status> {
+        let CampaignRequest { name, lease, value } = request;
         let (entry, existing) = self.join(&name, lease, value.clone()).await?;
         let leader = LeaderKey { name: name.clone(), key: entry.key.clone(), rev: entry.created, lease: entry.lease };
         if existing != value {
             self.proclaim_as(&leader, value).await?;
         }
         let header = self.wait_for_turn(&name, &entry).await?.ok_or_else(not_leader)?;
-        Ok(Response::new(CampaignResponse { header: Some(header), leader: Some(leader) }))
+        Ok(CampaignResponse { header: Some(header), leader: Some(leader) })
     }
 
-    async fn proclaim(&self, request: Request<ProclaimRequest>) -> Result<Response<ProclaimResponse>, Status> {
-        let ProclaimRequest { leader, value } = request.into_inner();
+    pub(crate) async fn proclaim(&self, request: ProclaimRequest) -> Result<ProclaimResponse, Status> {
+        let ProclaimRequest { leader, value } = request;
         let header = self.proclaim_as(&leader.ok_or_else(no_key)?, value).await?;
-        Ok(Response::new(ProclaimResponse { header }))
+        Ok(ProclaimResponse { header })
     }
 
-    async fn leader(&self, request: Request<LeaderRequest>) -> Result<Response<LeaderResponse>, Status> {
-        let found = self.first_in_line(&request.into_inner().name, 0).await?;
+    pub(crate) async fn leader(&self, request: LeaderRequest) -> Result<LeaderResponse, Status> {
+        let found = self.first_in_line(&request.name, 0).await?;
         let kv = found.kvs.into_iter().next().ok_or_else(|| Status::unknown("election: no leader"))?;
-        Ok(Response::new(LeaderResponse { header: found.header, kv: Some(kv) }))
+        Ok(LeaderResponse { header: found.header, kv: Some(kv) })
     }
 
-    type ObserveStream = BoxStream<'static, Result<LeaderResponse, Status>>;
-
-    async fn observe(&self, request: Request<LeaderRequest>) -> Result<Response<Self::ObserveStream>, Status> {
-        let ended = self.end_of_stream(request.metadata().as_ref());
-        let observer = Observer { api: self.clone(), name: request.into_inner().name, seen: None, sent: 0 };
+    pub(crate) async fn observe(&self, request: LeaderRequest) -> Result<Messages<LeaderResponse>, Status> {
+        let ended = self.end_of_stream();
+        let observer = Observer { api: self.clone(), name: request.name, seen: None, sent: 0 };
         let leaders = try_unfold((observer, ended), |(mut observer, mut ended)| async {
             let leader = tokio::select! {
                 leader = observer.next() => leader?,
@@ -53,11 +49,11 @@ impl Election for EtcdApi {
             };
             Ok(Some((leader, (observer, ended))))
         });
-        Ok(Response::new(leaders.boxed()))
+        Ok(leaders.boxed())
     }
 
-    async fn resign(&self, request: Request<ResignRequest>) -> Result<Response<ResignResponse>, Status> {
-        let leader = request.into_inner().leader.ok_or_else(no_key)?;
+    pub(crate) async fn resign(&self, request: ResignRequest) -> Result<ResignResponse, Status> {
+        let leader = request.leader.ok_or_else(no_key)?;
         let delete = DeleteRangeRequest { key: leader.key.clone(), ..DeleteRangeRequest::default() };
         // If the key has been deleted or created again since, there is nothing to resign from.
         let resigned = self
@@ -67,7 +63,7 @@ impl Election for EtcdApi {
                 failure: Vec::new(),
             })
             .await?;
-        Ok(Response::new(ResignResponse { header: resigned.header }))
+        Ok(ResignResponse { header: resigned.header })
     }
 }
 

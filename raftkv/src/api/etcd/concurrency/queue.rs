@@ -6,10 +6,9 @@ use crate::api::etcd::errors::{lease_not_found, status_of, stopped};
 use crate::api::etcd::kv::ranges::range_of;
 use crate::api::etcd::{EtcdApi, signed};
 use crate::node::watch_event::SharedEvent;
+use crate::service::gate::{Intent, Operation, Refusal};
 use bytes::Bytes;
 use etcd_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use etcd_api::etcdserverpb::kv_server::Kv;
-use etcd_api::etcdserverpb::lease_server::Lease;
 use etcd_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use etcd_api::etcdserverpb::request_op::Request as OpRequest;
 use etcd_api::etcdserverpb::response_op::Response as OpResponse;
@@ -18,12 +17,10 @@ use etcd_api::etcdserverpb::{
     TxnRequest, TxnResponse,
 };
 use etcd_api::mvccpb::KeyValue;
-use protocol::internal::Source;
 use replica::internal::watch::WatchSink;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use tonic::{Request, Status};
+use tonic::Status;
 use transport::proto::client as wire;
 use wire::ErrorCode;
 
@@ -88,7 +85,7 @@ impl EtcdApi {
         let is_resumable = lease != 0;
         let lease = if lease == 0 {
             let grant = LeaseGrantRequest { ttl: TTL, id: 0 };
-            self.lease_grant(Request::new(grant)).await?.into_inner().id
+            self.lease_grant(grant).await?.id
         } else {
             lease
         };
@@ -117,8 +114,7 @@ impl EtcdApi {
         name: &[u8],
         entry: &QueueEntry,
     ) -> Result<Option<ResponseHeader>, Status> {
-        let api = &self.without_rate();
-        let mut waiting = Waiting { api, key: Some(entry.key.clone()), is_resumable: entry.is_resumable };
+        let mut waiting = Waiting { api: self, key: Some(entry.key.clone()), is_resumable: entry.is_resumable };
         let key = Bytes::from(prefix(name));
         loop {
             let last_before = RangeRequest {
@@ -131,25 +127,16 @@ impl EtcdApi {
                 keys_only: true,
                 ..RangeRequest::default()
             };
-            let before = api.answer_range(last_before).await?;
+            let before = self.answer_range(last_before).await?;
             let Some(last) = before.kvs.into_iter().next() else { break };
             let revision = before.header.unwrap_or_default().revision;
             let only = range_of(last.key, Bytes::new())?;
-            api.wait_for_change(only, revision, EventFilter::Delete).await?;
+            self.wait_for_change(only, revision, EventFilter::Delete).await?;
         }
-        let own = api.answer_range(get(&entry.key)).await?;
+        let own = self.answer_range(get(&entry.key)).await?;
         waiting.key = None;
         // A key that was created again belongs to a later call, which has its own turn.
         Ok(own.header.filter(|_| own.kvs.first().is_some_and(|kv| kv.create_revision == entry.created)))
-    }
-
-    /// Returns the same caller without its account. A rate quota must neither take a caller's place in a queue
-    /// away, nor keep its key there, where it would block other programs.
-    fn without_rate(&self) -> EtcdApi {
-        let mut api = self.clone();
-        api.client.source =
-            api.client.source.map(|source| Arc::new(Source::new(source.name().cloned(), source.address())));
-        api
     }
 
     /// Waits until a key in this range changes after this revision. Returns the revision of the
@@ -167,11 +154,12 @@ impl EtcdApi {
             no_puts: wanted == EventFilter::Delete,
             ..wire::WatchRequest::default()
         };
-        self.caller.pipeline().watch(self.client.sender(), watch, FirstEvent(Some(changed)));
+        let ticket = self.ticket.part(Intent::Route(Operation::AwaitChange)).await.map_err(status_of)?;
+        tokio::spawn(ticket.serve_watch(watch, FirstEvent(Some(changed))));
         match wait.await {
             Ok(Ok(revision)) => Ok(signed(revision)),
             Ok(Err(error)) if error.code() == ErrorCode::Compacted => Ok(0),
-            Ok(Err(error)) => Err(status_of(&error)),
+            Ok(Err(error)) => Err(status_of(error)),
             Err(_) => Err(stopped()),
         }
     }
@@ -190,14 +178,14 @@ impl Drop for Waiting<'_> {
         let Some(key) = self.key.take() else { return };
         // The caller will retry on another member. A late delete could remove its key after it has
         // been given its turn there.
-        if self.is_resumable && (self.api.node().draining.has_begun() || self.api.node().removal.is_known()) {
+        if self.is_resumable && (self.api.gate.draining.has_begun() || self.api.gate.is_removed()) {
             return;
         }
         let api = self.api.clone();
-        self.api.node().runtime.spawn(async move {
+        self.api.gate.runtime.spawn(async move {
             let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
             // If the delete fails, the key is removed when its lease expires.
-            let _ = api.delete_range(Request::new(delete)).await;
+            let _ = api.delete_keys(delete).await;
         });
     }
 }
@@ -210,7 +198,7 @@ pub(crate) enum EventFilter {
 }
 
 /// A watch sink that reports the revision of the first event.
-struct FirstEvent(Option<oneshot::Sender<Result<u64, wire::Error>>>);
+struct FirstEvent(Option<oneshot::Sender<Result<u64, Refusal>>>);
 
 impl WatchSink<SharedEvent> for FirstEvent {
     /// The revision of the first event.
@@ -252,10 +240,10 @@ impl WatchSink<SharedEvent> for FirstEvent {
         }
     }
 
-    async fn refuse(mut self, error: wire::Error) {
+    async fn refuse(mut self, refusal: Refusal) {
         if let Some(wait) = self.0.take() {
             // The receiver may have been dropped.
-            let _ = wait.send(Err(error));
+            let _ = wait.send(Err(refusal));
         }
     }
 }

@@ -7,11 +7,11 @@
 
 mod responses;
 
-use super::EtcdApi;
-use super::errors::request_too_large;
-use super::grpc::start_message;
-use crate::service::caller::ApiClient;
-use axum::body::Body;
+use super::errors::{APPLIED, request_too_large};
+use super::grpc::{SMALL_BYTES_MAX, service_and_method, start_message};
+use super::methods::{METHODS, Method};
+use super::{ClientLink, EtcdService};
+use crate::service::gate::{Operation, Ticket};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream::{BoxStream, StreamExt, iter, unfold};
@@ -22,6 +22,7 @@ use responses::Transcoder;
 use serde_json::value::RawValue;
 use serde_json::{Deserializer, json};
 use std::collections::HashMap;
+use std::future::ready;
 use std::sync::Arc;
 use tonic::{Code, Status};
 
@@ -33,64 +34,9 @@ const OLD_PREFIX: &str = "/v3beta/";
 /// The maximum number of objects in one body. Each object takes far more memory than its text.
 const OBJECTS_MAX: usize = 1 << 15;
 
-/// The paths below [`JSON_PREFIX`], with their gRPC services and methods.
-const PATHS: &[(&str, &str, &str)] = &[
-    ("kv/range", "etcdserverpb.KV", "Range"),
-    ("kv/put", "etcdserverpb.KV", "Put"),
-    ("kv/deleterange", "etcdserverpb.KV", "DeleteRange"),
-    ("kv/txn", "etcdserverpb.KV", "Txn"),
-    ("kv/compaction", "etcdserverpb.KV", "Compact"),
-    ("watch", "etcdserverpb.Watch", "Watch"),
-    ("lease/grant", "etcdserverpb.Lease", "LeaseGrant"),
-    ("lease/revoke", "etcdserverpb.Lease", "LeaseRevoke"),
-    ("kv/lease/revoke", "etcdserverpb.Lease", "LeaseRevoke"),
-    ("lease/keepalive", "etcdserverpb.Lease", "LeaseKeepAlive"),
-    ("lease/timetolive", "etcdserverpb.Lease", "LeaseTimeToLive"),
-    ("kv/lease/timetolive", "etcdserverpb.Lease", "LeaseTimeToLive"),
-    ("lease/leases", "etcdserverpb.Lease", "LeaseLeases"),
-    ("kv/lease/leases", "etcdserverpb.Lease", "LeaseLeases"),
-    ("cluster/member/add", "etcdserverpb.Cluster", "MemberAdd"),
-    ("cluster/member/remove", "etcdserverpb.Cluster", "MemberRemove"),
-    ("cluster/member/update", "etcdserverpb.Cluster", "MemberUpdate"),
-    ("cluster/member/list", "etcdserverpb.Cluster", "MemberList"),
-    ("cluster/member/promote", "etcdserverpb.Cluster", "MemberPromote"),
-    ("maintenance/alarm", "etcdserverpb.Maintenance", "Alarm"),
-    ("maintenance/status", "etcdserverpb.Maintenance", "Status"),
-    ("maintenance/defragment", "etcdserverpb.Maintenance", "Defragment"),
-    ("maintenance/hash", "etcdserverpb.Maintenance", "Hash"),
-    ("maintenance/hashkv", "etcdserverpb.Maintenance", "HashKV"),
-    ("maintenance/snapshot", "etcdserverpb.Maintenance", "Snapshot"),
-    ("maintenance/transfer-leadership", "etcdserverpb.Maintenance", "MoveLeader"),
-    ("maintenance/downgrade", "etcdserverpb.Maintenance", "Downgrade"),
-    ("auth/enable", "etcdserverpb.Auth", "AuthEnable"),
-    ("auth/disable", "etcdserverpb.Auth", "AuthDisable"),
-    ("auth/status", "etcdserverpb.Auth", "AuthStatus"),
-    ("auth/authenticate", "etcdserverpb.Auth", "Authenticate"),
-    ("auth/user/add", "etcdserverpb.Auth", "UserAdd"),
-    ("auth/user/get", "etcdserverpb.Auth", "UserGet"),
-    ("auth/user/list", "etcdserverpb.Auth", "UserList"),
-    ("auth/user/delete", "etcdserverpb.Auth", "UserDelete"),
-    ("auth/user/changepw", "etcdserverpb.Auth", "UserChangePassword"),
-    ("auth/user/grant", "etcdserverpb.Auth", "UserGrantRole"),
-    ("auth/user/revoke", "etcdserverpb.Auth", "UserRevokeRole"),
-    ("auth/role/add", "etcdserverpb.Auth", "RoleAdd"),
-    ("auth/role/get", "etcdserverpb.Auth", "RoleGet"),
-    ("auth/role/list", "etcdserverpb.Auth", "RoleList"),
-    ("auth/role/delete", "etcdserverpb.Auth", "RoleDelete"),
-    ("auth/role/grant", "etcdserverpb.Auth", "RoleGrantPermission"),
-    ("auth/role/revoke", "etcdserverpb.Auth", "RoleRevokePermission"),
-    ("lock/lock", "v3lockpb.Lock", "Lock"),
-    ("lock/unlock", "v3lockpb.Lock", "Unlock"),
-    ("election/campaign", "v3electionpb.Election", "Campaign"),
-    ("election/proclaim", "v3electionpb.Election", "Proclaim"),
-    ("election/leader", "v3electionpb.Election", "Leader"),
-    ("election/observe", "v3electionpb.Election", "Observe"),
-    ("election/resign", "v3electionpb.Election", "Resign"),
-];
-
 /// Translates JSON calls to gRPC calls.
 pub(crate) struct JsonCalls {
-    api: EtcdApi,
+    api: Arc<EtcdService>,
     methods: HashMap<&'static str, MethodDescriptor>,
 }
 
@@ -102,28 +48,36 @@ pub(crate) enum JsonAnswer {
 }
 
 impl JsonCalls {
-    pub(crate) fn new(api: EtcdApi) -> JsonCalls {
+    pub(crate) fn new(api: Arc<EtcdService>) -> JsonCalls {
         JsonCalls { api, methods: methods() }
     }
 
     /// The maximum body size: the largest request in base64, plus a margin for field names and
     /// whitespace.
-    pub(crate) fn bytes_max(&self) -> u64 {
-        2 * self.api.limits.request_bytes_max as u64
+    pub(crate) fn bytes_max(&self, method: &Method) -> u64 {
+        (if method.operation == Operation::LogIn { SMALL_BYTES_MAX } else { 2 * self.api.limits.request_bytes_max })
+            as u64
     }
 
-    /// Executes the call for a path below [`JSON_PREFIX`].
-    pub(crate) async fn call(&self, client: ApiClient, path: &str, text: &str) -> Result<JsonAnswer, Status> {
-        let method = self.methods.get(path).ok_or_else(|| Status::not_found("Not Found"))?;
+    /// Executes a call that has been admitted.
+    pub(crate) async fn call(
+        &self,
+        called: &Method,
+        link: &ClientLink,
+        ticket: &Ticket,
+        text: &str,
+    ) -> Result<JsonAnswer, Status> {
+        let method = &self.methods[called.path];
         if method.name() == "Txn" {
             // This counts each compare as half a part. The exact number is checked later.
             self.api.check_transaction_parts(count_json_parts(text))?;
         }
         let encode = |message: &DynamicMessage| start_message(message.encoded_len(), message);
         let body = read(method, text)?.iter().map(encode).collect::<Result<Vec<_>, _>>()?.concat();
-        let request = axum::http::Request::post(format!("/{}/{}", method.parent_service().full_name(), method.name()));
-        let request = request.body(Body::from(body)).expect("names of services are paths");
-        let (head, body) = self.api.serve(client, Arc::default(), request).await.into_parts();
+        let (head, ()) = axum::http::Request::post(called.path).body(()).expect("the path is valid").into_parts();
+        let link = ClientLink { source: link.source.clone(), priority: Arc::default(), ..*link };
+        let (head, body) =
+            self.api.serve(called, &link, &head, body.into(), || ready(Ok(ticket.clone()))).await.into_parts();
         if let Some(status) = Status::from_header_map(&head.headers).filter(|status| status.code() != Code::Ok) {
             return Err(status);
         }
@@ -161,11 +115,11 @@ pub(crate) fn with_current_prefix(mut request: axum::extract::Request) -> axum::
 /// The method of each path.
 fn methods() -> HashMap<&'static str, MethodDescriptor> {
     let pool = DescriptorPool::decode(etcd_api::DESCRIPTORS).expect("the build has written them");
-    let method = |service, name| {
+    let method = |(service, name)| {
         let service = pool.get_service_by_name(service).expect("the proto files have this service");
         service.methods().find(|method| method.name() == name).expect("the service has this method")
     };
-    PATHS.iter().map(|&(path, service, name)| (path, method(service, name))).collect()
+    METHODS.iter().map(|it| (it.path, method(service_and_method(it.path)))).collect()
 }
 
 /// Parses the messages of a request. A streaming method accepts several consecutive objects.
@@ -204,6 +158,8 @@ fn error_json(status: &Status) -> serde_json::Value {
 /// Converts an error to the response that etcd's gateway would send.
 pub(crate) fn refused(status: &Status) -> Response {
     let code = match status.code() {
+        // HTTP clients take 503 to mean that nothing has happened.
+        _ if status.metadata().contains_key(APPLIED) => StatusCode::GATEWAY_TIMEOUT,
         Code::Ok => StatusCode::OK,
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
         Code::Unauthenticated => StatusCode::UNAUTHORIZED,
@@ -226,7 +182,7 @@ mod tests {
     #[test]
     fn json_is_read_as_etcd_reads_it() {
         let methods = methods();
-        let range = &methods["kv/range"];
+        let range = &methods["/etcdserverpb.KV/Range"];
         let written = |text| {
             let mut out = Vec::new();
             responses::write(&read(range, text).unwrap()[0], &mut out);
@@ -243,9 +199,9 @@ mod tests {
         for text in ["{", "[]", "{} {}", r#"{"key": "a b"}"#, r#"{"limit": "x"}"#] {
             assert_eq!(read(range, text).unwrap_err().code(), Code::InvalidArgument, "{text}");
         }
-        assert_eq!(read(&methods["watch"], "{}\n{\"create_request\": {}}\n").unwrap().len(), 2);
-        assert_eq!(read(&methods["watch"], &"{}".repeat(OBJECTS_MAX)).unwrap().len(), OBJECTS_MAX);
-        let refused = read(&methods["watch"], &"{}".repeat(OBJECTS_MAX + 1)).unwrap_err();
+        assert_eq!(read(&methods["/etcdserverpb.Watch/Watch"], "{}\n{\"create_request\": {}}\n").unwrap().len(), 2);
+        assert_eq!(read(&methods["/etcdserverpb.Watch/Watch"], &"{}".repeat(OBJECTS_MAX)).unwrap().len(), OBJECTS_MAX);
+        let refused = read(&methods["/etcdserverpb.Watch/Watch"], &"{}".repeat(OBJECTS_MAX + 1)).unwrap_err();
         assert_eq!(refused.message(), "etcdserver: request is too large");
     }
 }

@@ -9,55 +9,23 @@ use super::call::reply;
 use super::errors::{compacted, empty_key, lease_provided, value_provided};
 use super::{EtcdApi, signed};
 use crate::api::etcd::kv::ranges::range_of;
-use etcd_api::etcdserverpb::kv_server::Kv;
 use etcd_api::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
-    RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
 };
 use etcd_api::mvccpb;
-use futures_util::stream::BoxStream;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 use transport::proto::client as wire;
 
-#[tonic::async_trait]
-impl Kv for EtcdApi {
-    /// Calls from clients go to [`EtcdApi::encode_range`] instead.
-    async fn range(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
-        self.answer_range(request.into_inner()).await.map(Response::new)
-    }
-
-    type RangeStreamStream = BoxStream<'static, Result<RangeStreamResponse, Status>>;
-
-    async fn range_stream(&self, request: Request<RangeRequest>) -> Result<Response<Self::RangeStreamStream>, Status> {
-        self.stream_range(request.into_inner()).await.map(Response::new)
-    }
-
-    async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        self.put_key(request.into_inner()).await.map(Response::new)
-    }
-
-    async fn delete_range(
-        &self,
-        request: Request<DeleteRangeRequest>,
-    ) -> Result<Response<DeleteRangeResponse>, Status> {
-        self.delete_keys(request.into_inner()).await.map(Response::new)
-    }
-
-    async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        self.transact(request.into_inner()).await.map(Response::new)
-    }
-
-    async fn compact(&self, request: Request<CompactionRequest>) -> Result<Response<CompactionResponse>, Status> {
+impl EtcdApi {
+    pub(super) async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse, Status> {
         // Disk space is reclaimed in the background, so `physical` has nothing to wait for.
-        let revision = request.into_inner().revision;
+        let revision = request.revision;
         let revision = u64::try_from(revision).ok().filter(|revision| *revision > 0).ok_or_else(compacted)?;
         let compact = wire::CompactRequest { revision };
         let reply = reply!(self.call(transport::Request::Compact(compact)).await, Compact)?;
-        Ok(Response::new(CompactionResponse { header: Some(self.applied(reply.header).await?) }))
+        Ok(CompactionResponse { header: Some(self.applied(reply.header).await?) })
     }
-}
 
-impl EtcdApi {
     pub(super) async fn put_key(&self, request: PutRequest) -> Result<PutResponse, Status> {
         let put = put(request)?;
         let reply = reply!(self.call(transport::Request::Put(put)).await, Put)?;

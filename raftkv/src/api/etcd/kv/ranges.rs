@@ -9,13 +9,13 @@
 use super::key_value;
 use crate::api::etcd::call::reply;
 use crate::api::etcd::errors::{empty_key, invalid_sort_option, is_compacted, request_too_large, status_of, stopped};
-use crate::api::etcd::grpc::start_message;
-use crate::api::etcd::{EtcdApi, signed};
-use crate::api::streaming::{StartedResponse, begin};
+use crate::api::etcd::grpc::{Encoded, decode, start_message};
+use crate::api::etcd::{EtcdApi, Messages, signed};
+use crate::service::gate::streaming::StartedResponse;
 use bytes::Bytes;
 use etcd_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use etcd_api::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
-use futures_util::stream::{BoxStream, StreamExt, TryStreamExt, iter, unfold};
+use futures_util::stream::{StreamExt, TryStreamExt, iter, unfold};
 use prost::Message;
 use protocol::internal::successor;
 use replica::internal::requests::is_filtered;
@@ -31,12 +31,6 @@ const UNRESERVED_BYTES_MAX: usize = 256 << 10;
 /// The largest response that is kept in memory in several pieces.
 const KEPT_BYTES_MAX: usize = 32 << 20;
 
-/// The encoded response to `Range`.
-pub(crate) enum RangeAnswer {
-    Whole(Bytes),
-    Parts(BoxStream<'static, Result<Bytes, Status>>),
-}
-
 /// The result of the first pass over a range.
 struct Measured {
     /// The response, without its key-value pairs if they are too large.
@@ -50,24 +44,24 @@ struct Measured {
 
 impl EtcdApi {
     /// Encodes the response to a client's `Range` call, using bounded memory.
-    pub(crate) async fn encode_range(&self, request: RangeRequest) -> Result<RangeAnswer, Status> {
-        let scan = scan(request)?;
+    pub(crate) async fn encode_range(&self, message: Bytes) -> Result<Encoded, Status> {
+        let scan = scan(decode(message)?)?;
         loop {
             let Measured { mut answer, length, is_whole, kept } = self.measure(&scan).await?;
-            if is_whole && let Some(whole) = self.limits.hold_message(self.client.key(), length, &answer) {
-                return Ok(RangeAnswer::Whole(whole));
+            if is_whole && let Some(whole) = self.limits.hold_message(self.ticket.caller().key(), length, &answer) {
+                return Ok(Encoded::Whole(whole));
             }
             answer.kvs = Vec::new();
             let start = start_message(length, &answer)?;
             if let Some(kept) = kept {
-                return Ok(RangeAnswer::Parts(iter([start].into_iter().chain(kept).map(Ok)).boxed()));
+                return Ok(Encoded::Parts(iter([start].into_iter().chain(kept).map(Ok)).boxed()));
             }
             let revision = scan.revision.or(answer.header.map(|header| header.revision.unsigned_abs()));
             let level = wire::ReadLevel::Stale.into();
             match self.pieces(wire::ScanRequest { revision, level, count_total: false, ..scan.clone() }).await {
                 Ok(pieces) => {
                     let rest = pieces.map_ok(|piece| pairs(piece.kvs).encode_to_vec().into());
-                    return Ok(RangeAnswer::Parts(iter([Ok(start)]).chain(rest).boxed()));
+                    return Ok(Encoded::Parts(iter([Ok(start)]).chain(rest).boxed()));
                 }
                 // A compaction ran between the two reads. The client accepts any revision, so
                 // retry.
@@ -84,10 +78,7 @@ impl EtcdApi {
     }
 
     /// Streams the response in pieces. Only the last piece has a header and the count.
-    pub(crate) async fn stream_range(
-        &self,
-        request: RangeRequest,
-    ) -> Result<BoxStream<'static, Result<RangeStreamResponse, Status>>, Status> {
+    pub(crate) async fn stream_range(&self, request: RangeRequest) -> Result<Messages<RangeStreamResponse>, Status> {
         // etcd rejects only a sort order that is set explicitly.
         let has_order = request.sort_order() != SortOrder::None;
         let scan = scan(request)?;
@@ -103,16 +94,12 @@ impl EtcdApi {
     }
 
     /// Begins a scan. The stream ends with the last piece, or with an error.
-    pub(crate) async fn pieces(
-        &self,
-        scan: wire::ScanRequest,
-    ) -> Result<BoxStream<'static, Result<wire::ScanReply, Status>>, Status> {
-        let begun = begin(|pieces| self.caller.pipeline().scan(self.client.sender(), scan.clone(), pieces));
-        let StartedResponse { first, rest } = begun.await.map_err(|error| status_of(&error))?;
+    pub(crate) async fn pieces(&self, scan: wire::ScanRequest) -> Result<Messages<wire::ScanReply>, Status> {
+        let StartedResponse { first, rest } = self.ticket.scan(scan).await.map_err(status_of)?;
         let rest = unfold((!first.last).then_some(rest), |rest| async {
             let mut rest = rest?;
             let piece = rest.recv().await.ok_or_else(stopped);
-            let piece = piece.and_then(|piece| piece.map_err(|error| status_of(&error)));
+            let piece = piece.and_then(|piece| piece.map_err(status_of));
             let has_more = piece.as_ref().is_ok_and(|piece| !piece.last);
             Some((piece, has_more.then_some(rest)))
         });
@@ -157,7 +144,7 @@ impl EtcdApi {
             let part_bytes = part.encoded_len();
             length += part_bytes;
             kvs.append(&mut part.kvs);
-            let reserve = |bytes| self.limits.reserve_part(self.client.key(), bytes);
+            let reserve = |bytes| self.limits.reserve_part(self.ticket.caller().key(), bytes);
             if is_whole && length > UNRESERVED_BYTES_MAX && kvs.len() > 1 {
                 let memory = (length <= GATHERED_BYTES_MAX).then(|| reserve(part_bytes)).flatten();
                 is_whole = memory.is_some();

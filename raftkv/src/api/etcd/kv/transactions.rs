@@ -3,8 +3,9 @@
 use super::ranges::{range_of, scan};
 use super::{delete, key_value, put};
 use crate::api::etcd::call::reply;
-use crate::api::etcd::errors::{empty_key, key_not_found, status_of, too_many_operations};
-use crate::api::etcd::{EtcdApi, signed};
+use crate::api::etcd::errors::{empty_key, key_not_found, too_many_operations};
+use crate::api::etcd::{EtcdApi, EtcdService, signed};
+use crate::service::gate::Refusal;
 use etcd_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use etcd_api::etcdserverpb::request_op::Request as OpRequest;
 use etcd_api::etcdserverpb::response_op::Response as OpResponse;
@@ -13,16 +14,17 @@ use etcd_api::etcdserverpb::{
     TxnResponse,
 };
 use tonic::Status;
-use transport::Response;
 use transport::proto::client as wire;
 use wire::ErrorCode;
 
-impl EtcdApi {
+impl EtcdService {
     /// Checks the number of compares and operations before they are decoded.
     pub(crate) fn check_transaction_parts(&self, parts: usize) -> Result<(), Status> {
-        self.caller.service().limits().check_transaction_parts(parts).map_err(|_| too_many_operations())
+        self.gate.request_limits().check_transaction_parts(parts).map_err(|_| too_many_operations())
     }
+}
 
+impl EtcdApi {
     pub(crate) async fn transact(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
         let level = if is_serializable(&request) { wire::ReadLevel::Stale } else { wire::ReadLevel::Linearizable };
         let transaction = transaction(request, self.operations_max)?;
@@ -32,8 +34,10 @@ impl EtcdApi {
             ..wire::TransactionRequest::default()
         };
         let response = self.call(transport::Request::Transaction(request)).await;
-        if let Response::Error(error) = &response {
-            return Err(refused(error));
+        let has_too_many =
+            |it: &wire::Error| it.code() == ErrorCode::TooLarge && it.keys_limit.is_some() && it.limit == 0;
+        if matches!(&response, Err(Refusal::Coded(error)) if has_too_many(error)) {
+            return Err(too_many_operations());
         }
         let reply = reply!(response, Transaction)?;
         let (revision, outcome) = (reply.header.unwrap_or_default().revision, reply.outcome.unwrap_or_default());
@@ -43,23 +47,6 @@ impl EtcdApi {
         answer.header = Some(header);
         Ok(answer)
     }
-}
-
-fn refused(error: &wire::Error) -> Status {
-    if error.code() == ErrorCode::TooLarge && error.keys_limit.is_some() && error.limit == 0 {
-        too_many_operations()
-    } else {
-        status_of(error)
-    }
-}
-
-/// Whether no branch of a transaction writes.
-pub(crate) fn only_reads(request: &TxnRequest) -> bool {
-    request.success.iter().chain(&request.failure).all(|operation| match &operation.request {
-        Some(OpRequest::RequestRange(_)) => true,
-        Some(OpRequest::RequestTxn(inner)) => only_reads(inner),
-        Some(OpRequest::RequestPut(_) | OpRequest::RequestDeleteRange(_)) | None => false,
-    })
 }
 
 /// Whether this node's local state is sufficient: every operation is a serializable read.

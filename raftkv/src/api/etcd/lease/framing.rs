@@ -20,7 +20,7 @@ const JOINED_BYTES_MAX: usize = 32 << 10;
 impl EtcdApi {
     /// Serves a call of the method `LeaseKeepAlive`.
     pub(in crate::api::etcd) async fn serve_keep_alives(&self, headers: HeaderMap, body: Body) -> Response {
-        let ended = self.end_of_stream(&headers);
+        let ended = self.end_of_stream();
         let mut requests = self.requests(headers, body).fuse();
         let first = requests.next().now_or_never().flatten();
         let has_request = first.is_some();
@@ -40,7 +40,7 @@ impl EtcdApi {
         let api = self.clone();
         let request = move |message: Bytes| match message[0] {
             0 => decode(message),
-            _ => decode(api.limits.decompress(&api.client, &message, &headers, STREAMED_BYTES_MAX)?.0),
+            _ => decode(api.limits.decompress(api.ticket.caller(), &message, &headers, STREAMED_BYTES_MAX)?.0),
         };
         messages(body).map(move |message| message.and_then(&request))
     }

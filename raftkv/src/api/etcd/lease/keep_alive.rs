@@ -76,12 +76,13 @@ impl EtcdApi {
         R: Stream<Item = Result<LeaseKeepAliveRequest, Status>> + Unpin,
     {
         let api = self.clone();
-        let mut answers = batches(requests, self.node().memory.requests.clone(), self.client.key()).flat_map(
-            move |batch| match batch {
-                Ok(batch) => api.clone().keep_all_alive(batch),
-                Err(error) => once(ready(Err(error))).boxed(),
-            },
-        );
+        let mut answers =
+            batches(requests, self.gate.memory().requests.clone(), self.ticket.caller().key()).flat_map(move |batch| {
+                match batch {
+                    Ok(batch) => api.clone().keep_all_alive(batch),
+                    Err(error) => once(ready(Err(error))).boxed(),
+                }
+            });
         let mut has_failed = false;
         poll_fn(move |context| {
             if has_failed {

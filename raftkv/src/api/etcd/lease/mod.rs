@@ -6,14 +6,12 @@ mod keep_alive;
 use super::call::{is_error, reply};
 use super::errors::lease_ttl_too_large;
 use super::{EtcdApi, signed};
-use etcd_api::etcdserverpb::lease_server::Lease;
 use etcd_api::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
-    LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest,
+    LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use futures_util::stream::{BoxStream, StreamExt};
-use tonic::{Request, Response, Status, Streaming};
+use futures_util::stream::StreamExt;
+use tonic::Status;
 use transport::proto::client as wire;
 use wire::ErrorCode;
 
@@ -21,10 +19,9 @@ use wire::ErrorCode;
 const TTL_MIN: i64 = 2;
 const TTL_MAX: i64 = 9_000_000_000;
 
-#[tonic::async_trait]
-impl Lease for EtcdApi {
-    async fn lease_grant(&self, request: Request<LeaseGrantRequest>) -> Result<Response<LeaseGrantResponse>, Status> {
-        let LeaseGrantRequest { ttl, id: asked } = request.into_inner();
+impl EtcdApi {
+    pub(super) async fn lease_grant(&self, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
+        let LeaseGrantRequest { ttl, id: asked } = request;
         if ttl > TTL_MAX {
             return Err(lease_ttl_too_large());
         }
@@ -39,58 +36,44 @@ impl Lease for EtcdApi {
                 continue;
             }
             let reply = reply!(response, LeaseGrant)?;
-            return Ok(Response::new(LeaseGrantResponse {
+            return Ok(LeaseGrantResponse {
                 header: Some(self.applied(reply.header).await?),
                 id: signed(reply.id),
                 ttl: signed(reply.ttl_ms / 1000),
                 error: String::new(),
-            }));
+            });
         }
     }
 
-    async fn lease_revoke(
-        &self,
-        request: Request<LeaseRevokeRequest>,
-    ) -> Result<Response<LeaseRevokeResponse>, Status> {
-        let revoke = wire::LeaseRevokeRequest { id: lease_id(request.into_inner().id), session: None };
+    pub(super) async fn lease_revoke(&self, request: LeaseRevokeRequest) -> Result<LeaseRevokeResponse, Status> {
+        let revoke = wire::LeaseRevokeRequest { id: lease_id(request.id), session: None };
         let reply = reply!(self.call(transport::Request::LeaseRevoke(revoke)).await, LeaseRevoke)?;
-        Ok(Response::new(LeaseRevokeResponse { header: Some(self.applied(reply.header).await?) }))
+        Ok(LeaseRevokeResponse { header: Some(self.applied(reply.header).await?) })
     }
 
-    type LeaseKeepAliveStream = BoxStream<'static, Result<LeaseKeepAliveResponse, Status>>;
-
-    /// Calls from clients go to [`EtcdApi::serve_keep_alives`] instead.
-    async fn lease_keep_alive(
+    pub(super) async fn lease_time_to_live(
         &self,
-        request: Request<Streaming<LeaseKeepAliveRequest>>,
-    ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let ended = self.end_of_stream(request.metadata().as_ref());
-        Ok(Response::new(self.keep_alives(request.into_inner(), ended).boxed()))
-    }
-
-    async fn lease_time_to_live(
-        &self,
-        request: Request<LeaseTimeToLiveRequest>,
-    ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
-        let LeaseTimeToLiveRequest { id, keys } = request.into_inner();
+        request: LeaseTimeToLiveRequest,
+    ) -> Result<LeaseTimeToLiveResponse, Status> {
+        let LeaseTimeToLiveRequest { id, keys } = request;
         let show = wire::LeaseShowRequest { id: lease_id(id), keys };
         let response = self.call(transport::Request::LeaseShow(show)).await;
         if is_error(&response, ErrorCode::LeaseUnknown) {
             let header = Some(self.newest_header());
-            return Ok(Response::new(LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() }));
+            return Ok(LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() });
         }
         let reply = reply!(response, LeaseShow)?;
         let lease = reply.lease.unwrap_or_default();
-        Ok(Response::new(LeaseTimeToLiveResponse {
+        Ok(LeaseTimeToLiveResponse {
             header: Some(self.header(reply.header.unwrap_or_default().revision)),
             id,
             ttl: signed(lease.remaining_ms / 1000),
             granted_ttl: signed(lease.ttl_ms / 1000),
             keys: reply.keys,
-        }))
+        })
     }
 
-    async fn lease_leases(&self, _: Request<LeaseLeasesRequest>) -> Result<Response<LeaseLeasesResponse>, Status> {
+    pub(super) async fn lease_leases(&self, _: LeaseLeasesRequest) -> Result<LeaseLeasesResponse, Status> {
         let (mut leases, mut after) = (Vec::new(), 0);
         loop {
             let list = wire::LeaseListRequest { after, limit: 0 };
@@ -99,7 +82,7 @@ impl Lease for EtcdApi {
             leases.extend(reply.leases.iter().map(|lease| LeaseStatus { id: signed(lease.id) }));
             if !reply.more {
                 let header = Some(self.header(reply.header.unwrap_or_default().revision));
-                return Ok(Response::new(LeaseLeasesResponse { header, leases }));
+                return Ok(LeaseLeasesResponse { header, leases });
             }
         }
     }

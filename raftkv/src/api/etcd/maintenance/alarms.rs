@@ -6,18 +6,15 @@
 use crate::api::etcd::EtcdApi;
 use crate::api::etcd::errors::{status_of, too_many_requests};
 use crate::node::status::NodeStatus;
-use crate::service::control::execute_on_leader;
-use crate::service::pipeline::access_records::PendingRecord;
+use crate::service::gate::{Intent, Ticket};
 use etcd_api::etcdserverpb::alarm_request::AlarmAction;
 use etcd_api::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use protocol::internal::control;
 use protocol::internal::control::request::Kind;
 use raft::NodeId;
 use std::time::Duration;
-use storage::state::Access;
 use tonic::Status;
-use transport::proto::client::{Header, StatusRequest};
-use transport::{Request, Response};
+use transport::proto::client::Header;
 
 /// The status is needed most when the leader hangs, so it does not wait long.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -26,7 +23,7 @@ impl EtcdApi {
     /// Returns the alarms that were asked for, or the alarm that was raised or disarmed.
     pub(super) async fn answer_alarm(&self, request: AlarmRequest) -> Result<Vec<AlarmMember>, Status> {
         // An operator who wants to lift etcd's fence must not be told that there is nothing to disarm.
-        if self.node().shared.reader().restrictions().is_cutting_over() {
+        if self.ticket.state().reader().restrictions().is_cutting_over() {
             return Err(Status::failed_precondition(
                 "this is raftkv, whose cut-over has fenced etcd; lift the fence with `raftkv-cli migrate --abort`",
             ));
@@ -38,17 +35,10 @@ impl EtcdApi {
             AlarmAction::Activate => Kind::RaiseAlarm(changed),
             AlarmAction::Deactivate => Kind::DisarmAlarm(changed),
         };
-        self.permit(Access::may_govern)?;
         if request.alarm() == AlarmType::None {
-            return Ok(Vec::new());
+            return self.ticket.part(Intent::Control(&change)).await.map(|_| Vec::new()).map_err(status_of);
         }
-        let action = if request.action() == AlarmAction::Activate { "raise_alarm" } else { "disarm_alarm" };
-        let details = Some(serde_json::json!({ "alarm": alarm }));
-        let record =
-            PendingRecord::new(self.caller.pipeline().access_log(), true, self.client.sender(), action, details);
-        let result = execute_on_leader(&self.caller, change).await;
-        record.iter().for_each(|record| record.finish_with(&result));
-        let reply = result.map_err(|refused| status_of(&refused))?;
+        let reply = self.ticket.control(change).await.map_err(status_of)?;
         self.applied(Some(Header { revision: reply.revision, index: reply.index })).await?;
         match (reply.succeeded, request.action()) {
             (true, _) => Ok(vec![AlarmMember { member_id, alarm }]),
@@ -59,35 +49,33 @@ impl EtcdApi {
 
     /// As in etcd, the member in the request does not matter.
     async fn list_alarms(&self, kind: AlarmType) -> Result<Vec<AlarmMember>, Status> {
-        self.caller.catch_up().await;
-        let mut alarms = self.active_alarms(&self.status_now().await?).await;
+        let mut alarms = self.active_alarms(&self.ticket.status().await.map_err(status_of)?).await;
         alarms.retain(|alarm| kind == AlarmType::None || alarm.alarm() == kind);
         Ok(alarms)
     }
 
     pub(super) async fn active_alarms(&self, status: &NodeStatus) -> Vec<AlarmMember> {
-        let restrictions = self.node().shared.reader().restrictions();
+        let restrictions = self.ticket.state().reader().restrictions();
         let raised = restrictions.alarms.iter().map(|it| AlarmMember { member_id: it.member, alarm: it.kind as i32 });
         let mut alarms: Vec<AlarmMember> = raised.collect();
-        if let Some(member_id) = self.full_member(status).await {
+        if let Some(member_id) = full_member(&self.ticket, status).await {
             let full = AlarmMember { member_id, alarm: AlarmType::Nospace.into() };
             alarms.retain(|alarm| *alarm != full);
             alarms.push(full);
         }
         alarms
     }
+}
 
-    /// Returns the leader if it refuses writes for lack of space. The sizes of the members' states
-    /// differ, so this node speaks for itself only if no other leader responds.
-    pub(in crate::api::etcd) async fn full_member(&self, own: &NodeStatus) -> Option<u64> {
-        let leader = own.leader.filter(|leader| *leader != own.node);
-        let leader = leader.and_then(|leader| self.node().members.view().members.get(&NodeId(leader)).cloned());
-        if let Some(leader) = leader
-            && let request = Request::Status(StatusRequest::default())
-            && let Ok(Response::Status(status)) = self.caller.call_member(&leader, request, LEADER_TIMEOUT).await
-        {
-            return status.full.then_some(leader.id);
-        }
-        own.full.then_some(own.node)
+/// Returns the leader if it refuses writes for lack of space. The sizes of the members' states
+/// differ, so this node speaks for itself only if no other leader responds.
+pub(in crate::api::etcd) async fn full_member(ticket: &Ticket, own: &NodeStatus) -> Option<u64> {
+    let leader = own.leader.filter(|leader| *leader != own.node);
+    let leader = leader.and_then(|leader| ticket.members().view().members.get(&NodeId(leader)).cloned());
+    if let Some(leader) = leader
+        && let Ok(status) = ticket.status_of(&leader, LEADER_TIMEOUT).await
+    {
+        return status.full.then_some(leader.id);
     }
+    own.full.then_some(own.node)
 }

@@ -1,15 +1,15 @@
 //! Streams a raftkv snapshot file to `etcdctl snapshot save`.
 
 use crate::api::etcd::errors::status_of;
-use crate::api::etcd::{EtcdApi, STORAGE_VERSION};
+use crate::api::etcd::{EtcdApi, Messages, STORAGE_VERSION};
 use crate::maintenance::Downloads;
 use crate::node::blocking::blocking;
+use crate::service::gate::{Refusal, Ticket};
 use backup::Header;
 use backup::internal::EtcdTrailer;
 use bytes::Bytes;
-use etcd_api::etcdserverpb::SnapshotResponse;
-use futures_util::stream::{BoxStream, StreamExt, TryStreamExt, iter, try_unfold};
-use replica::internal::requests::ReadLevel;
+use etcd_api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use futures_util::stream::{StreamExt, TryStreamExt, iter, try_unfold};
 use std::ops::Range;
 use std::sync::Arc;
 use tonic::Status;
@@ -18,6 +18,7 @@ use transport::proto::admin::SnapshotBlock;
 /// A snapshot that is being sent. Dropping it removes its checkpoint.
 struct Download {
     downloads: Arc<Downloads>,
+    ticket: Ticket,
     id: u64,
     header: Option<Bytes>,
     blocks: Range<u64>,
@@ -28,23 +29,14 @@ struct Download {
 }
 
 impl EtcdApi {
-    pub(super) async fn stream_snapshot(&self) -> Result<BoxStream<'static, Result<SnapshotResponse, Status>>, Status> {
-        self.caller.service().readable(ReadLevel::Linearizable, None).await.map_err(|refused| status_of(&refused))?;
-        self.permit(storage::state::Access::may_govern)?;
+    pub(crate) async fn stream_snapshot(&self, _: SnapshotRequest) -> Result<Messages<SnapshotResponse>, Status> {
         let downloads = self.downloads.clone();
-        let download = blocking(move || Download::open(downloads)).await?;
-        tracing::info!(client = self.client.name.as_deref(), "a snapshot is being downloaded");
+        let ticket = self.ticket.clone();
+        let download = self.ticket.finish(blocking(|| Download::open(downloads, ticket)).await).map_err(status_of)?;
         let responses = try_unfold(download, |mut download| {
             blocking(move || Ok::<_, Status>(download.next()?.map(|responses| (iter(responses).map(Ok), download))))
         });
-        let (health, user) = (self.health.clone(), self.client.name.clone());
-        self.caller.pipeline().access_log().record(
-            user.as_deref(),
-            self.client.sender().address(),
-            "save_snapshot",
-            "ok",
-            &serde_json::json!({}),
-        );
+        let health = self.diagnostics.health.clone();
         // etcd's protocol has no confirmation, so a backup counts once all of it has been sent.
         let note_backup = move |response: &SnapshotResponse| {
             if response.remaining_bytes == 0 {
@@ -57,11 +49,12 @@ impl EtcdApi {
 
 /// These methods may block.
 impl Download {
-    fn open(downloads: Arc<Downloads>) -> Result<Download, Status> {
-        let snapshot = downloads.open(false).map_err(|refused| status_of(&refused))?;
+    fn open(downloads: Arc<Downloads>, ticket: Ticket) -> Result<Download, Refusal> {
+        let snapshot = downloads.open(&ticket, false)?;
         let header = Header::read(&mut &snapshot.header[..]).expect("the node has just written this header");
         Ok(Download {
             downloads,
+            ticket,
             id: snapshot.id,
             header: Some(snapshot.header),
             blocks: 0..snapshot.blocks,
@@ -81,7 +74,7 @@ impl Download {
                     let parts = [padding, checksum.to_vec()].into_iter().filter(|part| !part.is_empty());
                     return Ok(Some(parts.map(|part| self.respond(part.into())).collect()));
                 };
-                self.downloads.read(SnapshotBlock { id: self.id, number }).map_err(|it| status_of(&it))?.into()
+                self.downloads.read(&self.ticket, SnapshotBlock { id: self.id, number }).map_err(status_of)?.into()
             }
         };
         trailer.update(&part);

@@ -26,12 +26,13 @@ mod sink;
 
 use super::EtcdApi;
 use super::errors::{status_of, too_many_requests, try_another_member};
-use super::grpc::respond;
+use super::grpc::{WATCH_PATH, respond};
 use super::kv::ranges::range_of;
 use crate::api::subtasks::Subtasks;
-use crate::service::pipeline::watches::WatchRefusal;
+use crate::service::gate::{Api, Intent, Operation, Refusal, Ticket};
 use axum::body::Body;
-use axum::http::request::Parts;
+use axum::http::HeaderMap;
+use axum::response::Response;
 use bytes::Bytes;
 use etcd_api::etcdserverpb::watch_create_request::FilterType;
 use etcd_api::etcdserverpb::watch_request::RequestUnion;
@@ -44,8 +45,6 @@ use sink::Sink;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
-use storage::internal::KeyRange;
-use storage::state::Right;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::sleep;
 use tonic::Status;
@@ -56,26 +55,27 @@ const JOINED_BYTES_MAX: usize = 1 << 20;
 /// How often the task checks whether all watches have reached the revision of a progress request.
 const PROGRESS_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Marks a stream whose client is not allowed to watch anything, and holds the reason.
-#[derive(Clone)]
-pub(super) struct NotAdmitted(pub(super) Status);
-
 impl EtcdApi {
     /// Serves a call of the method `Watch`.
-    pub(super) fn serve_watches(&self, head: Parts, body: Body) -> axum::response::Response {
-        let ended = self.end_of_stream(&head.headers);
-        let requests = self.requests(head.headers, body);
+    pub(super) async fn serve_watches(&self, headers: HeaderMap, body: Body) -> Response {
+        self.open_watches(headers, body, None)
+    }
+
+    /// With a `refusal`, every watch on the stream is rejected.
+    pub(super) fn open_watches(&self, headers: HeaderMap, body: Body, refusal: Option<Refusal>) -> Response {
+        let ended = self.end_of_stream();
+        let requests = self.requests(headers, body);
         let joined_bytes_max = self.limits.request_bytes_max.min(JOINED_BYTES_MAX);
         let (outbox, responses) = outbox::new(joined_bytes_max, self.priority.clone());
         let (subtasks, running_watches) = Subtasks::new();
         let stream = WatchStream {
             api: self.clone(),
-            refusal: head.extensions.get().map(|NotAdmitted(why)| reason(why)),
+            refusal: refusal.map(|why| reason(&status_of(why))),
             responder: Arc::new(Mutex::new(Responder::new(self.clone(), outbox.clone()))),
             subtasks,
             progress_requested: Notify::new(),
         };
-        self.node().runtime.spawn(async move {
+        self.gate.runtime.spawn(async move {
             tokio::select! {
                 biased;
                 () = outbox.closed() => {}
@@ -129,18 +129,16 @@ impl WatchStream {
     }
 
     async fn create(&self, create: WatchCreateRequest) -> Result<(), Status> {
-        // After a crash, "now" would be the last flush, and old changes would arrive as new ones.
-        if self.api.node().is_replaying() {
-            self.api.caller.catch_up().await;
-            if self.api.node().is_replaying() {
-                return Err(try_another_member());
-            }
-        }
+        let admitted = match self.request(&create) {
+            Ok(request) => Box::pin(self.admit(&request)).await?.map(|ticket| (ticket, request)),
+            Err(reason) => Err(reason),
+        };
         let mut responder = self.responder.lock().await;
-        // An unauthenticated client must not learn the revision.
-        let newest = if self.refusal.is_some() { 0 } else { responder.newest() };
+        // An unauthenticated client must not learn the revision, and nobody may learn one that has gone back.
+        let may_know = self.refusal.is_none() && self.api.ticket.admitted.would_permit(Operation::Watch);
+        let newest = if may_know || admitted.is_ok() { responder.newest() } else { 0 };
         let created = WatchResponse { created: true, ..WatchResponse::default() };
-        let response = match self.begin(&mut responder, &create, newest) {
+        let response = match admitted.and_then(|admitted| self.begin(&mut responder, &create, admitted, newest)) {
             Ok(watch_id) => WatchResponse { watch_id, ..created },
             Err(cancel_reason) => WatchResponse { watch_id: NO_WATCH, canceled: true, cancel_reason, ..created },
         };
@@ -148,8 +146,8 @@ impl WatchStream {
         Ok(())
     }
 
-    /// Starts a watch, and returns its ID. The error is the cancel reason in etcd's wording.
-    fn begin(&self, responder: &mut Responder, create: &WatchCreateRequest, newest: u64) -> Result<i64, String> {
+    /// Converts a request. Here and below, a `String` is a cancel reason in etcd's wording.
+    fn request(&self, create: &WatchCreateRequest) -> Result<wire::WatchRequest, String> {
         if let Some(reason) = &self.refusal {
             return Err(reason.clone());
         }
@@ -162,38 +160,49 @@ impl WatchStream {
         if range.end.as_ref().is_some_and(|end| *end <= range.start) {
             return Err("mvcc: watcher range is empty".to_owned());
         }
-        let keys = KeyRange { start: &range.start, end: range.end.as_deref() };
-        self.api.permit(|access, user| access.may(user, Right::Read, keys)).map_err(|error| reason(&error))?;
-        let id = responder.choose_id(create.watch_id).ok_or("mvcc: duplicate watch ID provided on the WatchStream")?;
-        let slot = self.api.caller.pipeline().admit_watch(
-            self.api.client.sender(),
-            &self.api.node().limits.etcd_watches,
-            &range.start,
-        );
-        let slot = slot.map_err(|refusal| match refusal {
-            WatchRefusal::Shared(used_up) => format!("{}: {used_up}", too_many_requests().message()),
-            WatchRefusal::Quota(refused) => status_of(&refused).message().to_owned(),
-        })?;
-        let from = u64::try_from(create.start_revision).ok().filter(|from| *from > 0).unwrap_or(newest + 1);
         let without = |filter: FilterType| create.filters.contains(&filter.into());
-        let request = wire::WatchRequest {
+        Ok(wire::WatchRequest {
             range: Some(range),
-            from_revision: Some(from),
+            from_revision: u64::try_from(create.start_revision).ok().filter(|from| *from > 0),
             previous: create.prev_kv,
             no_puts: without(FilterType::Noput),
             no_deletes: without(FilterType::Nodelete),
             progress_interval_ms: if create.progress_notify { self.api.progress_interval_ms } else { 0 },
-        };
+        })
+    }
+
+    /// A canceled watch is final for the client. A temporary refusal therefore ends the stream, which the client reopens.
+    async fn admit(&self, request: &wire::WatchRequest) -> Result<Result<Ticket, String>, Status> {
+        Ok(match self.api.ticket.part(Intent::Watch(request)).await {
+            Ok(ticket) => Ok(self.api.check_open(WATCH_PATH).await.map(|()| ticket)?),
+            Err(it @ Refusal::Quota(_)) if !it.is_transient() || self.api.ticket.caller().api == Api::EtcdJson => {
+                Err(status_of(it).message().to_owned())
+            }
+            Err(Refusal::ShareUsedUp(why)) => Err(format!("{}: {why}", too_many_requests().message())),
+            Err(denial) if denial.code() == wire::ErrorCode::Permission => Err(reason(&status_of(denial))),
+            Err(_) => return Err(try_another_member()),
+        })
+    }
+
+    /// Starts a watch, and returns its ID.
+    fn begin(
+        &self,
+        responder: &mut Responder,
+        create: &WatchCreateRequest,
+        (ticket, mut request): (Ticket, wire::WatchRequest),
+        newest: u64,
+    ) -> Result<i64, String> {
+        let id = responder.choose_id(create.watch_id).ok_or("mvcc: duplicate watch ID provided on the WatchStream")?;
+        let from = *request.from_revision.get_or_insert(newest + 1);
         let subtask = (!request.no_puts || !request.no_deletes).then(|| {
             let fragment_bytes_max = create.fragment.then_some(self.api.limits.request_bytes_max);
-            let compacted = self.api.node().shared.reader().compacted_revision();
+            let compacted = self.api.ticket.state().reader().compacted_revision();
             let (sink, progress) = Sink::new(id, self.responder.clone(), fragment_bytes_max, compacted);
-            let (watch, abort) =
-                abortable(self.api.caller.pipeline().serve_watch(self.api.client.sender(), request, sink));
+            let (watch, abort) = abortable(ticket.clone().serve_watch(request, sink));
             self.subtasks.spawn(watch.map(drop));
             (abort, progress)
         });
-        responder.add(id, RunningWatch { from, subtask, _slot: slot });
+        responder.add(id, RunningWatch { from, subtask, _ticket: ticket });
         Ok(id)
     }
 }

@@ -5,7 +5,7 @@ use super::response::{Event, Framing, Response};
 use crate::api::etcd::errors::{permission_denied, status_of};
 use crate::api::etcd::{EtcdApi, signed};
 use crate::node::threads::watches::Progress;
-use crate::service::pipeline::watches::WatchSlot;
+use crate::service::gate::{Refusal, Ticket};
 use etcd_api::etcdserverpb::WatchResponse;
 use futures_util::future::AbortHandle;
 use replica::internal::watch::StreamProgress;
@@ -36,7 +36,7 @@ pub(super) struct RunningWatch {
     pub(super) from: u64,
     /// `None` if the watch filters out all events.
     pub(super) subtask: Option<(AbortHandle, ProgressCell)>,
-    pub(super) _slot: WatchSlot,
+    pub(super) _ticket: Ticket,
 }
 
 impl Responder {
@@ -45,12 +45,12 @@ impl Responder {
     }
 
     pub(super) fn newest(&self) -> u64 {
-        self.api.node().shared.published().revision
+        self.api.ticket.state().published().revision
     }
 
     /// The latest revision that a watch may have read. It can be ahead of the published revision.
     fn applied(&self) -> u64 {
-        self.api.node().shared.reader().revision()
+        self.api.ticket.state().reader().revision()
     }
 
     /// Returns the requested ID unless it is in use, or the next free ID if zero is requested.
@@ -130,20 +130,20 @@ impl Responder {
     }
 
     /// Reports the error that has ended a watch.
-    pub(super) async fn fail(&mut self, watch_id: i64, error: wire::Error) {
+    pub(super) async fn fail(&mut self, watch_id: i64, error: Refusal) {
         self.watches.remove(&watch_id);
         let mut ended = WatchResponse { watch_id, canceled: true, ..WatchResponse::default() };
         let code = error.code();
         if code == ErrorCode::Compacted {
             // No reason is set, because clients check the compact revision.
-            ended.compact_revision = signed(error.compacted.unwrap_or(0));
+            ended.compact_revision = signed(error.into_wire().compacted.unwrap_or(0));
         } else if code == ErrorCode::Permission {
             ended.cancel_reason = reason(&permission_denied());
         } else if matches!(code, ErrorCode::Invalid | ErrorCode::TooLarge) {
-            ended.cancel_reason = error.message;
+            ended.cancel_reason = error.to_string();
         } else {
             // The client retries, possibly on another member.
-            return self.outbox.end(status_of(&error));
+            return self.outbox.end(status_of(error));
         }
         self.send(self.newest(), ended).await;
     }

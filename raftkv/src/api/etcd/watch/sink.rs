@@ -4,11 +4,11 @@ use super::responder::{ProgressCell, Responder};
 use super::response::{Event, Framing, events_len};
 use crate::node::threads::watches::Progress;
 use crate::node::watch_event::SharedEvent;
+use crate::service::gate::Refusal;
 use replica::internal::watch::WatchSink;
 use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::sync::{Mutex, OwnedMutexGuard};
-use transport::proto::client as wire;
 
 /// Receives the replies of one watch.
 pub(super) struct Sink {
@@ -160,9 +160,9 @@ impl WatchSink<SharedEvent> for Sink {
         std::future::pending().await
     }
 
-    async fn refuse(mut self, error: wire::Error) {
+    async fn refuse(mut self, refusal: Refusal) {
         let is_within_message = self.unsent.is_some() && self.between_fragments.is_some();
         let mut responder = self.lock().await;
-        if is_within_message { responder.abort() } else { responder.fail(self.id, error).await }
+        if is_within_message { responder.abort() } else { responder.fail(self.id, refusal).await }
     }
 }

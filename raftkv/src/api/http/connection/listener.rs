@@ -6,15 +6,13 @@ use super::pings::PacedPings;
 use super::read_ahead::{Budget, ReadAhead};
 use super::refusals::RefusalLog;
 use super::slow_readers::UnreadResponses;
-use crate::api::etcd::{has_request_stream, may_stay_unread};
+use crate::api::etcd::{has_request_stream, keep, may_stay_unread};
 use crate::api::http::access::Connection;
 use crate::api::http::limits::{
     EXCESS_TIME_MAX, GRACE, HANDSHAKE_TIMEOUT, HEADER_BYTES_MAX, HEADER_TIMEOUT, STREAMS_MAX, WRITE_TIMEOUT,
 };
-use crate::api::http::problem::Problem;
 use crate::api::subtasks::Subtasks;
 use crate::node::certificates::clients::ClientCertificates;
-use crate::service::caller::ApiClient;
 use crate::service::sharing::accounts::Accounts;
 use crate::service::sharing::connections::Connections;
 use crate::service::sharing::limits::CONNECTIONS_MAX;
@@ -249,11 +247,12 @@ async fn establish(
         socket.as_mut().set_read_timeout_pinned(read_timeout(is_http2));
         let name = https_client(session.peer_certificates(), &shared.rules.cluster).map(Arc::from);
         let is_unnamed = is_unnamed_https_client(session.peer_certificates());
-        let mut client = Connection::new(ApiClient { name, ..ApiClient::default() }, address, is_unnamed);
+        let mut client = Connection::new(name, address, false);
+        client.has_unnamed_certificate = is_unnamed;
         client.has_common_name = !is_unnamed && lacks_identity(session.peer_certificates());
         let checked = shared.rules.certificates.as_ref().zip(session.peer_certificates().and_then(<[_]>::first));
         let mut revoked =
-            checked.map_or_else(|| pending().boxed(), |(known, own)| known.until_revoked(own, Some(address)));
+            checked.map_or_else(|| pending().boxed(), |(known, own)| known.until_revoked(own, &client.link.source));
         // The connection stays open in this case, so that its requests can be told the reason.
         client.revoked = (&mut revoked).now_or_never();
         let revoked = if client.revoked.is_some() { pending().boxed() } else { revoked };
@@ -261,7 +260,7 @@ async fn establish(
     } else if shared.rules.plaintext {
         let is_http2 = first == HTTP2_PREFACE;
         stream.as_mut().set_read_timeout_pinned(read_timeout(is_http2));
-        let client = Connection::new(ApiClient { is_plaintext: true, ..ApiClient::default() }, address, false);
+        let client = Connection::new(None, address, true);
         Ok(Established { stream: Box::new(stream), is_http2, client, revoked: pending().boxed() })
     } else {
         // The missing TLS is the reason to log, even if the client has already disconnected.
@@ -305,19 +304,20 @@ async fn serve(stream: TcpStream, address: SocketAddr, mut slot: Slot, shared: S
         Ok(established) => established,
         Err(error) => return shared.refusals.log_handshake(address, &error),
     };
-    let holder = Holder::at(established.client.client.name.clone(), address.ip());
-    let counted = shared.rules.accounts.as_ref().zip(established.client.client.source.as_ref());
-    let counted = counted.map_or(Ok(()), |(accounts, source)| accounts.connect(source));
+    let source = &established.client.link.source;
+    let holder = Holder::at(source.name().cloned(), address.ip());
+    let counted = shared.rules.accounts.as_ref().map_or(Ok(()), |accounts| accounts.connect(source));
     let (activity, mut slot) = (Activity::default(), Some(slot));
-    let admitted = counted.map_err(|refused| Problem::from(*refused));
-    let admitted = admitted.and_then(|()| Ok(shared.connections.admit(holder, &activity, &mut slot)?));
+    let admitted = counted.map_err(|refused| refused.to_string());
+    let admitted =
+        admitted.and_then(|()| shared.connections.admit(holder, &activity, &mut slot).map_err(|it| it.to_string()));
     let _admitted = match admitted {
         Ok(admitted) => Some(admitted),
         // A gRPC client turns to another node if the connection fails, but not if its calls fail. A client
         // without a certificate may be a probe.
-        Err(_) if established.is_http2 && established.client.client.name.is_some() => return,
-        Err(problem) => {
-            established.client.excess = Some(problem);
+        Err(_) if established.is_http2 && source.name().is_some() => return,
+        Err(reason) => {
+            established.client.excess = Some(reason);
             None
         }
     };
@@ -384,15 +384,6 @@ async fn serve_http(established: Established, shared: Shared, activity: &Activit
         () = unread.for_longer_than(limits.write), if is_http2 => {
             tracing::debug!("a client stopped reading a response, so its connection to the HTTPS port was closed");
         }
-    }
-}
-
-/// Returns an identity function that owns a value. `map_err` with it keeps the value as long as the body, and,
-/// unlike `map_frame`, preserves the body's length.
-fn keep<T>(value: impl Sized) -> impl FnMut(T) -> T {
-    move |same| {
-        let _kept = &value;
-        same
     }
 }
 

@@ -1,26 +1,23 @@
 //! `/raft/members`, `/raft/settings` and `/raft/log`: the cluster as this node sees it, and the latest
 //! log entries.
 
-use crate::api::http::HttpApi;
 use crate::api::http::limits::{LOG_BYTES_MAX, LOG_ENTRIES_MAX, STATUS_TIMEOUT};
 use crate::api::http::parameters::Parameters;
 use crate::api::http::problem::Problem;
+use crate::node::blocking::blocking;
+use crate::service::gate::Ticket;
 use axum::Json;
-use axum::extract::State;
 use axum::http::Uri;
 use futures_util::future::join_all;
 use raft::{Entry, EntryKind, LogIndex, LogRange};
-use replica::internal::access::Requester;
 use serde::Serialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use storage::internal::HistoryCommand;
 use storage::internal::{BatchDecoder, Command};
 use storage::state::AuditRecord;
 use storage::wal::{LogError, LogReader};
 use transport::proto::client as wire;
-use transport::{Request, Response};
 
 /// A member, with its status if it responds.
 #[derive(Serialize)]
@@ -87,37 +84,23 @@ impl From<wire::StatusReply> for Status {
 }
 
 /// Asks every member for its status.
-pub(crate) async fn members(State(api): State<Arc<HttpApi>>, uri: Uri) -> Result<Json<Vec<Member>>, Problem> {
+pub(crate) async fn members(ticket: Ticket, uri: Uri) -> Result<Json<Vec<Member>>, Problem> {
     Parameters::of(&uri)?.finish()?;
-    let members: Vec<wire::Member> = api.caller.node().members.view().members.values().cloned().collect();
-    Ok(Json(join_all(members.into_iter().map(|member| api.member_status(member))).await))
+    let members: Vec<wire::Member> = ticket.members().view().members.values().cloned().collect();
+    Ok(Json(join_all(members.into_iter().map(|member| member_status(&ticket, member))).await))
 }
 
 /// Lists the settings of the cluster. Those that are not set in the cluster come from this node's file.
-pub(crate) async fn settings(State(api): State<Arc<HttpApi>>, uri: Uri) -> Result<Json<Vec<Value>>, Problem> {
+pub(crate) async fn settings(ticket: Ticket, uri: Uri) -> Result<Json<Vec<Value>>, Problem> {
     Parameters::of(&uri)?.finish()?;
-    let settings = api.caller.node().settings.list();
-    Ok(Json(settings.known().map(|(setting, value)| value.to_json(setting)).collect()))
+    Ok(Json(ticket.settings().known().map(|(setting, value)| value.to_json(setting)).collect()))
 }
 
-impl HttpApi {
-    async fn member_status(&self, member: wire::Member) -> Member {
-        let request = Request::Status(wire::StatusRequest::default());
-        let is_here = member.id == self.caller.node().reporter.own().id;
-        let answer = if is_here {
-            Ok(self.caller.call_here(Requester::Node, request).await)
-        } else {
-            self.caller.call_member(&member, request, STATUS_TIMEOUT).await
-        };
-        let (status, problem) = match answer {
-            Ok(Response::Status(reply)) => (Some(reply.into()), None),
-            Ok(Response::Error(error)) => (None, Some(error.message)),
-            Ok(_) => (None, Some("the response does not match the request".to_owned())),
-            Err(cause) => (None, Some(cause)),
-        };
-        let wire::Member { id, name, peer_address, client_address, kind, .. } = member;
-        Member { id, name, client_address, peer_address, kind, status, problem }
-    }
+async fn member_status(ticket: &Ticket, member: wire::Member) -> Member {
+    let asked = ticket.status_of(&member, STATUS_TIMEOUT).await;
+    let problem = asked.as_ref().err().cloned();
+    let wire::Member { id, name, peer_address, client_address, kind, .. } = member;
+    Member { id, name, client_address, peer_address, kind, status: asked.ok().map(Status::from), problem }
 }
 
 /// An entry of the log.
@@ -133,14 +116,12 @@ pub(crate) struct EntryRow {
 }
 
 /// Returns the latest entries of this node's log, newest first.
-pub(crate) async fn log(State(api): State<Arc<HttpApi>>, uri: Uri) -> Result<Json<Vec<EntryRow>>, Problem> {
+pub(crate) async fn log(ticket: Ticket, uri: Uri) -> Result<Json<Vec<EntryRow>>, Problem> {
     let mut parameters = Parameters::of(&uri)?;
     let limit = parameters.number("limit")?.unwrap_or(20).min(LOG_ENTRIES_MAX);
     parameters.finish()?;
-    let status = api.driver_status().await.ok_or_else(Problem::stopping)?;
-    let (log, last) = (api.diagnostics.log.clone(), status.log_last);
-    let rows = tokio::task::spawn_blocking(move || newest(&log, last, limit)).await;
-    rows.map(Json).map_err(|_| Problem::stopping())
+    let last = ticket.driver_status().await?.log_last;
+    Ok(Json(blocking(move || newest(&ticket.log(), last, limit)).await))
 }
 
 fn newest(log: &LogReader, last: LogIndex, limit: u64) -> Vec<EntryRow> {
@@ -209,6 +190,7 @@ mod tests {
     use super::*;
     use bytes::Bytes;
     use raft::Term;
+    use std::sync::Arc;
     use storage::internal::{BatchEncoder, Put};
     use storage::wal::ReadEntries;
 

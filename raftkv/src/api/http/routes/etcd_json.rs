@@ -1,33 +1,36 @@
 //! `/v3/…`: etcd's API as JSON.
 
-use crate::api::etcd::{JsonAnswer, LOGIN_PATHS, SMALL_BYTES_MAX, refused};
+use crate::api::etcd::{JsonAnswer, Method, refused, status_of};
 use crate::api::http::HttpApi;
-use crate::service::caller::ApiClient;
+use crate::api::http::access::Connection;
+use crate::api::http::problem::Problem;
+use crate::service::gate::Api;
 use axum::body::Body;
-use axum::extract::{Extension, Path, State};
-use axum::http::{Uri, header};
+use axum::extract::{Extension, Path, Request, State};
+use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use std::sync::Arc;
+use tonic::Status;
 
 pub(crate) async fn call(
     State(api): State<Arc<HttpApi>>,
-    Extension(client): Extension<ApiClient>,
+    Extension(connection): Extension<Arc<Connection>>,
     Path(path): Path<String>,
-    uri: Uri,
-    body: Body,
+    request: Request,
 ) -> Response {
-    let bytes_max = if LOGIN_PATHS.contains(&uri.path()) { SMALL_BYTES_MAX as u64 } else { api.etcd_json.bytes_max() };
-    let (text, _memory) = match api.json(&client, body, bytes_max).await {
-        Ok(read) => read,
-        Err(problem) => return refused(&problem.into_status()),
+    answer(&api, &connection, &path, request).await.unwrap_or_else(|status| refused(&status))
+}
+
+async fn answer(api: &HttpApi, connection: &Connection, path: &str, request: Request) -> Result<Response, Status> {
+    let (head, body) = request.into_parts();
+    let method = Method::of_json(path).ok_or_else(|| Status::not_found("Not Found"))?;
+    let ticket = api.admit(connection, &head, Api::EtcdJson, method.operation).await.map_err(status_of)?;
+    let (text, _memory) =
+        api.json(&ticket, body, api.etcd_json.bytes_max(method)).await.map_err(Problem::into_status)?;
+    let body = match api.etcd_json.call(method, &connection.link, &ticket, &text).await? {
+        JsonAnswer::Parts(parts) => Body::from_stream(parts),
+        JsonAnswer::Whole(json) => api.hold(&ticket, json.into(), false).map_err(status_of)?.into(),
     };
-    let body = match api.etcd_json.call(client.clone(), &path, &text).await {
-        Err(status) => return refused(&status),
-        Ok(JsonAnswer::Parts(parts)) => Body::from_stream(parts),
-        Ok(JsonAnswer::Whole(json)) => match api.answer(&client, json) {
-            Ok(json) => Body::from(json),
-            Err(problem) => return problem.into_response(),
-        },
-    };
-    ([(header::CONTENT_TYPE, "application/json")], body).into_response()
+    let response = ([(header::CONTENT_TYPE, "application/json")], body).into_response();
+    Ok(api.while_valid(api.lasting_token(connection, &head, method.operation), response))
 }

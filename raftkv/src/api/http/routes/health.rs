@@ -3,9 +3,9 @@
 use crate::api::http::HttpApi;
 use crate::api::http::parameters::Parameters;
 use crate::api::http::problem::Problem;
-use crate::service::caller::ApiClient;
+use crate::service::gate::Ticket;
 use axum::Json;
-use axum::extract::{Extension, State};
+use axum::extract::State;
 use axum::http::Uri;
 use serde_json::Value;
 use std::sync::Arc;
@@ -15,16 +15,12 @@ use tokio::time::{Instant, sleep};
 /// A node has its first verdict within this time after its start.
 const FIRST_VERDICT_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(crate) async fn verdict(
-    State(api): State<Arc<HttpApi>>,
-    Extension(client): Extension<ApiClient>,
-    uri: Uri,
-) -> Result<Json<Value>, Problem> {
+pub(crate) async fn verdict(State(api): State<Arc<HttpApi>>, ticket: Ticket, uri: Uri) -> Result<Json<Value>, Problem> {
     Parameters::of(&uri)?.finish()?;
     let deadline = Instant::now() + FIRST_VERDICT_TIMEOUT;
     while Instant::now() < deadline {
         if let Some(assessment) = api.diagnostics.health.assessment() {
-            return Ok(Json(assessment.json(api.may_see_holders(&client))));
+            return Ok(Json(assessment.json(ticket.may_see_holders())));
         }
         sleep(FIRST_VERDICT_TIMEOUT / 100).await;
     }

@@ -9,10 +9,10 @@ use super::transactions;
 use crate::api::http::HttpApi;
 use crate::api::http::parameters::{Parameters, unescaped};
 use crate::api::http::problem::Problem;
-use crate::service::caller::ApiClient;
+use crate::service::gate::Ticket;
 use axum::Json;
 use axum::body::{Body, Bytes};
-use axum::extract::{Extension, State};
+use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use protocol::internal::condition_failed;
@@ -42,7 +42,7 @@ pub(crate) struct Deleted {
 /// Returns the value, or 304 if the client has it already.
 pub(crate) async fn get(
     State(api): State<Arc<HttpApi>>,
-    Extension(client): Extension<ApiClient>,
+    ticket: Ticket,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
@@ -50,14 +50,14 @@ pub(crate) async fn get(
     let key = key_of(&uri)?;
     let (level, point) = (parameters.level()?, Point::of(&mut parameters)?);
     parameters.finish()?;
-    let (revision, mut response_headers) = point.resolve(&api, level).await?;
+    let (revision, mut response_headers) = point.resolve(&ticket, level).await?;
     let mut get = Get::new(key.clone()).level(level);
     if let Some(revision) = revision {
         get = get.at_revision(revision);
     }
 
-    let response = api.caller.call(client.sender(), Request::Get(get.into_wire())).await;
-    let transport::Response::Get(reply) = response else { return Err(Problem::refused(response)) };
+    let response = ticket.call(Request::Get(get.into_wire())).await?;
+    let transport::Response::Get(reply) = response else { return Err(Problem::reused_key()) };
     let Some(kv) = reply.kv else {
         let detail = format!("key not found: {}", quoted(&key));
         return Err(Problem::new(StatusCode::NOT_FOUND, "key_not_found", detail));
@@ -77,13 +77,13 @@ pub(crate) async fn get(
     // A value can contain anything, so a browser must not interpret it as a page.
     response_headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
     response_headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    Ok((response_headers, api.value_answer(&client, kv.value)?).into_response())
+    Ok((response_headers, api.hold(&ticket, kv.value, true)?).into_response())
 }
 
 /// Writes the body as the key's value.
 pub(crate) async fn put(
     State(api): State<Arc<HttpApi>>,
-    Extension(client): Extension<ApiClient>,
+    ticket: Ticket,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
@@ -92,7 +92,7 @@ pub(crate) async fn put(
     let ttl = parameters.parsed("ttl", ttl)?;
     parameters.finish()?;
     let (key, condition, session) = (key_of(&uri)?, condition(&headers)?, session_call(&headers)?);
-    let (value, _memory) = api.value(&client, body).await?;
+    let (value, _memory) = api.value(&ticket, body).await?;
     let mut put = Put::new(key, value);
     if let Some(condition) = condition {
         put = put.only_if(condition);
@@ -100,9 +100,8 @@ pub(crate) async fn put(
     if let Some(ttl) = ttl {
         put = put.ttl(ttl);
     }
-    let response =
-        api.caller.call(client.sender(), Request::Put(wire::PutRequest { session, ..put.into_wire() })).await;
-    let transport::Response::Put(reply) = response else { return Err(Problem::refused(response)) };
+    let response = ticket.call(Request::Put(wire::PutRequest { session, ..put.into_wire() })).await?;
+    let transport::Response::Put(reply) = response else { return Err(Problem::reused_key()) };
     if !reply.succeeded {
         return Err(precondition_failed(reply.previous.map(KeyValue::from)));
     }
@@ -112,19 +111,14 @@ pub(crate) async fn put(
 }
 
 /// Deletes the key. A key that does not exist is not an error.
-pub(crate) async fn delete(
-    State(api): State<Arc<HttpApi>>,
-    Extension(client): Extension<ApiClient>,
-    uri: Uri,
-    headers: HeaderMap,
-) -> Result<Json<Deleted>, Problem> {
+pub(crate) async fn delete(ticket: Ticket, uri: Uri, headers: HeaderMap) -> Result<Json<Deleted>, Problem> {
     Parameters::of(&uri)?.finish()?;
     let (key, condition) = (key_of(&uri)?, condition(&headers)?);
     let delete = Delete::key(key.clone());
     let Some(condition) = condition else {
         let request = wire::DeleteRequest { session: session_call(&headers)?, ..delete.into_wire() };
-        let response = api.caller.call(client.sender(), Request::Delete(request)).await;
-        let transport::Response::Delete(reply) = response else { return Err(Problem::refused(response)) };
+        let response = ticket.call(Request::Delete(request)).await?;
+        let transport::Response::Delete(reply) = response else { return Err(Problem::reused_key()) };
         return Ok(Json(Deleted { revision: revision_of(reply.header), deleted: reply.deleted }));
     };
     let Condition::Revision(expected) = condition else {
@@ -136,7 +130,7 @@ pub(crate) async fn delete(
         .then(Operation::delete(delete))
         .otherwise(Operation::range(Scan::new(Range::key(key)).keys_only()));
     let request = transactions::request(transaction, &headers)?;
-    let outcome = transactions::outcome(api.caller.call(client.sender(), request).await)?;
+    let outcome = transactions::outcome(ticket.call(request).await?)?;
     if let Some(OperationOutcome::Delete { deleted: deleted @ 1.., .. }) = outcome.operations.first() {
         return Ok(Json(Deleted { revision: outcome.revision, deleted: *deleted }));
     }

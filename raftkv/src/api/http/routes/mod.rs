@@ -2,11 +2,9 @@
 
 pub(crate) mod cluster;
 pub(crate) mod etcd_json;
-mod etcd_metrics;
 pub(crate) mod health;
 pub(crate) mod keys;
 pub(crate) mod leases;
-pub(crate) mod metrics;
 pub(crate) mod node;
 pub(crate) mod ranges;
 pub(crate) mod sessions;

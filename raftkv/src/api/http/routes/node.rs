@@ -3,17 +3,16 @@
 use crate::api::http::HttpApi;
 use crate::api::http::parameters::Parameters;
 use crate::api::http::problem::Problem;
+use crate::maintenance::diagnostics::{MetricsPage, metrics_page};
 use crate::node::status::{NodeStatus, role_name};
-use crate::service::caller::ApiClient;
+use crate::service::gate::Ticket;
 use axum::Json;
-use axum::extract::{Extension, State};
-use axum::http::{StatusCode, Uri};
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use futures_util::stream::{Stream, unfold};
 use raft::{Changed, LogIndex, Term};
-use replica::internal::driver::DriverStatus;
 use replica::internal::members::Standing;
-use replica::internal::shares::Slot;
 use serde_json::json;
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -30,34 +29,38 @@ const DRIVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// cluster, whose nodes must stay ready.
 const AGE_MAX: Duration = Duration::from_secs(3);
 
-pub(crate) async fn status(State(api): State<Arc<HttpApi>>, uri: Uri) -> Result<Json<NodeStatus>, Problem> {
+pub(crate) async fn status(ticket: Ticket, uri: Uri) -> Result<Json<NodeStatus>, Problem> {
     Parameters::of(&uri)?.finish()?;
-    api.status().await.map(Json).ok_or_else(Problem::stopping)
+    Ok(Json(ticket.status().await?))
+}
+
+pub(crate) async fn metrics(
+    api: State<Arc<HttpApi>>,
+    ticket: Ticket,
+    headers: HeaderMap,
+) -> Result<MetricsPage, Problem> {
+    Ok(metrics_page(&api.diagnostics, &ticket, headers).await?)
 }
 
 /// Fails if the driver is stuck, which only a restart fixes.
-pub(crate) async fn is_alive(State(api): State<Arc<HttpApi>>) -> (StatusCode, &'static str) {
-    match timeout(DRIVER_TIMEOUT, api.driver_status()).await {
+pub(crate) async fn is_alive(ticket: Ticket) -> (StatusCode, &'static str) {
+    match timeout(DRIVER_TIMEOUT, ticket.driver_status()).await {
         Ok(_) => (StatusCode::OK, "ok\n"),
         Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "the node's Raft thread is stuck; restart the node\n"),
     }
 }
 
 /// Reports whether clients should be sent to this node, and if not, why.
-pub(crate) async fn is_ready(State(api): State<Arc<HttpApi>>) -> (StatusCode, &'static str) {
-    let node = api.caller.node();
-    // A very large delete delays all nodes alike, so a load balancer would be left without any node.
-    let is_excused = api.caller.node().applied.has_deleted_many_within(AGE_MAX);
-    let is_behind = node.freshness.age().is_none_or(|age| age > AGE_MAX && !is_excused);
-    let reason = match api.status().await.filter(|_| !node.draining.has_begun() || node.removal.is_known()) {
+pub(crate) async fn is_ready(State(api): State<Arc<HttpApi>>, ticket: Ticket) -> (StatusCode, &'static str) {
+    let reason = match ticket.status().await.ok().filter(|_| !api.gate.draining.has_begun() || api.gate.is_removed()) {
         None => "the node is stopping\n",
         Some(status) if status.standing == Standing::Removed.name() => "this node was removed from the cluster\n",
         Some(status) if status.standing == Standing::Joining.name() => "this node has not joined the cluster yet\n",
         Some(_) if api.diagnostics.certificates.in_use().has_expired() => crate::node::certificates::EXPIRED,
         Some(status) if status.under_repair => "this node has lost data, and the other nodes are repairing it\n",
         Some(status) if status.leader.is_none() => "no leader is known\n",
-        Some(_) if is_behind => "this node has not caught up with the leader yet\n",
-        Some(_) if node.shared.reader().is_migrating() => "a migration from etcd is in progress\n",
+        Some(_) if ticket.is_behind(AGE_MAX) => "this node has not caught up with the leader yet\n",
+        Some(_) if ticket.state().reader().is_migrating() => "a migration from etcd is in progress\n",
         Some(_) => return (StatusCode::OK, "ok\n"),
     };
     (StatusCode::SERVICE_UNAVAILABLE, reason)
@@ -68,17 +71,15 @@ pub(crate) async fn is_ready(State(api): State<Arc<HttpApi>>) -> (StatusCode, &'
 /// current state.
 pub(crate) async fn events(
     State(api): State<Arc<HttpApi>>,
-    Extension(client): Extension<ApiClient>,
+    ticket: Ticket,
     uri: Uri,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, Problem> {
     Parameters::of(&uri)?.finish()?;
-    let slot = api.caller.node().limits.event_streams.take(&client.holder())?;
-    let mut role = api.role.clone();
+    let mut role = api.gate.role.clone();
     role.mark_changed();
     let mut ticks = interval(COMMIT_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let feed =
-        Feed { api, role, ticks, commit: LogIndex::ZERO, announced: None, waiting: VecDeque::new(), _slot: slot };
+    let feed = Feed { api, role, ticks, commit: LogIndex::ZERO, announced: None, waiting: VecDeque::new(), ticket };
     let events = unfold(feed, |mut feed| async move { feed.next().await.map(|event| (Ok(event), feed)) });
     Ok(Sse::new(events).keep_alive(KeepAlive::default()))
 }
@@ -92,15 +93,15 @@ struct Feed {
     /// The newest term whose leader was reported.
     announced: Option<Term>,
     waiting: VecDeque<Event>,
-    _slot: Slot,
+    ticket: Ticket,
 }
 
 impl Feed {
-    /// Returns the next event, or `None` once the node is stopping.
+    /// Returns the next event, or `None` once the node is stopping or the client needs a credential.
     async fn next(&mut self) -> Option<Event> {
         loop {
             if let Some(event) = self.waiting.pop_front() {
-                return Some(event);
+                return self.ticket.admitted.check(None).is_ok().then_some(event);
             }
             tokio::select! {
                 changed = self.role.changed() => {
@@ -108,9 +109,9 @@ impl Feed {
                     let changed = *self.role.borrow_and_update();
                     changed.into_iter().for_each(|changed| self.report(changed));
                 }
-                () = self.api.caller.node().draining.begun() => return None,
+                () = self.api.gate.draining.begun() => return None,
                 _ = self.ticks.tick() => {
-                    let commit = self.api.driver_status().await?.commit;
+                    let commit = self.ticket.driver_status().await.ok()?.commit;
                     if commit > self.commit {
                         self.commit = commit;
                         self.waiting.push_back(event("commit", &json!({ "index": commit.0 })));
@@ -122,7 +123,7 @@ impl Feed {
 
     fn report(&mut self, Changed { role, term, leader }: Changed) {
         let leader = leader.map(|leader| leader.0);
-        let node = self.api.caller.node().members.own().0;
+        let node = self.ticket.members().own().0;
         let state = json!({ "node": node, "role": role_name(role), "term": term.0, "leader": leader });
         self.waiting.push_back(event("state", &state));
         if leader.is_some() && self.announced.is_none_or(|announced| announced < term) {
@@ -134,16 +135,4 @@ impl Feed {
 
 fn event(name: &str, data: &serde_json::Value) -> Event {
     Event::default().event(name).data(data.to_string())
-}
-
-impl HttpApi {
-    /// Returns the node's status, or `None` while the node is stopping.
-    pub(crate) async fn status(&self) -> Option<NodeStatus> {
-        self.caller.node().reporter.ask().await
-    }
-
-    /// Returns only the driver's status, which is cheap to get.
-    pub(crate) async fn driver_status(&self) -> Option<DriverStatus> {
-        self.caller.node().reporter.ask_driver().await
-    }
 }

@@ -1,34 +1,26 @@
 //! `/v1/range`: a range of keys as one JSON object, which is streamed while the keys are read.
 
 use super::times::Point;
-use crate::api::http::HttpApi;
 use crate::api::http::parameters::Parameters;
 use crate::api::http::problem::Problem;
 use crate::api::http::stream::{Aborted, body_of};
-use crate::api::streaming::{Part, StartedResponse, begin};
-use crate::service::caller::ApiClient;
-use axum::extract::{Extension, State};
+use crate::service::gate::Ticket;
+use crate::service::gate::streaming::{Part, StartedResponse};
 use axum::http::{Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use protocol::internal::formats::{self, SORTS, sort_by, write_line};
 use protocol::kv::{KeyValue, Level, Scan};
 use std::fmt::Write as _;
-use std::sync::Arc;
 use tokio::sync::mpsc;
 use transport::proto::client as wire;
 
 /// Returns a range.
-pub(crate) async fn range(
-    State(api): State<Arc<HttpApi>>,
-    Extension(client): Extension<ApiClient>,
-    uri: Uri,
-) -> Result<Response, Problem> {
+pub(crate) async fn range(ticket: Ticket, uri: Uri) -> Result<Response, Problem> {
     let (scan, parts, point, level) = scan(&uri)?;
-    let (revision, headers) = point.resolve(&api, level).await?;
+    let (revision, headers) = point.resolve(&ticket, level).await?;
     let request = wire::ScanRequest { revision, ..scan.to_wire() };
-    let scan = |replies| api.caller.pipeline().scan(client.sender(), request.clone(), replies);
-    let StartedResponse { first, rest } = begin(scan).await?;
+    let StartedResponse { first, rest } = ticket.scan(request).await?;
     let revision = first.header.unwrap_or_default().revision;
     let mut writer = RangeWriter { parts, is_first: true, is_complete: false };
     let mut start = format!("{{\"revision\":{revision},\"kvs\":[").into_bytes();
@@ -99,7 +91,7 @@ async fn next((mut writer, mut rest): Rest) -> Option<(Result<Bytes, Aborted>, R
     }
     let part = match rest.recv().await {
         Some(Ok(reply)) => Ok(writer.reply(reply).into()),
-        Some(Err(error)) => Err(Aborted(error.message)),
+        Some(Err(error)) => Err(Aborted(error.to_string())),
         None => Err(Aborted("the node is stopping".to_owned())),
     };
     writer.is_complete |= part.is_err();

@@ -4,15 +4,12 @@
 //! again to any node with the same sequence number. The write is applied only once, and every
 //! attempt gets the original response.
 
-use crate::api::http::HttpApi;
 use crate::api::http::parameters::Parameters;
 use crate::api::http::problem::Problem;
-use crate::service::caller::ApiClient;
+use crate::service::gate::Ticket;
 use axum::Json;
-use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, HeaderName, StatusCode, Uri};
 use serde::Serialize;
-use std::sync::Arc;
 use transport::proto::client as wire;
 use transport::{Request, Response};
 
@@ -28,18 +25,14 @@ pub(crate) struct Session {
 }
 
 /// Opens a session.
-pub(crate) async fn open(
-    State(api): State<Arc<HttpApi>>,
-    Extension(client): Extension<ApiClient>,
-    uri: Uri,
-) -> Result<(StatusCode, Json<Session>), Problem> {
+pub(crate) async fn open(ticket: Ticket, uri: Uri) -> Result<(StatusCode, Json<Session>), Problem> {
     let mut parameters = Parameters::of(&uri)?;
     let ttl = parameters.parsed("ttl", protocol::internal::formats::ttl)?.unwrap_or_default();
     parameters.finish()?;
     let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
     let request = Request::SessionOpen(wire::SessionOpenRequest { ttl_ms });
-    let response = api.caller.call(client.sender(), request).await;
-    let Response::SessionOpen(reply) = response else { return Err(Problem::refused(response)) };
+    let response = ticket.call(request).await?;
+    let Response::SessionOpen(reply) = response else { return Err(Problem::reused_key()) };
     Ok((StatusCode::CREATED, Json(Session { session: reply.session, ttl_ms: reply.ttl_ms })))
 }
 

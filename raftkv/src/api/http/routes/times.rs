@@ -1,19 +1,16 @@
 //! `/v1/times`, and the parameter `at`, which names a revision by its time.
 
-use crate::api::http::HttpApi;
 use crate::api::http::parameters::Parameters;
 use crate::api::http::problem::Problem;
 use crate::clock::wall_clock_ms;
+use crate::service::gate::Ticket;
 use axum::Json;
-use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, StatusCode, Uri};
 use protocol::internal::formats::{exact_date, parse_moment};
 use protocol::internal::operations::{Times, TimesRequest};
 use protocol::kv::Level;
-use replica::internal::history;
 use replica::internal::requests::ReadLevel;
 use serde_json::{Value, json};
-use std::sync::Arc;
 
 /// The revision that the parameter `at` has selected.
 const AT_REVISION: HeaderName = HeaderName::from_static("raftkv-at-revision");
@@ -37,12 +34,12 @@ impl Point {
     }
 
     /// Returns the revision, and the header that names it if a time was given.
-    pub(super) async fn resolve(&self, api: &HttpApi, level: Level) -> Result<(Option<u64>, HeaderMap), Problem> {
+    pub(super) async fn resolve(&self, ticket: &Ticket, level: Level) -> Result<(Option<u64>, HeaderMap), Problem> {
         Ok(match self {
             Point::Unspecified => (None, HeaderMap::new()),
             Point::Revision(revision) => (Some(*revision), HeaderMap::new()),
             Point::Time(text) => {
-                let revision = look_up(api, Some(text), Vec::new(), level).await?.revision;
+                let revision = look_up(ticket, Some(text), Vec::new(), level).await?.revision;
                 (revision, revision.into_iter().map(|revision| (AT_REVISION, revision.into())).collect())
             }
         })
@@ -50,14 +47,14 @@ impl Point {
 }
 
 /// Returns the revision at a time, and the times of revisions.
-pub(crate) async fn times(State(api): State<Arc<HttpApi>>, uri: Uri) -> Result<Json<Value>, Problem> {
+pub(crate) async fn times(ticket: Ticket, uri: Uri) -> Result<Json<Value>, Problem> {
     let mut parameters = Parameters::of(&uri)?;
     let numbers = |text: &str| text.split(',').map(str::parse).collect::<Result<Vec<u64>, _>>();
     let revisions =
         parameters.parsed("revisions", |text| numbers(text).map_err(|_| "numbers and commas".to_owned()))?;
     let (at, level) = (time(&mut parameters), parameters.level()?);
     parameters.finish()?;
-    let found = look_up(&api, at.as_deref(), revisions.unwrap_or_default(), level).await?;
+    let found = look_up(&ticket, at.as_deref(), revisions.unwrap_or_default(), level).await?;
     let times: Value = found.times_ms.iter().map(|time_ms| (*time_ms > 0).then(|| exact_date(*time_ms))).collect();
     Ok(Json(json!({ "revision": found.revision, "times": times, "oldest_time": found.oldest_ms.map(exact_date) })))
 }
@@ -74,15 +71,14 @@ fn time(parameters: &mut Parameters<'_>) -> Option<String> {
 }
 
 /// Fails if a time is given and has no revision.
-async fn look_up(api: &HttpApi, at: Option<&str>, revisions: Vec<u64>, level: Level) -> Result<Times, Problem> {
+async fn look_up(ticket: &Ticket, at: Option<&str>, revisions: Vec<u64>, level: Level) -> Result<Times, Problem> {
     let parsed = at.map(|text| parse_moment(text, wall_clock_ms(), None));
     let at_ms = parsed.clone().and_then(Result::ok);
     if let Level::Stale { age_max: age_max @ Some(_) } = level {
-        let is_recent = api.caller.service().readable(ReadLevel::Stale { age_max }, None);
-        is_recent.await.map_err(|refused| Problem::from(*refused))?;
+        ticket.readable(ReadLevel::Stale { age_max }).await?;
     }
     let request = TimesRequest { at_ms, revisions, is_stale: matches!(level, Level::Stale { .. }) };
-    let found = history::times(api.caller.service(), request).await.map_err(|refused| Problem::from(*refused))?;
+    let found = ticket.times(request).await?;
     let oldest =
         found.oldest_ms.map(|it| format!("; the oldest available time is {}", exact_date(it))).unwrap_or_default();
     match parsed {

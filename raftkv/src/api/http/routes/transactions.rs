@@ -5,10 +5,10 @@ use crate::api::http::HttpApi;
 use crate::api::http::limits::JSON_BYTES_MAX;
 use crate::api::http::parameters::Parameters;
 use crate::api::http::problem::Problem;
-use crate::service::caller::ApiClient;
+use crate::service::gate::{Refusal, Ticket};
 use axum::body::Body;
-use axum::extract::{Extension, State};
-use axum::http::{HeaderMap, StatusCode, Uri, header};
+use axum::extract::State;
+use axum::http::{HeaderMap, Uri, header};
 use axum::response::{IntoResponse, Response};
 use protocol::internal::formats::{
     NOTHING_TO_DO, count_json_parts, outcome_json, outcome_of, parse_operation, parse_transaction,
@@ -25,7 +25,7 @@ use transport::proto::client as wire;
 /// Executes a transaction, and forwards it to the leader if necessary.
 pub(crate) async fn transact(
     State(api): State<Arc<HttpApi>>,
-    Extension(client): Extension<ApiClient>,
+    ticket: Ticket,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
@@ -33,29 +33,29 @@ pub(crate) async fn transact(
     let mut parameters = Parameters::of(&uri)?;
     let level = parameters.level()?;
     parameters.finish()?;
-    let (text, _memory) = api.transaction_json(&client, body).await?;
+    let (text, _memory) = api.transaction_json(&ticket, body).await?;
     let transaction = parse_transaction(&text).map_err(|problem| Problem::invalid(problem.to_string()))?;
     if transaction == Transaction::new() {
         return Err(Problem::invalid(NOTHING_TO_DO));
     }
     let request = request(transaction.clone().level(level), &headers)?;
     let is_write = request.is_write();
-    let outcome = outcome(api.caller.call(client.sender(), request).await)?;
+    let outcome = outcome(ticket.call(request).await?)?;
     // A read is not in the log.
     let outcome = TransactionOutcome { index: outcome.index.filter(|_| is_write), ..outcome };
-    api.json_answer(&client, &outcome_json(&transaction, &outcome), is_write)
+    api.json_answer(&ticket, &outcome_json(&transaction, &outcome))
 }
 
 /// Proposes one operation on this node, which must be the leader.
 pub(crate) async fn propose(
     State(api): State<Arc<HttpApi>>,
-    Extension(client): Extension<ApiClient>,
+    ticket: Ticket,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
     Parameters::of(&uri)?.finish()?;
-    let (text, _memory) = api.transaction_json(&client, body).await?;
+    let (text, _memory) = api.transaction_json(&ticket, body).await?;
     let operation = parse_operation(&text).map_err(|problem| Problem::invalid(problem.to_string()))?;
     let transaction = operation.nested().unwrap_or_else(|| Transaction::new().then(operation));
     let request = request(transaction.clone(), &headers)?;
@@ -64,10 +64,10 @@ pub(crate) async fn propose(
             "this operation writes nothing, so there is nothing to propose; use /v1/txn for reads",
         ));
     }
-    let outcome = outcome(api.caller.call_as_leader(client.sender(), request).await)?;
+    let outcome = outcome(ticket.execute(request, false).await?)?;
     let mut answer = outcome_json(&transaction, &outcome);
-    answer["term"] = api.term_of(outcome.index).await.into();
-    api.json_answer(&client, &answer, true)
+    answer["term"] = term_of(&ticket, outcome.index).await.into();
+    api.json_answer(&ticket, &answer)
 }
 
 /// The request for a transaction, in the session that the headers name.
@@ -78,48 +78,37 @@ pub(crate) fn request(transaction: Transaction, headers: &HeaderMap) -> Result<R
 
 /// Extracts the outcome from the response to a transaction.
 pub(crate) fn outcome(response: transport::Response) -> Result<TransactionOutcome, Problem> {
-    let transport::Response::Transaction(reply) = response else { return Err(Problem::refused(response)) };
+    let transport::Response::Transaction(reply) = response else { return Err(Problem::reused_key()) };
     outcome_of(reply).ok_or_else(Problem::unexpected_response)
 }
 
 impl HttpApi {
     /// Reads a transaction, and checks the number of its parts before they take any memory.
-    async fn transaction_json(&self, client: &ApiClient, body: Body) -> Result<(String, Reservation), Problem> {
-        let (text, memory) = self.json(client, body, JSON_BYTES_MAX).await?;
-        self.caller
-            .pipeline()
-            .check_transaction_parts(count_json_parts(&text))
-            .map_err(|error| Problem::from(*error))?;
+    async fn transaction_json(&self, ticket: &Ticket, body: Body) -> Result<(String, Reservation), Problem> {
+        let (text, memory) = self.json(ticket, body, JSON_BYTES_MAX).await?;
+        self.gate.check_transaction_parts(count_json_parts(&text)).map_err(Refusal::Coded)?;
         Ok((text, memory))
     }
 
-    fn json_answer(&self, client: &ApiClient, json: &Value, is_write: bool) -> Result<Response, Problem> {
-        let kind = [(header::CONTENT_TYPE, "application/json")];
-        match self.answer(client, json.to_string()) {
-            Ok(body) => Ok((kind, body).into_response()),
-            // Clients may retry after a 503, so a write that was applied must not return it.
-            Err(_) if is_write => {
-                let detail = "the write was applied, but its results were dropped because this node holds too many unread responses";
-                Err(Problem::new(StatusCode::GATEWAY_TIMEOUT, "answer_lost", detail))
-            }
-            Err(refused) => Err(refused),
-        }
+    fn json_answer(&self, ticket: &Ticket, json: &Value) -> Result<Response, Problem> {
+        let body = self.hold(ticket, json.to_string().into(), false)?;
+        Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
     }
+}
 
-    /// The term of an entry that was committed just now; `None` if it is no longer in the log.
-    async fn term_of(&self, index: Option<u64>) -> Option<u64> {
-        let (log, index) = (self.diagnostics.log.clone(), LogIndex(index?));
-        let read = move || log.entries(LogRange { first: index, last: index }, 0);
-        match tokio::task::spawn_blocking(read).await.ok()? {
-            Ok(entries) => entries.first().map(|entry| entry.term.0),
-            // The followers wrote the entry before this node did. If this node is the leader, it
-            // leads in the entry's term, because it would have persisted a later term only after
-            // the entry.
-            Err(LogError::NotWritten { .. }) => {
-                let status = self.driver_status().await?;
-                (status.role == Role::Leader).then_some(status.term.0)
-            }
-            Err(_) => None,
+/// The term of an entry that was committed just now; `None` if it is no longer in the log.
+async fn term_of(ticket: &Ticket, index: Option<u64>) -> Option<u64> {
+    let (log, index) = (ticket.log(), LogIndex(index?));
+    let read = move || log.entries(LogRange { first: index, last: index }, 0);
+    match tokio::task::spawn_blocking(read).await.ok()? {
+        Ok(entries) => entries.first().map(|entry| entry.term.0),
+        // The followers wrote the entry before this node did. If this node is the leader, it
+        // leads in the entry's term, because it would have persisted a later term only after
+        // the entry.
+        Err(LogError::NotWritten { .. }) => {
+            let status = ticket.driver_status().await.ok()?;
+            (status.role == Role::Leader).then_some(status.term.0)
         }
+        Err(_) => None,
     }
 }

@@ -1,64 +1,37 @@
 //! `/raft/top` and `/v1/folders`: who causes the load of the cluster, and where its data is.
 
-use crate::api::folders::page;
-use crate::api::http::HttpApi;
 use crate::api::http::limits::{FOLDERS_MAX, LOAD_TIMEOUT};
 use crate::api::http::parameters::Parameters;
 use crate::api::http::problem::Problem;
-use crate::service::caller::ApiClient;
+use crate::service::gate::Ticket;
 use axum::Json;
-use axum::extract::{Extension, State};
 use axum::http::Uri;
 use futures_util::future::join_all;
-use prost::Message;
-use protocol::internal::operations::{Empty, Folder, FoldersRequest, Load, Request, request::Kind};
+use protocol::internal::operations::{Folder, FoldersRequest, Load};
 use serde_json::{Value, json};
 use std::cmp::Reverse;
-use std::sync::Arc;
-use storage::state::Access;
-use tokio::time::timeout;
 use transport::proto::client::Member;
 
 /// Measures the load of all members for a second.
-pub(crate) async fn top(
-    State(api): State<Arc<HttpApi>>,
-    Extension(client): Extension<ApiClient>,
-    uri: Uri,
-) -> Result<Json<Value>, Problem> {
+pub(crate) async fn top(ticket: Ticket, uri: Uri) -> Result<Json<Value>, Problem> {
     Parameters::of(&uri)?.finish()?;
-    api.caller.pipeline().permit(client.sender(), Access::may_govern).map_err(|refused| Problem::from(*refused))?;
-    let members: Vec<Member> = api.caller.node().members.view().members.values().cloned().collect();
-    let reports = join_all(members.iter().map(|member| timeout(LOAD_TIMEOUT, api.load_of(member)))).await;
-    let reports: Vec<Option<Load>> = reports.into_iter().map(|report| report.ok().flatten()).collect();
+    let members: Vec<Member> = ticket.members().view().members.values().cloned().collect();
+    let reports = join_all(members.iter().map(|member| ticket.load_of(member, LOAD_TIMEOUT))).await;
     let missing: Value = members.iter().zip(&reports).filter(|(_, it)| it.is_none()).map(|(it, _)| &*it.name).collect();
     let mut json = Load::combine(reports.into_iter().flatten()).to_json();
     json["missing"] = missing;
     Ok(Json(json))
 }
 
-impl HttpApi {
-    async fn load_of(&self, member: &Member) -> Option<Load> {
-        if member.id == self.caller.node().members.own().0 {
-            return Some(self.caller.node().measure_load().await);
-        }
-        let connection = self.caller.connection(member, LOAD_TIMEOUT).await.ok()?;
-        Load::decode(connection.maintain(&Request { kind: Some(Kind::Load(Empty {})) }).await.ok()?).ok()
-    }
-}
-
 /// Returns the size of a prefix and of its largest folders.
-pub(crate) async fn folders(
-    State(api): State<Arc<HttpApi>>,
-    Extension(client): Extension<ApiClient>,
-    uri: Uri,
-) -> Result<Json<Value>, Problem> {
+pub(crate) async fn folders(ticket: Ticket, uri: Uri) -> Result<Json<Value>, Problem> {
     let mut parameters = Parameters::of(&uri)?;
     let mut request = FoldersRequest { prefix: parameters.bytes("prefix").unwrap_or_default(), from: None };
     parameters.finish()?;
     let (mut sums, mut total, mut more) =
         (Vec::new(), Folder { prefix: request.prefix.clone(), ..Folder::default() }, false);
     loop {
-        let page = page(api.caller.pipeline(), client.sender(), &request).await.map_err(|it| Problem::from(*it))?;
+        let page = ticket.folders(&request).await?;
         page.folders.iter().for_each(|folder| total.add(folder));
         sums = Folder::combine(sums.into_iter().chain(page.folders));
         // Only these two can still grow, because the pages are in key order.

@@ -11,12 +11,10 @@ use crate::api::http::HttpApi;
 use crate::api::http::parameters::Parameters;
 use crate::api::http::problem::Problem;
 use crate::api::http::stream::{Aborted, body_of};
-use crate::api::leaderless::leaderless;
-use crate::api::streaming::{ClientDisconnected, Part, Parts, StartedResponse, begin};
 use crate::api::subtasks::Subtasks;
 use crate::node::watch_event::SharedEvent;
-use crate::service::caller::ApiClient;
-use crate::service::pipeline::watches::{WatchRefusal, WatchSlot};
+use crate::service::gate::streaming::{ClientDisconnected, Part, Parts, StartedResponse, begin};
+use crate::service::gate::{Intent, Refusal, Ticket};
 use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, HeaderName, Uri, header};
 use axum::response::{IntoResponse, Response};
@@ -38,33 +36,26 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
 /// Watches keys until the client closes the connection.
 pub(crate) async fn watch(
     State(api): State<Arc<HttpApi>>,
-    Extension(client): Extension<ApiClient>,
+    ticket: Ticket,
     Extension(connection): Extension<Subtasks>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let (watch, at_headers) = request(&api, &uri, &headers).await?;
+    let (watch, at_headers) = request(&ticket, &uri, &headers).await?;
     let request = wire::WatchRequest {
         progress_interval_ms: u64::try_from(PROGRESS_INTERVAL.as_millis()).expect("it is a short time"),
         ..watch.to_wire()
     };
-    let key = request.range.as_ref().map_or(&[][..], |range| &range.start);
-    let slot = match api.caller.pipeline().admit_watch(client.sender(), &api.caller.node().limits.http_watches, key) {
-        Ok(slot) => slot,
-        Err(WatchRefusal::Shared(used_up)) => return Err(used_up.into()),
-        Err(WatchRefusal::Quota(refused)) => return Err((*refused).into()),
-    };
-    let watch = |events| {
-        connection.spawn(api.caller.pipeline().serve_watch(client.sender(), request.clone(), Events(events)));
-    };
+    let ticket = ticket.part(Intent::Watch(&request)).await?;
+    let watch = |events| connection.spawn(ticket.clone().serve_watch(request.clone(), Events(events)));
     let StartedResponse { first, rest } = begin(watch).await?;
-    let leaderless = Box::pin(leaderless(api.role.clone(), api.caller.node().settings.timeout_reader()));
-    let body = body_of(first, Some(Rest { events: rest, leaderless, _slot: slot }), next);
+    let leaderless = Box::pin(api.gate.clone().cut_off());
+    let body = body_of(first, Some(Rest { events: rest, leaderless, _ticket: ticket }), next);
     let response_headers = [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-cache")];
     Ok((at_headers, response_headers, body).into_response())
 }
 
-async fn request(api: &HttpApi, uri: &Uri, headers: &HeaderMap) -> Result<(Watch, HeaderMap), Problem> {
+async fn request(ticket: &Ticket, uri: &Uri, headers: &HeaderMap) -> Result<(Watch, HeaderMap), Problem> {
     let mut parameters = Parameters::of(uri)?;
     let mut watch = Watch::range(parameters.range()?);
     let point = Point::of(&mut parameters)?;
@@ -77,7 +68,7 @@ async fn request(api: &HttpApi, uri: &Uri, headers: &HeaderMap) -> Result<(Watch
         watch = watch.with_previous();
     }
     parameters.finish()?;
-    let (revision, at_headers) = point.resolve(api, Level::Linearizable).await?;
+    let (revision, at_headers) = point.resolve(ticket, Level::Linearizable).await?;
     if let Some(revision) = revision {
         // The changes of the revision at that time had already happened.
         watch = watch.from_revision(revision + u64::from(matches!(point, Point::Time(_))));
@@ -91,7 +82,7 @@ struct Rest {
     /// Ends the watch when the node is cut off, which a client could not distinguish from a range
     /// without changes.
     leaderless: BoxFuture<'static, ()>,
-    _slot: WatchSlot,
+    _ticket: Ticket,
 }
 
 async fn next(rest: Option<Rest>) -> Option<(Result<Bytes, Aborted>, Option<Rest>)> {
@@ -162,8 +153,8 @@ impl WatchSink<SharedEvent> for Events {
         self.0.closed().await;
     }
 
-    async fn refuse(self, error: wire::Error) {
-        self.0.refuse(error).await;
+    async fn refuse(self, refusal: Refusal) {
+        self.0.refuse(refusal).await;
     }
 }
 

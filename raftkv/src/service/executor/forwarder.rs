@@ -1,14 +1,13 @@
-//! The connections and timers that [`replica::internal::forwarding`] uses to execute one request.
+//! The connections and timers that [`replica::internal::gate::forwarding`] uses to execute one request.
 
 use super::sessions::Numbered;
-use super::{CALL_TIMEOUT, CONNECT_TIMEOUT, Caller, RETRY_INTERVAL};
-use crate::service::pipeline::Sender;
-use protocol::internal::Source;
+use super::{CONNECT_TIMEOUT, Executor, Outcome, PendingResponse};
+use crate::service::host::ServerHost;
 use raft::NodeId;
 use replica::internal::access::Requester;
-use replica::internal::forwarding::{Forwarder, outcome_unknown};
-use replica::internal::migration::is_barred;
-use replica::internal::requests::{Refused, error, removed};
+use replica::internal::gate::forwarding::{Forwarder, outcome_unknown};
+use replica::internal::gate::{CALL_TIMEOUT, RETRY_INTERVAL, Refusal, Ticket};
+use replica::internal::requests::removed;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,32 +26,18 @@ pub(super) struct LeaderLink {
     connection: Arc<ClientConnection>,
 }
 
-/// How a request may reach the leader.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Route {
-    /// Only if this node is the leader.
-    ThisNode,
-    /// As a request of the client protocol.
-    Requests,
-    /// In a batch of encoded commands if possible, and otherwise as a request.
-    Batches,
-}
-
 /// The context of one request.
 pub(super) struct OneCall<'a> {
-    pub(super) caller: &'a Caller,
-    pub(super) requester: Requester<'a>,
-    pub(super) source: Option<&'a Arc<Source>>,
-    /// Whether access control was enabled when the request arrived.
-    pub(super) was_guarded: bool,
-    pub(super) route: Route,
+    pub(super) executor: &'a Executor,
+    pub(super) ticket: &'a Ticket<ServerHost>,
+    pub(super) may_forward: bool,
     pub(super) deadline: Instant,
 }
 
-impl<'a> OneCall<'a> {
+impl OneCall<'_> {
     /// Whether the request has no time left at `at`. The time for which a large delete keeps it waiting does not count.
     fn is_overdue(&self, at: Instant) -> bool {
-        let is_excused = || self.caller.node().applied.has_deleted_many_within(CALL_TIMEOUT);
+        let is_excused = || self.executor.node.applied.has_deleted_many_within(CALL_TIMEOUT);
         at >= self.deadline && (at >= self.deadline + RANGE_DELETE_TIME || !is_excused())
     }
 
@@ -65,30 +50,21 @@ impl<'a> OneCall<'a> {
         }
         began.elapsed()
     }
-
-    /// A node that is behind may learn only between two attempts that a migration has barred the name.
-    fn requester(&self) -> Requester<'a> {
-        let reader = || self.caller.node().shared.reader();
-        match self.requester {
-            Requester::User(name) if !self.was_guarded && is_barred(&reader(), name) => Requester::Unnamed,
-            Requester::User(_) | Requester::Unnamed | Requester::Node => self.requester,
-        }
-    }
 }
 
 impl Forwarder for OneCall<'_> {
     type Link = LeaderLink;
     type Number = Numbered;
 
-    async fn call_here(&self, request: Request) -> Response {
+    async fn call_here(&self, request: Request) -> Outcome {
         let is_write = request.is_write();
         // The time was spent waiting for a session. An attempt now would leave the outcome unknown.
         if is_write && self.is_overdue(Instant::now()) {
-            return Response::error(ErrorCode::Unavailable, "no leader has accepted the write in time");
+            return Err(Refusal::new(ErrorCode::Unavailable, "no leader has accepted the write in time"));
         }
         let time_to_apply = time_to_apply(&request);
-        let sender = Sender { requester: self.requester(), source: self.source };
-        let response = self.caller.attempt(sender, request, self.route == Route::Batches);
+        let (answer, response) = PendingResponse::new(self.ticket.caller().source.clone());
+        self.ticket.attempt(request, answer);
         // Expensive reads have their own time limit.
         if !is_write {
             return response.await;
@@ -97,28 +73,28 @@ impl Forwarder for OneCall<'_> {
             biased;
             response = response => response,
             _ = self.overdue(time_to_apply) => {
-                outcome_unknown(&format!("the write was not committed within {} s", CALL_TIMEOUT.as_secs()))
+                Err(outcome_unknown(&format!("the write was not committed within {} s", CALL_TIMEOUT.as_secs())))
             }
         }
     }
 
     fn may_forward(&self) -> bool {
-        self.route != Route::ThisNode
+        self.may_forward
     }
 
-    fn reason_to_stop(&self) -> Option<Refused> {
-        let node = self.caller.node();
+    fn reason_to_stop(&self) -> Option<Refusal> {
+        let node = &self.executor.node;
         // A removed node may still know a leader, but that leader no longer accepts its requests.
         if node.removal.is_known() {
-            return Some(removed(node.members.own()));
+            return Some(removed(node.members.own()).into());
         }
         // Access control was enabled while the request was in progress.
-        (self.requester() == Requester::Unnamed && self.caller.is_guarded())
-            .then(|| error(ErrorCode::Permission, "access control is enabled, and this request names no user"))
+        (self.ticket.requester() == Requester::Unnamed && self.executor.node.shared.is_guarded())
+            .then(|| Refusal::new(ErrorCode::Permission, "access control is enabled, and this request names no user"))
     }
 
     async fn connect(&self, leader: &wire::Member) -> Option<LeaderLink> {
-        let connected = self.caller.connection(leader, CONNECT_TIMEOUT).await;
+        let connected = self.executor.connection(leader, CONNECT_TIMEOUT).await;
         let connection = connected.inspect_err(|error| tracing::debug!(%error, "the leader cannot be reached")).ok()?;
         Some(LeaderLink { id: NodeId(leader.id), connection })
     }
@@ -126,16 +102,21 @@ impl Forwarder for OneCall<'_> {
     async fn send(&self, leader: &LeaderLink, request: &Request, is_repeatable: bool) -> Result<Response, CallError> {
         // Members that run an older version do not support users, but access control is then
         // disabled.
-        let is_guarded = self.caller.is_guarded() || matches!(request, Request::AccessChange(_));
-        let user = match self.requester() {
+        let is_guarded = self.executor.node.shared.is_guarded() || matches!(request, Request::AccessChange(_));
+        let user = match self.ticket.requester() {
             Requester::User(user) => Some(user).filter(|_| is_guarded),
             Requester::Unnamed | Requester::Node => None,
         };
-        let caller = self.source.filter(|_| request.is_write() && self.caller.node().shared.has_owners());
+        let caller = self
+            .ticket
+            .caller()
+            .source
+            .as_deref()
+            .filter(|_| request.is_write() && self.executor.node.shared.has_owners());
         let overdue = self.overdue(time_to_apply(request));
-        let call = leader.connection.call_on_behalf(user, caller.map(Arc::as_ref), request, overdue);
+        let call = leader.connection.call_on_behalf(user, caller, request, overdue);
         let replaced = async {
-            let mut role = self.caller.role.clone();
+            let mut role = self.executor.node.role.clone();
             role.wait_for(|changed| changed.and_then(|changed| changed.leader).is_some_and(|now| now != leader.id))
                 .await
                 .is_ok()

@@ -12,13 +12,9 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use protocol::internal::Source;
-use replica::internal::service::{Answer, Interest};
 use rustix::time::{ClockId, clock_gettime};
 use std::cell::Cell;
-use std::sync::Arc;
 use std::time::Instant;
-use transport::Response;
 use transport::proto::client as wire;
 use wire::ErrorCode;
 
@@ -32,8 +28,23 @@ pub(crate) struct RequestTimes {
     by_code: Vec<Counter>,
 }
 
+/// A request that is being timed.
+pub(super) struct Timing {
+    arrived: Instant,
+    /// The number of requests that this sample represents.
+    requests: u64,
+    /// Counts a write until it ends.
+    in_progress: Option<Gauge>,
+}
+
+impl Drop for Timing {
+    fn drop(&mut self) {
+        self.in_progress.as_ref().map(Gauge::dec);
+    }
+}
+
 impl RequestTimes {
-    pub(super) fn new() -> RequestTimes {
+    pub(crate) fn new() -> RequestTimes {
         let errors = Family::<Labels, Counter>::default();
         let codes = (0..).map_while(|code| ErrorCode::try_from(code).ok());
         let by_code = codes.map(|code| errors.get_or_create_owned(&vec![("code", name_of(code))])).collect();
@@ -72,23 +83,22 @@ impl RequestTimes {
     }
 
     /// Counts an error that a client gets.
-    pub(super) fn count(&self, error: &wire::Error) {
-        self.by_code[error.code() as usize].inc();
+    pub(crate) fn count(&self, code: ErrorCode) {
+        self.by_code[code as usize].inc();
     }
 
-    /// Starts to measure a request. Its error is counted only if it is final, and so reaches the client.
-    pub(super) fn measure<A: Answer>(
-        self: &Arc<Self>,
-        answer: A,
-        is_write: bool,
-        is_final: bool,
-    ) -> impl Answer + use<A> {
-        if is_write {
-            self.writes_in_progress.inc();
-        }
-        let stands_for = if is_write { Some(1) } else { SAMPLE.with(|sample| sample.next(tick())) };
-        let timed = stands_for.map(|requests| (Instant::now(), requests));
-        Measured { answer, times: self.clone(), is_write, is_final, timed }
+    /// Starts to measure a request. Returns `None` for a read that is not sampled.
+    pub(super) fn begin(&self, is_write: bool) -> Option<Timing> {
+        let requests = if is_write { 1 } else { SAMPLE.with(|sample| sample.next(tick()))? };
+        let in_progress = is_write.then(|| self.writes_in_progress.clone());
+        in_progress.as_ref().map(Gauge::inc);
+        Some(Timing { arrived: Instant::now(), requests, in_progress })
+    }
+
+    /// Records the time of a success. Rejected requests return immediately, so they are not timed.
+    pub(super) fn observe(&self, timing: &Timing) {
+        let histogram = if timing.in_progress.is_some() { &self.writes } else { &self.reads };
+        histogram.observe_times(timing.arrived.elapsed(), timing.requests);
     }
 }
 
@@ -125,53 +135,6 @@ impl Sample {
 /// Changes every few milliseconds, and costs a fifth of [`Instant::now`].
 fn tick() -> i64 {
     clock_gettime(ClockId::MonotonicCoarse).tv_nsec
-}
-
-/// Wraps a response handle to measure its request. Every write gets a response.
-struct Measured<A> {
-    answer: A,
-    times: Arc<RequestTimes>,
-    is_write: bool,
-    /// Whether an error goes to the client.
-    is_final: bool,
-    /// When the request arrived, and how many requests this sample represents.
-    timed: Option<(Instant, u64)>,
-}
-
-impl<A> Measured<A> {
-    fn record(self, response: &Response) -> A {
-        let times = &self.times;
-        if self.is_write {
-            times.writes_in_progress.dec();
-        }
-        // Rejected requests return immediately, so they are not timed.
-        if let Response::Error(error) = response {
-            if self.is_final {
-                times.count(error);
-            }
-        } else if let Some((arrived, requests)) = self.timed {
-            if self.is_write { &times.writes } else { &times.reads }.observe_times(arrived.elapsed(), requests);
-        }
-        self.answer
-    }
-}
-
-impl<A: Answer> Answer for Measured<A> {
-    fn send(self, response: Response) {
-        self.record(&response).send(response);
-    }
-
-    fn send_holding(self, response: Response, until_encoded: Box<dyn Send>, until_sent: Box<dyn Send>) {
-        self.record(&response).send_holding(response, until_encoded, until_sent);
-    }
-
-    fn interest(&self) -> Interest {
-        self.answer.interest()
-    }
-
-    fn source(&self) -> Option<Arc<Source>> {
-        self.answer.source()
-    }
 }
 
 #[cfg(test)]

@@ -1,8 +1,7 @@
 //! The metrics that alert rules and dashboards for etcd use, under etcd's names (`api.etcd_metrics`).
 
 use super::metrics::Scrape;
-use crate::api::diagnostics::Diagnostics;
-use crate::api::etcd::GrpcMetrics;
+use super::{Diagnostics, GrpcSeries};
 use crate::node::status::NodeStatus;
 use prometheus_client::registry::Registry;
 use raft::Role;
@@ -11,12 +10,12 @@ use rustix::process::{Resource, getrlimit};
 
 pub(super) fn collect(
     diagnostics: &Diagnostics,
-    grpc: &GrpcMetrics,
+    grpc: &GrpcSeries,
     status: &NodeStatus,
     driver: &DriverStatus,
 ) -> Registry {
     let (mut scrape, metrics, links) = (Scrape(Registry::default()), &diagnostics.metrics, diagnostics.links.counts());
-    let (node, requests) = (diagnostics.pipeline.node(), diagnostics.pipeline.times());
+    let (node, requests) = (&diagnostics.local_node, &diagnostics.local_node.times);
     for (name, help, value) in [
         ("server_has_leader", "1 if this node knows the leader", driver.leader.is_some().into()),
         ("server_is_leader", "1 if this node is the leader", (driver.role == Role::Leader).into()),
@@ -51,6 +50,6 @@ pub(super) fn collect(
     let peers = registry.sub_registry_with_prefix("etcd_network_peer");
     peers.register("sent_failures", "Number of messages that could not be sent", metrics.send_failures.clone());
     peers.register("round_trip_time_seconds", "Round-trip time to a peer", metrics.round_trips.histograms());
-    grpc.register(&mut registry);
+    grpc(&mut registry);
     registry
 }

@@ -9,7 +9,7 @@ use super::forwarder::{LeaderLink, OneCall};
 use parking_lot::Mutex;
 use protocol::internal::session::{Number, Sessions, Standing, WINDOW};
 use replica::internal::access::Requester;
-use replica::internal::forwarding::Forwarder;
+use replica::internal::gate::forwarding::Forwarder;
 use std::collections::HashMap;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
@@ -110,8 +110,8 @@ impl OneCall<'_> {
         &self,
         leader: &LeaderLink,
     ) -> ControlFlow<(), Option<(Numbered, wire::SessionCall)>> {
-        let session = self.caller.sessions.of(match self.requester {
-            Requester::User(user) if self.caller.is_guarded() => user,
+        let session = self.executor.sessions.of(match self.ticket.requester() {
+            Requester::User(user) if self.executor.node.shared.is_guarded() => user,
             Requester::User(_) | Requester::Unnamed | Requester::Node => "",
         });
         loop {
@@ -126,7 +126,7 @@ impl OneCall<'_> {
 
     /// Opens the session, unless another write has done so. Returns whether it is open.
     async fn open(&self, session: &UserSession, leader: &LeaderLink) -> ControlFlow<(), bool> {
-        let status = self.caller.node().reporter.ask_driver().await;
+        let status = self.executor.node.reporter.ask_driver().await;
         if status.is_none_or(|status| status.format < FORMAT_WITH_TRANSACTIONS) {
             return Continue(false);
         }

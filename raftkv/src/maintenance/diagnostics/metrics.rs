@@ -1,17 +1,15 @@
 //! `/metrics`: the node's metrics for Prometheus. `docs/metrics.md` lists them.
 
+use super::Diagnostics;
 use super::etcd_metrics;
-use crate::api::diagnostics::Diagnostics;
-use crate::api::http::HttpApi;
-use crate::api::http::problem::Problem;
 use crate::metrics::process::ProcessFacts;
 use crate::metrics::{Labels, Metrics, PREFIX};
+use crate::node::blocking::blocking;
 use crate::node::status::NodeStatus;
-use crate::service::caller::ApiClient;
+use crate::service::gate::{Refusal, Ticket};
 use crate::service::local_node::LocalNode;
 use crate::service::sharing::limits::LimitUse;
 use crate::service::sharing::memory::Part;
-use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, HeaderName, header};
 use prometheus_client::encoding::prometheus_text;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
@@ -22,7 +20,6 @@ use prometheus_client::registry::Registry;
 use raft::Role;
 use replica::internal::driver::DriverStatus;
 use serde_json::json;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use storage::state::{Cursor, Engine, RocksStatistics, Snapshot, StateReader, Table};
 use transport::PeerCounts;
@@ -38,32 +35,24 @@ const COUNTED_MAX: u64 = 100_000;
 /// A response with all metrics.
 pub(crate) type MetricsPage = ([(HeaderName, &'static str); 1], String);
 
-pub(crate) async fn metrics(
-    State(api): State<Arc<HttpApi>>,
-    Extension(client): Extension<ApiClient>,
-    headers: HeaderMap,
-) -> Result<MetricsPage, Problem> {
-    metrics_page(&api.diagnostics, &headers, api.may_see_holders(&client)).await.ok_or_else(Problem::stopping)
-}
-
-/// Collects the current metrics. Returns `None` while the node is stopping.
+/// Collects the current metrics.
 pub(crate) async fn metrics_page(
     diagnostics: &Diagnostics,
-    headers: &HeaderMap,
-    names_holders: bool,
-) -> Option<MetricsPage> {
-    let node = diagnostics.pipeline.node();
-    let status = node.reporter.ask().await?;
-    let driver = node.reporter.ask_driver().await?;
+    ticket: &Ticket,
+    headers: HeaderMap,
+) -> Result<MetricsPage, Refusal> {
+    let node = &diagnostics.local_node;
+    let status = ticket.status().await?;
+    let driver = ticket.driver_status().await?;
     let (shared, ports) = (node.shared.clone(), diagnostics.udp_ports);
-    let disk = tokio::task::spawn_blocking(move || FromDisk::read(&shared.reader(), &ports)).await.ok()?;
+    let disk = blocking(move || FromDisk::read(&shared.reader(), &ports)).await;
 
     let mut scrape = Scrape(Registry::with_prefix(PREFIX));
     scrape.of_raft(&driver);
     scrape.of_peers(&driver, &diagnostics.metrics);
     scrape.of_links(&diagnostics.links.counts());
     scrape.of_requests(diagnostics, &driver);
-    scrape.of_limits(&node.limit_uses(driver.role == Role::Leader), names_holders);
+    scrape.of_limits(&node.limit_uses(driver.role == Role::Leader), ticket.may_see_holders());
     scrape.of_state(&status, &disk);
     scrape.of_rocksdb(&disk.rocks);
     scrape.of_health(diagnostics);
@@ -93,7 +82,7 @@ pub(crate) async fn metrics_page(
     let process = of_process(&disk.process);
     let registries = [diagnostics.metrics.registry(), &scrape.0, &process].into_iter().chain(&for_etcd);
     // Collectors for etcd expect its format by default.
-    Some(encode(registries, prefers_open_metrics(headers).unwrap_or(for_etcd.is_none())))
+    Ok(encode(registries, prefers_open_metrics(&headers).unwrap_or(for_etcd.is_none())))
 }
 
 fn encode<'a>(mut registries: impl Iterator<Item = &'a Registry>, is_open_metrics: bool) -> MetricsPage {
@@ -264,8 +253,8 @@ impl Scrape {
     }
 
     fn of_requests(&mut self, diagnostics: &Diagnostics, driver: &DriverStatus) {
-        let (node, metrics) = (diagnostics.pipeline.node(), &diagnostics.metrics);
-        diagnostics.pipeline.times().register(&mut self.0);
+        let (node, metrics) = (&diagnostics.local_node, &diagnostics.metrics);
+        node.times.register(&mut self.0);
         let queues = [
             ("driver", node.inbox.len() as f64),
             ("log", metrics.log_waiting.get() as f64),
@@ -334,7 +323,7 @@ impl Scrape {
             "Time up to which a continuous backup has all changes as a Unix timestamp, or 0 if there is none",
             diagnostics.health.backed_up_through().unwrap_or(0),
         );
-        let dropped = diagnostics.pipeline.access_log().dropped_lines();
+        let dropped = diagnostics.local_node.access_log.dropped_lines();
         self.counter("dropped_access_log_lines", "Number of lines that are missing from the access log", dropped);
         let assessment = diagnostics.health.assessment();
         let verdict = assessment.as_ref().map(|assessment| &assessment.verdict);

@@ -1,5 +1,5 @@
 use super::*;
-use crate::serving::requests::removed;
+use crate::serving::requests::{error, removed};
 use raft::NodeId;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -18,16 +18,16 @@ impl Forwarder for Follower {
     type Link = ();
     type Number = ();
 
-    async fn call_here(&self, _: Request) -> Response {
+    async fn call_here(&self, _: Request) -> Result<Response, Refusal> {
         let leader = wire::Member { client_address: "leader:1".to_owned(), ..Default::default() };
-        Response::Error(wire::Error { leader: Some(leader), ..*error(ErrorCode::NotLeader, "") })
+        Err(Box::new(wire::Error { leader: Some(leader), ..*error(ErrorCode::NotLeader, "") }).into())
     }
 
     fn may_forward(&self) -> bool {
         true
     }
 
-    fn reason_to_stop(&self) -> Option<Refused> {
+    fn reason_to_stop(&self) -> Option<Refusal> {
         None
     }
 
@@ -67,7 +67,7 @@ fn forward(
     let node = Follower { results: RefCell::new(results.into()), session: session.into(), sent: RefCell::default() };
     let call = std::pin::pin!(execute(&node, request));
     let Poll::Ready(response) = call.poll(&mut Context::from_waker(Waker::noop())) else { panic!("nothing waits") };
-    let code = if let Response::Error(error) = response { Some(error.code()) } else { None };
+    let code = response.err().map(|refusal| refusal.code());
     (code, node.sent.take())
 }
 
@@ -108,7 +108,7 @@ fn a_refusal_does_not_hide_an_earlier_attempt() {
 #[test]
 fn a_request_outlasts_the_removal_of_the_leader_but_not_of_its_own_node() {
     assert_eq!(put(0, vec![Ok(Response::Error(*removed(NodeId(3)))), done()]).0, None);
-    assert!(!is_transient(&removed(NodeId(3))));
+    assert!(!Refusal::from(removed(NodeId(3))).is_transient());
 }
 
 #[test]
@@ -120,4 +120,14 @@ fn the_session_of_a_follower_does_not_make_a_full_store_refuse_a_transaction() {
     assert_eq!(forward(request.clone(), 7, vec![full(), done()]), (None, vec![Some(7), None]));
     assert_eq!(forward(request.clone(), 7, vec![full(), full(), done()]).0, Some(ErrorCode::NoSpace));
     assert_eq!(forward(request, 7, vec![lost(), full(), done()]).0, Some(ErrorCode::OutcomeUnknown));
+}
+
+#[test]
+fn a_repeated_compaction_is_not_reported_as_failed() {
+    let compact = |results| forward(Request::Compact(wire::CompactRequest { revision: 5 }), 7, results).0;
+    assert_eq!(compact(vec![refused(ErrorCode::Compacted)]), Some(ErrorCode::Compacted));
+    assert_eq!(compact(vec![lost(), done()]), None);
+    for code in [ErrorCode::Compacted, ErrorCode::NotLeader] {
+        assert_eq!(compact(vec![lost(), refused(code)]), Some(ErrorCode::OutcomeUnknown), "{code:?}");
+    }
 }

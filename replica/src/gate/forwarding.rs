@@ -16,8 +16,7 @@
 //! which the server implements with tokio, and which the simulator implements with its queue of
 //! events.
 
-use crate::cluster::members::Standing;
-use crate::serving::requests::{Refused, error};
+use super::{Intent, Refusal, Repeat};
 use protocol::proto::client as wire;
 use protocol::{CallError, Request, Response};
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -32,11 +31,11 @@ pub trait Forwarder {
     type Number;
 
     /// Passes the request to the service of this node.
-    fn call_here(&self, request: Request) -> impl Future<Output = Response>;
+    fn call_here(&self, request: Request) -> impl Future<Output = Result<Response, Refusal>>;
     /// Whether the request may be carried out by another member.
     fn may_forward(&self) -> bool;
     /// Returns the reason why no further attempt from this node can succeed, if there is one.
-    fn reason_to_stop(&self) -> Option<Refused>;
+    fn reason_to_stop(&self) -> Option<Refusal>;
     /// Connects to the leader. Returns `None` if it cannot be reached.
     fn connect(&self, leader: &wire::Member) -> impl Future<Output = Option<Self::Link>>;
     /// Sends the request to the leader. If the request `is_repeatable`, the wait also ends when
@@ -61,7 +60,10 @@ pub trait Forwarder {
 }
 
 /// Tries a request on this node and at the leader until it has an outcome or its deadline passes.
-pub async fn execute<F: Forwarder>(node: &F, request: Request) -> Response {
+///
+/// # Errors
+/// Returns the last refusal, unless an earlier attempt may have been applied.
+pub async fn execute<F: Forwarder>(node: &F, request: Request) -> Result<Response, Refusal> {
     let mut call = Call { node, request, number: None, may_be_applied: false, may_add_session: true };
     // The futures for forwarding are boxed because they are large, and most requests do not need them.
     loop {
@@ -71,41 +73,28 @@ pub async fn execute<F: Forwarder>(node: &F, request: Request) -> Response {
             Continue(refused) => refused,
         };
         if !node.may_forward() && refused.code() != ErrorCode::Unavailable {
-            return call.fail(*refused);
+            return call.fail(refused);
         }
         if let Some(reason_to_stop) = node.reason_to_stop() {
-            return call.fail(*reason_to_stop);
+            return call.fail(reason_to_stop);
         }
         // Only a node that is not the leader names another node as the leader.
-        if let Some(leader) = refused.leader.as_ref().filter(|leader| !leader.client_address.is_empty())
+        if let Some(leader) = refused.leader().filter(|leader| !leader.client_address.is_empty())
             && let Some(leader) = Box::pin(node.connect(leader)).await
             && let Break(response) = Box::pin(call.forward(&leader)).await
         {
             return response;
         }
         if !node.pause().await {
-            return call.fail(*refused);
+            return call.fail(refused);
         }
     }
 }
 
-/// Whether the same request may be accepted a moment later: there may be no leader yet, it may be
-/// overloaded, or a new cluster may not be ready. A removal is permanent.
-#[must_use]
-pub fn is_transient(refused: &wire::Error) -> bool {
-    matches!(refused.code(), ErrorCode::NotLeader | ErrorCode::Unavailable) && !is_from_removed_node(refused)
-}
-
-/// Whether the node that refuses a request was removed from the cluster.
-#[must_use]
-pub fn is_from_removed_node(refused: &wire::Error) -> bool {
-    refused.leader.as_ref().is_some_and(|leader| leader.kind == Standing::Removed.name())
-}
-
 /// Returns the error for a write that may or may not be applied.
 #[must_use]
-pub fn outcome_unknown(cause: &str) -> Response {
-    Response::Error(*error(ErrorCode::OutcomeUnknown, format!("the outcome of the write is unknown: {cause}")))
+pub fn outcome_unknown(cause: &str) -> Refusal {
+    Refusal::new(ErrorCode::OutcomeUnknown, format!("the outcome of the write is unknown: {cause}"))
 }
 
 /// One request and what is known of its attempts.
@@ -121,7 +110,7 @@ struct Call<'a, F: Forwarder> {
 
 impl<F: Forwarder> Call<'_, F> {
     /// Makes one attempt at the leader. Returns `Continue` if another attempt may follow.
-    async fn forward(&mut self, leader: &F::Link) -> ControlFlow<Response> {
+    async fn forward(&mut self, leader: &F::Link) -> ControlFlow<Result<Response, Refusal>> {
         if self.may_add_session
             && self.request.is_write()
             && let Some(session @ None) = self.request.session_mut()
@@ -129,31 +118,32 @@ impl<F: Forwarder> Call<'_, F> {
             let Continue(numbered) = self.node.number(leader).await else { return Continue(()) };
             (self.number, *session) = numbered.unzip();
         }
-        let is_repeatable = !self.request.is_write() || self.request.session().is_some();
-        let cause = match self.node.send(leader, &self.request, is_repeatable).await {
+        let cause = match self.node.send(leader, &self.request, self.is_repeatable()).await {
             // This includes a leader that was removed, because its successor accepts the request.
             Ok(Response::Error(refused)) if refused.code() == ErrorCode::NotLeader => return Continue(()),
-            Ok(response) => return self.classify_response(response).map_continue(drop),
+            Ok(response) => return self.classify_response(Refusal::decode(response)).map_continue(drop),
             Err(CallError::NotSent { .. }) => return Continue(()),
             Err(CallError::TooLarge { bytes, limit }) => {
                 let text = format!("the request has {bytes} bytes, and at most {limit} can be forwarded to the leader");
-                return Break(Response::error(ErrorCode::TooLarge, text));
+                return Break(Err(Refusal::new(ErrorCode::TooLarge, text)));
             }
-            Err(CallError::OutcomeUnknown { .. } | CallError::NoAnswer { .. }) if !self.request.is_write() => {
+            Err(CallError::OutcomeUnknown { .. } | CallError::NoAnswer { .. }) if self.repeat() == Repeat::Read => {
                 return Continue(());
             }
             Err(CallError::OutcomeUnknown { cause }) => cause,
             Err(CallError::NoAnswer { after }) => format!("the leader did not respond within {} ms", after.as_millis()),
         };
-        self.classify_response(outcome_unknown(&cause)).map_continue(drop)
+        self.classify_response(Err(outcome_unknown(&cause))).map_continue(drop)
     }
 
     /// Returns the response for the client, or the error of an attempt that may be repeated.
-    fn classify_response(&mut self, response: Response) -> ControlFlow<Response, Refused> {
-        let Response::Error(error) = response else { return Break(response) };
+    fn classify_response(
+        &mut self,
+        response: Result<Response, Refusal>,
+    ) -> ControlFlow<Result<Response, Refusal>, Refusal> {
+        let Err(error) = response else { return Break(response) };
         let code = error.code();
-        let is_repeatable = self.request.session().is_some() || matches!(self.request, Request::LeaseKeepAlive(_));
-        if code == ErrorCode::OutcomeUnknown && is_repeatable {
+        if code == ErrorCode::OutcomeUnknown && self.is_repeatable() {
             self.may_be_applied = true;
         } else if code == ErrorCode::SessionUnknown
             && let Some(number) = self.number.take()
@@ -164,10 +154,7 @@ impl<F: Forwarder> Call<'_, F> {
                 return Break(self.fail(error));
             }
             *self.request.session_mut().expect("the request has had a number") = None;
-            return Continue(crate::serving::requests::error(
-                ErrorCode::Unavailable,
-                "no session could be opened in time",
-            ));
+            return Continue(Refusal::new(ErrorCode::Unavailable, "no session could be opened in time"));
         } else if code == ErrorCode::NoSpace
             && !self.may_be_applied
             && let Request::Transaction(transaction) = &mut self.request
@@ -176,14 +163,14 @@ impl<F: Forwarder> Call<'_, F> {
             // Only the response that this node's session would store may lack the space. The client has
             // not asked for a session, and must get the same result as from the leader.
             (transaction.session, self.may_add_session) = (None, false);
-        } else if !is_transient(&error) {
+        } else if !error.is_transient() {
             return Break(self.fail(error));
         }
-        Continue(Box::new(error))
+        Continue(error)
     }
 
     /// Returns the response after the last attempt has failed with this error.
-    fn fail(&self, error: wire::Error) -> Response {
+    fn fail(&self, error: Refusal) -> Result<Response, Refusal> {
         // These errors describe the last attempt only. The others are the write's recorded outcome.
         let is_about_attempt = matches!(
             error.code(),
@@ -195,7 +182,22 @@ impl<F: Forwarder> Call<'_, F> {
                 | ErrorCode::SessionUnknown
                 | ErrorCode::AnswerForgotten
         );
-        if self.may_be_applied && is_about_attempt { outcome_unknown(&error.message) } else { Response::Error(error) }
+        // A repeated compaction fails if its own first attempt has succeeded.
+        let is_own_doing = error.code() == ErrorCode::Compacted && self.repeat() == Repeat::Idempotent;
+        let is_unknown = self.may_be_applied && (is_about_attempt || is_own_doing);
+        Err(if is_unknown { outcome_unknown(&error.to_string()) } else { error })
+    }
+
+    fn repeat(&self) -> Repeat {
+        Intent::Request(&self.request).row().repeat
+    }
+
+    fn is_repeatable(&self) -> bool {
+        match self.repeat() {
+            Repeat::Read | Repeat::Idempotent => true,
+            Repeat::InSession => self.request.session().is_some(),
+            Repeat::Never => false,
+        }
     }
 }
 

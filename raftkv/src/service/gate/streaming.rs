@@ -1,28 +1,19 @@
 //! Streaming responses. A task produces the parts of a response, and waits while the client is not
 //! ready for more.
 
-use crate::service::caller::{CALL_TIMEOUT, RETRY_INTERVAL};
-use crate::service::pipeline::scans::ScanSink;
-use protocol::internal::settings::is_quota_exceeded;
-use replica::internal::forwarding::is_transient;
-use replica::internal::requests::error;
-use std::fmt;
+use super::ScanSink;
+use replica::internal::gate::{CALL_TIMEOUT, RETRY_INTERVAL, Refusal};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use transport::proto::client as wire;
-use wire::ErrorCode;
 
 /// One part of a response, or the error that ends the response.
-pub(crate) type Part<T> = Result<T, wire::Error>;
+pub(crate) type Part<T> = Result<T, Refusal>;
 
 /// The client has stopped reading.
+#[derive(Debug, thiserror::Error)]
+#[error("the client closed the connection")]
 pub(crate) struct ClientDisconnected;
-
-impl fmt::Display for ClientDisconnected {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the client closed the connection")
-    }
-}
 
 /// Sends the parts of one response.
 pub(crate) struct Parts<T>(mpsc::Sender<Part<T>>);
@@ -32,7 +23,7 @@ impl<T: Send> Parts<T> {
         self.0.send(Ok(part)).await.map_err(|_| ClientDisconnected)
     }
 
-    pub(crate) async fn refuse(self, error: wire::Error) {
+    pub(crate) async fn refuse(self, error: Refusal) {
         // A client that is gone does not need the error.
         let _ = self.0.send(Err(error)).await;
     }
@@ -49,22 +40,18 @@ pub(crate) struct StartedResponse<T> {
 }
 
 /// Starts a response with `start`, and retries while it fails with a transient error.
-pub(crate) async fn begin<T>(start: impl Fn(Parts<T>)) -> Result<StartedResponse<T>, wire::Error> {
+pub(crate) async fn begin<T>(start: impl Fn(Parts<T>)) -> Result<StartedResponse<T>, Refusal> {
     let deadline = Instant::now() + CALL_TIMEOUT;
     loop {
         let (parts, mut rest) = mpsc::channel(1);
         start(Parts(parts));
         match rest.recv().await {
             Some(Ok(first)) => return Ok(StartedResponse { first, rest }),
-            Some(Err(refused))
-                if is_transient(&refused)
-                    && !is_quota_exceeded(&refused)
-                    && Instant::now() + RETRY_INTERVAL < deadline =>
-            {
+            Some(Err(refused)) if refused.is_transient() && Instant::now() + RETRY_INTERVAL < deadline => {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
             Some(Err(refused)) => return Err(refused),
-            None => return Err(*error(ErrorCode::Unavailable, "the node is stopping; try another node")),
+            None => return Err(Refusal::Stopping),
         }
     }
 }
@@ -80,7 +67,7 @@ impl ScanSink for Parts<wire::ScanReply> {
         if self.0.is_closed() { Err(ClientDisconnected) } else { Ok(()) }
     }
 
-    async fn refuse(self, error: wire::Error) {
+    async fn refuse(self, error: Refusal) {
         Parts::refuse(self, error).await;
     }
 }

@@ -1,0 +1,58 @@
+//! Reports on a node: its metrics, and the state of its links.
+
+mod etcd_metrics;
+mod metrics;
+
+use crate::config::check_address;
+use crate::metrics::Metrics;
+use crate::node::certificates::Certificates;
+use crate::service::gate::Ticket;
+use crate::service::health::Health;
+use crate::service::local_node::LocalNode;
+use axum::http::HeaderMap;
+use futures_util::future::join_all;
+use prometheus_client::registry::Registry;
+use protocol::internal::operations::Diagnosis;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+use transport::PeerLinks;
+use transport::internal::check_link;
+
+pub(crate) use metrics::{MetricsPage, metrics_page};
+
+/// The metrics come from the disk in part, and the disk may be the problem.
+const METRICS_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Adds the metrics of gRPC calls to a registry.
+pub(crate) type GrpcSeries = Box<dyn Fn(&mut Registry) + Send + Sync>;
+
+/// The sources of the metrics, the health checks and the status pages.
+pub(crate) struct Diagnostics {
+    pub(crate) local_node: Arc<LocalNode>,
+    pub(crate) health: Arc<Health>,
+    pub(crate) certificates: Arc<Certificates>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) links: Arc<PeerLinks>,
+    pub(crate) udp_ports: [u16; 2],
+    /// Present if the node exports etcd's metrics.
+    pub(crate) grpc: Option<GrpcSeries>,
+}
+
+impl Diagnostics {
+    /// Tests the links to the other members, and collects the metrics.
+    pub(super) async fn diagnose(&self, ticket: &Ticket, configuration: &str) -> Diagnosis {
+        let view = ticket.members().view();
+        let mut checks = Vec::new();
+        for member in view.members.values().filter(|member| member.id != ticket.members().own().0) {
+            // The HTTPS port usually has the number of the client port.
+            let tcp_port = check_address(&member.client_address).ok().map(|(_, port)| port);
+            let credentials = self.certificates.credentials();
+            checks.push(check_link(&member.name, Some(member.id), &member.peer_address, tcp_port, credentials));
+        }
+        let metrics = timeout(METRICS_TIMEOUT, metrics_page(self, ticket, HeaderMap::new()));
+        let (links, metrics) = tokio::join!(join_all(checks), metrics);
+        let metrics = metrics.ok().and_then(Result::ok).map(|(_, text)| text).unwrap_or_default();
+        Diagnosis { links, configuration: configuration.to_owned(), metrics }
+    }
+}

@@ -1,0 +1,112 @@
+//! All that an API can see of its node (`docs/decisions/0038-gate.md`).
+//!
+//! [`replica::internal::gate`] makes the decisions. Without a [`Ticket`], an API can only identify its
+//! callers, reserve memory, and learn whether the node has a leader or is shutting down.
+
+mod folders;
+mod scans;
+pub(crate) mod streaming;
+mod ticket;
+mod watches;
+
+pub(crate) use replica::internal::gate::{Api, CALL_TIMEOUT, Caller, Intent, Operation, Principal, Refusal};
+pub(crate) use scans::ScanSink;
+pub(crate) use ticket::Ticket;
+
+use super::draining::Draining;
+use super::executor::Executor;
+use super::host::ServerHost;
+use super::sharing::accounts::Accounts;
+use super::sharing::limits::SharedLimits;
+use super::sharing::memory::Memory;
+use protocol::internal::operations::{Empty, Report, request::Kind};
+use raft::Changed;
+use replica::internal::gate::{self, ELECTION_TIMEOUTS};
+use replica::internal::requests::{Refused, RequestLimits};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// How long another member may take to tell its time. A client whose login has expired waits for that.
+const CLOCK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The entrance for requests.
+pub(crate) struct Gate {
+    pub(crate) rules: gate::Gate<ServerHost>,
+    /// The role, term and leader of this node.
+    pub(crate) role: watch::Receiver<Option<Changed>>,
+    pub(crate) draining: Draining,
+    pub(crate) accounts: Arc<Accounts>,
+    pub(crate) runtime: tokio::runtime::Handle,
+    executor: Arc<Executor>,
+}
+
+impl Gate {
+    pub(crate) fn new(executor: Arc<Executor>) -> Arc<Gate> {
+        Arc::new(Gate {
+            rules: gate::Gate::new(executor.service.clone()),
+            role: executor.node.role.clone(),
+            draining: executor.node.draining.clone(),
+            accounts: executor.node.accounts.clone(),
+            runtime: executor.node.runtime.clone(),
+            executor,
+        })
+    }
+
+    /// Admits a request.
+    pub(crate) async fn enter(&self, caller: Caller, intent: Intent<'_>) -> Result<Ticket, Refusal> {
+        Ok(Ticket::new(self.rules.enter(caller, intent).await?, &self.executor))
+    }
+
+    /// Reads the wall clock of another member, in milliseconds since 1970.
+    pub(crate) async fn clock_of(&self, member: transport::proto::client::Member) -> Option<u64> {
+        self.executor.operate(&member, Kind::Report(Empty {}), CLOCK_TIMEOUT).await.map(|it: Report| it.now_ms)
+    }
+
+    pub(crate) fn memory(&self) -> &Memory {
+        &self.executor.node.memory
+    }
+
+    pub(crate) fn shared_limits(&self) -> &SharedLimits {
+        &self.executor.node.limits
+    }
+
+    pub(crate) fn request_limits(&self) -> RequestLimits {
+        self.executor.service.limits()
+    }
+
+    /// Refuses a transaction with too many parts, before its API decodes them.
+    pub(crate) fn check_transaction_parts(&self, parts: usize) -> Result<(), Refused> {
+        self.request_limits().check_transaction_parts(parts).inspect_err(|it| self.executor.node.times.count(it.code()))
+    }
+
+    pub(crate) fn is_removed(&self) -> bool {
+        self.executor.node.removal.is_known()
+    }
+
+    /// Waits for an election. Returns false if the node has had no leader for too long.
+    pub(crate) async fn finds_leader(&self) -> bool {
+        let node = &self.executor.node;
+        let wait =
+            (ELECTION_TIMEOUTS * node.settings.election_timeout()).saturating_sub(node.freshness.since_leader_lost());
+        timeout(wait, self.role.clone().wait_for(has_leader)).await.is_ok_and(|found| found.is_ok())
+    }
+
+    /// Waits until the node is cut off from the cluster, so that a stream can send its client to another node.
+    pub(crate) async fn cut_off(self: Arc<Self>) {
+        let mut role = self.role.clone();
+        while role.wait_for(|changed| !has_leader(changed)).await.is_ok() {
+            let wait = ELECTION_TIMEOUTS * self.executor.node.settings.election_timeout();
+            if timeout(wait, role.wait_for(has_leader)).await.is_err() {
+                return;
+            }
+        }
+        // The node has stopped, and its streams end for that reason.
+        std::future::pending().await
+    }
+}
+
+pub(crate) fn has_leader(changed: &Option<Changed>) -> bool {
+    changed.is_some_and(|changed| changed.leader.is_some())
+}

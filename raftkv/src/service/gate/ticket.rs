@@ -1,0 +1,195 @@
+//! What an admitted request can do.
+
+use super::{CALL_TIMEOUT, Caller, Intent, Operation, Principal, Refusal};
+use crate::clock::wall_clock_ms;
+use crate::node::status::NodeStatus;
+use crate::service::executor::{Executor, Outcome};
+use crate::service::host::ServerHost;
+use prost::Message;
+use protocol::internal::control::{self, request::Kind as Control};
+use protocol::internal::formats::printable;
+use protocol::internal::operations::{Empty, Load, Settings, Times, TimesRequest, request::Kind};
+use raft::LogIndex;
+use replica::internal::access::Permissions;
+use replica::internal::driver::DriverStatus;
+use replica::internal::gate::{self, RETRY_INTERVAL, Record};
+use replica::internal::members::Members;
+use replica::internal::requests::ReadLevel;
+use replica::internal::shared_state::SharedState;
+use std::sync::Arc;
+use std::time::Duration;
+use storage::wal::LogReader;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use transport::proto::client::{ErrorCode, Member, StatusReply};
+use transport::{AdminError, Request};
+
+/// Anybody can send a name with a login, so the access log shortens it.
+const LOGGED_NAME_MAX: usize = 128;
+
+/// The only way in which an API reaches the state, the log or other members. Clones share the slot.
+#[derive(Clone)]
+pub(crate) struct Ticket {
+    pub(crate) admitted: Arc<gate::Ticket<ServerHost>>,
+    pub(super) executor: Arc<Executor>,
+}
+
+impl Ticket {
+    pub(super) fn new(admitted: gate::Ticket<ServerHost>, executor: &Arc<Executor>) -> Ticket {
+        Ticket { admitted: Arc::new(admitted), executor: executor.clone() }
+    }
+
+    pub(crate) fn caller(&self) -> &Caller {
+        self.admitted.caller()
+    }
+
+    /// Admits a part of this request.
+    pub(crate) async fn part(&self, intent: Intent<'_>) -> Result<Ticket, Refusal> {
+        Ok(Ticket::new(self.admitted.part(intent).await?, &self.executor))
+    }
+
+    /// Records the outcome of the request.
+    pub(crate) fn finish<T>(&self, outcome: Result<T, Refusal>) -> Result<T, Refusal> {
+        self.admitted.record().finish(outcome.as_ref().map(|_| None));
+        outcome
+    }
+
+    /// Records that the request has failed.
+    pub(crate) fn fail(&self, refusal: Refusal) -> Refusal {
+        self.admitted.record().finish(Err(&refusal));
+        refusal
+    }
+
+    /// Admits a request of the service, and executes it here or at the leader.
+    pub(crate) fn call(&self, request: Request) -> impl Future<Output = Outcome> {
+        self.execute(request, true)
+    }
+
+    /// Like [`call`](Ticket::call). Without `may_forward`, this node must be the leader.
+    pub(crate) async fn execute(&self, request: Request, may_forward: bool) -> Outcome {
+        let part = self.admitted.part(Intent::Request(&request)).await?;
+        let outcome = self.executor.execute(&part, request, may_forward).await;
+        part.record().finish(outcome.as_ref().map(Some));
+        outcome
+    }
+
+    /// Like [`call`](Ticket::call), for a request of `control.proto`.
+    pub(crate) async fn control(&self, request: Control) -> Result<control::Reply, Refusal> {
+        let part = self.part(Intent::Control(&request)).await?;
+        let deadline = Instant::now() + CALL_TIMEOUT;
+        loop {
+            let late = |_| Err(Refusal::new(ErrorCode::Timeout, "the leader has not responded in time"));
+            match timeout_at(deadline, part.attempt_control(&request)).await.unwrap_or_else(late) {
+                Err(it) if it.is_transient() && Instant::now() + RETRY_INTERVAL < deadline => {
+                    sleep(RETRY_INTERVAL).await
+                }
+                outcome => return part.finish(outcome),
+            }
+        }
+    }
+
+    async fn attempt_control(&self, request: &Control) -> Result<control::Reply, Refusal> {
+        let Some(leader) = self.executor.other_leader() else {
+            return replica::internal::control::execute(&self.executor.service, request).await;
+        };
+        let user = Some(Permissions::of(self.admitted.requester()).user().unwrap_or_default().to_owned());
+        match self.executor.ask(&leader, &control::Request { kind: Some(request.clone()), user }).await {
+            Ok(reply) => Message::decode(reply).map_err(|cause| Refusal::new(ErrorCode::Internal, cause.to_string())),
+            Err(AdminError::Node(refused)) => Err(refused.into()),
+            Err(AdminError::Broken(cause)) => Err(Refusal::new(ErrorCode::Unavailable, cause)),
+        }
+    }
+
+    /// Finds the revision at a time, and the times of revisions.
+    pub(crate) async fn times(&self, request: TimesRequest) -> Result<Times, Refusal> {
+        let _part = self.admitted.part(Intent::Route(Operation::Times)).await?;
+        replica::internal::history::times(&self.executor.service, request).await
+    }
+
+    /// Exchanges a password for a token.
+    pub(crate) async fn log_in(&self, name: String, password: String) -> Result<String, Refusal> {
+        let turn = self.executor.service.host().passwords().login_turn(self.caller().key()).await;
+        let logged_name = printable(name.as_bytes(), LOGGED_NAME_MAX);
+        let (sender, token) = oneshot::channel();
+        // The client may have disconnected.
+        self.executor.service.log_in(name, password, wall_clock_ms(), move |token| drop((turn, sender.send(token))));
+        let token = token.await.unwrap_or(Err(Refusal::Stopping));
+        if let Some(denial) = token.as_ref().err().filter(|it| it.code() == ErrorCode::Permission) {
+            let address = self.caller().source.as_ref().and_then(|source| source.address());
+            let action = Operation::LogIn.row().action;
+            self.executor.node.access_log.denied(Some(&logged_name), address, action, &denial.to_string());
+        }
+        token
+    }
+
+    /// Waits until the state is as fresh as the request asks for.
+    pub(crate) async fn readable(&self, level: ReadLevel) -> Result<(), Refusal> {
+        self.executor.service.readable(level, None).await
+    }
+
+    /// Waits until this node has applied an entry, or will never do so. Returns false if that takes too long.
+    pub(crate) async fn applied(&self, index: LogIndex) -> bool {
+        let node = &self.executor.node;
+        // A removed member receives no more entries, but the write is still committed.
+        let waited = || async move {
+            tokio::select! {
+                biased;
+                reached = timeout(CALL_TIMEOUT, node.applied.reached(index)) => reached.is_ok(),
+                true = async { node.draining.begun().await; node.removal.is_known() } => true,
+                // This member was too far behind to find its removal in its own log.
+                () = node.removal.rejected_by_peer() => true,
+            }
+        };
+        node.applied.has_reached(index) || Box::pin(waited()).await
+    }
+
+    pub(crate) fn state(&self) -> &SharedState {
+        &self.executor.node.shared
+    }
+
+    pub(crate) fn log(&self) -> LogReader {
+        self.executor.node.log.clone()
+    }
+
+    pub(crate) fn members(&self) -> &Members {
+        &self.executor.node.members
+    }
+
+    pub(crate) fn settings(&self) -> Settings {
+        self.executor.node.settings.list()
+    }
+
+    pub(crate) async fn status(&self) -> Result<NodeStatus, Refusal> {
+        self.executor.node.reporter.ask().await.ok_or(Refusal::Stopping)
+    }
+
+    /// Returns only the driver's status, which is cheap to get.
+    pub(crate) async fn driver_status(&self) -> Result<DriverStatus, Refusal> {
+        self.executor.node.reporter.ask_driver().await.ok_or(Refusal::Stopping)
+    }
+
+    pub(crate) async fn status_of(&self, member: &Member, wait: Duration) -> Result<StatusReply, String> {
+        self.executor.status_of(member, wait).await
+    }
+
+    /// Measures the load of a member for a second.
+    pub(crate) async fn load_of(&self, member: &Member, wait: Duration) -> Option<Load> {
+        if member.id == self.members().own().0 {
+            return Some(self.executor.node.measure_load().await);
+        }
+        self.executor.operate(member, Kind::Load(Empty {}), wait).await
+    }
+
+    /// Whether the state is older than this. A very large delete delays all nodes alike, so it does not count.
+    pub(crate) fn is_behind(&self, age_max: Duration) -> bool {
+        let node = &self.executor.node;
+        node.freshness.age().is_none_or(|age| age > age_max && !node.applied.has_deleted_many_within(age_max))
+    }
+
+    /// Whether the caller may learn who holds the most of a shared limit. Anybody on the machine can read the status page.
+    pub(crate) fn may_see_holders(&self) -> bool {
+        let principal = &self.caller().principal;
+        let is_root = !matches!(principal, Principal::Local) && self.admitted.would_permit(Operation::MeasureLoad);
+        is_root || matches!(principal, Principal::Monitor(_))
+    }
+}

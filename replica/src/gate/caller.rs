@@ -1,0 +1,84 @@
+//! The sender of a request.
+
+use crate::serving::refusal::Refusal;
+use crate::serving::shares::Holder;
+use protocol::internal::{CallerKey, Source};
+use raft::NodeId;
+use std::sync::Arc;
+
+/// Who sends a request, and how it has arrived.
+#[derive(Debug, Clone)]
+pub struct Caller {
+    /// The identity whose permissions the request has.
+    pub principal: Principal,
+    /// The connection, by which callers share the node's capacity.
+    pub source: Option<Arc<Source>>,
+    /// The API, which determines whether the request waits or is refused.
+    pub api: Api,
+}
+
+/// What the credential of a caller proves.
+#[derive(Debug, Clone)]
+pub enum Principal {
+    /// The credential is missing or was not accepted, for this reason.
+    Stranger(Box<Refusal>),
+    /// A client that needs no credential while access control is disabled.
+    Unnamed,
+    /// The user with this name.
+    User(Arc<str>),
+    /// The common name of a certificate from another CA. It names a user unless a migration bars it.
+    CommonName(Arc<str>),
+    /// A token with this name that can read only metrics and health.
+    Monitor(Arc<str>),
+    /// Another node.
+    Member(NodeId),
+    /// This node itself, or a program that reads its status page.
+    Local,
+}
+
+/// The ways in which a request can reach a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Api {
+    /// The native protocol, whose clients retry and find the leader by themselves.
+    Native,
+    /// A maintenance request of the native protocol. It concerns one node, and is often sent only once.
+    Maintenance,
+    /// A member has forwarded the request, and has already counted and logged it.
+    Forwarded,
+    /// raftkv's own HTTP routes.
+    Http,
+    /// etcd's API over gRPC.
+    Grpc,
+    /// etcd's API as JSON.
+    EtcdJson,
+}
+
+impl Api {
+    /// Whether this is one of the two forms of etcd's API.
+    #[must_use]
+    pub fn is_etcd(self) -> bool {
+        matches!(self, Api::Grpc | Api::EtcdJson)
+    }
+
+    /// Whether the clients rely on this node to wait for a leader.
+    pub(super) fn is_http(self) -> bool {
+        self == Api::Http || self.is_etcd()
+    }
+}
+
+impl Caller {
+    /// This node itself.
+    pub const LOCAL: Caller = Caller { principal: Principal::Local, source: None, api: Api::Http };
+
+    /// Returns the caller that a shared limit counts.
+    #[must_use]
+    pub fn holder(&self) -> Holder {
+        Holder::of(self.source.as_deref())
+    }
+
+    /// Returns the caller that a budget counts.
+    #[must_use]
+    pub fn key(&self) -> CallerKey {
+        self.source.as_ref().map(|source| source.key()).unwrap_or_default()
+    }
+}

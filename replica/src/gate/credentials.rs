@@ -1,0 +1,127 @@
+//! Checks the tokens of clients. Unlike a certificate, a token means nothing without the state.
+
+use super::{Api, Caller, Currency, Gate, GateHost, Intent, Operation, Permission, Principal, Refusal};
+use crate::cluster::migration::{is_barred, login_needs_certificate};
+use crate::serving::requests::removed;
+use crate::serving::service::{is_replaying, read_failed};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use pki::token::{TokenRow, key_of, parse};
+use protocol::proto::client::Member;
+
+impl<H: GateHost> Gate<H> {
+    /// Whether access control is enabled, as far as this node knows.
+    #[must_use]
+    pub fn is_guarded(&self) -> bool {
+        self.host().state().is_guarded()
+    }
+
+    /// Whether a migration keeps a certificate with this common name from acting as that user.
+    #[must_use]
+    pub fn is_barred(&self, name: &str) -> bool {
+        is_barred(&self.host().state().reader(), name)
+    }
+
+    /// Returns the client for which a member has forwarded a request, if the request names one. An empty name
+    /// stands for a client without a name. Only a member can speak for somebody else.
+    #[must_use]
+    pub fn on_behalf_of(&self, sender: Caller, user: Option<String>) -> Caller {
+        let is_member =
+            matches!(sender.principal, Principal::Member(id) if self.host().members().view().members.contains_key(&id));
+        let Some(user) = user.filter(|_| is_member) else { return sender };
+        let principal = if user.is_empty() { Principal::Unnamed } else { Principal::User(user.into()) };
+        Caller { principal, api: Api::Forwarded, ..sender }
+    }
+
+    /// Checks that a client without a certificate may use a password.
+    ///
+    /// # Errors
+    /// When a migration from etcd has ruled that out, or the state cannot tell.
+    pub async fn check_login_without_certificate(&self, operation: Operation) -> Result<(), Refusal> {
+        self.prepare_for(operation).await?;
+        let why = "a login needs a client certificate too, as it did in the etcd from which this cluster was migrated; \
+                   api.insecure_allow_anonymous removes this requirement";
+        let is_needed = login_needs_certificate(&self.host().state().reader().restrictions());
+        if is_needed { Err(Refusal::Unauthenticated(why.to_owned())) } else { Ok(()) }
+    }
+
+    /// Returns the holder of a token from `raftkv-cli token create`.
+    ///
+    /// # Errors
+    /// When the token is invalid, or cannot be checked without a leader.
+    pub async fn bearer(&self, token: &str, operation: Operation) -> Result<Principal, Refusal> {
+        let invalid = |why: &str| Refusal::Unauthenticated(why.to_owned());
+        let malformed = "the Authorization header must be `Bearer TOKEN`, with a token from `raftkv-cli token create`";
+        let (id, secret) = parse(token).ok_or_else(|| invalid(malformed))?;
+        let look_up = || async {
+            let reader = self.host().state().reader();
+            let key = key_of(id);
+            let found = self.host().blocking(move || reader.get(key.as_ref(), None)).await;
+            found.map_err(|cause| read_failed(self.host(), cause))
+        };
+        self.prepare_for(operation).await?;
+        let mut found = look_up().await?;
+        if found.is_none() {
+            // Another member may have just created the token.
+            self.catch_up(|| !self.is_cut_off()).await?;
+            found = look_up().await?;
+        }
+        let unknown = "this token has expired, was revoked, or belongs to another cluster; create a new token with `raftkv-cli token create`";
+        let row = serde_json::from_slice::<TokenRow>(&found.ok_or_else(|| invalid(unknown))?.value).ok();
+        match (row.as_ref().and_then(TokenRow::as_metrics_token), row) {
+            (Some(row), _) if row.is_of(secret) => Ok(Principal::Monitor(row.name.into())),
+            (None, Some(row)) if row.is_of(secret) => Ok(Principal::User(row.name.into())),
+            _ => Err(invalid("this token is invalid")),
+        }
+    }
+
+    /// Returns the user of a login token, and a time at which the token is valid: `at_ms`, or else the time that
+    /// `clock_of` reads from another member. Returns `None` while access control is disabled, because logins are
+    /// then ignored.
+    ///
+    /// A token expires by the clock of its issuer, which may be behind this node's clock. Its holder gains
+    /// nothing if any member's clock is enough, because it could send its requests to that member.
+    ///
+    /// # Errors
+    /// When the token is invalid, or cannot be checked now.
+    pub async fn login<F: Future<Output = Option<u64>>>(
+        &self,
+        token: &str,
+        operation: Operation,
+        at_ms: u64,
+        clock_of: impl Fn(Member) -> F,
+    ) -> Result<Option<(String, u64)>, Refusal> {
+        let state = self.host().state();
+        let valid_at = |at_ms| self.0.user_of(token, at_ms).zip(Some(at_ms)).filter(|_| state.is_guarded());
+        self.prepare_for(operation).await?;
+        let mut login = valid_at(at_ms);
+        if login.is_none() {
+            // The member that has issued the token may be ahead of this member.
+            self.settle().await?;
+            login = valid_at(at_ms);
+        }
+        if login.is_none() && valid_at(0).is_some() {
+            let view = self.host().members().view();
+            let others = view.members.values().filter(|member| member.id != self.host().members().own().0);
+            let mut clocks: FuturesUnordered<F> = others.cloned().map(clock_of).collect();
+            while login.is_none()
+                && let Some(now_ms) = clocks.next().await
+            {
+                login = now_ms.and_then(valid_at);
+            }
+        }
+        if login.is_none() && state.is_guarded() { Err(Refusal::InvalidLogin) } else { Ok(login) }
+    }
+
+    /// Waits until the state is current enough to judge a token for this operation.
+    async fn prepare_for(&self, operation: Operation) -> Result<(), Refusal> {
+        let row = operation.row();
+        match is_replaying(self.host()) {
+            _ if self.host().is_removed() => Err(removed(self.host().members().own()).into()),
+            // Monitoring must work during an outage, even with the tokens of an earlier state.
+            true if row.permission == Permission::Monitor => self.settle().await,
+            true => self.recover(Api::Http, Intent::Route(operation)).await,
+            false if row.state >= Currency::Recent => self.settle().await,
+            false => Ok(()),
+        }
+    }
+}

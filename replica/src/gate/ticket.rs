@@ -1,0 +1,146 @@
+//! The proof that a request has passed the gate.
+
+use super::{Caller, Currency, Gate, GateHost, Intent, Operation, RateClass, Refusal, Repeat, Row};
+use crate::serving::access::Requester;
+use crate::serving::service::{Answer, Interest};
+use crate::serving::watch::{Watch, WatchHost, WatchSink};
+use protocol::internal::Source;
+use protocol::proto::client as wire;
+use protocol::{Request, Response};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+/// The entry of one request in the metrics and in the access log.
+pub trait Record: Send + Sync + 'static {
+    /// Records the outcome. Only the requests of the service have a response.
+    fn finish(&self, outcome: Result<Option<&Response>, &Refusal>);
+}
+
+/// An admitted request. It holds the request's slot until it is dropped.
+pub struct Ticket<H: GateHost> {
+    gate: Gate<H>,
+    caller: Caller,
+    row: Row,
+    record: H::Record,
+    may_have_written: AtomicBool,
+    _slot: H::Slot,
+}
+
+impl<H: GateHost> Ticket<H> {
+    pub(super) fn new(gate: Gate<H>, caller: Caller, row: Row, record: H::Record, slot: H::Slot) -> Ticket<H> {
+        Ticket { gate, caller, row, record, may_have_written: AtomicBool::new(false), _slot: slot }
+    }
+
+    /// The sender of the request.
+    pub fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
+    /// The identity for which the service checks permissions, here and at the leader.
+    pub fn requester(&self) -> Requester<'_> {
+        self.gate.requester(&self.caller)
+    }
+
+    /// The record of the request.
+    pub fn record(&self) -> &H::Record {
+        &self.record
+    }
+
+    /// Admits an operation that is a part of this request. It needs its own permission.
+    ///
+    /// # Errors
+    /// See [`Gate::enter`].
+    pub async fn part(&self, intent: Intent<'_>) -> Result<Ticket<H>, Refusal> {
+        let mut row = intent.row();
+        // A request pays once, and its rate must not interrupt it after a write. The caller of `Lock` would
+        // otherwise lose its place in the queue, or leave a key there that blocks other programs.
+        if self.row.rate != RateClass::Parts || (self.may_have_written() && row.rate != RateClass::Free) {
+            row.rate = RateClass::Parts;
+        }
+        if self.row.state == Currency::Current {
+            row.state = row.state.min(Currency::Recovered);
+        }
+        let part = self.gate.admit(self.caller.clone(), intent, row).await?;
+        self.may_have_written.fetch_or(row.repeat != Repeat::Read, Relaxed);
+        Ok(part)
+    }
+
+    /// Checks the permission again. A stream calls this after it has read a part, and before it sends that part.
+    ///
+    /// # Errors
+    /// When the caller has lost the permission for the operation, or may not read `keys`.
+    pub fn check(&self, keys: Option<&wire::KeyRange>) -> Result<(), Refusal> {
+        self.gate.check(&self.caller, &self.row, keys)
+    }
+
+    /// Whether the present state would permit another operation to the caller.
+    pub fn would_permit(&self, operation: Operation) -> bool {
+        self.gate.check(&self.caller, &operation.row(), None).is_ok()
+    }
+
+    /// Whether a part of this request may have changed something.
+    pub fn may_have_written(&self) -> bool {
+        self.may_have_written.load(Relaxed)
+    }
+
+    /// Returns the refusal for a response that gets no memory. It must not invite the repetition of a write.
+    pub fn lose_response(&self) -> Refusal {
+        let busy = "this node holds too many responses that clients have not read yet; try another node";
+        if self.may_have_written() { Refusal::ResponseLost } else { Refusal::Busy(busy.to_owned()) }
+    }
+
+    /// Makes one of several attempts at the request on this node, without recording its outcome.
+    pub fn attempt(&self, request: Request, answer: impl Answer) {
+        self.gate.dispatch(&self.caller, request, answer);
+    }
+
+    pub(super) fn execute(self, request: Request, answer: impl Answer) {
+        self.gate.dispatch(&self.caller, request, Recorded::<H, _> { record: self.record, answer });
+    }
+}
+
+impl<H: GateHost + WatchHost> Ticket<H> {
+    /// Serves a watch until its client leaves.
+    ///
+    /// # Errors
+    /// Returns any other reason why the watch has ended.
+    pub async fn watch(&self, request: wire::WatchRequest, sink: &mut impl WatchSink<H::Event>) -> Result<(), Refusal> {
+        let mut watch = Watch::new(&self.gate.0, self.requester(), self.caller.source.clone(), request)?;
+        watch.serve(sink).await.map_or(Ok(()), Err)
+    }
+}
+
+/// Records the outcome of a request when its response is sent.
+pub(super) struct Recorded<H: GateHost, A> {
+    pub(super) record: H::Record,
+    pub(super) answer: A,
+}
+
+impl<H: GateHost, A: Answer> Answer for Recorded<H, A> {
+    fn send(self, response: Response) {
+        if let Response::Error(error) = response {
+            return self.refuse(Box::new(error));
+        }
+        self.record.finish(Ok(Some(&response)));
+        self.answer.send(response);
+    }
+
+    fn refuse(self, refusal: impl Into<Refusal>) {
+        let refusal = refusal.into();
+        self.record.finish(Err(&refusal));
+        self.answer.refuse(refusal);
+    }
+
+    fn send_holding(self, response: Response, until_encoded: Box<dyn Send>, until_sent: Box<dyn Send>) {
+        self.record.finish(Ok(Some(&response)));
+        self.answer.send_holding(response, until_encoded, until_sent);
+    }
+
+    fn interest(&self) -> Interest {
+        self.answer.interest()
+    }
+
+    fn source(&self) -> Option<Arc<Source>> {
+        self.answer.source()
+    }
+}
