@@ -325,3 +325,21 @@ async fn nothing_is_switched_on_before_every_member_knows_users() {
     eventually("access control to be switched on", || async { cluster.cli(&enable).status.success().then_some(()) })
         .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forwarded_alarm_has_the_permissions_of_its_user_and_only_a_member_can_forward() {
+    use protocol::internal::control::{self, request::Kind};
+    let cluster = guarded(1).await;
+    let node = &cluster.nodes[0];
+    let member = raftkv::internal::credentials_of(&node.config).unwrap();
+    let reader = credentials(&cluster, "reader");
+    for (sender, user, is_allowed) in [(&member, "admin", true), (&member, "reader", false), (&reader, "admin", false)]
+    {
+        let (connection, _) = ClientConnection::connect(node.client_address(), sender, DEADLINE).await.unwrap();
+        let kind = Some(Kind::DisarmAlarm(control::Alarm { member: 1, kind: 1 }));
+        let reply = connection.maintain(&control::Request { kind, user: Some(user.to_owned()) }).await;
+        let denial = reply.err().map(|error| error.to_string());
+        let expected = (!is_allowed).then_some("this needs the role `root`, which user `reader` does not have");
+        assert_eq!(denial.as_deref(), expected, "{user}");
+    }
+}

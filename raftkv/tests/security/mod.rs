@@ -3,5 +3,6 @@
 pub(crate) mod access;
 mod access_log;
 mod identity;
+mod matrix;
 mod restarts;
 mod revocation;
