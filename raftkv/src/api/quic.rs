@@ -216,17 +216,10 @@ impl WatchSink<SharedEvent> for WatchResponder {
         through: u64,
         events: impl Iterator<Item = &'e SharedEvent> + Clone,
         with_previous: bool,
+        is_part: bool,
     ) -> WatchFrame {
-        WatchResponder::reply(self, through, events.map(SharedEvent::native), with_previous)
-    }
-
-    fn part<'e>(
-        &self,
-        through: u64,
-        events: impl Iterator<Item = &'e SharedEvent> + Clone,
-        with_previous: bool,
-    ) -> WatchFrame {
-        WatchResponder::part(self, through, events.map(SharedEvent::native), with_previous)
+        let encode = if is_part { WatchResponder::part } else { WatchResponder::reply };
+        encode(self, through, events.map(SharedEvent::native), with_previous)
     }
 
     fn send(&mut self, frame: WatchFrame) -> impl Future<Output = Result<(), AnswerClosed>> + Send {

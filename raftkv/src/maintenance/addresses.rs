@@ -1,6 +1,5 @@
 //! Commits the addresses that `raftkv readdress` has recorded ([`replica::internal::moves`]).
 
-use crate::clock::Freshness;
 use crate::node::blocking::blocking;
 use crate::service::executor::Executor;
 use raft::NodeId;
@@ -15,17 +14,12 @@ use transport::{PeerLinks, Request};
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs until no address change is pending.
-pub(super) async fn commit_moves(
-    executor: Arc<Executor>,
-    members: Arc<Members>,
-    freshness: Arc<Freshness>,
-    note: MovesNote,
-    links: Arc<PeerLinks>,
-) {
+pub(super) async fn commit_moves(executor: Arc<Executor>, note: MovesNote, links: Arc<PeerLinks>) {
+    let members = &executor.node.members;
     let mut noted = None;
     while noted.as_ref().is_none_or(|noted: &Vec<_>| !noted.is_empty()) {
         tokio::time::sleep(INTERVAL).await;
-        if freshness.age().is_some_and(|age| age < INTERVAL) {
+        if executor.node.freshness.age().is_some_and(|age| age < INTERVAL) {
             members.forget_moves_of_strangers();
         }
         let moves = members.moves();
@@ -35,10 +29,10 @@ pub(super) async fn commit_moves(
         }
         // An established link proves that the address works, so a typo on one node does not spread.
         let reached = moves.overridden.into_iter().filter(|id| *id == members.own() || links.is_connected(*id));
-        let edits: Vec<wire::MemberEdit> = reached.filter_map(|id| edit(&members, id)).collect();
+        let edits: Vec<wire::MemberEdit> = reached.filter_map(|id| edit(members, id)).collect();
         if executor.leads() && !edits.is_empty() {
             let change = Request::MemberChange(wire::MemberChangeRequest { edits, dry_run: false });
-            let outcome = executor.call_here(Requester::Node, change).await;
+            let outcome = executor.call_own(Requester::Node, change).await;
             tracing::debug!(?outcome, "new addresses were proposed");
         }
     }

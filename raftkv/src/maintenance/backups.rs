@@ -4,6 +4,7 @@
 //! those files. A checkpoint is kept for a while after the client's connection has closed, so that
 //! the download can resume.
 
+use crate::config::Configuration;
 use crate::config::cluster_settings::RecordedSettings;
 use crate::node::blocking::blocking;
 use crate::node::failure::FailureReporter;
@@ -73,21 +74,11 @@ pub(super) async fn remove_abandoned(downloads: Arc<Downloads>) {
 
 /// These methods may block.
 impl Downloads {
-    pub(super) fn new(
-        folder: PathBuf,
-
-        failures: FailureReporter,
-        settings: RecordedSettings,
-        node_name: String,
-    ) -> Downloads {
-        Downloads {
-            folder,
-            slots: Arc::new(Semaphore::new(OPEN_MAX)),
-            open: Mutex::default(),
-            failures,
-            settings,
-            node_name,
-        }
+    pub(super) fn new(folder: PathBuf, failures: FailureReporter, config: &Configuration) -> Downloads {
+        let settings = RecordedSettings::of(config);
+        let node_name = config.own_member().name.clone();
+        let slots = Arc::new(Semaphore::new(OPEN_MAX));
+        Downloads { folder, slots, open: Mutex::default(), failures, settings, node_name }
     }
 
     pub(crate) fn read(&self, ticket: &Ticket, block: wire::SnapshotBlock) -> Result<Vec<u8>, Refusal> {

@@ -1,10 +1,10 @@
 //! Keeps the certificates of a node valid: reloads changed files, renews certificates, warns before
 //! they expire, and signs the certificates of other members.
 
-use super::peers::{Peers, is_voter};
 use crate::config::check_address;
 use crate::node::blocking::blocking;
 use crate::node::certificates::{Certificates, InUse, NewKeys, NodeProfile, Part, Texts};
+use crate::service::executor::Executor;
 use anyhow::{Context, ensure};
 use futures_util::future::join_all;
 use prost::Message;
@@ -12,6 +12,7 @@ use protocol::internal::formats::{expiry, unix_seconds};
 use raft::NodeId;
 use replica::internal::gate::Refusal;
 use replica::internal::members::Standing;
+use replica::internal::{ask, is_voter};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -32,7 +33,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Renews this node's certificates, and helps other members to renew theirs.
 pub(super) struct Renewer {
     pub(super) certificates: Arc<Certificates>,
-    pub(super) peers: Peers,
+    pub(super) executor: Arc<Executor>,
     /// The client address in the configuration. It applies until this node is listed as a member.
     pub(super) configured_address: String,
     /// The elements of `api.names`.
@@ -61,7 +62,7 @@ impl Renewer {
 
     /// Returns the issuing certificate and its key, if the member is a voter.
     pub(super) fn issuer_for(&self, member: NodeId) -> Result<wire::Issuer, Refusal> {
-        if !self.peers.members.view().members.get(&member).is_some_and(is_voter) {
+        if !self.executor.node.members.view().members.get(&member).is_some_and(is_voter) {
             return Err(Refusal::new(ErrorCode::Permission, "only voters can receive an issuing certificate"));
         }
         let in_use = self.certificates.in_use();
@@ -70,8 +71,8 @@ impl Renewer {
     }
 
     fn profile(&self) -> NodeProfile {
-        let view = self.peers.members.view();
-        let own = view.members.get(&self.peers.members.own());
+        let view = self.executor.node.members.view();
+        let own = view.members.get(&self.executor.node.members.own());
         let address = own.map_or(&self.configured_address, |own| &own.client_address);
         let hosts = std::iter::once(host_of(address)).chain(self.api_names.iter().cloned()).collect();
         NodeProfile { hosts, is_voter: view.standing == Standing::Voter }
@@ -147,7 +148,7 @@ async fn new_leaves(renewer: &Renewer, in_use: &InUse) -> anyhow::Result<Texts> 
     check_clock(renewer).await?;
     let keys = NewKeys::generate(in_use.algorithm())?;
     let request = keys.public(in_use, &renewer.profile());
-    let signed = match renewer.sign_for(renewer.peers.members.own(), request.clone()) {
+    let signed = match renewer.sign_for(renewer.executor.node.members.own(), request.clone()) {
         Ok(signed) => signed,
         Err(_) => ask_voters(renewer, Kind::Renew(request)).await?,
     };
@@ -158,9 +159,9 @@ async fn new_leaves(renewer: &Renewer, in_use: &InUse) -> anyhow::Result<Texts> 
 /// Checks this machine's clock against the other members. If it were ahead, no other machine would
 /// accept the new certificates.
 async fn check_clock(renewer: &Renewer) -> anyhow::Result<()> {
-    let others = renewer.peers.others();
+    let others = renewer.executor.others();
     let agrees = others.iter().map(async |member| {
-        let asked = renewer.peers.ask::<wire::CertificateStatus>(member, Kind::Certificates(wire::Empty {}));
+        let asked = ask::<wire::CertificateStatus>(&*renewer.executor, member, Kind::Certificates(wire::Empty {}));
         let Ok(Ok(status)) = timeout(RESPONSE_TIMEOUT, asked).await else { return false };
         status.now.abs_diff(unix_seconds(SystemTime::now())) < BACKDATED_BY.as_secs() / 2
     });
@@ -170,8 +171,8 @@ async fn check_clock(renewer: &Renewer) -> anyhow::Result<()> {
 }
 
 async fn ask_voters<Reply: Message + Default>(renewer: &Renewer, request: Kind) -> anyhow::Result<Reply> {
-    for member in renewer.peers.others() {
-        if let Ok(Ok(reply)) = timeout(RESPONSE_TIMEOUT, renewer.peers.ask(&member, request.clone())).await {
+    for member in renewer.executor.others() {
+        if let Ok(Ok(reply)) = timeout(RESPONSE_TIMEOUT, ask(&*renewer.executor, &member, request.clone())).await {
             return Ok(reply);
         }
     }

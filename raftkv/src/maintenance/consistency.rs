@@ -5,10 +5,8 @@
 //! node that is asked for its hashes joins the round, asks the other nodes for their hashes, and
 //! decides whether its own state has diverged. Each node therefore reads its state once per round.
 
-use super::peers::Peers;
 use crate::metrics::Metrics;
-use crate::node::failure::FailureReporter;
-use crate::node::status::StatusReporter;
+use crate::service::executor::Executor;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raft::NodeId;
@@ -16,7 +14,6 @@ use replica::internal::Maintainer;
 use replica::internal::consistency::{self, own_hashes, record_divergence};
 use replica::internal::gate::Refusal;
 use replica::internal::marker::Marker;
-use replica::internal::shared_state::SharedState;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -42,14 +39,10 @@ const ROUNDS_MAX: usize = 8;
 /// Compares the state of this node with the states of the other members.
 pub(super) struct Checker {
     pub(super) comparisons: Comparisons,
-    pub(super) peers: Peers,
-    pub(super) state: Arc<SharedState>,
-    /// Provides the size of the state, which determines how often it is read.
-    pub(super) reporter: Arc<StatusReporter>,
+    pub(super) executor: Arc<Executor>,
     pub(super) metrics: Arc<Metrics>,
     /// Keeps the node from starting again after its state was found to differ.
     pub(super) diverged: Marker,
-    pub(super) failures: FailureReporter,
 }
 
 /// The rounds that this node knows of.
@@ -92,7 +85,9 @@ impl Comparisons {
 }
 
 fn begin_round(checker: &Checker) {
-    checker.comparisons.enter(HashRound { number: rand::random(), revision: checker.state.published().revision });
+    checker
+        .comparisons
+        .enter(HashRound { number: rand::random(), revision: checker.executor.node.shared.published().revision });
 }
 
 /// Starts rounds, and takes part in the rounds of other nodes. Runs until the future is dropped.
@@ -104,7 +99,7 @@ pub(super) async fn compare_states(checker: Arc<Checker>) {
             Some(Ok(took)) = running.join_next() => (last, reading) = (Instant::now(), took),
             // The delay is random, so that nodes rarely start rounds at the same time.
             () = sleep(INTERVAL_MIN.mul_f64(rand::random_range(0.1..0.3))), if running.is_empty() => {
-                let bytes = checker.reporter.ask().await.map_or(0, |status| status.state_bytes);
+                let bytes = checker.executor.node.reporter.ask().await.map_or(0, |status| status.state_bytes);
                 let cost = reading.max(Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND));
                 if last.elapsed() >= INTERVAL_MIN.max(PAUSE_FACTOR * cost) {
                     begin_round(&checker);
@@ -124,10 +119,10 @@ pub(super) async fn compare_states(checker: Arc<Checker>) {
 pub(super) async fn watch_chained_hashes(checker: Arc<Checker>) {
     loop {
         sleep(CHAINED_INTERVAL).await;
-        let others = if checker.peers.leads() { checker.peers.others() } else { continue };
+        let others = if checker.executor.leads() { checker.executor.others() } else { continue };
         let differences = others.iter().map(async |member| {
             // Other metrics report a member that does not respond.
-            let Ok(status) = checker.peers.executor.status_of(member, WAIT_TIMEOUT).await else { return false };
+            let Ok(status) = checker.executor.status_of(member, WAIT_TIMEOUT).await else { return false };
             checker.metrics.state_hashes.compare(NodeId(member.id), status.applied, &status.state_hash)
         });
         if join_all(differences).await.contains(&true) {
@@ -138,7 +133,7 @@ pub(super) async fn watch_chained_hashes(checker: Arc<Checker>) {
 
 /// Runs one round. Returns how long this node took to read its state.
 async fn compare(checker: Arc<Checker>, round: HashRound, sender: watch::Sender<Option<Hashes>>) -> Duration {
-    let host = checker.peers.host();
+    let host = checker.executor.host();
     let mut took = Duration::ZERO;
     let own = async {
         let sender = sender;
@@ -147,7 +142,7 @@ async fn compare(checker: Arc<Checker>, round: HashRound, sender: watch::Sender<
         sender.send_replace(Some(hashes.clone()));
         Some(hashes)
     };
-    let Some(comparison) = consistency::compare(&checker.peers, round, own).await else { return Duration::ZERO };
+    let Some(comparison) = consistency::compare(&*checker.executor, round, own).await else { return Duration::ZERO };
     for (member, differs) in comparison.differs {
         checker.metrics.state_hashes.note_round(NodeId(member.id), differs);
         if differs {
@@ -160,7 +155,7 @@ async fn compare(checker: Arc<Checker>, round: HashRound, sender: watch::Sender<
         }
     }
     if comparison.has_diverged {
-        checker.failures.report(record_divergence(host, checker.diverged.clone(), round.revision).await);
+        checker.executor.node.failures.report(record_divergence(host, checker.diverged.clone(), round.revision).await);
     }
     took
 }

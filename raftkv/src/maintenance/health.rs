@@ -3,7 +3,6 @@
 //! The leader asks all members, and shares what it has learned, so that all nodes show the same
 //! verdict. A node that hears nothing from a leader asks the members itself.
 
-use super::peers::Peers;
 use crate::clock::wall_clock_ms;
 use crate::service::executor::Executor;
 use crate::service::health::Health;
@@ -31,15 +30,14 @@ const SHARED_VALID_FOR: Duration = Duration::from_secs(8);
 /// Observes the members.
 pub(super) struct Monitor {
     executor: Arc<Executor>,
-    peers: Peers,
     health: Arc<Health>,
     /// The leader that has last shared its observations, and when it did.
     shared: Mutex<Option<(NodeId, Instant)>>,
 }
 
 impl Monitor {
-    pub(super) fn new(executor: Arc<Executor>, peers: Peers, health: Arc<Health>) -> Monitor {
-        Monitor { executor, peers, health, shared: Mutex::default() }
+    pub(super) fn new(executor: Arc<Executor>, health: Arc<Health>) -> Monitor {
+        Monitor { executor, health, shared: Mutex::default() }
     }
 
     /// Runs until the future is dropped.
@@ -72,10 +70,10 @@ impl Monitor {
     }
 
     async fn observe_all(&self) {
-        let members: Vec<Member> = self.peers.members.view().members.values().cloned().collect();
+        let members: Vec<Member> = self.executor.node.members.view().members.values().cloned().collect();
         let all = join_all(members.into_iter().map(|member| self.observe(member))).await;
         self.conclude(&all);
-        if self.peers.leads() {
+        if self.executor.leads() {
             let request = Kind::Share(wire::Observations { all: all.clone() });
             let others = all.iter().filter(|one| one.report.is_some()).filter_map(|one| one.member.as_ref());
             let others = others.filter(|member| !self.is_own(member));
@@ -127,6 +125,6 @@ impl Monitor {
     }
 
     fn is_own(&self, member: &Member) -> bool {
-        member.id == self.peers.members.own().0
+        member.id == self.executor.node.members.own().0
     }
 }

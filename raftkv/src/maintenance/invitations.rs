@@ -5,7 +5,6 @@
 //! later step can be retried with those keys, on this leader or on the next leader.
 
 use super::certificates::{host_of, no_issuer};
-use super::peers::{Peers, is_voter};
 use crate::node::certificates::Certificates;
 use crate::service::executor::Executor;
 use crate::service::gate::Ticket;
@@ -18,6 +17,7 @@ use raft::NodeId;
 use replica::internal::access::Requester;
 use replica::internal::driver::WriteRefusal;
 use replica::internal::gate::Refusal;
+use replica::internal::is_voter;
 use replica::internal::promotion;
 use replica::internal::requests::write_refused;
 use std::sync::Arc;
@@ -31,7 +31,6 @@ const PROMOTION_INTERVAL: Duration = Duration::from_millis(500);
 /// Redeems invitation tokens, and promotes the members that joined with a token.
 pub(super) struct Invitations {
     pub(super) executor: Arc<Executor>,
-    pub(super) peers: Peers,
     pub(super) certificates: Arc<Certificates>,
     /// The name of the cluster.
     pub(super) cluster: String,
@@ -40,7 +39,7 @@ pub(super) struct Invitations {
 /// Executes a request on this node, and returns its reply.
 macro_rules! call {
     ($invitations:expr, $requester:expr, $kind:ident($request:expr)) => {
-        match $invitations.executor.call_here($requester, Request::$kind($request)).await {
+        match $invitations.executor.call_own($requester, Request::$kind($request)).await {
             Ok(Response::$kind(reply)) => Ok(reply),
             Err(refusal) => Err(refusal),
             Ok(other) => unreachable!("a request is answered in kind, not with {other:?}"),
@@ -53,7 +52,7 @@ pub(super) async fn enrol(
     ticket: &Ticket,
     request: EnrolRequest,
 ) -> Result<Vec<u8>, Refusal> {
-    let members = &invitations.peers.members;
+    let members = &invitations.executor.node.members;
     if !invitations.executor.leads() {
         let refusal = WriteRefusal::NotLeader { leader: invitations.executor.node.leader() };
         return Err(write_refused(&refusal, &members.view().members).into());
@@ -167,7 +166,7 @@ impl<'a> Invitation<'a> {
             self.store().await?;
         }
         let is_same = |it: &wire::Member| !is_voter(it) && it.name == new.name && it.peer_address == new.peer_address;
-        let id = match invitations.peers.others().into_iter().find(|it| !is_first && is_same(it)) {
+        let id = match invitations.executor.others().into_iter().find(|it| !is_first && is_same(it)) {
             Some(added) => added.id,
             None => change(invitations, &user, Kind::Add(new.clone()), false).await?[0],
         };
@@ -193,7 +192,7 @@ pub(super) async fn promote_learners(invitations: Arc<Invitations>) {
     loop {
         tokio::time::sleep(PROMOTION_INTERVAL).await;
         if invitations.executor.leads() {
-            promotion::promote_learners(&invitations.peers, &invitations.cluster).await;
+            promotion::promote_learners(&*invitations.executor, &invitations.cluster).await;
         }
     }
 }

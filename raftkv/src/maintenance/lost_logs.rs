@@ -1,10 +1,11 @@
 //! Carries the notices with which a leader starts the repair of a member that has lost its log
 //! (`replica/src/consensus/driver/lost_logs.rs`).
 
-use super::peers::Peers;
 use crate::node::host::LostLog;
+use crate::service::executor::Executor;
 use protocol::internal::operations::Request;
 use protocol::internal::operations::request::Kind;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::Receiver;
 use tokio::time::{sleep, timeout};
@@ -14,11 +15,11 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Sends the driver's notices, until the future is dropped.
-pub(super) async fn send_notices(peers: Peers, mut notices: Receiver<LostLog>) {
+pub(super) async fn send_notices(executor: Arc<Executor>, mut notices: Receiver<LostLog>) {
     while let Some(LostLog { peer, timestamp }) = notices.recv().await {
-        let Some(member) = peers.members.view().members.get(&peer).cloned() else { continue };
+        let Some(member) = executor.node.members.view().members.get(&peer).cloned() else { continue };
         let request = Request { kind: Some(Kind::LostLog(timestamp)) };
-        if let Ok(Err(error)) = timeout(RESPONSE_TIMEOUT, peers.executor.ask(&member, &request)).await {
+        if let Ok(Err(error)) = timeout(RESPONSE_TIMEOUT, executor.ask(&member, &request)).await {
             tracing::debug!(%peer, %error, "cannot tell a member that it has lost its log");
         }
         sleep(PAUSE).await;

@@ -13,14 +13,12 @@ mod held_leases;
 mod invitations;
 mod lost_logs;
 mod node_settings;
-mod peers;
 mod purge;
 mod requests;
 
 pub(crate) use backups::Downloads;
 
 use crate::config::Configuration;
-use crate::config::cluster_settings::RecordedSettings;
 use crate::node::disk::data_directory::Recovered;
 use crate::node::host::LostLog;
 use crate::node::peers::removal::record_refusals;
@@ -31,7 +29,6 @@ use certificates::Renewer;
 use consistency::{Checker, Comparisons};
 use diagnostics::Diagnostics;
 use invitations::Invitations;
-use peers::Peers;
 use protocol::internal::control::NodeSettings;
 use purge::Purger;
 use replica::internal::marker::Marker;
@@ -48,7 +45,6 @@ use transport::PeerLinks;
 pub(crate) struct Maintenance {
     pub(crate) gate: Arc<Gate>,
     executor: Arc<Executor>,
-    peers: Peers,
     renewer: Arc<Renewer>,
     auditor: Arc<Auditor>,
     checker: Arc<Checker>,
@@ -78,30 +74,23 @@ impl Maintenance {
     ) -> Maintenance {
         let Diagnostics { certificates, health, metrics, .. } = &*diagnostics;
         let node = &executor.node;
-        let (peers, own) = (Peers { members: node.members.clone(), executor: executor.clone() }, node.reporter.own());
-        let downloads = Arc::new(Downloads::new(
-            recovered.outgoing.clone(),
-            node.failures.clone(),
-            RecordedSettings::of(config),
-            own.name.clone(),
-        ));
+        let own = node.reporter.own();
+        let downloads = Arc::new(Downloads::new(recovered.outgoing.clone(), node.failures.clone(), config));
         Maintenance {
             gate: Gate::new(executor.clone()),
             renewer: Arc::new(Renewer {
                 certificates: certificates.clone(),
-                peers: peers.clone(),
+                executor: executor.clone(),
                 configured_address: own.client.clone(),
                 api_names: config.api.names.iter().filter_map(|name| crate::config::api_name(name).ok()).collect(),
             }),
-            auditor: Arc::new(Auditor { audit: recovered.audit.clone(), peers: peers.clone() }),
+            auditor: Arc::new(Auditor { audit: recovered.audit.clone(), executor: executor.clone() }),
             checker: Arc::new(Checker {
                 comparisons: Comparisons::default(),
-                peers: peers.clone(),
-                state: node.shared.clone(),
-                reporter: node.reporter.clone(),
+                executor: executor.clone(),
+
                 metrics: metrics.clone(),
                 diverged: Marker::diverged(recovered.disk.clone()),
-                failures: node.failures.clone(),
             }),
             purger: Arc::new(Purger::new(
                 node.clone(),
@@ -112,19 +101,16 @@ impl Maintenance {
             downloads,
             invitations: Arc::new(Invitations {
                 executor: executor.clone(),
-                peers: peers.clone(),
                 certificates: certificates.clone(),
                 cluster: config.cluster.id.clone(),
             }),
-            monitor: Arc::new(health::Monitor::new(executor.clone(), peers.clone(), health.clone())),
-
+            monitor: Arc::new(health::Monitor::new(executor.clone(), health.clone())),
             disk: recovered.disk.clone(),
             refusal: recovered.refusal.clone(),
             warnings: config.api.warnings(),
             settings: node_settings::configured(config),
             configuration: config.text(),
             has_controlled: Arc::default(),
-            peers,
             executor,
             diagnostics,
         }
@@ -135,7 +121,7 @@ impl Maintenance {
         let mut tasks = JoinSet::new();
         tasks.spawn(certificates::keep_renewed(self.renewer.clone()));
         tasks.spawn(self.monitor.clone().run(links.clone()));
-        tasks.spawn(lost_logs::send_notices(self.peers.clone(), notices));
+        tasks.spawn(lost_logs::send_notices(self.executor.clone(), notices));
         tasks.spawn(self.executor.node.access_log.clone().keep_written());
         tasks.spawn(audit::lead(self.auditor.clone()));
         tasks.spawn(self.auditor.audit.votes.keep_saved());
@@ -146,9 +132,8 @@ impl Maintenance {
         tasks.spawn(invitations::promote_learners(self.invitations.clone()));
         tasks.spawn(held_leases::release_when_etcd_stops(self.executor.clone(), self.has_controlled.clone()));
         tasks.spawn(record_refusals(self.refusal.clone(), links.reception()));
-        let (members, freshness) = (self.peers.members.clone(), self.executor.node.freshness.clone());
         let note = MovesNote::new(self.disk.clone());
-        tasks.spawn(addresses::commit_moves(self.executor.clone(), members, freshness, note, links));
+        tasks.spawn(addresses::commit_moves(self.executor.clone(), note, links));
         tasks
     }
 }

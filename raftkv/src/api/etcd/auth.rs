@@ -10,14 +10,12 @@ use super::kv::ranges::range_of;
 use bytes::Bytes;
 use etcd_api::authpb::{Permission, permission};
 use etcd_api::etcdserverpb::{
-    AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse, AuthRoleAddRequest,
-    AuthRoleAddResponse, AuthRoleDeleteRequest, AuthRoleDeleteResponse, AuthRoleGetRequest, AuthRoleGetResponse,
-    AuthRoleGrantPermissionRequest, AuthRoleGrantPermissionResponse, AuthRoleListRequest, AuthRoleListResponse,
-    AuthRoleRevokePermissionRequest, AuthRoleRevokePermissionResponse, AuthStatusRequest, AuthStatusResponse,
-    AuthUserAddRequest, AuthUserAddResponse, AuthUserChangePasswordRequest, AuthUserChangePasswordResponse,
-    AuthUserDeleteRequest, AuthUserDeleteResponse, AuthUserGetRequest, AuthUserGetResponse, AuthUserGrantRoleRequest,
-    AuthUserGrantRoleResponse, AuthUserListRequest, AuthUserListResponse, AuthUserRevokeRoleRequest,
-    AuthUserRevokeRoleResponse, AuthenticateRequest, AuthenticateResponse, ResponseHeader,
+    AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest,
+    AuthRoleGetResponse, AuthRoleGrantPermissionRequest, AuthRoleListRequest, AuthRoleListResponse,
+    AuthRoleRevokePermissionRequest, AuthStatusRequest, AuthStatusResponse, AuthUserAddRequest,
+    AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest, AuthUserGetResponse,
+    AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserListResponse, AuthUserRevokeRoleRequest,
+    AuthenticateRequest, AuthenticateResponse,
 };
 use tonic::Status;
 use transport::proto::client as wire;
@@ -28,8 +26,11 @@ use wire::access_show_request::What;
 /// The name of the role with all permissions, and of the user who has that role in etcd.
 const ROOT: &str = "root";
 
+/// The responses to all changes have only a header, and so the same encoding.
+type Changed = etcd_api::etcdserverpb::AuthEnableResponse;
+
 impl EtcdApi {
-    pub(super) async fn auth_enable(&self, _: AuthEnableRequest) -> Result<AuthEnableResponse, Status> {
+    pub(super) async fn auth_enable(&self, _: AuthEnableRequest) -> Result<Changed, Status> {
         // As in etcd, a user `root` with the `root` role must exist.
         let root = self.show(What::User(ROOT.to_owned())).await?;
         let root = root.users.first().ok_or_else(errors::root_user_not_found)?;
@@ -37,13 +38,11 @@ impl EtcdApi {
             return Err(errors::root_role_not_granted());
         }
         let enable = Change::Enable(wire::AccessEnable { become_root: false, by_password: true });
-        let header = Some(self.change_access(enable).await?);
-        Ok(AuthEnableResponse { header })
+        self.change_access(enable).await
     }
 
-    pub(super) async fn auth_disable(&self, _: AuthDisableRequest) -> Result<AuthDisableResponse, Status> {
-        let header = Some(self.change_access(Change::Disable(true)).await?);
-        Ok(AuthDisableResponse { header })
+    pub(super) async fn auth_disable(&self, _: AuthDisableRequest) -> Result<Changed, Status> {
+        self.change_access(Change::Disable(true)).await
     }
 
     pub(super) async fn auth_status(&self, _: AuthStatusRequest) -> Result<AuthStatusResponse, Status> {
@@ -66,12 +65,12 @@ impl EtcdApi {
         Ok(AuthenticateResponse { header: Some(self.newest_header()), token })
     }
 
-    pub(super) async fn user_add(&self, request: AuthUserAddRequest) -> Result<AuthUserAddResponse, Status> {
+    pub(super) async fn user_add(&self, request: AuthUserAddRequest) -> Result<Changed, Status> {
         let AuthUserAddRequest { name, password, options, .. } = request;
         let has_password = !options.is_some_and(|options| options.no_password);
         let password = non_empty_password(password).filter(|_| has_password);
         let add = wire::NewUser { name: require_name(name, errors::user_empty)?, password, roles: Vec::new() };
-        Ok(AuthUserAddResponse { header: Some(self.change_access(Change::AddUser(add)).await?) })
+        self.change_access(Change::AddUser(add)).await
     }
 
     pub(super) async fn user_get(&self, request: AuthUserGetRequest) -> Result<AuthUserGetResponse, Status> {
@@ -85,41 +84,29 @@ impl EtcdApi {
         Ok(AuthUserListResponse { header: Some(self.newest_header()), users })
     }
 
-    pub(super) async fn user_delete(&self, request: AuthUserDeleteRequest) -> Result<AuthUserDeleteResponse, Status> {
-        let header = Some(self.change_access(Change::DeleteUser(request.name)).await?);
-        Ok(AuthUserDeleteResponse { header })
+    pub(super) async fn user_delete(&self, request: AuthUserDeleteRequest) -> Result<Changed, Status> {
+        self.change_access(Change::DeleteUser(request.name)).await
     }
 
-    pub(super) async fn user_change_password(
-        &self,
-        request: AuthUserChangePasswordRequest,
-    ) -> Result<AuthUserChangePasswordResponse, Status> {
+    pub(super) async fn user_change_password(&self, request: AuthUserChangePasswordRequest) -> Result<Changed, Status> {
         let AuthUserChangePasswordRequest { name, password, .. } = request;
         let change = Change::SetPassword(wire::Password { user: name, password: non_empty_password(password) });
-        Ok(AuthUserChangePasswordResponse { header: Some(self.change_access(change).await?) })
+        self.change_access(change).await
     }
 
-    pub(super) async fn user_grant_role(
-        &self,
-        request: AuthUserGrantRoleRequest,
-    ) -> Result<AuthUserGrantRoleResponse, Status> {
+    pub(super) async fn user_grant_role(&self, request: AuthUserGrantRoleRequest) -> Result<Changed, Status> {
         let AuthUserGrantRoleRequest { user, role } = request;
-        let header = Some(self.change_access(Change::GrantRole(wire::UserRole { user, role })).await?);
-        Ok(AuthUserGrantRoleResponse { header })
+        self.change_access(Change::GrantRole(wire::UserRole { user, role })).await
     }
 
-    pub(super) async fn user_revoke_role(
-        &self,
-        request: AuthUserRevokeRoleRequest,
-    ) -> Result<AuthUserRevokeRoleResponse, Status> {
+    pub(super) async fn user_revoke_role(&self, request: AuthUserRevokeRoleRequest) -> Result<Changed, Status> {
         let AuthUserRevokeRoleRequest { name: user, role } = request;
-        let header = Some(self.change_access(Change::RevokeRole(wire::UserRole { user, role })).await?);
-        Ok(AuthUserRevokeRoleResponse { header })
+        self.change_access(Change::RevokeRole(wire::UserRole { user, role })).await
     }
 
-    pub(super) async fn role_add(&self, request: AuthRoleAddRequest) -> Result<AuthRoleAddResponse, Status> {
+    pub(super) async fn role_add(&self, request: AuthRoleAddRequest) -> Result<Changed, Status> {
         let name = require_name(request.name, errors::role_empty)?;
-        Ok(AuthRoleAddResponse { header: Some(self.change_access(Change::AddRole(name)).await?) })
+        self.change_access(Change::AddRole(name)).await
     }
 
     pub(super) async fn role_get(&self, request: AuthRoleGetRequest) -> Result<AuthRoleGetResponse, Status> {
@@ -144,15 +131,14 @@ impl EtcdApi {
         Ok(AuthRoleListResponse { header: Some(self.newest_header()), roles })
     }
 
-    pub(super) async fn role_delete(&self, request: AuthRoleDeleteRequest) -> Result<AuthRoleDeleteResponse, Status> {
-        let header = Some(self.change_access(Change::DeleteRole(request.role)).await?);
-        Ok(AuthRoleDeleteResponse { header })
+    pub(super) async fn role_delete(&self, request: AuthRoleDeleteRequest) -> Result<Changed, Status> {
+        self.change_access(Change::DeleteRole(request.role)).await
     }
 
     pub(super) async fn role_grant_permission(
         &self,
         request: AuthRoleGrantPermissionRequest,
-    ) -> Result<AuthRoleGrantPermissionResponse, Status> {
+    ) -> Result<Changed, Status> {
         let AuthRoleGrantPermissionRequest { name: role, perm } = request;
         let asked = perm.ok_or_else(errors::permission_not_given)?;
         let kind = asked.perm_type();
@@ -162,24 +148,24 @@ impl EtcdApi {
             write: kind != permission::Type::Read,
         };
         let change = Change::GrantPermission(wire::RolePermission { role, permission: Some(permission) });
-        Ok(AuthRoleGrantPermissionResponse { header: Some(self.change_access(change).await?) })
+        self.change_access(change).await
     }
 
     pub(super) async fn role_revoke_permission(
         &self,
         request: AuthRoleRevokePermissionRequest,
-    ) -> Result<AuthRoleRevokePermissionResponse, Status> {
+    ) -> Result<Changed, Status> {
         let AuthRoleRevokePermissionRequest { role, key, range_end } = request;
         let permission = wire::Permission { range: Some(range(key, range_end)?), ..wire::Permission::default() };
         let change = Change::RevokePermission(wire::RolePermission { role, permission: Some(permission) });
-        Ok(AuthRoleRevokePermissionResponse { header: Some(self.change_access(change).await?) })
+        self.change_access(change).await
     }
 
-    async fn change_access(&self, change: Change) -> Result<ResponseHeader, Status> {
+    async fn change_access(&self, change: Change) -> Result<Changed, Status> {
         let request = wire::AccessChangeRequest { change: Some(change), session: None };
         let reply = reply!(self.call(transport::Request::AccessChange(request)).await, AccessChange)?;
         check_refusal(reply.refusal())?;
-        self.applied(reply.header).await
+        Ok(Changed { header: Some(self.applied(reply.header).await?) })
     }
 
     async fn show_or_fail(&self, what: What) -> Result<wire::AccessShowReply, Status> {

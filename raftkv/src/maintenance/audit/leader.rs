@@ -28,7 +28,7 @@ pub(in crate::maintenance) async fn lead(auditor: Arc<Auditor>) {
 
 /// Returns the checkpoint interval if this node is the leader and auditing is on.
 async fn interval(auditor: &Auditor) -> Option<Duration> {
-    if !auditor.peers.leads() {
+    if !auditor.executor.leads() {
         return None;
     }
     settings(auditor).await.ok()??.interval_ms.map(Duration::from_millis)
@@ -40,9 +40,9 @@ async fn interval(auditor: &Auditor) -> Option<Duration> {
 async fn wait_for_next_round(auditor: &Auditor, changes: &mut watch::Receiver<()>) {
     let mut pause = MEMBERS_INTERVAL;
     loop {
-        if timeout(pause, changes.changed()).await.is_ok() && auditor.peers.leads() {
+        if timeout(pause, changes.changed()).await.is_ok() && auditor.executor.leads() {
             let _caught_up =
-                timeout(WAIT_TIMEOUT, auditor.peers.service().readable(ReadLevel::Linearizable, None)).await;
+                timeout(WAIT_TIMEOUT, auditor.executor.service().readable(ReadLevel::Linearizable, None)).await;
         }
         if interval(auditor).await.is_some() {
             return;
@@ -83,7 +83,7 @@ async fn commit_keys(auditor: &Auditor) {
         // A member under repair may have lost its key with its log.
         let may_need_key = |member: &Member| member.under_repair || known.key_of(NodeId(member.id)).is_none();
         let is_due = asked.is_none_or(|asked| asked.elapsed() >= KEYS_INTERVAL);
-        if !is_due && !auditor.peers.members.view().members.values().any(may_need_key) {
+        if !is_due && !auditor.executor.node.members.view().members.values().any(may_need_key) {
             continue;
         }
         asked = Some(Instant::now());

@@ -11,8 +11,8 @@ mod requests;
 pub(super) use leader::lead;
 pub(super) use requests::answer;
 
-use super::peers::Peers;
 use crate::node::audit::Audit;
+use crate::service::executor::Executor;
 use raft::LogIndex;
 use replica::internal::audit::{self, OwnKey};
 use std::sync::Arc;
@@ -20,14 +20,14 @@ use std::sync::Arc;
 /// Signs checkpoints together with the other members, and handles audit requests.
 pub(super) struct Auditor {
     pub(super) audit: Arc<Audit>,
-    pub(super) peers: Peers,
+    pub(super) executor: Arc<Executor>,
 }
 
 impl audit::Auditor for Auditor {
-    type Node = Peers;
+    type Node = Executor;
 
-    fn node(&self) -> &Peers {
-        &self.peers
+    fn node(&self) -> &Executor {
+        &self.executor
     }
 
     fn key(&self) -> &Arc<OwnKey> {
@@ -35,10 +35,10 @@ impl audit::Auditor for Auditor {
     }
 
     fn applied(&self, index: LogIndex) -> impl Future<Output = ()> + Send {
-        self.peers.executor.node.applied.reached(index)
+        self.executor.node.applied.reached(index)
     }
 
     async fn is_full(&self) -> bool {
-        self.peers.executor.node.reporter.ask_driver().await.is_some_and(|status| status.is_full)
+        self.executor.node.reporter.ask_driver().await.is_some_and(|status| status.is_full)
     }
 }

@@ -59,7 +59,7 @@ async fn key_sets(auditor: &Auditor, first: u64) -> Result<wire::KeySets, Refusa
 
 async fn report(auditor: &Auditor, query: wire::AuditQuery) -> Result<wire::AuditReport, Refusal> {
     // A node without a leader still responds, because it may hold the evidence.
-    let caught_up = timeout(WAIT_TIMEOUT / 2, auditor.peers.service().readable(ReadLevel::Linearizable, None)).await;
+    let caught_up = timeout(WAIT_TIMEOUT / 2, auditor.executor.service().readable(ReadLevel::Linearizable, None)).await;
     let (votes_version, votes) = auditor.audit.votes.unless_known(query.votes_version);
     let mut report = wire::AuditReport {
         cluster: auditor.audit.key.cluster().to_owned(),

@@ -12,6 +12,7 @@ use prost::Message;
 use protocol::internal::Source;
 use protocol::internal::operations::{self, request::Kind};
 use raft::{NodeId, Role};
+use replica::internal::Maintainer;
 use replica::internal::access::Requester;
 use replica::internal::gate::{CALL_TIMEOUT, Refusal, Ticket, forwarding};
 use replica::internal::service::{Answer, Interest, Service};
@@ -21,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
-use transport::proto::client as wire;
+use transport::proto::{admin, client as wire};
 use transport::{AdminError, ClientConnection, ConnectError, Credentials, Request, Response};
 use wire::ErrorCode;
 
@@ -58,6 +59,12 @@ impl Executor {
         self.node.role.borrow().is_some_and(|changed| changed.role == Role::Leader)
     }
 
+    /// Returns all members except this node.
+    pub(crate) fn others(&self) -> Vec<wire::Member> {
+        let members = &self.node.members;
+        members.view().members.values().filter(|member| member.id != members.own().0).cloned().collect()
+    }
+
     /// Returns the leader, if it is another member.
     pub(crate) fn other_leader(&self) -> Option<wire::Member> {
         let leader = self.node.leader().filter(|leader| *leader != self.node.members.own())?;
@@ -71,7 +78,7 @@ impl Executor {
     }
 
     /// Executes a request of one of this node's own tasks, without forwarding it.
-    pub(crate) async fn call_here(&self, requester: Requester<'_>, request: Request) -> Outcome {
+    pub(crate) async fn call_own(&self, requester: Requester<'_>, request: Request) -> Outcome {
         let (answer, answered) = PendingResponse::new(None);
         self.service.call(requester, request, answer);
         answered.await
@@ -81,7 +88,7 @@ impl Executor {
     pub(crate) async fn status_of(&self, member: &wire::Member, wait: Duration) -> Result<wire::StatusReply, String> {
         let request = Request::Status(wire::StatusRequest::default());
         let response = if member.id == self.node.members.own().0 {
-            let own = timeout(wait, self.call_here(Requester::Node, request)).await;
+            let own = timeout(wait, self.call_own(Requester::Node, request)).await;
             own.ok().and_then(Result::ok).ok_or("it reports no status")?
         } else {
             let asked = async {
@@ -144,6 +151,22 @@ impl Executor {
             return Err(format!("node {} responds at {address} instead of node {}", hello.node, member.id));
         }
         Ok(dialled.insert(Arc::new(connection)).clone())
+    }
+}
+
+impl Maintainer for Executor {
+    type Host = ServerHost;
+
+    fn service(&self) -> &Service<ServerHost> {
+        &self.service
+    }
+
+    async fn call_here(&self, requester: Requester<'_>, request: Request) -> Response {
+        self.call_own(requester, request).await.unwrap_or_else(Response::from)
+    }
+
+    async fn request(&self, member: &wire::Member, kind: admin::request::Kind) -> Result<Bytes, String> {
+        self.ask(member, &admin::Request { kind: Some(kind) }).await.map_err(|error| error.to_string())
     }
 }
 

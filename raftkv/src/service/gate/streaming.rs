@@ -16,22 +16,7 @@ pub(crate) type Part<T> = Result<T, Refusal>;
 pub(crate) struct ClientDisconnected;
 
 /// Sends the parts of one response.
-pub(crate) struct Parts<T>(mpsc::Sender<Part<T>>);
-
-impl<T: Send> Parts<T> {
-    pub(crate) async fn send(&self, part: T) -> Result<(), ClientDisconnected> {
-        self.0.send(Ok(part)).await.map_err(|_| ClientDisconnected)
-    }
-
-    pub(crate) async fn refuse(self, error: Refusal) {
-        // A client that is gone does not need the error.
-        let _ = self.0.send(Err(error)).await;
-    }
-
-    pub(crate) async fn closed(&self) {
-        self.0.closed().await;
-    }
-}
+pub(crate) type Parts<T> = mpsc::Sender<Part<T>>;
 
 /// A response whose first part has arrived, so that its status is known.
 pub(crate) struct StartedResponse<T> {
@@ -44,7 +29,7 @@ pub(crate) async fn begin<T>(start: impl Fn(Parts<T>)) -> Result<StartedResponse
     let deadline = Instant::now() + CALL_TIMEOUT;
     loop {
         let (parts, mut rest) = mpsc::channel(1);
-        start(Parts(parts));
+        start(parts);
         match rest.recv().await {
             Some(Ok(first)) => return Ok(StartedResponse { first, rest }),
             Some(Err(refused)) if refused.is_transient() && Instant::now() + RETRY_INTERVAL < deadline => {
@@ -61,13 +46,14 @@ impl ScanSink for Parts<wire::ScanReply> {
 
     async fn send(&mut self, reply: wire::ScanReply) -> Result<(), ClientDisconnected> {
         if reply.header.is_some() {
-            return Parts::send(self, reply).await;
+            return Parts::send(self, Ok(reply)).await.map_err(|_| ClientDisconnected);
         }
         // A reply without a header only signals that the scan is still running.
-        if self.0.is_closed() { Err(ClientDisconnected) } else { Ok(()) }
+        if self.is_closed() { Err(ClientDisconnected) } else { Ok(()) }
     }
 
     async fn refuse(self, error: Refusal) {
-        Parts::refuse(self, error).await;
+        // A client that is gone does not need the error.
+        let _ = Parts::send(&self, Err(error)).await;
     }
 }

@@ -71,10 +71,14 @@ pub trait WatchSink<P: 'static>: Send + Sync + Sized + 'static {
     type Closed: Display + Send;
 
     /// Encodes a reply with these events, which also states that everything up to `through` has
-    /// been sent.
-    fn reply<'e>(&self, through: u64, events: impl Iterator<Item = &'e P> + Clone, with_previous: bool) -> Self::Frame;
-    /// Encodes the next events of a revision that is too large for one reply.
-    fn part<'e>(&self, through: u64, events: impl Iterator<Item = &'e P> + Clone, with_previous: bool) -> Self::Frame;
+    /// been sent. If it `is_part`, they are the next events of a revision that is too large for one reply.
+    fn reply<'e>(
+        &self,
+        through: u64,
+        events: impl Iterator<Item = &'e P> + Clone,
+        with_previous: bool,
+        is_part: bool,
+    ) -> Self::Frame;
     /// Whether the parts of a revision form one message, whose length must be known before its first part.
     fn needs_length(&self) -> bool {
         false
@@ -417,12 +421,12 @@ impl<'a, H: WatchHost, S: WatchSink<H::Event>> Sender<'a, H, S> {
 
     fn reply<'e>(&self, through: u64, events: impl Iterator<Item = &'e H::Event> + Clone) -> S::Frame {
         self.host.count(self.source, events.clone(), self.with_previous);
-        self.sink.reply(through, events, self.with_previous)
+        self.sink.reply(through, events, self.with_previous, false)
     }
 
     fn part<'e>(&self, through: u64, events: impl Iterator<Item = &'e H::Event> + Clone) -> S::Frame {
         self.host.count(self.source, events.clone(), self.with_previous);
-        self.sink.part(through, events, self.with_previous)
+        self.sink.reply(through, events, self.with_previous, true)
     }
 
     async fn send(&mut self, reply: S::Frame) -> Result<(), End> {

@@ -103,20 +103,12 @@ impl WatchSink<wire::WatchEvent> for Sink {
         through: u64,
         events: impl Iterator<Item = &'e wire::WatchEvent> + Clone,
         with_previous: bool,
+        is_part: bool,
     ) -> wire::WatchReply {
         // Another watcher may have wanted previous values.
         let for_client =
             |event: wire::WatchEvent| wire::WatchEvent { previous: event.previous.filter(|_| with_previous), ..event };
-        reply_of(through, events.cloned().map(for_client).collect())
-    }
-
-    fn part<'e>(
-        &self,
-        through: u64,
-        events: impl Iterator<Item = &'e wire::WatchEvent> + Clone,
-        with_previous: bool,
-    ) -> wire::WatchReply {
-        wire::WatchReply { part: true, ..self.reply(through, events, with_previous) }
+        wire::WatchReply { part: is_part, ..reply_of(through, events.cloned().map(for_client).collect()) }
     }
 
     fn needs_length(&self) -> bool {

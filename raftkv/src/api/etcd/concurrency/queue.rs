@@ -210,17 +210,9 @@ impl WatchSink<SharedEvent> for FirstEvent {
         _through: u64,
         mut events: impl Iterator<Item = &'e SharedEvent> + Clone,
         _with_previous: bool,
+        _is_part: bool,
     ) -> Option<u64> {
         events.next().map(SharedEvent::revision)
-    }
-
-    fn part<'e>(
-        &self,
-        through: u64,
-        events: impl Iterator<Item = &'e SharedEvent> + Clone,
-        with_previous: bool,
-    ) -> Option<u64> {
-        self.reply(through, events, with_previous)
     }
 
     async fn send(&mut self, revision: Option<u64>) -> Result<(), &'static str> {

@@ -113,7 +113,7 @@ impl WatchSink<SharedEvent> for Sink {
 
     fn preview(&mut self, events: &[SharedEvent], with_previous: bool) {
         let Some(first) = events.first() else { return };
-        let bytes = events_len(&self.reply(0, events.iter(), with_previous).events);
+        let bytes = events_len(&self.reply(0, events.iter(), with_previous, true).events);
         self.unsent.get_or_insert((first.revision(), 0)).1 += bytes;
     }
 
@@ -126,17 +126,9 @@ impl WatchSink<SharedEvent> for Sink {
         through: u64,
         events: impl Iterator<Item = &'e SharedEvent> + Clone,
         with_previous: bool,
+        is_part: bool,
     ) -> Reply {
-        Reply { through, events: events.map(|each| self.event(each, with_previous)).collect(), is_part: false }
-    }
-
-    fn part<'e>(
-        &self,
-        through: u64,
-        events: impl Iterator<Item = &'e SharedEvent> + Clone,
-        with_previous: bool,
-    ) -> Reply {
-        Reply { is_part: true, ..self.reply(through, events, with_previous) }
+        Reply { through, events: events.map(|each| self.event(each, with_previous)).collect(), is_part }
     }
 
     async fn send(&mut self, reply: Reply) -> Result<(), Infallible> {

@@ -132,21 +132,13 @@ impl WatchSink<SharedEvent> for Events {
         through: u64,
         events: impl Iterator<Item = &'e SharedEvent> + Clone,
         with_previous: bool,
+        is_part: bool,
     ) -> Bytes {
-        text(Some(through), events, with_previous)
-    }
-
-    fn part<'e>(
-        &self,
-        _through: u64,
-        events: impl Iterator<Item = &'e SharedEvent> + Clone,
-        with_previous: bool,
-    ) -> Bytes {
-        text(None, events, with_previous)
+        text((!is_part).then_some(through), events, with_previous)
     }
 
     async fn send(&mut self, text: Bytes) -> Result<(), ClientDisconnected> {
-        self.0.send(text).await
+        self.0.send(Ok(text)).await.map_err(|_| ClientDisconnected)
     }
 
     async fn closed(&self) {
@@ -154,7 +146,8 @@ impl WatchSink<SharedEvent> for Events {
     }
 
     async fn refuse(self, refusal: Refusal) {
-        self.0.refuse(refusal).await;
+        // A client that is gone does not need the error.
+        let _ = self.0.send(Err(refusal)).await;
     }
 }
 
