@@ -26,7 +26,9 @@ type Finding = (Kind, String, Option<String>);
 pub(super) fn problems(one: &Observation, all: &[Observation], is_outage: bool) -> Vec<Problem> {
     let counts = one.is_voter() || one.is_under_repair();
     let fault = fault(one, all, is_outage).map(|it| (if counts { Level::Degraded } else { Level::Warning }, it));
-    let warnings = warnings(one, fault.is_none() && !is_outage).into_iter().map(|it| (Level::Warning, it));
+    let outdated = outdated_revision(one).filter(|_| is_outage && fault.is_none());
+    let warnings =
+        outdated.into_iter().chain(warnings(one, fault.is_none() && !is_outage)).map(|it| (Level::Warning, it));
     let problem = |(level, (kind, message, next)): (Level, Finding)| Problem {
         kind,
         level,
@@ -35,6 +37,16 @@ pub(super) fn problems(one: &Observation, all: &[Observation], is_outage: bool) 
         next,
     };
     fault.into_iter().chain(warnings).map(problem).collect()
+}
+
+/// Keeps an operator from taking the revision of a crashed node for the cluster's latest revision.
+fn outdated_revision(one: &Observation) -> Option<Finding> {
+    let status = one.status.as_ref().filter(|status| status.log_last > status.applied)?;
+    let message = format!(
+        "its revision {} is out of date, because it needs a leader to apply its log again after a crash",
+        status.revision
+    );
+    one.report.as_ref()?.is_replaying.then_some((Kind::Behind, message, None))
 }
 
 /// Finds the reason why a node cannot acknowledge a write now. A cause takes precedence over its

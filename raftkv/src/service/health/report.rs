@@ -82,6 +82,7 @@ impl Health {
         let measured = *vitals.of_driver.lock();
         Some(Report {
             now_ms: wall_clock_ms(),
+            is_replaying: node.is_replaying(),
             disk_wait_ms: milliseconds(vitals.disk_wait()),
             disk_error: disk.error,
             disk_room_bytes: disk.room_bytes,
