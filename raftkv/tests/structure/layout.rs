@@ -166,3 +166,27 @@ fn the_server_uses_the_client_only_for_embedding_and_commands() {
     let users: Vec<PathBuf> = files.filter(|file| uses_client(file)).collect();
     assert!(users.is_empty(), "move what these files share with the client to protocol or pki: {users:?}");
 }
+
+#[test]
+fn an_api_reaches_the_state_and_the_log_only_with_a_ticket() {
+    let forbidden = [
+        "LocalNode",
+        "local_node",
+        "Executor",
+        "ServerHost",
+        "ServiceHost",
+        "SharedState",
+        "Inbox",
+        "ReadQueue",
+        "StatusReporter",
+    ];
+    let mut found = Vec::new();
+    for file in descendants(&source_root("raftkv").join("api")).into_iter().filter(|file| is_rust(file)) {
+        let source = fs::read_to_string(&file).unwrap();
+        // hyper has a trait with the name of one of these types.
+        let source = if source.contains("hyper::rt::Executor") { source.replace("Executor", "") } else { source };
+        let words = source.split(|c: char| !c.is_alphanumeric() && c != '_');
+        found.extend(words.filter(|word| forbidden.contains(word)).map(|word| format!("{word} in {}", file.display())));
+    }
+    assert!(found.is_empty(), "use a method of service::gate::Ticket instead: {found:#?}");
+}
