@@ -1,7 +1,7 @@
 //! Measurements of the node's threads, for `/metrics`.
 //!
 //! The threads record only values that cannot be queried later: durations, batch sizes and errors.
-//! All other values are read at scrape time (`api/http/routes/metrics.rs`). Recording does not
+//! All other values are read at scrape time (`maintenance/diagnostics/metrics.rs`). Recording does not
 //! allocate, and takes no lock that another thread holds for long.
 
 mod histogram;

@@ -20,7 +20,7 @@
 //! purpose.
 //!
 //! Not covered: the reason for declining. The caller of a refused write asks the leader directly
-//! (`serving/forwarding.rs`), and learns the reason then.
+//! (`gate/forwarding.rs`), and learns the reason then.
 
 mod follower;
 mod leader;
