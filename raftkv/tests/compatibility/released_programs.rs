@@ -9,7 +9,7 @@ use std::process::Command;
 use storage::state::STATE_FORMAT;
 
 /// The commit of each release, and its newest format.
-const RELEASES: [(&str, u32); 3] = [("48d0830", 4), ("190ac42", 5), ("46cb5d9", 6)];
+const RELEASES: [(&str, u32); 4] = [("48d0830", 4), ("190ac42", 5), ("46cb5d9", 6), ("94bd4dc", 7)];
 
 fn program(commit: &str, name: &str) -> PathBuf {
     tool(&format!("released-{commit}"), name)
@@ -97,7 +97,13 @@ async fn upgrade(commit: &str, old_format: u32) {
     assert_eq!(cluster.sh(&format!("{export} --endpoints {}", cluster.nodes[3].client_address())), data);
     assert_eq!(cluster.restored("b", 1).await.sh(&export), data);
     cluster.nodes[0].stop();
-    cluster.says(&format!("{} start --dir out/n1", old.display()), 8, "nothing was changed");
+    if old_format < STATE_FORMAT {
+        cluster.says(&format!("{} start --dir out/n1", old.display()), 8, "nothing was changed");
+    } else {
+        cluster.nodes[0].start_with(Command::new(&old));
+        cluster.settled().await;
+        assert_eq!(cluster.sh(&format!("{export} --endpoints {}", cluster.nodes[0].client_address())), data);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
