@@ -121,7 +121,7 @@ pub mod internal {
     pub use crate::admin::renewal;
     pub use crate::admin::snapshot;
     pub use crate::error_cause::ConnectionCause;
-    pub use crate::kv::{position, rollback};
+    pub use crate::kv::{own_keys, position, rollback};
     pub use crate::routing::clock;
     pub use crate::routing::directory;
     pub use crate::routing::policy;

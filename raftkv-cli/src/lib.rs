@@ -15,6 +15,7 @@ mod formats;
 pub mod fuzzing;
 mod options;
 mod output;
+mod own_keys;
 mod pending_writes;
 mod process;
 mod quoting;

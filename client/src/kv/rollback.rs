@@ -1,11 +1,9 @@
 //! The decisions of `raftkv-cli diff` and `rollback`: which keys differ between two revisions, and the
 //! transaction that restores them. They need no I/O, so that the simulator runs them too.
 
+use super::own_keys::is_own_key;
 use bytes::Bytes;
 use protocol::kv::{Compare, Delete, KeyValue, Operation, Put, Transaction};
-
-/// The keys in which the cluster keeps its tokens. Restoring one would bring back a revoked credential.
-const OWN_KEYS: &[u8] = b".raftkv/";
 
 /// A key whose value differs between an earlier and a later revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,7 +26,7 @@ impl Difference {
     pub fn between(then: Option<KeyValue>, now: Option<KeyValue>) -> Option<Difference> {
         let key = then.as_ref().or(now.as_ref())?.key.clone();
         let differs = then.as_ref().map(|kv| &kv.value) != now.as_ref().map(|kv| &kv.value);
-        (differs && !key.starts_with(OWN_KEYS)).then_some(Difference { key, then, now })
+        (differs && !is_own_key(&key)).then_some(Difference { key, then, now })
     }
 
     /// Whether either version has a lease. Such a key may be a lock, so it is never restored.

@@ -4,9 +4,10 @@
 //! with a lease are therefore written last and in that order, one at a time within each directory.
 
 use super::compare::{Report, compare};
-use super::{Etcd, access, count_keys, format_count, is_own_key, progress};
+use super::{Etcd, access, count_keys, format_count, progress};
 use crate::failure::{Code, Failure};
 use crate::output::print_stderr;
+use crate::own_keys::OwnKeys;
 use crate::pending_writes::Writes;
 use crate::process::interrupt;
 use bytes::Bytes;
@@ -30,8 +31,9 @@ pub(crate) async fn copy_out(client: Client, etcd: Etcd, range: Range) -> Result
     let mut copy = CopyOut { client, etcd, writes: Writes::new(), leases: HashSet::new(), keys: 0 };
     interrupt::listen()?;
     let mut leased = Vec::new();
+    let mut own_keys = OwnKeys::default();
     while let Some(pair) = pairs.next().await.map_err(|error| Failure::of_aborted_scan(&error))? {
-        if is_own_key(&pair.key) {
+        if own_keys.skip(&pair.key) {
             continue;
         }
         if pair.lease.is_some() {
@@ -56,6 +58,7 @@ pub(crate) async fn copy_out(client: Client, etcd: Etcd, range: Range) -> Result
         copy.record_write(outcome)?;
     }
     bar.finish_and_clear();
+    own_keys.report();
     let differences = compare(&copy.client, &copy.etcd, &range, None, false).await?;
     let revision = copy.etcd.revision(&range).await.map_err(|status| copy.etcd.failure(&status))?;
     if revision < pairs.revision() {

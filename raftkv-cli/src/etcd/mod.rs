@@ -30,13 +30,11 @@ pub(crate) use connection::Etcd;
 use crate::failure::Failure;
 use crate::output::printable;
 use clap::{Arg, Args};
+use client::internal::own_keys::{OWN_PREFIX, is_own_key};
 use client::{Client, Range, Scan};
 use indicatif::{ProgressBar, ProgressStyle};
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
-
-/// The prefix under which raftkv keeps its own keys, such as tokens.
-const OWN_PREFIX: &[u8] = b".raftkv/";
 
 /// The options for connecting to etcd.
 #[derive(Debug, Clone, Default, Args)]
@@ -110,10 +108,4 @@ fn progress(keys: u64) -> ProgressBar {
 
 fn is_within(range: &Range, key: &[u8]) -> bool {
     range.start <= key && range.end.as_ref().is_none_or(|end| key < end)
-}
-
-/// Whether raftkv reserves a key for itself. Such keys are never copied in either direction: they mean
-/// nothing in etcd, and whoever can write them there could create a token for any user here.
-pub(crate) fn is_own_key(key: &[u8]) -> bool {
-    key.starts_with(OWN_PREFIX)
 }

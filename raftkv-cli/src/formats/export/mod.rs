@@ -4,11 +4,11 @@
 mod csv;
 mod env;
 
-use crate::etcd::is_own_key;
 use crate::failure::Failure;
 use clap::ValueEnum;
 use client::KeyValue;
 use client::internal::formats::{self, Parts};
+use client::internal::own_keys::is_own_key;
 
 /// A format that `export` writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]

@@ -226,6 +226,7 @@ fn print_summary(contents: &Contents, cluster: &str, prepared: &Prepared, argume
         );
     } else {
         tell("The CA is new, so every client needs a new certificate: raftkv-cli user certificate NAME");
+        tell("Tokens, passwords and roles that were withdrawn after the backup are valid again: raftkv-cli token list");
     }
     if prepared.was_audited {
         tell("Auditing is disabled in the restored cluster. To enable it: raftkv-cli audit enable");

@@ -17,9 +17,11 @@ use crate::failure::{Code, Failure, concise};
 use crate::options::bytes_of;
 use crate::options::{self, duration_or_seconds};
 use crate::output::{self, Output};
+use crate::own_keys::RESERVED;
 use crate::process::interrupt;
 use bytes::{BufMut, Bytes, BytesMut};
 use clap::{Args, Subcommand};
+use client::internal::own_keys::is_own_key;
 use client::{CONNECTIONS_MAX, Client, Error, Get, Level, MemberStatus, Put};
 use humantime::format_duration;
 use load::{Meter, Window};
@@ -181,6 +183,9 @@ pub(crate) async fn run(command: BenchCommand, globals: &Globals) -> Result<(), 
 /// Returns a client with the requested number of connections, and with a session unless sessions
 /// are disabled.
 fn client_for(load: &BenchArguments, globals: &Globals) -> Result<Client, Failure> {
+    if is_own_key(load.prefix.as_encoded_bytes()) {
+        return Err(Failure::usage(RESERVED).with_next("choose another --prefix"));
+    }
     let connections = load.conns as usize;
     if load.no_session {
         connect::client_without_session(globals, connections)

@@ -61,6 +61,8 @@ const STDIN_ARGUMENT: StdinArgument =
 /// locks and elections, keys that were put with --ttl, and keys of Consul's sessions and locks.
 /// --leased imports them without a lease.
 ///
+/// Keys under .raftkv/ are never imported, because they could bring back a revoked token.
+///
 /// Prints the number of imported key-value pairs. At the first error, or on Ctrl-C, the import
 /// stops and reports how many pairs were certainly imported. It is safe to import the same file
 /// again.
